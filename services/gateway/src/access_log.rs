@@ -1,8 +1,9 @@
-//! One line of JSON for each request: who asked for what, who answered, and how long that took.
+//! Access log: one line of JSON per request, with the client, the route, the upstream endpoint and
+//! the duration.
 //!
-//! Lines go to a file of their own through a bounded queue: a slow disk costs lines, not requests. The file
-//! is only appended to, so it can be copied and truncated while it is written. Queries are left out: they
-//! may hold anything.
+//! Lines pass through a bounded queue, so a slow disk drops lines instead of delaying requests. The
+//! file is opened in append mode, so it can be rotated with copy and truncate. Query strings are
+//! omitted because they may contain secrets.
 
 use std::io;
 use std::io::Write as _;
@@ -24,42 +25,42 @@ use rustix::fs::{Access, access};
 use serde::Serialize;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 
-use crate::config;
-use crate::message::trusted_proxies::Proxies;
+use crate::message::trusted_proxies::TrustedProxies;
 use crate::routing::table::Route;
+use crate::timestamp::rfc3339;
 
-/// Lines that may wait for the disk.
-const WAITING: usize = 10_000;
+/// Capacity of the write queue, in lines.
+const QUEUE_LINES: usize = 10_000;
 
-/// Where lines go.
+/// The destination of the log and its sampling rate.
 #[derive(Debug)]
 pub(crate) struct AccessLog {
     writer: NonBlocking,
-    /// Of a thousand requests that went well, so many are written.
+    /// Requests logged per 1,000. Server errors are always logged.
     permille: u64,
     clock: Clock,
-    #[expect(dead_code, reason = "writes the rest when it is dropped")]
+    #[expect(dead_code, reason = "flushes the queue when dropped")]
     guard: WorkerGuard,
 }
 
-/// Who answered. Among the extensions of a response.
+/// Response extension: the upstream endpoint that served the request.
 #[derive(Clone, Debug)]
-pub(crate) struct Served {
+pub(crate) struct ServedBy {
     pub service: String,
     pub endpoint: String,
-    /// Attempts before this one.
+    /// Number of earlier attempts.
     pub retries: u32,
 }
 
-/// The method that was called by name. Among the extensions of a response.
+/// Response extension: the name of the RPC method that was called.
 #[derive(Clone, Debug)]
-pub(crate) struct Called(pub String);
+pub(crate) struct CalledMethod(pub String);
 
 /// Connects the log to the middleware of the chassis, which reports the outcome of each request.
 #[derive(Debug)]
 pub(crate) struct Logger {
     pub(crate) log: Arc<AccessLog>,
-    pub(crate) proxies: Proxies,
+    pub(crate) proxies: TrustedProxies,
 }
 
 /// A request extension that receives the matched route. A response extension would be lost if the
@@ -68,7 +69,7 @@ pub(crate) struct Logger {
 struct RouteSlot(Arc<OnceLock<Arc<Route>>>);
 
 /// Records the route of a request in its entry, if the access log is enabled.
-pub(crate) fn note_route(request: &Parts, route: &Arc<Route>) {
+pub(crate) fn record_route(request: &Parts, route: &Arc<Route>) {
     if let Some(RouteSlot(slot)) = request.extensions.get() {
         slot.get_or_init(|| Arc::clone(route));
     }
@@ -82,14 +83,14 @@ struct Entry {
     host: Option<HeaderValue>,
     user_agent: Option<HeaderValue>,
     client: Option<IpAddr>,
-    began: Instant,
+    start: Instant,
     route: RouteSlot,
-    served: Option<Served>,
-    called: Option<Called>,
+    served: Option<ServedBy>,
+    called: Option<CalledMethod>,
 }
 
 #[derive(Serialize)]
-struct Line<'a> {
+struct Record<'a> {
     time: String,
     method: &'a str,
     host: Option<&'a str>,
@@ -100,14 +101,14 @@ struct Line<'a> {
     code: Option<Code>,
     /// Bytes of the response body that were passed to the connection.
     bytes: u64,
-    /// From the request's head to the answer's end.
+    /// Time from the request headers to the end of the response.
     duration_ms: f64,
     client: Option<IpAddr>,
     user_agent: Option<&'a str>,
-    /// The one that took it.
+    /// Name of the matched route.
     #[serde(skip_serializing_if = "Option::is_none")]
     route: Option<&'a str>,
-    /// The method of a call by name.
+    /// Name of the RPC method.
     #[serde(skip_serializing_if = "Option::is_none")]
     call: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -122,33 +123,35 @@ fn unwritable(path: &str, error: io::Error) -> StartError {
     StartError::with_source(format!("access_log.file: cannot open `{path}` for writing"), error)
 }
 
-impl AccessLog {
-    /// Checks that [`AccessLog::open`] would succeed, without creating the file.
-    pub(crate) fn check(config: &config::AccessLog) -> Result<(), StartError> {
-        if matches!(config.file.as_str(), "" | "-") {
-            return Ok(());
-        }
-        let path = Path::new(&config.file);
-        // Opening a named pipe would block, so only the permissions are checked.
-        let writable = match path.metadata() {
-            Ok(metadata) if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
-            Ok(_) => access(path, Access::WRITE_OK).map_err(io::Error::from),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let directory = Path::new(".").join(path.parent().unwrap_or(path));
-                access(directory, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from)
-            }
-            Err(error) => Err(error),
-        };
-        writable.map_err(|error| unwritable(&config.file, error))
+/// Checks that [`AccessLog::open`] would succeed, without creating the file.
+pub(crate) fn check_writable(file: &str) -> Result<(), StartError> {
+    if matches!(file, "" | "-") {
+        return Ok(());
     }
+    let path = Path::new(file);
+    // Opening a named pipe would block, so only the permissions are checked.
+    let writable = match path.metadata() {
+        Ok(metadata) if metadata.is_dir() => Err(io::ErrorKind::IsADirectory.into()),
+        Ok(_) => access(path, Access::WRITE_OK).map_err(io::Error::from),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            let directory = Path::new(".").join(path.parent().unwrap_or(path));
+            access(directory, Access::WRITE_OK | Access::EXEC_OK).map_err(io::Error::from)
+        }
+        Err(error) => Err(error),
+    };
+    writable.map_err(|error| unwritable(file, error))
+}
 
-    /// Opens it, if there is to be one.
+impl AccessLog {
+    /// Opens the log. Returns `None` if `file` is empty, which disables it.
     pub(crate) fn open(
-        config: &config::AccessLog,
+        file: &str,
+        sample_ratio: f64,
         clock: Clock,
     ) -> Result<Option<Arc<Self>>, StartError> {
-        let builder = || NonBlockingBuilder::default().buffered_lines_limit(WAITING).lossy(true);
-        let (writer, guard) = match config.file.as_str() {
+        let builder =
+            || NonBlockingBuilder::default().buffered_lines_limit(QUEUE_LINES).lossy(true);
+        let (writer, guard) = match file {
             "" => return Ok(None),
             "-" => builder().finish(io::stdout()),
             path => {
@@ -156,7 +159,7 @@ impl AccessLog {
                 builder().finish(file.map_err(|error| unwritable(path, error))?)
             }
         };
-        let permille = (config.sample_ratio * 1000.0).round() as u64;
+        let permille = (sample_ratio * 1000.0).round() as u64;
         Ok(Some(Arc::new(Self { writer, permille, clock, guard })))
     }
 }
@@ -169,7 +172,7 @@ impl Logger {
             host: None,
             user_agent: None,
             client,
-            began: SystemClock.now(),
+            start: SystemClock.now(),
             route: RouteSlot::default(),
             served: None,
             called: None,
@@ -210,17 +213,17 @@ impl access_log::Entry for Entry {
         let method = self.request_line.as_ref().map(|(method, _)| method);
         let target = self.request_line.as_ref().map(|(_, target)| target);
         let host = self.host.as_ref().and_then(|host| host.to_str().ok());
-        let took = SystemClock.now().saturating_duration_since(self.began);
-        let line = Line {
-            time: crate::rpc::timestamp(log.clock.unix_ms()),
+        let duration = SystemClock.now().saturating_duration_since(self.start);
+        let line = Record {
+            time: rfc3339(log.clock.unix_ms()),
             method: method.map_or("", Method::as_str),
-            // HTTP/2 has it in the target.
+            // HTTP/2 carries the host in `:authority`.
             host: target.and_then(Uri::authority).map(Authority::as_str).or(host),
             path: target.map_or("", Uri::path),
             status,
             code,
             bytes,
-            duration_ms: took.as_micros() as f64 / 1000.0,
+            duration_ms: duration.as_micros() as f64 / 1000.0,
             client: self.client,
             user_agent: self.user_agent.as_ref().and_then(|agent| agent.to_str().ok()),
             route: self.route.0.get().map(|route| route.name()),

@@ -1,4 +1,7 @@
-//! What each path needs of a token. What is passed on is judged by whoever gets it, token and all.
+//! Authorization rules: the role that each path requires for reads and for writes.
+//!
+//! Proxied paths are open, because the upstream receives the token and authorizes the request
+//! itself.
 
 use api::auth::Role::{Admin, Read};
 use api::gateway::{
@@ -16,7 +19,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule("/replica", Open, Open),
     rule("/coordinator", Open, Open),
     rule("/", Open, Open),
-    // The method is in the body.
+    // The handler authorizes the call, because the method name is in the body.
     rule(RPC, Known, Known),
     // The handler shows a result only to the call's owner.
     rule(RPC_CALL, Known, Known),
@@ -27,7 +30,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule(UPSTREAMS, All(Read), All(Read)),
     rule(AVAILABILITY, All(Read), All(Read)),
     rule(SERVICES, All(Read), All(Read)),
-    // Pages ask for what they show with their visitor's token.
+    // Pages load their data with the user's token, so each service authorizes the access.
     rule("/ui", Known, Known),
     rule("/ui/queues", Known, Known),
     rule("/ui/queues/{queue}", Known, Known),

@@ -1,12 +1,13 @@
-//! How reliable services were, as seen from here: availability, MTBF and MTTR, and the outages behind
-//! them.
+//! Availability statistics of each upstream, as this gateway observes them: uptime ratio, MTBF,
+//! MTTR and recent outages.
 //!
-//! A service is available while at least one of its endpoints is well: known, not ejected, its breaker
-//! not open. That is looked at every second. Time in which this gateway did not run counts for nothing.
+//! An upstream is available while at least one endpoint is healthy, not ejected, and has a closed
+//! or recovering circuit breaker. The state is sampled every second. Time during which this gateway
+//! was not running is not counted.
 //!
-//! - MTBF, mean time between failures: time available, by the number of outages.
-//! - MTTR, mean time to repair: time not available, by the number of outages.
-//! - availability: MTBF / (MTBF + MTTR), which is the share of the time in which it was available.
+//! - MTBF, mean time between failures: uptime divided by the number of outages.
+//! - MTTR, mean time to repair: downtime divided by the number of outages.
+//! - Availability: MTBF / (MTBF + MTTR), which equals uptime divided by the observed time.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -18,33 +19,34 @@ use chassis::clock::Clock;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use crate::discovery::disk_cache::store;
 use crate::gateway::Gateway;
-use crate::routing::table::owner_of;
+use crate::routing::table::route_of_upstream;
+use crate::state_file::store;
+use crate::timestamp::rfc3339;
 
-const EVERY: Duration = Duration::from_secs(1);
-/// Two looks that are further apart say nothing about the time between them.
-const GAP_MS: u64 = 5_000;
-/// How often the records are written without a change of anybody's state.
-const SAVE_EVERY_MS: u64 = 60_000;
-/// The last outages that are kept of each service.
-const OUTAGES: usize = 100;
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+/// The time between two samples is not counted if they are further apart than this.
+const MAX_GAP_MS: u64 = 5_000;
+/// Interval between writes of the records while no state changes.
+const SAVE_INTERVAL_MS: u64 = 60_000;
+/// Number of recent outages that are kept per service.
+const MAX_OUTAGES: usize = 100;
 /// Maximum number of records. Beyond it, those with the longest ongoing outage are removed.
-const SERVICES: usize = 1_000;
+const MAX_RECORDS: usize = 1_000;
 
-/// What is known of one service.
+/// The statistics of one service, as stored in `availability.json`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 struct Record {
     up_ms: u64,
     down_ms: u64,
-    /// All there ever were, also those that are forgotten.
+    /// Total number of outages, including those no longer in `last`.
     outages: u64,
     last: VecDeque<Outage>,
     seen_ms: u64,
 }
 
-/// From when to when, in milliseconds since 1970.
+/// The start and end of an outage, in Unix milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Outage {
     from_ms: u64,
@@ -61,12 +63,12 @@ impl Record {
         ongoing.map_or(self.seen_ms, |outage| outage.from_ms)
     }
 
-    /// Takes one look. Whether the state changed.
-    fn look(&mut self, is_up: bool, now_ms: u64) -> bool {
-        let passed = now_ms.saturating_sub(self.seen_ms);
+    /// Adds a sample. Returns true if the state changed.
+    fn sample(&mut self, is_up: bool, now_ms: u64) -> bool {
+        let elapsed_ms = now_ms.saturating_sub(self.seen_ms);
         let was_down = self.is_down();
-        if passed <= GAP_MS {
-            *(if was_down { &mut self.down_ms } else { &mut self.up_ms }) += passed;
+        if elapsed_ms <= MAX_GAP_MS {
+            *(if was_down { &mut self.down_ms } else { &mut self.up_ms }) += elapsed_ms;
         }
         self.seen_ms = now_ms;
         if is_up != was_down {
@@ -79,7 +81,7 @@ impl Record {
         } else {
             self.outages += 1;
             self.last.push_back(Outage { from_ms: now_ms, until_ms: None });
-            if self.last.len() > OUTAGES {
+            if self.last.len() > MAX_OUTAGES {
                 self.last.pop_front();
             }
         }
@@ -88,19 +90,19 @@ impl Record {
 
     fn view(&self, service: &str) -> AvailabilityView {
         let seconds = |ms: u64| ms as f64 / 1000.0;
-        let each = |ms: u64| (self.outages > 0).then(|| seconds(ms) / self.outages as f64);
+        let per_outage = |ms: u64| (self.outages > 0).then(|| seconds(ms) / self.outages as f64);
         let observed_ms = self.up_ms + self.down_ms;
-        let time = |ms: u64| crate::rpc::timestamp(ms);
+
         let outage = |outage: &Outage| OutageView {
-            from: time(outage.from_ms),
-            until: outage.until_ms.map(time),
+            from: rfc3339(outage.from_ms),
+            until: outage.until_ms.map(rfc3339),
         };
         AvailabilityView {
             service: service.to_owned(),
             available: !self.is_down(),
             availability: (observed_ms > 0).then(|| self.up_ms as f64 / observed_ms as f64),
-            mtbf_seconds: each(self.up_ms),
-            mttr_seconds: each(self.down_ms),
+            mtbf_seconds: per_outage(self.up_ms),
+            mttr_seconds: per_outage(self.down_ms),
             observed_seconds: seconds(observed_ms),
             outages: self.outages,
             last_outages: self.last.iter().rev().map(outage).collect(),
@@ -112,12 +114,12 @@ impl Record {
 #[derive(Clone)]
 pub(crate) struct Availability {
     records: Arc<Mutex<BTreeMap<String, Record>>>,
-    /// Where they outlive this process.
+    /// The file that persists the records across restarts.
     file: Option<PathBuf>,
 }
 
 impl Availability {
-    /// Goes on with what is kept in `directory`, or begins anew. Without a directory nothing is kept.
+    /// Loads the records from `directory`. With an empty path, they are not persisted.
     pub(crate) fn open(directory: &Path) -> Self {
         let has_directory = !directory.as_os_str().is_empty();
         let file = has_directory.then(|| directory.join("availability.json"));
@@ -132,52 +134,52 @@ impl Availability {
         Self { records: Arc::new(Mutex::new(records.unwrap_or_default())), file }
     }
 
-    /// Looks at all services until `stop`.
+    /// Samples all upstreams until `stop` is cancelled.
     pub(crate) async fn run(self, gateway: Gateway, clock: Clock, stop: CancellationToken) {
-        let mut every = tokio::time::interval(EVERY);
-        every.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        let mut interval = tokio::time::interval(SAMPLE_INTERVAL);
+        interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut saved_ms = clock.unix_ms();
         loop {
             tokio::select! {
                 () = stop.cancelled() => return self.save().await,
-                _ = every.tick() => (),
+                _ = interval.tick() => (),
             }
             let now_ms = clock.unix_ms();
-            if self.look(&gateway, now_ms) || saved_ms + SAVE_EVERY_MS <= now_ms {
+            if self.sample(&gateway, now_ms) || now_ms >= saved_ms + SAVE_INTERVAL_MS {
                 saved_ms = now_ms;
                 self.save().await;
             }
         }
     }
 
-    /// For `/v1/availability`, by name.
+    /// Returns the statistics for `/v1/availability`, sorted by service name.
     pub(crate) fn view(&self) -> Vec<AvailabilityView> {
         self.lock().iter().map(|(service, record)| record.view(service)).collect()
     }
 
-    /// Whether the state of some service changed.
-    fn look(&self, gateway: &Gateway, now_ms: u64) -> bool {
-        let is_partial = gateway.shared.table.load().is_partial;
+    /// Samples every upstream. Returns true if the state of any changed.
+    fn sample(&self, gateway: &Gateway, now_ms: u64) -> bool {
+        let is_loading = gateway.shared.table.load().is_loading;
         let mut records = self.lock();
         let mut changed = false;
-        if !is_partial {
+        if !is_loading {
             let is_present = |name: &str| gateway.upstreams().get(name).is_some();
             changed |= sample_absent(&mut records, is_present, now_ms);
         }
         for upstream in gateway.upstreams().all() {
-            let (has_endpoints, is_up) = upstream.is_available();
-            // Before the coordinator has answered nobody knows whether it has any.
-            if is_partial && !has_endpoints {
+            let is_up = upstream.is_available();
+            // Its endpoints are unknown until the coordinator has responded.
+            if is_loading && is_up.is_none() {
                 continue;
             }
-            let known = records.contains_key(upstream.name());
-            // Of a service that never had an endpoint there is nothing to tell.
-            if has_endpoints || known {
+            let has_record = records.contains_key(upstream.name());
+            // A service that has never had an endpoint gets no record.
+            if is_up.is_some() || has_record {
                 let record = records.entry(upstream.name().to_owned()).or_default();
-                changed |= record.look(is_up, now_ms);
+                changed |= record.sample(is_up == Some(true), now_ms);
             }
         }
-        while records.len() > SERVICES {
+        while records.len() > MAX_RECORDS {
             let oldest = records.iter().min_by_key(|(_, record)| record.last_available_ms());
             let Some(name) = oldest.map(|(name, _)| name.clone()) else { break };
             records.remove(&name);
@@ -205,12 +207,12 @@ fn sample_absent(
     now_ms: u64,
 ) -> bool {
     let before = records.len();
-    records.retain(|name, _| is_present(name) || owner_of(name).is_none());
+    records.retain(|name, _| is_present(name) || route_of_upstream(name).is_none());
     let mut changed = records.len() != before;
     // This gateway is running, whether or not it is registered.
     let absent = records.iter_mut().filter(|(name, _)| !is_present(name) && *name != "gateway");
     for (_, record) in absent {
-        changed |= record.look(false, now_ms);
+        changed |= record.sample(false, now_ms);
     }
     changed
 }
@@ -221,22 +223,22 @@ mod tests {
 
     const START_MS: u64 = 1_700_000_000_000;
 
-    /// So many seconds, up or down.
-    fn record(spans: &[(bool, u64)]) -> Record {
+    /// Builds a record from periods, each given as its state and its length in seconds.
+    fn record(periods: &[(bool, u64)]) -> Record {
         let (mut record, mut now_ms) =
             (Record { seen_ms: START_MS, ..Record::default() }, START_MS);
-        for (is_up, seconds) in spans {
-            record.look(*is_up, now_ms);
+        for (is_up, seconds) in periods {
+            record.sample(*is_up, now_ms);
             for _ in 0..*seconds {
                 now_ms += 1_000;
-                record.look(*is_up, now_ms);
+                record.sample(*is_up, now_ms);
             }
         }
         record
     }
 
     #[test]
-    fn times_between_and_to_repair_follow_from_the_outages() {
+    fn mtbf_and_mttr_follow_from_outages() {
         let view = record(&[(true, 90), (false, 4), (true, 100), (false, 6)]).view("shop");
         assert_eq!((view.outages, view.available), (2, false));
         assert_eq!((view.mtbf_seconds, view.mttr_seconds), (Some(95.0), Some(5.0)));
@@ -257,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_that_never_failed_has_no_times() {
+    fn service_without_outage_has_no_mtbf_or_mttr() {
         let view = record(&[(true, 10)]).view("shop");
         assert_eq!(
             (view.availability, view.mtbf_seconds, view.mttr_seconds),
@@ -266,18 +268,18 @@ mod tests {
     }
 
     #[test]
-    fn what_nobody_saw_counts_for_nothing() {
+    fn gap_between_samples_is_not_counted() {
         let mut record = record(&[(true, 10)]);
-        record.look(true, START_MS + 3_600_000);
+        record.sample(true, START_MS + 3_600_000);
         assert_eq!(record.up_ms, 10_000);
-        record.look(true, START_MS + 3_601_000);
+        record.sample(true, START_MS + 3_601_000);
         assert_eq!(record.up_ms, 11_000);
     }
 
     #[test]
-    fn only_the_last_outages_are_kept_and_all_are_counted() {
-        let spans: Vec<_> = (0..300).map(|span| (span % 2 == 1, 1)).collect();
-        let record = record(&spans);
-        assert_eq!((record.outages, record.last.len()), (150, OUTAGES));
+    fn old_outages_are_dropped_but_still_counted() {
+        let periods: Vec<_> = (0..300).map(|span| (span % 2 == 1, 1)).collect();
+        let record = record(&periods);
+        assert_eq!((record.outages, record.last.len()), (150, MAX_OUTAGES));
     }
 }

@@ -7,8 +7,7 @@ use chassis::browser::{Checked, Rules, Scope};
 use http::header::{ACCESS_CONTROL_ALLOW_ORIGIN, ORIGIN};
 use http::request::Parts;
 
-use crate::routing::table::{Route, SERVICES};
-use crate::ui;
+use crate::routing::table::{DASHBOARD, Route, SERVICES};
 
 /// The paths for which a service has its own list of origins, with the setting. The gateway forwards
 /// cross-origin requests to them unmarked, and the service decides.
@@ -20,17 +19,18 @@ const DELEGATED: [(&str, &str); 5] = [
     ("/coordinator/version", "access.origins"),
 ];
 
+/// Returns the gateway's additions to the `[browser]` settings.
 pub(crate) fn rules() -> Rules {
     let scope = |(path, setting)| Scope { path, origins: vec!["*".to_owned()], setting };
     let mut rules = Rules::default();
     rules.scopes = DELEGATED.map(scope).into();
-    rules.pages = &[ui::ROOT];
+    rules.pages = &[DASHBOARD];
     rules.mounts = &["/coordinator", "/broker", "/replica"];
     rules.exempt_route = Some("/{*path}");
     rules
 }
 
-/// If a user's route leads to one of our services, reports the host name or origin that the route allows.
+/// If a user route leads to a Quartet service, reports the host name or origin that the route allows.
 pub(crate) fn mark(route: &Route, upstream: &str, head: &mut Parts) {
     if !SERVICES.contains(&upstream) {
         return;

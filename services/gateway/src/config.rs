@@ -1,137 +1,129 @@
 //! Gateway settings: `deploy/config/gateway.toml`, then `QUARTET_*` variables, then flags.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::time::Duration;
 
-use api::gateway::BreakerSpec;
 use chassis::auth::Rule;
 use chassis::config::Auth;
 use chassis::{Base, ServiceConfig, StartError};
+use client::Trust;
 use resilience::{breaker, budget};
 use serde::{Deserialize, Serialize};
 
-use crate::discovery::Fixed;
-use crate::message::trusted_proxies::Proxies;
+use crate::access_log;
+use crate::message::trusted_proxies::TrustedProxies;
+use crate::routing::routes_file::{FileContents, RoutesFile};
 use crate::upstream::pool::PoolConfig;
+use crate::upstream::static_endpoints::{Endpoints, StaticEndpoints};
 
-/// Every field has a default, so an empty file is a working gateway.
+/// The gateway's settings. Every field has a default, so an empty file is valid.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
     #[serde(flatten)]
     pub base: Base,
-    /// Endpoints by hand, by service: used besides those that register themselves.
+    /// Static endpoints by service, used in addition to registered instances.
     pub upstreams: BTreeMap<String, Endpoints>,
-    /// A file with further routes and endpoints, which may change while the gateway runs; empty: none.
+    /// File with additional routes and endpoints, reloaded when it changes. Empty: no file.
     pub routes_file: String,
-    /// Addresses and networks, such as `10.0.0.0/8`, of proxies in front of this gateway: what they say of
-    /// their clients in `X-Forwarded-*` counts.
+    /// Addresses and networks, such as `10.0.0.0/8`, of downstream proxies whose `X-Forwarded-*`
+    /// headers are trusted.
     pub trusted_proxies: Vec<String>,
-    /// Who may do what with the gateway itself. What it passes on is judged by the service that gets it.
+    /// Authentication and authorization for the gateway's own API. Proxied requests are authorized
+    /// by their upstream.
     pub auth: Auth,
     /// File with the token with which the gateway stores asynchronous calls in the broker and encrypts
     /// their callers' credentials. Empty: the gateway sends no token.
     pub service_token_file: String,
-    /// Connections to each endpoint.
+    /// Connection pool of each endpoint.
     pub pool: Pool,
-    /// When an endpoint gets no more calls, and for how long.
+    /// Circuit breaker of each endpoint.
     pub breaker: Breaker,
-    /// How much extra load retries may make.
+    /// Limit on the additional load that retries may cause.
     pub retry_budget: RetryBudget,
-    /// Answers of asynchronous calls that are sent to whoever wants them.
+    /// Callbacks that deliver the results of asynchronous calls.
     pub callbacks: Callbacks,
-    /// One line for each request.
+    /// The access log.
     pub access_log: AccessLog,
-    /// Where Jaeger shows traces, for links of the dashboard; empty: no links.
+    /// Base URL of the Jaeger UI, for trace links in the dashboard. Empty: no links.
     pub jaeger_url: String,
-    /// Longest pause inside a response; event streams of ours send something every 15 s.
+    /// Idle timeout of a response body. Quartet's event streams send a keepalive every 15 s.
     pub idle_timeout_seconds: u64,
-    /// Requests to one service that may wait for their answers; the next one is answered 503 `overloaded`, so
-    /// that a service that hangs leaves room for the others. Long polls do not count, and no answer does once
-    /// it has begun.
+    /// Maximum number of requests per service that await response headers. Further requests get 503
+    /// `overloaded`, so that a hanging service cannot starve the others. Long polls do not count.
     pub max_in_flight_per_service: usize,
 }
 
-/// The endpoints of one service.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Endpoints {
-    /// `http://host:port` or `https://host:port`, one or more.
-    pub endpoints: Vec<String>,
-    /// `host:port` or `https://host:port` of a name whose addresses are endpoints, all of them; empty:
-    /// none.
-    pub dns: String,
-    /// What they speak: `http1`, or `http2` for gRPC.
-    pub protocol: api::gateway::Protocol,
-    /// Where each says whether it is well, such as `/healthz`; empty: nobody asks.
-    pub health_path: String,
-}
-
-/// Connections to one endpoint.
+/// Settings of each endpoint's connection pool.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Pool {
-    /// Most that are in use at once; one carries one request.
+    /// Maximum number of connections in use. Each carries one request.
     pub max_connections: usize,
-    /// Most that are kept for later.
+    /// Maximum number of idle connections.
     pub max_idle: usize,
-    /// So many are kept open, in use or not: the first requests after a pause need not wait for one.
+    /// Number of connections that are kept open, in use or not, so that requests after an idle
+    /// period need not connect.
     pub min_open: usize,
-    /// Requests that may wait for one; the next is answered 503 `overloaded`.
+    /// Maximum number of requests that wait for a connection. Further requests get 503
+    /// `overloaded`.
     pub max_waiting: usize,
-    /// How long they wait.
+    /// Maximum time that a request waits for a connection.
     pub wait_ms: u64,
-    /// How long an unused one is kept: less than upstreams do, or requests meet a closing one.
+    /// Time after which an idle connection is closed. Keep it below the upstream's idle timeout, or
+    /// requests will race with the upstream's close.
     pub idle_timeout_ms: u64,
-    /// How old one becomes, more or less: a name may mean another address by then.
+    /// Maximum age of a connection, with 20% jitter. Reconnecting picks up DNS changes.
     pub max_age_seconds: u64,
-    /// How long connecting may take, with the agreement on TLS.
+    /// Connect timeout, including the TLS handshake.
     pub connect_timeout_ms: u64,
-    /// File with certificates of further authorities that endpoints on `https` may have theirs from, in
-    /// PEM; empty: those of the system only.
+    /// PEM file with additional CA certificates for `https` endpoints. Empty: only the system's
+    /// CAs.
     pub ca_file: String,
 }
 
-/// The breaker of each endpoint.
+/// Settings of each endpoint's circuit breaker.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Breaker {
-    /// This many failures in a row open it.
+    /// Number of consecutive failures that opens the breaker.
     pub consecutive_failures: u32,
-    /// This share of failures within ten seconds opens it, in percent.
+    /// Percentage of failures within 10 seconds that opens the breaker.
     pub failure_percent: u32,
-    /// No share opens it with fewer calls than this.
+    /// Minimum number of requests before the percentages apply.
     pub min_volume: u32,
-    /// An answer that takes longer to begin is slow.
+    /// A response counts as slow if its headers take longer than this.
     pub slow_after_ms: u64,
-    /// This share of slow answers within ten seconds opens it, too, in percent; 0: they do not matter.
+    /// Percentage of slow responses within 10 seconds that opens the breaker. 0 disables this rule.
     pub slow_percent: u32,
-    /// How long it stays open at first; each further time twice as long.
+    /// Initial open duration. It doubles each time the breaker opens again.
     pub open_min_ms: u64,
-    /// The longest it stays open.
+    /// Maximum open duration.
     pub open_max_ms: u64,
-    /// How long the way back to all calls takes.
+    /// Duration of the slow start after the breaker closes.
     pub ramp_ms: u64,
 }
 
-/// Where answers may be sent.
+/// Settings for callbacks of asynchronous calls.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Callbacks {
-    /// Whether private, link-local and other addresses within the site may be called. Loopback may while
-    /// this gateway listens on loopback itself.
+    /// Allow callbacks to private, link-local and other internal addresses, which disables SSRF
+    /// protection. Loopback is always allowed if the gateway itself listens on loopback.
     pub allow_private: bool,
-    /// File with certificates of further authorities, in PEM; empty: those of the system only.
+    /// PEM file with additional CA certificates. Empty: only the system's CAs.
     pub ca_file: String,
 }
 
-/// Who asked for what, and how it went.
+/// Settings of the access log.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct AccessLog {
-    /// Where lines of JSON go; `-`: standard output; empty: nowhere.
+    /// Path of the log file, or `-` for standard output. Empty: no access log.
     pub file: String,
-    /// Share of requests that are written, 0 to 1. Those answered 500 or above always are.
+    /// Fraction of requests that are logged, 0 to 1. Responses with status 500 or above are always
+    /// logged.
     pub sample_ratio: f64,
 }
 
@@ -145,16 +137,16 @@ impl Default for AccessLog {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct RetryBudget {
-    /// Retries for every hundred requests.
+    /// Retries allowed per 100 requests.
     pub percent: u32,
-    /// Retries that are always free in each second.
+    /// Retries allowed per second regardless of the request rate.
     pub floor_per_second: u32,
 }
 
 impl Default for Config {
     fn default() -> Self {
         let mut base = Base::new("gateway", 8080, 8081);
-        // Those that wait for one endpoint leave it connections for other requests.
+        // Below `pool.max_connections`, so that long polls leave connections for other requests.
         base.limits.max_waiting = 2048;
         // A gateway runs with less memory than the services that store data.
         base.limits.max_buffered_bytes = 96 * 1024 * 1024;
@@ -216,7 +208,7 @@ impl Default for RetryBudget {
 
 impl ServiceConfig for Config {
     const SERVICE: &'static str = "gateway";
-    const RULES: &'static [Rule] = crate::handlers::RULES;
+    const RULES: &'static [Rule] = crate::authz::RULES;
     const WRITES_IN_BURSTS: bool = true;
     const STATEFUL: bool = false;
 
@@ -240,15 +232,22 @@ impl ServiceConfig for Config {
     }
 
     fn check_files(&self) -> Result<(), StartError> {
-        crate::start::check_files(self)
+        trust("pool.ca_file", &self.pool.ca_file)?;
+        access_log::check_writable(&self.access_log.file)?;
+        if !self.routes_file.is_empty() {
+            open_routes_file(&self.routes_file)?;
+        }
+        trust("callbacks.ca_file", &self.callbacks.ca_file)?;
+        chassis::bearer("service_token_file", &self.service_token_file).map(drop)
     }
 
     fn validate(&self) -> Result<(), String> {
         for (service, endpoints) in &self.upstreams {
             service.parse::<api::gateway::Name>().map_err(|error| format!("upstreams: {error}"))?;
-            Fixed::of(endpoints).map_err(|error| format!("upstreams.{service}.{error}"))?;
+            StaticEndpoints::parse(endpoints)
+                .map_err(|error| format!("upstreams.{service}.{error}"))?;
         }
-        Proxies::of(&self.trusted_proxies).map_err(|error| error.to_string())?;
+        TrustedProxies::parse(&self.trusted_proxies).map_err(|error| error.to_string())?;
         if !(0.0..=1.0).contains(&self.access_log.sample_ratio) {
             return Err("access_log.sample_ratio must be between 0 and 1".to_owned());
         }
@@ -299,30 +298,6 @@ impl Breaker {
     }
 }
 
-/// What a route says of its breakers, over the settings of all.
-pub(crate) fn with_policy(settings: breaker::Config, policy: BreakerSpec) -> breaker::Config {
-    let time = |ms: Option<u64>, or| ms.map_or(or, Duration::from_millis);
-    let share = |percent: Option<u32>, or| percent.map_or(or, |percent| percent.saturating_mul(10));
-    let open_max = time(policy.open_max_ms, settings.open_max);
-    // What the route says counts more than what all have.
-    let open_min = match policy.open_min_ms {
-        Some(ms) => Duration::from_millis(ms),
-        None if policy.open_max_ms.is_some() => settings.open_min.min(open_max),
-        None => settings.open_min,
-    };
-    breaker::Config {
-        consecutive_failures: policy.consecutive_failures.unwrap_or(settings.consecutive_failures),
-        failure_permille: share(policy.failure_percent, settings.failure_permille),
-        min_volume: policy.min_volume.unwrap_or(settings.min_volume),
-        slow_after: time(policy.slow_after_ms, settings.slow_after),
-        slow_permille: share(policy.slow_percent, settings.slow_permille),
-        open_min,
-        open_max: open_max.max(open_min),
-        ramp: time(policy.ramp_ms, settings.ramp),
-        ..settings
-    }
-}
-
 impl RetryBudget {
     pub(crate) fn settings(&self) -> budget::Config {
         budget::Config {
@@ -332,35 +307,37 @@ impl RetryBudget {
     }
 }
 
+/// Loads the system's CAs, plus those in `file` unless it is empty. `key` names the setting in
+/// errors.
+pub(crate) fn trust(key: &'static str, file: &str) -> Result<Trust, StartError> {
+    if file.is_empty() {
+        return Ok(Trust::default());
+    }
+    Trust::with_file(Path::new(file)).map_err(|error| StartError::with_source(key, error))
+}
+
+pub(crate) fn open_routes_file(name: &str) -> Result<(RoutesFile, FileContents), StartError> {
+    RoutesFile::open(Path::new(name))
+        .map_err(|error| StartError::with_source(format!("routes_file: `{name}`"), error))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn the_deployed_file_says_what_the_defaults_are() {
+    fn deployed_file_matches_defaults() {
         let file = include_str!("../../../deploy/config/gateway.toml");
         chassis::testing::assert_default_file::<Config>(file);
     }
 
     #[test]
-    fn the_defaults_are_valid() {
+    fn defaults_are_valid() {
         assert_eq!(Config::default().validate(), Ok(()));
     }
 
     #[test]
-    fn a_bound_of_a_route_moves_the_other_one() {
-        let settings = Breaker::default().settings();
-        let open = |policy: &str| {
-            let config = with_policy(settings, serde_json::from_str(policy).unwrap());
-            (config.open_min.as_millis(), config.open_max.as_millis())
-        };
-        assert_eq!(open("{}"), (1_000, 2_500));
-        assert_eq!(open(r#"{"open_max_ms":100}"#), (100, 100));
-        assert_eq!(open(r#"{"open_min_ms":9000}"#), (9_000, 9_000));
-    }
-
-    #[test]
-    fn a_wrong_endpoint_is_named() {
+    fn invalid_endpoint_error_names_upstream() {
         let mut config = Config::default();
         let endpoints = vec!["127.0.0.1:7070".to_owned()];
         config.upstreams.insert("broker".into(), Endpoints { endpoints, ..Endpoints::default() });

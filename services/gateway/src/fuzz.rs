@@ -1,4 +1,4 @@
-//! Every parser of the gateway, given anything.
+//! Fuzz targets for the gateway's parsers.
 
 use std::collections::BTreeMap;
 
@@ -9,16 +9,16 @@ use serde_json::Value;
 use sim::given_anything;
 
 use crate::limits::route_limits::priority;
-use crate::message::headers::{Client, Pseudonym, strip_hop_by_hop, to_upstream, upgrade_of};
-use crate::message::target::{judge, normal, unambiguous};
+use crate::message::headers::{Downstream, Pseudonym, strip_hop_by_hop, to_upstream, upgrade_of};
+use crate::message::target::{check_route_path, normalize_path, validate};
 use crate::rpc::template::Template;
-use crate::upstream::address::{address_of, name_of};
+use crate::upstream::address::{parse_dns_name, parse_url};
 
 const PATH: &[&str] =
     &["/", "a", "..", ".", "%2e", "%2E", "%2f", "%5c", "%00", "\\", "?", "%", "%zz", "%2", "%65"];
 const HOST_PARTS: &[&str] =
     &["a", ".", ":", "80", "@", "[", "::1", "]", "-", "http://", "https://", "/", "0", "é"];
-const FIELDS: &[&str] = &[
+const HEADERS: &[&str] = &[
     "connection:",
     "te:",
     "via:",
@@ -42,28 +42,29 @@ const TEMPLATE: &[&str] = &["/", "{a}", "{", "}", "a", ".", "..", "%2e", "?", "#
 const PRIORITY: &[&str] = &["u=", "0", "7", "9", "-", ",", " ", "i", "=", ";"];
 
 given_anything! {
-    a_path_that_passes_is_the_same_for_a_server_that_resolves_it: path, PATH;
-    a_host_that_passes_names_nobody_besides: host, HOST_PARTS;
-    an_endpoint_is_read_as_it_is_shown: endpoint, HOST_PARTS;
-    nothing_of_a_connection_gets_through: hop_by_hop, FIELDS;
-    a_file_is_read_or_refused: file, FILE;
-    data_stays_where_a_methods_path_has_it: template, TEMPLATE;
-    every_priority_is_one: urgency, PRIORITY;
+    accepted_path_is_unchanged_by_resolution: path, PATH;
+    accepted_host_has_no_userinfo_or_path: host, HOST_PARTS;
+    endpoint_address_round_trips: endpoint, HOST_PARTS;
+    hop_by_hop_headers_never_reach_upstream: hop_by_hop, HEADERS;
+    routes_file_parser_never_panics: file, FILE;
+    template_data_stays_in_its_segment: template, TEMPLATE;
+    priority_parser_never_panics: urgency, PRIORITY;
 }
 
 fn path(path: &str) {
     let Ok(request) = Request::get(format!("/{path}")).header(HOST, "a").body(()) else { return };
     let (head, ()) = request.into_parts();
-    if judge(&head).is_ok()
-        && let Ok(path) = normal(head.uri.path())
-        && unambiguous(&path).is_ok()
+    if validate(&head).is_ok()
+        && let Ok(path) = normalize_path(head.uri.path())
+        && check_route_path(&path).is_ok()
     {
         assert_eq!(segments(&path, true), segments(&path, false));
-        assert_eq!(normal(&path).as_deref(), Ok(&*path));
+        assert_eq!(normalize_path(&path).as_deref(), Ok(&*path));
     }
 }
 
-/// The segments that a server sees that decodes a path and then resolves it; or only decodes it.
+/// Returns the segments of a path as a server sees them after decoding dots and, if `resolves` is
+/// set, resolving dot segments.
 fn segments(path: &str, resolves: bool) -> Vec<String> {
     let plain = path.replace("%2e", ".").replace("%2E", ".");
     let mut segments = Vec::new();
@@ -83,21 +84,21 @@ fn host(host: &str) {
     *request.version_mut() = Version::HTTP_11;
     request.headers_mut().insert(HOST, value);
     let (head, ()) = request.into_parts();
-    if let Ok(target) = judge(&head) {
-        let named = target.host.unwrap();
-        assert!(!named.is_empty() && !named.contains(['@', '/']), "{named}");
+    if let Ok(target) = validate(&head) {
+        let host_name = target.host.unwrap();
+        assert!(!host_name.is_empty() && !host_name.contains(['@', '/']), "{host_name}");
     }
 }
 
 fn endpoint(url: &str) {
-    let Ok(address) = address_of(url) else { return };
-    let again = address_of(&address.to_string());
-    assert_eq!(again.as_ref(), Ok(&address));
+    let Ok(address) = parse_url(url) else { return };
+    let reparsed = parse_url(&address.to_string());
+    assert_eq!(reparsed.as_ref(), Ok(&address));
     let name = address.to_string();
-    assert_eq!(name_of(name.strip_prefix("http://").unwrap_or(&name)), again);
+    assert_eq!(parse_dns_name(name.strip_prefix("http://").unwrap_or(&name)), reparsed);
 }
 
-/// Headers, one a line, as what a gateway passes on.
+/// The input has one header per line.
 fn hop_by_hop(lines: &str) {
     let mut headers = HeaderMap::new();
     for (name, value) in lines.lines().filter_map(|line| line.split_once(':')) {
@@ -106,12 +107,12 @@ fn hop_by_hop(lines: &str) {
         }
     }
     let _ = upgrade_of(&headers);
-    let us = Pseudonym::new("gw", 7);
-    let mut passed = headers.clone();
-    to_upstream(&mut passed, &Client::default(), &us, Version::HTTP_11);
-    assert!(!passed.contains_key(CONNECTION));
-    assert!(passed.get(TE).is_none_or(|te| te == "trailers"));
-    assert!(passed.contains_key(VIA) && us.is_in(&passed));
+    let pseudonym = Pseudonym::new("gw", 7);
+    let mut forwarded = headers.clone();
+    to_upstream(&mut forwarded, &Downstream::default(), &pseudonym, Version::HTTP_11);
+    assert!(!forwarded.contains_key(CONNECTION));
+    assert!(forwarded.get(TE).is_none_or(|te| te == "trailers"));
+    assert!(forwarded.contains_key(VIA) && pseudonym.is_in(&forwarded));
     strip_hop_by_hop(&mut headers);
     let once = headers.clone();
     strip_hop_by_hop(&mut headers);
@@ -119,21 +120,21 @@ fn hop_by_hop(lines: &str) {
 }
 
 fn file(text: &str) {
-    let _ = crate::routing::routes_file::read(text);
+    let _ = crate::routing::routes_file::load(text);
 }
 
-/// The path of a method, and on the second line the data that it is filled with.
+/// The input is a method's path template, followed by a line with the value of its fields.
 fn template(text: &str) {
     let (path, value) = text.split_once('\n').unwrap_or((text, "x"));
     let Ok(template) = Template::parse(path) else { return };
     let fields = template.fields().map(|field| (field.to_owned(), Value::from(value)));
     let Ok(filled) = template.fill(&fields.collect::<BTreeMap<_, _>>()) else { return };
     let Ok(target) = filled.parse::<PathAndQuery>() else {
-        // Only because it is longer than any target.
+        // The only acceptable reason is the length limit of a URI.
         return assert!(filled.len() + 1 >= usize::from(u16::MAX), "{filled}");
     };
     assert_eq!((target.path(), target.query()), (filled.as_str(), None));
-    // Data adds no segment.
+    // Data must not add a segment.
     assert_eq!(filled.split('/').count(), path.split('/').count(), "{filled}");
 }
 

@@ -1,4 +1,4 @@
-//! What every request shares: routes, upstreams and how to call them.
+//! The state that all requests share, and the entry point for sending a request upstream.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -17,67 +17,69 @@ use resilience::{Clock, SystemClock};
 use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
-use crate::call::mirror::{Copied, Mirrors};
+use crate::call::mirror::{MirroredRequest, Mirrors};
 use crate::call::timeouts::Timeouts;
 use crate::call::{Call, CallError, Plan, Upgrade, call};
 use crate::message::body::{BoxBody, full};
 use crate::message::headers::Pseudonym;
-use crate::message::request_body::Content;
-use crate::message::trusted_proxies::Proxies;
+use crate::message::request_body::RequestBody;
+use crate::message::trusted_proxies::TrustedProxies;
 use crate::metrics::Metrics;
-use crate::routing::table::{Policy, SERVICE_POLICY, SERVICES, Table};
+use crate::routing::table::{Policy, RouteTable, SERVICE_POLICY, SERVICES};
 use crate::spans::events::{Skipped, not_attempted};
 use crate::upstream::Upstreams;
 
 /// The time within which one of Quartet's services responds, unless the request is a long poll.
 const SERVICE_RESPONSE_TIME: Duration = Duration::from_secs(15);
 
-/// The gateway's parts. Clones share them.
+/// A handle to the shared state. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Gateway {
     pub(crate) shared: Arc<Shared>,
 }
 
+/// The components and settings that every request uses.
 pub(crate) struct Shared {
-    pub(crate) table: ArcSwap<Table>,
+    pub(crate) table: ArcSwap<RouteTable>,
     pub(crate) upstreams: Upstreams,
     pub(crate) metrics: Metrics,
-    pub(crate) idle: Duration,
-    /// No answer may take longer to begin.
-    longest: Duration,
-    pub(crate) us: Pseudonym,
-    /// Those in front of us.
-    pub(crate) proxies: Proxies,
-    /// Cancelled when the gateway shuts down: event streams end, their readers go elsewhere. To clone the
-    /// token itself takes a lock.
+    /// Idle timeout of response bodies and tunnels.
+    pub(crate) idle_timeout: Duration,
+    /// Upper limit for every route's timeout.
+    pub(crate) max_timeout: Duration,
+    pub(crate) pseudonym: Pseudonym,
+    pub(crate) proxies: TrustedProxies,
+    /// Cancelled when the gateway starts draining. Event streams then end, and their clients
+    /// reconnect elsewhere. The `Arc` avoids the lock that cloning the token takes.
     pub(crate) draining: Arc<CancellationToken>,
-    mirrors: Mirrors,
+    pub(crate) mirrors: Mirrors,
     pub(crate) access_log: Option<Arc<AccessLog>>,
 }
 
-/// A request on its way out: what it is and how it is to be served.
-pub(crate) struct Outbound {
+/// A request for an upstream, with the policy for sending it.
+pub(crate) struct OutboundRequest {
     pub upstream: String,
-    /// Path and query in origin form; header cleaned. Boxed: it goes through many hands.
+    /// The URI is in origin form, and the headers are sanitized. Boxed because it is moved often.
     pub head: Box<Parts>,
-    pub body: Content,
+    pub body: RequestBody,
     pub policy: Policy,
     /// The route sets `timeout_ms`, which then also limits the upload.
-    pub is_timed: bool,
+    pub has_route_timeout: bool,
     /// The client's own deadline.
     pub deadline: Option<std::time::Instant>,
     pub repeat: Repeat,
     pub upgrade: Option<Upgrade>,
-    /// Whether the upstream may hold its answer back until something happens.
-    pub waits: bool,
-    /// A call of gRPC, which may be a stream that says nothing for long, and for which no route sets a time.
-    pub is_open: bool,
-    /// The service that gets a copy.
+    /// The upstream may delay its response until an event occurs.
+    pub is_long_poll: bool,
+    /// A gRPC call on a route without a timeout. It may be a stream that stays idle for a long
+    /// time.
+    pub is_untimed_grpc: bool,
+    /// The service that receives a mirrored request.
     pub mirror: Option<String>,
 }
 
-impl Outbound {
-    /// A request that the gateway makes itself, whole as it is.
+impl OutboundRequest {
+    /// Wraps a request that the gateway originates, with its body in memory.
     pub(crate) fn own(service: &str, request: Request<Bytes>) -> Self {
         let (mut head, body) = request.into_parts();
         telemetry::trace::inject(&mut head.headers);
@@ -85,85 +87,64 @@ impl Outbound {
             upstream: service.to_owned(),
             repeat: Repeat::of(&head.method, &head.headers),
             head: Box::new(head),
-            body: Content::new(full(body)),
+            body: RequestBody::new(full(body)),
             policy: SERVICE_POLICY,
-            is_timed: false,
+            has_route_timeout: false,
             deadline: None,
             upgrade: None,
-            waits: false,
-            is_open: false,
+            is_long_poll: false,
+            is_untimed_grpc: false,
             mirror: None,
         }
     }
 }
 
 impl Gateway {
-    pub(crate) fn new(
-        upstreams: Upstreams,
-        metrics: Metrics,
-        (idle, longest): (Duration, Duration),
-        (us, proxies, draining): (Pseudonym, Proxies, Arc<CancellationToken>),
-        access_log: Option<Arc<AccessLog>>,
-    ) -> Self {
-        let (table, mirrors) = (ArcSwap::default(), Mirrors::default());
-        let shared = Shared {
-            table,
-            upstreams,
-            metrics,
-            idle,
-            longest,
-            us,
-            proxies,
-            draining,
-            mirrors,
-            access_log,
-        };
-        Self { shared: Arc::new(shared) }
-    }
-
     pub(crate) fn upstreams(&self) -> &Upstreams {
         &self.shared.upstreams
     }
 
     /// Sends a request to its upstream.
     ///
-    /// No `async fn`, and what is prepared is in a box: every future on the way has room for all that it
-    /// hands on.
+    /// This is not an `async fn`, and the prepared call is boxed, because every enclosing future
+    /// would otherwise reserve space for the whole request.
     pub(crate) fn send(
         &self,
-        outbound: Outbound,
+        outbound: OutboundRequest,
     ) -> impl Future<Output = Result<Response<BoxBody>, CallError>> + use<'_> {
-        let began = SystemClock.now();
-        let prepared = self.prepare(outbound, began);
+        let start = SystemClock.now();
+        let prepared = self.prepare(outbound, start);
         async move {
-            let (prepared, copy) = prepared?;
-            let (service, waits) = (Arc::clone(&prepared.upstream), prepared.plan.waits);
-            let measured = self.shared.metrics.call(service.name(), &service.calls, began);
-            let calling = pin!(call(prepared, &self.shared.metrics));
-            let answered = match waits {
-                false => calling.await,
+            let (prepared, mirrored) = prepared?;
+            let (service, is_long_poll) =
+                (Arc::clone(&prepared.upstream), prepared.plan.is_long_poll);
+            let timer = self.shared.metrics.time_call(service.name(), &service.calls, start);
+            let future = pin!(call(prepared, &self.shared.metrics));
+            let result = match is_long_poll {
+                false => future.await,
                 true => tokio::select! {
-                    answered = noted(calling) => answered,
-                    // Nothing may come for a minute; its caller is better served by another gateway.
+                    result = noted(future) => result,
+                    // A long poll could delay the shutdown by a minute. Its client should use
+                    // another gateway.
                     () = self.shared.draining.cancelled() => {
                         Err(CallError::Draining { service: service.name().to_owned() })
                     }
                 },
             };
-            measured.ended(answered.as_ref().ok().map(Response::status));
-            if let Some(copy) = copy {
-                self.shared.mirrors.send(*copy, self);
+            timer.ended(result.as_ref().ok().map(Response::status));
+            if let Some(mirrored) = mirrored {
+                self.shared.mirrors.send(*mirrored, self.upstreams(), &self.shared.metrics);
             }
-            answered
+            result
         }
     }
 
-    /// The call, and a copy of it if somebody gets one.
+    /// Builds the call, and the mirrored request if the route has a mirror.
     fn prepare(
         &self,
-        outbound: Outbound,
+        outbound: OutboundRequest,
         now: std::time::Instant,
-    ) -> Result<(Box<Call>, Option<Box<Copied>>), CallError> {
+    ) -> Result<(Box<Call>, Option<Box<MirroredRequest>>), CallError> {
         let Some(upstream) = self.shared.upstreams.get(&outbound.upstream) else {
             not_attempted(&outbound.upstream, Skipped::NoEndpoint);
             return Err(CallError::NoEndpoint { service: outbound.upstream });
@@ -171,57 +152,60 @@ impl Gateway {
         let plan = self.plan(&outbound, now);
         let call = Call::new(upstream, outbound.head, outbound.body, plan);
         let call = Box::new(Call { upgrade: outbound.upgrade, ..call });
-        let copy = outbound.mirror.map(|service| Box::new(Copied::new(service, &call)));
-        Ok((call, copy))
+        let mirrored =
+            outbound.mirror.map(|service| Box::new(MirroredRequest::new(service, &call)));
+        Ok((call, mirrored))
     }
 
-    fn timeouts(&self, outbound: &Outbound, now: std::time::Instant) -> Timeouts {
+    fn timeouts(&self, outbound: &OutboundRequest, now: std::time::Instant) -> Timeouts {
         let client =
             outbound.deadline.map(|at| Deadline::after(now, at.saturating_duration_since(now)));
-        let ours = match outbound.is_open {
-            true => self.shared.idle,
-            false => outbound.policy.timeout.min(self.shared.longest),
+        let route_timeout = match outbound.is_untimed_grpc {
+            true => self.shared.idle_timeout,
+            false => outbound.policy.timeout.min(self.shared.max_timeout),
         };
         // The deadline of a gRPC client replaces the gateway's timeout, even if it is longer.
-        let replaced = client.filter(|_| outbound.is_open);
+        let replaced = client.filter(|_| outbound.is_untimed_grpc);
         // The timeout of `SERVICE_POLICY` allows for long polls. Other requests take far less.
         let is_service =
             outbound.policy == SERVICE_POLICY && SERVICES.contains(&&*outbound.upstream);
-        let expected = if is_service { ours.min(SERVICE_RESPONSE_TIME) } else { ours };
+        let expected =
+            if is_service { route_timeout.min(SERVICE_RESPONSE_TIME) } else { route_timeout };
         Timeouts {
-            began: now,
-            total: replaced.map_or(ours, |client| client.remaining(now).unwrap_or_default()),
-            restarts: !outbound.is_timed
+            start: now,
+            total: replaced
+                .map_or(route_timeout, |client| client.remaining(now).unwrap_or_default()),
+            restarts: !outbound.has_route_timeout
                 && replaced.is_none()
                 && outbound.body.upload().is_incomplete,
             per_try: outbound.policy.per_try,
             client,
-            expected: (!outbound.waits).then_some(expected),
+            expected: (!outbound.is_long_poll).then_some(expected),
         }
     }
 
-    fn plan(&self, outbound: &Outbound, now: std::time::Instant) -> Plan {
+    fn plan(&self, outbound: &OutboundRequest, now: std::time::Instant) -> Plan {
         let (policy, timeouts) = (&outbound.policy, self.timeouts(outbound, now));
-        // A protocol change is never tried twice (U3).
+        // A protocol upgrade is never retried.
         let retries_max = if outbound.upgrade.is_some() { 0 } else { policy.retries };
         Plan {
             timeouts,
             retry: retry::Policy { retries_max, ..retry::Policy::default() },
             repeat: outbound.repeat,
-            outer_retries: field(&outbound.head.headers, api::headers::ATTEMPT).is_some(),
+            downstream_retries: field(&outbound.head.headers, api::headers::ATTEMPT).is_some(),
             strategy: policy.strategy,
             hedge: policy.hedge,
-            waits: outbound.waits,
-            tell_deadline: timeouts.client.is_some()
-                || !(outbound.is_open || wants_events(&outbound.head)),
-            idle: self.shared.idle,
+            is_long_poll: outbound.is_long_poll,
+            send_deadline: timeouts.client.is_some()
+                || !(outbound.is_untimed_grpc || accepts_event_stream(&outbound.head)),
+            idle_timeout: self.shared.idle_timeout,
             is_logged: self.shared.access_log.is_some(),
             draining: Arc::clone(&self.shared.draining),
         }
     }
 }
 
-fn wants_events(head: &Parts) -> bool {
+fn accepts_event_stream(head: &Parts) -> bool {
     let accept = head.headers.get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
     field(&head.headers, api::headers::LAST_EVENT_ID).is_some()
         || accept.is_some_and(|accept| accept.contains(api::headers::EVENT_STREAM))

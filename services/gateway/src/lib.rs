@@ -1,44 +1,66 @@
-//! The gateway: one entry point to every service, which retries what may be retried and keeps
-//! away from what is broken.
+//! The gateway: a reverse proxy and RPC endpoint in front of all services, with load balancing,
+//! retries and circuit breakers.
 //!
-//! A request that is not for the gateway itself is judged ([`target`]), routed ([`table`]),
-//! cleaned of what belongs to its connection ([`headers`]) and called ([`call`]): as many attempts
-//! ([`attempt`]) as are safe, each to the endpoint that looks best ([`upstream`]) over a pooled
-//! connection ([`pool`]). Its response streams back ([`relay`]), or becomes a tunnel ([`upgrade`]).
+//! # Modules
 //!
-//! **Invariant:** no body is gathered. What is kept of a request for a retry is at most 64 KiB.
-//! **Invariant:** a request that may have been carried out is never sent again, unless doing it
-//! twice is the same as doing it once.
-//! **Invariant:** a response that ends early for the gateway ends early for the client.
-//! **Invariant:** a breaker counts only failures that its endpoint caused ([`attribution`]).
-
-mod config;
-mod start;
-
-#[cfg(test)]
-mod fuzz;
+//! Each module imports only modules further down this list.
+//!
+//! - `start`: builds the components and spawns their tasks.
+//! - `handlers`: the gateway's own HTTP API.
+//! - `ui`: the web dashboard.
+//! - `rpc`: synchronous and asynchronous calls by method name.
+//! - `proxy`: validates, routes and forwards downstream requests.
+//! - `discovery`: keeps the upstreams and the route table up to date.
+//! - `availability`: uptime statistics of each upstream.
+//! - `gateway`: the state that all requests share.
+//! - `call`: the attempts of one upstream request, with retries, hedging and timeouts.
+//! - `config`: the settings.
+//! - `authz`: the role that each path requires.
+//! - `browser`: `Host` and `Origin` checks for browsers.
+//! - `access_log`: one line of JSON per request.
+//! - `routing`: the route table, and routes from the coordinator and the routes file.
+//! - `limits`: rate and concurrency limits of routes.
+//! - `upstream`: endpoints, load balancing, health checks and connection pools.
+//! - `spans`: names and attributes of trace spans.
+//! - `metrics`: Prometheus metrics.
+//! - `message`: HTTP headers, bodies and request validation.
+//! - `state_file`: atomic writes to the data directory.
+//! - `timestamp`: RFC 3339 formatting.
+//!
+//! A proxied request passes through `proxy::edge`, `routing::table`, `proxy::forward`, `call` and
+//! `upstream::pool`. Its response returns through `call::response_body`.
+//!
+//! # Invariants
+//!
+//! - Proxied bodies are streamed. At most 64 KiB of a request is buffered for retries.
+//! - A request that may have been executed is retried only if it is idempotent.
+//! - A response that is truncated upstream is also truncated downstream.
+//! - A circuit breaker counts only failures that its endpoint caused (`call::attribution`).
 
 mod access_log;
+mod authz;
+mod availability;
+mod browser;
+mod call;
+mod config;
+mod discovery;
+#[cfg(test)]
+mod fuzz;
 mod gateway;
 mod handlers;
-
-mod browser;
-
-mod call;
-
-mod availability;
-mod discovery;
-mod rpc;
-mod upstream;
-
-mod authz;
 mod limits;
 mod message;
 mod metrics;
 mod proxy;
 mod routing;
+mod rpc;
 mod spans;
+mod start;
+mod state_file;
+mod timestamp;
 mod ui;
+mod upstream;
 
-pub use config::{AccessLog, Breaker, Callbacks, Config, Endpoints, Pool, RetryBudget};
+pub use config::{AccessLog, Breaker, Callbacks, Config, Pool, RetryBudget};
 pub use start::{run, start};
+pub use upstream::static_endpoints::Endpoints;

@@ -1,4 +1,5 @@
-//! What the gateway counts. Labels are names of services and routes, which are few.
+//! The gateway's Prometheus metrics. Labels are service and route names, which have low
+//! cardinality.
 
 use std::time::Instant;
 
@@ -6,9 +7,6 @@ use api::problem::Code;
 use http::StatusCode;
 use resilience::{Clock, SystemClock};
 use telemetry::metrics::{Counter, Family, Histogram, Owner, Registry, SECONDS, SeriesCache};
-
-use crate::routing::table::Route;
-use crate::upstream::Upstream;
 
 /// Handles to the gateway's metrics. Cheap to clone.
 #[derive(Clone)]
@@ -21,31 +19,31 @@ pub(crate) struct Metrics {
     problems: Family<Counter>,
 }
 
-/// How a request can end: without an answer, with one of a class, or because its client has left.
+/// Values of the `outcome` label: no upstream response, a status class, or a client disconnect.
 const OUTCOMES: [&str; 7] = ["error", "1xx", "2xx", "3xx", "4xx", "5xx", "left"];
-const LEFT: usize = 6;
+const DISCONNECTED: usize = 6;
 
 /// The series of one upstream or route. They survive a change of its settings.
 #[derive(Debug, Default)]
-pub(crate) struct Calls {
+pub(crate) struct RequestSeries {
     owner: Owner,
-    /// By outcome.
+    /// Indexed like [`OUTCOMES`].
     durations: [SeriesCache<Histogram>; OUTCOMES.len()],
 }
 
-impl Calls {
+impl RequestSeries {
     /// Removes the series of a deleted upstream or route. Requests in flight cannot bring them back.
     pub(crate) fn retire(&self) {
         self.owner.retire();
     }
 }
 
-/// A request that is counted when this is dropped.
-pub(crate) struct Measured<'a> {
+/// Records the duration and outcome of a request when it is dropped.
+pub(crate) struct RequestTimer<'a> {
     family: &'a Family<Histogram>,
     name: &'a str,
-    known: &'a Calls,
-    began: Instant,
+    series: &'a RequestSeries,
+    start: Instant,
     outcome: usize,
 }
 
@@ -83,58 +81,62 @@ impl Metrics {
         }
     }
 
-    pub(crate) fn attempt_failed(&self, upstream: &Upstream) {
-        upstream.calls.owner.series(&self.failures, &[upstream.name()]).inc();
+    pub(crate) fn attempt_failed(&self, service: &str, series: &RequestSeries) {
+        series.owner.series(&self.failures, &[service]).inc();
     }
 
-    pub(crate) fn retried(&self, upstream: &Upstream) {
-        upstream.calls.owner.series(&self.retries, &[upstream.name()]).inc();
+    pub(crate) fn retried(&self, service: &str, series: &RequestSeries) {
+        series.owner.series(&self.retries, &[service]).inc();
     }
 
-    pub(crate) fn hedged(&self, upstream: &Upstream) {
-        upstream.calls.owner.series(&self.hedges, &[upstream.name()]).inc();
+    pub(crate) fn hedged(&self, service: &str, series: &RequestSeries) {
+        series.owner.series(&self.hedges, &[service]).inc();
     }
 
-    /// A request to a service.
-    pub(crate) fn call<'a>(
+    /// Starts timing a call to a service.
+    pub(crate) fn time_call<'a>(
         &'a self,
         service: &'a str,
-        known: &'a Calls,
-        began: Instant,
-    ) -> Measured<'a> {
-        Measured { family: &self.calls, name: service, known, began, outcome: LEFT }
+        series: &'a RequestSeries,
+        start: Instant,
+    ) -> RequestTimer<'a> {
+        RequestTimer { family: &self.calls, name: service, series, start, outcome: DISCONNECTED }
     }
 
-    /// A request that a route takes.
-    pub(crate) fn visit<'a>(&'a self, route: &'a str, known: &'a Calls) -> Measured<'a> {
-        let began = SystemClock.now();
-        Measured { family: &self.routes, name: route, known, began, outcome: LEFT }
+    /// Starts timing a request on a route.
+    pub(crate) fn time_route<'a>(
+        &'a self,
+        route: &'a str,
+        series: &'a RequestSeries,
+    ) -> RequestTimer<'a> {
+        let start = SystemClock.now();
+        RequestTimer { family: &self.routes, name: route, series, start, outcome: DISCONNECTED }
     }
 
-    /// A route's request is answered by the gateway.
-    pub(crate) fn refused(&self, route: &Route, code: Code) {
-        route.calls.owner.series(&self.problems, &[route.name(), code.as_str()]).inc();
+    /// Counts a local error reply on a route.
+    pub(crate) fn local_reply(&self, route: &str, series: &RequestSeries, code: Code) {
+        series.owner.series(&self.problems, &[route, code.as_str()]).inc();
     }
 }
 
-impl Measured<'_> {
-    /// `status`: of the answer, if there is one.
+impl RequestTimer<'_> {
+    /// Records the outcome. `status` is `None` if there was no upstream response.
     pub(crate) fn ended(mut self, status: Option<StatusCode>) {
         self.outcome = status.map_or(0, |status| usize::from(status.as_u16() / 100).min(5));
     }
 }
 
-impl Drop for Measured<'_> {
+impl Drop for RequestTimer<'_> {
     fn drop(&mut self) {
-        let Self { family, name, known, began, mut outcome } = *self;
+        let Self { family, name, series, start, mut outcome } = *self;
         // A closed connection drops the request from outside its trace context. Within the context, the
         // gateway has abandoned it, for example at its deadline, and the client receives an error.
-        if outcome == LEFT && telemetry::trace::current().is_some() {
+        if outcome == DISCONNECTED && telemetry::trace::current().is_some() {
             outcome = 0;
         }
-        let cache = &known.durations[outcome];
-        let series = known.owner.cached(cache, family, &[name, OUTCOMES[outcome]]);
-        let took = SystemClock.now().saturating_duration_since(began);
-        series.observe(took.as_secs_f64());
+        let cache = &series.durations[outcome];
+        let histogram = series.owner.cached(cache, family, &[name, OUTCOMES[outcome]]);
+        let duration = SystemClock.now().saturating_duration_since(start);
+        histogram.observe(duration.as_secs_f64());
     }
 }

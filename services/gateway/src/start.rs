@@ -1,16 +1,16 @@
-//! Puts the gateway together.
+//! Startup: builds the gateway's components and spawns their tasks.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::Path;
+
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::{METHOD_KEYS, MethodSpec, ROUTE_KEYS, RouteSpec, SERVICE_KEYS, WANT_KEYS};
+use arc_swap::ArcSwap;
 use chassis::faces::Render;
 use chassis::{Context, Service, StartError};
-use client::Trust;
 use client::etcd::{CLUSTER_PREFIX, Discovery, Etcd, Mirror, Services};
 use client::webhook::{Caller, Reach};
 use telemetry::trace::WithContext as _;
@@ -19,29 +19,31 @@ use utoipa::OpenApi as _;
 
 use crate::access_log::AccessLog;
 use crate::availability::Availability;
-use crate::config::{Callbacks, Config};
+use crate::call::mirror::Mirrors;
+use crate::config::{Callbacks, Config, open_routes_file, trust};
 use crate::discovery::clusters::{ClusterFilter, Prober};
 use crate::discovery::disk_cache;
-use crate::discovery::dns::Names;
+use crate::discovery::dns::DnsResolver;
 use crate::discovery::staleness;
-use crate::discovery::{self, Fixed, Sources};
-use crate::gateway::Gateway;
-use crate::handlers::{self, Description, InFile, Registered, State};
-use crate::limits::shared_limits::{self, Shares};
+use crate::discovery::{self, Sources};
+use crate::gateway::{Gateway, Shared};
+use crate::handlers::{self, Description, RoutesFileWatch, ServicesWatch, State};
+use crate::limits::shared_limits::{self, SharedLimits};
 use crate::message::headers::Pseudonym;
-use crate::message::trusted_proxies::Proxies;
+use crate::message::trusted_proxies::TrustedProxies;
 use crate::metrics::Metrics;
 use crate::routing::registry::Registry;
-use crate::routing::routes_file::{Known, RoutesFile};
-use crate::routing::table::SERVICES;
+use crate::routing::routes_file::FileContents;
+use crate::routing::table::{DASHBOARD, SERVICES};
 use crate::rpc::Rpc;
-use crate::rpc::async_calls::{Later, Vault, Worker};
+use crate::rpc::async_calls::{AsyncCalls, Vault, Worker};
 use crate::rpc::schema::Schemas;
 use crate::ui::{self, Dashboard};
-use crate::upstream::address::address_of;
+use crate::upstream::address::parse_url;
 use crate::upstream::health_check;
 use crate::upstream::pool::Tasks;
-use crate::upstream::{Parts, Upstreams};
+use crate::upstream::static_endpoints::StaticEndpoints;
+use crate::upstream::{UpstreamSettings, Upstreams};
 
 /// Runs `quartet-gateway` with the arguments and environment of this process.
 #[must_use]
@@ -49,37 +51,37 @@ pub fn run() -> ExitCode {
     chassis::run(start)
 }
 
-/// Starts the gateway. It serves at once: what it does not know yet it answers with 503, and
-/// learns from the coordinator as soon as that answers.
+/// Starts the gateway without waiting for the coordinator. Until its state is loaded, requests that
+/// depend on it get 503.
 ///
 /// # Errors
 ///
-/// When the coordinator's URLs are none.
+/// Fails if a coordinator URL is invalid, or a configured file cannot be loaded.
 pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
-    context.faces.set([(ui::ROOT, ui::refusal as Render)]);
+    context.faces.set([(DASHBOARD, ui::error_page as Render)]);
     let config = &context.config;
     let etcd = chassis::coordinator(&config.base.coordinator)?;
     let (tasks, stop) = (&context.tasks, &context.stop);
     let prefixes = [SERVICE_KEYS, METHOD_KEYS, ROUTE_KEYS, CLUSTER_PREFIX];
-    let mirrors = prefixes.map(|prefix| mirror(etcd.as_ref(), prefix, &context));
+    let mirrors = prefixes.map(|prefix| watch_prefix(etcd.as_ref(), prefix, &context));
     staleness::start(mirrors.iter().flatten().map(Mirror::watch).collect(), &context);
     let [services, methods, routes, clusters] = mirrors;
     let services = services.map(|mirror| discover(&mirror, &context));
-    let (methods, routes) = documents(etcd.as_ref(), methods, routes, &context);
+    let (methods, routes) = start_registries(etcd.as_ref(), methods, routes, &context);
     let (clusters, prober) = ClusterFilter::new(clusters.as_ref().map(Mirror::watch), &context);
 
-    let gateway = gateway(&context)?;
-    let file = follow(&config.routes_file, &context)?;
-    let (names, looking) = Names::new();
-    tasks.spawn(stop.clone().run_until_cancelled_owned(looking));
+    let gateway = build_gateway(&context)?;
+    let file = watch_routes_file(&config.routes_file, &context)?;
+    let (dns, resolver) = DnsResolver::new();
+    tasks.spawn(stop.clone().run_until_cancelled_owned(resolver));
     let sources = Sources {
-        configured: configured(config)?,
+        configured: static_endpoints(config)?,
         services: services.clone(),
         routes: routes.watch(),
         file: file.clone(),
-        names,
+        dns,
         zone: config.base.zone.clone(),
-        shares: share(&gateway, etcd, &context),
+        shares: start_shared_limits(&gateway, etcd, &context),
         clusters,
     };
     maintain_upstreams(&gateway, sources, prober, &context).await;
@@ -88,38 +90,33 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     tasks.spawn(availability.clone().run(gateway.clone(), clock.clone(), stop.clone()));
 
     let trust = Arc::new(trust("pool.ca_file", &config.pool.ca_file)?);
-    let dashboard = Dashboard::start(&context, trust, &gateway)?;
+    let data = ui::DataSources {
+        gateway: gateway.clone(),
+        routes: routes.clone(),
+        methods: methods.clone(),
+        routes_file: file.clone(),
+        services: services.clone(),
+        availability: availability.clone(),
+    };
+    let dashboard = Dashboard::start(&context, trust, data)?;
     let schemas = Schemas::default();
     let rpc = Rpc { gateway: gateway.clone(), methods: methods.clone(), schemas };
-    let services = Registered(services);
-    let vault = Vault {
-        service_token: chassis::bearer("service_token_file", &config.service_token_file)?,
-        authenticates: !config.auth.tokens_file.is_empty(),
-    };
-    let later = Later::new(rpc.clone(), poster(&config.callbacks, context.listen)?, vault);
-    let worker = Worker {
-        later: later.clone(),
-        clock: clock.clone(),
-        budget: context.budget.clone(),
-        tasks: tasks.clone(),
-        draining: context.draining.clone(),
-    };
-    tasks.spawn(worker.run());
+    let services = ServicesWatch(services);
+    let async_calls = start_async_calls(&rpc, &context)?;
     let state = State {
         gateway,
         rpc,
-        later,
+        async_calls,
         methods,
         routes,
-        file: InFile(file),
+        file: RoutesFileWatch(file),
         services,
         availability,
         clock,
-        dashboard,
     };
     Ok(Service {
         front: Some(handlers::front(state.gateway.clone())),
-        public: handlers::router(state),
+        public: handlers::router(state).merge(ui::router(dashboard)),
         peer: None,
         openapi: Description::openapi(),
         failed: Box::pin(std::future::pending()),
@@ -127,7 +124,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
 }
 
 /// Starts the tasks that keep the upstreams current. When this returns, the configured endpoints
-/// are in place and have been asked for their cluster.
+/// are in place and have been probed for their cluster.
 async fn maintain_upstreams(
     gateway: &Gateway,
     mut sources: Sources,
@@ -140,46 +137,59 @@ async fn maintain_upstreams(
     sources.apply(gateway);
     tasks.spawn(stop.clone().run_until_cancelled_owned(prober.run(gateway.clone())));
     tasks.spawn(discovery::run(gateway.clone(), sources, stop.clone()));
-    tasks.spawn(health_check::run(gateway.clone(), stop.clone()));
+    let (gateway, stop) = (gateway.clone(), stop.clone());
+    tasks.spawn(async move { health_check::run(gateway.upstreams(), stop).await });
 }
 
-/// Validates every file that [`start`] opens, for `check-config`.
-pub(crate) fn check_files(config: &Config) -> Result<(), StartError> {
-    trust("pool.ca_file", &config.pool.ca_file)?;
-    AccessLog::check(&config.access_log)?;
-    if !config.routes_file.is_empty() {
-        open_routes_file(&config.routes_file)?;
-    }
-    trust("callbacks.ca_file", &config.callbacks.ca_file)?;
-    chassis::bearer("service_token_file", &config.service_token_file).map(drop)
+/// Starts the worker for asynchronous calls, and returns the handle that stores them.
+fn start_async_calls(rpc: &Rpc, context: &Context<Config>) -> Result<AsyncCalls, StartError> {
+    let config = &context.config;
+    let vault = Vault {
+        service_token: chassis::bearer("service_token_file", &config.service_token_file)?,
+        authenticates: !config.auth.tokens_file.is_empty(),
+    };
+    let webhooks = webhook_client(&config.callbacks, context.listen)?;
+    let async_calls = AsyncCalls::new(rpc.clone(), webhooks, vault);
+    let worker = Worker {
+        async_calls: async_calls.clone(),
+        clock: context.clock.clone(),
+        budget: context.budget.clone(),
+        tasks: context.tasks.clone(),
+        draining: context.draining.clone(),
+    };
+    context.tasks.spawn(worker.run());
+    Ok(async_calls)
 }
 
-/// Follows these keys of the coordinator, if there is one.
-fn mirror(etcd: Option<&Etcd>, prefix: &'static str, context: &Context<Config>) -> Option<Mirror> {
+/// Watches a key prefix in the coordinator, if one is configured.
+fn watch_prefix(
+    etcd: Option<&Etcd>,
+    prefix: &'static str,
+    context: &Context<Config>,
+) -> Option<Mirror> {
     let (directory, tasks) = (&context.config.base.data_dir, &context.tasks);
-    Some(disk_cache::mirror(etcd?.clone(), prefix, directory, (tasks, &context.stop)))
+    Some(disk_cache::watch_prefix(etcd?.clone(), prefix, directory, tasks, &context.stop))
 }
 
-/// Methods and routes.
-fn documents(
+/// Starts the registries of methods and routes.
+fn start_registries(
     etcd: Option<&Etcd>,
     method_mirror: Option<Mirror>,
     route_mirror: Option<Mirror>,
     context: &Context<Config>,
 ) -> (Registry<MethodSpec>, Registry<RouteSpec>) {
     let help = "Routes or methods in the coordinator that this gateway rejected as invalid";
-    let refused = context.metrics.gauges("gateway_documents_refused", help, &["kind"]);
+    let invalid = context.metrics.gauges("gateway_documents_refused", help, &["kind"]);
     let (tasks, stop) = (&context.tasks, &context.stop);
-    let methods = (METHOD_KEYS, refused.with(&["methods"]));
-    let routes = (ROUTE_KEYS, refused.with(&["routes"]));
+    let (methods, routes) = (invalid.with(&["methods"]), invalid.with(&["routes"]));
     (
-        Registry::start((etcd.cloned(), method_mirror), methods, tasks, stop),
-        Registry::start((etcd.cloned(), route_mirror), routes, tasks, stop),
+        Registry::start(etcd.cloned(), method_mirror, METHOD_KEYS, methods, tasks, stop),
+        Registry::start(etcd.cloned(), route_mirror, ROUTE_KEYS, routes, tasks, stop),
     )
 }
 
-/// Follows what is registered in the coordinator. The node is ready once that has answered, or is away and
-/// something is known from before.
+/// Starts service discovery. The node becomes ready once the coordinator has responded, or is
+/// unavailable and the disk cache has data.
 fn discover(mirror: &Mirror, context: &Context<Config>) -> watch::Receiver<Arc<Services>> {
     let (tasks, stop) = (&context.tasks, context.stop.clone());
     let discovery = Discovery::of(mirror, tasks, stop.clone());
@@ -188,37 +198,37 @@ fn discover(mirror: &Mirror, context: &Context<Config>) -> watch::Receiver<Arc<S
     let services = discovery.watch();
     tasks.spawn(async move {
         if stop.run_until_cancelled(discovery.ready()).await.is_some() {
-            // From here on the last known state serves, also when the coordinator is away.
+            // The last known state is served from now on, even without the coordinator.
             check.pass();
         }
     });
     services
 }
 
-/// Follows what gateways want of the limits that they have together, and says what this one does.
-fn share(gateway: &Gateway, etcd: Option<Etcd>, context: &Context<Config>) -> Shares {
-    let said = etcd.map(|etcd| {
+/// Starts exchanging the demand for global rate limits with the other gateways.
+fn start_shared_limits(
+    gateway: &Gateway,
+    etcd: Option<Etcd>,
+    context: &Context<Config>,
+) -> SharedLimits {
+    let published = etcd.map(|etcd| {
         let (tasks, stop) = (&context.tasks, context.stop.clone());
-        let said = Mirror::start(etcd.clone(), WANT_KEYS, tasks, stop.clone()).watch();
-        let health = context.health.clone();
-        let telling = shared_limits::tell(
-            gateway.clone(),
-            etcd,
-            health,
-            (context.node.clone(), said.clone()),
-        );
-        tasks.spawn(async move {
-            stop.run_until_cancelled(telling.untraced()).await;
-        });
-        said
+        let published = Mirror::start(etcd.clone(), WANT_KEYS, tasks, stop.clone()).watch();
+        let gateway = gateway.clone();
+        let take_demand = move || gateway.shared.table.load().take_demand();
+        let (health, node) = (context.health.clone(), context.node.clone());
+        let publisher =
+            shared_limits::publish_demand(take_demand, etcd, health, node, published.clone());
+        tasks.spawn(stop.run_until_cancelled_owned(publisher.untraced()));
+        published
     });
-    Shares::new(&context.node, said)
+    SharedLimits::new(&context.node, published)
 }
 
-/// What requests share, without any endpoint yet.
-fn gateway(context: &Context<Config>) -> Result<Gateway, StartError> {
+/// Builds the shared state, without any endpoints yet.
+fn build_gateway(context: &Context<Config>) -> Result<Gateway, StartError> {
     let config = &context.config;
-    let parts = Parts {
+    let settings = UpstreamSettings {
         pool: config.pool.settings(),
         trust: Arc::new(trust("pool.ca_file", &config.pool.ca_file)?),
         breaker: config.breaker.settings(),
@@ -226,20 +236,26 @@ fn gateway(context: &Context<Config>) -> Result<Gateway, StartError> {
         max_in_flight: config.max_in_flight_per_service,
         tasks: Tasks { tracker: context.tasks.clone(), stop: context.stop.clone() },
     };
-    let idle = Duration::from_secs(config.idle_timeout_seconds);
-    let metrics = Metrics::new(&context.metrics);
-    let us = Pseudonym::new(&context.node, resilience::system_random());
-    let proxies = Proxies::of(&config.trusted_proxies);
-    let proxies = proxies.map_err(|error| StartError::new(error.to_string()))?;
-    let draining = Arc::new(context.draining.clone());
-    let log = AccessLog::open(&config.access_log, context.clock.clone())?;
-    let pauses = (idle, Duration::from_secs(config.base.limits.request_timeout_seconds));
-    let upstreams = Upstreams::new(parts);
-    Ok(Gateway::new(upstreams, metrics, pauses, (us, proxies, draining), log))
+    let proxies = TrustedProxies::parse(&config.trusted_proxies);
+    let log = &config.access_log;
+    let shared = Shared {
+        table: ArcSwap::default(),
+        upstreams: Upstreams::new(settings),
+        metrics: Metrics::new(&context.metrics),
+        idle_timeout: Duration::from_secs(config.idle_timeout_seconds),
+        max_timeout: Duration::from_secs(config.base.limits.request_timeout_seconds),
+        pseudonym: Pseudonym::new(&context.node, resilience::system_random()),
+        proxies: proxies.map_err(|error| StartError::new(error.to_string()))?,
+        draining: Arc::new(context.draining.clone()),
+        mirrors: Mirrors::default(),
+        access_log: AccessLog::open(&log.file, log.sample_ratio, context.clock.clone())?,
+    };
+    Ok(Gateway { shared: Arc::new(shared) })
 }
 
-/// Sends answers where the settings let it. Whoever serves this machine only may call it, too.
-fn poster(callbacks: &Callbacks, listen: SocketAddr) -> Result<Caller, StartError> {
+/// Builds the callback client with SSRF protection. A gateway that listens only on loopback may
+/// also call loopback.
+fn webhook_client(callbacks: &Callbacks, listen: SocketAddr) -> Result<Caller, StartError> {
     let reach = match callbacks.allow_private {
         true => Reach::Everything,
         false if listen.ip().is_loopback() => Reach::Loopback,
@@ -248,52 +264,40 @@ fn poster(callbacks: &Callbacks, listen: SocketAddr) -> Result<Caller, StartErro
     Ok(Caller::new(reach, trust("callbacks.ca_file", &callbacks.ca_file)?))
 }
 
-/// The authorities of the system, and those of a file, if the setting `key` names one.
-fn trust(key: &'static str, file: &str) -> Result<Trust, StartError> {
-    if file.is_empty() {
-        return Ok(Trust::default());
-    }
-    Trust::with_file(Path::new(file)).map_err(|error| StartError::with_source(key, error))
-}
-
-fn open_routes_file(name: &str) -> Result<(RoutesFile, Known), StartError> {
-    RoutesFile::open(Path::new(name))
-        .map_err(|error| StartError::with_source(format!("routes_file: `{name}`"), error))
-}
-
-/// What the file of this name says, now and later.
-fn follow(
+/// Loads the routes file, if one is configured, and starts watching it.
+fn watch_routes_file(
     name: &str,
     context: &Context<Config>,
-) -> Result<watch::Receiver<Arc<Known>>, StartError> {
+) -> Result<watch::Receiver<Arc<FileContents>>, StartError> {
     if name.is_empty() {
         return Ok(watch::channel(Arc::default()).1);
     }
-    let (file, known) = open_routes_file(name)?;
-    let (publish, known) = watch::channel(Arc::new(known));
+    let (file, contents) = open_routes_file(name)?;
+    let (publish, contents) = watch::channel(Arc::new(contents));
     let help = "1 if the last load of the routes file succeeded, otherwise 0";
     let valid = context.metrics.gauge("gateway_routes_file_valid", help);
     let stop = context.stop.clone();
     context.tasks.spawn(async move {
         stop.run_until_cancelled(file.follow(publish, valid)).await;
     });
-    Ok(known)
+    Ok(contents)
 }
 
-/// The endpoints of the configuration. The coordinator's are known anyway.
-fn configured(config: &Config) -> Result<BTreeMap<String, Fixed>, StartError> {
+/// Returns the static endpoints. Those of the coordinator default to `coordinator.endpoints`.
+fn static_endpoints(config: &Config) -> Result<BTreeMap<String, StaticEndpoints>, StartError> {
     let mut configured = BTreeMap::new();
     for (service, endpoints) in &config.upstreams {
-        let fixed = Fixed::of(endpoints).map_err(|error| StartError::new(error.to_string()))?;
-        configured.insert(service.clone(), fixed);
+        let statics = StaticEndpoints::parse(endpoints)
+            .map_err(|error| StartError::new(error.to_string()))?;
+        configured.insert(service.clone(), statics);
     }
     let [coordinator, ..] = SERVICES;
-    let known = config.base.coordinator.endpoints.iter();
-    let addresses = known.filter_map(|url| address_of(url).ok()).collect();
+    let urls = config.base.coordinator.endpoints.iter();
+    let addresses = urls.filter_map(|url| parse_url(url).ok()).collect();
     // Coordinators do not register, and a dead one would count as healthy until a request fails.
     // etcd serves this path too. A store that is over its quota still serves reads and deletes.
     let health_path = Some("/health?exclude=NOSPACE".to_owned());
-    let known = Fixed { addresses, health_path, ..Fixed::default() };
-    configured.entry(coordinator.to_owned()).or_insert(known);
+    let endpoints = StaticEndpoints { addresses, health_path, ..StaticEndpoints::default() };
+    configured.entry(coordinator.to_owned()).or_insert(endpoints);
     Ok(configured)
 }

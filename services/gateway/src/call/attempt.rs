@@ -1,4 +1,4 @@
-//! One attempt: one endpoint, one connection, one request on the wire.
+//! A single attempt: sends the request to one endpoint over a pooled connection.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -22,24 +22,25 @@ use resilience::{Clock, SystemClock};
 use telemetry::trace::inject_traceparent;
 use tokio_util::sync::CancellationToken;
 
-use crate::access_log::Served;
-use crate::call::attribution::{self, ClientCaused, Verdict};
-use crate::call::response_body::{Exchange, Relay};
+use crate::access_log::ServedBy;
+use crate::call::attempt_span::{AttemptKind, AttemptSpan};
+use crate::call::attribution::{self, Attribution};
+use crate::call::error_span::record_error_response;
+use crate::call::response_body::{Exchange, Peeked, ResponseBody};
 use crate::call::upgrade;
-use crate::call::{Attempted, Call};
+use crate::call::{AttemptResult, Call};
+use crate::limits::route_limits::ClientCaused;
 use crate::message::grpc;
 use crate::message::headers::{text, to_client};
 use crate::message::request_body::{InboundError, OutboundBody};
 use crate::routing::table::SERVICES;
 use crate::spans::events::{Skipped, not_attempted};
-use crate::spans::{self, AttemptKind, AttemptSpan, Peeked};
 use crate::upstream::Pick;
 use crate::upstream::address::Address;
-use crate::upstream::pool::http2;
-use crate::upstream::pool::{CheckoutError, Connection, Want};
+use crate::upstream::pool::{CheckoutError, Connection, Freshness, http2};
 
-const NUMBER: HeaderName = HeaderName::from_static(ATTEMPT);
-const LEFT: HeaderName = HeaderName::from_static(DEADLINE_MS);
+const ATTEMPT_HEADER: HeaderName = HeaderName::from_static(ATTEMPT);
+const DEADLINE_HEADER: HeaderName = HeaderName::from_static(DEADLINE_MS);
 
 /// Quartet's services are sent a long deadline this much earlier. Their own 504 then arrives before
 /// the gateway's timer fires, which distinguishes a write that awaits a quorum from a hanging node.
@@ -47,7 +48,7 @@ const SERVICE_MARGIN_MS: u64 = 250;
 /// The shortest deadline to which [`SERVICE_MARGIN_MS`] applies.
 const LONG_DEADLINE_MS: u64 = 7_000;
 
-/// Why an attempt has no answer.
+/// The reason why an attempt got no response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AttemptError {
     #[error(transparent)]
@@ -55,7 +56,7 @@ pub(crate) enum AttemptError {
     #[error("cannot read the client's request")]
     Client(#[source] InboundError),
     #[error("the deadline has expired")]
-    TooLate,
+    DeadlineExpired,
     #[error("the request body cannot be replayed")]
     BodyGone,
     #[error("{endpoint} cannot be reached")]
@@ -85,11 +86,11 @@ pub(crate) enum AttemptError {
     #[error("{endpoint} did not respond within {after:?}")]
     Timeout { endpoint: String, after: Duration, sent: bool, is_hang: bool },
     #[error("{endpoint} switched to a protocol that the client did not request")]
-    WrongSwitch { endpoint: String },
+    UnexpectedUpgrade { endpoint: String },
 }
 
 impl AttemptError {
-    /// How far it got, as the retry policy needs to know it.
+    /// Classifies the error for the retry policy by how far the request got.
     pub(crate) fn failure(&self) -> Failure {
         match self {
             Self::Checkout { .. }
@@ -99,9 +100,9 @@ impl AttemptError {
             Self::Lost { .. } | Self::Timeout { sent: true, .. } => Failure::NoResponse,
             Self::Pick(_)
             | Self::Client(_)
-            | Self::TooLate
+            | Self::DeadlineExpired
             | Self::BodyGone
-            | Self::WrongSwitch { .. } => Failure::Final,
+            | Self::UnexpectedUpgrade { .. } => Failure::Final,
         }
     }
 
@@ -118,45 +119,47 @@ impl AttemptError {
             | Self::Refused { source, .. }
             | Self::Lost { source, .. } => chain(source),
             Self::Timeout { after, .. } => format!("no response within {after:.0?}"),
-            Self::WrongSwitch { .. } => "unexpected protocol switch".to_owned(),
-            Self::Pick(_) | Self::Client(_) | Self::TooLate | Self::BodyGone => self.to_string(),
+            Self::UnexpectedUpgrade { .. } => "unexpected protocol switch".to_owned(),
+            Self::Pick(_) | Self::Client(_) | Self::DeadlineExpired | Self::BodyGone => {
+                self.to_string()
+            }
         }
     }
 
-    /// The gateway itself had no connection to spare.
+    /// Returns true if the gateway's own connection pool was exhausted.
     pub(crate) fn is_busy(&self) -> bool {
         matches!(self, Self::Checkout { source: CheckoutError::Busy { .. }, .. })
     }
 
-    /// `error.type` of the span: a closed set.
+    /// Returns the span's `error.type`, from a closed set.
     pub(crate) fn kind(&self) -> &'static str {
         match self {
             Self::Pick(_) => "no_endpoint",
             Self::Client(_) => "request_cut_off",
-            Self::TooLate => "deadline_exceeded",
+            Self::DeadlineExpired => "deadline_exceeded",
             Self::BodyGone => "body_gone",
             Self::Checkout { .. } => "connect_failed",
             Self::Refused { .. } => "refused",
             Self::NotSent { .. } | Self::Lost { .. } => "connection_lost",
             Self::Timeout { .. } => "timeout",
-            Self::WrongSwitch { .. } => "wrong_protocol",
+            Self::UnexpectedUpgrade { .. } => "wrong_protocol",
         }
     }
 }
 
 /// Makes one attempt and reports its outcome to the balancer. A cancelled attempt is not reported.
-pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attempted {
-    let began = SystemClock.now();
+pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> AttemptResult {
+    let start = SystemClock.now();
     let timeouts = &call.plan.timeouts;
-    let deadline = || timeouts.attempt_deadline(began, &call.body.upload());
-    if deadline().remaining(began).is_none() {
+    let deadline = || timeouts.attempt_deadline(start, &call.body.upload());
+    if deadline().remaining(start).is_none() {
         not_attempted(call.upstream.name(), Skipped::DeadlineExpired);
-        return Err(AttemptError::TooLate);
+        return Err(AttemptError::DeadlineExpired);
     }
     let number = kind.number();
-    let in_flight = pick.endpoint.value.begin();
+    let in_flight = pick.endpoint.value.start_attempt();
     let span = AttemptSpan::start(call, &pick.endpoint.key.address, kind);
-    let measured = pick.endpoint.value.peer.begin(&call.head.method);
+    let timer = pick.endpoint.value.peer.begin(&call.head.method);
     let sent = AtomicBool::new(false);
     let outcome = {
         let mut sending = pin!(span.enter(send(call, &pick, number, &sent)));
@@ -170,45 +173,45 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attem
             }
         }
     };
-    let outcome = outcome.unwrap_or_else(|| Err(timed_out(call, &pick, began, sent.load(Relaxed))));
+    let outcome = outcome.unwrap_or_else(|| Err(timed_out(call, &pick, start, sent.load(Relaxed))));
     match outcome {
         Ok((mut response, connection)) => {
             let (status, span) = (response.status(), span.responded());
-            measured.answered(status.as_u16());
+            timer.answered(status.as_u16());
             let endpoint = Arc::clone(&pick.endpoint);
             let reusable = !has_two_lengths(&response);
             let mut exchange = Exchange { connection, reusable, endpoint, in_flight, span };
             let mut peeked = None;
             if exchange.span.is_recorded() && status.as_u16() >= 400 {
                 let upstream = call.upstream.name();
-                let record = spans::record_error_response(upstream, &mut response, &mut exchange);
+                let record = record_error_response(upstream, &mut response, &mut exchange);
                 peeked = Box::pin(record).await;
             }
-            conclude(call, Responded { pick, number, began }, response, peeked, exchange)
+            finish_attempt(call, Responded { pick, number, start }, response, peeked, exchange)
         }
         Err(error) => {
-            measured.failed(error.kind());
+            timer.failed(error.kind());
             span.fail(call.upstream.name(), &error);
             tracing::debug!(endpoint = %pick.endpoint.key.address.authority, %error, "attempt failed");
-            Verdict::of_error(call, began, &error).record(call, pick, || chain(&error));
+            Attribution::of_error(call, start, &error).record(call, pick, || chain(&error));
             Err(error)
         }
     }
 }
 
-/// The error for an attempt that started at `began` and has reached its deadline.
-fn timed_out(call: &Call, pick: &Pick, began: Instant, sent: bool) -> AttemptError {
+/// Returns the error for an attempt that started at `start` and has reached its deadline.
+fn timed_out(call: &Call, pick: &Pick, start: Instant, sent: bool) -> AttemptError {
     let (timeouts, upload) = (&call.plan.timeouts, call.body.upload());
     AttemptError::Timeout {
         endpoint: pick.endpoint.key.address.authority.clone(),
-        after: timeouts.attempt_deadline(began, &upload).remaining(began).unwrap_or_default(),
+        after: timeouts.attempt_deadline(start, &upload).remaining(start).unwrap_or_default(),
         sent,
-        is_hang: attribution::is_hang(call, pick, began, sent),
+        is_hang: attribution::is_hang(call, pick, start, sent),
     }
 }
 
-/// Sends the request on a pooled connection. One that turns out to have died while it was idle
-/// is replaced by a newer one, if the request allows it (P1).
+/// Sends the request on a pooled connection. If that connection turns out to have been closed while
+/// it was idle, the request is resent on a newer one, provided that this is safe.
 async fn send(
     call: &Call,
     pick: &Pick,
@@ -217,41 +220,44 @@ async fn send(
 ) -> Result<(Response<Incoming>, Connection), AttemptError> {
     let address = &pick.endpoint.key.address;
     let endpoint = &address.authority;
-    let mut want = Want::Any;
+    let mut freshness = Freshness::Any;
     loop {
-        let checkout = pick.endpoint.value.pool.checkout(want, SystemClock.now()).await;
+        let checkout = pick.endpoint.value.pool.checkout(freshness, SystemClock.now()).await;
         let mut connection = checkout
             .map_err(|source| AttemptError::Checkout { endpoint: endpoint.clone(), source })?;
         if call.plan.timeouts.restarts
-            && call.plan.tell_deadline
+            && call.plan.send_deadline
             && call.body.state() == BodyState::Untouched
         {
             // Boxed to keep the future of every other request small.
             Box::pin(call.body.prefetch()).await;
         }
-        let gone = || call.body.fault().map_or(AttemptError::BodyGone, AttemptError::Client);
-        let body = call.body.attempt().ok_or_else(gone)?;
+        let body_error =
+            || call.body.client_error().map_or(AttemptError::BodyGone, AttemptError::Client);
+        let body = call.body.attempt().ok_or_else(body_error)?;
         let is_http2 = connection.is_http2();
-        let request = request(call, (address, is_http2), number, body);
+        let request = request(call, address, is_http2, number, body);
         sent.store(true, Relaxed);
         let mut failed = match connection.send(request).await {
             Ok(response) => return Ok((response, connection)),
             Err(failed) => failed,
         };
-        if let Some(fault) = call.body.fault() {
+        if let Some(fault) = call.body.client_error() {
             return Err(AttemptError::Client(fault));
         }
         let returned = failed.take_message().is_some();
         let cause =
             std::error::Error::source(failed.error()).and_then(|cause| cause.downcast_ref());
-        let refused = cause.and_then(refusal);
+        let refused = cause.and_then(unprocessed_reason);
         let unsent = returned || refused.is_some();
         sent.store(!unsent, Relaxed);
-        let is_narrow = failed.error().is_parse_too_large() && connection.widen();
-        // One stream that is reset says nothing about its connection.
-        let is_over = is_narrow || connection.reused && !cause.is_some_and(h2::Error::is_reset);
-        if is_over && may_resend(call, unsent, want) {
-            want = connection.successor();
+        let hit_header_limit =
+            failed.error().is_parse_too_large() && connection.raise_header_limit();
+        // A reset of one stream does not mean that its connection is dead.
+        let needs_new_connection =
+            hit_header_limit || connection.reused && !cause.is_some_and(h2::Error::is_reset);
+        if needs_new_connection && may_resend(call, unsent, freshness) {
+            freshness = connection.replacement();
             continue;
         }
         let (endpoint, source) = (endpoint.clone(), failed.into_error());
@@ -265,17 +271,17 @@ async fn send(
     }
 }
 
-/// Why an endpoint has not begun with a request that was written, if it says so. A `GOAWAY` of the other end is
-/// the error of those streams only that are above the last one that it names (RFC 9113 §6.8).
-fn refusal(error: &h2::Error) -> Option<Reason> {
-    let is_refusal = |reason: &Reason| error.is_go_away() || *reason == Reason::REFUSED_STREAM;
-    error.reason().filter(|reason| error.is_remote() && is_refusal(reason))
+/// Returns the HTTP/2 error code if it guarantees that the endpoint did not process the request. A
+/// remote `GOAWAY` fails only the streams above the last stream ID that it names (RFC 9113 §6.8).
+fn unprocessed_reason(error: &h2::Error) -> Option<Reason> {
+    let is_unprocessed = |reason: &Reason| error.is_go_away() || *reason == Reason::REFUSED_STREAM;
+    error.reason().filter(|reason| error.is_remote() && is_unprocessed(reason))
 }
 
-fn may_resend(call: &Call, unsent: bool, want: Want) -> bool {
+fn may_resend(call: &Call, unsent: bool, freshness: Freshness) -> bool {
     match unsent {
         true => call.body.state() != BodyState::Truncated,
-        false => want == Want::Any && may_replay(call),
+        false => freshness == Freshness::Any && may_replay(call),
     }
 }
 
@@ -285,10 +291,12 @@ fn may_replay(call: &Call) -> bool {
         && call.upgrade.is_none()
 }
 
-/// The request of one attempt: the call's header plus what is said anew on every hop.
+/// Builds the request of one attempt: the call's headers plus framing, attempt number, deadline and
+/// trace context.
 fn request(
     call: &Call,
-    (address, is_http2): (&Address, bool),
+    address: &Address,
+    is_http2: bool,
     number: u32,
     body: OutboundBody,
 ) -> Request<OutboundBody> {
@@ -300,18 +308,18 @@ fn request(
     if !headers.contains_key(HOST) {
         headers.insert(HOST, text(&address.authority));
     }
-    frame(&mut headers, &request, is_http2);
-    headers.insert(NUMBER, HeaderValue::from(number + 1));
-    if call.plan.tell_deadline
+    set_framing(&mut headers, &request, is_http2);
+    headers.insert(ATTEMPT_HEADER, HeaderValue::from(number + 1));
+    if call.plan.send_deadline
         && let Some(deadline) = call.plan.timeouts.announced(&call.body.upload())
     {
-        let mut left_ms = deadline.left_ms(SystemClock.now());
-        if left_ms > LONG_DEADLINE_MS && SERVICES.contains(&call.upstream.name()) {
-            left_ms -= SERVICE_MARGIN_MS;
+        let mut remaining_ms = deadline.left_ms(SystemClock.now());
+        if remaining_ms > LONG_DEADLINE_MS && SERVICES.contains(&call.upstream.name()) {
+            remaining_ms -= SERVICE_MARGIN_MS;
         }
-        headers.insert(LEFT, HeaderValue::from(left_ms));
-        if is_http2 && let Some(said) = headers.get_mut(GRPC_TIMEOUT) {
-            *said = grpc::timeout(left_ms);
+        headers.insert(DEADLINE_HEADER, HeaderValue::from(remaining_ms));
+        if is_http2 && let Some(timeout) = headers.get_mut(GRPC_TIMEOUT) {
+            *timeout = grpc::timeout(remaining_ms);
         }
     }
     if let Some(upgrade) = call.upgrade.as_ref().filter(|_| !is_http2) {
@@ -320,12 +328,12 @@ fn request(
     }
     inject_traceparent(&mut headers);
     *request.headers_mut() = headers;
-    if is_http2 { http2::addressed(request, address) } else { request }
+    if is_http2 { http2::to_http2(request, address) } else { request }
 }
 
-/// Says how long the body is where hyper would guess: it sends none with a GET whose length is not known
-/// (F7). And some servers refuse a POST without a length, even when there is nothing to come.
-fn frame(headers: &mut HeaderMap, request: &Request<OutboundBody>, is_http2: bool) {
+/// Sets the framing headers where hyper's default is wrong: it drops the body of a GET of unknown
+/// length, and some servers reject a POST without `RequestBody-Length` even if it has no body.
+fn set_framing(headers: &mut HeaderMap, request: &Request<OutboundBody>, is_http2: bool) {
     let takes_body = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
     match request.body().size_hint().exact() {
         Some(0) if takes_body => drop(headers.insert(CONTENT_LENGTH, HeaderValue::from(0))),
@@ -336,7 +344,8 @@ fn frame(headers: &mut HeaderMap, request: &Request<OutboundBody>, is_http2: boo
     }
 }
 
-/// Framed twice: hyper believes the chunks, and nobody should believe the connection (F4).
+/// Returns true if a response has both `RequestBody-Length` and `Transfer-Encoding`. hyper follows the
+/// chunked encoding, but the connection must not be reused (request smuggling).
 fn has_two_lengths<B>(response: &Response<B>) -> bool {
     let headers = response.headers();
     headers.contains_key(CONTENT_LENGTH) && headers.contains_key(TRANSFER_ENCODING)
@@ -346,35 +355,36 @@ fn has_two_lengths<B>(response: &Response<B>) -> bool {
 struct Responded {
     pick: Pick,
     number: u32,
-    began: Instant,
+    start: Instant,
 }
 
-/// Reports what was learnt, and makes the client's response.
-fn conclude(
+/// Reports the outcome to the load balancer and builds the downstream response.
+fn finish_attempt(
     call: &Call,
-    Responded { pick, number, began }: Responded,
+    Responded { pick, number, start }: Responded,
     response: Response<Incoming>,
     peeked: Option<Peeked>,
     mut exchange: Exchange,
-) -> Attempted {
+) -> AttemptResult {
     let status = response.status();
     exchange.span.set("http.response.status_code", status.as_u16());
     if status == StatusCode::SWITCHING_PROTOCOLS {
         let endpoint = pick.endpoint.key.address.authority.clone();
-        let switched = upgrade::switch(call.upgrade.as_ref(), response, exchange, call.plan.idle);
-        // An endpoint that speaks out of turn is no healthier than one that hangs up.
+        let switched =
+            upgrade::switch(call.upgrade.as_ref(), response, exchange, call.plan.idle_timeout);
+        // An unrequested protocol switch counts as a failure, like a closed connection.
         let report = match &switched {
             Some(_) => Report::Answered,
             None => Report::Failed { retry_after: None },
         };
         pick.report_once(report, &call.tried);
-        return switched.ok_or(AttemptError::WrongSwitch { endpoint });
+        return switched.ok_or(AttemptError::UnexpectedUpgrade { endpoint });
     }
     exchange.record_grpc_status(response.headers());
     let (mut head, body) = response.into_parts();
-    let verdict = Verdict::of_response(call, began, status, &head.headers);
-    verdict.record(call, pick, || describe(status, &head.headers));
-    if verdict.is_client_caused(call) {
+    let attribution = Attribution::of_response(call, start, status, &head.headers);
+    attribution.record(call, pick, || describe(status, &head.headers));
+    if attribution.is_client_caused(call) {
         head.extensions.insert(ClientCaused);
     }
     if status == StatusCode::SERVICE_UNAVAILABLE {
@@ -382,20 +392,20 @@ fn conclude(
     }
     to_client(&mut head.headers);
     head.version = Version::HTTP_11;
-    let events = head.headers.get(CONTENT_TYPE).is_some_and(is_event_stream);
-    let draining = events.then(|| {
+    let is_sse = head.headers.get(CONTENT_TYPE).is_some_and(is_event_stream);
+    let draining = is_sse.then(|| {
         head.extensions.insert(Endless);
         CancellationToken::clone(&call.plan.draining)
     });
     if call.plan.is_logged {
-        head.extensions.insert(Served {
+        head.extensions.insert(ServedBy {
             service: call.upstream.name().to_owned(),
             endpoint: exchange.endpoint.key.address.authority.clone(),
             retries: number,
         });
     }
-    let relay = Relay::new(body, peeked, call.plan.idle, exchange);
-    Ok(Response::from_parts(head, relay.until(draining)))
+    let response_body = ResponseBody::new(body, peeked, call.plan.idle_timeout, exchange);
+    Ok(Response::from_parts(head, response_body.into_body(draining)))
 }
 
 /// Describes an error response for `/v1/upstreams`.

@@ -16,7 +16,7 @@ use crate::spans::grpc;
 use crate::spans::operations::Operation;
 use crate::upstream::address::{Address, host_and_port};
 
-/// Why an attempt is made.
+/// The reason for an attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AttemptKind {
     First,
@@ -138,7 +138,7 @@ fn problem_code(error: &AttemptError) -> Code {
         AttemptError::Client(_) => Code::InvalidRequest,
         AttemptError::Pick(PickError::Empty) => Code::NoEndpoint,
         AttemptError::Pick(PickError::AllRejected { .. }) => Code::BreakerOpen,
-        AttemptError::TooLate => Code::DeadlineExceeded,
+        AttemptError::DeadlineExpired => Code::DeadlineExceeded,
         _ if error.is_busy() => Code::Overloaded,
         _ if error.failure() == Failure::NotSent => Code::Unreachable,
         AttemptError::Timeout { .. } => Code::UpstreamTimeout,

@@ -23,7 +23,7 @@ const OUT_OF_DESCRIPTORS: [i32; 2] = [23, 24];
 
 /// The effect of an attempt on its endpoint's breaker, outlier statistics and latency estimate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum Attribution {
     /// The endpoint caused the result.
     Endpoint(Report),
     /// The failure may concern only this request. Other endpoints are preferred for a while.
@@ -34,38 +34,38 @@ pub(crate) enum Verdict {
     Unrelated,
 }
 
-/// Response extension: the client determined the status or the duration of this response, so the
-/// adaptive limit and the throttle must not learn from it.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ClientCaused;
-
-impl Verdict {
+impl Attribution {
     const FAILED: Self = Self::Endpoint(Report::Failed { retry_after: None });
 
-    /// Classifies a response to an attempt that started at `began`.
+    /// Classifies a response to an attempt that started at `start`.
     pub(crate) fn of_response(
         call: &Call,
-        began: Instant,
+        start: Instant,
         status: StatusCode,
         headers: &HeaderMap,
     ) -> Self {
         let upload = call.body.upload();
-        let is_slow_upload = upload.is_slow(began);
-        let answered =
-            if call.plan.waits || is_slow_upload { Report::Waited } else { Report::Answered };
+        let is_slow_upload = upload.is_slow(start);
+        let success = if call.plan.is_long_poll || is_slow_upload {
+            Report::Waited
+        } else {
+            Report::Answered
+        };
         let report = match status.as_u16() {
             502..=504 => Report::Failed { retry_after: retry_after(headers) },
             // The client chose the rate, the method or the HTTP version.
             429 | 501 | 505 => Report::Refused,
             500..=599 => Report::Erred,
-            _ => grpc::report(headers).unwrap_or(answered),
+            _ => grpc::report(headers).unwrap_or(success),
         };
         if !Self::Endpoint(report).is_failure() {
             return Self::Endpoint(report);
         }
         let timeouts = &call.plan.timeouts;
         let is_timeout = status == StatusCode::GATEWAY_TIMEOUT || grpc::is_timeout(headers);
-        if call.body.fault().is_some() || (is_slow_upload && (upload.is_incomplete || is_timeout)) {
+        if call.body.client_error().is_some()
+            || (is_slow_upload && (upload.is_incomplete || is_timeout))
+        {
             Self::Unrelated
         } else if timeouts.is_client_deadline_due(SystemClock.now()) {
             Self::CutShort
@@ -80,13 +80,13 @@ impl Verdict {
         }
     }
 
-    /// Classifies an attempt that started at `began` and got no response.
-    pub(crate) fn of_error(call: &Call, began: Instant, error: &AttemptError) -> Self {
+    /// Classifies an attempt that started at `start` and got no response.
+    pub(crate) fn of_error(call: &Call, start: Instant, error: &AttemptError) -> Self {
         let upload = call.body.upload();
         match error {
             AttemptError::Pick(_)
             | AttemptError::Client(_)
-            | AttemptError::TooLate
+            | AttemptError::DeadlineExpired
             | AttemptError::BodyGone
             | AttemptError::Checkout { source: CheckoutError::Busy { .. }, .. } => Self::Unrelated,
             AttemptError::Checkout { source: CheckoutError::Connect(cause), .. }
@@ -96,12 +96,12 @@ impl Verdict {
             }
             AttemptError::Refused { .. } => Self::Endpoint(Report::Refused),
             AttemptError::Timeout { is_hang: true, .. } => Self::FAILED,
-            AttemptError::Timeout { .. } if call.plan.waits || upload.is_slow(began) => {
+            AttemptError::Timeout { .. } if call.plan.is_long_poll || upload.is_slow(start) => {
                 Self::Unrelated
             }
             AttemptError::Timeout { .. } => Self::CutShort,
             // Servers close the connection of an upload that is too slow or too large.
-            AttemptError::Lost { .. } if upload.is_incomplete => match upload.is_slow(began) {
+            AttemptError::Lost { .. } if upload.is_incomplete => match upload.is_slow(start) {
                 true => Self::Unrelated,
                 false => Self::Penalize { retry_after: None },
             },
@@ -113,7 +113,7 @@ impl Verdict {
             AttemptError::Checkout { .. }
             | AttemptError::NotSent { .. }
             | AttemptError::Lost { .. }
-            | AttemptError::WrongSwitch { .. } => Self::FAILED,
+            | AttemptError::UnexpectedUpgrade { .. } => Self::FAILED,
         }
     }
 
@@ -122,11 +122,11 @@ impl Verdict {
         matches!(self, Self::Endpoint(Report::Erred | Report::Failed { .. }))
     }
 
-    /// Returns true if the response needs the [`ClientCaused`] extension.
+    /// Returns true if the response needs the `ClientCaused` extension.
     pub(crate) fn is_client_caused(self, call: &Call) -> bool {
         match self {
             Self::CutShort | Self::Unrelated => true,
-            Self::Endpoint(Report::Waited) => !call.plan.waits,
+            Self::Endpoint(Report::Waited) => !call.plan.is_long_poll,
             Self::Endpoint(_) | Self::Penalize { .. } => false,
         }
     }
@@ -135,12 +135,12 @@ impl Verdict {
     /// `/v1/upstreams`.
     pub(crate) fn record(self, call: &Call, pick: Pick, describe: impl Fn() -> String) {
         if self.is_failure() {
-            pick.endpoint.value.failed(describe());
+            pick.endpoint.value.record_failure(describe());
         }
         match self {
             Self::Endpoint(report) => pick.report_once(report, &call.tried),
             Self::Penalize { retry_after } => {
-                pick.endpoint.value.explain(describe());
+                pick.endpoint.value.set_last_failure(describe());
                 pick.penalize(retry_after);
             }
             Self::CutShort => pick.abandon(),
@@ -149,12 +149,12 @@ impl Verdict {
     }
 }
 
-/// Returns true if an attempt that started at `began` timed out because its endpoint hangs. `sent`
+/// Returns true if an attempt that started at `start` timed out because its endpoint hangs. `sent`
 /// is false if the attempt never got a connection.
-pub(crate) fn is_hang(call: &Call, pick: &Pick, began: Instant, sent: bool) -> bool {
+pub(crate) fn is_hang(call: &Call, pick: &Pick, start: Instant, sent: bool) -> bool {
     let (upload, now) = (call.body.upload(), SystemClock.now());
     let awaits_others =
         if sent { upload.awaits_client } else { pick.endpoint.value.pool.is_exhausted() };
-    let silent_since = upload.last_data.map_or(began, |last| last.max(began));
-    !awaits_others && call.plan.timeouts.is_hang(now.saturating_duration_since(silent_since), now)
+    let idle_since = upload.last_data.map_or(start, |last| last.max(start));
+    !awaits_others && call.plan.timeouts.is_hang(now.saturating_duration_since(idle_since), now)
 }

@@ -5,25 +5,21 @@ use std::time::Duration;
 
 use api::headers::PROBLEM_JSON;
 use api::problem::{Code, ProblemDetails};
-use bytes::Bytes;
 use http::header::CONTENT_TYPE;
 use http::{Response, StatusCode};
-use http_body::{Body as _, Frame};
+use http_body::Body as _;
 use hyper::body::Incoming;
 use telemetry::trace::PROBLEM_CODE;
 
-use crate::call::response_body::Exchange;
+use crate::call::response_body::{Exchange, Peeked};
 use crate::message::error_cause;
 use crate::routing::table::SERVICES;
 use crate::spans::truncated;
 
 /// The largest problem document that is read for its code.
 const MAX_PROBLEM_BYTES: u64 = 8 * 1024;
-/// How long a recorded request waits for that document, which normally arrives with the headers.
+/// Time that a recorded request waits for that document, which normally arrives with the headers.
 const PEEK_TIMEOUT: Duration = Duration::from_millis(100);
-
-/// The first frame of a response body. It was read ahead and must still be relayed.
-pub(crate) type Peeked = Box<hyper::Result<Frame<Bytes>>>;
 
 /// Fails the attempt's span with the problem code of a 4xx or 5xx response.
 pub(crate) async fn record_error_response(

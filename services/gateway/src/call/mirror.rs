@@ -1,7 +1,9 @@
-//! Copies of requests for a service whose answers nobody sees: a new version under real traffic.
+//! Request mirroring (shadowing): sends copies of requests to a second service and discards the
+//! responses.
 //!
-//! A copy is sent after the answer is there, so it delays nobody, and only if the whole body was kept
-//! (64 KiB). Copies are never repeated, and dropped when too many are under way.
+//! A request is mirrored after the primary response has arrived, so it adds no latency, and only if
+//! its whole body fit in the 64 KiB replay buffer. Mirrored requests are never retried, and are
+//! dropped when too many are in flight.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,72 +19,74 @@ use tokio::sync::Semaphore;
 
 use crate::call::timeouts::Timeouts;
 use crate::call::{Call, Plan, call};
-use crate::gateway::Gateway;
-use crate::message::request_body::Content;
+use crate::message::request_body::RequestBody;
+use crate::metrics::Metrics;
+use crate::upstream::Upstreams;
 
-/// Copies that may be under way at once.
-const UNDER_WAY_MAX: usize = 256;
-/// How long a copy may take, its answer included.
+/// Maximum number of mirrored requests in flight.
+const MAX_IN_FLIGHT: usize = 256;
+/// Timeout of a mirrored request, including its response body.
 const TIMEOUT: Duration = Duration::from_secs(15);
 
+/// Sends mirrored requests, up to a concurrency limit.
 pub(crate) struct Mirrors(Arc<Semaphore>);
 
 impl Default for Mirrors {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(UNDER_WAY_MAX)))
+        Self(Arc::new(Semaphore::new(MAX_IN_FLIGHT)))
     }
 }
 
-/// A request as it was sent.
-pub(crate) struct Copied {
+/// A copy of an upstream request.
+pub(crate) struct MirroredRequest {
     service: String,
     head: Box<Parts>,
-    body: Content,
+    body: RequestBody,
     plan: Plan,
 }
 
-impl Copied {
+impl MirroredRequest {
     pub(crate) fn new(service: String, call: &Call) -> Self {
         let mut head = call.head.clone();
-        let yes = HeaderValue::from_static("true");
-        head.headers.insert(HeaderName::from_static(MIRRORED), yes);
+        let marker = HeaderValue::from_static("true");
+        head.headers.insert(HeaderName::from_static(MIRRORED), marker);
         Self { service, head, body: call.body.clone(), plan: call.plan.clone() }
     }
 }
 
 impl Mirrors {
-    /// Sends a copy and forgets about it.
-    pub(crate) fn send(&self, copy: Copied, gateway: &Gateway) {
-        let Some(upstream) = gateway.upstreams().get(&copy.service) else { return };
+    /// Sends a mirrored request in the background.
+    pub(crate) fn send(&self, mirrored: MirroredRequest, upstreams: &Upstreams, metrics: &Metrics) {
+        let Some(upstream) = upstreams.get(&mirrored.service) else { return };
         let Ok(permit) = Arc::clone(&self.0).try_acquire_owned() else { return };
-        if copy.body.state() != BodyState::Complete {
+        if mirrored.body.state() != BodyState::Complete {
             return;
         }
         let plan = Plan {
             timeouts: Timeouts {
-                began: SystemClock.now(),
+                start: SystemClock.now(),
                 total: TIMEOUT,
                 restarts: false,
                 client: None,
-                ..copy.plan.timeouts
+                ..mirrored.plan.timeouts
             },
-            retry: retry::Policy { retries_max: 0, ..copy.plan.retry },
+            retry: retry::Policy { retries_max: 0, ..mirrored.plan.retry },
             hedge: false,
-            tell_deadline: true,
-            ..copy.plan
+            send_deadline: true,
+            ..mirrored.plan
         };
-        let copy = Box::new(Call::new(upstream, copy.head, copy.body, plan));
-        let (metrics, tasks) = (gateway.shared.metrics.clone(), gateway.upstreams().tasks());
+        let mirrored = Box::new(Call::new(upstream, mirrored.head, mirrored.body, plan));
+        let (metrics, tasks) = (metrics.clone(), upstreams.tasks());
         let stop = tasks.stop.clone();
-        let span = Span::internal("mirror").subject(copy.upstream.name()).start();
+        let span = Span::internal("mirror").subject(mirrored.upstream.name()).start();
         tasks.tracker.spawn(async move {
-            let answered = async {
-                let Ok(mut response) = Box::pin(call(copy, &metrics)).await else { return };
-                // Read to its end, so that the connection can be used again.
+            let exchange = async {
+                let Ok(mut response) = Box::pin(call(mirrored, &metrics)).await else { return };
+                // Drain the body so that the connection can be reused.
                 while let Some(Ok(_)) = response.body_mut().frame().await {}
             };
-            let answered = answered.in_span(&span);
-            let _ = stop.run_until_cancelled(tokio::time::timeout(TIMEOUT, answered)).await;
+            let exchange = exchange.in_span(&span);
+            let _ = stop.run_until_cancelled(tokio::time::timeout(TIMEOUT, exchange)).await;
             drop(permit);
         });
     }

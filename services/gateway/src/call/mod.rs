@@ -1,18 +1,22 @@
-//! One request to one upstream: as many attempts as are safe, and one answer.
+//! Upstream calls: retries, hedging and timeouts for one request to one upstream.
 //!
-//! Attempts choose their endpoint anew, so a retry goes elsewhere when there is an elsewhere.
-//! What may be retried is judged by `resilience::retry`: anything that was never written; what is
-//! idempotent or carries an `Idempotency-Key`, while its body is at hand. Each retry pays from the
-//! upstream's budget, unless nobody has got the request yet and somebody else may.
+//! Each [`attempt`](mod@attempt) picks its endpoint again, so a retry goes to another endpoint if
+//! there is one. `resilience::retry` decides what may be retried: any request that was never
+//! written, and an idempotent request (by method or `Idempotency-Key`) while its body can be
+//! replayed. A retry draws on the upstream's retry budget, unless the request was never sent and
+//! another endpoint is available.
+//!
+//! [`attribution`] decides whether a failure counts against the endpoint. The response streams back
+//! through [`response_body`], or becomes a tunnel in [`upgrade`].
 
-pub(crate) mod attempt;
-pub(crate) mod attempt_span;
-pub(crate) mod attribution;
-pub(crate) mod error_span;
+mod attempt;
+mod attempt_span;
+mod attribution;
+mod error_span;
 pub(crate) mod mirror;
-pub(crate) mod response_body;
+mod response_body;
 pub(crate) mod timeouts;
-pub(crate) mod upgrade;
+mod upgrade;
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -27,74 +31,75 @@ use resilience::{Clock, SystemClock, system_random};
 
 use tokio_util::sync::CancellationToken;
 
-use crate::call::attempt::{AttemptError, attempt};
-use crate::call::timeouts::Timeouts;
+pub(crate) use self::attempt::AttemptError;
+use self::attempt::attempt;
+use self::attempt_span::AttemptKind;
+pub(crate) use self::attempt_span::UrlTemplate;
+use self::timeouts::Timeouts;
 use crate::message::body::BoxBody;
 use crate::message::grpc;
-use crate::message::request_body::{Content, InboundError};
+use crate::message::request_body::{InboundError, RequestBody};
 use crate::metrics::Metrics;
-use crate::spans::AttemptKind;
 use crate::spans::events::{Skipped, not_attempted, not_retried};
 use crate::upstream::{EndpointKey, Pick, Upstream};
 
-/// A request as it will be sent, apart from what differs between attempts.
+/// An upstream request, without the headers that differ between attempts.
 pub(crate) struct Call {
     pub upstream: Arc<Upstream>,
-    /// Path and query in origin form; header already cleaned.
+    /// The URI is in origin form, and the headers are already sanitized.
     pub head: Box<Parts>,
-    pub body: Content,
+    pub body: RequestBody,
     pub plan: Plan,
-    /// Set when the client wants to change the protocol.
+    /// Set if the client requested a protocol upgrade.
     pub upgrade: Option<Upgrade>,
     /// The endpoints that the attempts have used, and those whose failure has been counted.
     pub tried: Tried,
 }
 
-/// How a call is made.
+/// The timeouts and the retry, hedging and load balancing policy of a call.
 #[derive(Clone, Debug)]
 pub(crate) struct Plan {
     pub timeouts: Timeouts,
     pub retry: retry::Policy,
     pub repeat: Repeat,
-    /// Someone before us repeats what was sent. Two layers that do so multiply; what was never
-    /// written is still taken elsewhere.
-    pub outer_retries: bool,
+    /// A downstream proxy or client retries on its own. Retries in two layers multiply, so the
+    /// gateway then retries only requests that were never written.
+    pub downstream_retries: bool,
     pub strategy: Strategy,
-    /// Whether a slow first attempt gets company.
+    /// Send a hedged request if the first attempt is slow.
     pub hedge: bool,
-    /// Whether the upstream is told how much time is left. An event stream without a deadline of
-    /// the client's own would otherwise end with ours.
-    pub tell_deadline: bool,
-    /// A long poll: how long its answer takes says nothing, and a drain ends it.
-    pub waits: bool,
-    /// Longest pause inside the response.
-    pub idle: Duration,
-    /// Whether somebody wants to know who answered.
+    /// Send the remaining time to the upstream. This is off for an event stream without a client
+    /// deadline, which would otherwise end at the gateway's timeout.
+    pub send_deadline: bool,
+    /// The latency of a long poll is not a health signal, and draining ends it.
+    pub is_long_poll: bool,
+    /// Idle timeout of the response body.
+    pub idle_timeout: Duration,
+    /// The access log is enabled and needs the serving endpoint.
     pub is_logged: bool,
-    /// Ends event streams.
+    /// Ends event streams when the gateway starts draining.
     pub draining: Arc<CancellationToken>,
 }
 
-/// A client that asked for another protocol.
+/// A client's request to upgrade the protocol.
 pub(crate) struct Upgrade {
     pub protocol: HeaderValue,
-    /// Until there is a tunnel.
+    /// The downstream connection, until the tunnel takes it.
     pub client: Mutex<Option<OnUpgrade>>,
 }
 
 impl Call {
-    /// A call with `head` and `body` as the client sent them.
     pub(crate) fn new(
         upstream: Arc<Upstream>,
         head: Box<Parts>,
-        body: Content,
+        body: RequestBody,
         plan: Plan,
     ) -> Self {
         Self { upstream, head, body, plan, upgrade: None, tried: Tried::default() }
     }
 }
 
-/// Why a call has no answer.
+/// The reason why a call produced no upstream response.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     #[error(
@@ -118,7 +123,7 @@ pub(crate) enum CallError {
     Full { service: String },
     #[error("the deadline expired before the request was sent to `{service}`")]
     DeadlineExceeded { service: String },
-    /// The client's own body failed.
+    /// Reading the client's request body failed.
     #[error(transparent)]
     Client(InboundError),
     #[error("cannot reach `{service}` ({}); nothing was sent, retry the request", .source.public_cause())]
@@ -134,7 +139,7 @@ pub(crate) enum CallError {
         source: AttemptError,
     },
     #[error("`{service}` sent no valid response ({}); retry the request", .source.public_cause())]
-    BadAnswer {
+    InvalidResponse {
         service: String,
         #[source]
         source: AttemptError,
@@ -168,7 +173,7 @@ impl CallError {
             | Self::DeadlineExceeded { .. }
             | Self::Client(_) => false,
             Self::Unreachable { source, .. }
-            | Self::BadAnswer { source, .. }
+            | Self::InvalidResponse { source, .. }
             | Self::Timeout { source, .. }
             | Self::Indeterminate { source, .. } => {
                 !matches!(source, AttemptError::Timeout { is_hang: false, .. })
@@ -177,22 +182,19 @@ impl CallError {
     }
 }
 
-/// What one attempt came to.
-pub(crate) type Attempted = Result<Response<BoxBody>, AttemptError>;
+/// The result of one attempt.
+pub(crate) type AttemptResult = Result<Response<BoxBody>, AttemptError>;
 
-/// Makes the call.
-///
-/// # Errors
-///
-/// When no upstream's answer can be given to the client.
+/// Makes attempts until one yields a response for the client or no retry is allowed.
 pub(crate) async fn call(
     call: Box<Call>,
     metrics: &Metrics,
 ) -> Result<Response<BoxBody>, CallError> {
-    // A service that hangs must leave room for the others. Those who ask to wait are no sign of that.
-    let _place = match call.plan.waits {
+    // Bulkhead: a hanging upstream must not use up the capacity of the others. Long polls are
+    // exempt, because they are slow by design.
+    let _permit = match call.plan.is_long_poll {
         true => None,
-        false => Some(call.upstream.enter().ok_or_else(|| {
+        false => Some(call.upstream.try_acquire().ok_or_else(|| {
             not_attempted(call.upstream.name(), Skipped::ConcurrencyLimit);
             let service = call.upstream.name().to_owned();
             CallError::Full { service }
@@ -200,73 +202,73 @@ pub(crate) async fn call(
     };
     call.upstream.budget().record_request();
     let mut kind = AttemptKind::First;
-    let mut last: Option<Attempted> = None;
-    // Whether some attempt may have been carried out.
-    let mut unknown = false;
+    let mut last: Option<AttemptResult> = None;
+    // Set once any attempt may have been executed.
+    let mut outcome_unknown = false;
     loop {
         let pick = match call.upstream.pick(&call.tried, call.plan.strategy) {
             Ok(pick) => pick,
             Err(error) => {
                 not_attempted(call.upstream.name(), Skipped::from(&error));
-                return finish(&call, last.unwrap_or(Err(error.into())), unknown);
+                return finish(&call, last.unwrap_or(Err(error.into())), outcome_unknown);
             }
         };
         let endpoint = Arc::clone(&pick.endpoint);
         drop(last.take());
         let retries = kind.number();
-        let attempted = match retries {
+        let result = match retries {
             0 if may_hedge(&call) => hedged(&call, pick, metrics).await,
             _ => attempt(&call, pick, kind).await,
         };
-        let Some(failure) = failure_of(&attempted) else {
-            return finish(&call, attempted, unknown);
+        let Some(failure) = failure_of(&result) else {
+            return finish(&call, result, outcome_unknown);
         };
-        unknown |= may_be_done(failure);
-        metrics.attempt_failed(&call.upstream);
+        outcome_unknown |= may_have_executed(failure);
+        metrics.attempt_failed(call.upstream.name(), &call.upstream.calls);
         let latency = endpoint.latency(SystemClock.now());
-        // What reached nobody is no extra load for who gets it next.
+        // A request that was never sent adds no load when it goes to another endpoint.
         let is_free = failure == Failure::NotSent && call.upstream.has_other_than(&endpoint.key);
-        match decide(&call, failure, retries, (&endpoint.key, latency)) {
+        match decide(&call, failure, retries, &endpoint.key, latency) {
             Decision::RetryAfter(wait) if is_free || call.upstream.budget().try_take() => {
-                metrics.retried(&call.upstream);
-                last = Some(attempted);
+                metrics.retried(call.upstream.name(), &call.upstream.calls);
+                last = Some(result);
                 tokio::time::sleep(wait).await;
             }
             Decision::RetryAfter(_) => {
                 not_retried(call.upstream.name(), Stop::Budget);
-                return finish(&call, attempted, unknown);
+                return finish(&call, result, outcome_unknown);
             }
             Decision::Stop(reason) => {
                 not_retried(call.upstream.name(), reason);
-                return finish(&call, attempted, unknown);
+                return finish(&call, result, outcome_unknown);
             }
         }
         kind = AttemptKind::Retry { number: retries + 1, cause: failure };
     }
 }
 
-/// Whether the request may be under way twice.
+/// Returns true if two attempts may be in flight concurrently.
 fn may_hedge(call: &Call) -> bool {
     call.plan.hedge && call.plan.repeat == Repeat::Safe && call.upgrade.is_none()
 }
 
-/// A first attempt, and a second one elsewhere if the first takes unusually long.
-async fn hedged(call: &Call, pick: Pick, metrics: &Metrics) -> Attempted {
-    let judged = |attempted: Attempted| match failure_of(&attempted) {
-        None => Ok(attempted),
-        Some(_) => Err(Box::new(attempted)),
+/// Makes the first attempt, and races it against a second endpoint if it is unusually slow.
+async fn hedged(call: &Call, pick: Pick, metrics: &Metrics) -> AttemptResult {
+    let classify = |result: AttemptResult| match failure_of(&result) {
+        None => Ok(result),
+        Some(_) => Err(Box::new(result)),
     };
-    // In boxes: they are large, and would be moved from hand to hand.
-    let first = Box::pin(async { judged(attempt(call, pick, AttemptKind::First).await) });
+    // Boxed because these futures are large and are moved several times.
+    let first = Box::pin(async { classify(attempt(call, pick, AttemptKind::First).await) });
     let second = || {
         Box::pin(async {
-            // What is still being sent cannot be sent twice at a time.
+            // A body that is still streaming cannot feed two attempts.
             if call.body.state() != BodyState::Complete {
                 return Err(Box::new(Err(AttemptError::BodyGone)));
             }
-            metrics.hedged(&call.upstream);
+            metrics.hedged(call.upstream.name(), &call.upstream.calls);
             match call.upstream.pick(&call.tried, call.plan.strategy) {
-                Ok(pick) => judged(attempt(call, pick, AttemptKind::Hedge).await),
+                Ok(pick) => classify(attempt(call, pick, AttemptKind::Hedge).await),
                 Err(error) => {
                     not_attempted(call.upstream.name(), Skipped::from(&error));
                     Err(Box::new(Err(error.into())))
@@ -275,14 +277,14 @@ async fn hedged(call: &Call, pick: Pick, metrics: &Metrics) -> Attempted {
         })
     };
     match call.upstream.hedges().race(first, second).await.result {
-        Ok(attempted) => attempted,
+        Ok(result) => result,
         Err(failed) => *failed,
     }
 }
 
-/// How an attempt failed; `None` when its answer is one for the client.
-fn failure_of(attempted: &Attempted) -> Option<Failure> {
-    match attempted {
+/// Classifies a failed attempt. Returns `None` if its response is final.
+fn failure_of(result: &AttemptResult) -> Option<Failure> {
+    match result {
         Ok(response) => grpc::failure(response.headers())
             .or_else(|| Failure::from_response(response.status(), response.headers())),
         Err(error) => Some(error.failure()),
@@ -293,12 +295,14 @@ fn decide(
     call: &Call,
     failure: Failure,
     retries: u32,
-    (endpoint, latency): (&EndpointKey, Duration),
+    endpoint: &EndpointKey,
+    latency: Duration,
 ) -> Decision {
-    if call.plan.outer_retries && failure != Failure::NotSent {
+    if call.plan.downstream_retries && failure != Failure::NotSent {
         return Decision::Stop(Stop::NotRepeatable);
     }
-    // What an endpoint asks to wait concerns that endpoint: another one may be asked at once.
+    // `Retry-After` applies only to the endpoint that sent it. Another one can be tried
+    // immediately.
     let failure = match failure {
         Failure::Status { status, .. } if call.upstream.has_other_than(endpoint) => {
             Failure::Status { status, retry_after: None }
@@ -307,22 +311,21 @@ fn decide(
     };
     let deadline = call.plan.timeouts.deadline(&call.body.upload());
     let remaining = deadline.remaining(SystemClock.now()).unwrap_or_default();
-    // The estimate of an endpoint that just failed is its penalty, which says nothing about how
-    // long the next one takes.
+    // The latency estimate of a failed endpoint includes its penalty, so it is capped.
     let typical = latency.min(Duration::from_millis(50));
-    let known = retry::Call {
+    let state = retry::Call {
         repeat: call.plan.repeat,
         body: call.body.state(),
         retries,
         remaining,
         typical,
     };
-    call.plan.retry.decide(known, failure, system_random())
+    call.plan.retry.decide(state, failure, system_random())
 }
 
-/// Whether the request may have been carried out. With 503 a server says that it was not; 502 and
-/// 504 come from something in between, which does not know.
-fn may_be_done(failure: Failure) -> bool {
+/// Returns true if the request may have been executed. A 503 states that it was not. A 502 or 504
+/// comes from an intermediary, which cannot know.
+fn may_have_executed(failure: Failure) -> bool {
     match failure {
         Failure::NotSent | Failure::Rejected { .. } | Failure::Final => false,
         Failure::NoResponse => true,
@@ -332,23 +335,23 @@ fn may_be_done(failure: Failure) -> bool {
     }
 }
 
-/// Turns the last attempt into the call's outcome.
+/// Converts the last attempt into the result of the call.
 fn finish(
     call: &Call,
-    attempted: Attempted,
-    unknown: bool,
+    result: AttemptResult,
+    outcome_unknown: bool,
 ) -> Result<Response<BoxBody>, CallError> {
-    let source = match attempted {
+    let source = match result {
         Ok(response) => return Ok(response),
         Err(source) => source,
     };
     let service = call.upstream.name().to_owned();
-    // gRPC has a code for calls that took too long, which says that they may be done all the same.
-    let is_late =
+    // gRPC's `DEADLINE_EXCEEDED` already means that the call may have been executed.
+    let is_grpc_timeout =
         matches!(source, AttemptError::Timeout { sent: true, .. }) && is_grpc(&call.head.headers);
     // An unsafe request has an unknown outcome as soon as one attempt was written, however that
     // attempt or a later one ended.
-    if unknown && !call.head.method.is_safe() && !is_late {
+    if outcome_unknown && !call.head.method.is_safe() && !is_grpc_timeout {
         return Err(CallError::Indeterminate { service, source });
     }
     Err(match source {
@@ -357,12 +360,12 @@ fn finish(
         AttemptError::Pick(PickError::AllRejected { retry_after }) => {
             CallError::AllEjected { service, retry_after }
         }
-        AttemptError::TooLate => CallError::DeadlineExceeded { service },
+        AttemptError::DeadlineExpired => CallError::DeadlineExceeded { service },
         source if source.is_busy() => CallError::Busy { service, source },
         source if source.failure() == Failure::NotSent => {
             CallError::Unreachable { service, source }
         }
         source @ AttemptError::Timeout { .. } => CallError::Timeout { service, source },
-        source => CallError::BadAnswer { service, source },
+        source => CallError::InvalidResponse { service, source },
     })
 }

@@ -1,9 +1,8 @@
-//! A response on its way to the client, and what hangs on its end.
+//! Streams an upstream response body to the client, and releases its resources when it ends.
 //!
-//! The connection goes back to its pool only when the response was read to its last byte. A
-//! response that the upstream cuts off fails towards the client too, never ends cleanly (F5). A
-//! client that leaves drops this, which closes the upstream's connection and is nobody's failure
-//! (B4).
+//! The connection returns to its pool only after the last byte. A response that the upstream
+//! truncates also fails downstream, and never ends cleanly. If the client disconnects, the body is
+//! dropped, which closes the upstream connection and does not count as a failure.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -19,31 +18,34 @@ use resilience::{Clock, SystemClock};
 use telemetry::trace::{ActiveSpan, PROBLEM_CODE};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::message::body::{BoxBody, BoxError, Pause, boxed};
+use crate::message::body::{BoxBody, BoxError, IdleTimeout, boxed};
 use crate::message::headers::strip_hop_by_hop;
-use crate::spans::{self, Peeked};
+use crate::spans;
 use crate::upstream::pool::Connection;
 use crate::upstream::{Endpoint, InFlight};
 
+/// The first frame of a response body. It was read ahead and must still be relayed.
+pub(crate) type Peeked = Box<hyper::Result<Frame<Bytes>>>;
+
 /// The body of an upstream's response.
-pub(crate) struct Relay {
+pub(crate) struct ResponseBody {
     body: Incoming,
     /// A frame that was already read from `body`.
     peeked: Option<Peeked>,
-    pause: Pause,
-    /// Until the body has ended.
+    idle_timeout: IdleTimeout,
+    /// `None` once the body has ended.
     exchange: Option<Exchange>,
-    /// Why it has ended early, until the client is to learn of it.
-    cut_off: Option<BoxError>,
+    /// An error that the next poll returns.
+    pending_error: Option<BoxError>,
 }
 
-/// What ends with a response.
+/// The resources that an attempt holds until its response ends.
 pub(crate) struct Exchange {
     pub connection: Connection,
-    /// Whether the connection may carry another request.
+    /// The connection may carry another request.
     pub reusable: bool,
     pub endpoint: Arc<Endpoint>,
-    #[expect(dead_code, reason = "counts for as long as it lives")]
+    #[expect(dead_code, reason = "decrements the in-flight count when dropped")]
     pub in_flight: InFlight,
     pub span: ActiveSpan,
 }
@@ -62,27 +64,30 @@ impl Exchange {
     }
 }
 
-impl Relay {
-    /// Passes `body` on; `idle` bounds each pause in it.
+impl ResponseBody {
+    /// Wraps `body`. `timeout` limits the time between two frames.
     pub(crate) fn new(
         body: Incoming,
         peeked: Option<Peeked>,
-        idle: Duration,
+        timeout: Duration,
         exchange: Exchange,
     ) -> Self {
-        let pause = Pause::new(idle);
-        let mut relay = Self { body, peeked, pause, exchange: Some(exchange), cut_off: None };
-        if relay.is_end_stream() {
-            relay.finish();
+        let idle_timeout = IdleTimeout::new(timeout);
+        let mut this =
+            Self { body, peeked, idle_timeout, exchange: Some(exchange), pending_error: None };
+        if this.is_end_stream() {
+            this.finish();
         }
-        relay
+        this
     }
 
-    /// The body of the client's response. `draining` ends an event stream, whose reader resumes
-    /// elsewhere with its `Last-Event-ID`.
-    pub(crate) fn until(self, draining: Option<CancellationToken>) -> BoxBody {
+    /// Boxes the body. `draining` ends an event stream, whose client then resumes on another
+    /// gateway with its `Last-Event-ID`.
+    pub(crate) fn into_body(self, draining: Option<CancellationToken>) -> BoxBody {
         match draining {
-            Some(draining) => boxed(Drained { relay: self, draining: draining_future(draining) }),
+            Some(draining) => {
+                boxed(DrainableBody { inner: self, draining: Box::pin(draining.cancelled_owned()) })
+            }
             None => boxed(self),
         }
     }
@@ -90,7 +95,7 @@ impl Relay {
     fn finish(&mut self) {
         let Some(exchange) = self.exchange.take() else { return };
         if exchange.reusable {
-            exchange.connection.give_back(SystemClock.now());
+            exchange.connection.release(SystemClock.now());
         }
         exchange.span.end();
     }
@@ -100,12 +105,12 @@ impl Relay {
         let reason = format!("the response was truncated: {error}");
         tracing::warn!(endpoint = %exchange.endpoint.key.address.authority, %error, "upstream response was truncated");
         exchange.fail_span("response_cut_off", &reason);
-        exchange.endpoint.value.failed(reason);
+        exchange.endpoint.value.record_failure(reason);
         exchange.span.end();
     }
 }
 
-impl Body for Relay {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -113,16 +118,16 @@ impl Body for Relay {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        if let Some(error) = self.cut_off.take() {
+        if let Some(error) = self.pending_error.take() {
             return Poll::Ready(Some(Err(error)));
         }
-        let Self { body, peeked, pause, exchange, .. } = &mut *self;
+        let Self { body, peeked, idle_timeout, exchange, .. } = &mut *self;
         let Some(exchange) = exchange else { return Poll::Ready(None) };
         let frame = match peeked.take() {
             Some(frame) => Poll::Ready(Some(*frame)),
             None => exchange.connection.poll_frame(body, cx),
         };
-        let frame = match ready!(pause.bound(frame, cx)) {
+        let frame = match ready!(idle_timeout.poll(frame, cx)) {
             Ok(frame) => frame.map(|frame| frame.map_err(Into::into)),
             Err(stalled) => Some(Err(stalled.into())),
         };
@@ -138,9 +143,10 @@ impl Body for Relay {
             }
             Some(Err(error)) => {
                 self.fail(&error);
-                // hyper drops with a body that fails whatever it has not written yet, the head included. The
-                // client would see no answer at all, and might ask again.
-                self.cut_off = Some(error);
+                // On a body error, hyper discards its unwritten output, including the response
+                // headers. The client would see no response and might retry, so yield once to let
+                // hyper flush.
+                self.pending_error = Some(error);
                 cx.waker().wake_by_ref();
                 Poll::Pending
             }
@@ -164,19 +170,13 @@ impl Body for Relay {
     }
 }
 
-type Draining = Pin<Box<WaitForCancellationFutureOwned>>;
-
-fn draining_future(draining: CancellationToken) -> Draining {
-    Box::pin(draining.cancelled_owned())
+/// An event stream that ends when the gateway drains.
+struct DrainableBody {
+    inner: ResponseBody,
+    draining: Pin<Box<WaitForCancellationFutureOwned>>,
 }
 
-/// An event stream that ends with the drain.
-struct Drained {
-    relay: Relay,
-    draining: Draining,
-}
-
-impl Body for Drained {
+impl Body for DrainableBody {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -184,14 +184,14 @@ impl Body for Drained {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        match Pin::new(&mut self.relay).poll_frame(cx) {
+        match Pin::new(&mut self.inner).poll_frame(cx) {
             Poll::Pending => self.draining.as_mut().poll(cx).map(|()| None),
             frame => frame,
         }
     }
 }
 
-/// Hop-by-hop fields end here in trailers as well (H1).
+/// Removes hop-by-hop headers from a trailers frame.
 fn clean_trailers(frame: Frame<Bytes>) -> Frame<Bytes> {
     match frame.into_trailers() {
         Ok(mut trailers) => {
@@ -204,7 +204,7 @@ fn clean_trailers(frame: Frame<Bytes>) -> Frame<Bytes> {
 
 fn strip(trailers: &mut HeaderMap) {
     strip_hop_by_hop(trailers);
-    // A length or a host in trailers could only mislead whoever merges them into the header.
+    // These could mislead a recipient that merges the trailers into the headers.
     trailers.remove(http::header::CONTENT_LENGTH);
     trailers.remove(http::header::HOST);
 }

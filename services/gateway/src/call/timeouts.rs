@@ -9,10 +9,10 @@ use crate::message::upload::Upload;
 /// Lower bound of the period before a client's deadline in which an upstream may react to it.
 const DEADLINE_SLACK: Duration = Duration::from_millis(5);
 
-/// See the module.
+/// The timeouts and the client deadline of a call.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Timeouts {
-    pub began: Instant,
+    pub start: Instant,
     /// The gateway's timeout for all attempts together.
     pub total: Duration,
     /// Progress of the request body restarts `total`.
@@ -27,14 +27,14 @@ pub(crate) struct Timeouts {
 impl Timeouts {
     /// The deadline of the call. It moves while an upload restarts the timeout.
     pub(crate) fn deadline(&self, upload: &Upload) -> Deadline {
-        let ours = self.own_deadline(upload);
-        self.client.map_or(ours, |theirs| theirs.sooner(ours))
+        let own = self.own_deadline(upload);
+        self.client.map_or(own, |client_deadline| client_deadline.sooner(own))
     }
 
-    /// The deadline of an attempt that started at `began`.
-    pub(crate) fn attempt_deadline(&self, began: Instant, upload: &Upload) -> Deadline {
+    /// The deadline of an attempt that started at `start`.
+    pub(crate) fn attempt_deadline(&self, start: Instant, upload: &Upload) -> Deadline {
         let call = self.deadline(upload);
-        self.per_try.map_or(call, |per_try| call.sooner(Deadline::after(began, per_try)))
+        self.per_try.map_or(call, |per_try| call.sooner(Deadline::after(start, per_try)))
     }
 
     /// The deadline to send to the upstream, which cannot be extended later. While an upload may
@@ -47,13 +47,13 @@ impl Timeouts {
         }
     }
 
-    /// Returns true if an endpoint that has been unresponsive for `silence` is hanging. An attempt
+    /// Returns true if an endpoint that has been unresponsive for `idle` is hanging. An attempt
     /// that got only a small part of the expected time, such as a late retry, proves nothing.
-    pub(crate) fn is_hang(&self, silence: Duration, now: Instant) -> bool {
+    pub(crate) fn is_hang(&self, idle: Duration, now: Instant) -> bool {
         let Some(expected) = self.expected else { return false };
         let expected = self.per_try.map_or(expected, |per_try| per_try.min(expected));
-        let is_clients = self.client.is_some_and(|client| client.remaining(now).is_none());
-        silence >= if is_clients { nearly(expected) } else { expected / 2 }
+        let client_expired = self.client.is_some_and(|client| client.remaining(now).is_none());
+        idle >= if client_expired { nearly(expected) } else { expected / 2 }
     }
 
     /// Returns true if the client allows less time than a healthy endpoint may need.
@@ -66,18 +66,18 @@ impl Timeouts {
     /// the deadline fails the request at that point, with any status or by closing the connection.
     pub(crate) fn is_client_deadline_due(&self, now: Instant) -> bool {
         let is_due = |allowed: Duration| {
-            let left = allowed.saturating_sub(now.saturating_duration_since(self.began));
+            let left = allowed.saturating_sub(now.saturating_duration_since(self.start));
             left <= DEADLINE_SLACK.max(allowed / 10)
         };
         self.is_client_deadline_short() && self.allowed_by_client().is_some_and(is_due)
     }
 
     fn allowed_by_client(&self) -> Option<Duration> {
-        self.client.map(|client| client.remaining(self.began).unwrap_or_default())
+        self.client.map(|client| client.remaining(self.start).unwrap_or_default())
     }
 
     fn own_deadline(&self, upload: &Upload) -> Deadline {
-        let start = upload.last_step.filter(|_| self.restarts).unwrap_or(self.began);
+        let start = upload.last_step.filter(|_| self.restarts).unwrap_or(self.start);
         Deadline::after(start, self.total)
     }
 }
@@ -96,16 +96,16 @@ mod tests {
     const SECOND: Duration = Duration::from_secs(1);
 
     fn timeouts(client: Option<Duration>) -> Timeouts {
-        let (began, total) = (SystemClock.now(), SECOND * 15);
-        let client = client.map(|allowed| Deadline::after(began, allowed));
-        Timeouts { began, total, restarts: true, per_try: None, client, expected: Some(total) }
+        let (start, total) = (SystemClock.now(), SECOND * 15);
+        let client = client.map(|allowed| Deadline::after(start, allowed));
+        Timeouts { start, total, restarts: true, per_try: None, client, expected: Some(total) }
     }
 
     #[test]
     fn upload_moves_default_timeout_but_not_explicit_limits() {
         let deadline = |timeouts: Timeouts| {
-            let last_step = Some(timeouts.began + SECOND * 10);
-            timeouts.deadline(&Upload { last_step, ..Upload::default() }).at() - timeouts.began
+            let last_step = Some(timeouts.start + SECOND * 10);
+            timeouts.deadline(&Upload { last_step, ..Upload::default() }).at() - timeouts.start
         };
         assert_eq!(deadline(timeouts(None)), SECOND * 25);
         assert_eq!(deadline(timeouts(Some(SECOND * 20))), SECOND * 20);
@@ -116,11 +116,11 @@ mod tests {
     fn timeout_is_hang_only_if_endpoint_had_expected_time() {
         let at_client_deadline = |allowed| {
             let timeouts = timeouts(Some(allowed));
-            timeouts.is_hang(allowed, timeouts.began + allowed)
+            timeouts.is_hang(allowed, timeouts.start + allowed)
         };
         assert!(!at_client_deadline(SECOND * 13) && at_client_deadline(SECOND * 14));
         let route = timeouts(None);
-        let end = route.began + route.total;
+        let end = route.start + route.total;
         assert!(route.is_hang(route.total, end) && !route.is_hang(SECOND, end));
         assert!(Timeouts { per_try: Some(SECOND), ..route }.is_hang(SECOND, end));
         assert!(!Timeouts { expected: None, ..route }.is_hang(route.total, end));

@@ -1,8 +1,8 @@
-//! Changing the protocol, as WebSocket does.
+//! HTTP upgrades, such as WebSocket: tunnels bytes between the client and the upstream.
 //!
-//! A tunnel begins only when the upstream has answered 101 with the protocol that was asked for
-//! (U1): a proxy that believes the *request* lets a client speak past it to the upstream. From
-//! there on no policy applies but the idle timeout (U3).
+//! The tunnel opens only after the upstream has returned 101 with the requested protocol. A proxy
+//! that trusted the request alone would let a client bypass it. Only the idle timeout applies to a
+//! tunnel.
 
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -20,17 +20,18 @@ use crate::call::response_body::Exchange;
 use crate::message::body::{BoxBody, full};
 use crate::message::headers::to_client;
 
-/// Bytes moved at a time, in each direction.
+/// Size of the copy buffer in each direction.
 const CHUNK_BYTES: usize = 16 * 1024;
 
-/// Makes a tunnel out of an upstream's 101, or refuses it when nobody asked for it.
+/// Starts a tunnel after a 101 response. Returns `None` if the client did not request that
+/// protocol.
 pub(crate) fn switch(
     upgrade: Option<&Upgrade>,
     mut response: Response<Incoming>,
     mut exchange: Exchange,
-    idle: Duration,
+    idle_timeout: Duration,
 ) -> Option<Response<BoxBody>> {
-    let Some((client, agreed)) = agree(upgrade, &response) else {
+    let Some((client, agreed)) = negotiate(upgrade, &response) else {
         exchange.fail_span("wrong_protocol", "switched to a protocol that was not requested");
         return None;
     };
@@ -44,18 +45,18 @@ pub(crate) fn switch(
     tasks.tracker.spawn(async move {
         let upstream = exchange.connection.switched(upstream);
         tokio::select! {
-            () = tunnel(client, upstream, idle) => (),
+            () = tunnel(client, upstream, idle_timeout) => (),
             () = tasks.stop.cancelled() => (),
         }
-        // Until here the connection counted against the endpoint's bound.
+        // The connection counts against the pool's limit until the tunnel ends.
         exchange.span.end();
         drop(exchange.connection);
     });
     Some(Response::from_parts(head, full("")))
 }
 
-/// The client's connection and the new protocol, if the client requested that protocol.
-fn agree(
+/// Returns the client's connection and the new protocol, if the client requested that protocol.
+fn negotiate(
     upgrade: Option<&Upgrade>,
     response: &Response<Incoming>,
 ) -> Option<(OnUpgrade, HeaderValue)> {
@@ -65,7 +66,7 @@ fn agree(
     Some((client, agreed?.clone()))
 }
 
-/// RFC 9110 §7.8: protocol names compare without case.
+/// Protocol names are case-insensitive (RFC 9110 §7.8).
 fn same_protocol(one: &HeaderValue, other: &HeaderValue) -> bool {
     one.as_bytes().eq_ignore_ascii_case(other.as_bytes())
 }
@@ -73,7 +74,7 @@ fn same_protocol(one: &HeaderValue, other: &HeaderValue) -> bool {
 async fn tunnel(
     client: OnUpgrade,
     upstream: impl Future<Output = hyper::Result<Upgraded>>,
-    idle: Duration,
+    idle_timeout: Duration,
 ) {
     let (client, upstream) = match tokio::try_join!(client, upstream) {
         Ok(ends) => ends,
@@ -84,42 +85,42 @@ async fn tunnel(
     };
     let (client_read, client_write) = tokio::io::split(TokioIo::new(client));
     let (upstream_read, upstream_write) = tokio::io::split(TokioIo::new(upstream));
-    let moved = AtomicU64::new(0);
+    let copied = AtomicU64::new(0);
     let both = async {
         tokio::join!(
-            pump(client_read, upstream_write, &moved),
-            pump(upstream_read, client_write, &moved)
+            pump(client_read, upstream_write, &copied),
+            pump(upstream_read, client_write, &copied)
         );
     };
     tokio::select! {
         () = both => (),
-        () = silence(&moved, idle) => tracing::debug!("closed an idle tunnel"),
+        () = wait_for_idle(&copied, idle_timeout) => tracing::debug!("closed an idle tunnel"),
     }
 }
 
-/// Moves bytes until one side ends; the end is passed on, the other direction goes on.
+/// Copies bytes until EOF or an error, then half-closes `to`. The other direction continues.
 async fn pump(
     mut from: impl AsyncRead + Unpin,
     mut to: impl AsyncWrite + Unpin,
-    moved: &AtomicU64,
+    copied: &AtomicU64,
 ) {
     let mut chunk = vec![0; CHUNK_BYTES];
     while let Ok(len @ 1..) = from.read(&mut chunk).await {
-        moved.fetch_add(len as u64, Relaxed);
+        copied.fetch_add(len as u64, Relaxed);
         if to.write_all(&chunk[..len]).await.is_err() {
             break;
         }
     }
-    // The peer may be gone already; then there is nobody to tell.
+    // The peer may already have disconnected.
     let _ = to.shutdown().await;
 }
 
-/// Ends when nothing moved in either direction for `idle`.
-async fn silence(moved: &AtomicU64, idle: Duration) {
-    let mut before = moved.load(Relaxed);
+/// Completes when no bytes were copied in either direction for `idle_timeout`.
+async fn wait_for_idle(copied: &AtomicU64, idle_timeout: Duration) {
+    let mut before = copied.load(Relaxed);
     loop {
-        tokio::time::sleep(idle).await;
-        let now = moved.load(Relaxed);
+        tokio::time::sleep(idle_timeout).await;
+        let now = copied.load(Relaxed);
         if now == before {
             return;
         }

@@ -1,4 +1,5 @@
-//! What the coordinator said last, in files: a gateway that starts while it is away goes on with that.
+//! On-disk cache of the coordinator's data, so that a gateway can start while the coordinator is
+//! unavailable.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,12 +12,14 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-/// Between two writes of a file: of many changes at a time the last is enough.
-const PAUSE: Duration = Duration::from_secs(1);
+use crate::state_file::store;
 
-/// A snapshot as it is written.
+/// Minimum time between two writes of a file. Changes in between are coalesced.
+const WRITE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The stored form of a snapshot.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
-struct Kept {
+struct CachedSnapshot {
     revision: i64,
     entries: BTreeMap<String, Entry>,
 }
@@ -27,12 +30,14 @@ struct Entry {
     value: String,
 }
 
-/// Mirrors a prefix of the coordinator's keys, and keeps it in `directory`; nowhere, if that is empty.
-pub(crate) fn mirror(
+/// Watches a key prefix in the coordinator and caches it in `directory`. An empty path disables the
+/// cache.
+pub(crate) fn watch_prefix(
     etcd: Etcd,
     prefix: &'static str,
     directory: &Path,
-    (tasks, stop): (&TaskTracker, &CancellationToken),
+    tasks: &TaskTracker,
+    stop: &CancellationToken,
 ) -> Mirror {
     if directory.as_os_str().is_empty() {
         return Mirror::start(etcd, prefix, tasks, stop.clone());
@@ -40,28 +45,33 @@ pub(crate) fn mirror(
     let name = prefix.trim_end_matches('/').replace('/', "-");
     let file = directory.join(name).with_extension("json");
     let mirror = Mirror::resume(read(&file), etcd, prefix, tasks, stop.clone());
-    tasks.spawn(keep(mirror.watch(), file, stop.clone()));
+    tasks.spawn(persist(mirror.watch(), file, stop.clone()));
     mirror
 }
 
-/// Ends after whoever says something, so that the last of it is kept, too.
-async fn keep(mut said: watch::Receiver<Arc<Snapshot>>, file: PathBuf, stop: CancellationToken) {
-    let mut last = Kept::default();
-    while said.changed().await.is_ok() {
-        let kept = Kept::from(&**said.borrow_and_update());
-        if kept != last {
-            let text = serde_json::to_vec(&kept).expect("snapshots serialize to JSON");
+/// Writes each new snapshot to `file`. Runs until the sender is dropped, so that the final state is
+/// written too.
+async fn persist(
+    mut snapshots: watch::Receiver<Arc<Snapshot>>,
+    file: PathBuf,
+    stop: CancellationToken,
+) {
+    let mut last = CachedSnapshot::default();
+    while snapshots.changed().await.is_ok() {
+        let cached = CachedSnapshot::from(&**snapshots.borrow_and_update());
+        if cached != last {
+            let text = serde_json::to_vec(&cached).expect("snapshots serialize to JSON");
             store(&file, text).await;
-            last = kept;
+            last = cached;
         }
-        stop.run_until_cancelled(tokio::time::sleep(PAUSE)).await;
+        stop.run_until_cancelled(tokio::time::sleep(WRITE_INTERVAL)).await;
     }
 }
 
 fn read(file: &Path) -> Snapshot {
     let Ok(text) = std::fs::read(file) else { return Snapshot::default() };
-    match serde_json::from_slice::<Kept>(&text) {
-        Ok(kept) => kept.into(),
+    match serde_json::from_slice::<CachedSnapshot>(&text) {
+        Ok(cached) => cached.into(),
         Err(error) => {
             tracing::warn!(?file, %error, "ignoring an invalid cache file; waiting for the coordinator");
             Snapshot::default()
@@ -69,23 +79,8 @@ fn read(file: &Path) -> Snapshot {
     }
 }
 
-/// Replaces a file as a whole.
-pub(crate) async fn store(file: &Path, text: Vec<u8>) {
-    let (new, old) = (file.with_extension("new"), file.to_owned());
-    let write = move || {
-        if let Some(directory) = old.parent() {
-            std::fs::create_dir_all(directory)?;
-        }
-        std::fs::write(&new, text)?;
-        std::fs::rename(new, old)
-    };
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
-        tracing::warn!(?file, %error, "cannot write the state file");
-    }
-}
-
-impl From<&Snapshot> for Kept {
-    /// What is no text is no document of ours.
+impl From<&Snapshot> for CachedSnapshot {
+    /// Skips entries that are not UTF-8, which cannot be gateway documents.
     fn from(snapshot: &Snapshot) -> Self {
         let entry = |kv: &KeyValue| {
             let text = |bytes: &[u8]| String::from_utf8(bytes.to_vec()).ok();
@@ -97,14 +92,14 @@ impl From<&Snapshot> for Kept {
     }
 }
 
-impl From<Kept> for Snapshot {
-    fn from(kept: Kept) -> Self {
+impl From<CachedSnapshot> for Snapshot {
+    fn from(cached: CachedSnapshot) -> Self {
         let entry = |(key, entry): (String, Entry)| {
             let (key, value) = (key.into(), entry.value.into());
             let kv = KeyValue { key, value, mod_revision: entry.revision, ..KeyValue::default() };
             (kv.key.clone(), kv)
         };
-        let entries = kept.entries.into_iter().map(entry).collect();
-        Self { connected: false, revision: kept.revision, entries }
+        let entries = cached.entries.into_iter().map(entry).collect();
+        Self { connected: false, revision: cached.revision, entries }
     }
 }

@@ -1,8 +1,8 @@
-//! Keeps the upstreams and the route table up to date.
+//! Service discovery: keeps the upstreams and the route table up to date.
 //!
-//! One task owns the change: it takes the configured endpoints, the coordinator's registrations
-//! and the user routes, and swaps in what follows from them. When the coordinator is away the
-//! last known registrations stay in use.
+//! A single task merges the static endpoints, the [`dns`] results, the coordinator's registrations
+//! and the user routes, and swaps in the result. While the coordinator is unavailable, the last
+//! known state stays in use ([`disk_cache`], [`staleness`]).
 
 pub(crate) mod clusters;
 pub(crate) mod disk_cache;
@@ -15,105 +15,47 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::coordinator::InstanceStatus;
-use api::gateway::{BreakerSpec, EndpointSource, HEALTH_PATH, PROTOCOL, Protocol, RouteSpec, ZONE};
+use api::gateway::{EndpointSource, HEALTH_PATH, PROTOCOL, Protocol, RouteSpec, ZONE};
 use chassis::ServiceConfig as _;
 use client::etcd::{ClusterIdentity, Instance, Services};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::config::{Config, Endpoints};
-use crate::discovery::clusters::ClusterFilter;
-use crate::discovery::dns::{Addresses, Names};
+use self::clusters::ClusterFilter;
+use self::dns::DnsResolver;
+use crate::config::Config;
 use crate::gateway::Gateway;
-use crate::limits::shared_limits::{self, Shares};
+use crate::limits::shared_limits::{self, SharedLimits};
 use crate::routing::registry::Documents;
-use crate::routing::routes_file::Known;
-use crate::routing::table::{SERVICES, Table, own_upstream};
-use crate::upstream::address::{Address, InvalidEndpoint, address_of, name_of};
-use crate::upstream::{EndpointKey, Members, Origin, Wanted};
+use crate::routing::routes_file::FileContents;
+use crate::routing::table::{RouteTable, SERVICES, route_upstream};
+use crate::upstream::address::{Addresses, parse_url};
+use crate::upstream::static_endpoints::StaticEndpoints;
+use crate::upstream::{EndpointKey, EndpointMetadata, UpstreamSpec, UpstreamSpecs};
 
-/// How often unused connections are looked at.
-const SWEEP_EVERY: Duration = Duration::from_secs(1);
+/// Interval between sweeps for idle connections.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the upstreams follow from.
+/// The inputs from which the upstreams and the route table are derived.
 pub(crate) struct Sources {
-    /// From the configuration, by service.
-    pub configured: BTreeMap<String, Fixed>,
-    /// From the coordinator; `None` without one.
+    /// Static endpoints from the configuration, by service.
+    pub configured: BTreeMap<String, StaticEndpoints>,
+    /// Registered instances; `None` without a coordinator.
     pub services: Option<watch::Receiver<Arc<Services>>>,
     pub routes: watch::Receiver<Arc<Documents<RouteSpec>>>,
-    pub file: watch::Receiver<Arc<Known>>,
-    pub names: Names,
-    /// Where this gateway is.
+    pub file: watch::Receiver<Arc<FileContents>>,
+    pub dns: DnsResolver,
+    /// The zone of this gateway.
     pub zone: String,
-    pub shares: Shares,
+    pub shares: SharedLimits,
     pub clusters: ClusterFilter,
 }
 
-/// Endpoints by hand.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Fixed {
-    pub addresses: Vec<Address>,
-    /// Whose addresses are endpoints, too.
-    pub name: Option<Address>,
-    pub protocol: Protocol,
-    pub health_path: Option<String>,
-    pub breaker: BreakerSpec,
-}
-
-impl Fixed {
-    /// As they were written.
-    ///
-    /// # Errors
-    ///
-    /// When one is no endpoint, or the path is none.
-    pub(crate) fn of(written: &Endpoints) -> Result<Self, InvalidEndpoint> {
-        let addresses =
-            written.endpoints.iter().map(|url| address_of(url)).collect::<Result<_, _>>()?;
-        let health_path = Some(written.health_path.clone()).filter(|path| !path.is_empty());
-        if health_path.as_ref().is_some_and(|path| !path.starts_with('/')) {
-            return Err(InvalidEndpoint::HealthPath);
-        }
-        let name = Some(written.dns.as_str()).filter(|name| !name.is_empty());
-        let name = name.map(name_of).transpose()?;
-        let (protocol, breaker) = (written.protocol, BreakerSpec::default());
-        Ok(Self { addresses, name, protocol, health_path, breaker })
-    }
-
-    /// Those of a route that names its own.
-    fn of_route(spec: &RouteSpec) -> Option<Self> {
-        if spec.endpoints.is_empty() && spec.dns.is_none() {
-            return None;
-        }
-        let addresses = spec.endpoints.iter().filter_map(|url| address_of(url).ok()).collect();
-        let name = spec.dns.as_deref().and_then(|name| name_of(name).ok());
-        let (protocol, health_path) = (spec.protocol, spec.health_path.clone());
-        let breaker = spec.policy.breaker.unwrap_or_default();
-        Some(Self { addresses, name, protocol, health_path, breaker })
-    }
-
-    fn endpoints(&self, known: &Addresses) -> Vec<(EndpointKey, Origin)> {
-        let named = self.name.iter().flat_map(|name| {
-            let found = known.get(&name.authority).into_iter().flatten();
-            found.map(|found| Address { authority: found.clone(), tls: name.tls.clone() })
-        });
-        let endpoints = self.addresses.iter().cloned().chain(named).enumerate();
-        let endpoints = endpoints.map(|(position, address)| {
-            let key = EndpointKey { address, protocol: self.protocol, incarnation: 0 };
-            let health_path = self.health_path.clone();
-            let (source, instance) = (EndpointSource::Static, None);
-            let identity = ClusterIdentity::default();
-            (key, Origin { source, instance, health_path, is_far: false, position, identity })
-        });
-        endpoints.collect()
-    }
-}
-
-/// Runs until `stop`.
+/// Applies every change of the sources until `stop` is cancelled.
 pub(crate) async fn run(gateway: Gateway, mut sources: Sources, stop: CancellationToken) {
-    let mut sweep = tokio::time::interval(SWEEP_EVERY);
+    let mut sweep = tokio::time::interval(SWEEP_INTERVAL);
     sweep.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut round = tokio::time::interval(shared_limits::ROUND);
+    let mut round = tokio::time::interval(shared_limits::ROUND_INTERVAL);
     round.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         sources.apply(&gateway);
@@ -121,19 +63,19 @@ pub(crate) async fn run(gateway: Gateway, mut sources: Sources, stop: Cancellati
             tokio::select! {
                 () = stop.cancelled() => return gateway.upstreams().clear(),
                 _ = sweep.tick() => gateway.upstreams().sweep(),
-                _ = round.tick() => sources.share(&gateway, true),
-                () = changed(sources.shares.said.as_mut()) => sources.share(&gateway, false),
+                _ = round.tick() => sources.update_shares(&gateway, true),
+                () = changed(sources.shares.published.as_mut()) => sources.update_shares(&gateway, false),
                 () = changed(sources.services.as_mut()) => break,
                 () = changed(Some(&mut sources.routes)) => break,
                 () = changed(Some(&mut sources.file)) => break,
-                () = changed(Some(&mut sources.names.found)) => break,
+                () = changed(Some(&mut sources.dns.found)) => break,
                 () = sources.clusters.changed() => break,
             }
         }
     }
 }
 
-/// Waits for a change; forever when there is nobody who could make one.
+/// Waits for a change. Never completes if the source is absent or closed.
 pub(crate) async fn changed<T>(source: Option<&mut watch::Receiver<T>>) {
     if let Some(source) = source
         && source.changed().await.is_ok()
@@ -144,43 +86,46 @@ pub(crate) async fn changed<T>(source: Option<&mut watch::Receiver<T>>) {
 }
 
 impl Sources {
-    /// Makes the gateway what the sources say now.
+    /// Rebuilds the gateway's upstreams and route table from the current sources.
     pub(crate) fn apply(&mut self, gateway: &Gateway) {
         let stored = self.routes.borrow_and_update().clone();
         let file = self.file.borrow_and_update().clone();
-        let routes = with_those_of(&file, &stored.entries);
+        let routes = merge_routes(&file, &stored.entries);
         let services = self.services.as_mut().map(|watch| watch.borrow_and_update().clone());
         let configured = || self.configured.iter().chain(&file.upstreams);
-        let own: BTreeMap<String, Fixed> = routes
+        let route_endpoints: BTreeMap<String, StaticEndpoints> = routes
             .iter()
-            .filter_map(|(name, spec)| Some((own_upstream(name), Fixed::of_route(spec)?)))
+            .filter_map(|(name, spec)| {
+                Some((route_upstream(name), StaticEndpoints::of_route(spec)?))
+            })
             .collect();
-        let fixed = || configured().chain(&own);
-        self.names
-            .want(fixed().filter_map(|(_, fixed)| Some(fixed.name.clone()?.authority)).collect());
-        let addresses = self.names.found.borrow_and_update().clone();
-        let mut wanted = wanted(fixed(), (services.as_deref(), &self.zone), &addresses);
-        self.clusters.apply(&mut wanted);
-        gateway.upstreams().replace(&wanted);
-        let has_answered = |services: &Arc<Services>| services.revision > 0 && stored.revision > 0;
-        let mut table = Table::new(&gateway.shared.table.load(), &routes);
-        table.is_partial = !services.as_ref().is_none_or(has_answered);
-        self.shares.apply(&table, &gateways(services.as_deref()), false);
+        let statics = || configured().chain(&route_endpoints);
+        self.dns.set_names(
+            statics().filter_map(|(_, statics)| Some(statics.name.clone()?.authority)).collect(),
+        );
+        let addresses = self.dns.found.borrow_and_update().clone();
+        let mut specs = upstream_specs(statics(), services.as_deref(), &self.zone, &addresses);
+        self.clusters.apply(&mut specs);
+        gateway.upstreams().replace(&specs);
+        let is_loaded = |services: &Arc<Services>| services.revision > 0 && stored.revision > 0;
+        let mut table = RouteTable::new(&gateway.shared.table.load(), &routes);
+        table.is_loading = !services.as_ref().is_none_or(is_loaded);
+        self.shares.apply(table.quota_shares(), &gateways(services.as_deref()), false);
         gateway.shared.table.load().retire_deleted(&table);
         gateway.shared.table.store(Arc::new(table));
     }
 
-    /// Works out which part of shared limits is this gateway's.
-    fn share(&mut self, gateway: &Gateway, ends_round: bool) {
+    /// Recomputes this gateway's share of each global rate limit.
+    fn update_shares(&mut self, gateway: &Gateway, ends_round: bool) {
         let services = self.services.as_ref().map(|watch| watch.borrow().clone());
         let gateways = gateways(services.as_deref());
-        self.shares.apply(&gateway.shared.table.load(), &gateways, ends_round);
+        self.shares.apply(gateway.shared.table.load().quota_shares(), &gateways, ends_round);
     }
 }
 
-/// All routes: those of the file in place of others with the same names.
-fn with_those_of<'a>(
-    file: &Known,
+/// Merges the routes. A route in the file overrides a stored route of the same name.
+fn merge_routes<'a>(
+    file: &FileContents,
     stored: &'a BTreeMap<String, RouteSpec>,
 ) -> Cow<'a, BTreeMap<String, RouteSpec>> {
     if file.routes.is_empty() {
@@ -191,61 +136,71 @@ fn with_those_of<'a>(
     Cow::Owned(routes)
 }
 
-/// The endpoints of every upstream.
-fn wanted<'a>(
-    configured: impl Iterator<Item = (&'a String, &'a Fixed)>,
-    (services, zone): (Option<&Services>, &str),
+/// Computes the desired endpoints of every upstream.
+fn upstream_specs<'a>(
+    configured: impl Iterator<Item = (&'a String, &'a StaticEndpoints)>,
+    services: Option<&Services>,
+    zone: &str,
     addresses: &Addresses,
-) -> Wanted {
-    let mut wanted: Wanted =
-        SERVICES.into_iter().map(|service| (service.to_owned(), Members::default())).collect();
-    for (service, fixed) in configured {
-        let members = wanted.entry(service.clone()).or_default();
-        members.endpoints.extend(fixed.endpoints(addresses));
-        members.breaker = fixed.breaker;
+) -> UpstreamSpecs {
+    let mut specs: UpstreamSpecs =
+        SERVICES.into_iter().map(|service| (service.to_owned(), UpstreamSpec::default())).collect();
+    for (service, statics) in configured {
+        let spec = specs.entry(service.clone()).or_default();
+        spec.endpoints.extend(statics.endpoints(addresses));
+        spec.breaker = statics.breaker;
     }
-    for (service, instances) in services.into_iter().flat_map(|known| &known.services) {
-        let endpoints = &mut wanted.entry(service.clone()).or_default().endpoints;
+    for (service, instances) in services.into_iter().flat_map(|registry| &registry.services) {
+        let endpoints = &mut specs.entry(service.clone()).or_default().endpoints;
         for (name, instance) in usable(instances) {
-            let Some((key, origin)) = discovered(name, instance, zone) else { continue };
-            // The same address by hand and by registration is one endpoint.
-            if !endpoints.keys().any(|known| known.address.authority == key.address.authority) {
-                endpoints.insert(key, origin);
+            let Some((key, metadata)) = discovered(name, instance, zone) else { continue };
+            // An address that is both static and registered counts as one endpoint.
+            if !endpoints.keys().any(|other| other.address.authority == key.address.authority) {
+                endpoints.insert(key, metadata);
             }
         }
     }
-    wanted
+    specs
 }
 
-/// The names of those that are registered.
+/// Returns the names of the registered gateways.
 fn gateways(services: Option<&Services>) -> Vec<&str> {
-    let registered = services.and_then(|known| known.services.get(Config::SERVICE));
+    let registered = services.and_then(|registry| registry.services.get(Config::SERVICE));
     let usable = registered.into_iter().flat_map(usable);
     usable.map(|(name, _)| name.as_str()).collect()
 }
 
-/// The instances whose check does not fail; all of them if it fails for more than half, because a checker
-/// may be wrong, and the few could not do the work of all.
+/// Returns the instances whose registry check is not failing. Panic threshold: if more than half
+/// are failing, all are returned, because the check may be wrong and the rest could not carry the
+/// load.
 fn usable(instances: &BTreeMap<String, Instance>) -> Vec<(&String, &Instance)> {
-    let is_well = |instance: &Instance| instance.value.status != Some(InstanceStatus::Failing);
-    let well = instances.values().filter(|instance| is_well(instance)).count();
-    let all = well * 2 < instances.len();
-    instances.iter().filter(|(_, instance)| all || is_well(instance)).collect()
+    let is_healthy = |instance: &Instance| instance.value.status != Some(InstanceStatus::Failing);
+    let healthy = instances.values().filter(|instance| is_healthy(instance)).count();
+    let is_panic = healthy * 2 < instances.len();
+    instances.iter().filter(|(_, instance)| is_panic || is_healthy(instance)).collect()
 }
 
-fn discovered(name: &str, instance: &Instance, zone: &str) -> Option<(EndpointKey, Origin)> {
-    let address = address_of(instance.url.as_str()).ok()?;
+fn discovered(
+    name: &str,
+    instance: &Instance,
+    zone: &str,
+) -> Option<(EndpointKey, EndpointMetadata)> {
+    let address = parse_url(instance.url.as_str()).ok()?;
     let is_http2 = instance.value.meta.get(PROTOCOL).is_some_and(|protocol| protocol == "http2");
     let protocol = if is_http2 { Protocol::Http2 } else { Protocol::Http1 };
     let key = EndpointKey { address, protocol, incarnation: instance.revision };
     let health_path = instance.value.meta.get(HEALTH_PATH).filter(|path| path.starts_with('/'));
-    let origin = Origin {
+    let metadata = EndpointMetadata {
         source: EndpointSource::Discovered,
         instance: Some(name.to_owned()),
         health_path: health_path.cloned(),
-        is_far: instance.value.meta.get(ZONE).is_some_and(|its| !zone.is_empty() && its != zone),
+        is_remote_zone: instance
+            .value
+            .meta
+            .get(ZONE)
+            .is_some_and(|other| !zone.is_empty() && other != zone),
         position: 0,
         identity: ClusterIdentity::from_meta(&instance.value.meta),
     };
-    Some((key, origin))
+    Some((key, metadata))
 }

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 
 use crate::config::Config;
 use crate::discovery::changed;
-use crate::rpc::timestamp;
+use crate::timestamp::rfc3339;
 
 /// A reconnection that takes less than this is not reported.
 const TOLERANCE: Duration = Duration::from_secs(1);
@@ -44,7 +44,7 @@ pub(crate) fn start(snapshots: Vec<watch::Receiver<Arc<Snapshot>>>, context: &Co
         Some(since) => Err(format!(
             "routes, methods and service instances are stale since {}: no coordinator endpoint \
              provides a current view; the gateway serves the last known state",
-            timestamp(since.unix_ms)
+            rfc3339(since.unix_ms)
         )),
     });
     let monitor = monitor(snapshots, publish, context.clock.clone());

@@ -1,4 +1,4 @@
-//! `/v1/methods`.
+//! Handlers for `/v1/methods`: registration of RPC methods.
 
 use api::gateway::{MethodList, MethodSpec, MethodView, Name};
 use api::problem::Code;
@@ -9,7 +9,7 @@ use chassis::extract::{Json, MergePatch, Path};
 use chassis::problem::Problem;
 use http::StatusCode;
 
-use super::{remove, stored};
+use super::{delete_document, get_document};
 use crate::routing::registry::Registry;
 use crate::rpc::builtin::Builtin;
 
@@ -33,11 +33,11 @@ pub(super) fn router() -> Router<super::State> {
 pub(super) async fn list(
     State(methods): State<Registry<MethodSpec>>,
 ) -> Result<Json<MethodList>, Problem> {
-    let known = methods.known().await?;
+    let documents = methods.loaded().await?;
     let registered =
-        known.entries.iter().map(|(name, spec)| registered(name.clone(), spec.clone()));
+        documents.entries.iter().map(|(name, spec)| registered(name.clone(), spec.clone()));
     let methods = Builtin::ALL.into_iter().map(built_in).chain(registered).collect();
-    Ok(Json(MethodList { methods, refused: known.refused.clone() }))
+    Ok(Json(MethodList { methods, refused: documents.invalid.clone() }))
 }
 
 /// Get an RPC method
@@ -60,7 +60,7 @@ pub(super) async fn get_one(
     if let Some(builtin) = Builtin::find(name.as_str()) {
         return Ok(Json(built_in(builtin)));
     }
-    let spec = stored(&methods, &name, not_found).await?;
+    let spec = get_document(&methods, &name, not_found).await?;
     Ok(Json(registered(name.into(), spec)))
 }
 
@@ -93,7 +93,7 @@ pub(super) async fn put(
     Path(name): Path<Name>,
     Json(spec): Json<MethodSpec>,
 ) -> Result<(StatusCode, Json<MethodView>), Problem> {
-    refuse_built_in(&name)?;
+    reject_built_in(&name)?;
     let status = methods.put(&name, &spec).await?.into();
     Ok((status, Json(registered(name.into(), spec))))
 }
@@ -127,7 +127,7 @@ pub(super) async fn patch(
     Path(name): Path<Name>,
     patch: MergePatch,
 ) -> Result<Json<MethodView>, Problem> {
-    refuse_built_in(&name)?;
+    reject_built_in(&name)?;
     let spec = methods.patch(&name, &patch).await?.ok_or_else(|| not_found(&name))?;
     Ok(Json(registered(name.into(), spec)))
 }
@@ -151,11 +151,11 @@ pub(super) async fn delete(
     State(methods): State<Registry<MethodSpec>>,
     Path(name): Path<Name>,
 ) -> Result<StatusCode, Problem> {
-    refuse_built_in(&name)?;
-    remove(&methods, &name, not_found).await
+    reject_built_in(&name)?;
+    delete_document(&methods, &name, not_found).await
 }
 
-fn refuse_built_in(name: &Name) -> Result<(), Problem> {
+fn reject_built_in(name: &Name) -> Result<(), Problem> {
     if Builtin::find(name.as_str()).is_none() {
         return Ok(());
     }

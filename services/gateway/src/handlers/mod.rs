@@ -1,17 +1,13 @@
-//! The gateway's own paths, and behind all of them the way to the upstreams.
+//! The gateway's own HTTP API, and the dispatch of all other requests to the proxy.
 
 mod methods;
 mod routes;
 mod rpc;
 mod upstreams;
 
-pub(crate) use crate::authz::RULES;
-use crate::ui::Dashboard;
-
 use std::sync::Arc;
 
 use api::gateway::{MethodSpec, Name, RouteSpec};
-use api::problem::Code;
 use axum::Router;
 use axum::extract::{FromRef, Request};
 use axum::response::IntoResponse;
@@ -26,53 +22,50 @@ use utoipa::OpenApi;
 use crate::access_log::Logger;
 use crate::availability::Availability;
 use crate::gateway::Gateway;
-use crate::message::error_cause;
 use crate::message::target;
 use crate::proxy::edge::{self, Edge};
-use crate::routing::registry::{Document, Registry, RegistryError, Written};
-use crate::routing::routes_file::Known;
+use crate::routing::registry::{Document, Registry};
+use crate::routing::routes_file::FileContents;
 use crate::routing::table::{is_reserved, service_of};
 use crate::rpc::Rpc;
-use crate::rpc::async_calls::Later;
+use crate::rpc::async_calls::AsyncCalls;
 
-/// What the handlers share.
+/// The state that the handlers share.
 #[derive(Clone, FromRef)]
 pub(crate) struct State {
     pub(crate) gateway: Gateway,
     pub(crate) rpc: Rpc,
-    pub(crate) later: Later,
+    pub(crate) async_calls: AsyncCalls,
     pub(crate) methods: Registry<MethodSpec>,
     pub(crate) routes: Registry<RouteSpec>,
-    pub(crate) file: InFile,
-    pub(crate) services: Registered,
+    pub(crate) file: RoutesFileWatch,
+    pub(crate) services: ServicesWatch,
     pub(crate) availability: Availability,
     pub(crate) clock: Clock,
-    pub(crate) dashboard: Dashboard,
 }
 
-/// What the routes file says.
+/// The current contents of the routes file.
 #[derive(Clone)]
-pub(crate) struct InFile(pub(crate) watch::Receiver<Arc<Known>>);
+pub(crate) struct RoutesFileWatch(pub(crate) watch::Receiver<Arc<FileContents>>);
 
-/// What the coordinator knows, if there is one.
+/// The registered service instances; `None` without a coordinator.
 #[derive(Clone)]
-pub(crate) struct Registered(pub(crate) Option<watch::Receiver<Arc<Services>>>);
+pub(crate) struct ServicesWatch(pub(crate) Option<watch::Receiver<Arc<Services>>>);
 
-/// The gateway's own routes.
+/// Returns the router of the gateway's own API.
 pub(crate) fn router(state: State) -> Router {
     Router::new()
         .merge(rpc::router())
         .merge(methods::router())
         .merge(routes::router())
         .merge(upstreams::router())
-        .merge(crate::ui::router())
         // Only reserved paths without a handler get here. The proxy responds with `route-not-found`.
         .route_service("/{*path}", Edge::new(state.gateway.clone()))
         .with_state(state)
 }
 
-/// The proxied requests. They are matched before the router, because a route for a host takes precedence
-/// over the gateway's own paths.
+/// Returns the fast path for proxied requests. It runs before the router, because a route for a
+/// host takes precedence over the gateway's own paths.
 pub(crate) fn front(gateway: Gateway) -> Front {
     let front = match gateway.shared.access_log.clone() {
         Some(log) => {
@@ -81,20 +74,21 @@ pub(crate) fn front(gateway: Gateway) -> Front {
         None => Front::default(),
     };
     let proxies = gateway.shared.proxies.clone();
-    let front = front.trusted_proxies(move |address| proxies.contain(address));
+    let front = front.trusted_proxies(move |address| proxies.contains(address));
     let edge = Edge::new(gateway.clone());
-    let answer = move |request| edge.answer(request, IntoResponse::into_response);
-    front.requests(move |request| pattern(&gateway, request), answer)
+    let handler = move |request| edge.handle(request, IntoResponse::into_response);
+    front.requests(move |request| pattern(&gateway, request), handler)
 }
 
-/// The route pattern of a proxied request, or `None` if the gateway serves the request itself.
+/// Returns the route pattern of a proxied request, or `None` if the gateway serves the request
+/// itself.
 fn pattern(gateway: &Gateway, request: &Request) -> Option<&'static str> {
     let path = request.uri().path();
     if path == "/" && edge::is_unrouted_read(gateway, request) {
         // The chassis serves its index.
         return None;
     }
-    if !is_reserved(path) || is_taken(gateway, request) {
+    if !is_reserved(path) || is_claimed(gateway, request) {
         return Some("/{*path}");
     }
     Some(match service_of(path)? {
@@ -104,35 +98,25 @@ fn pattern(gateway: &Gateway, request: &Request) -> Option<&'static str> {
     })
 }
 
-/// Whether a route takes this reserved path.
-fn is_taken(gateway: &Gateway, request: &Request) -> bool {
+/// Returns true if a route has claimed the request's reserved path.
+fn is_claimed(gateway: &Gateway, request: &Request) -> bool {
     let table = gateway.shared.table.load();
-    let to = || target::host((request.uri(), request.version()), request.headers()).ok()?.host;
-    !table.keeps_all() && !table.keeps(to().as_deref(), request.uri().path())
+    let host = || target::host(request.uri(), request.version(), request.headers()).ok()?.host;
+    table.has_claims() && !table.is_gateway_path(host().as_deref(), request.uri().path())
 }
 
-/// The answer to a PUT.
-impl From<Written> for StatusCode {
-    fn from(written: Written) -> Self {
-        match written {
-            Written::Created => Self::CREATED,
-            Written::Replaced => Self::OK,
-        }
-    }
-}
-
-/// The document of this name.
-async fn stored<T: Document>(
+/// Returns the named document, or the `missing` problem.
+async fn get_document<T: Document>(
     registry: &Registry<T>,
     name: &Name,
     missing: fn(&Name) -> Problem,
 ) -> Result<T, Problem> {
-    let known = registry.known().await?;
-    known.entries.get(name.as_str()).cloned().ok_or_else(|| missing(name))
+    let documents = registry.loaded().await?;
+    documents.entries.get(name.as_str()).cloned().ok_or_else(|| missing(name))
 }
 
-/// Deletes the document of this name, if there is one.
-async fn remove<T: Document>(
+/// Deletes the named document, or returns the `missing` problem.
+async fn delete_document<T: Document>(
     registry: &Registry<T>,
     name: &Name,
     missing: fn(&Name) -> Problem,
@@ -143,34 +127,7 @@ async fn remove<T: Document>(
     }
 }
 
-impl From<RegistryError> for Problem {
-    fn from(error: RegistryError) -> Self {
-        let code = match error {
-            RegistryError::Patch(problem) => return problem,
-            RegistryError::NoCoordinator
-            | RegistryError::Unreachable(_)
-            | RegistryError::NotYetKnown => Code::Unavailable,
-            RegistryError::Rejected(ref error) => rejection_code(error),
-            RegistryError::Undecodable(_) | RegistryError::Contended => Code::Conflict,
-            RegistryError::Indeterminate(_) => Code::Indeterminate,
-            RegistryError::TooMany => Code::LimitReached,
-            RegistryError::Invalid(_) => Code::InvalidRequest,
-        };
-        Self::from_error(code, &error)
-    }
-}
-
-/// The code under which an error response of the coordinator is relayed.
-fn rejection_code(error: &client::Error) -> Code {
-    match error.status {
-        // `coordinator.endpoints` is wrong; a 404 would read as "no such route".
-        Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) | None => Code::BadGateway,
-        Some(StatusCode::SERVICE_UNAVAILABLE) => Code::Unavailable,
-        Some(status) => error.known_code().unwrap_or_else(|| error_cause::code_of(status)),
-    }
-}
-
-/// The API's description.
+/// The OpenAPI document.
 #[derive(OpenApi)]
 #[openapi(
     info(

@@ -1,4 +1,4 @@
-//! `/v1/routes`.
+//! Handlers for `/v1/routes`: management of user routes.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use chassis::extract::{Json, MergePatch, Path};
 use chassis::problem::Problem;
 use http::StatusCode;
 
-use super::{InFile, remove, stored};
+use super::{RoutesFileWatch, delete_document, get_document};
 use crate::routing::registry::Registry;
 
 pub(super) fn router() -> Router<super::State> {
@@ -33,21 +33,21 @@ pub(super) fn router() -> Router<super::State> {
 )]
 pub(super) async fn list(
     State(routes): State<Registry<RouteSpec>>,
-    State(file): State<InFile>,
+    State(file): State<RoutesFileWatch>,
 ) -> Result<Json<RouteList>, Problem> {
-    let known = routes.known().await?;
+    let documents = routes.loaded().await?;
     let file = file.0.borrow().clone();
     let view = |source| {
         move |(name, spec): (&String, &RouteSpec)| {
             (name.clone(), RouteView { name: name.clone(), source, spec: spec.clone() })
         }
     };
-    let stored = known.entries.iter().map(view(RouteSource::Coordinator));
+    let stored = documents.entries.iter().map(view(RouteSource::Coordinator));
     let all = stored.chain(file.routes.iter().map(view(RouteSource::File)));
-    // Those of the file take the places of others with the same names.
+    // A route in the file overrides a stored route of the same name.
     let by_name: BTreeMap<String, RouteView> = all.collect();
-    let refused = known.refused.clone();
-    Ok(Json(RouteList { routes: by_name.into_values().collect(), refused }))
+    let invalid = documents.invalid.clone();
+    Ok(Json(RouteList { routes: by_name.into_values().collect(), refused: invalid }))
 }
 
 /// Get a route
@@ -65,13 +65,13 @@ pub(super) async fn list(
 )]
 pub(super) async fn get_one(
     State(routes): State<Registry<RouteSpec>>,
-    State(file): State<InFile>,
+    State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
 ) -> Result<Json<RouteView>, Problem> {
     let in_file = file.0.borrow().routes.get(name.as_str()).cloned();
     let (source, spec) = match in_file {
         Some(spec) => (RouteSource::File, spec),
-        None => (RouteSource::Coordinator, stored(&routes, &name, not_found).await?),
+        None => (RouteSource::Coordinator, get_document(&routes, &name, not_found).await?),
     };
     Ok(Json(RouteView { name: name.into(), source, spec }))
 }
@@ -106,11 +106,11 @@ pub(super) async fn get_one(
 )]
 pub(super) async fn put(
     State(routes): State<Registry<RouteSpec>>,
-    State(file): State<InFile>,
+    State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
     Json(spec): Json<RouteSpec>,
 ) -> Result<(StatusCode, Json<RouteView>), Problem> {
-    file.refuse(&name)?;
+    file.reject_if_defined(&name)?;
     let status = routes.put(&name, &spec).await?.into();
     let source = RouteSource::Coordinator;
     Ok((status, Json(RouteView { name: name.into(), source, spec })))
@@ -143,11 +143,11 @@ pub(super) async fn put(
 )]
 pub(super) async fn patch(
     State(routes): State<Registry<RouteSpec>>,
-    State(file): State<InFile>,
+    State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
     patch: MergePatch,
 ) -> Result<Json<RouteView>, Problem> {
-    file.refuse(&name)?;
+    file.reject_if_defined(&name)?;
     let spec = routes.patch(&name, &patch).await?.ok_or_else(|| not_found(&name))?;
     Ok(Json(RouteView { name: name.into(), source: RouteSource::Coordinator, spec }))
 }
@@ -169,16 +169,16 @@ pub(super) async fn patch(
 )]
 pub(super) async fn delete(
     State(routes): State<Registry<RouteSpec>>,
-    State(file): State<InFile>,
+    State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
 ) -> Result<StatusCode, Problem> {
-    file.refuse(&name)?;
-    remove(&routes, &name, not_found).await
+    file.reject_if_defined(&name)?;
+    delete_document(&routes, &name, not_found).await
 }
 
-impl InFile {
-    /// What is stored under the name of a route of the file would have no effect here.
-    fn refuse(&self, name: &Name) -> Result<(), Problem> {
+impl RoutesFileWatch {
+    /// Rejects a write to a route that the file defines, because the file would override it.
+    fn reject_if_defined(&self, name: &Name) -> Result<(), Problem> {
         if !self.0.borrow().routes.contains_key(name.as_str()) {
             return Ok(());
         }

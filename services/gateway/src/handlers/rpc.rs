@@ -1,4 +1,4 @@
-//! `/v1/rpc`.
+//! Handlers for `/v1/rpc`: single, batched and asynchronous calls.
 
 use api::auth::Role;
 use api::gateway::{MAX_CALLS, RpcPending, RpcRequest, RpcResponse};
@@ -16,8 +16,8 @@ use futures_util::{StreamExt as _, stream};
 use http::header::{LOCATION, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, StatusCode};
 
-use crate::access_log::Called;
-use crate::rpc::async_calls::{Known, Later, Receipt, Requester};
+use crate::access_log::CalledMethod;
+use crate::rpc::async_calls::{AsyncCalls, CallState, Receipt, Requester};
 use crate::rpc::{Caller, Reply, Rpc};
 use crate::spans;
 
@@ -66,29 +66,32 @@ pub(super) fn router() -> Router<super::State> {
     )
 )]
 pub(super) async fn call(
-    (State(rpc), State(later), State(clock)): (State<Rpc>, State<Later>, State<Clock>),
+    State(rpc): State<Rpc>,
+    State(async_calls): State<AsyncCalls>,
+    State(clock): State<Clock>,
     deadline: Option<Deadline>,
-    (who, headers): (chassis::Caller, HeaderMap),
+    client: chassis::Caller,
+    headers: HeaderMap,
     calls: OneOrMany<RpcRequest>,
 ) -> Result<Response, Problem> {
-    let named: &[RpcRequest] = match &calls {
+    let all_calls: &[RpcRequest] = match &calls {
         OneOrMany::One(call) => std::slice::from_ref(call),
         OneOrMany::Many(calls) => calls,
     };
-    named.iter().try_for_each(|call| who.may(Role::Write, &call.method))?;
-    let called = match named {
+    all_calls.iter().try_for_each(|call| client.may(Role::Write, &call.method))?;
+    let called = match all_calls {
         [call] => {
             spans::rpc::record_request(&call.method);
-            Some(Extension(Called(call.method.clone())))
+            Some(Extension(CalledMethod(call.method.clone())))
         }
         _ => None,
     };
     let is_async = wants_async(&headers);
     let deadline = deadline.map(|deadline| deadline.0);
-    let answer = match calls {
-        OneOrMany::One(call) if is_async => store(&later, call, who, &headers).await,
+    let response = match calls {
+        OneOrMany::One(call) if is_async => store(&async_calls, call, client, &headers).await,
         OneOrMany::One(call) => {
-            refuse_callback(&call)?;
+            reject_callback(&call)?;
             Ok(respond(rpc.call(call, Caller { headers, deadline }, &clock).await))
         }
         OneOrMany::Many(_) if is_async => {
@@ -97,11 +100,11 @@ pub(super) async fn call(
         }
         OneOrMany::Many(calls) => batch(&rpc, calls, Caller { headers, deadline }, &clock).await,
     };
-    Ok((called, answer).into_response())
+    Ok((called, response).into_response())
 }
 
-/// Calls of a batch that run at the same time.
-const AT_ONCE: usize = 16;
+/// Maximum number of calls of a batch that run concurrently.
+const BATCH_CONCURRENCY: usize = 16;
 
 async fn batch(
     rpc: &Rpc,
@@ -116,26 +119,28 @@ async fn batch(
         );
         return Err(Problem::new(Code::InvalidJson, detail));
     }
-    calls.iter().try_for_each(refuse_callback)?;
-    let answers = (0..).zip(calls).map(|(place, call)| {
-        let caller = Caller { headers: placed(&caller.headers, place), deadline: caller.deadline };
+    calls.iter().try_for_each(reject_callback)?;
+    let results = (0..).zip(calls).map(|(index, call)| {
+        let caller =
+            Caller { headers: with_indexed_key(&caller.headers, index), deadline: caller.deadline };
         async move { rpc.call(call, caller, clock).await.envelope }
     });
-    let answers: Vec<RpcResponse> = stream::iter(answers).buffered(AT_ONCE).collect().await;
-    Ok(Json(answers).into_response())
+    let results: Vec<RpcResponse> =
+        stream::iter(results).buffered(BATCH_CONCURRENCY).collect().await;
+    Ok(Json(results).into_response())
 }
 
-/// The same headers with a key of its own for each call.
-fn placed(headers: &HeaderMap, place: usize) -> HeaderMap {
+/// Returns the headers for one call of a batch, with its index appended to the idempotency key.
+fn with_indexed_key(headers: &HeaderMap, index: usize) -> HeaderMap {
     let mut headers = headers.clone();
     let key = headers.get(IDEMPOTENCY_KEY).and_then(|key| key.to_str().ok());
-    if let Some(Ok(key)) = key.map(|key| format!("{key}.{place}").try_into()) {
+    if let Some(Ok(key)) = key.map(|key| format!("{key}.{index}").try_into()) {
         headers.insert(IDEMPOTENCY_KEY, key);
     }
     headers
 }
 
-fn refuse_callback(call: &RpcRequest) -> Result<(), Problem> {
+fn reject_callback(call: &RpcRequest) -> Result<(), Problem> {
     if call.callback.is_none() && call.callback_secret.is_none() {
         return Ok(());
     }
@@ -160,20 +165,21 @@ fn refuse_callback(call: &RpcRequest) -> Result<(), Problem> {
         (status = 404, description = "The call does not exist, has expired or belongs to another client (`call-not-found`)"),
     )
 )]
+// The function name is the OpenAPI operation ID.
 pub(super) async fn answer(
-    State(later): State<Later>,
+    State(async_calls): State<AsyncCalls>,
     Path(id): Path<String>,
-    who: chassis::Caller,
+    client: chassis::Caller,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
-    let known = match is_id(&id) {
-        true => later.look(&id, &Requester::new(who, &headers)).await?,
-        false => Known::Nothing,
+    let state = match is_id(&id) {
+        true => async_calls.state(&id, &Requester::new(client, &headers)).await?,
+        false => CallState::NotFound,
     };
-    match known {
-        Known::Answered(envelope) => Ok(Json(envelope).into_response()),
-        Known::Pending => Ok(pending(id, None)),
-        Known::Nothing => {
+    match state {
+        CallState::Completed(envelope) => Ok(Json(envelope).into_response()),
+        CallState::Pending => Ok(pending(id, None)),
+        CallState::NotFound => {
             let id: String = id.chars().take(64).collect();
             let detail = format!(
                 "asynchronous call `{id}` not found; results expire after 1 hour, and only the \
@@ -184,7 +190,7 @@ pub(super) async fn answer(
     }
 }
 
-/// A preference by RFC 7240.
+/// Returns true for `Prefer: respond-async` (RFC 7240).
 fn wants_async(headers: &HeaderMap) -> bool {
     let lines = headers.get_all("prefer").iter().filter_map(|line| line.to_str().ok());
     lines
@@ -193,9 +199,9 @@ fn wants_async(headers: &HeaderMap) -> bool {
 }
 
 async fn store(
-    later: &Later,
+    async_calls: &AsyncCalls,
     call: RpcRequest,
-    who: chassis::Caller,
+    client: chassis::Caller,
     headers: &HeaderMap,
 ) -> Result<Response, Problem> {
     let key = headers.get(IDEMPOTENCY_KEY).map(|key| key.to_str()).transpose();
@@ -205,20 +211,21 @@ async fn store(
             "Idempotency-Key must contain only visible ASCII characters",
         )
     })?;
-    later.check(&call)?;
-    let Receipt { id, drawn } = later.store(call, key, &Requester::new(who, headers)).await?;
+    async_calls.check(&call)?;
+    let Receipt { id, generated_secret } =
+        async_calls.store(call, key, &Requester::new(client, headers)).await?;
     let applied = (HeaderName::from_static("preference-applied"), "respond-async".to_owned());
     let location = (LOCATION, format!("{}/{id}", api::gateway::RPC));
-    Ok(([applied, location], pending(id, drawn)).into_response())
+    Ok(([applied, location], pending(id, generated_secret)).into_response())
 }
 
 fn pending(id: String, callback_secret: Option<String>) -> Response {
     let pending = RpcPending { id, status: "pending".to_owned(), callback_secret };
-    let soon = [(RETRY_AFTER, "1")];
-    (StatusCode::ACCEPTED, soon, Json(pending)).into_response()
+    let retry_after = [(RETRY_AFTER, "1")];
+    (StatusCode::ACCEPTED, retry_after, Json(pending)).into_response()
 }
 
-/// As [`Later::store`] makes them.
+/// Returns true if `id` has the format that [`AsyncCalls::store`] generates.
 fn is_id(id: &str) -> bool {
     id.len() == 32 && id.bytes().all(|byte| byte.is_ascii_hexdigit())
 }

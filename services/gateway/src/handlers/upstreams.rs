@@ -1,4 +1,4 @@
-//! `/v1/upstreams`, `/v1/availability` and `/v1/services`: what the gateway knows of others.
+//! Handlers for `/v1/upstreams`, `/v1/availability` and `/v1/services`.
 
 use api::gateway::{AvailabilityList, InstanceView, ServiceList, ServiceView, UpstreamList};
 use axum::Router;
@@ -7,7 +7,7 @@ use axum::routing::get;
 use chassis::extract::Json;
 use client::etcd::{Instance, Services};
 
-use super::Registered;
+use super::ServicesWatch;
 use crate::availability::Availability;
 use crate::gateway::Gateway;
 
@@ -44,10 +44,10 @@ pub(super) async fn upstreams(State(gateway): State<Gateway>) -> Json<UpstreamLi
     responses((status = 200, description = "All registered services", body = ServiceList))
 )]
 pub(super) async fn services(
-    State(Registered(registered)): State<Registered>,
+    State(ServicesWatch(registered)): State<ServicesWatch>,
 ) -> Json<ServiceList> {
-    let known = registered.map(|watch| watch.borrow().clone()).unwrap_or_default();
-    Json(list(&known))
+    let registry = registered.map(|watch| watch.borrow().clone()).unwrap_or_default();
+    Json(list(&registry))
 }
 
 /// Get availability statistics
@@ -66,12 +66,12 @@ pub(super) async fn availability(
     Json(AvailabilityList { services: availability.view() })
 }
 
-fn list(known: &Services) -> ServiceList {
-    let services = known.services.iter().map(|(service, instances)| ServiceView {
+fn list(registry: &Services) -> ServiceList {
+    let services = registry.services.iter().map(|(service, instances)| ServiceView {
         service: service.clone(),
         instances: instances.iter().map(|(name, instance)| view(name, instance)).collect(),
     });
-    ServiceList { connected: known.connected, services: services.collect() }
+    ServiceList { connected: registry.connected, services: services.collect() }
 }
 
 fn view(name: &str, instance: &Instance) -> InstanceView {

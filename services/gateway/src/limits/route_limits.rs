@@ -1,7 +1,7 @@
-//! How much a route takes: by rate, and at once.
+//! Admission control for one route: rate limit, client-side throttling, and adaptive and fixed
+//! concurrency limits.
 //!
-//! The limits belong to the route: as long as it is not changed they live on, whatever else changes in
-//! the table around it.
+//! The limits keep their state across route table updates, unless their own route changes.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -16,58 +16,63 @@ use resilience::rate::{Allowed, KeyedLimit, Quota};
 use resilience::throttle::{self, ThrottleHandle};
 use resilience::{Clock, SystemClock};
 
-use crate::call::attribution::ClientCaused;
-use crate::limits::shared_limits::Part;
+use crate::limits::shared_limits::QuotaShare;
 use crate::message::grpc;
 use crate::message::headers::text;
 
-/// Clients of a route whose rates are counted apart; 128 KiB of memory. With more of them at a time some
-/// share a limit.
-const CLIENTS: usize = 4096;
+/// Number of rate limit buckets per route, which take 128 KiB. With more active clients, some share
+/// a bucket.
+const RATE_BUCKETS: usize = 4096;
 
-/// Requests of a route that may wait for a place, and for how long.
-const WAITING: usize = 100;
-const WAIT: Duration = Duration::from_millis(50);
+/// Maximum number of requests that wait for a concurrency permit.
+const MAX_PENDING: usize = 100;
+/// Maximum time that a request waits for a concurrency permit.
+const PENDING_TIMEOUT: Duration = Duration::from_millis(50);
 
 const RATE_LIMIT: HeaderName = HeaderName::from_static("ratelimit");
 const RATE_LIMIT_POLICY: HeaderName = HeaderName::from_static("ratelimit-policy");
 const PRIORITY: HeaderName = HeaderName::from_static("priority");
 
+/// Response extension: the client determined the status or the duration of this response, so the
+/// adaptive limit and the throttle must not learn from it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct ClientCaused;
+
 /// The limits of one route.
 #[derive(Debug, Default)]
-pub(crate) struct Guard {
-    rate: Option<Rate>,
+pub(crate) struct RouteLimits {
+    rate: Option<RateLimit>,
     throttle: Option<ThrottleHandle>,
-    places: Option<LimitHandle>,
+    concurrency: Option<LimitHandle>,
     adaptive: Option<AdaptiveHandle>,
 }
 
 #[derive(Debug)]
-struct Rate {
+struct RateLimit {
     limit: KeyedLimit,
-    by: By,
-    /// Ours, if all gateways together take so many.
-    part: Option<Part>,
-    /// `RateLimit-Policy` of every answer.
+    by: BucketKey,
+    /// This gateway's share, if the limit is global.
+    share: Option<QuotaShare>,
+    /// The `RateLimit-Policy` header of every response.
     policy: HeaderValue,
 }
 
 #[derive(Debug)]
-enum By {
+enum BucketKey {
     All,
     Client,
     Header(HeaderName),
 }
 
-/// A request that was let in, until the head of its answer.
+/// The permits of an admitted request, held until its response headers arrive.
 #[derive(Debug, Default)]
 pub(crate) struct Admission {
-    /// `RateLimit` and `RateLimit-Policy` of the answer.
+    /// The `RateLimit` and `RateLimit-Policy` headers for the response.
     rate: Option<[HeaderValue; 2]>,
     throttle: ThrottleTicket,
     ticket: Option<Ticket>,
-    #[expect(dead_code, reason = "held until the answer")]
-    place: Option<Slot>,
+    #[expect(dead_code, reason = "released when dropped")]
+    permit: Option<Slot>,
 }
 
 /// A request that the throttle let through. It counts as accepted unless the upstream rejects it or
@@ -89,38 +94,38 @@ impl Drop for ThrottleTicket {
     }
 }
 
-impl Guard {
+impl RouteLimits {
     pub(crate) fn new(policy: &RoutePolicy) -> Self {
-        let places = policy.max_in_flight.map(|max| {
+        let concurrency = policy.max_in_flight.map(|max| {
             let max_in_flight = max as usize;
             LimitHandle::new(limit::Config {
                 max_in_flight,
-                max_waiting: WAITING,
-                wait_timeout: WAIT,
+                max_waiting: MAX_PENDING,
+                wait_timeout: PENDING_TIMEOUT,
             })
         });
         let adaptive = || AdaptiveHandle::new(adaptive::Config::default(), SystemClock);
         let throttle = || ThrottleHandle::new(throttle::Config::default());
         Self {
-            rate: policy.rate_limit.as_ref().map(Rate::new),
+            rate: policy.rate_limit.as_ref().map(RateLimit::new),
             throttle: policy.throttle.then(throttle),
-            places,
+            concurrency,
             adaptive: policy.adaptive_limit.then(adaptive),
         }
     }
 
-    /// What is ours of a limit that all gateways have together.
-    pub(crate) fn part(&self) -> Option<&Part> {
-        self.rate.as_ref()?.part.as_ref()
+    /// Returns this gateway's share, if the route has a global rate limit.
+    pub(crate) fn share(&self) -> Option<&QuotaShare> {
+        self.rate.as_ref()?.share.as_ref()
     }
 
-    /// Lets a request in, or says when to come back.
+    /// Admits a request, or rejects it with `Retry-After`.
     pub(crate) async fn admit(
         &self,
         headers: &HeaderMap,
         client: Option<IpAddr>,
     ) -> Result<Admission, Problem> {
-        let take = |rate: &Rate| rate.take(headers, client);
+        let take = |rate: &RateLimit| rate.try_acquire(headers, client);
         let rate = self.rate.as_ref().map(take).transpose()?;
         let busy = |error: &(dyn std::error::Error + 'static)| {
             Problem::from_error(Code::Overloaded, error).retry_after(Duration::from_secs(1))
@@ -130,67 +135,68 @@ impl Guard {
         let throttle = ThrottleTicket(throttle);
         let ticket = match &self.adaptive {
             Some(limit) => {
-                let ticket = limit.begin(priority(headers), WAITING, WAIT).await;
+                let ticket = limit.begin(priority(headers), MAX_PENDING, PENDING_TIMEOUT).await;
                 Some(ticket.map_err(|error| busy(&error))?)
             }
             None => None,
         };
-        let place = match &self.places {
-            Some(places) => Some(places.acquire().await.map_err(|error| busy(&error))?),
+        let permit = match &self.concurrency {
+            Some(concurrency) => Some(concurrency.acquire().await.map_err(|error| busy(&error))?),
             None => None,
         };
-        Ok(Admission { rate, throttle, ticket, place })
+        Ok(Admission { rate, throttle, ticket, permit })
     }
 }
 
-impl Rate {
+impl RateLimit {
     fn new(spec: &RateLimitSpec) -> Self {
         let burst = spec.burst.unwrap_or(spec.requests);
         let per = Duration::from_secs(spec.per_seconds.into());
-        let part = spec.shared.then(|| Part::new(spec));
-        let count = |count| if spec.shared { Part::grains(count) } else { count };
+        let share = spec.shared.then(|| QuotaShare::new(spec));
+        let count = |count| if spec.shared { QuotaShare::tokens(count) } else { count };
         let quota = Quota { permits: count(spec.requests), per, burst: count(burst) };
         let by = match &spec.by {
-            RateKey::All => By::All,
-            RateKey::Client => By::Client,
-            // It was checked before it was stored.
-            RateKey::Header(name) => name.parse().map_or(By::Client, By::Header),
+            RateKey::All => BucketKey::All,
+            RateKey::Client => BucketKey::Client,
+            // The name was validated before the route was stored.
+            RateKey::Header(name) => name.parse().map_or(BucketKey::Client, BucketKey::Header),
         };
-        let clients = if matches!(by, By::All) { 1 } else { CLIENTS };
+        let clients = if matches!(by, BucketKey::All) { 1 } else { RATE_BUCKETS };
         let limit = KeyedLimit::new(quota, clients, SystemClock.now());
         let policy = text(&format!("\"route\";q={};w={}", spec.requests, spec.per_seconds));
-        Self { limit, by, part, policy }
+        Self { limit, by, share, policy }
     }
 
-    fn take(
+    fn try_acquire(
         &self,
         headers: &HeaderMap,
         client: Option<IpAddr>,
     ) -> Result<[HeaderValue; 2], Problem> {
         let now = SystemClock.now();
-        let price = self.part.as_ref().map_or(1, Part::price);
+        let cost = self.share.as_ref().map_or(1, QuotaShare::cost);
         let taken = match &self.by {
-            By::All => self.limit.try_take(&(), price, now),
-            By::Client => self.limit.try_take(&client, price, now),
-            By::Header(name) => {
-                self.limit.try_take(&headers.get(name).map(HeaderValue::as_bytes), price, now)
+            BucketKey::All => self.limit.try_take(&(), cost, now),
+            BucketKey::Client => self.limit.try_take(&client, cost, now),
+            BucketKey::Header(name) => {
+                self.limit.try_take(&headers.get(name).map(HeaderValue::as_bytes), cost, now)
             }
         };
         match taken {
             Ok(Allowed { remaining, full_after }) => {
-                Ok([rate_limit(remaining / price, full_after), self.policy.clone()])
+                Ok([rate_limit(remaining / cost, full_after), self.policy.clone()])
             }
             Err(limited) => Err(Problem::from_error(Code::RateLimited, &limited)
                 .retry_after(limited.retry_after)
-                .with_header(RATE_LIMIT, shown(0, limited.retry_after))
+                .with_header(RATE_LIMIT, format_rate_limit(0, limited.retry_after))
                 .with_header(RATE_LIMIT_POLICY, self.policy.to_str().unwrap_or_default())),
         }
     }
 }
 
 impl Admission {
-    /// The answer is there: tells the client what it has left, and the limits how long it took.
-    pub(crate) fn answered<B>(self, response: &mut Response<B>) {
+    /// Adds the rate limit headers to the response, and reports the outcome to the throttle and the
+    /// adaptive limit.
+    pub(crate) fn on_response<B>(self, response: &mut Response<B>) {
         let is_client_caused = response.extensions().get::<ClientCaused>().is_some();
         if self.throttle.0.is_some() && !is_client_caused && !is_accepted(response) {
             self.throttle.rejected();
@@ -211,26 +217,27 @@ impl Admission {
     }
 }
 
-/// Whether the service took a request, whatever came of it.
+/// Returns true unless the upstream shed the request. Other errors count as accepted.
 fn is_accepted<B>(response: &Response<B>) -> bool {
-    let refused = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE];
-    !refused.contains(&response.status()) && !grpc::is_refusal(response.headers())
+    let rejected = [StatusCode::TOO_MANY_REQUESTS, StatusCode::SERVICE_UNAVAILABLE];
+    !rejected.contains(&response.status()) && !grpc::is_shed(response.headers())
 }
 
-/// As draft-ietf-httpapi-ratelimit-headers writes it: what is left, and the seconds until all is.
-fn shown(remaining: u32, reset: Duration) -> String {
+/// Formats `RateLimit` as in draft-ietf-httpapi-ratelimit-headers: the remaining quota, and the
+/// seconds until it resets.
+fn format_rate_limit(remaining: u32, reset: Duration) -> String {
     format!("\"route\";r={remaining};t={}", reset.as_secs_f64().ceil())
 }
 
 fn rate_limit(remaining: u32, reset: Duration) -> HeaderValue {
-    text(&shown(remaining, reset))
+    text(&format_rate_limit(remaining, reset))
 }
 
-/// RFC 9218: `u=0` to `u=7`, 3 if it says nothing.
+/// Parses the urgency of a `Priority` header (RFC 9218): `u=0` to `u=7`, by default 3.
 pub(crate) fn priority(headers: &HeaderMap) -> Priority {
-    let said = headers.get(PRIORITY).and_then(|value| value.to_str().ok());
-    let urgency = said.into_iter().flat_map(|said| said.split(',')).find_map(|part| {
-        let digit = part.trim().strip_prefix("u=")?;
+    let header = headers.get(PRIORITY).and_then(|value| value.to_str().ok());
+    let urgency = header.into_iter().flat_map(|header| header.split(',')).find_map(|item| {
+        let digit = item.trim().strip_prefix("u=")?;
         digit.parse().ok().filter(|urgency| *urgency <= 7)
     });
     Priority::from_urgency(urgency.unwrap_or(3))
@@ -240,8 +247,8 @@ pub(crate) fn priority(headers: &HeaderMap) -> Priority {
 mod tests {
     use super::*;
 
-    fn guard(policy: &str) -> Guard {
-        Guard::new(&serde_json::from_str(policy).unwrap())
+    fn limits(policy: &str) -> RouteLimits {
+        RouteLimits::new(&serde_json::from_str(policy).unwrap())
     }
 
     fn from(user: &'static str) -> HeaderMap {
@@ -249,66 +256,66 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everybody_has_a_rate_of_their_own() {
-        let guard = guard(
+    async fn rate_limit_is_separate_per_header_value() {
+        let limits = limits(
             r#"{"rate_limit": {"requests": 2, "per_seconds": 60, "by": {"header": "x-user"}}}"#,
         );
-        let mut answer = Response::new(());
-        guard.admit(&from("ann"), None).await.unwrap().answered(&mut answer);
-        assert_eq!(answer.headers()["ratelimit"], "\"route\";r=1;t=30");
-        assert_eq!(answer.headers()["ratelimit-policy"], "\"route\";q=2;w=60");
-        guard.admit(&from("ann"), None).await.unwrap();
-        let refused = guard.admit(&from("ann"), None).await.unwrap_err();
-        assert_eq!(refused.code(), Code::RateLimited);
-        assert!(guard.admit(&from("bob"), None).await.is_ok());
+        let mut response = Response::new(());
+        limits.admit(&from("ann"), None).await.unwrap().on_response(&mut response);
+        assert_eq!(response.headers()["ratelimit"], "\"route\";r=1;t=30");
+        assert_eq!(response.headers()["ratelimit-policy"], "\"route\";q=2;w=60");
+        limits.admit(&from("ann"), None).await.unwrap();
+        let rejected = limits.admit(&from("ann"), None).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::RateLimited);
+        assert!(limits.admit(&from("bob"), None).await.is_ok());
     }
 
     #[tokio::test]
-    async fn gateways_share_a_rate() {
-        let guard = guard(
+    async fn global_rate_limit_follows_share() {
+        let limits = limits(
             r#"{"rate_limit": {"requests": 7, "per_seconds": 60, "by": "all", "shared": true}}"#,
         );
-        let none = HeaderMap::new();
-        let mut answer = Response::new(());
-        guard.part().unwrap().set(1.0 / 3.0);
-        guard.admit(&none, None).await.unwrap().answered(&mut answer);
-        assert_eq!(answer.headers()["ratelimit"], "\"route\";r=1;t=26");
-        assert!(guard.admit(&none, None).await.is_ok());
-        assert!(guard.admit(&none, None).await.is_err());
-        guard.part().unwrap().set(1.0);
-        assert!(guard.admit(&none, None).await.is_ok(), "the others are gone");
+        let no_headers = HeaderMap::new();
+        let mut response = Response::new(());
+        limits.share().unwrap().set(1.0 / 3.0);
+        limits.admit(&no_headers, None).await.unwrap().on_response(&mut response);
+        assert_eq!(response.headers()["ratelimit"], "\"route\";r=1;t=26");
+        assert!(limits.admit(&no_headers, None).await.is_ok());
+        assert!(limits.admit(&no_headers, None).await.is_err());
+        limits.share().unwrap().set(1.0);
+        assert!(limits.admit(&no_headers, None).await.is_ok(), "this gateway has the whole limit");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn only_so_many_are_worked_on_at_once() {
-        let guard = guard(r#"{"max_in_flight": 1}"#);
-        let first = guard.admit(&HeaderMap::new(), None).await.unwrap();
-        let refused = guard.admit(&HeaderMap::new(), None).await.unwrap_err();
-        assert_eq!(refused.code(), Code::Overloaded);
+    async fn concurrency_limit_rejects_excess_requests() {
+        let limits = limits(r#"{"max_in_flight": 1}"#);
+        let first = limits.admit(&HeaderMap::new(), None).await.unwrap();
+        let rejected = limits.admit(&HeaderMap::new(), None).await.unwrap_err();
+        assert_eq!(rejected.code(), Code::Overloaded);
         drop(first);
-        assert!(guard.admit(&HeaderMap::new(), None).await.is_ok());
+        assert!(limits.admit(&HeaderMap::new(), None).await.is_ok());
     }
 
     #[tokio::test]
-    async fn a_service_that_refuses_most_is_sent_less() {
-        let guard = guard(r#"{"throttle": true}"#);
-        let none = HeaderMap::new();
+    async fn throttle_sends_less_to_shedding_upstream() {
+        let limits = limits(r#"{"throttle": true}"#);
+        let no_headers = HeaderMap::new();
         let sent = async |status| {
             let mut sent = 0;
             for _ in 0..1_000 {
-                match guard.admit(&none, None).await {
+                match limits.admit(&no_headers, None).await {
                     Ok(admission) => {
                         sent += 1;
-                        let mut answer = Response::new(());
-                        *answer.status_mut() = status;
-                        admission.answered(&mut answer);
+                        let mut response = Response::new(());
+                        *response.status_mut() = status;
+                        admission.on_response(&mut response);
                     }
-                    Err(refused) => assert_eq!(refused.code(), Code::Overloaded),
+                    Err(rejected) => assert_eq!(rejected.code(), Code::Overloaded),
                 }
             }
             sent
         };
-        // An error is an answer, too.
+        // A 500 counts as accepted.
         assert_eq!(sent(StatusCode::INTERNAL_SERVER_ERROR).await, 1_000);
         assert!(sent(StatusCode::SERVICE_UNAVAILABLE).await > 900, "half of all were accepted");
         let sent = sent(StatusCode::TOO_MANY_REQUESTS).await;
@@ -317,11 +324,12 @@ mod tests {
 
     #[tokio::test]
     async fn throttle_ignores_cancelled_requests_but_counts_upstream_failures() {
-        let (cancelled, failed) = (guard(r#"{"throttle": true}"#), guard(r#"{"throttle": true}"#));
-        let (none, mut sent) = (HeaderMap::new(), 0);
+        let (cancelled, failed) =
+            (limits(r#"{"throttle": true}"#), limits(r#"{"throttle": true}"#));
+        let (no_headers, mut sent) = (HeaderMap::new(), 0);
         for _ in 0..1_000 {
-            drop(cancelled.admit(&none, None).await.unwrap());
-            if let Ok(admission) = failed.admit(&none, None).await {
+            drop(cancelled.admit(&no_headers, None).await.unwrap());
+            if let Ok(admission) = failed.admit(&no_headers, None).await {
                 admission.upstream_failed();
                 sent += 1;
             }
@@ -330,9 +338,9 @@ mod tests {
     }
 
     #[test]
-    fn urgency_is_read_as_the_rfc_writes_it() {
-        let priority = |said: &'static str| {
-            priority(&HeaderMap::from_iter([(PRIORITY, HeaderValue::from_static(said))]))
+    fn priority_header_is_parsed_per_rfc_9218() {
+        let priority = |header: &'static str| {
+            priority(&HeaderMap::from_iter([(PRIORITY, HeaderValue::from_static(header))]))
         };
         assert_eq!(priority("u=1, i"), Priority::Critical);
         assert_eq!(priority("i,u=7"), Priority::Background);

@@ -1,8 +1,8 @@
-//! Rate limits that several gateways have together.
+//! Global rate limits, shared among all gateways without coordination per request.
 //!
-//! Each gateway says in the coordinator how much of every such limit its clients ask for ([`tell`]), and works
-//! out from what all say which part is its own ([`resilience::share`]). A request waits for none of that: a part
-//! is a price, and who has half of a limit pays twice.
+//! Each gateway publishes its demand for every such limit in the coordinator ([`publish_demand`]),
+//! and computes its own share from the demand of all ([`resilience::share`]). A share is applied as
+//! a token cost: a gateway with half of the limit charges each request twice.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,118 +11,122 @@ use std::time::Duration;
 
 use api::coordinator::SERVICE_PREFIX;
 use api::gateway::{RateLimitSpec, WANT_KEYS};
-use chassis::ServiceConfig as _;
 use chassis::health::Health;
 use client::Error;
 use client::etcd::{Etcd, PutRequest, Snapshot};
 use resilience::share::{Share, divide};
 use tokio::sync::watch;
 
-use crate::config::Config;
-use crate::gateway::Gateway;
-use crate::routing::table::Table;
+/// Interval between demand updates. It is long enough for an update to reach all gateways.
+pub(crate) const ROUND_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How often gateways say what they want. All have heard of it well before the next time.
-pub(crate) const ROUND: Duration = Duration::from_secs(5);
+/// Token cost of a request when this gateway has the whole limit. It sets the resolution of a
+/// share.
+const FULL_SHARE_COST: u32 = 64;
 
-/// What one request costs whoever has all of a limit: so finely can it be divided.
-const GRAIN: u32 = 64;
-
-/// What clients may ask for beyond what they did, before it is said again.
+/// Factor by which the published demand exceeds the measured one, to allow for growth.
 const HEADROOM: f64 = 1.25;
 
-/// Wants are told in such steps, or every breath of the clients would be written down.
+/// Demand is rounded up to 1/16 of the limit, so that small fluctuations cause no writes.
 const STEPS: f64 = 16.0;
 
-/// By route: how much of its limit a gateway could use, up to 1.
-type Wants = BTreeMap<String, f64>;
+/// The fraction of each route's limit that a gateway could use, at most 1.
+pub(crate) type Demand = BTreeMap<String, f64>;
 
-/// This gateway's part of one limit.
+/// This gateway's share of one global rate limit.
 #[derive(Debug)]
-pub(crate) struct Part {
-    price: AtomicU32,
-    /// Requests since that was last told.
-    asked: AtomicU32,
-    /// Of all gateways together.
+pub(crate) struct QuotaShare {
+    cost: AtomicU32,
+    /// Number of requests since the demand was last taken.
+    requests: AtomicU32,
+    /// The limit for all gateways together.
     per_second: f64,
 }
 
-impl Part {
+impl QuotaShare {
     pub(crate) fn new(spec: &RateLimitSpec) -> Self {
         let per_second = f64::from(spec.requests) / f64::from(spec.per_seconds);
-        Self { price: AtomicU32::new(GRAIN), asked: AtomicU32::new(0), per_second }
+        Self { cost: AtomicU32::new(FULL_SHARE_COST), requests: AtomicU32::new(0), per_second }
     }
 
-    /// The same number in what prices are in.
-    pub(crate) const fn grains(count: u32) -> u32 {
-        count.saturating_mul(GRAIN)
+    /// Converts a number of requests to tokens.
+    pub(crate) const fn tokens(count: u32) -> u32 {
+        count.saturating_mul(FULL_SHARE_COST)
     }
 
-    /// Counts a request, and says what it costs.
-    pub(crate) fn price(&self) -> u32 {
-        self.asked.fetch_add(1, Relaxed);
-        self.price.load(Relaxed)
+    /// Counts a request and returns its cost in tokens.
+    pub(crate) fn cost(&self) -> u32 {
+        self.requests.fetch_add(1, Relaxed);
+        self.cost.load(Relaxed)
     }
 
-    /// From now on this much of the limit is ours.
+    /// Sets this gateway's fraction of the limit.
     pub(crate) fn set(&self, share: f64) {
-        // No fraction that only comes from rounding costs a grain.
-        let price = (f64::from(GRAIN) / share - 1e-6).ceil();
-        self.price.store(price as u32, Relaxed);
+        // The epsilon keeps a floating-point error from adding a token.
+        let cost = (f64::from(FULL_SHARE_COST) / share - 1e-6).ceil();
+        self.cost.store(cost as u32, Relaxed);
     }
 
-    /// How much of the limit was asked for in this time, since this was last asked.
-    fn take_want(&self, time: Duration) -> f64 {
-        let asked = f64::from(self.asked.swap(0, Relaxed)) * HEADROOM;
-        let want = asked / (self.per_second * time.as_secs_f64());
-        ((want * STEPS).ceil() / STEPS).min(1.0)
+    /// Returns the demand over the last `time` as a fraction of the limit, and resets the count.
+    pub(crate) fn take_demand(&self, time: Duration) -> f64 {
+        let requests = f64::from(self.requests.swap(0, Relaxed)) * HEADROOM;
+        let demand = requests / (self.per_second * time.as_secs_f64());
+        ((demand * STEPS).ceil() / STEPS).min(1.0)
     }
 }
 
-/// What is known of all parts.
-pub(crate) struct Shares {
-    /// This gateway.
+/// Computes this gateway's shares from the published demand.
+pub(crate) struct SharedLimits {
+    /// The name of this gateway.
     node: String,
-    /// What all say; `None` without a coordinator.
-    pub(crate) said: Option<watch::Receiver<Arc<Snapshot>>>,
-    known: BTreeMap<String, Share>,
+    /// The published demand of all gateways; `None` without a coordinator.
+    pub(crate) published: Option<watch::Receiver<Arc<Snapshot>>>,
+    by_route: BTreeMap<String, Share>,
 }
 
-impl Shares {
-    pub(crate) fn new(node: &str, said: Option<watch::Receiver<Arc<Snapshot>>>) -> Self {
-        Self { node: node.to_owned(), said, known: BTreeMap::new() }
+impl SharedLimits {
+    pub(crate) fn new(node: &str, published: Option<watch::Receiver<Arc<Snapshot>>>) -> Self {
+        Self { node: node.to_owned(), published, by_route: BTreeMap::new() }
     }
 
-    /// Tells the limits of these routes which part is ours, among these gateways.
-    pub(crate) fn apply(&mut self, routes: &Table, gateways: &[&str], ends_round: bool) {
-        let said = self.said.as_mut().map(|said| said.borrow_and_update().clone());
-        let said = said.unwrap_or_default();
-        let wants: Vec<_> = gateways.iter().map(|gateway| wants_of(&said, gateway)).collect();
-        let us = gateways.iter().position(|gateway| *gateway == self.node);
-        let before = std::mem::take(&mut self.known);
-        for (route, part) in routes.parts() {
-            let now = ours(&wants, us, route);
+    /// Divides each route's limit among `gateways`, and updates this gateway's entry in `shares`.
+    pub(crate) fn apply<'a>(
+        &mut self,
+        shares: impl Iterator<Item = (&'a str, &'a QuotaShare)>,
+        gateways: &[&str],
+        ends_round: bool,
+    ) {
+        let published =
+            self.published.as_mut().map(|published| published.borrow_and_update().clone());
+        let published = published.unwrap_or_default();
+        let demands: Vec<_> =
+            gateways.iter().map(|gateway| demand_of(&published, gateway)).collect();
+        let own_index = gateways.iter().position(|gateway| *gateway == self.node);
+        let before = std::mem::take(&mut self.by_route);
+        for (route, quota) in shares {
+            let current = own_share(&demands, own_index, route);
             let mut share = before.get(route).copied().unwrap_or_default();
-            share.hear(now);
+            share.hear(current);
             if ends_round {
-                share.next_round(now);
+                share.next_round(current);
             }
-            part.set(share.usable());
-            self.known.insert(route.to_owned(), share);
+            quota.set(share.usable());
+            self.by_route.insert(route.to_owned(), share);
         }
     }
 }
 
-/// Who says nothing may be of a version that takes an equal part.
-fn ours(wants: &[Option<Wants>], us: Option<usize>, route: &str) -> f64 {
-    let equal = 1.0 / wants.len().max(1) as f64;
-    let want = |wants: &Option<Wants>| wants.as_ref()?.get(route).copied();
-    let wants: Vec<_> = wants.iter().map(|wants| want(wants).unwrap_or(equal)).collect();
-    us.map_or(equal, |us| divide(&wants)[us])
+/// Returns the share of the gateway at `own_index`. A gateway that publishes no demand may be an
+/// older version, which takes an equal share.
+fn own_share(demands: &[Option<Demand>], own_index: Option<usize>, route: &str) -> f64 {
+    let equal = 1.0 / demands.len().max(1) as f64;
+    let demand = |demands: &Option<Demand>| demands.as_ref()?.get(route).copied();
+    let demands: Vec<_> = demands.iter().map(|demands| demand(demands).unwrap_or(equal)).collect();
+    own_index.map_or(equal, |own_index| divide(&demands)[own_index])
 }
 
-fn wants_of(said: &Snapshot, gateway: &str) -> Option<Wants> {
-    let kv = said.entries.get(key(gateway).as_bytes())?;
+fn demand_of(published: &Snapshot, gateway: &str) -> Option<Demand> {
+    let kv = published.entries.get(key(gateway).as_bytes())?;
     serde_json::from_slice(&kv.value).ok()
 }
 
@@ -130,34 +134,33 @@ fn key(gateway: &str) -> String {
     format!("{WANT_KEYS}{gateway}")
 }
 
-/// Says in every round what the clients of this gateway want, if it is something new.
-pub(crate) async fn tell(
-    gateway: Gateway,
+/// Publishes the result of `take_demand` once per round, if it has changed.
+pub(crate) async fn publish_demand(
+    take_demand: impl Fn() -> Demand,
     etcd: Etcd,
     health: Health,
-    (node, said): (String, watch::Receiver<Arc<Snapshot>>),
+    node: String,
+    published: watch::Receiver<Arc<Snapshot>>,
 ) {
     loop {
-        tokio::time::sleep(ROUND).await;
-        let table = gateway.shared.table.load_full();
-        let wants: Wants =
-            table.parts().map(|(route, part)| (route.to_owned(), part.take_want(ROUND))).collect();
-        let last = wants_of(&said.borrow(), &node);
+        tokio::time::sleep(ROUND_INTERVAL).await;
+        let demands = take_demand();
+        let last = demand_of(&published.borrow(), &node);
         // A gateway with a duplicate name must not overwrite the demand of the registered one.
-        if last.unwrap_or_default() != wants
+        if last.unwrap_or_default() != demands
             && !chassis::is_registration_rejected(&health)
-            && let Err(error) = say(&etcd, &node, &wants).await
+            && let Err(error) = store_demand(&etcd, &node, &demands).await
         {
             tracing::debug!(%error, "cannot publish the demand for shared rate limits");
         }
     }
 }
 
-/// It is there for as long as the gateway is registered.
-async fn say(etcd: &Etcd, node: &str, wants: &Wants) -> Result<(), Error> {
-    let registration = format!("{SERVICE_PREFIX}{}/{node}", Config::SERVICE);
+/// Stores the demand under the lease of the gateway's registration, so that both expire together.
+async fn store_demand(etcd: &Etcd, node: &str, demands: &Demand) -> Result<(), Error> {
+    let registration = format!("{SERVICE_PREFIX}gateway/{node}");
     let Some(registration) = etcd.get(registration.as_bytes()).await? else { return Ok(()) };
-    let text = serde_json::to_vec(wants).expect("demand figures serialize to JSON");
+    let text = serde_json::to_vec(demands).expect("demand figures serialize to JSON");
     etcd.put(&PutRequest::new(key(node), text).lease(registration.lease)).await.map(|_| ())
 }
 
@@ -166,25 +169,25 @@ mod tests {
     use super::*;
 
     #[test]
-    fn wants_are_shares_of_the_limit() {
+    fn demand_is_fraction_of_limit() {
         let spec = r#"{"requests": 600, "per_seconds": 60}"#;
-        let part = Part::new(&serde_json::from_str(spec).unwrap());
-        for (asked, want) in [(0, 0.0), (1, 1.0 / 16.0), (20, 0.5), (1_000, 1.0)] {
-            for _ in 0..asked {
-                part.price();
+        let quota = QuotaShare::new(&serde_json::from_str(spec).unwrap());
+        for (requests, demand) in [(0, 0.0), (1, 1.0 / 16.0), (20, 0.5), (1_000, 1.0)] {
+            for _ in 0..requests {
+                quota.cost();
             }
-            assert_eq!(part.take_want(ROUND), want, "{asked}");
+            assert_eq!(quota.take_demand(ROUND_INTERVAL), demand, "{requests}");
         }
     }
 
     #[test]
-    fn who_says_nothing_has_an_equal_part() {
-        let wants = |want: f64| Some(Wants::from([("shop".to_owned(), want)]));
-        let of = |wants: &[Option<Wants>], us| ours(wants, us, "shop");
+    fn gateway_without_published_demand_gets_equal_share() {
+        let demands = |demand: f64| Some(Demand::from([("shop".to_owned(), demand)]));
+        let of = |demands: &[Option<Demand>], own_index| own_share(demands, own_index, "shop");
         assert_eq!(of(&[], None), 1.0);
         assert_eq!(of(&[None, None], Some(0)), 0.5);
-        assert_eq!(of(&[None, wants(1.0)], Some(1)), 0.5);
-        assert_eq!(of(&[wants(0.25), wants(1.0)], Some(1)), 0.75);
-        assert_eq!(of(&[wants(0.25), wants(1.0)], None), 0.5, "not registered yet");
+        assert_eq!(of(&[None, demands(1.0)], Some(1)), 0.5);
+        assert_eq!(of(&[demands(0.25), demands(1.0)], Some(1)), 0.75);
+        assert_eq!(of(&[demands(0.25), demands(1.0)], None), 0.5, "not registered yet");
     }
 }

@@ -1,4 +1,4 @@
-//! Compressed answers, for services that do not compress by themselves.
+//! Response compression, for upstreams that do not compress on their own.
 
 use std::convert::Infallible;
 
@@ -11,41 +11,42 @@ use tower_http::compression::predicate::{DefaultPredicate, Predicate, SizeAbove}
 use crate::message::body::{BoxBody, boxed};
 use crate::message::headers::text;
 
-/// Shorter answers fit into one packet as they are.
-const WORTH_BYTES: u16 = 1024;
+/// Smaller responses fit in one packet without compression.
+const MIN_BYTES: u16 = 1024;
 
-/// The answer as a client wants it that accepts these codings. What is an image, an event stream or
-/// compressed already stays as it is.
+/// Compresses a response according to the request's `Accept-Encoding`. Images, event streams and
+/// compressed responses are left unchanged.
 pub(crate) async fn compressed(
     accepted: HeaderValue,
     response: Response<BoxBody>,
 ) -> Response<BoxBody> {
-    if !may_change(response.headers()) {
+    if !may_transform(response.headers()) {
         return response;
     }
-    let mut asked = Request::new(());
-    asked.headers_mut().insert(ACCEPT_ENCODING, accepted);
+    let mut request = Request::new(());
+    request.headers_mut().insert(ACCEPT_ENCODING, accepted);
     let mut response = Some(response);
-    let answer = service_fn(move |_| {
+    let service = service_fn(move |_| {
         let response = response.take().expect("oneshot calls the service once");
         std::future::ready(Ok::<_, Infallible>(response))
     });
-    let worthy = DefaultPredicate::new().and(SizeAbove::new(WORTH_BYTES));
-    let Ok(response) = Compression::new(answer).compress_when(worthy).oneshot(asked).await;
+    let predicate = DefaultPredicate::new().and(SizeAbove::new(MIN_BYTES));
+    let Ok(response) = Compression::new(service).compress_when(predicate).oneshot(request).await;
     let mut response = response.map(boxed);
     if response.headers().contains_key(CONTENT_ENCODING) {
-        weaken_tag(response.headers_mut());
+        weaken_etag(response.headers_mut());
     }
     response
 }
 
-fn may_change(headers: &HeaderMap) -> bool {
+fn may_transform(headers: &HeaderMap) -> bool {
     let forbids = |line: &HeaderValue| line.to_str().is_ok_and(|it| it.contains("no-transform"));
     !headers.contains_key(CONTENT_ENCODING) && !headers.get_all(CACHE_CONTROL).iter().any(forbids)
 }
 
-/// A strong tag stands for exactly the bytes that the service sent (RFC 9110 §8.8.3).
-fn weaken_tag(headers: &mut HeaderMap) {
+/// Marks the `ETag` as weak: a strong one identifies the exact bytes that the upstream sent (RFC
+/// 9110 §8.8.3).
+fn weaken_etag(headers: &mut HeaderMap) {
     let strong = headers.get(ETAG).and_then(|tag| tag.to_str().ok());
     if let Some(strong) = strong.filter(|tag| tag.starts_with('"')) {
         let weak = text(&format!("W/{strong}"));

@@ -1,8 +1,9 @@
-//! What gRPC says in its own way: refusals, and failures worth another attempt.
+//! gRPC status handling: classifies upstream failures and encodes local replies.
 //!
-//! Its calls pass like any other request; their status travels in trailers. A call that failed before its
-//! first message is answered with a header only ("Trailers-Only"), which is the one form in which it can
-//! still be repeated. [The protocol](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md).
+//! gRPC calls are proxied like any other request, with their status in the trailers. A call that
+//! fails before its first message gets a trailers-only response, which is the only case in which it
+//! can still be retried. See [the
+//! protocol](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md).
 
 use api::problem::Code;
 use chassis::problem::Problem;
@@ -17,19 +18,20 @@ use crate::message::headers::text;
 
 const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
-/// The service cannot serve now: what 503 is elsewhere.
+/// The equivalent of HTTP 503.
 const UNAVAILABLE: &str = "14";
-/// Too much was asked of it: 429.
+/// `RESOURCE_EXHAUSTED`, the equivalent of HTTP 429.
 const EXHAUSTED: &str = "8";
 
-/// An answer without a message that says that the service was unavailable.
+/// Returns a retriable failure for a trailers-only response with the status `UNAVAILABLE`.
 pub(crate) fn failure(headers: &HeaderMap) -> Option<Failure> {
     let status = StatusCode::SERVICE_UNAVAILABLE;
     let is_unavailable = status_of(headers) == Some(UNAVAILABLE);
     is_unavailable.then_some(Failure::Status { status, retry_after: None })
 }
 
-/// What an answer without a message says about who gave it; `None` if nothing.
+/// Returns the load balancer report for a trailers-only response, or `None` if its status is not a
+/// health signal.
 pub(crate) fn report(headers: &HeaderMap) -> Option<Report> {
     match status_of(headers)? {
         EXHAUSTED => Some(Report::Refused),
@@ -39,8 +41,8 @@ pub(crate) fn report(headers: &HeaderMap) -> Option<Report> {
     }
 }
 
-/// Whether an answer without a message says that the service did not take the call.
-pub(crate) fn is_refusal(headers: &HeaderMap) -> bool {
+/// Returns true for a trailers-only response with which the upstream shed the call.
+pub(crate) fn is_shed(headers: &HeaderMap) -> bool {
     matches!(status_of(headers), Some(UNAVAILABLE | EXHAUSTED))
 }
 
@@ -49,22 +51,22 @@ pub(crate) fn is_timeout(headers: &HeaderMap) -> bool {
     status_of(headers) == Some("4")
 }
 
-/// The code of an answer without a message.
+/// Returns the `grpc-status` in headers or trailers.
 pub(crate) fn status_of(headers: &HeaderMap) -> Option<&str> {
     headers.get(STATUS)?.to_str().ok()
 }
 
-/// What is left of a call's time, as `grpc-timeout` says it.
-pub(crate) fn timeout(left_ms: u64) -> HeaderValue {
-    const MOST: u64 = 99_999_999;
-    text(&match left_ms {
-        ..=MOST => format!("{left_ms}m"),
-        _ => format!("{}S", (left_ms / 1000).min(MOST)),
+/// Formats the remaining time as a `grpc-timeout` value, which has at most 8 digits.
+pub(crate) fn timeout(remaining_ms: u64) -> HeaderValue {
+    const MAX_VALUE: u64 = 99_999_999;
+    text(&match remaining_ms {
+        ..=MAX_VALUE => format!("{remaining_ms}m"),
+        _ => format!("{}S", (remaining_ms / 1000).min(MAX_VALUE)),
     })
 }
 
-/// A problem as gRPC's clients understand it.
-pub(crate) fn refusal(problem: &Problem) -> Response<BoxBody> {
+/// Encodes a problem as a trailers-only gRPC response.
+pub(crate) fn local_reply(problem: &Problem) -> Response<BoxBody> {
     let mut response = Response::new(full(""));
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
@@ -76,7 +78,7 @@ pub(crate) fn refusal(problem: &Problem) -> Response<BoxBody> {
     response
 }
 
-/// The gRPC status code of a problem.
+/// Returns the gRPC status code for a problem code.
 pub(crate) fn status(code: Code) -> &'static str {
     match code {
         Code::DeadlineExceeded | Code::UpstreamTimeout | Code::RequestTimeout => "4",
@@ -90,7 +92,7 @@ pub(crate) fn status(code: Code) -> &'static str {
     }
 }
 
-/// Percent-encodes what may not stand in a header.
+/// Percent-encodes a `grpc-message`.
 fn encoded(message: &str) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
     utf8_percent_encode(message, ESCAPED).to_string()
@@ -101,13 +103,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_time_that_is_left_has_at_most_eight_digits() {
+    fn timeout_has_at_most_eight_digits() {
         assert_eq!((timeout(1_500), timeout(99_999_999)), (text("1500m"), text("99999999m")));
         assert_eq!((timeout(100_000_000), timeout(u64::MAX)), (text("100000S"), text("99999999S")));
     }
 
     #[test]
-    fn a_status_in_the_header_tells_how_the_service_is() {
+    fn trailers_only_status_maps_to_balancer_report() {
         let report =
             |code| report(&HeaderMap::from_iter([(STATUS, HeaderValue::from_static(code))]));
         assert_eq!((report("0"), report("5")), (None, None));
@@ -116,10 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_has_a_status_and_a_readable_reason() {
-        let response = refusal(&Problem::new(Code::RateLimited, "100 % used – wait"));
+    fn local_reply_has_status_and_encoded_message() {
+        let response = local_reply(&Problem::new(Code::RateLimited, "100 % used – wait"));
         assert_eq!(response.headers()[STATUS], "8");
         assert_eq!(response.headers()[MESSAGE], "100 %25 used %E2%80%93 wait");
-        assert_eq!(refusal(&Problem::new(Code::NoEndpoint, "")).headers()[STATUS], "14");
+        assert_eq!(local_reply(&Problem::new(Code::NoEndpoint, "")).headers()[STATUS], "14");
     }
 }

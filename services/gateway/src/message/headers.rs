@@ -1,8 +1,7 @@
-//! Which header fields cross the gateway.
+//! Header sanitization: hop-by-hop headers, `X-Forwarded-*` and `Via`.
 //!
-//! A field that speaks of one connection ends here, in both directions and in trailers; what the
-//! gateway says about the client is its own word and replaces whatever the client claimed.
-//! The rows `H1` to `H6` of the checklist are tested at the foot and over sockets.
+//! Hop-by-hop headers are removed in both directions and from trailers. The gateway replaces the
+//! forwarding headers that a client sent, unless the client is a trusted proxy.
 
 use std::net::IpAddr;
 
@@ -17,7 +16,7 @@ pub(crate) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwar
 const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(crate) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 
-/// Fields that belong to one connection, whether or not `Connection` names them.
+/// Returns true for a header that is hop-by-hop even if `Connection` does not name it.
 pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
@@ -34,14 +33,13 @@ pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
     )
 }
 
-/// What a client may not have removed by naming it in `Connection`: an upstream would otherwise
+/// Headers that a client cannot remove by naming them in `Connection`. An upstream would otherwise
 /// see a request without its credentials or its origin, and trust it (golang/go#50580).
 static NEVER_STRIPPED: [HeaderName; 6] =
     [HOST, CONTENT_LENGTH, AUTHORIZATION, COOKIE, SET_COOKIE, FORWARDED];
 
-/// What the gateway says itself, if anybody: framing, and claims about the client that only a proxy may
-/// make.
-pub(crate) fn is_ours(name: &HeaderName) -> bool {
+/// Returns true for a header that only the gateway may set: framing, and claims about the client.
+pub(crate) fn is_gateway_managed(name: &HeaderName) -> bool {
     matches!(
         name.as_str(),
         "content-length"
@@ -57,27 +55,28 @@ pub(crate) fn is_ours(name: &HeaderName) -> bool {
     )
 }
 
-/// The same without what a proxy in front of us says, if that is trusted.
-fn is_ours_alone(name: &HeaderName) -> bool {
-    is_ours(name) && !name.as_str().starts_with("x-forwarded-")
+/// Like [`is_gateway_managed`], but without the `X-Forwarded-*` headers, which a trusted proxy may
+/// set.
+fn is_managed_behind_proxy(name: &HeaderName) -> bool {
+    is_gateway_managed(name) && !name.as_str().starts_with("x-forwarded-")
 }
 
-/// Each removal looks its name up, and few messages have one of these.
-fn remove_all(headers: &mut HeaderMap, is_one: fn(&HeaderName) -> bool) {
-    while let Some(name) = headers.keys().find(|name| is_one(name)).cloned() {
+/// Removes the headers that match. Scanning the keys is cheaper than one lookup per name, because
+/// few messages have any of them.
+fn remove_all(headers: &mut HeaderMap, is_match: fn(&HeaderName) -> bool) {
+    while let Some(name) = headers.keys().find(|name| is_match(name)).cloned() {
         headers.remove(name);
     }
 }
 
-/// Removes what belongs to the connection the message came on. Used for requests, responses and
-/// trailers alike.
+/// Removes the hop-by-hop headers from a request, a response or trailers.
 ///
-/// Every `Connection` line counts: `HeaderMap::remove` would look at the first one only.
+/// Every `Connection` header is read. `HeaderMap::remove` would return only the first.
 pub(crate) fn strip_hop_by_hop(headers: &mut HeaderMap) {
-    // Mostly it names no field, but says how long the connection stays.
-    let is_field = |token: &&str| !matches!(*token, "keep-alive" | "close");
+    // These common tokens name no header, so they skip the allocation.
+    let names_header = |token: &&str| !matches!(*token, "keep-alive" | "close");
     let named: Vec<HeaderName> = connection_tokens(headers)
-        .filter(is_field)
+        .filter(names_header)
         .filter_map(|token| HeaderName::from_bytes(token.as_bytes()).ok())
         .filter(|name| !is_protected(name))
         .collect();
@@ -103,22 +102,26 @@ fn connection_tokens(headers: &HeaderMap) -> impl Iterator<Item = &str> {
         .filter(|token| !token.is_empty())
 }
 
-/// The protocol a message wants to change to, if `Connection` says that it means it.
+/// Returns the protocol in `Upgrade`, if `Connection` has the `upgrade` token and the protocol is
+/// allowed.
 pub(crate) fn upgrade_of(headers: &HeaderMap) -> Option<HeaderValue> {
-    let wanted = headers.get(UPGRADE)?;
-    let asked = connection_tokens(headers).any(|token| token.eq_ignore_ascii_case("upgrade"));
-    let is_harmless = || wanted.to_str().is_ok_and(|names| !names.split(',').any(carries_requests));
-    (asked && is_harmless()).then(|| wanted.clone())
+    let protocol = headers.get(UPGRADE)?;
+    let is_requested =
+        connection_tokens(headers).any(|token| token.eq_ignore_ascii_case("upgrade"));
+    let is_harmless =
+        || protocol.to_str().is_ok_and(|names| !names.split(',').any(carries_requests));
+    (is_requested && is_harmless()).then(|| protocol.clone())
 }
 
-/// In such a tunnel a client would ask the upstream for anything, past all routes. A request may always be
-/// answered without the change, and RFC 9113 §3.1 has retired `h2c`.
+/// Returns true for a protocol that would let the client send arbitrary requests through the
+/// tunnel, bypassing all routes. A server may always ignore an upgrade, and RFC 9113 §3.1
+/// deprecates `h2c`.
 fn carries_requests(protocol: &str) -> bool {
     let name = protocol.split('/').next().unwrap_or_default().trim();
     ["h2c", "http", "tls"].iter().any(|one| name.eq_ignore_ascii_case(one))
 }
 
-/// Whether the client reads trailers: gRPC refuses to work without.
+/// Returns true if the request has `TE: trailers`, which gRPC requires.
 pub(crate) fn accepts_trailers(headers: &HeaderMap) -> bool {
     headers
         .get_all(TE)
@@ -128,31 +131,32 @@ pub(crate) fn accepts_trailers(headers: &HeaderMap) -> bool {
         .any(|coding| coding.trim().eq_ignore_ascii_case("trailers"))
 }
 
-/// Who sent a request, as far as the gateway itself can tell.
+/// The properties of the downstream client that the gateway observes itself.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Client {
-    /// The address of the other end of the connection.
+pub(crate) struct Downstream {
+    /// The peer address of the connection.
     pub address: Option<IpAddr>,
-    /// What it asked for as host.
+    /// The requested host.
     pub host: Option<HeaderValue>,
-    /// It asked over TLS.
+    /// The connection uses TLS.
     pub is_secure: bool,
-    /// It speaks for others, and may.
+    /// The peer is a trusted proxy.
     pub is_proxy: bool,
 }
 
-/// What this gateway calls itself in `Via`.
+/// This gateway's pseudonym in the `Via` header, used for loop detection.
 #[derive(Clone, Debug)]
 pub(crate) struct Pseudonym {
     name: String,
-    /// Its lines in `Via`, by the version of the request.
+    /// Precomputed `Via` values, by HTTP version of the request.
     http10: HeaderValue,
     http11: HeaderValue,
     http2: HeaderValue,
 }
 
 impl Pseudonym {
-    /// Of this process: two gateways may have the same node name when one is behind the other.
+    /// Creates a pseudonym for this process. `random` distinguishes chained gateways with the same
+    /// node name.
     pub(crate) fn new(node: &str, random: u64) -> Self {
         let plain = |c: char| if c.is_ascii_alphanumeric() { c } else { '-' };
         let node: String = node.chars().map(plain).collect();
@@ -161,14 +165,15 @@ impl Pseudonym {
         Self { http10: line("1.0"), http11: line("1.1"), http2: line("2.0"), name }
     }
 
-    /// Whether a request has been here before: passing it on once more would go on forever.
+    /// Returns true if the request has already passed through this gateway, so forwarding it would
+    /// loop.
     pub(crate) fn is_in(&self, headers: &HeaderMap) -> bool {
         let lines = headers.get_all(VIA).iter().filter_map(|line| line.to_str().ok());
         let mut hops = lines.flat_map(|line| line.split(','));
         hops.any(|hop| hop.split_ascii_whitespace().nth(1) == Some(self.name.as_str()))
     }
 
-    /// RFC 9110 §7.6.3: a proxy adds itself.
+    /// Appends this gateway to `Via` (RFC 9110 §7.6.3).
     fn add_to(&self, headers: &mut HeaderMap, version: Version) {
         let line = match version {
             Version::HTTP_2 => &self.http2,
@@ -179,12 +184,12 @@ impl Pseudonym {
     }
 }
 
-/// Turns the header of a client's request into that of the request to an upstream. `Host` stays; framing
-/// and per-attempt fields are added later.
+/// Converts downstream request headers to upstream request headers. `Host` is kept. Framing and
+/// per-attempt headers are added later.
 pub(crate) fn to_upstream(
     headers: &mut HeaderMap,
-    client: &Client,
-    us: &Pseudonym,
+    client: &Downstream,
+    pseudonym: &Pseudonym,
     version: Version,
 ) {
     if headers.keys().any(is_hop_by_hop) {
@@ -199,32 +204,33 @@ pub(crate) fn to_upstream(
     if version == Version::HTTP_2 {
         join_cookies(headers);
     }
-    // The outbound body decides its own framing (F1); `Expect` was answered here (H7).
-    remove_all(headers, if client.is_proxy { is_ours_alone } else { is_ours });
-    // What is there still was said by a proxy that knows better.
+    // The outbound body determines its own framing, and the gateway has already handled `Expect`.
+    remove_all(headers, if client.is_proxy { is_managed_behind_proxy } else { is_gateway_managed });
+    // Any remaining `X-Forwarded-*` header comes from a trusted proxy and takes precedence.
     if let Some(address) = client.address {
-        add_hop(headers, shown(address));
+        append_forwarded_for(headers, address_value(address));
     }
     if let Some(host) = &client.host {
         headers.entry(X_FORWARDED_HOST).or_insert_with(|| host.clone());
     }
     let scheme = if client.is_secure { "https" } else { "http" };
     headers.entry(X_FORWARDED_PROTO).or_insert(HeaderValue::from_static(scheme));
-    us.add_to(headers, version);
+    pseudonym.add_to(headers, version);
 }
 
-/// Adds an address to those that a request has come by, in one line: some servers read only the first.
-fn add_hop(headers: &mut HeaderMap, address: HeaderValue) {
+/// Appends an address to `X-Forwarded-For`. The result is a single header, because some servers
+/// read only the first.
+fn append_forwarded_for(headers: &mut HeaderMap, address: HeaderValue) {
     match headers.entry(X_FORWARDED_FOR) {
-        Entry::Vacant(none) => drop(none.insert(address)),
-        Entry::Occupied(mut known) => {
-            let hops = joined(known.iter().chain([&address]), b", ");
-            known.insert(hops);
+        Entry::Vacant(entry) => drop(entry.insert(address)),
+        Entry::Occupied(mut existing) => {
+            let hops = joined(existing.iter().chain([&address]), b", ");
+            existing.insert(hops);
         }
     }
 }
 
-/// RFC 9113 §8.2.3: in HTTP/2 cookies may come one by one, in HTTP/1.1 they are one line.
+/// Joins `Cookie` headers, which HTTP/2 may split but HTTP/1.1 may not (RFC 9113 §8.2.3).
 fn join_cookies(headers: &mut HeaderMap) {
     if headers.get_all(COOKIE).iter().nth(1).is_some() {
         let cookies = joined(headers.get_all(COOKIE).iter(), b"; ");
@@ -238,13 +244,13 @@ fn joined<'a>(lines: impl Iterator<Item = &'a HeaderValue>, separator: &[u8]) ->
     line.expect("joined header values are a valid header value")
 }
 
-/// Turns the header of an upstream's response into that of the response to the client.
+/// Converts upstream response headers to downstream response headers.
 pub(crate) fn to_client(headers: &mut HeaderMap) {
     if !headers.keys().any(is_hop_by_hop) {
         return;
     }
     let announced = announced_trailers(headers);
-    // RFC 9112 §6.3: a length beside a transfer coding is not to be believed (F4).
+    // RFC 9112 §6.3: `Transfer-Encoding` overrides `RequestBody-Length`.
     if headers.contains_key(TRANSFER_ENCODING) {
         headers.remove(CONTENT_LENGTH);
     }
@@ -252,8 +258,8 @@ pub(crate) fn to_client(headers: &mut HeaderMap) {
     announce(headers, announced);
 }
 
-/// The `Trailer` lines of a message. hyper writes only trailers that are announced, so they are
-/// announced again on the next hop.
+/// Returns the `Trailer` headers. hyper writes only announced trailers, so they must be announced
+/// again on the next hop.
 fn announced_trailers(headers: &HeaderMap) -> Vec<HeaderValue> {
     headers.get_all(TRAILER).iter().cloned().collect()
 }
@@ -264,21 +270,21 @@ fn announce(headers: &mut HeaderMap, trailers: Vec<HeaderValue>) {
     }
 }
 
-/// An address as a value. Most are four numbers, which need none of the machinery of formatting.
-fn shown(address: IpAddr) -> HeaderValue {
+/// Formats an address as a header value. IPv4 addresses bypass `fmt` for speed.
+fn address_value(address: IpAddr) -> HeaderValue {
     let IpAddr::V4(address) = address else { return text(&address.to_string()) };
-    let mut shown = Vec::with_capacity("255.255.255.255".len());
+    let mut address_value = Vec::with_capacity("255.255.255.255".len());
     let mut number = itoa::Buffer::new();
     for octet in address.octets() {
-        if !shown.is_empty() {
-            shown.push(b'.');
+        if !address_value.is_empty() {
+            address_value.push(b'.');
         }
-        shown.extend_from_slice(number.format(octet).as_bytes());
+        address_value.extend_from_slice(number.format(octet).as_bytes());
     }
-    HeaderValue::try_from(shown).expect("an IPv4 address is a valid header value")
+    HeaderValue::try_from(address_value).expect("an IPv4 address is a valid header value")
 }
 
-/// A header value of text that is known to be printable ASCII.
+/// Converts text that is known to be printable ASCII to a header value.
 pub(crate) fn text(value: &str) -> HeaderValue {
     HeaderValue::from_str(value).expect("addresses, numbers and ids are printable ASCII")
 }
@@ -295,23 +301,23 @@ mod tests {
         headers
     }
 
-    fn pass(map: &mut HeaderMap, client: &Client) {
+    fn pass(map: &mut HeaderMap, client: &Downstream) {
         to_upstream(map, client, &Pseudonym::new("gw", 1), Version::HTTP_11);
         assert_eq!(map.remove(VIA).unwrap(), "1.1 gw.00000001");
     }
 
     #[test]
-    fn a_request_that_comes_back_is_recognized() {
-        let us = Pseudonym::new("gate way", 7);
+    fn via_header_detects_loop() {
+        let pseudonym = Pseudonym::new("gate way", 7);
         let mut map = headers(&[("via", "1.0 fred, 1.1 other.00000007 (comment)")]);
-        assert!(!us.is_in(&map));
-        to_upstream(&mut map, &Client::default(), &us, Version::HTTP_2);
-        assert!(us.is_in(&map));
+        assert!(!pseudonym.is_in(&map));
+        to_upstream(&mut map, &Downstream::default(), &pseudonym, Version::HTTP_2);
+        assert!(pseudonym.is_in(&map));
         assert_eq!(map.get_all(VIA).iter().next_back().unwrap(), "2.0 gate-way.00000007");
     }
 
     #[test]
-    fn h1_connection_fields_end_here() {
+    fn hop_by_hop_headers_are_removed() {
         let mut map = headers(&[
             ("connection", "keep-alive"),
             ("keep-alive", "timeout=5"),
@@ -326,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn h2_every_connection_line_counts() {
+    fn every_connection_header_is_honored() {
         let mut map = headers(&[
             ("connection", "x-one"),
             ("connection", "close, X-Two"),
@@ -339,13 +345,14 @@ mod tests {
     }
 
     #[test]
-    fn h3_a_client_cannot_have_credentials_or_origin_removed() {
+    fn connection_header_cannot_remove_credentials_or_origin() {
         let mut map = headers(&[
             ("connection", "x-forwarded-for, authorization, traceparent, host"),
             ("authorization", "Bearer t"),
             ("traceparent", "00-1-2-01"),
         ]);
-        let client = Client { address: Some("192.0.2.7".parse().unwrap()), ..Client::default() };
+        let client =
+            Downstream { address: Some("192.0.2.7".parse().unwrap()), ..Downstream::default() };
         pass(&mut map, &client);
         assert_eq!(map["authorization"], "Bearer t");
         assert_eq!(map["traceparent"], "00-1-2-01");
@@ -353,17 +360,17 @@ mod tests {
     }
 
     #[test]
-    fn h4_te_keeps_trailers_and_nothing_else() {
+    fn te_keeps_only_trailers() {
         let mut map = headers(&[("te", "gzip, Trailers;q=1"), ("te", "trailers")]);
-        pass(&mut map, &Client::default());
+        pass(&mut map, &Downstream::default());
         assert_eq!(map["te"], "trailers");
         let mut map = headers(&[("te", "gzip")]);
-        pass(&mut map, &Client::default());
+        pass(&mut map, &Downstream::default());
         assert!(!map.contains_key("te"));
     }
 
     #[test]
-    fn h6_claims_of_the_client_are_replaced() {
+    fn forwarding_headers_of_client_are_replaced() {
         let mut map = headers(&[
             ("forwarded", "for=10.0.0.1"),
             ("x-forwarded-for", "10.0.0.1"),
@@ -371,7 +378,7 @@ mod tests {
             ("x-real-ip", "10.0.0.1"),
             ("x-quartet-forwarded-by", "broker-1"),
         ]);
-        let client = Client {
+        let client = Downstream {
             address: Some("2001:db8::1".parse().unwrap()),
             host: Some(HeaderValue::from_static("shop.example")),
             is_secure: true,
@@ -387,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn h6_those_of_a_trusted_proxy_are_kept() {
+    fn forwarding_headers_of_trusted_proxy_are_kept() {
         let mut map = headers(&[
             ("forwarded", "for=10.0.0.1"),
             ("x-forwarded-for", "192.0.2.1"),
@@ -398,7 +405,7 @@ mod tests {
         ]);
         let address = Some("10.0.0.7".parse().unwrap());
         let host = Some(HeaderValue::from_static("inner.example"));
-        pass(&mut map, &Client { address, host, is_secure: false, is_proxy: true });
+        pass(&mut map, &Downstream { address, host, is_secure: false, is_proxy: true });
         let expected = headers(&[
             ("x-forwarded-for", "192.0.2.1, 192.0.2.2, 192.0.2.3, 10.0.0.7"),
             ("x-forwarded-host", "shop.example"),
@@ -409,14 +416,14 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_shown_as_it_displays_itself() {
+    fn address_value_matches_display() {
         for address in ["0.0.0.0", "127.0.0.1", "255.10.99.100", "2001:db8::1", "::ffff:1.2.3.4"] {
-            assert_eq!(shown(address.parse().unwrap()), address);
+            assert_eq!(address_value(address.parse().unwrap()), address);
         }
     }
 
     #[test]
-    fn f4_a_length_beside_a_transfer_coding_is_dropped() {
+    fn content_length_with_transfer_encoding_is_dropped() {
         let mut map = headers(&[("content-length", "3"), ("transfer-encoding", "chunked")]);
         to_client(&mut map);
         assert!(map.is_empty());
@@ -426,7 +433,7 @@ mod tests {
     }
 
     #[test]
-    fn an_upgrade_needs_both_fields() {
+    fn upgrade_needs_both_headers_and_allowed_protocol() {
         let upgrade = |lines| upgrade_of(&headers(lines));
         assert_eq!(upgrade(&[("upgrade", "websocket")]), None);
         assert_eq!(upgrade(&[("connection", "upgrade")]), None);

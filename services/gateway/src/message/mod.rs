@@ -1,4 +1,4 @@
-//! HTTP message handling that needs no gateway state.
+//! HTTP message handling that needs no gateway state: validation, headers, bodies and gRPC status.
 
 pub(crate) mod body;
 pub(crate) mod compression;

@@ -1,6 +1,6 @@
-//! A request's content: sent on frame by frame, and kept as far as it may have to be sent again.
+//! The request body: streamed upstream frame by frame, and buffered for replay up to a limit.
 //!
-//! Most requests have none, and for those nothing is allocated.
+//! Most requests have no body, and nothing is allocated for those.
 
 use std::error::Error;
 use std::pin::Pin;
@@ -16,25 +16,25 @@ use resilience::retry::{BodyState, ReplayBody, ReplayError, ReplayHandle};
 use crate::message::body::{BoxBody, BoxError, boxed};
 use crate::message::upload::{Upload, UploadTracker};
 
-/// The largest body that [`Content::prefetch`] waits for. It fits in the replay buffer.
+/// The largest body that [`RequestBody::prefetch`] waits for. It fits in the replay buffer.
 const PREFETCH_MAX_BYTES: u64 = 64 * 1024;
-/// How long [`Content::prefetch`] waits.
+/// Timeout of [`RequestBody::prefetch`].
 const PREFETCH_TIMEOUT: Duration = Duration::from_millis(20);
 
-/// What a request says besides its head. Clones share it.
+/// A request body that can be replayed for retries. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Content(Option<Kept>);
+pub(crate) struct RequestBody(Option<Replayable>);
 
 #[derive(Clone)]
-struct Kept {
+struct Replayable {
     body: ReplayHandle<Inbound>,
     state: Arc<InboundState>,
 }
 
-impl Content {
-    pub(crate) const NOTHING: Self = Self(None);
+impl RequestBody {
+    pub(crate) const EMPTY: Self = Self(None);
 
-    /// A body that is already in memory.
+    /// Wraps a body that is already in memory.
     pub(crate) fn new<B>(body: B) -> Self
     where
         B: Body<Data = Bytes> + Send + 'static,
@@ -43,7 +43,7 @@ impl Content {
         Self::with(body, None)
     }
 
-    /// A body that the client may still be sending.
+    /// Wraps a body that the client may still be sending.
     pub(crate) fn uploading<B>(body: B) -> Self
     where
         B: Body<Data = Bytes> + Send + 'static,
@@ -58,16 +58,16 @@ impl Content {
         B::Error: Into<BoxError>,
     {
         if body.is_end_stream() {
-            return Self::NOTHING;
+            return Self::EMPTY;
         }
-        let state = Arc::new(InboundState { fault: OnceLock::new(), upload });
+        let state = Arc::new(InboundState { error: OnceLock::new(), upload });
         let body = Inbound { body: boxed(body), state: Arc::clone(&state) };
-        Self(Some(Kept { body: ReplayHandle::new(body), state }))
+        Self(Some(Replayable { body: ReplayHandle::new(body), state }))
     }
 
-    /// The progress of the client's upload.
+    /// Returns the progress of the client's upload.
     pub(crate) fn upload(&self) -> Upload {
-        let tracker = self.0.as_ref().and_then(|kept| kept.state.upload.as_ref());
+        let tracker = self.0.as_ref().and_then(|inner| inner.state.upload.as_ref());
         tracker.map(UploadTracker::get).unwrap_or_default()
     }
 
@@ -81,26 +81,26 @@ impl Content {
         }
     }
 
-    /// What is kept so far.
+    /// Returns how much of the body the replay buffer holds.
     pub(crate) fn state(&self) -> BodyState {
-        self.0.as_ref().map_or(BodyState::Complete, |kept| kept.body.state())
+        self.0.as_ref().map_or(BodyState::Complete, |inner| inner.body.state())
     }
 
-    /// For the next attempt; `None` if it cannot be sent again.
+    /// Returns the body for the next attempt, or `None` if it can no longer be replayed.
     pub(crate) fn attempt(&self) -> Option<OutboundBody> {
         match &self.0 {
             None => Some(OutboundBody(None)),
-            Some(kept) => kept.body.attempt().map(|body| OutboundBody(Some(body))),
+            Some(inner) => inner.body.attempt().map(|body| OutboundBody(Some(body))),
         }
     }
 
-    /// Why the client's body failed, if it did.
-    pub(crate) fn fault(&self) -> Option<InboundError> {
-        self.0.as_ref().and_then(|kept| kept.state.fault.get().cloned())
+    /// Returns the error with which reading the client's body failed, if any.
+    pub(crate) fn client_error(&self) -> Option<InboundError> {
+        self.0.as_ref().and_then(|inner| inner.state.error.get().cloned())
     }
 }
 
-/// What goes upstream in one attempt.
+/// The body of one attempt.
 pub(crate) struct OutboundBody(Option<ReplayBody<Inbound>>);
 
 impl Body for OutboundBody {
@@ -126,21 +126,21 @@ impl Body for OutboundBody {
     }
 }
 
-/// The body of a client's request. It remembers why it failed, because the HTTP client that sends
-/// it on reports only that it did. Its size and pauses are bounded by the layers of `chassis`.
+/// The downstream body. It records the cause of a read error, because the upstream HTTP client
+/// reports only that one occurred. The `chassis` layers enforce its size limit and idle timeout.
 struct Inbound {
     body: BoxBody,
     state: Arc<InboundState>,
 }
 
-/// Why a client's body could not be read to its end.
+/// An error while reading the client's body.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("cannot read the request body")]
 pub(crate) struct InboundError(#[source] Arc<dyn Error + Send + Sync>);
 
 /// The state that an [`Inbound`] body shares with its call.
 struct InboundState {
-    fault: OnceLock<InboundError>,
+    error: OnceLock<InboundError>,
     /// `None` if the body is already in memory.
     upload: Option<UploadTracker>,
 }
@@ -166,7 +166,7 @@ impl Body for Inbound {
             }
         }
         polled.map_err(|error| {
-            self.state.fault.get_or_init(|| InboundError(Arc::from(error))).clone()
+            self.state.error.get_or_init(|| InboundError(Arc::from(error))).clone()
         })
     }
 
@@ -186,19 +186,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_sent_as_often_as_it_takes() {
-        let nothing = Content::new(Empty::<Bytes>::new());
-        assert_eq!(nothing.state(), BodyState::Complete);
-        assert!((0..3).all(|_| nothing.attempt().is_some_and(|body| body.is_end_stream())));
+    fn empty_body_can_be_replayed_repeatedly() {
+        let empty = RequestBody::new(Empty::<Bytes>::new());
+        assert_eq!(empty.state(), BodyState::Complete);
+        assert!((0..3).all(|_| empty.attempt().is_some_and(|body| body.is_end_stream())));
     }
 
     #[tokio::test]
-    async fn a_client_that_hangs_up_leaves_the_reason_behind() {
+    async fn client_disconnect_records_its_cause() {
         let frames = vec![Err::<Frame<Bytes>, BoxError>("reset".into())];
-        let cut = boxed(StreamBody::new(futures_util::stream::iter(frames)));
-        let content = Content::new(cut);
-        assert!(content.attempt().unwrap().collect().await.is_err());
-        let error = content.fault().unwrap();
+        let failing = boxed(StreamBody::new(futures_util::stream::iter(frames)));
+        let body = RequestBody::new(failing);
+        assert!(body.attempt().unwrap().collect().await.is_err());
+        let error = body.client_error().unwrap();
         assert_eq!(error.source().unwrap().to_string(), "reset");
     }
 }

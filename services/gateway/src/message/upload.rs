@@ -25,10 +25,10 @@ pub(crate) struct Upload {
 }
 
 impl Upload {
-    /// Returns true if the upload took a significant part of an attempt that started at `began`.
-    pub(crate) fn is_slow(&self, began: Instant) -> bool {
+    /// Returns true if the upload took a significant part of an attempt that started at `start`.
+    pub(crate) fn is_slow(&self, start: Instant) -> bool {
         let end = if self.is_incomplete { Some(SystemClock.now()) } else { self.last_data };
-        end.is_some_and(|end| end.saturating_duration_since(began) > SLOW_UPLOAD)
+        end.is_some_and(|end| end.saturating_duration_since(start) > SLOW_UPLOAD)
     }
 }
 

@@ -1,28 +1,32 @@
-//! What a client is told when nobody else answers it.
+//! Local replies: maps routing and upstream errors to problem documents.
 
 use std::error::Error;
 
 use api::problem::Code;
 use chassis::problem::Problem;
+use http::Response;
 use http::request::Parts;
 use telemetry::trace::redact_path;
 
-use crate::call::CallError;
-use crate::call::attempt::AttemptError;
+use crate::call::{AttemptError, CallError};
 use crate::gateway::Gateway;
+use crate::message::body::BoxBody;
 use crate::message::target::TargetError;
-use crate::routing::table::owner_of;
+use crate::routing::table::route_of_upstream;
 use crate::upstream::pool::CheckoutError;
 
-pub(crate) fn refuse(error: TargetError) -> Problem {
+/// An upstream response, or the problem for a local reply.
+pub(crate) type ProxyResult = Result<Response<BoxBody>, Problem>;
+
+pub(crate) fn invalid_target(error: TargetError) -> Problem {
     Problem::from_error(Code::InvalidRequest, &error)
 }
 
-pub(crate) fn nothing_at(gateway: &Gateway, path: &str) -> Problem {
+pub(crate) fn route_not_found(gateway: &Gateway, path: &str) -> Problem {
     let path: String = path.chars().take(200).collect();
-    if gateway.shared.table.load().is_partial {
+    if gateway.shared.table.load().is_loading {
         // The detail of a 5xx is also the span's status message.
-        return not_yet_known(&format!("a route for {}", redact_path(&path)));
+        return not_loaded(&format!("a route for {}", redact_path(&path)));
     }
     let detail = format!(
         "no route matches {path}; use /coordinator/…, /broker/… or /replica/…, or add a \
@@ -31,16 +35,16 @@ pub(crate) fn nothing_at(gateway: &Gateway, path: &str) -> Problem {
     Problem::new(Code::RouteNotFound, detail)
 }
 
-fn not_yet_known(what: &str) -> Problem {
+fn not_loaded(subject: &str) -> Problem {
     let detail = format!(
-        "cannot look up {what}: the gateway has not yet loaded its state from the coordinator; \
+        "cannot look up {subject}: the gateway has not yet loaded its state from the coordinator; \
          retry shortly, or see GET /v1/routes for the cause"
     );
     Problem::new(Code::Unavailable, detail)
 }
 
-pub(crate) fn refuse_loop(gateway: &Gateway, head: &Parts) -> Result<(), Problem> {
-    if !gateway.shared.us.is_in(&head.headers) {
+pub(crate) fn reject_loop(gateway: &Gateway, head: &Parts) -> Result<(), Problem> {
+    if !gateway.shared.pseudonym.is_in(&head.headers) {
         return Ok(());
     }
     let detail = "routing loop detected: a route or an endpoint points to this gateway; change its \
@@ -48,20 +52,20 @@ pub(crate) fn refuse_loop(gateway: &Gateway, head: &Parts) -> Result<(), Problem
     Err(Problem::new(Code::BadGateway, detail))
 }
 
-/// An endpoint that was reached, and with which the gateway cannot talk. To repeat this changes nothing.
+/// A TLS or HTTP handshake failed. The message does not suggest a retry, which would fail again.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot connect to `{service}` ({}); nothing was sent, see GET /v1/upstreams for details",
     .source.public_cause()
 )]
-struct NoAgreement {
+struct HandshakeFailed {
     service: String,
     #[source]
     source: AttemptError,
 }
 
-/// Maps what went wrong on the way to an upstream.
-pub(crate) fn problem(gateway: &Gateway, error: CallError) -> Problem {
+/// Maps the error of a call to a problem.
+pub(crate) fn call_problem(gateway: &Gateway, error: CallError) -> Problem {
     let code = match error {
         CallError::Client(error) => {
             let cause = error.source().unwrap_or(&error);
@@ -74,7 +78,7 @@ pub(crate) fn problem(gateway: &Gateway, error: CallError) -> Problem {
         CallError::Unreachable { service, source } => return unreachable(service, source),
         CallError::Draining { .. } => Code::Unavailable,
         CallError::DeadlineExceeded { .. } => Code::DeadlineExceeded,
-        CallError::BadAnswer { .. } => Code::BadGateway,
+        CallError::InvalidResponse { .. } => Code::BadGateway,
         CallError::Full { .. } | CallError::Busy { .. } => Code::Overloaded,
         CallError::Timeout { .. } => Code::UpstreamTimeout,
         CallError::Indeterminate { .. } => Code::Indeterminate,
@@ -83,10 +87,10 @@ pub(crate) fn problem(gateway: &Gateway, error: CallError) -> Problem {
 }
 
 fn no_endpoint(gateway: &Gateway, service: &str, error: &CallError) -> Problem {
-    if gateway.shared.table.load().is_partial {
-        return not_yet_known(&format!("an endpoint of `{service}`"));
+    if gateway.shared.table.load().is_loading {
+        return not_loaded(&format!("an endpoint of `{service}`"));
     }
-    let Some(route) = owner_of(service) else {
+    let Some(route) = route_of_upstream(service) else {
         return Problem::from_error(Code::NoEndpoint, error);
     };
     let detail = format!(
@@ -101,7 +105,7 @@ fn unreachable(service: String, source: AttemptError) -> Problem {
         AttemptError::Checkout {
             source: CheckoutError::Tls(_) | CheckoutError::Handshake(_),
             ..
-        } => Problem::from_error(Code::Unreachable, &NoAgreement { service, source }),
+        } => Problem::from_error(Code::Unreachable, &HandshakeFailed { service, source }),
         _ => Problem::from_error(Code::Unreachable, &CallError::Unreachable { service, source }),
     }
 }

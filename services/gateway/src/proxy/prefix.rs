@@ -1,7 +1,6 @@
 //! `X-Forwarded-Prefix`: the part of the path that the gateway removed, which an upstream needs in
 //! order to return URLs that work for the client.
 
-use api::gateway::RouteSpec;
 use http::header::LOCATION;
 use http::request::Parts;
 use http::{HeaderName, HeaderValue, Response, StatusCode, Uri};
@@ -22,20 +21,9 @@ pub(crate) fn of_service(service: &str) -> HeaderValue {
     })
 }
 
-/// The part of its `matched` prefix that a route removes. Returns `None` if the route removes
-/// nothing, or if it replaces the prefix in a way that the header cannot express.
-pub(crate) fn of_route(spec: &RouteSpec, matched: &str) -> Option<HeaderValue> {
-    let stripped = match spec.rewrite.as_ref().and_then(|rewrite| rewrite.path_prefix.as_deref()) {
-        Some(new) => matched.strip_suffix(new.trim_end_matches('/'))?,
-        None if spec.strip_prefix => matched,
-        None => return None,
-    };
-    HeaderValue::from_str(stripped).ok().filter(|stripped| !stripped.is_empty())
-}
-
 /// The header value for a request: the prefix that a trusted proxy removed, followed by `stripped`.
 pub(crate) fn forwarded(gateway: &Gateway, head: &Parts, stripped: &HeaderValue) -> HeaderValue {
-    let is_trusted = gateway.shared.proxies.sent(head);
+    let is_trusted = gateway.shared.proxies.is_peer_trusted(head);
     let outer = is_trusted.then(|| chassis::forwarded::prefix(&head.headers)).flatten();
     let join =
         |outer: &str| HeaderValue::try_from([outer.as_bytes(), stripped.as_bytes()].concat()).ok();
@@ -44,7 +32,7 @@ pub(crate) fn forwarded(gateway: &Gateway, head: &Parts, stripped: &HeaderValue)
 
 /// Turns the `Location` of one of Quartet's services into a path below `prefix`. Services from
 /// release 013e6e4 ignore the header, so the prefix is added if it is missing.
-pub(crate) fn locate(response: &mut Response<BoxBody>, prefix: &HeaderValue) {
+pub(crate) fn rewrite_location(response: &mut Response<BoxBody>, prefix: &HeaderValue) {
     // Most responses have no `Location`.
     if response.status() == StatusCode::OK {
         return;
@@ -71,7 +59,7 @@ mod tests {
         let located = |location: &'static str| {
             let response = Response::builder().status(201).header(LOCATION, location);
             let mut response = response.body(full("")).unwrap();
-            locate(&mut response, &of_service("broker"));
+            rewrite_location(&mut response, &of_service("broker"));
             response.headers()[LOCATION].to_str().unwrap().to_owned()
         };
         assert_eq!(located("/v1/redrives/7?a=b"), "/broker/v1/redrives/7?a=b");
@@ -79,18 +67,5 @@ mod tests {
         assert_eq!(located("http://gw.example:8080/streams/x"), "/broker/streams/x");
         assert_eq!(located("http://gw.example:8080/broker/streams/x"), "/broker/streams/x");
         assert_eq!(located("7"), "7");
-    }
-
-    #[test]
-    fn route_reports_only_prefix_that_it_removes() {
-        let stripped = |option: &str, matched| {
-            let spec = format!(r#"{{"match":{{}},"service":"s"{option}}}"#);
-            of_route(&serde_json::from_str(&spec).unwrap(), matched)
-        };
-        assert_eq!(stripped(r#","strip_prefix":true"#, "/api/v1").unwrap(), "/api/v1");
-        assert_eq!(stripped(r#","rewrite":{"path_prefix":"/v1"}"#, "/api/v1").unwrap(), "/api");
-        assert_eq!(stripped(r#","rewrite":{"path_prefix":"/v2"}"#, "/api/v1"), None);
-        assert_eq!(stripped(r#","strip_prefix":true"#, ""), None);
-        assert_eq!(stripped("", "/api"), None);
     }
 }

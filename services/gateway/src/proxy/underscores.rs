@@ -1,4 +1,4 @@
-//! Request headers with underscores in their names (row T4 of the proxy checklist).
+//! Rejects request headers that imitate a managed header by using underscores.
 //!
 //! CGI, WSGI and similar servers map `x-user` and `x_user` to the same variable. A client could use
 //! the second spelling to forge a header that the gateway controls, or to reach an upstream with a
@@ -10,7 +10,7 @@ use http::HeaderName;
 use http::request::Parts;
 
 use crate::gateway::Gateway;
-use crate::message::headers::{is_hop_by_hop, is_ours};
+use crate::message::headers::{is_gateway_managed, is_hop_by_hop};
 use crate::message::target::{Target, TargetError};
 use crate::routing::table::Destination;
 
@@ -45,5 +45,7 @@ pub(crate) fn check(
 /// Returns true for a header that the gateway sets or removes on every route.
 fn is_reserved(name: &str) -> bool {
     matches!(name, ATTEMPT | DEADLINE_MS | GRPC_TIMEOUT | MIRRORED | REQUEST_TIMEOUT)
-        || name.parse::<HeaderName>().is_ok_and(|name| is_ours(&name) || is_hop_by_hop(&name))
+        || name
+            .parse::<HeaderName>()
+            .is_ok_and(|name| is_gateway_managed(&name) || is_hop_by_hop(&name))
 }

@@ -1,6 +1,7 @@
-//! Reads documents that a newer version has written: fields that are not known here are left out.
+//! Forward-compatible deserialization: ignores the unknown fields of documents that a newer version
+//! wrote.
 //!
-//! The types themselves refuse them, so that a user is told of a mistake.
+//! The types themselves deny unknown fields, so that the API reports a user's typo.
 
 use chassis::extract::decode_json;
 use serde::de::value::{MapDeserializer, SeqDeserializer};
@@ -8,8 +9,8 @@ use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 use serde_json::{Error, Value};
 
-/// Of these every field counts: a route without one of its conditions takes requests that are not meant for
-/// it.
+/// The struct that stays strict: a route that lost one of its conditions would match too many
+/// requests.
 const STRICT: &str = "RouteMatch";
 
 /// Decodes a stored document, ignoring unknown fields. The error names the invalid field.
@@ -26,13 +27,13 @@ impl<'de> Deserializer<'de> for Lenient {
     fn deserialize_struct<V: Visitor<'de>>(
         mut self,
         name: &'static str,
-        known: &'static [&'static str],
+        known_fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
         if let Value::Object(fields) = &mut self.0
             && name != STRICT
         {
-            fields.retain(|field, _| known.contains(&field.as_str()));
+            fields.retain(|field, _| known_fields.contains(&field.as_str()));
         }
         self.deserialize_any(visitor)
     }
@@ -100,7 +101,7 @@ mod tests {
         "split":[{"service":"t","weight":5}],"balance":"consistent_hash"}}"#;
 
     #[test]
-    fn what_is_known_is_read_as_ever() {
+    fn known_fields_deserialize_unchanged() {
         let route: RouteSpec = read(FULL.as_bytes()).unwrap();
         assert_eq!(route, serde_json::from_str(FULL).unwrap());
         let method = r#"{"service":"s","path":"/p","data_schema":{"type":["object"],"x":{"y":1}}}"#;
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_is_left_out_at_every_depth_but_in_conditions() {
+    fn unknown_fields_are_ignored_except_in_match() {
         let newer = FULL
             .replace(r#""service":"s""#, r#""service":"s","new":{"a":[1]}"#)
             .replace(r#""requests":5"#, r#""requests":5,"new":null"#)

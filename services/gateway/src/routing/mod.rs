@@ -1,7 +1,8 @@
-//! The route table and its sources.
+//! Routing: the route [`table`], and the sources of its routes, which are the coordinator
+//! ([`registry`]) and the [`routes_file`]. Routes from both pass [`validation`].
 
-pub(crate) mod lenient;
+mod lenient;
 pub(crate) mod registry;
 pub(crate) mod routes_file;
 pub(crate) mod table;
-pub(crate) mod validation;
+mod validation;

@@ -1,16 +1,17 @@
-//! Methods and routes: documents in the coordinator, so that every gateway has the same ones.
+//! Storage of route and RPC method definitions in the coordinator, shared by all gateways.
 //!
-//! A document is acknowledged when the coordinator has it on disk; this gateway then waits until
-//! it sees the change itself, so that a caller's next request finds it.
+//! A write is acknowledged once the coordinator has it on disk and this gateway has seen it on its
+//! watch, which gives the client read-your-writes consistency.
 //!
-//! Others may write there, too, such as gateways of another version. A document that cannot be used changes
-//! nothing: the last one under its key that could be stays.
+//! Other writers, such as gateways of another version, may store invalid documents. These are
+//! ignored, and the last valid document under the key stays in effect.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::Name;
+use api::problem::Code;
 use chassis::extract::MergePatch;
 use chassis::problem::Problem;
 use client::Outcome;
@@ -24,33 +25,34 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::routing::lenient;
+use super::lenient;
+use crate::message::error_cause;
 
-/// How long a writer waits to see its own write.
-const VISIBLE_WITHIN: Duration = Duration::from_secs(2);
-/// How long a first reader waits for the coordinator's first answer.
-const FIRST_WITHIN: Duration = Duration::from_secs(2);
+/// Time that a writer waits to see its own write on the watch.
+const VISIBILITY_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time that a reader waits for the initial load from the coordinator.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(2);
 /// Compare-and-swap attempts of one patch. Each lost attempt means that another write succeeded.
 const PATCH_ATTEMPTS: usize = 100;
-/// Most documents of one kind.
+/// Maximum number of documents of one kind.
 pub(crate) const MAX_DOCUMENTS: usize = 10_000;
 
 /// The documents under one prefix, as of one revision.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Documents<T> {
-    /// Zero until the coordinator answered.
+    /// Zero until the coordinator has responded.
     pub revision: i64,
-    /// Whether this is up to date.
+    /// The watch is connected, so the entries are current.
     pub connected: bool,
     pub entries: BTreeMap<String, T>,
-    /// Why the newest document of a name has no effect.
-    pub refused: BTreeMap<String, String>,
+    /// Validation errors, by the name of each document whose latest version is invalid.
+    pub invalid: BTreeMap<String, String>,
 }
 
 impl<T> Default for Documents<T> {
     fn default() -> Self {
-        let (entries, refused) = (BTreeMap::new(), BTreeMap::new());
-        Self { revision: 0, connected: false, entries, refused }
+        let (entries, invalid) = (BTreeMap::new(), BTreeMap::new());
+        Self { revision: 0, connected: false, entries, invalid }
     }
 }
 
@@ -67,7 +69,7 @@ impl<T> Clone for Registry<T> {
     }
 }
 
-/// Why a document was not read, written or deleted.
+/// The reason why a document could not be read, written or deleted.
 #[derive(Debug, thiserror::Error)]
 pub enum RegistryError {
     #[error(
@@ -80,7 +82,7 @@ pub enum RegistryError {
     #[error("the coordinator rejected the gateway's request{}: {}", credentials_hint(.0), .0)]
     Rejected(client::Error),
     #[error("the gateway has not yet loaded its state from the coordinator; retry shortly")]
-    NotYetKnown,
+    NotLoaded,
     #[error("the coordinator may or may not have stored the change; retry it: {0}")]
     Indeterminate(client::Error),
     #[error("the limit of {MAX_DOCUMENTS} routes or methods is reached; delete unused ones first")]
@@ -95,40 +97,70 @@ pub enum RegistryError {
     Invalid(String),
 }
 
-/// What a write did.
+impl From<RegistryError> for Problem {
+    fn from(error: RegistryError) -> Self {
+        let code = match error {
+            RegistryError::Patch(problem) => return problem,
+            RegistryError::NoCoordinator
+            | RegistryError::Unreachable(_)
+            | RegistryError::NotLoaded => Code::Unavailable,
+            RegistryError::Rejected(ref error) => rejection_code(error),
+            RegistryError::Undecodable(_) | RegistryError::Contended => Code::Conflict,
+            RegistryError::Indeterminate(_) => Code::Indeterminate,
+            RegistryError::TooMany => Code::LimitReached,
+            RegistryError::Invalid(_) => Code::InvalidRequest,
+        };
+        Self::from_error(code, &error)
+    }
+}
+
+/// Returns the code under which an error response of the coordinator is relayed.
+fn rejection_code(error: &client::Error) -> Code {
+    match error.status {
+        // `coordinator.endpoints` is wrong; a 404 would read as "no such route".
+        Some(StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED) | None => Code::BadGateway,
+        Some(StatusCode::SERVICE_UNAVAILABLE) => Code::Unavailable,
+        Some(status) => error.known_code().unwrap_or_else(|| error_cause::code_of(status)),
+    }
+}
+
+/// The effect of a successful `put`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Written {
+pub(crate) enum PutOutcome {
     Created,
     Replaced,
 }
 
-/// What a document can be.
+impl From<PutOutcome> for StatusCode {
+    fn from(outcome: PutOutcome) -> Self {
+        match outcome {
+            PutOutcome::Created => Self::CREATED,
+            PutOutcome::Replaced => Self::OK,
+        }
+    }
+}
+
+/// A definition that a [`Registry`] can store.
 pub(crate) trait Document:
     Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync + 'static
 {
-    /// Checks what the type cannot say, whoever has written it.
-    ///
-    /// # Errors
-    ///
-    /// What is wrong with it.
+    /// Validates the constraints that the type cannot express. Applies to every loaded document.
     fn check(&self) -> Result<(), String>;
 
-    /// Checks what is to be stored, which may have to fulfil more than what is there.
-    ///
-    /// # Errors
-    ///
-    /// What is wrong with it.
+    /// Validates a document before it is stored. May be stricter than [`Document::check`].
     fn check_new(&self) -> Result<(), String> {
         self.check()
     }
 }
 
 impl<T: Document> Registry<T> {
-    /// Follows the documents under `prefix`, which `mirror` has. Without a coordinator there are none.
-    /// `refused` shows how many have no effect.
+    /// Starts loading the documents under `prefix` from `mirror`. Without a coordinator, the
+    /// registry stays empty. The `invalid` gauge counts the ignored documents.
     pub(crate) fn start(
-        (etcd, mirror): (Option<Etcd>, Option<Mirror>),
-        (prefix, refused): (&'static str, Gauge),
+        etcd: Option<Etcd>,
+        mirror: Option<Mirror>,
+        prefix: &'static str,
+        invalid: Gauge,
         tasks: &TaskTracker,
         stop: &CancellationToken,
     ) -> Self {
@@ -136,74 +168,63 @@ impl<T: Document> Registry<T> {
         if let Some(mirror) = mirror {
             let stop = stop.clone();
             tasks.spawn(async move {
-                let following = follow(mirror.watch(), (prefix, refused), publish);
+                let following = follow(mirror.watch(), prefix, invalid, publish);
                 stop.run_until_cancelled(following).await;
             });
         }
         Self { prefix, etcd, documents }
     }
 
-    /// The newest state, and every one after it.
+    /// Subscribes to the documents.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<Documents<T>>> {
         self.documents.clone()
     }
 
-    /// The newest state.
-    pub(crate) fn now(&self) -> Arc<Documents<T>> {
+    /// Returns the current documents without waiting.
+    pub(crate) fn current(&self) -> Arc<Documents<T>> {
         self.documents.borrow().clone()
     }
 
-    /// The documents, once the coordinator has answered for the first time.
-    ///
-    /// # Errors
-    ///
-    /// When it has not, and nobody can say whether there are any.
-    pub(crate) async fn known(&self) -> Result<Arc<Documents<T>>, RegistryError> {
-        let Some(etcd) = &self.etcd else { return Ok(self.now()) };
+    /// Returns the documents, after waiting for the initial load. Fails if that times out, because
+    /// an empty result would be wrong.
+    pub(crate) async fn loaded(&self) -> Result<Arc<Documents<T>>, RegistryError> {
+        let Some(etcd) = &self.etcd else { return Ok(self.current()) };
         let mut documents = self.documents.clone();
-        let known = documents.wait_for(|documents| documents.revision > 0);
+        let loaded = documents.wait_for(|documents| documents.revision > 0);
         // The mirror only logs its failures, so a direct read finds the cause to report.
         let mut cause = None;
         let probe = async {
             cause = Box::pin(etcd.get(self.prefix.as_bytes())).await.err();
             std::future::pending().await
         };
-        let known = tokio::select! {
+        let loaded = tokio::select! {
             biased;
-            known = tokio::time::timeout(FIRST_WITHIN, known) => {
-                known.ok().and_then(|known| Some(known.ok()?.clone()))
+            loaded = tokio::time::timeout(LOAD_TIMEOUT, loaded) => {
+                loaded.ok().and_then(|loaded| Some(loaded.ok()?.clone()))
             }
             never = probe => never,
         };
-        known.ok_or_else(|| cause.map_or(RegistryError::NotYetKnown, not_applied))
+        loaded.ok_or_else(|| cause.map_or(RegistryError::NotLoaded, not_applied))
     }
 
-    /// Stores a document. It is durable, and visible here, when this returns.
-    ///
-    /// # Errors
-    ///
-    /// See [`RegistryError`].
-    pub(crate) async fn put(&self, name: &Name, document: &T) -> Result<Written, RegistryError> {
+    /// Stores a document. It is durable and visible on this gateway when this returns.
+    pub(crate) async fn put(&self, name: &Name, document: &T) -> Result<PutOutcome, RegistryError> {
         document.check_new().map_err(RegistryError::Invalid)?;
         let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
-        let known = self.known().await?;
-        let existed = known.entries.contains_key(name.as_str());
-        if !existed && known.entries.len() >= MAX_DOCUMENTS {
+        let documents = self.loaded().await?;
+        let existed = documents.entries.contains_key(name.as_str());
+        if !existed && documents.entries.len() >= MAX_DOCUMENTS {
             return Err(RegistryError::TooMany);
         }
         let text = serde_json::to_vec(document).expect("documents serialize to JSON");
         let request = PutRequest::new(self.key(name), text);
-        let header = etcd.put(&request).await.map_err(failed)?;
-        self.visible(header.revision).await;
-        Ok(if existed { Written::Replaced } else { Written::Created })
+        let header = etcd.put(&request).await.map_err(write_error)?;
+        self.wait_until_visible(header.revision).await;
+        Ok(if existed { PutOutcome::Replaced } else { PutOutcome::Created })
     }
 
     /// Applies a merge patch atomically and returns the result, or `None` if the document does not
-    /// exist. If another writer gets in between, the patch is applied again to its version.
-    ///
-    /// # Errors
-    ///
-    /// See [`RegistryError`].
+    /// exist. After a concurrent write, the patch is applied again to the new version.
     pub(crate) async fn patch(
         &self,
         name: &Name,
@@ -221,29 +242,25 @@ impl<T: Document> Registry<T> {
                 success: vec![TxnOp::Put(PutRequest::new(key.as_str(), json.to_string()))],
                 failure: Vec::new(),
             };
-            let reply = etcd.txn(&request).await.map_err(failed)?;
+            let reply = etcd.txn(&request).await.map_err(write_error)?;
             if reply.succeeded {
-                self.visible(reply.header.revision).await;
+                self.wait_until_visible(reply.header.revision).await;
                 return Ok(Some(document));
             }
         }
         Err(RegistryError::Contended)
     }
 
-    /// Deletes a document. `false`: there was none.
-    ///
-    /// # Errors
-    ///
-    /// See [`RegistryError`].
+    /// Deletes a document. Returns false if it did not exist.
     pub(crate) async fn delete(&self, name: &str) -> Result<bool, RegistryError> {
         let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
-        let existed = self.now().entries.contains_key(name);
+        let existed = self.current().entries.contains_key(name);
         let request = DeleteRequest::key(format!("{}{name}", self.prefix));
-        let reply = etcd.delete(&request).await.map_err(failed)?;
+        let reply = etcd.delete(&request).await.map_err(write_error)?;
         if reply.deleted > 0 {
-            self.visible(reply.header.revision).await;
+            self.wait_until_visible(reply.header.revision).await;
         }
-        // When its first answer was lost and it was sent again, it deleted nothing.
+        // A retry after a lost response deletes nothing, although the first attempt did.
         Ok(reply.deleted > 0 || existed)
     }
 
@@ -251,11 +268,12 @@ impl<T: Document> Registry<T> {
         format!("{}{name}", self.prefix)
     }
 
-    /// Waits until this gateway sees `revision`. If its watch is broken, the others may already.
-    async fn visible(&self, revision: i64) {
+    /// Waits until this gateway's watch reaches `revision`. A timeout is not an error: the write is
+    /// stored, and other gateways may already see it.
+    async fn wait_until_visible(&self, revision: i64) {
         let mut documents = self.documents.clone();
-        let seen = documents.wait_for(|documents| revision <= documents.revision);
-        if tokio::time::timeout(VISIBLE_WITHIN, seen).await.is_err() {
+        let visible = documents.wait_for(|documents| documents.revision >= revision);
+        if tokio::time::timeout(VISIBILITY_TIMEOUT, visible).await.is_err() {
             tracing::warn!(
                 revision,
                 "the coordinator stored a change, but its watch event has not arrived"
@@ -275,7 +293,7 @@ fn patched<T: Document>(stored: &[u8], patch: &MergePatch) -> Result<(T, Value),
 }
 
 /// Classifies a failed write.
-fn failed(error: client::Error) -> RegistryError {
+fn write_error(error: client::Error) -> RegistryError {
     match error.outcome {
         Outcome::NotDone => not_applied(error),
         Outcome::Unknown => RegistryError::Indeterminate(error),
@@ -301,15 +319,16 @@ fn credentials_hint(error: &client::Error) -> &'static str {
 
 async fn follow<T: Document>(
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
-    (prefix, refused): (&'static str, Gauge),
+    prefix: &'static str,
+    invalid: Gauge,
     publish: watch::Sender<Arc<Documents<T>>>,
 ) {
     let mut before = Arc::default();
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
-        let documents = read(&snapshot, prefix, (&before, &publish.borrow()));
+        let documents = decode_snapshot(&snapshot, prefix, &before, &publish.borrow());
         before = snapshot;
-        refused.set_count(documents.refused.len() as u64);
+        invalid.set_count(documents.invalid.len() as u64);
         publish.send_if_modified(|current| {
             let changed = **current != documents;
             *current = Arc::new(documents);
@@ -321,37 +340,38 @@ async fn follow<T: Document>(
     }
 }
 
-/// The documents of a snapshot, given the one `before` and what was `known` then.
-fn read<T: Document>(
+/// Decodes a snapshot. Entries that are unchanged since `before` are taken from `previous`.
+fn decode_snapshot<T: Document>(
     snapshot: &Snapshot,
     prefix: &str,
-    (before, known): (&Snapshot, &Documents<T>),
+    before: &Snapshot,
+    previous: &Documents<T>,
 ) -> Documents<T> {
     let Snapshot { revision, connected, .. } = *snapshot;
     let mut documents = Documents { revision, connected, ..Documents::default() };
     for (key, kv) in &snapshot.entries {
         let name = String::from_utf8_lossy(key.strip_prefix(prefix.as_bytes()).unwrap_or(key));
         let is_new = before.entries.get(key) != Some(kv);
-        let fault = match is_new.then(|| document(&name, &kv.value)) {
+        let error = match is_new.then(|| decode_document(&name, &kv.value)) {
             Some(Ok(document)) => {
                 documents.entries.insert(name.into_owned(), document);
                 continue;
             }
-            Some(Err(fault)) => {
-                let has_old = known.entries.contains_key(&*name);
-                tracing::error!(prefix, %name, error = fault, keeps_previous = has_old, "ignoring an invalid definition");
-                Some(fault)
+            Some(Err(error)) => {
+                let has_old = previous.entries.contains_key(&*name);
+                tracing::error!(prefix, %name, error, keeps_previous = has_old, "ignoring an invalid definition");
+                Some(error)
             }
-            None => known.refused.get(&*name).cloned(),
+            None => previous.invalid.get(&*name).cloned(),
         };
-        let last = known.entries.get(&*name).cloned();
+        let last = previous.entries.get(&*name).cloned();
         documents.entries.extend(last.map(|last| (name.to_string(), last)));
-        documents.refused.extend(fault.map(|fault| (name.into_owned(), fault)));
+        documents.invalid.extend(error.map(|error| (name.into_owned(), error)));
     }
     documents
 }
 
-fn document<T: Document>(name: &str, text: &[u8]) -> Result<T, String> {
+fn decode_document<T: Document>(name: &str, text: &[u8]) -> Result<T, String> {
     name.parse::<Name>().map_err(|error| error.to_string())?;
     let document: T = lenient::read(text)?;
     document.check()?;

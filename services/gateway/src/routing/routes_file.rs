@@ -1,10 +1,10 @@
-//! `routes_file`: routes and endpoints that come with the gateway's deployment.
+//! The routes file: routes and endpoints that are deployed with the gateway, with hot reload.
 //!
-//! The file is read again every second. What it says takes effect as a whole or not at all: with a mistake
-//! in it everything stays as it was, and the log and `gateway_routes_file_valid` say so. A gateway does not
-//! start with such a file.
+//! The file is polled every second and applied atomically. An invalid file leaves the previous
+//! state in place, and is reported in the log and in `gateway_routes_file_valid`. At startup, it is
+//! fatal.
 //!
-//! Of a route that is also in the coordinator, the file's is the one that counts.
+//! A route in the file overrides a route of the same name in the coordinator.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -19,23 +19,21 @@ use serde::Deserialize;
 use telemetry::metrics::Gauge;
 use tokio::sync::watch;
 
-use crate::config::Endpoints;
-use crate::discovery::Fixed;
 use crate::routing::validation::{InvalidRoute, check, has_effect};
 use crate::upstream::address::InvalidEndpoint;
+use crate::upstream::static_endpoints::{Endpoints, StaticEndpoints};
 
-/// Between two looks at the file.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What the file says. Empty without one.
+/// The validated contents of the file. Empty if no file is configured.
 #[derive(Debug, Default)]
-pub(crate) struct Known {
+pub(crate) struct FileContents {
     pub routes: BTreeMap<String, RouteSpec>,
     /// Endpoints by service.
-    pub upstreams: BTreeMap<String, Fixed>,
+    pub upstreams: BTreeMap<String, StaticEndpoints>,
 }
 
-/// As people write it.
+/// The TOML schema of the file.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct Document {
@@ -43,7 +41,7 @@ struct Document {
     upstreams: BTreeMap<Name, Endpoints>,
 }
 
-/// Why the file has no effect.
+/// The reason why the file could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FileError {
     #[error("cannot read the file")]
@@ -58,37 +56,34 @@ pub(crate) enum FileError {
     Upstream { name: Name, cause: InvalidEndpoint },
 }
 
-/// A file whose present text is in effect.
+/// Watches the file for changes.
 pub(crate) struct RoutesFile {
     path: PathBuf,
-    /// As it was read last, with or without a mistake.
+    /// The bytes of the last read, valid or not.
     text: Vec<u8>,
 }
 
 impl RoutesFile {
-    /// Reads it for the first time.
-    ///
-    /// # Errors
-    ///
-    /// When it is not there or has a mistake.
-    pub(crate) fn open(path: &Path) -> Result<(Self, Known), FileError> {
+    /// Reads and validates the file for the first time.
+    pub(crate) fn open(path: &Path) -> Result<(Self, FileContents), FileError> {
         let text = std::fs::read(path).map_err(FileError::Unreadable)?;
-        let known = read(decode(&text)?)?;
-        Ok((Self { path: path.to_owned(), text }, known))
+        let contents = load(decode(&text)?)?;
+        Ok((Self { path: path.to_owned(), text }, contents))
     }
 
-    /// Publishes what it says whenever that changes, and in `valid` whether it can be read.
-    pub(crate) async fn follow(mut self, publish: watch::Sender<Arc<Known>>, valid: Gauge) {
+    /// Publishes the contents after every valid change, and sets `valid` to the result of the last
+    /// load.
+    pub(crate) async fn follow(mut self, publish: watch::Sender<Arc<FileContents>>, valid: Gauge) {
         valid.set(1.0);
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
-            let Some(changed) = self.look().await else { continue };
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let Some(changed) = self.reload().await else { continue };
             valid.set(if changed.is_ok() { 1.0 } else { 0.0 });
             let path = self.path.display();
             match changed {
-                Ok(known) => {
-                    tracing::info!(%path, routes = known.routes.len(), "reloaded the routes file");
-                    publish.send_replace(Arc::new(known));
+                Ok(contents) => {
+                    tracing::info!(%path, routes = contents.routes.len(), "reloaded the routes file");
+                    publish.send_replace(Arc::new(contents));
                 }
                 Err(error) => {
                     tracing::error!(%path, error = chain(&error), "cannot reload the routes file; keeping the previous routes")
@@ -97,21 +92,21 @@ impl RoutesFile {
         }
     }
 
-    /// What it says, if that is something else than last time.
-    async fn look(&mut self) -> Option<Result<Known, FileError>> {
+    /// Reloads the file. Returns `None` if it is unchanged.
+    async fn reload(&mut self) -> Option<Result<FileContents, FileError>> {
         let text = match tokio::fs::read(&self.path).await {
             Ok(text) => text,
-            // Whoever replaces a file may remove it first. Said once.
+            // A deployment may remove the file before replacing it. Report that only once.
             Err(error) => {
-                let was_there = !std::mem::take(&mut self.text).is_empty();
-                return was_there.then_some(Err(FileError::Unreadable(error)));
+                let existed = !std::mem::take(&mut self.text).is_empty();
+                return existed.then_some(Err(FileError::Unreadable(error)));
             }
         };
         if text == self.text {
             return None;
         }
         self.text = text;
-        Some(decode(&self.text).and_then(read))
+        Some(decode(&self.text).and_then(load))
     }
 }
 
@@ -142,32 +137,32 @@ fn parse(text: &str) -> Result<Document, FileError> {
         .map_err(|error| malformed(&error.path().to_string(), error.inner()))
 }
 
-pub(crate) fn read(text: &str) -> Result<Known, FileError> {
+pub(crate) fn load(text: &str) -> Result<FileContents, FileError> {
     let document = parse(text)?;
-    let mut known = Known::default();
+    let mut contents = FileContents::default();
     for (name, spec) in document.routes {
         if let Err(cause) = check(&spec) {
             return Err(FileError::Route { name, cause });
         }
-        // No reason not to start: an older gateway took it.
-        if let Err(idle) = has_effect(&spec) {
-            tracing::warn!(route = %name, reason = %idle, "ignoring a field in the routes file");
+        // Only a warning, because older gateways accepted such a route.
+        if let Err(cause) = has_effect(&spec) {
+            tracing::warn!(route = %name, reason = %cause, "ignoring a field in the routes file");
         }
-        known.routes.insert(name.into(), spec);
+        contents.routes.insert(name.into(), spec);
     }
     for (name, endpoints) in document.upstreams {
-        match Fixed::of(&endpoints) {
-            Ok(fixed) => known.upstreams.insert(name.into(), fixed),
+        match StaticEndpoints::parse(&endpoints) {
+            Ok(statics) => contents.upstreams.insert(name.into(), statics),
             Err(cause) => return Err(FileError::Upstream { name, cause }),
         };
     }
-    Ok(known)
+    Ok(contents)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::upstream::address::address_of;
+    use crate::upstream::address::parse_url;
 
     const GOOD: &str = r#"
         [routes.shop]
@@ -181,16 +176,16 @@ mod tests {
     "#;
 
     #[test]
-    fn a_file_holds_what_the_api_takes() {
-        let known = read(GOOD).unwrap();
-        assert_eq!(known.routes["shop"].service.as_ref().unwrap().as_str(), "shop");
-        let addresses = &known.upstreams["shop"].addresses;
-        assert_eq!(addresses.as_slice(), [address_of("http://127.0.0.1:9000").unwrap()]);
-        assert!(read("").unwrap().routes.is_empty());
+    fn file_accepts_same_routes_as_api() {
+        let contents = load(GOOD).unwrap();
+        assert_eq!(contents.routes["shop"].service.as_ref().unwrap().as_str(), "shop");
+        let addresses = &contents.upstreams["shop"].addresses;
+        assert_eq!(addresses.as_slice(), [parse_url("http://127.0.0.1:9000").unwrap()]);
+        assert!(load("").unwrap().routes.is_empty());
     }
 
     #[test]
-    fn a_mistake_is_named_with_its_place() {
+    fn invalid_file_error_names_line_or_field() {
         for (text, part) in [
             ("routes = 1", "line 1"),
             ("[routes.a]\nmatch = {host = \"a\"}\nservise = \"a\"", "line 3: routes.a.servise"),
@@ -198,7 +193,7 @@ mod tests {
             ("[routes.\"a b\"]\nmatch = {host = \"a\"}\nservice = \"a\"", "invalid name `a b`"),
             ("[upstreams.a]\nendpoints = [\"a:1\"]", "upstreams.a.endpoints: invalid URL `a:1`"),
         ] {
-            let error = read(text).unwrap_err().to_string();
+            let error = load(text).unwrap_err().to_string();
             assert!(error.contains(part), "{text}: {error}");
         }
     }
@@ -206,26 +201,26 @@ mod tests {
     #[test]
     fn bom_and_crlf_give_same_routes() {
         let windows = format!("\u{feff}{}", GOOD.replace('\n', "\r\n"));
-        let known = read(decode(windows.as_bytes()).unwrap()).unwrap();
-        assert_eq!(known.routes, read(GOOD).unwrap().routes);
+        let contents = load(decode(windows.as_bytes()).unwrap()).unwrap();
+        assert_eq!(contents.routes, load(GOOD).unwrap().routes);
         assert!(matches!(decode(b"\xFF\xFE[\0"), Err(FileError::Utf16)));
     }
 
     #[tokio::test]
-    async fn a_change_is_told_once() {
+    async fn each_change_is_reported_once() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("routes.toml");
         std::fs::write(&path, GOOD).unwrap();
         let (mut file, _) = RoutesFile::open(&path).unwrap();
-        assert!(file.look().await.is_none());
+        assert!(file.reload().await.is_none());
         std::fs::write(&path, "[routes").unwrap();
-        assert!(file.look().await.unwrap().is_err());
-        assert!(file.look().await.is_none());
+        assert!(file.reload().await.unwrap().is_err());
+        assert!(file.reload().await.is_none());
         std::fs::remove_file(&path).unwrap();
-        let missing = chain(&file.look().await.unwrap().unwrap_err());
+        let missing = chain(&file.reload().await.unwrap().unwrap_err());
         assert!(missing.contains("No such file"), "{missing}");
-        assert!(file.look().await.is_none());
+        assert!(file.reload().await.is_none());
         std::fs::write(&path, GOOD).unwrap();
-        assert_eq!(file.look().await.unwrap().unwrap().routes.len(), 1);
+        assert_eq!(file.reload().await.unwrap().unwrap().routes.len(), 1);
     }
 }

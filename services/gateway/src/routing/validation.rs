@@ -1,4 +1,4 @@
-//! What a user route must be before it is stored.
+//! Validation of route definitions.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use api::gateway::{
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderName, HeaderValue};
 
-use crate::message::target::{TargetError, normal, unambiguous};
+use crate::message::target::{TargetError, check_route_path, normalize_path};
 use crate::routing::registry::Document;
-use crate::routing::table::{RESERVED, is_below, own_host};
-use crate::upstream::address::{InvalidEndpoint, address_of, name_of};
+use crate::routing::table::{RESERVED, exact_host, is_below};
+use crate::upstream::address::{InvalidEndpoint, parse_dns_name, parse_url};
 
-/// Why a route cannot be stored.
+/// The reason why a route is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidRoute {
     #[error("a route needs exactly one of `service`, `endpoints`, `dns` and `redirect`")]
@@ -44,24 +44,24 @@ pub(crate) enum InvalidRoute {
          match.host to an exact host name"
     )]
     Reserved(&'static str),
-    #[error("`{field}` has no effect {why}")]
-    Idle { field: &'static str, why: &'static str },
+    #[error("`{field}` has no effect {reason}")]
+    NoEffect { field: &'static str, reason: &'static str },
     #[error("policy.{field} must be 1 to {MAX_TIMEOUT_MS} ms")]
     Timeout { field: &'static str },
     #[error("policy.retries must be 0 to {MAX_RETRIES}")]
     Retries,
     #[error("{field}: `{name}` is not a valid header name")]
-    FieldName { field: &'static str, name: String },
+    HeaderName { field: &'static str, name: String },
     #[error("{field}: the value of `{name}` is not a valid header value")]
-    FieldValue { field: &'static str, name: String },
+    HeaderValue { field: &'static str, name: String },
     #[error("{field}: the gateway manages the `{name}` header, so a route cannot change it")]
-    FieldOfConnection { field: &'static str, name: String },
+    ManagedHeader { field: &'static str, name: String },
     #[error("{field}: at most {MAX_FIELDS} headers are allowed")]
-    TooManyFields { field: &'static str },
+    TooManyHeaders { field: &'static str },
     #[error("rewrite.path_prefix and strip_prefix are mutually exclusive; remove one")]
     TwoPrefixes,
     #[error("redirect needs a `scheme`, `host` or `path_prefix`; otherwise it would loop")]
-    Circle,
+    RedirectLoop,
     #[error("redirect.{0}")]
     Redirect(&'static str),
     #[error(
@@ -80,8 +80,8 @@ pub(crate) enum InvalidRoute {
          the gateway's [breaker] settings"
     )]
     SharedBreaker,
-    #[error("policy.breaker.{field} must be {least} to {most}")]
-    Breaker { field: &'static str, least: u64, most: u64 },
+    #[error("policy.breaker.{field} must be {min} to {max}")]
+    Breaker { field: &'static str, min: u64, max: u64 },
     #[error("policy.max_in_flight must be at least 1")]
     InFlight,
     #[error(
@@ -102,8 +102,8 @@ impl Document for RouteSpec {
     }
 }
 
-/// Refuses what a route would be taken with and not do. Only of new ones: others may have been stored so, and
-/// serve.
+/// Rejects fields that would have no effect. Applies only to new routes, because existing ones may
+/// have such fields and must keep working.
 pub(crate) fn has_effect(spec: &RouteSpec) -> Result<(), InvalidRoute> {
     const SHARED: &str = "without `endpoints` or `dns`; for a named service, set it under [upstreams] or \
                           in the `meta` of each registered instance";
@@ -113,7 +113,7 @@ pub(crate) fn has_effect(spec: &RouteSpec) -> Result<(), InvalidRoute> {
     let is_redirect = spec.redirect.is_some();
     let is_hashed = policy.balance == Some(Balance::ConsistentHash);
     let shortest = breaker.open_min_ms.unwrap_or_default();
-    let idle = [
+    let rules = [
         (!has_own && spec.health_path.is_some(), "health_path", SHARED),
         (!has_own && spec.protocol != Protocol::default(), "protocol", SHARED),
         (is_redirect && *policy != RoutePolicy::default(), "policy", REDIRECT),
@@ -131,13 +131,13 @@ pub(crate) fn has_effect(spec: &RouteSpec) -> Result<(), InvalidRoute> {
             "below `open_min_ms`",
         ),
     ];
-    match idle.into_iter().find(|(is_idle, ..)| *is_idle) {
-        Some((_, field, why)) => Err(InvalidRoute::Idle { field, why }),
+    match rules.into_iter().find(|(has_no_effect, ..)| *has_no_effect) {
+        Some((_, field, reason)) => Err(InvalidRoute::NoEffect { field, reason }),
         None => Ok(()),
     }
 }
 
-/// Checks what the types cannot say.
+/// Validates the constraints that the types cannot express.
 pub(crate) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
     let targets = [
         spec.service.is_some(),
@@ -145,24 +145,24 @@ pub(crate) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
         spec.dns.is_some(),
         spec.redirect.is_some(),
     ];
-    if targets.into_iter().filter(|is_one| *is_one).count() != 1 {
+    if targets.into_iter().filter(|is_set| *is_set).count() != 1 {
         return Err(InvalidRoute::OneTarget);
     }
     if spec.endpoints.len() > MAX_ENDPOINTS {
         return Err(InvalidRoute::TooManyEndpoints);
     }
     for url in &spec.endpoints {
-        address_of(url)?;
+        parse_url(url)?;
     }
-    spec.dns.as_deref().map_or(Ok(()), |name| name_of(name).map(|_| ()))?;
+    spec.dns.as_deref().map_or(Ok(()), |name| parse_dns_name(name).map(|_| ()))?;
     if spec.matches.host.is_none() && spec.matches.path_prefix.is_none() {
         return Err(InvalidRoute::MatchesAll);
     }
     spec.matches.host.as_deref().map_or(Ok(()), host)?;
     if let Some(prefix) = &spec.matches.path_prefix {
-        path_prefix(prefix, own_host(&spec.matches).is_some())?;
+        path_prefix(prefix, exact_host(&spec.matches).is_some())?;
     }
-    fields("match.headers", &spec.matches.headers)?;
+    check_headers("match.headers", &spec.matches.headers)?;
     spec.health_path.as_deref().map_or(Ok(()), |text| path("health_path", text))?;
     spec.rewrite.as_ref().map_or(Ok(()), |rewrite| check_rewrite(rewrite, spec.strip_prefix))?;
     spec.redirect.as_ref().map_or(Ok(()), check_redirect)?;
@@ -179,7 +179,7 @@ pub(crate) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
 fn check_breaker(breaker: &BreakerSpec) -> Result<(), InvalidRoute> {
     const HOUR_MS: u64 = 3_600_000;
     let wide = |value: Option<u32>| value.map(u64::from);
-    for (field, value, least, most) in [
+    for (field, value, min, max) in [
         ("consecutive_failures", wide(breaker.consecutive_failures), 1, u32::MAX.into()),
         ("failure_percent", wide(breaker.failure_percent), 1, 100),
         ("slow_after_ms", breaker.slow_after_ms, 1, HOUR_MS),
@@ -188,8 +188,8 @@ fn check_breaker(breaker: &BreakerSpec) -> Result<(), InvalidRoute> {
         ("open_max_ms", breaker.open_max_ms, 1, HOUR_MS),
         ("ramp_ms", breaker.ramp_ms, 0, HOUR_MS),
     ] {
-        if value.is_some_and(|value| !(least..=most).contains(&value)) {
-            return Err(InvalidRoute::Breaker { field, least, most });
+        if value.is_some_and(|value| !(min..=max).contains(&value)) {
+            return Err(InvalidRoute::Breaker { field, min, max });
         }
     }
     Ok(())
@@ -207,7 +207,7 @@ fn check_policy(policy: &RoutePolicy) -> Result<(), InvalidRoute> {
         return Err(InvalidRoute::Retries);
     }
     if let Some(name) = &policy.hash_header {
-        field_name("policy.hash_header", name)?;
+        header_name("policy.hash_header", name)?;
     }
     if let Some(rate) = &policy.rate_limit {
         if rate.requests == 0 || rate.burst == Some(0) || !(1..=86_400).contains(&rate.per_seconds)
@@ -215,7 +215,7 @@ fn check_policy(policy: &RoutePolicy) -> Result<(), InvalidRoute> {
             return Err(InvalidRoute::Rate);
         }
         if let RateKey::Header(name) = &rate.by {
-            field_name("policy.rate_limit.by.header", name)?;
+            header_name("policy.rate_limit.by.header", name)?;
         }
     }
     if policy.max_in_flight == Some(0) {
@@ -246,7 +246,7 @@ fn check_rewrite(rewrite: &Rewrite, strip_prefix: bool) -> Result<(), InvalidRou
 fn check_redirect(redirect: &Redirect) -> Result<(), InvalidRoute> {
     let Redirect { scheme, host, path_prefix, status } = redirect;
     if scheme.is_none() && host.is_none() && path_prefix.is_none() {
-        return Err(InvalidRoute::Circle);
+        return Err(InvalidRoute::RedirectLoop);
     }
     if !matches!(scheme.as_deref(), None | Some("http" | "https")) {
         return Err(InvalidRoute::Redirect("scheme must be http or https"));
@@ -275,12 +275,12 @@ fn check_cors(cors: &Cors) -> Result<(), InvalidRoute> {
         return Err(InvalidRoute::Credentials);
     }
     for (field, names) in [("cors.headers", &cors.headers), ("cors.expose", &cors.expose)] {
-        names.iter().try_for_each(|name| field_name(field, name).map(|_| ()))?;
+        names.iter().try_for_each(|name| header_name(field, name).map(|_| ()))?;
     }
     Ok(())
 }
 
-/// A host with or without a port.
+/// Validates a host with an optional port.
 fn authority(field: &'static str, text: &str) -> Result<(), InvalidRoute> {
     let parsed = text.parse::<http::uri::Authority>();
     if parsed.is_ok() && !text.contains('@') {
@@ -292,35 +292,38 @@ fn authority(field: &'static str, text: &str) -> Result<(), InvalidRoute> {
 
 fn changes(field: &'static str, changes: &HeaderChanges) -> Result<(), InvalidRoute> {
     if changes.remove.len() > MAX_FIELDS {
-        return Err(InvalidRoute::TooManyFields { field });
+        return Err(InvalidRoute::TooManyHeaders { field });
     }
-    fields(field, &changes.set)?;
+    check_headers(field, &changes.set)?;
     for name in changes.remove.iter().chain(changes.set.keys()) {
-        // Framing is the gateway's: with a wrong length the next request would be read as part of this.
+        // The gateway controls framing: a wrong length would allow request smuggling.
         let framing = [CONNECTION, CONTENT_LENGTH, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE];
-        if framing.contains(&field_name(field, name)?) {
-            return Err(InvalidRoute::FieldOfConnection { field, name: name.clone() });
+        if framing.contains(&header_name(field, name)?) {
+            return Err(InvalidRoute::ManagedHeader { field, name: name.clone() });
         }
     }
     Ok(())
 }
 
-fn fields(field: &'static str, fields: &BTreeMap<String, String>) -> Result<(), InvalidRoute> {
-    if fields.len() > MAX_FIELDS {
-        return Err(InvalidRoute::TooManyFields { field });
+fn check_headers(
+    field: &'static str,
+    check_headers: &BTreeMap<String, String>,
+) -> Result<(), InvalidRoute> {
+    if check_headers.len() > MAX_FIELDS {
+        return Err(InvalidRoute::TooManyHeaders { field });
     }
-    for (name, value) in fields {
-        field_name(field, name)?;
+    for (name, value) in check_headers {
+        header_name(field, name)?;
         if HeaderValue::from_str(value).is_err() {
-            return Err(InvalidRoute::FieldValue { field, name: name.clone() });
+            return Err(InvalidRoute::HeaderValue { field, name: name.clone() });
         }
     }
     Ok(())
 }
 
-fn field_name(field: &'static str, name: &str) -> Result<HeaderName, InvalidRoute> {
+fn header_name(field: &'static str, name: &str) -> Result<HeaderName, InvalidRoute> {
     name.parse()
-        .map_err(|_| InvalidRoute::FieldName { field, name: name.chars().take(40).collect() })
+        .map_err(|_| InvalidRoute::HeaderName { field, name: name.chars().take(40).collect() })
 }
 
 fn host(host: &str) -> Result<(), InvalidRoute> {
@@ -335,7 +338,8 @@ fn host(host: &str) -> Result<(), InvalidRoute> {
 fn path_prefix(prefix: &str, has_own_host: bool) -> Result<(), InvalidRoute> {
     let field = "match.path_prefix";
     path(field, prefix)?;
-    let prefix = normal(prefix).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;
+    let prefix =
+        normalize_path(prefix).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;
     match RESERVED.iter().find(|reserved| is_below(&prefix, reserved)) {
         Some(reserved) if !has_own_host => Err(InvalidRoute::Reserved(reserved)),
         _ => Ok(()),
@@ -347,7 +351,7 @@ fn path(field: &'static str, path: &str) -> Result<(), InvalidRoute> {
     if !path.starts_with('/') || path.len() > MAX_PATH_BYTES || !plain {
         return Err(InvalidRoute::Path { field });
     }
-    unambiguous(path).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;
+    check_route_path(path).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;
     if path.split('/').any(|segment| matches!(segment, "." | "..")) {
         return Err(InvalidRoute::AmbiguousPath { field, cause: TargetError::DotSegment });
     }
@@ -363,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn a_route_is_a_match_and_a_target() {
+    fn route_needs_valid_match_and_one_target() {
         for good in [
             r#"{"match":{"path_prefix":"/shop"},"service":"shop"}"#,
             r#"{"match":{"host":"*.example.org"},"endpoints":["http://127.0.0.1:1"]}"#,
@@ -437,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn what_would_have_no_effect_is_named() {
+    fn ineffective_field_is_named_in_error() {
         for (rest, field) in [
             (r#""service":"s","health_path":"/h""#, "health_path"),
             (r#""service":"s","protocol":"http2""#, "protocol"),
@@ -453,10 +457,10 @@ mod tests {
             ),
         ] {
             let spec = format!(r#"{{"match":{{"host":"a"}},{rest}}}"#);
-            assert_eq!(check_json(&spec), Ok(()), "it may be stored already: {rest}");
+            assert_eq!(check_json(&spec), Ok(()), "an existing route must stay valid: {rest}");
             let spec: RouteSpec = serde_json::from_str(&spec).unwrap();
-            let refused = spec.check_new().unwrap_err();
-            assert!(refused.starts_with(&format!("`{field}` has no effect")), "{refused}");
+            let error = spec.check_new().unwrap_err();
+            assert!(error.starts_with(&format!("`{field}` has no effect")), "{error}");
         }
         let spec = r#"{"match":{"host":"a"},"dns":"s:1","protocol":"http2","health_path":"/h",
             "policy":{"balance":"consistent_hash","hash_header":"x-user","breaker":{"open_max_ms":1}}}"#;

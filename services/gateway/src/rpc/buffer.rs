@@ -7,7 +7,7 @@ use chassis::problem::Problem;
 use http::{Method, Response};
 use http_body_util::BodyExt as _;
 
-use super::{ANSWER_MAX_BYTES, Fetched};
+use super::{Fetched, MAX_RESPONSE_BYTES};
 use crate::message::body::BoxBody;
 
 /// The most that one request, such as a batch of calls, may buffer from all services together.
@@ -53,10 +53,14 @@ pub(super) fn reserve(bytes: usize, access: Access) -> Result<(), Problem> {
     }
 }
 
-/// Reads a response of at most [`ANSWER_MAX_BYTES`] to its end.
-pub(super) async fn gather(service: &str, response: Response<BoxBody>, access: Access) -> Fetched {
+/// Reads a response of at most [`MAX_RESPONSE_BYTES`] to its end.
+pub(super) async fn buffer_response(
+    service: &str,
+    response: Response<BoxBody>,
+    access: Access,
+) -> Fetched {
     let (head, mut body) = response.into_parts();
-    let mut gathered = BytesMut::new();
+    let mut buffered = BytesMut::new();
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| {
             let detail =
@@ -64,17 +68,17 @@ pub(super) async fn gather(service: &str, response: Response<BoxBody>, access: A
             Problem::new(Code::BadGateway, detail)
         })?;
         let Ok(data) = frame.into_data() else { continue };
-        if gathered.len() + data.len() > ANSWER_MAX_BYTES {
+        if buffered.len() + data.len() > MAX_RESPONSE_BYTES {
             let detail = format!(
-                "the response from `{service}` exceeds {ANSWER_MAX_BYTES} bytes; request less data, \
+                "the response from `{service}` exceeds {MAX_RESPONSE_BYTES} bytes; request less data, \
                  or call the service through a route"
             );
             return Err(Problem::new(Code::BadGateway, detail));
         }
         reserve(data.len(), access)?;
-        gathered.extend_from_slice(&data);
+        buffered.extend_from_slice(&data);
     }
-    Ok((head, gathered.freeze()))
+    Ok((head, buffered.freeze()))
 }
 
 #[cfg(test)]
@@ -83,14 +87,14 @@ mod tests {
     use crate::message::body::full;
 
     #[tokio::test]
-    async fn responses_beyond_the_total_fail_reads_first_and_leave_writes_indeterminate() {
+    async fn responses_beyond_total_fail_reads_first_and_leave_writes_indeterminate() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = crate::Config::default();
         config.base.data_dir = dir.path().to_owned();
         let gateway = Box::pin(chassis::testing::start(config, crate::start)).await;
         let failure = async |access| {
-            let gathered = gather("service", Response::new(full("x")), access).await;
-            gathered.err().map(|problem| problem.code())
+            let buffered = buffer_response("service", Response::new(full("x")), access).await;
+            buffered.err().map(|problem| problem.code())
         };
         let batch = async {
             budget::reserve(MAX_TOTAL_BYTES).unwrap();

@@ -1,4 +1,4 @@
-//! The methods that every gateway has.
+//! The built-in RPC methods: `echo`, key-value access, and sending to queues and topics.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
-use super::request::{Built, JSON};
+use super::request::{JSON, MethodRequest};
 use super::template::encode;
 
 /// A built-in method.
@@ -69,7 +69,7 @@ impl Builtin {
         Self::ALL.into_iter().find(|builtin| builtin.name() == name)
     }
 
-    /// Which service carries it out; `None`: the gateway itself.
+    /// Returns the service that executes the method, or `None` if the gateway does.
     pub(crate) const fn service(self) -> Option<&'static str> {
         match self {
             Self::Echo => None,
@@ -79,13 +79,13 @@ impl Builtin {
     }
 }
 
-/// Why `data` does not fit a built-in method.
+/// The reason why `data` is invalid for a built-in method.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DataError {
     #[error("`data` is missing; {} expects {}", .0.name(), .0.fields())]
     Missing(Builtin),
     #[error("invalid data: {cause}; {} expects {}", .method.name(), .method.fields())]
-    Unfit { method: Builtin, cause: String },
+    Invalid { method: Builtin, cause: String },
     #[error("data.{0} must not be empty")]
     NoName(&'static str),
     #[error("data needs exactly one of `value` and `value_base64`")]
@@ -96,15 +96,15 @@ pub(crate) enum DataError {
     NotBase64,
 }
 
-/// A request with the header fields that it needs beside its content type.
+/// A request with the headers that it needs besides `RequestBody-Type`.
 pub(crate) struct BuiltinRequest {
-    pub built: Built,
+    pub built: MethodRequest,
     pub headers: HeaderMap,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Get {
+struct GetInput {
     key: String,
     consistency: Option<String>,
     max_lag_ms: Option<u64>,
@@ -113,7 +113,7 @@ struct Get {
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Put {
+struct PutInput {
     key: String,
     value: Option<Box<RawValue>>,
     value_base64: Option<String>,
@@ -131,28 +131,29 @@ pub(crate) fn build(method: Builtin, data: Option<&RawValue>) -> Result<BuiltinR
         Builtin::Echo => unreachable!("echo sends no upstream request"),
         Builtin::KvGet => get(read(method, data)?),
         Builtin::KvPut => put(read(method, data)?),
-        Builtin::QueueSend => line(method, data, ("queue", "/v1/queues/")),
-        Builtin::TopicPublish => line(method, data, ("topic", "/v1/topics/")),
+        Builtin::QueueSend => message(method, data, "queue", "/v1/queues/"),
+        Builtin::TopicPublish => message(method, data, "topic", "/v1/topics/"),
     }
 }
 
 fn read<T: DeserializeOwned>(method: Builtin, data: &RawValue) -> Result<T, DataError> {
     if !data.get().starts_with('{') {
-        return Err(unfit(method, "not an object"));
+        return Err(invalid_data(method, "not an object"));
     }
     decode_json(data.get().as_bytes()).map_err(|problem| {
         // Positions are relative to `data`, not to the request body.
         let detail = &problem.details().detail;
         let detail = detail.rsplit_once(" at line ").map_or(&**detail, |(cause, _)| cause);
-        unfit(method, detail.trim_start_matches("invalid JSON document: "))
+        invalid_data(method, detail.trim_start_matches("invalid JSON document: "))
     })
 }
 
-fn unfit(method: Builtin, cause: &str) -> DataError {
-    DataError::Unfit { method, cause: cause.chars().take(200).collect() }
+fn invalid_data(method: Builtin, cause: &str) -> DataError {
+    DataError::Invalid { method, cause: cause.chars().take(200).collect() }
 }
 
-/// The path of what has a name. Without one it would be that of all.
+/// Returns the path of a named resource. An empty name is rejected, because it would address the
+/// collection.
 fn path_of(prefix: &str, field: &'static str, name: &str) -> Result<String, DataError> {
     match name.is_empty() {
         true => Err(DataError::NoName(field)),
@@ -160,7 +161,7 @@ fn path_of(prefix: &str, field: &'static str, name: &str) -> Result<String, Data
     }
 }
 
-fn get(get: Get) -> Result<BuiltinRequest, DataError> {
+fn get(get: GetInput) -> Result<BuiltinRequest, DataError> {
     let mut query = Query::new(path_of("/v1/kv/", "key", &get.key)?);
     query.add("consistency", get.consistency);
     query.add("max_lag_ms", get.max_lag_ms);
@@ -168,7 +169,7 @@ fn get(get: Get) -> Result<BuiltinRequest, DataError> {
     if let Some(session) = get.session {
         headers.insert(HeaderName::from_static(SESSION), header("session", &session)?);
     }
-    let built = Built {
+    let built = MethodRequest {
         method: Method::GET,
         uri: query.finish(Builtin::KvGet)?,
         content_type: None,
@@ -177,11 +178,11 @@ fn get(get: Get) -> Result<BuiltinRequest, DataError> {
     Ok(BuiltinRequest { built, headers })
 }
 
-fn put(put: Put) -> Result<BuiltinRequest, DataError> {
+fn put(put: PutInput) -> Result<BuiltinRequest, DataError> {
     let mut query = Query::new(path_of("/v1/kv/", "key", &put.key)?);
     query.add("ack", put.ack);
     query.add("ttl_seconds", put.ttl_seconds);
-    let (body, natural) = match (put.value, put.value_base64) {
+    let (body, default_type) = match (put.value, put.value_base64) {
         (Some(value), None) => payload(&value),
         (None, Some(text)) => {
             let bytes = STANDARD.decode(text).map_err(|_| DataError::NotBase64)?;
@@ -191,7 +192,7 @@ fn put(put: Put) -> Result<BuiltinRequest, DataError> {
     };
     let content_type = match put.content_type {
         Some(named) => header("content_type", &named)?,
-        None => natural,
+        None => default_type,
     };
     let mut headers = HeaderMap::new();
     if let Some(if_match) = put.if_match {
@@ -201,10 +202,13 @@ fn put(put: Put) -> Result<BuiltinRequest, DataError> {
         headers.insert(http::header::IF_NONE_MATCH, header("if_none_match", &if_none_match)?);
     }
     let (uri, content_type) = (query.finish(Builtin::KvPut)?, Some(content_type));
-    Ok(BuiltinRequest { built: Built { method: Method::PUT, uri, content_type, body }, headers })
+    Ok(BuiltinRequest {
+        built: MethodRequest { method: Method::PUT, uri, content_type, body },
+        headers,
+    })
 }
 
-/// Text is stored as text, everything else as the JSON it is.
+/// Returns the body and content type of a value: a string is stored as text, anything else as JSON.
 fn payload(value: &RawValue) -> (Bytes, HeaderValue) {
     match serde_json::from_str::<String>(value.get()) {
         Ok(text) => (text.into(), HeaderValue::from_static("text/plain; charset=utf-8")),
@@ -212,25 +216,28 @@ fn payload(value: &RawValue) -> (Bytes, HeaderValue) {
     }
 }
 
-/// A message is one line of a batch without the name of its topic or queue: the broker judges
-/// the rest.
-fn line(
+/// Builds a request with one NDJSON message: `data` without `field`, which names the queue or
+/// topic. The broker validates the rest.
+fn message(
     method: Builtin,
     data: &RawValue,
-    (field, prefix): (&'static str, &str),
+    field: &'static str,
+    prefix: &str,
 ) -> Result<BuiltinRequest, DataError> {
     let mut fields: BTreeMap<String, Box<RawValue>> = read(method, data)?;
-    let name =
-        fields.remove(field).ok_or_else(|| unfit(method, &format!("missing field `{field}`")))?;
+    let name = fields
+        .remove(field)
+        .ok_or_else(|| invalid_data(method, &format!("missing field `{field}`")))?;
     let name: String = serde_json::from_str(name.get())
-        .map_err(|_| unfit(method, &format!("`{field}` must be a string")))?;
-    let text = serde_json::to_string(&fields).map_err(|error| unfit(method, &error.to_string()))?;
-    // JSON has line breaks only between tokens, where a space is as good.
+        .map_err(|_| invalid_data(method, &format!("`{field}` must be a string")))?;
+    let text =
+        serde_json::to_string(&fields).map_err(|error| invalid_data(method, &error.to_string()))?;
+    // JSON has line breaks only between tokens, where a space is equivalent.
     let text = text.replace(['\n', '\r'], " ");
     let uri = format!("{}/messages", path_of(prefix, field, &name)?).parse();
-    let built = Built {
+    let built = MethodRequest {
         method: Method::POST,
-        uri: uri.map_err(|_| unfit(method, &format!("`{field}` is too long")))?,
+        uri: uri.map_err(|_| invalid_data(method, &format!("`{field}` is too long")))?,
         content_type: Some(HeaderValue::from_static(NDJSON)),
         body: text.into(),
     };
@@ -241,7 +248,7 @@ fn header(field: &'static str, value: &str) -> Result<HeaderValue, DataError> {
     HeaderValue::from_str(value).map_err(|_| DataError::NotAHeader(field))
 }
 
-/// A path with a growing query.
+/// A builder for a path with query parameters.
 struct Query {
     target: String,
     separator: char,
@@ -261,14 +268,14 @@ impl Query {
     }
 
     fn finish(self, method: Builtin) -> Result<http::Uri, DataError> {
-        let long = |_| unfit(method, "`key` is too long");
+        let long = |_| invalid_data(method, "`key` is too long");
         self.target.parse().map_err(long)
     }
 }
 
-/// What a read answers.
+/// The result of `kv.get`.
 #[derive(Serialize)]
-struct Read<'a> {
+struct GetResult<'a> {
     key: &'a str,
     #[serde(flatten)]
     value: Value<'a>,
@@ -290,8 +297,8 @@ enum Value<'a> {
     Bytes(String),
 }
 
-/// What `kv.get` answers, from the service's response.
-pub(crate) fn read_value(data: &RawValue, headers: &HeaderMap, body: &Bytes) -> Box<RawValue> {
+/// Builds the result of `kv.get` from the replica's response.
+pub(crate) fn get_result(data: &RawValue, headers: &HeaderMap, body: &Bytes) -> Box<RawValue> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
     let content_type = text(CONTENT_TYPE);
     let json = content_type.is_some_and(is_json);
@@ -302,10 +309,10 @@ pub(crate) fn read_value(data: &RawValue, headers: &HeaderMap, body: &Bytes) -> 
         (None, Some(text)) => Value::Text(text),
         (None, None) => Value::Bytes(STANDARD.encode(body)),
     };
-    let asked: Get = serde_json::from_str(data.get())
+    let input: GetInput = serde_json::from_str(data.get())
         .expect("the data was validated when the request was built");
-    let read = Read {
-        key: &asked.key,
+    let read = GetResult {
+        key: &input.key,
         value,
         content_type,
         etag: text(ETAG),
@@ -314,22 +321,22 @@ pub(crate) fn read_value(data: &RawValue, headers: &HeaderMap, body: &Bytes) -> 
     to_raw_value(&read).expect("the result serializes to JSON")
 }
 
-/// What `kv.put` answers.
-pub(crate) fn written(data: &RawValue, headers: &HeaderMap) -> Box<RawValue> {
+/// Builds the result of `kv.put` from the replica's response.
+pub(crate) fn put_result(data: &RawValue, headers: &HeaderMap) -> Box<RawValue> {
     let text = |name: HeaderName| headers.get(name).and_then(|value| value.to_str().ok());
-    let asked: Put = serde_json::from_str(data.get())
+    let input: PutInput = serde_json::from_str(data.get())
         .expect("the data was validated when the request was built");
     let acked_by = text(HeaderName::from_static(api::headers::ACKED_BY));
-    let written = serde_json::json!({
-        "key": asked.key,
+    let result = serde_json::json!({
+        "key": input.key,
         "etag": text(ETAG),
         "session": text(HeaderName::from_static(SESSION)),
         "acked_by": acked_by.and_then(|count| count.parse::<u64>().ok()),
     });
-    to_raw_value(&written).expect("the result serializes to JSON")
+    to_raw_value(&result).expect("the result serializes to JSON")
 }
 
-/// Whether a content type is JSON.
+/// Returns true for a JSON content type.
 pub(crate) fn is_json(content_type: &str) -> bool {
     let essence = content_type.split(';').next().unwrap_or_default().trim().to_ascii_lowercase();
     essence == "application/json" || essence.ends_with("+json")
@@ -343,12 +350,12 @@ mod tests {
         RawValue::from_string(json.to_owned()).unwrap()
     }
 
-    fn built(method: Builtin, json: &str) -> Result<Built, DataError> {
+    fn built(method: Builtin, json: &str) -> Result<MethodRequest, DataError> {
         build(method, Some(&raw(json))).map(|request| request.built)
     }
 
     #[test]
-    fn a_message_is_a_line_without_its_queue() {
+    fn message_becomes_ndjson_line_without_queue_name() {
         let json = "{\"queue\":\"a b\",\n \"data\":{\"n\":\n1.0},\"priority\":3}";
         let built = built(Builtin::QueueSend, json).unwrap();
         assert_eq!(built.uri, "/v1/queues/a%20b/messages");
@@ -369,12 +376,12 @@ mod tests {
     }
 
     #[test]
-    fn a_value_comes_back_as_it_was() {
+    fn kv_get_returns_json_text_or_base64() {
         let read = |content_type: &'static str, body: &'static [u8]| {
             let mut headers = HeaderMap::new();
             headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
             let body = Bytes::from_static(body);
-            read_value(&raw(r#"{"key":"k"}"#), &headers, &body).get().to_owned()
+            get_result(&raw(r#"{"key":"k"}"#), &headers, &body).get().to_owned()
         };
         let json = read("application/json", br#"{"n": 1.0}"#);
         assert_eq!(json, r#"{"key":"k","value":{"n": 1.0},"content_type":"application/json"}"#);
@@ -393,7 +400,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_data_is_refused_with_what_fits() {
+    fn invalid_data_is_rejected() {
         for (method, json) in [
             (Builtin::KvGet, "{}"),
             (Builtin::KvGet, r#"{"key":1}"#),

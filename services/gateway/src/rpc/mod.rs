@@ -1,4 +1,8 @@
-//! Calls by name: a method is a request to a service, under a name that hides where it is.
+//! RPC: calls a method by name. A method maps to an HTTP request to a service.
+//!
+//! Methods are [`builtin`] or registered. For a registered one, the call's data is validated
+//! against its [`schema`] and fills a path [`template`] to form the [`request`]. [`async_calls`]
+//! queues calls in the broker.
 
 pub(crate) mod async_calls;
 mod buffer;
@@ -22,25 +26,27 @@ use resilience::retry::Repeat;
 use serde_json::value::{RawValue, to_raw_value};
 use telemetry::trace::{self, InSpan as _};
 
-use crate::gateway::{Gateway, Outbound};
+use crate::call::UrlTemplate;
+use crate::gateway::{Gateway, OutboundRequest};
 use crate::message::error_cause;
 use crate::proxy::errors;
 use crate::routing::registry::Registry;
 use crate::routing::table::{Policy, SERVICE_POLICY};
-use crate::spans::{self, UrlTemplate};
+use crate::spans;
+use crate::timestamp::rfc3339;
 
-use self::buffer::{Access, check_total, gather};
+use self::buffer::{Access, buffer_response, check_total};
 use self::builtin::Builtin;
-use self::request::Built;
+use self::request::MethodRequest;
 use self::schema::Schemas;
 use self::template::Template;
 
-/// The largest answer of a method, which is gathered before it is wrapped.
-pub(crate) const ANSWER_MAX_BYTES: usize = 8 * 1024 * 1024;
-/// The longest method name of a call that is looked at.
+/// Maximum size of a method's response, which is buffered to wrap it in the envelope.
+pub(crate) const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
+/// Number of characters of an unknown method name that an error quotes.
 const NAME_MAX_BYTES: usize = api::gateway::MAX_NAME_BYTES;
 
-/// Calls methods. Clones share everything.
+/// Executes RPC calls. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Rpc {
     pub gateway: Gateway,
@@ -48,20 +54,20 @@ pub(crate) struct Rpc {
     pub schemas: Schemas,
 }
 
-/// What of the HTTP request matters to a call.
+/// The headers and deadline of the HTTP request that carries a call.
 pub(crate) struct Caller {
     pub headers: HeaderMap,
     pub deadline: Option<std::time::Instant>,
 }
 
-/// What a call came to, before it is wrapped.
+/// The outcome of a call, before it is wrapped in the envelope.
 struct Outcome {
     status: StatusCode,
     retry_after: Option<HeaderValue>,
-    result: Result<Option<Box<RawValue>>, Failed>,
+    result: Result<Option<Box<RawValue>>, CallFailure>,
 }
 
-struct Failed {
+struct CallFailure {
     error: String,
     code: String,
     /// The span's status message. Unlike `error`, it never quotes the call's `data` or a response body.
@@ -69,12 +75,12 @@ struct Failed {
     data: Option<Box<RawValue>>,
 }
 
-/// The envelope with the HTTP status and header that go with it.
+/// The response envelope with its HTTP status and `Retry-After` header.
 pub(crate) struct Reply {
     pub status: StatusCode,
     pub retry_after: Option<HeaderValue>,
     pub envelope: RpcResponse,
-    /// Why the call failed, for the server span.
+    /// The cause of a failure, for the server span.
     pub failure: Option<telemetry::Failure>,
 }
 
@@ -85,25 +91,25 @@ impl Reply {
     }
 }
 
-/// A call that is ready to be sent.
+/// A call after its method has been resolved.
 enum Prepared {
-    /// The gateway answers it itself.
-    Done(Outcome),
+    /// The call needs no upstream request.
+    Completed(Outcome),
     Send {
-        outbound: Box<Outbound>,
-        shape: Shape,
+        outbound: Box<OutboundRequest>,
+        result_format: ResultFormat,
     },
 }
 
-/// How a service's success becomes `data`.
-enum Shape {
+/// The conversion of a successful response to the envelope's `data`.
+enum ResultFormat {
     AsIs,
-    Value(Box<RawValue>),
-    Written(Box<RawValue>),
+    KvGet(Box<RawValue>),
+    KvPut(Box<RawValue>),
 }
 
 impl Rpc {
-    /// Makes one call. Whatever happens is in the envelope.
+    /// Executes one call. Errors are reported in the envelope.
     pub(crate) async fn call(&self, mut call: RpcRequest, caller: Caller, clock: &Clock) -> Reply {
         let mut span = spans::rpc::start(&call.method, || self.has_method(&call.method));
         let id = call.id.take();
@@ -114,60 +120,62 @@ impl Rpc {
     }
 
     fn has_method(&self, name: &str) -> bool {
-        Builtin::find(name).is_some() || self.methods.now().entries.contains_key(name)
+        Builtin::find(name).is_some() || self.methods.current().entries.contains_key(name)
     }
 
     async fn execute(&self, call: RpcRequest, caller: Caller) -> Outcome {
         let prepared = match Builtin::find(&call.method) {
-            Some(builtin) => built_in(builtin, call.data, &caller),
-            None => match self.methods.known().await {
+            Some(builtin) => prepare_builtin(builtin, call.data, &caller),
+            None => match self.methods.loaded().await {
                 Ok(methods) => match methods.entries.get(&call.method) {
                     Some(spec) => {
-                        self.registered((&call.method, spec), call.data.as_deref(), &caller)
+                        self.prepare_validated(&call.method, spec, call.data.as_deref(), &caller)
                     }
-                    None => Prepared::Done(Outcome::unknown_method(&call.method)),
+                    None => Prepared::Completed(Outcome::unknown_method(&call.method)),
                 },
-                Err(error) => Prepared::Done(Outcome::problem(&error.into())),
+                Err(error) => Prepared::Completed(Outcome::problem(&error.into())),
             },
         };
         match prepared {
-            Prepared::Done(outcome) => outcome,
-            Prepared::Send { outbound, shape } => {
+            Prepared::Completed(outcome) => outcome,
+            Prepared::Send { outbound, result_format } => {
                 let service = outbound.upstream.clone();
                 let access = Access::of(&outbound.head.method);
                 match fetch(self.gateway.clone(), *outbound).await {
-                    Ok((head, body)) => {
-                        answer(&service, &head, &body, &shape).reserve_beyond(body.len(), access)
-                    }
+                    Ok((head, body)) => outcome_of(&service, &head, &body, &result_format)
+                        .reserve_beyond(body.len(), access),
                     Err(problem) => Outcome::problem(&problem),
                 }
             }
         }
     }
 
-    /// A call of a method that somebody has registered.
-    fn registered(
+    /// Validates the data of a call to a registered method, and prepares its request.
+    fn prepare_validated(
         &self,
-        (name, spec): (&str, &MethodSpec),
+        name: &str,
+        spec: &MethodSpec,
         data: Option<&RawValue>,
         caller: &Caller,
     ) -> Prepared {
         let schema = spec.data_schema.as_ref();
-        match schema.map_or(Ok(()), |schema| self.schemas.judge(name, schema, data)) {
-            Ok(()) => registered(spec, data, caller),
-            Err(faults) => Prepared::Done(Outcome::failed(Code::InvalidRequest, faults)),
+        match schema.map_or(Ok(()), |schema| self.schemas.validate(name, schema, data)) {
+            Ok(()) => prepare_registered(spec, data, caller),
+            Err(violations) => {
+                Prepared::Completed(Outcome::failed(Code::InvalidRequest, violations))
+            }
         }
     }
 }
 
-/// A response that was read to its end.
+/// A fully buffered response.
 pub(crate) type Fetched = Result<(http::response::Parts, Bytes), Problem>;
 
-/// Sends the request and gathers the answer, within the call's time. Boxed: a proxied request is
-/// a large future, and a call is not on the fast path.
+/// Sends a request and buffers the response, within the policy's timeout. The future is boxed
+/// because it is large, and RPC is not on the fast path.
 pub(crate) fn fetch(
     gateway: Gateway,
-    outbound: Outbound,
+    outbound: OutboundRequest,
 ) -> Pin<Box<dyn Future<Output = Fetched> + Send>> {
     Box::pin(async move {
         let service = outbound.upstream.clone();
@@ -176,8 +184,8 @@ pub(crate) fn fetch(
         check_total()?;
         let fetched = async {
             let response = gateway.send(outbound).await;
-            let response = response.map_err(|error| errors::problem(&gateway, error))?;
-            gather(&service, response, access).await
+            let response = response.map_err(|error| errors::call_problem(&gateway, error))?;
+            buffer_response(&service, response, access).await
         };
         tokio::time::timeout(timeout, fetched).await.unwrap_or_else(|_| {
             let detail = format!("`{service}` did not complete its response within {timeout:?}; the request may have been applied");
@@ -186,44 +194,46 @@ pub(crate) fn fetch(
     })
 }
 
-fn built_in(method: Builtin, data: Option<Box<RawValue>>, caller: &Caller) -> Prepared {
+fn prepare_builtin(method: Builtin, data: Option<Box<RawValue>>, caller: &Caller) -> Prepared {
     let Some(service) = method.service() else {
-        return Prepared::Done(Outcome::ok(data));
+        return Prepared::Completed(Outcome::ok(data));
     };
     let request = match builtin::build(method, data.as_deref()) {
         Ok(request) => request,
         Err(error) => {
             let failed = Outcome::failed(Code::InvalidRequest, error.to_string());
-            return Prepared::Done(failed);
+            return Prepared::Completed(failed);
         }
     };
     let repeat = if caller.headers.contains_key(IDEMPOTENCY_KEY) {
         Repeat::Safe
     } else {
-        // A conditional write is not: the second time, its own first one would fail it.
+        // A conditional write is not safe to retry: its own first attempt would fail the condition.
         Repeat::of(&request.built.method, &request.headers)
     };
-    let mut outbound = outbound((service, SERVICE_POLICY, repeat), request.built, caller);
+    let mut outbound = outbound(service, SERVICE_POLICY, repeat, request.built, caller);
     outbound.head.headers.extend(request.headers);
-    let shape = match (method, data) {
-        (Builtin::KvGet, Some(data)) => Shape::Value(data),
-        (Builtin::KvPut, Some(data)) => Shape::Written(data),
-        _ => Shape::AsIs,
+    let result_format = match (method, data) {
+        (Builtin::KvGet, Some(data)) => ResultFormat::KvGet(data),
+        (Builtin::KvPut, Some(data)) => ResultFormat::KvPut(data),
+        _ => ResultFormat::AsIs,
     };
-    Prepared::Send { outbound: Box::new(outbound), shape }
+    Prepared::Send { outbound: Box::new(outbound), result_format }
 }
 
-fn registered(spec: &MethodSpec, data: Option<&RawValue>, caller: &Caller) -> Prepared {
+fn prepare_registered(spec: &MethodSpec, data: Option<&RawValue>, caller: &Caller) -> Prepared {
     let template = match Template::parse(&spec.path) {
         Ok(template) => template,
-        // Written by something else than a gateway.
-        Err(error) => return Prepared::Done(Outcome::failed(Code::Conflict, error.to_string())),
+        // Gateways validate the path, so another client wrote this definition.
+        Err(error) => {
+            return Prepared::Completed(Outcome::failed(Code::Conflict, error.to_string()));
+        }
     };
     let built = match request::build(spec, &template, data) {
         Ok(built) => built,
         Err(error) => {
             let failed = Outcome::failed(Code::InvalidRequest, error.to_string());
-            return Prepared::Done(failed);
+            return Prepared::Completed(failed);
         }
     };
     let repeat = match spec.idempotent {
@@ -233,18 +243,20 @@ fn registered(spec: &MethodSpec, data: Option<&RawValue>, caller: &Caller) -> Pr
     };
     let timeout = std::time::Duration::from_millis(spec.timeout_ms);
     let policy = Policy { timeout, ..SERVICE_POLICY };
-    let mut outbound = outbound((spec.service.as_str(), policy, repeat), built, caller);
+    let mut outbound = outbound(spec.service.as_str(), policy, repeat, built, caller);
     if trace::is_recorded() {
         outbound.head.extensions.insert(UrlTemplate(spec.path.clone()));
     }
-    Prepared::Send { outbound: Box::new(outbound), shape: Shape::AsIs }
+    Prepared::Send { outbound: Box::new(outbound), result_format: ResultFormat::AsIs }
 }
 
 fn outbound(
-    (service, policy, repeat): (&str, Policy, Repeat),
-    built: Built,
+    service: &str,
+    policy: Policy,
+    repeat: Repeat,
+    built: MethodRequest,
     caller: &Caller,
-) -> Outbound {
+) -> OutboundRequest {
     let mut request = Request::new(built.body);
     *request.method_mut() = built.method;
     *request.uri_mut() = built.uri;
@@ -256,32 +268,43 @@ fn outbound(
     if let Some(content_type) = built.content_type {
         request.headers_mut().insert(CONTENT_TYPE, content_type);
     }
-    Outbound { policy, repeat, deadline: caller.deadline, ..Outbound::own(service, request) }
+    OutboundRequest {
+        policy,
+        repeat,
+        deadline: caller.deadline,
+        ..OutboundRequest::own(service, request)
+    }
 }
 
-/// What a service's answer means to the caller.
-fn answer(service: &str, head: &http::response::Parts, body: &Bytes, shape: &Shape) -> Outcome {
+/// Converts a service's response to the outcome of the call.
+fn outcome_of(
+    service: &str,
+    head: &http::response::Parts,
+    body: &Bytes,
+    result_format: &ResultFormat,
+) -> Outcome {
     let data = as_json(&head.headers, body);
     if head.status.is_success() {
-        return Outcome::ok(match shape {
-            Shape::AsIs => data,
-            Shape::Value(asked) => Some(builtin::read_value(asked, &head.headers, body)),
-            Shape::Written(asked) => Some(builtin::written(asked, &head.headers)),
+        return Outcome::ok(match result_format {
+            ResultFormat::AsIs => data,
+            ResultFormat::KvGet(input) => Some(builtin::get_result(input, &head.headers, body)),
+            ResultFormat::KvPut(input) => Some(builtin::put_result(input, &head.headers)),
         });
     }
     let ProblemDetails { detail: error, code, .. } =
         error_cause::of_response(service, head.status, body);
-    // A redirect or an informational answer is nothing that a caller of a method could use.
+    // An RPC client cannot act on a redirect or an informational response.
     let is_error = head.status.is_client_error() || head.status.is_server_error();
     let cause = format!("`{service}` returned {}", head.status);
     Outcome {
         status: if is_error { head.status } else { StatusCode::BAD_GATEWAY },
         retry_after: head.headers.get(RETRY_AFTER).cloned(),
-        result: Err(Failed { error, code, cause, data }),
+        result: Err(CallFailure { error, code, cause, data }),
     }
 }
 
-/// JSON as it is, other text as a string, nothing as null, bytes as base64.
+/// Converts a body to JSON: JSON is kept, other text becomes a string, and binary data becomes
+/// base64. An empty body yields `None`.
 fn as_json(headers: &HeaderMap, body: &Bytes) -> Option<Box<RawValue>> {
     if body.is_empty() {
         return None;
@@ -310,7 +333,7 @@ impl Outcome {
 
     /// Reserves the bytes by which JSON escapes or base64 made the result exceed `reserved`.
     fn reserve_beyond(self, reserved: usize, access: Access) -> Self {
-        let (Ok(data) | Err(Failed { data, .. })) = &self.result;
+        let (Ok(data) | Err(CallFailure { data, .. })) = &self.result;
         let len = data.as_ref().map_or(0, |data| data.get().len());
         if len <= reserved {
             return self;
@@ -326,7 +349,7 @@ impl Outcome {
     }
 
     fn failed_because(code: Code, error: String, cause: String) -> Self {
-        let failed = Failed { error, code: code.to_string(), cause, data: None };
+        let failed = CallFailure { error, code: code.to_string(), cause, data: None };
         let status =
             StatusCode::from_u16(code.status()).expect("problem codes have valid HTTP statuses");
         Self { status, retry_after: None, result: Err(failed) }
@@ -349,7 +372,7 @@ fn wrap(id: Option<RpcId>, outcome: Outcome, unix_ms: u64) -> Reply {
         Ok(data) => (RpcStatus::Ok, data, None, None),
         Err(failed) => (RpcStatus::Error, failed.data, Some(failed.error), Some(failed.code)),
     };
-    let timestamp = timestamp(unix_ms);
+    let timestamp = rfc3339(unix_ms);
     let needs_wait =
         matches!(outcome.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE);
     let default = needs_wait.then(|| HeaderValue::from_static("1"));
@@ -361,32 +384,9 @@ fn wrap(id: Option<RpcId>, outcome: Outcome, unix_ms: u64) -> Reply {
     }
 }
 
-/// RFC 3339 with milliseconds, in UTC.
-pub(crate) fn timestamp(unix_ms: u64) -> String {
-    let nanos = i128::from(unix_ms) * 1_000_000;
-    let at = time::OffsetDateTime::from_unix_timestamp_nanos(nanos)
-        .unwrap_or(time::OffsetDateTime::UNIX_EPOCH);
-    format!(
-        "{:04}-{:02}-{:02}T{:02}:{:02}:{:02}.{:03}Z",
-        at.year(),
-        u8::from(at.month()),
-        at.day(),
-        at.hour(),
-        at.minute(),
-        at.second(),
-        at.millisecond()
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_timestamp_has_milliseconds_and_utc() {
-        assert_eq!(timestamp(1_769_860_800_123), "2026-01-31T12:00:00.123Z");
-        assert_eq!(timestamp(0), "1970-01-01T00:00:00.000Z");
-    }
 
     #[test]
     fn text_and_bytes_become_json() {

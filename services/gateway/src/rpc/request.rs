@@ -1,4 +1,4 @@
-//! From a call's `data` to the request of a registered method.
+//! Builds the HTTP request of a registered method from a call's `data`.
 
 use std::collections::BTreeMap;
 
@@ -12,16 +12,16 @@ use super::schema;
 use super::template::{FillError, Template, encode, plain_value};
 use crate::routing::registry::Document;
 
-/// What is sent to the service.
+/// The request to send to a method's service.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Built {
+pub(crate) struct MethodRequest {
     pub method: Method,
     pub uri: Uri,
     pub content_type: Option<HeaderValue>,
     pub body: Bytes,
 }
 
-/// Why there is no request.
+/// The reason why `data` cannot be converted to a request.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BuildError {
     #[error(transparent)]
@@ -40,7 +40,7 @@ impl Document for MethodSpec {
     fn check(&self) -> Result<(), String> {
         Template::parse(&self.path).map_err(|error| error.to_string())?;
         if let Some(schema) = &self.data_schema {
-            schema::read(schema)?;
+            schema::compile(schema)?;
         }
         if (1..=MAX_TIMEOUT_MS).contains(&self.timeout_ms) {
             return Ok(());
@@ -49,7 +49,7 @@ impl Document for MethodSpec {
     }
 }
 
-/// JSON, as bodies are.
+/// The content type of request bodies.
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// Builds the request of one call.
@@ -57,7 +57,7 @@ pub(crate) fn build(
     spec: &MethodSpec,
     template: &Template,
     data: Option<&RawValue>,
-) -> Result<Built, BuildError> {
+) -> Result<MethodRequest, BuildError> {
     let needs_fields = template.fields().next().is_some();
     let fields = match data {
         Some(data) if needs_fields || !spec.http_method.has_body() => object(data)?,
@@ -71,7 +71,7 @@ pub(crate) fn build(
     let uri = target.parse().map_err(|_| BuildError::TooLong)?;
     let method = spec.http_method.as_str().parse().expect("HttpMethod names are valid methods");
     let body = data.filter(|_| has_body).map(|data| Bytes::from(data.get().to_owned()));
-    Ok(Built {
+    Ok(MethodRequest {
         method,
         uri,
         content_type: body.is_some().then_some(JSON),
@@ -86,7 +86,7 @@ fn object(data: &RawValue) -> Result<BTreeMap<String, Value>, BuildError> {
     serde_json::from_str(data.get()).map_err(|_| BuildError::NotAnObject)
 }
 
-/// The fields that are not in the path, as parameters; a list repeats its name.
+/// Appends the fields that the path does not use as query parameters. An array repeats its name.
 fn append_query(
     target: &mut String,
     template: &Template,
@@ -117,7 +117,11 @@ fn append_query(
 mod tests {
     use super::*;
 
-    fn request(http_method: &str, path: &str, data: Option<&str>) -> Result<Built, BuildError> {
+    fn request(
+        http_method: &str,
+        path: &str,
+        data: Option<&str>,
+    ) -> Result<MethodRequest, BuildError> {
         let spec = format!(r#"{{"service":"s","path":"{path}","http_method":"{http_method}"}}"#);
         let spec: MethodSpec = serde_json::from_str(&spec).unwrap();
         let data = data.map(|data| RawValue::from_string(data.to_owned()).unwrap());
@@ -125,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn a_body_is_the_data_byte_for_byte() {
+    fn body_is_data_byte_for_byte() {
         let built = request("POST", "/p/{a}", Some(r#"{"a": 1.00, "b":[ 2 ]}"#)).unwrap();
         assert_eq!(built.uri, "/p/1.0");
         assert_eq!(built.body, r#"{"a": 1.00, "b":[ 2 ]}"#);
@@ -137,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_read_gets_its_data_in_the_query() {
+    fn method_without_body_gets_data_in_query() {
         let built = request("GET", "/p/{a}", Some(r#"{"a":"x","q":"a&b","n":[1,2],"z":null}"#));
         let built = built.unwrap();
         assert_eq!(built.uri, "/p/x?n=1&n=2&q=a%26b");
@@ -146,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn data_of_the_wrong_form_is_refused() {
+    fn data_of_wrong_shape_is_rejected() {
         assert!(matches!(request("GET", "/p", Some("[1]")), Err(BuildError::NotAnObject)));
         assert!(matches!(request("POST", "/{a}", Some("7")), Err(BuildError::NotAnObject)));
         let nested = request("GET", "/p", Some(r#"{"q":{"r":1}}"#));

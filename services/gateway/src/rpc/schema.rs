@@ -1,4 +1,4 @@
-//! What the data of a method must look like, where its spec says so.
+//! JSON Schema validation of a call's `data`.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -7,35 +7,31 @@ use jsonschema::Validator;
 use serde_json::Value;
 use serde_json::value::RawValue;
 
-/// Faults of one call that are told.
-const FAULTS_MAX: usize = 3;
-/// Longest text about a fault: it quotes what it met.
-const FAULT_CHARS: usize = 200;
+/// Maximum number of violations that are reported for one call.
+const MAX_VIOLATIONS: usize = 3;
+/// Maximum length of a violation message, which quotes the offending value.
+const MAX_MESSAGE_CHARS: usize = 200;
 
-/// The schemas of all methods that were called, ready to use. Clones share them.
+/// A cache of compiled schemas, by method name. Clones share it.
 #[derive(Clone, Default)]
-pub(crate) struct Schemas(Arc<Mutex<BTreeMap<String, Known>>>);
+pub(crate) struct Schemas(Arc<Mutex<BTreeMap<String, CachedSchema>>>);
 
-struct Known {
+struct CachedSchema {
     schema: Value,
     validator: Arc<Validator>,
 }
 
-/// Reads a schema.
-///
-/// # Errors
-///
-/// When it is none. Schemas elsewhere are not fetched.
-pub(crate) fn read(schema: &Value) -> Result<Validator, String> {
+/// Compiles a schema. Remote references are not fetched, and are an error.
+pub(crate) fn compile(schema: &Value) -> Result<Validator, String> {
     jsonschema::validator_for(schema).map_err(|error| {
-        let place = error.instance_path().to_string();
-        format!("data_schema{place}: {}", shortened(&error.to_string()))
+        let location = error.instance_path().to_string();
+        format!("data_schema{location}: {}", shortened(&error.to_string()))
     })
 }
 
 impl Schemas {
-    /// Says what of the data of a call does not fit.
-    pub(crate) fn judge(
+    /// Validates the data of a call. The error lists the violations.
+    pub(crate) fn validate(
         &self,
         method: &str,
         schema: &Value,
@@ -46,27 +42,27 @@ impl Schemas {
             Some(data) => serde_json::from_str(data.get()).map_err(|error| error.to_string())?,
             None => Value::Null,
         };
-        let faults = validator.iter_errors(&data).take(FAULTS_MAX).map(|fault| {
-            format!("data{}: {}", fault.instance_path(), shortened(&fault.to_string()))
+        let violations = validator.iter_errors(&data).take(MAX_VIOLATIONS).map(|violation| {
+            format!("data{}: {}", violation.instance_path(), shortened(&violation.to_string()))
         });
-        let faults: Vec<String> = faults.collect();
-        if faults.is_empty() { Ok(()) } else { Err(faults.join("; ")) }
+        let violations: Vec<String> = violations.collect();
+        if violations.is_empty() { Ok(()) } else { Err(violations.join("; ")) }
     }
 
     fn validator(&self, method: &str, schema: &Value) -> Result<Arc<Validator>, String> {
         let lock = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(known) = lock().get(method).filter(|known| known.schema == *schema) {
-            return Ok(Arc::clone(&known.validator));
+        if let Some(cached) = lock().get(method).filter(|cached| cached.schema == *schema) {
+            return Ok(Arc::clone(&cached.validator));
         }
-        let validator = Arc::new(read(schema)?);
-        let known = Known { schema: schema.clone(), validator: Arc::clone(&validator) };
-        lock().insert(method.to_owned(), known);
+        let validator = Arc::new(compile(schema)?);
+        let cached = CachedSchema { schema: schema.clone(), validator: Arc::clone(&validator) };
+        lock().insert(method.to_owned(), cached);
         Ok(validator)
     }
 }
 
 fn shortened(text: &str) -> String {
-    text.chars().take(FAULT_CHARS).collect()
+    text.chars().take(MAX_MESSAGE_CHARS).collect()
 }
 
 #[cfg(test)]
@@ -76,29 +72,32 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_fault_is_named_with_its_place() {
+    fn violation_names_its_location() {
         let schemas = Schemas::default();
         let schema = json!({
             "type": "object",
             "required": ["sku"],
             "properties": {"count": {"type": "integer", "minimum": 1}},
         });
-        let judge = |data: &str| {
+        let validate = |data: &str| {
             let data = RawValue::from_string(data.to_owned()).unwrap();
-            schemas.judge("price", &schema, Some(&data))
+            schemas.validate("price", &schema, Some(&data))
         };
-        assert_eq!(judge(r#"{"sku": "a", "count": 2}"#), Ok(()));
-        let faults = judge(r#"{"count": 0}"#).unwrap_err();
-        assert!(faults.contains("data/count: ") && faults.contains("\"sku\""), "{faults}");
-        assert!(schemas.judge("price", &schema, None).is_err());
-        // Another schema under the same name counts at once.
-        assert_eq!(schemas.judge("price", &json!(true), None), Ok(()));
+        assert_eq!(validate(r#"{"sku": "a", "count": 2}"#), Ok(()));
+        let violations = validate(r#"{"count": 0}"#).unwrap_err();
+        assert!(
+            violations.contains("data/count: ") && violations.contains("\"sku\""),
+            "{violations}"
+        );
+        assert!(schemas.validate("price", &schema, None).is_err());
+        // A changed schema replaces the cached one immediately.
+        assert_eq!(schemas.validate("price", &json!(true), None), Ok(()));
     }
 
     #[test]
-    fn what_is_no_schema_is_refused() {
+    fn invalid_schema_is_rejected() {
         for bad in [json!({"type": "nothing"}), json!(7), json!({"$ref": "http://a/b"})] {
-            assert!(read(&bad).is_err(), "{bad}");
+            assert!(compile(&bad).is_err(), "{bad}");
         }
     }
 }

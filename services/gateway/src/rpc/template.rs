@@ -1,23 +1,24 @@
-//! The path of a method: literal text with `{field}`s that a call's `data` fills in.
+//! Path templates of RPC methods: literal text with `{field}` placeholders that a call's `data`
+//! fills.
 
 use std::collections::BTreeMap;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-/// A checked path.
+/// A parsed path template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Template {
-    pieces: Vec<Piece>,
+    parts: Vec<Part>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+enum Part {
     Text(String),
     Field(String),
 }
 
-/// A path that cannot be a method's.
+/// The reason why a path template is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidTemplate {
     #[error("path must start with `/`")]
@@ -36,7 +37,7 @@ pub(crate) enum InvalidTemplate {
     Brace,
 }
 
-/// Why a path cannot be filled in.
+/// The reason why a call's data cannot fill a template.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FillError {
     #[error("data.{0} is missing; the method's path requires it")]
@@ -48,7 +49,6 @@ pub(crate) enum FillError {
 }
 
 impl Template {
-    /// Checks a path.
     pub(crate) fn parse(path: &str) -> Result<Self, InvalidTemplate> {
         if !path.starts_with('/') {
             return Err(InvalidTemplate::NoSlash);
@@ -56,7 +56,7 @@ impl Template {
         if path.len() > api::gateway::MAX_PATH_BYTES {
             return Err(InvalidTemplate::TooLong);
         }
-        let mut pieces = Vec::new();
+        let mut parts = Vec::new();
         let mut rest = path;
         while let Some(at) = rest.find('{') {
             let (text, tail) = rest.split_at(at);
@@ -64,33 +64,33 @@ impl Template {
             if field.is_empty() || !field.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'_') {
                 return Err(InvalidTemplate::Brace);
             }
-            pieces.push(Piece::Text(plain(text)?));
-            pieces.push(Piece::Field(field.to_owned()));
+            parts.push(Part::Text(plain(text)?));
+            parts.push(Part::Field(field.to_owned()));
             rest = tail;
         }
-        pieces.push(Piece::Text(plain(rest)?));
+        parts.push(Part::Text(plain(rest)?));
         let dots = |segment: &str| matches!(segment, "." | "..");
         if path.replace("%2e", ".").replace("%2E", ".").split('/').any(dots) {
             return Err(InvalidTemplate::DotSegment);
         }
-        Ok(Self { pieces })
+        Ok(Self { parts })
     }
 
-    /// The fields that a call must have.
+    /// Returns the names of the placeholders.
     pub(crate) fn fields(&self) -> impl Iterator<Item = &str> {
-        self.pieces.iter().filter_map(|piece| match piece {
-            Piece::Field(field) => Some(field.as_str()),
-            Piece::Text(_) => None,
+        self.parts.iter().filter_map(|part| match part {
+            Part::Field(field) => Some(field.as_str()),
+            Part::Text(_) => None,
         })
     }
 
-    /// The path of one call.
+    /// Replaces the placeholders with the percent-encoded fields of `data`.
     pub(crate) fn fill(&self, data: &BTreeMap<String, Value>) -> Result<String, FillError> {
         let mut path = String::new();
-        for piece in &self.pieces {
-            match piece {
-                Piece::Text(text) => path.push_str(text),
-                Piece::Field(field) => {
+        for part in &self.parts {
+            match part {
+                Part::Text(text) => path.push_str(text),
+                Part::Field(field) => {
                     let value = data.get(field).ok_or_else(|| FillError::Missing(field.clone()))?;
                     let text = plain_value(value).filter(|text| !text.is_empty());
                     let text = text.ok_or_else(|| FillError::NotPlain(field.clone()))?;
@@ -114,7 +114,7 @@ fn plain(text: &str) -> Result<String, InvalidTemplate> {
     }
 }
 
-/// Text, a number or a boolean as it stands in a path or query.
+/// Formats a string, number or boolean for a path or query. Returns `None` for other values.
 pub(crate) fn plain_value(value: &Value) -> Option<String> {
     match value {
         Value::String(text) => Some(text.clone()),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_must_have_every_field_in_plain_form() {
+    fn missing_or_non_scalar_field_is_rejected() {
         let template = Template::parse("/p/{sku}").unwrap();
         let fill = |json| template.fill(&data(json));
         assert_eq!(fill("{}"), Err(FillError::Missing("sku".into())));
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_are_checked_when_they_are_registered() {
+    fn invalid_templates_are_rejected() {
         for good in ["/", "/a/b", "/a%20b", "/{x}", "/{x}{y}"] {
             assert!(Template::parse(good).is_ok(), "{good}");
         }

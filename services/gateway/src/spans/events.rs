@@ -5,7 +5,7 @@ use resilience::balance::PickError;
 use resilience::retry::Stop;
 use telemetry::trace::add_event;
 
-/// Why a request was not sent to its upstream.
+/// The reason why a request was not sent to its upstream.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Skipped {
     NoEndpoint,

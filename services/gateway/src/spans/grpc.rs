@@ -2,13 +2,14 @@
 //!
 //! Spans have the attribute names of both the current conventions and version 1.37.
 
-use http::HeaderMap;
+use chassis::problem::Problem;
 use http::request::Parts;
+use http::{HeaderMap, Response};
 use telemetry::trace::{self, ActiveSpan, Value};
 
 use super::truncated;
+use crate::message::body::BoxBody;
 use crate::message::grpc;
-use crate::proxy::edge::Answer;
 
 /// The names of the gRPC status codes, by number.
 const STATUS_NAMES: [&str; 17] = [
@@ -58,11 +59,11 @@ pub(crate) fn record_request(head: &Parts) {
 
 /// Records the status of a call that failed before its first message on the server span. Only the client
 /// span has a status from the trailers.
-pub(crate) fn record_response(answer: &Answer) {
+pub(crate) fn record_response(result: &Result<Response<BoxBody>, Problem>) {
     if !trace::is_recorded() {
         return;
     }
-    let (status, cause) = match answer {
+    let (status, cause) = match result {
         Ok(response) => {
             let Some(status) = grpc::status_of(response.headers()) else { return };
             (number(status), None)

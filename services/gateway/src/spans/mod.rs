@@ -10,8 +10,6 @@ pub(crate) mod grpc;
 pub(crate) mod operations;
 pub(crate) mod rpc;
 
-pub(crate) use crate::call::attempt_span::{AttemptKind, AttemptSpan, UrlTemplate};
-pub(crate) use crate::call::error_span::{Peeked, record_error_response};
 pub(crate) use operations::name_request;
 
 /// Maximum number of characters of an attribute that a client or an upstream chose.

@@ -231,7 +231,7 @@ fn sqs_action(head: &Parts) -> Option<&'static str> {
     SQS_ACTIONS.iter().copied().find(|known| *known == action)
 }
 
-/// Whether `path` matches `route`. Like the services, it ignores a trailing slash.
+/// Returns true if `path` matches `route`. Like the services, it ignores a trailing slash.
 fn matches(route: &str, path: &str) -> bool {
     let mut segments = path.trim_end_matches('/').split('/');
     for expected in route.trim_end_matches('/').split('/') {

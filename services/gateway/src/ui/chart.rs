@@ -1,21 +1,21 @@
-//! Charts, as SVG.
+//! Line charts, rendered as SVG.
 
 use maud::{Markup, PreEscaped};
 use plotters::prelude::*;
 
 const WIDTH: u32 = 400;
 const HEIGHT: u32 = 150;
-/// Of lines, in order; the style sheet has the same for what names them.
+/// Line colors, in order. The style sheet uses the same colors for the legend.
 const COLORS: [RGBColor; 2] = [RGBColor(46, 125, 214), RGBColor(217, 119, 6)];
-/// Seen on light and dark.
+/// Visible on both light and dark backgrounds.
 const GRID: RGBColor = RGBColor(128, 128, 128);
 
-/// One line of a chart: its name, and seconds before now with values.
+/// One line of a chart: its name and its points, as seconds relative to now and value.
 pub(super) type Line<'a> = (&'a str, Vec<(f64, f64)>);
 
-/// Lines over the last minutes, with their names. Nothing while there is no line to draw.
+/// Renders a time series chart with a legend, or a placeholder until a line has two points.
 pub(super) fn over_time(title: &str, lines: &[Line<'_>]) -> Markup {
-    let drawn = lines.iter().any(|(_, points)| points.len() > 1);
+    let has_data = lines.iter().any(|(_, points)| points.len() > 1);
     maud::html! {
         figure {
             figcaption {
@@ -24,7 +24,7 @@ pub(super) fn over_time(title: &str, lines: &[Line<'_>]) -> Markup {
                     " " span class={ "line line-" (at) } { (name) }
                 }
             }
-            @match draw(title, lines).filter(|_| drawn) {
+            @match draw(title, lines).filter(|_| has_data) {
                 Some(svg) => (PreEscaped(svg)),
                 None => p.quiet { "Collecting samples…" },
             }
@@ -34,8 +34,7 @@ pub(super) fn over_time(title: &str, lines: &[Line<'_>]) -> Markup {
 
 fn draw(title: &str, lines: &[Line<'_>]) -> Option<String> {
     let mut svg = String::new();
-    let drawn = draw_into(&mut svg, lines);
-    if let Err(error) = drawn {
+    if let Err(error) = draw_into(&mut svg, lines) {
         tracing::warn!(%error, title, "cannot render a chart");
         return None;
     }
@@ -76,16 +75,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_chart_has_its_lines_its_names_and_no_style_of_its_own() {
+    fn chart_has_lines_and_legend_but_no_inline_style() {
         let rising = (0..10).map(|at| (f64::from(at) - 10.0, f64::from(at) * 1e3)).collect();
         let chart = over_time("Messages <each second>", &[("in", rising)]).into_string();
         assert!(chart.contains("<polyline") && chart.contains("role=\"img\""), "{chart}");
         assert!(chart.contains("Messages &lt;each second&gt;") && chart.contains("line-0"));
-        assert!(!chart.contains("style="), "the policy for pages would stop it: {chart}");
+        assert!(!chart.contains("style="), "the CSP forbids inline styles: {chart}");
     }
 
     #[test]
-    fn one_point_is_no_line() {
+    fn single_point_renders_no_chart() {
         let chart = over_time("Depth", &[("all", vec![(0.0, 5.0)])]).into_string();
         assert!(!chart.contains("<svg"), "{chart}");
     }

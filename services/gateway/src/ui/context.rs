@@ -1,4 +1,4 @@
-//! The user of a page, and requests to the services with that user's token.
+//! The context of a page request: the user, and requests to the services with that user's token.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -17,9 +17,9 @@ use serde::de::DeserializeOwned;
 use telemetry::trace::WithContext as _;
 
 use super::Dashboard;
-use super::page::Done;
-use crate::gateway::{Gateway, Outbound};
-use crate::handlers::State;
+use super::form::Form;
+use super::page::FormOutcome;
+use crate::gateway::{Gateway, OutboundRequest};
 use crate::message::error_cause;
 use crate::routing::table::{Policy, SERVICE_POLICY};
 use crate::rpc::fetch;
@@ -27,9 +27,9 @@ use crate::rpc::fetch;
 /// Timeout of a request to a service.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// See the module.
-pub(super) struct Visitor {
-    /// Who they are to this gateway.
+/// Extractor for the user of a page and the dashboard's state.
+pub(super) struct PageContext {
+    /// The authenticated user.
     pub(super) caller: Caller,
     pub(super) gateway: Gateway,
     pub(super) dashboard: Dashboard,
@@ -38,50 +38,83 @@ pub(super) struct Visitor {
 
 /// Reads from one node of a service. It bypasses the proxy, so that refreshing a page changes
 /// neither the upstream statistics nor the circuit breakers.
-pub(super) struct Reader<'a> {
-    visitor: &'a Visitor,
+pub(super) struct NodeReader<'a> {
+    context: &'a PageContext,
     service: &'a str,
     /// `None` if no endpoint is healthy. The proxy then probes one or explains the failure.
     node: Option<String>,
 }
 
-impl FromRequestParts<State> for Visitor {
+/// The headers and body of a request to a service.
+#[derive(Default)]
+pub(super) struct Payload {
+    pub(super) headers: HeaderMap,
+    body: Bytes,
+}
+
+impl Payload {
+    pub(super) fn json(body: impl Into<Bytes>) -> Self {
+        Self::new("application/json", body.into())
+    }
+
+    pub(super) fn text(body: &str) -> Self {
+        Self::new("text/plain; charset=utf-8", body.to_owned().into())
+    }
+
+    /// Takes a message from the `type` and `data` fields of a form.
+    pub(super) fn message(form: &Form) -> Self {
+        match form.get("type") {
+            "application/json" => Self::json(form.get("data").to_owned()),
+            _ => Self::text(form.get("data")),
+        }
+    }
+
+    fn new(content_type: &'static str, body: Bytes) -> Self {
+        let header = (http::header::CONTENT_TYPE, HeaderValue::from_static(content_type));
+        Self { headers: HeaderMap::from_iter([header]), body }
+    }
+}
+
+impl FromRequestParts<Dashboard> for PageContext {
     type Rejection = Infallible;
 
-    async fn from_request_parts(parts: &mut Parts, state: &State) -> Result<Self, Infallible> {
+    async fn from_request_parts(
+        parts: &mut Parts,
+        dashboard: &Dashboard,
+    ) -> Result<Self, Infallible> {
         Ok(Self {
             caller: Caller::of(&parts.extensions),
-            gateway: state.gateway.clone(),
-            dashboard: state.dashboard.clone(),
+            gateway: dashboard.data.gateway.clone(),
+            dashboard: dashboard.clone(),
             authorization: shown(&parts.headers),
         })
     }
 }
 
-impl Visitor {
-    /// Returns a fetcher for requests to individual nodes with the visitor's token.
+impl PageContext {
+    /// Returns a fetcher for requests to individual nodes with the user's token.
     pub(super) fn fetcher(&self) -> Fetcher {
         self.dashboard.fetcher.with_authorization(self.authorization.clone())
     }
 
     /// Selects the first ready node of a service, so that an unresponsive node does not delay a page.
-    pub(super) async fn reader<'a>(&'a self, service: &'a str) -> Result<Reader<'a>, Problem> {
+    pub(super) async fn reader<'a>(&'a self, service: &'a str) -> Result<NodeReader<'a>, Problem> {
         let upstream = self.gateway.upstreams().get(service);
         let endpoints = upstream.map(|upstream| upstream.view().endpoints).unwrap_or_default();
         let healthy = endpoints.into_iter().filter(|it| it.health == EndpointHealth::Healthy);
         let mut nodes: Vec<String> = healthy.map(|it| it.endpoint).collect();
         if nodes.len() < 2 {
-            return Ok(Reader { visitor: self, service, node: nodes.pop() });
+            return Ok(NodeReader { context: self, service, node: nodes.pop() });
         }
         let node = self.dashboard.fetcher.first_ready(nodes).untraced().await.ok_or_else(|| {
             let detail = format!("no node of `{service}` responds; see the overview for details");
             Problem::new(Code::Unavailable, detail)
         })?;
-        Ok(Reader { visitor: self, service, node: Some(node) })
+        Ok(NodeReader { context: self, service, node: Some(node) })
     }
 
     /// Reads one document from a service.
-    pub(super) async fn look<T: DeserializeOwned>(
+    pub(super) async fn get<T: DeserializeOwned>(
         &self,
         service: &str,
         path: &str,
@@ -89,12 +122,14 @@ impl Visitor {
         self.reader(service).await?.get(path).await
     }
 
-    /// Has a service do something.
-    pub(super) async fn act(
+    /// Sends a request to a service through the proxy and returns the body of a successful
+    /// response.
+    pub(super) async fn request(
         &self,
         service: &str,
-        (method, path): (Method, &str),
-        (mut headers, body): (HeaderMap, Bytes),
+        method: Method,
+        path: &str,
+        Payload { mut headers, body }: Payload,
     ) -> Result<Bytes, Problem> {
         if let Some(authorization) = &self.authorization {
             headers.insert(http::header::AUTHORIZATION, authorization.clone());
@@ -107,7 +142,7 @@ impl Visitor {
         })?;
         *request.headers_mut() = headers;
         let policy = Policy { timeout: TIMEOUT, ..SERVICE_POLICY };
-        let outbound = Outbound { policy, ..Outbound::own(service, request) };
+        let outbound = OutboundRequest { policy, ..OutboundRequest::own(service, request) };
         let (head, body) = fetch(self.gateway.clone(), outbound).await?;
         if head.status.is_success() {
             return Ok(body);
@@ -120,31 +155,31 @@ impl Visitor {
         &self,
         service: &str,
         path: &str,
-        definition: (HeaderMap, Bytes),
-    ) -> Result<Done, Problem> {
-        match self.act(service, (Method::GET, path), Default::default()).await {
-            Ok(_) => Ok(Done::Exists),
+        definition: Payload,
+    ) -> Result<FormOutcome, Problem> {
+        match self.request(service, Method::GET, path, Payload::default()).await {
+            Ok(_) => Ok(FormOutcome::Exists),
             Err(problem) if problem.details().status == StatusCode::NOT_FOUND => {
-                self.act(service, (Method::PUT, path), definition).await?;
-                Ok(Done::Created)
+                self.request(service, Method::PUT, path, definition).await?;
+                Ok(FormOutcome::Created)
             }
             Err(problem) => Err(problem),
         }
     }
 }
 
-impl Reader<'_> {
+impl NodeReader<'_> {
     /// Sends an untraced `GET` request and parses the response.
     pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Problem> {
         let service = self.service;
         let body = match &self.node {
             Some(node) => {
-                let fetcher = self.visitor.fetcher().with_timeout(TIMEOUT);
+                let fetcher = self.context.fetcher().with_timeout(TIMEOUT);
                 let response = fetcher.get(node, path).untraced().await;
                 response.map_err(|error| problem(service, &error))?.body
             }
             None => {
-                let request = self.visitor.act(service, (Method::GET, path), Default::default());
+                let request = self.context.request(service, Method::GET, path, Payload::default());
                 request.untraced().await?
             }
         };

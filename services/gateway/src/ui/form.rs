@@ -1,4 +1,4 @@
-//! What forms send.
+//! Form extraction with CSRF protection.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +10,20 @@ use chassis::problem::Problem;
 use http::header::{HOST, ORIGIN};
 use url::form_urlencoded;
 
-use crate::handlers::State;
+use super::Dashboard;
 
-/// The fields of a form of ours. A browser that another page has send one is refused: it would do so with its
-/// user's rights.
+/// The fields of a submitted form. Cross-site submissions are rejected, because they would run with
+/// the user's credentials.
 pub(super) struct Form(BTreeMap<String, String>);
 
 impl Form {
-    /// What stands in a field; nothing, if it is not there.
+    /// Returns a field's value, or an empty string if it is missing.
     pub(super) fn get(&self, name: &str) -> &str {
         self.0.get(name).map_or("", String::as_str)
     }
 
-    /// Fails unless somebody has said that it is meant.
-    pub(super) fn is_meant(&self) -> Result<(), Problem> {
+    /// Fails unless the confirmation checkbox is selected.
+    pub(super) fn require_confirmation(&self) -> Result<(), Problem> {
         if self.get("sure") == "yes" {
             return Ok(());
         }
@@ -34,11 +34,11 @@ impl Form {
     }
 }
 
-impl FromRequest<State> for Form {
+impl FromRequest<Dashboard> for Form {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, state: &State) -> Result<Self, Problem> {
-        if !is_ours(&request) {
+    async fn from_request(request: Request, state: &Dashboard) -> Result<Self, Problem> {
+        if !is_same_origin(&request) {
             let detail =
                 "cross-site form submissions are not allowed; submit the form from the dashboard";
             return Err(Problem::new(Code::Forbidden, detail));
@@ -52,9 +52,9 @@ impl FromRequest<State> for Form {
     }
 }
 
-/// Browsers say where a request comes from: <https://www.w3.org/TR/fetch-metadata/>, older ones with `Origin`
-/// only. Who says neither is none, and has no user whose rights could be abused.
-fn is_ours(request: &Request) -> bool {
+/// Checks `Sec-Fetch-Site` (<https://www.w3.org/TR/fetch-metadata/>), or `Origin` for older
+/// browsers. A client that sends neither is not a browser, so CSRF does not apply.
+fn is_same_origin(request: &Request) -> bool {
     let headers = request.headers();
     if let Some(site) = headers.get("sec-fetch-site") {
         return site == "same-origin";
@@ -71,22 +71,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_site_sends_no_form() {
-        let ours = |headers: &[(&str, &str)]| {
+    fn cross_site_form_is_rejected() {
+        let is_allowed = |headers: &[(&str, &str)]| {
             let request = Request::builder().uri("/ui").header("host", "gate:8080");
             let request = headers
                 .iter()
                 .fold(request, |request, (name, value)| request.header(*name, *value));
-            is_ours(&request.body(axum::body::Body::empty()).unwrap())
+            is_same_origin(&request.body(axum::body::Body::empty()).unwrap())
         };
-        assert!(ours(&[]), "curl says nothing");
-        assert!(ours(&[("sec-fetch-site", "same-origin"), ("origin", "http://gate:8080")]));
+        assert!(is_allowed(&[]), "curl sends neither header");
+        assert!(is_allowed(&[("sec-fetch-site", "same-origin"), ("origin", "http://gate:8080")]));
         for site in ["cross-site", "same-site", "none"] {
-            assert!(!ours(&[("sec-fetch-site", site)]), "{site}");
+            assert!(!is_allowed(&[("sec-fetch-site", site)]), "{site}");
         }
-        assert!(ours(&[("origin", "http://gate:8080")]));
+        assert!(is_allowed(&[("origin", "http://gate:8080")]));
         for origin in ["http://gate:8081", "https://evil.example", "null"] {
-            assert!(!ours(&[("origin", origin)]), "{origin}");
+            assert!(!is_allowed(&[("origin", origin)]), "{origin}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Numbers, times and payloads as people read them.
+//! Formatting of numbers, durations and payloads for display.
 
 use std::cmp::Ordering;
 use std::fmt::Write as _;
@@ -6,10 +6,10 @@ use std::fmt::Write as _;
 use maud::{Markup, html};
 use serde_json::value::RawValue;
 
-/// What is shown of a payload without being asked for more, in characters.
-const SHORT: usize = 120;
-/// The most of a payload that is shown at all.
-const LONG: usize = 20_000;
+/// Number of characters that a collapsed payload shows.
+const COLLAPSED_CHARS: usize = 120;
+/// Number of characters that an expanded payload shows.
+const EXPANDED_CHARS: usize = 20_000;
 
 /// `1 234 567`.
 pub(super) fn count(number: u64) -> String {
@@ -17,7 +17,7 @@ pub(super) fn count(number: u64) -> String {
     let mut grouped = String::with_capacity(digits.len() + digits.len() / 3);
     for (at, digit) in digits.chars().enumerate() {
         if at > 0 && (digits.len() - at).is_multiple_of(3) {
-            // Narrow, and no line breaks there.
+            // A narrow no-break space.
             grouped.push('\u{202f}');
         }
         grouped.push(digit);
@@ -33,8 +33,8 @@ pub(super) fn short(number: f64) -> String {
         _ if number < 1e9 => (number / 1e6, "M"),
         _ => (number / 1e9, "G"),
     };
-    let places = usize::from(scaled < 10.0 && scaled.fract() != 0.0);
-    format!("{scaled:.places$}{unit}")
+    let decimals = usize::from(scaled < 10.0 && scaled.fract() != 0.0);
+    format!("{scaled:.decimals$}{unit}")
 }
 
 /// `3.4 MiB`.
@@ -42,8 +42,8 @@ pub(super) fn bytes(number: u64) -> String {
     let units = ["B", "KiB", "MiB", "GiB", "TiB"];
     let at = (0..units.len() - 1).find(|at| number >> (10 * at) < 1024).unwrap_or(units.len() - 1);
     let scaled = number as f64 / (1_u64 << (10 * at)) as f64;
-    let places = usize::from(at > 0 && scaled < 10.0);
-    format!("{scaled:.places$} {}", units[at])
+    let decimals = usize::from(at > 0 && scaled < 10.0);
+    format!("{scaled:.decimals$} {}", units[at])
 }
 
 /// `850 ms`, `12 s`, `3 min`, `2 h`, `5 d`.
@@ -57,7 +57,7 @@ pub(super) fn seconds(seconds: f64) -> String {
     }
 }
 
-/// What is not known is no 0.
+/// Formats a value, or a dash if it is unknown.
 pub(super) fn maybe<T>(value: Option<T>, text: impl FnOnce(T) -> String) -> String {
     value.map_or_else(|| "–".to_owned(), text)
 }
@@ -131,12 +131,12 @@ pub(super) fn badge(tone: Tone, text: &str) -> Markup {
     html! { span.badge.(tone.class()) { (text) } }
 }
 
-/// A thing and its value, within a `dl`.
+/// Renders a term and its value for a `dl` element.
 pub(super) fn fact(name: &str, value: &Markup) -> Markup {
     html! { div { dt { (name) } dd { (value) } } }
 }
 
-/// A payload: its beginning, and all of it behind that. `key` names it on the page.
+/// Renders a message payload with [`expandable`].
 pub(super) fn payload(key: &str, data: Option<&RawValue>, data_base64: Option<&str>) -> Markup {
     let text = match (data, data_base64) {
         (Some(data), _) => {
@@ -145,19 +145,19 @@ pub(super) fn payload(key: &str, data: Option<&RawValue>, data_base64: Option<&s
         (None, Some(bytes)) => format!("base64: {bytes}"),
         (None, None) => String::new(),
     };
-    unfolding(key, &text)
+    expandable(key, &text)
 }
 
-/// A text: its beginning, and all of it behind that.
-pub(super) fn unfolding(key: &str, text: &str) -> Markup {
-    let beginning: String = text.chars().take(SHORT).collect();
-    if beginning.len() == text.len() {
+/// Renders a text, collapsed to its start if it is long. `key` must be unique on the page.
+pub(super) fn expandable(key: &str, text: &str) -> Markup {
+    let start: String = text.chars().take(COLLAPSED_CHARS).collect();
+    if start.len() == text.len() {
         return html! { code.data { (text) } };
     }
-    let shown: String = text.chars().take(LONG).collect();
+    let shown: String = text.chars().take(EXPANDED_CHARS).collect();
     html! {
         details id={ "more-" (key) } {
-            summary { code.data { (beginning) "…" } }
+            summary { code.data { (start) "…" } }
             pre { (shown) @if shown.len() < text.len() { "…" } }
         }
     }
@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_read_as_people_write_them() {
+    fn numbers_use_human_readable_units() {
         assert_eq!(count(1_234_567).replace('\u{202f}', " "), "1 234 567");
         assert_eq!((count(7).as_str(), count(999).as_str()), ("7", "999"));
         assert_eq!([short(950.0), short(12_000.0), short(3_400_000.0)], ["950", "12k", "3.4M"]);
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_payload_unfolds_and_is_escaped() {
+    fn long_payload_is_expandable_and_escaped() {
         let text = serde_json::to_string(&"<script>".repeat(100)).unwrap();
         let data = RawValue::from_string(text).unwrap();
         let shown = payload("7", Some(&data), None).into_string();

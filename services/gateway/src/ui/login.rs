@@ -1,4 +1,5 @@
-//! The way in, where services want a token: a cookie that scripts cannot read, and that goes nowhere but here.
+//! Sign-in and sign-out. The token is stored in an `HttpOnly`, `SameSite=Strict` cookie that is
+//! limited to `/ui`.
 
 use api::problem::Code;
 use axum::response::Response;
@@ -10,13 +11,14 @@ use http::header::SET_COOKIE;
 use maud::{Markup, html};
 
 use super::form::Form;
-use super::page::{page, see};
+use super::page::{render_page, see_other};
+use crate::routing::table::DASHBOARD;
 
-/// How long a browser keeps a token, in seconds: a working day.
-const KEPT_SECONDS: u32 = 12 * 3_600;
+/// Lifetime of the cookie.
+const COOKIE_MAX_AGE_SECONDS: u32 = 12 * 3_600;
 
-/// Asks for a token.
-pub(super) fn entrance() -> Markup {
+/// Renders the sign-in form.
+pub(super) fn sign_in_form() -> Markup {
     html! {
         form method="post" action="/ui/login" {
             label { "Token" input type="password" name="token" autocomplete="current-password" required; }
@@ -27,12 +29,16 @@ pub(super) fn entrance() -> Markup {
 }
 
 pub(super) async fn form() -> Response {
-    let leave = html! { form method="post" action="/ui/logout" { button { "Sign out" } } };
-    page("Sign in", &Query::default(), &html! { h1 { "Sign in" } (entrance()) (leave) })
+    let sign_out = html! { form method="post" action="/ui/logout" { button { "Sign out" } } };
+    render_page(
+        "Sign in",
+        &Query::default(),
+        &html! { h1 { "Sign in" } (sign_in_form()) (sign_out) },
+    )
 }
 
-/// Keeps a token. Whether it is worth something shows on the next page.
-pub(super) async fn enter(is_secure: Secure, form: Form) -> Result<Response, Problem> {
+/// Stores the token in the cookie. It is verified when the next page loads.
+pub(super) async fn sign_in(is_secure: Secure, form: Form) -> Result<Response, Problem> {
     let token = form.get("token").trim();
     if token.is_empty()
         || !token.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._~+/=".contains(&byte))
@@ -42,14 +48,14 @@ pub(super) async fn enter(is_secure: Secure, form: Form) -> Result<Response, Pro
             "invalid token format; create a token with `quartet token new`",
         ));
     }
-    Ok(keep(token, KEPT_SECONDS, is_secure))
+    Ok(set_cookie(token, COOKIE_MAX_AGE_SECONDS, is_secure))
 }
 
-pub(super) async fn leave(is_secure: Secure, _: Form) -> Response {
-    keep("", 0, is_secure)
+pub(super) async fn sign_out(is_secure: Secure, _: Form) -> Response {
+    set_cookie("", 0, is_secure)
 }
 
-fn keep(token: &str, seconds: u32, Secure(is_secure): Secure) -> Response {
+fn set_cookie(token: &str, seconds: u32, Secure(is_secure): Secure) -> Response {
     let secure = if is_secure { "; Secure" } else { "" };
     let cookie =
         format!("{COOKIE}={token}; Path=/ui; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}");
@@ -57,10 +63,10 @@ fn keep(token: &str, seconds: u32, Secure(is_secure): Secure) -> Response {
         cookie.set_sensitive(true);
         (SET_COOKIE, cookie)
     });
-    see(super::ROOT, cookie)
+    see_other(DASHBOARD, cookie)
 }
 
-/// Whether the browser came over TLS.
+/// Extractor: true if the request arrived over TLS.
 pub(super) struct Secure(bool);
 
 impl<S: Sync> axum::extract::FromRequestParts<S> for Secure {

@@ -1,4 +1,4 @@
-//! Messages as tables show them, with the way to their traces.
+//! Tables of topic and queue messages, with links to their traces.
 
 use std::collections::BTreeMap;
 
@@ -16,12 +16,12 @@ impl Dashboard {
                 thead { tr { th { "Partition:offset" } th { "Published" } th { "Key" } th { "Data" } th { "Attributes" } th { "Trace" } } }
                 tbody {
                     @for message in messages {
-                        @let place = format!("{}:{}", message.partition, message.offset);
+                        @let position = format!("{}:{}", message.partition, message.offset);
                         tr data-testid="message" {
-                            td { (place) }
+                            td { (position) }
                             td { time { (message.published_at) } }
                             td { (message.key.as_deref().unwrap_or("–")) }
-                            td { (format::payload(&place, message.data.as_deref(), message.data_base64.as_deref())) }
+                            td { (format::payload(&position, message.data.as_deref(), message.data_base64.as_deref())) }
                             td { (attributes(&message.attributes)) }
                             td { (self.trace(&message.attributes)) }
                         }
@@ -80,7 +80,7 @@ fn reason(dead: &DeadLetter) -> Markup {
     }
 }
 
-/// Without the context of the trace, which has a column of its own.
+/// Renders the attributes, except for the trace context, which has its own column.
 fn attributes(attributes: &BTreeMap<String, String>) -> Markup {
     let shown =
         attributes.iter().filter(|(name, _)| ![TRACEPARENT, TRACESTATE].contains(&name.as_str()));

@@ -1,7 +1,7 @@
 //! The web dashboard under `/ui`.
 //!
-//! Pages are rendered on the server from the services' APIs, which are called with the visitor's
-//! own token ([`visitor`]). All actions are links and forms. The only script refreshes the page.
+//! Pages are rendered on the server from the services' APIs, which are called with the user's own
+//! token ([`context`]). All actions are links and forms. The only script refreshes the page.
 //!
 //! **Invariant:** a page loads nothing from another origin and runs no script but ours.
 //! **Invariant:** only a form from this origin changes anything.
@@ -35,42 +35,57 @@ mod page;
 mod pager;
 mod redact;
 
-pub(crate) use page::refusal;
+pub(crate) use page::error_page;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::gateway::{MethodSpec, RouteSpec};
 use axum::Router;
 use axum::routing::{get, post};
 use chassis::clock::Clock;
 use chassis::health::Health;
 use chassis::{Context, StartError};
 use client::Trust;
+use client::etcd::Services;
 use diagnosis::Fetcher;
-use telemetry::metrics::Registry;
 use telemetry::trace::WithContext as _;
+use tokio::sync::watch;
 
 use self::history::History;
 use self::monitor::Monitor;
 use self::roster::Roster;
+use crate::availability::Availability;
 use crate::config::Config;
 use crate::gateway::Gateway;
-use crate::handlers::State;
+use crate::routing::registry::Registry;
+use crate::routing::routes_file::FileContents;
 
-/// Path prefix of the dashboard.
-pub(crate) const ROOT: &str = "/ui";
 /// A node that does not respond within this time is shown as down.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The gateway's components whose state the pages show.
+#[derive(Clone)]
+pub(crate) struct DataSources {
+    pub(crate) gateway: Gateway,
+    pub(crate) routes: Registry<RouteSpec>,
+    pub(crate) methods: Registry<MethodSpec>,
+    pub(crate) routes_file: watch::Receiver<Arc<FileContents>>,
+    /// Registered service instances; `None` without a coordinator.
+    pub(crate) services: Option<watch::Receiver<Arc<Services>>>,
+    pub(crate) availability: Availability,
+}
 
 /// State that all pages share.
 #[derive(Clone)]
 pub(crate) struct Dashboard {
+    data: DataSources,
     history: History,
     roster: Roster,
     /// Sends no credentials, and has the timeout [`NODE_TIMEOUT`].
     fetcher: Fetcher,
     /// This gateway's metrics.
-    metrics: Registry,
+    metrics: telemetry::metrics::Registry,
     /// This gateway's readiness checks.
     health: Health,
     /// Base URL of the Jaeger UI; empty if there is none.
@@ -85,10 +100,11 @@ impl Dashboard {
     pub(crate) fn start(
         context: &Context<Config>,
         trust: Arc<Trust>,
-        gateway: &Gateway,
+        data: DataSources,
     ) -> Result<Self, StartError> {
         let config = &context.config;
         let dashboard = Self {
+            data,
             history: History::default(),
             roster: Roster::open(&config.base.data_dir),
             fetcher: Fetcher::new(trust, NODE_TIMEOUT),
@@ -102,23 +118,22 @@ impl Dashboard {
         let monitor = Monitor {
             fetcher: dashboard.fetcher.with_authorization(token),
             dashboard: dashboard.clone(),
-            gateway: gateway.clone(),
         };
         context.tasks.spawn(monitor.run(context.stop.clone()).untraced());
         Ok(dashboard)
     }
 }
 
-pub(crate) fn router() -> Router<State> {
+pub(crate) fn router(dashboard: Dashboard) -> Router {
     Router::new()
         .route("/ui", get(overview::page))
         .route("/ui/queues", get(queues::list).post(queues::create))
-        .route("/ui/queues/{queue}", get(queues::one))
+        .route("/ui/queues/{queue}", get(queues::detail))
         .route("/ui/queues/{queue}/send", post(queues::send))
         .route("/ui/queues/{queue}/redrive", post(queues::redrive))
         .route("/ui/queues/{queue}/purge", post(queues::purge))
         .route("/ui/topics", get(topics::list).post(topics::create))
-        .route("/ui/topics/{topic}", get(topics::one))
+        .route("/ui/topics/{topic}", get(topics::detail))
         .route("/ui/topics/{topic}/publish", post(topics::publish))
         .route("/ui/store", get(store::page).post(store::put))
         .route("/ui/store/delete", post(store::delete))
@@ -130,9 +145,10 @@ pub(crate) fn router() -> Router<State> {
         .route("/ui/services", get(services::page))
         .route("/ui/nodes/forget", post(overview::forget))
         .route("/ui/upstreams", get(upstreams::page))
-        .route("/ui/login", get(login::form).post(login::enter))
-        .route("/ui/logout", post(login::leave))
+        .route("/ui/login", get(login::form).post(login::sign_in))
+        .route("/ui/logout", post(login::sign_out))
         .route("/ui/style.css", get(page::style))
         .route("/ui/live.js", get(page::script))
         .route("/ui/icon.svg", get(page::icon))
+        .with_state(dashboard)
 }

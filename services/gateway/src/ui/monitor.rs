@@ -20,7 +20,7 @@ const RECONCILE_TICKS: u64 = 5;
 
 pub(super) struct Monitor {
     pub(super) dashboard: Dashboard,
-    pub(super) gateway: Gateway,
+
     /// Sends the gateway's service token.
     pub(super) fetcher: Fetcher,
 }
@@ -49,7 +49,7 @@ impl Monitor {
         if tick.is_multiple_of(SAMPLE_TICKS) {
             self.dashboard.sample_requests().await;
         }
-        let targets = roster.targets(&upstream_list(&self.gateway), clock.unix_ms());
+        let targets = roster.targets(&upstream_list(&self.dashboard.data.gateway), clock.unix_ms());
         let mut probes = Vec::new();
         for target in &targets {
             if target.service == "gateway" && target.name.as_deref() != Some(&**node) {

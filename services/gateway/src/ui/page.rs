@@ -1,4 +1,4 @@
-//! What every page has around it.
+//! The page layout, flash messages, static assets and redirects.
 
 use api::problem::{Code, ProblemDetails};
 use axum::response::{IntoResponse, Response};
@@ -8,16 +8,17 @@ use maud::{DOCTYPE, Markup, html};
 use serde::Deserialize;
 
 use super::{format, login};
+use crate::routing::table::DASHBOARD;
 
 const STYLE: &str = include_str!("style.css");
 const SCRIPT: &str = include_str!("live.js");
 const ICON: &str = include_str!("icon.svg");
-/// Nothing from elsewhere, nothing within the page itself, and no page around it.
-const POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
+/// Content security policy: no external resources, no inline code, no framing.
+const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; connect-src 'self'; \
                       img-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
 
-/// The pages, in the order of the menu.
+/// The navigation menu.
 const MENU: [(&str, &str); 11] = [
     ("/ui", "Overview"),
     ("/ui/topics", "Topics"),
@@ -32,11 +33,11 @@ const MENU: [(&str, &str); 11] = [
     ("/ui/upstreams", "Upstreams"),
 ];
 
-/// What a form has done, as the page says that comes after it. A closed set: whoever makes a link cannot put
-/// words into our mouth.
+/// The outcome of a form submission. It is a closed set, so that a crafted link cannot inject text
+/// into a page.
 #[derive(Clone, Copy, Debug, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(super) enum Done {
+pub(super) enum FormOutcome {
     Created,
     Exists,
     Sent,
@@ -47,45 +48,47 @@ pub(super) enum Done {
     Forgotten,
 }
 
-/// How a form ends.
+/// Query parameters that select the flash message after a form submission.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Ending {
-    done: Option<Done>,
+pub(super) struct FlashQuery {
+    done: Option<FormOutcome>,
     count: Option<u64>,
 }
 
-impl Ending {
-    fn show(&self) -> Option<Markup> {
+impl FlashQuery {
+    fn render(&self) -> Option<Markup> {
         let count = self.count.unwrap_or_default();
         let text = match self.done? {
-            Done::Created => "Created.".to_owned(),
-            Done::Exists => "This name already exists. Its settings were not changed.".to_owned(),
-            Done::Sent => "Message stored.".to_owned(),
-            Done::Stored => "Key stored.".to_owned(),
-            Done::Deleted => "Key deleted.".to_owned(),
-            Done::Forgotten => "Node forgotten.".to_owned(),
-            Done::Purged => format!("Messages purged: {}.", format::count(count)),
-            Done::Redriven => format!("Messages redriven: {}.", format::count(count)),
+            FormOutcome::Created => "Created.".to_owned(),
+            FormOutcome::Exists => {
+                "This name already exists. Its settings were not changed.".to_owned()
+            }
+            FormOutcome::Sent => "Message stored.".to_owned(),
+            FormOutcome::Stored => "Key stored.".to_owned(),
+            FormOutcome::Deleted => "Key deleted.".to_owned(),
+            FormOutcome::Forgotten => "Node forgotten.".to_owned(),
+            FormOutcome::Purged => format!("Messages purged: {}.", format::count(count)),
+            FormOutcome::Redriven => format!("Messages redriven: {}.", format::count(count)),
         };
         Some(html! { p.done role="status" { (text) } })
     }
 }
 
-/// How the page was asked for.
-pub(super) type Ended = Query<Ending>;
+/// Extractor for the flash message.
+pub(super) type Flash = Query<FlashQuery>;
 
-/// A page, one of the menu's or below it: `title` begins with the menu's name for it.
-pub(super) fn page(title: &str, Query(ending): &Ended, main: &Markup) -> Response {
-    respond(StatusCode::OK, title, &html! { @if let Some(done) = ending.show() { (done) } (main) })
+/// Renders a page. The menu highlights the entry with which `title` starts.
+pub(super) fn render_page(title: &str, Query(flash): &Flash, main: &Markup) -> Response {
+    respond(StatusCode::OK, title, &html! { @if let Some(done) = flash.render() { (done) } (main) })
 }
 
-/// A problem as a page: what stands in its way, and a way in for whoever lacks only a token.
-pub(crate) fn refusal(details: &ProblemDetails) -> Response {
+/// Renders a problem as a page, with the sign-in form if a token is missing.
+pub(crate) fn error_page(details: &ProblemDetails) -> Response {
     let status = StatusCode::from_u16(details.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let main = html! {
         h1 { (details.title) }
         p.problem role="alert" { (details.detail) }
-        @if details.known_code() == Some(Code::Unauthenticated) { (login::entrance()) }
+        @if details.known_code() == Some(Code::Unauthenticated) { (login::sign_in_form()) }
         p.quiet {
             code { (details.code) }
             @if let Some(trace) = &details.trace_id { " · trace " code { (trace) } }
@@ -122,17 +125,17 @@ fn respond(status: StatusCode, title: &str, main: &Markup) -> Response {
             }
         }
     };
-    let fields = [
+    let headers = [
         (header::CONTENT_TYPE, "text/html; charset=utf-8"),
-        (header::CONTENT_SECURITY_POLICY, POLICY),
+        (header::CONTENT_SECURITY_POLICY, CSP),
         (header::CACHE_CONTROL, "no-store"),
         (header::REFERRER_POLICY, "same-origin"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
     ];
-    (status, fields, page.into_string()).into_response()
+    (status, headers, page.into_string()).into_response()
 }
 
-/// A part of a page that changes by itself. Its id names it among the page's parts.
+/// Renders a section that the script refreshes. `id` must be unique on the page.
 pub(super) fn live(id: &str, title: &str, content: &Markup) -> Markup {
     html! { section id=(id) data-live { h2 { (title) } (content) } }
 }
@@ -155,20 +158,21 @@ pub(super) async fn icon() -> Response {
 }
 
 fn asset(kind: &'static str, text: &'static str) -> Response {
-    // A minute after an upgrade all pages have the new one.
-    let fields = [(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "max-age=60")];
-    (fields, text).into_response()
+    // A short lifetime lets browsers pick up an upgrade within a minute.
+    let headers = [(header::CONTENT_TYPE, kind), (header::CACHE_CONTROL, "max-age=60")];
+    (headers, text).into_response()
 }
 
-/// Goes to a page after a form, so that loading it again does nothing twice.
-pub(super) fn then(path: &str, done: Done, count: u64) -> Response {
+/// Redirects to `path` with a flash message (Post/Redirect/Get), so that a reload does not resubmit
+/// the form.
+pub(super) fn redirect_with_flash(path: &str, done: FormOutcome, count: u64) -> Response {
     let done = format!("{done:?}").to_lowercase();
-    see(&format!("{path}?done={done}&count={count}"), None)
+    see_other(&format!("{path}?done={done}&count={count}"), None)
 }
 
-/// Goes to a page, with something more in the header.
-pub(super) fn see(path: &str, more: Option<(HeaderName, HeaderValue)>) -> Response {
-    let location = HeaderValue::try_from(path).unwrap_or(HeaderValue::from_static(super::ROOT));
+/// Returns a 303 redirect with an optional extra header.
+pub(super) fn see_other(path: &str, more: Option<(HeaderName, HeaderValue)>) -> Response {
+    let location = HeaderValue::try_from(path).unwrap_or(HeaderValue::from_static(DASHBOARD));
     let mut response = (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response();
     response.headers_mut().extend(more);
     response

@@ -1,29 +1,28 @@
-//! Queues: how deep and how fast, what waits in them, and what to do about it.
+//! The queue pages: statistics, waiting messages, and forms to send, redrive and purge.
 
 use api::broker::{Peeked, Purged, QueueList, QueueView, Redriven};
 use api::headers::PRIORITY;
 use axum::response::Response;
-use bytes::Bytes;
 use chassis::extract::Path;
 use chassis::problem::Problem;
-use http::{HeaderMap, HeaderName, HeaderValue, Method, header};
+use http::{HeaderName, HeaderValue, Method};
 use maud::{Markup, html};
 
-use super::context::Visitor;
+use super::context::{PageContext, Payload};
 use super::form::Form;
-use super::history::Course;
-use super::page::{Done, Ended, live, page, then};
+use super::history::Series;
+use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
 use super::{Dashboard, chart, format};
 use crate::rpc::template::encode;
 
 const SERVICE: &str = "broker";
-/// Messages that a page shows of what waits.
-const PEEKED: u32 = 50;
+/// Number of messages that a queue's page shows.
+const PEEK_LIMIT: u32 = 50;
 
-pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Problem> {
-    let QueueList { mut queues } = visitor.look(SERVICE, "/v1/queues").await?;
+pub(super) async fn list(context: PageContext, flash: Flash) -> Result<Response, Problem> {
+    let QueueList { mut queues } = context.get(SERVICE, "/v1/queues").await?;
     queues.sort_by(|a, b| format::natural_order(&a.name, &b.name));
-    let rows = queues.iter().map(|queue| (queue, visitor.dashboard.course(queue)));
+    let rows = queues.iter().map(|queue| (queue, context.dashboard.queue_series(queue)));
     let table = html! {
         table {
             thead {
@@ -34,7 +33,7 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
                 }
             }
             tbody {
-                @for (queue, course) in rows {
+                @for (queue, series) in rows {
                     @let stats = &queue.stats;
                     tr data-testid={ "queue-" (queue.name) } {
                         td { a href={ "/ui/queues/" (encode(&queue.name)) } { (queue.name) } }
@@ -42,10 +41,10 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
                         td.number { (format::count(stats.ready)) }
                         td.number { (format::count(stats.in_flight)) }
                         td.number { (format::count(stats.delayed)) }
-                        td.number { (format::rate(course.rate(SENT))) }
-                        td.number { (format::rate(course.rate(ACKED))) }
+                        td.number { (format::rate(series.rate(SENT))) }
+                        td.number { (format::rate(series.rate(ACKED))) }
                         td.number { (format::maybe(stats.oldest_age_seconds, format::seconds)) }
-                        td.number.bad[0 < stats.dead_lettered] { (format::count(stats.dead_lettered)) }
+                        td.number.bad[stats.dead_lettered > 0] { (format::count(stats.dead_lettered)) }
                         td.number.bad[stats.lost() > 0] { (format::count(stats.lost())) }
                     }
                 }
@@ -59,43 +58,43 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
             button { "Create" }
         }
     };
-    Ok(page(
+    Ok(render_page(
         "Queues",
-        &ended,
+        &flash,
         &html! { h1 { "Queues" } (live("queues", "All queues", &table)) (create) },
     ))
 }
 
-pub(super) async fn one(
-    visitor: Visitor,
+pub(super) async fn detail(
+    context: PageContext,
     Path(name): Path<String>,
-    ended: Ended,
+    flash: Flash,
 ) -> Result<Response, Problem> {
     let path = path_of(&name);
-    let peek = format!("{path}/peek?limit={PEEKED}");
-    let broker = visitor.reader(SERVICE).await?;
+    let peek = format!("{path}/peek?limit={PEEK_LIMIT}");
+    let broker = context.reader(SERVICE).await?;
     let (queue, peeked) = tokio::join!(broker.get::<QueueView>(&path), broker.get::<Peeked>(&peek));
     let queue = queue?;
-    let course = visitor.dashboard.course(&queue);
+    let series = context.dashboard.queue_series(&queue);
     let messages = match &peeked {
         Ok(Peeked { messages }) => html! {
-            @if !messages.is_empty() { (visitor.dashboard.peeked(messages)) }
+            @if !messages.is_empty() { (context.dashboard.peeked(messages)) }
             p.quiet { "Showing " (messages.len()) " of " (format::count(queue.stats.messages)) " messages." }
         },
-        // Who may only write sees the rest of the page.
+        // A user with only write access still sees the rest of the page.
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     let main = html! {
         h1 { "Queue " (queue.name) }
-        (live("depth", "Statistics", &now(&queue, &course)))
+        (live("depth", "Statistics", &statistics(&queue, &series)))
         (live("waiting", "Messages in delivery order", &messages))
         h2 { "Actions" }
         (forms(&queue))
     };
-    Ok(page(&format!("Queues: {name}"), &ended, &main))
+    Ok(render_page(&format!("Queues: {name}"), &flash, &main))
 }
 
-fn now(queue: &QueueView, course: &Course) -> Markup {
+fn statistics(queue: &QueueView, series: &Series) -> Markup {
     let stats = &queue.stats;
     html! {
         dl {
@@ -120,7 +119,7 @@ fn now(queue: &QueueView, course: &Course) -> Markup {
                 (format::fact("Dead-letter queue", &html! { a href={ "/ui/queues/" (encode(dead)) } { (dead) } }))
             }
         }
-        @if 1 < stats.by_priority.len() {
+        @if stats.by_priority.len() > 1 {
             table {
                 thead { tr { th.number { "Priority" } th.number { "Ready" } th.number { "In flight" } th.number { "Delayed" } } }
                 tbody {
@@ -134,16 +133,16 @@ fn now(queue: &QueueView, course: &Course) -> Markup {
             }
         }
         div.charts {
-            (chart::over_time("Messages", &[("all", course.values(MESSAGES))]))
-            (chart::over_time("Messages per second", &[("sent", course.rates(SENT)), ("acked", course.rates(ACKED))]))
+            (chart::over_time("Messages", &[("all", series.values(MESSAGES))]))
+            (chart::over_time("Messages per second", &[("sent", series.rates(SENT)), ("acked", series.rates(ACKED))]))
         }
     }
 }
 
 fn forms(queue: &QueueView) -> Markup {
-    let at = |what: &str| format!("/ui/queues/{}/{what}", encode(&queue.name));
+    let url = |action: &str| format!("/ui/queues/{}/{action}", encode(&queue.name));
     html! {
-        form method="post" action=(at("send")) {
+        form method="post" action=(url("send")) {
             label { "Message" textarea name="data" rows="3" required {} }
             div.row {
                 label { "Type" select name="type" { option { "application/json" } option { "text/plain" } } }
@@ -151,7 +150,7 @@ fn forms(queue: &QueueView) -> Markup {
                 button { "Send" }
             }
         }
-        form.row method="post" action=(at("redrive")) {
+        form.row method="post" action=(url("redrive")) {
             button {
                 @match &queue.config.dead_letter {
                     Some(dead) => { "Redrive this queue's dead letters from " (dead) }
@@ -159,54 +158,54 @@ fn forms(queue: &QueueView) -> Markup {
                 }
             }
         }
-        form.row method="post" action=(at("purge")) {
+        form.row method="post" action=(url("purge")) {
             label.check { input type="checkbox" name="sure" value="yes" required; "Confirm" }
             button.danger { "Purge all messages" }
         }
     }
 }
 
-pub(super) async fn create(visitor: Visitor, form: Form) -> Result<Response, Problem> {
+pub(super) async fn create(context: PageContext, form: Form) -> Result<Response, Problem> {
     let name = form.get("name").trim();
-    let done = visitor.create(SERVICE, &path_of(name), as_json("{}")).await?;
-    Ok(then(&page_of(name), done, 0))
+    let done = context.create(SERVICE, &path_of(name), Payload::json("{}")).await?;
+    Ok(redirect_with_flash(&page_of(name), done, 0))
 }
 
 pub(super) async fn send(
-    visitor: Visitor,
+    context: PageContext,
     Path(name): Path<String>,
     form: Form,
 ) -> Result<Response, Problem> {
-    let (mut headers, body) = typed(&form);
+    let mut message = Payload::message(&form);
     if let Ok(priority) = HeaderValue::from_str(form.get("priority")) {
-        headers.insert(HeaderName::from_static(PRIORITY), priority);
+        message.headers.insert(HeaderName::from_static(PRIORITY), priority);
     }
     let path = format!("{}/messages", path_of(&name));
-    visitor.act(SERVICE, (Method::POST, &path), (headers, body)).await?;
-    Ok(then(&page_of(&name), Done::Sent, 1))
+    context.request(SERVICE, Method::POST, &path, message).await?;
+    Ok(redirect_with_flash(&page_of(&name), FormOutcome::Sent, 1))
 }
 
 pub(super) async fn redrive(
-    visitor: Visitor,
+    context: PageContext,
     Path(name): Path<String>,
     _: Form,
 ) -> Result<Response, Problem> {
     let path = format!("{}/redrive", path_of(&name));
-    let answer = visitor.act(SERVICE, (Method::POST, &path), as_json("{}")).await?;
-    let redriven: Redriven = serde_json::from_slice(&answer).unwrap_or_default();
-    Ok(then(&page_of(&name), Done::Redriven, redriven.moved))
+    let body = context.request(SERVICE, Method::POST, &path, Payload::json("{}")).await?;
+    let redriven: Redriven = serde_json::from_slice(&body).unwrap_or_default();
+    Ok(redirect_with_flash(&page_of(&name), FormOutcome::Redriven, redriven.moved))
 }
 
 pub(super) async fn purge(
-    visitor: Visitor,
+    context: PageContext,
     Path(name): Path<String>,
     form: Form,
 ) -> Result<Response, Problem> {
-    form.is_meant()?;
+    form.require_confirmation()?;
     let path = format!("{}/purge", path_of(&name));
-    let answer = visitor.act(SERVICE, (Method::POST, &path), as_json("{}")).await?;
-    let purged: Purged = serde_json::from_slice(&answer).unwrap_or_default();
-    Ok(then(&page_of(&name), Done::Purged, purged.removed))
+    let body = context.request(SERVICE, Method::POST, &path, Payload::json("{}")).await?;
+    let purged: Purged = serde_json::from_slice(&body).unwrap_or_default();
+    Ok(redirect_with_flash(&page_of(&name), FormOutcome::Purged, purged.removed))
 }
 
 fn path_of(name: &str) -> String {
@@ -217,32 +216,17 @@ fn page_of(name: &str) -> String {
     format!("/ui/queues/{}", encode(name))
 }
 
-pub(super) fn as_json(text: &'static str) -> (HeaderMap, Bytes) {
-    let json = HeaderValue::from_static("application/json");
-    (HeaderMap::from_iter([(header::CONTENT_TYPE, json)]), Bytes::from_static(text.as_bytes()))
-}
-
-/// The message of a form.
-pub(super) fn typed(form: &Form) -> (HeaderMap, Bytes) {
-    let kind = match form.get("type") {
-        "application/json" => HeaderValue::from_static("application/json"),
-        _ => HeaderValue::from_static("text/plain; charset=utf-8"),
-    };
-    let data = Bytes::from(form.get("data").to_owned());
-    (HeaderMap::from_iter([(header::CONTENT_TYPE, kind)]), data)
-}
-
-/// What is remembered of a queue.
+/// Indexes of the counters in a queue's series.
 const MESSAGES: usize = 0;
 const SENT: usize = 1;
 const ACKED: usize = 2;
 
 impl Dashboard {
-    fn course(&self, queue: &QueueView) -> Course {
+    fn queue_series(&self, queue: &QueueView) -> Series {
         let stats = &queue.stats;
         let counts = [stats.messages, stats.sent, stats.acked].map(|count| count as f64);
         // A re-created queue starts a new series.
-        self.history.note(
+        self.history.record(
             &format!("queue/{}/{}", queue.name, queue.created_at),
             self.clock.now(),
             &counts,

@@ -12,10 +12,10 @@ use telemetry::trace::WithContext as _;
 use tokio::net::TcpStream;
 
 use super::NODE_TIMEOUT;
-use super::context::Visitor;
+use super::context::PageContext;
 use super::format::{self, Tone};
 use crate::upstream::Upstream;
-use crate::upstream::address::{address_of, host_and_port};
+use crate::upstream::address::{host_and_port, parse_url};
 
 /// Maximum number of probes for one page.
 const MAX_PROBES: usize = 256;
@@ -62,14 +62,20 @@ pub(super) struct ProbedUpstream {
 }
 
 /// Probes the endpoints of these upstreams concurrently.
-pub(super) async fn probe(visitor: &Visitor, upstreams: Vec<Arc<Upstream>>) -> Vec<ProbedUpstream> {
+pub(super) async fn probe(
+    context: &PageContext,
+    upstreams: Vec<Arc<Upstream>>,
+) -> Vec<ProbedUpstream> {
     let mut budget = 0..MAX_PROBES;
     let mut pending = Vec::new();
     for upstream in upstreams {
         let view = upstream.view();
-        let is_ours = diagnosis::SERVICES.contains(&view.service.as_str());
-        let checked: Vec<_> =
-            upstream.checked().iter().map(|(it, _)| it.key.address.to_string()).collect();
+        let is_quartet_service = diagnosis::SERVICES.contains(&view.service.as_str());
+        let checked: Vec<_> = upstream
+            .health_checked_endpoints()
+            .iter()
+            .map(|(it, _)| it.key.address.to_string())
+            .collect();
         let mut probes = Vec::new();
         for view in view.endpoints {
             let (may_probe, has_check) =
@@ -77,7 +83,9 @@ pub(super) async fn probe(visitor: &Visitor, upstreams: Vec<Arc<Upstream>>) -> V
             probes.push(async move {
                 let state = match view.health {
                     EndpointHealth::Ejected => EndpointState::Ejected,
-                    _ if may_probe && !responds(visitor, &view.endpoint, is_ours).await => {
+                    _ if may_probe
+                        && !responds(context, &view.endpoint, is_quartet_service).await =>
+                    {
                         EndpointState::Unreachable
                     }
                     _ if has_check => EndpointState::Healthy,
@@ -102,11 +110,11 @@ fn label(view: &EndpointView) -> String {
 }
 
 /// A user's service gets only a TCP connection, because no request is known to be harmless to it.
-async fn responds(visitor: &Visitor, url: &str, is_ours: bool) -> bool {
-    if is_ours {
-        return visitor.dashboard.fetcher.responds(url).await;
+async fn responds(context: &PageContext, url: &str, is_quartet_service: bool) -> bool {
+    if is_quartet_service {
+        return context.dashboard.fetcher.responds(url).await;
     }
-    let Ok(address) = address_of(url) else { return false };
+    let Ok(address) = parse_url(url) else { return false };
     let (host, port) = host_and_port(&address.authority);
     let connect = TcpStream::connect((host.trim_matches(['[', ']']), port));
     matches!(tokio::time::timeout(NODE_TIMEOUT, connect).await, Ok(Ok(_)))

@@ -11,7 +11,7 @@ use futures_util::{StreamExt as _, stream};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use super::context::Reader;
+use super::context::NodeReader;
 use super::topics::path_of;
 
 /// Messages per page.
@@ -35,7 +35,7 @@ pub(super) struct RecentMessages {
 /// Reads the newest messages before a cursor. The cursor has the form `partition:offset,…`; a
 /// partition that it does not list is read from its end.
 pub(super) async fn read(
-    broker: &Reader<'_>,
+    broker: &NodeReader<'_>,
     topic: &TopicView,
     before: &str,
 ) -> Result<RecentMessages, Problem> {
@@ -77,7 +77,7 @@ struct PartitionTail {
 
 /// Reads up to a page of messages from the end of `offsets`.
 async fn read_partition(
-    broker: &Reader<'_>,
+    broker: &NodeReader<'_>,
     topic: &str,
     partition: u32,
     offsets: Range<u64>,
@@ -113,7 +113,7 @@ async fn read_partition(
 
 /// Finds the offset after the last message in `offsets` by bisection, with at most 53 requests.
 async fn end_of_messages(
-    broker: &Reader<'_>,
+    broker: &NodeReader<'_>,
     topic: &str,
     partition: u32,
     offsets: Range<u64>,

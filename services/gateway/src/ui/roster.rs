@@ -16,7 +16,7 @@ use api::replica::Role;
 use diagnosis::{NodeReport, Nodes, SERVICES, Target};
 use serde::{Deserialize, Serialize};
 
-use crate::discovery::disk_cache::store;
+use crate::state_file::store;
 
 const FILE_VERSION: u32 = 1;
 /// Maximum number of remembered nodes.
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn crashed_gateway_stays_for_an_hour_and_stopped_gateway_is_dropped() {
+    fn crashed_gateway_stays_one_hour_and_stopped_gateway_is_dropped() {
         let roster = Roster::default();
         let registered = roster.targets(&gateways(&["crashed", "stopped"]), 0);
         roster.record_probe(&registered[0], false, 0);

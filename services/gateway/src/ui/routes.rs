@@ -4,39 +4,37 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::auth::Role;
 use api::gateway::{Balance, MethodSpec, Redirect, RouteSpec};
-use axum::extract::State;
 use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use maud::{Markup, html};
 
-use super::context::Visitor;
+use super::context::PageContext;
 use super::format::{self, Tone};
-use super::page::{Ended, live, outdated_copy, page};
+use super::page::{Flash, live, outdated_copy, render_page};
 use super::pager::Pager;
 use super::reachability::{self, ProbedUpstream};
 use super::redact;
 use super::traffic::{REQUESTS, SERVER_ERRORS};
-use crate::handlers::InFile;
-use crate::routing::registry::{Documents, Registry};
-use crate::routing::table::{Route, own_upstream};
+use crate::routing::registry::Documents;
+use crate::routing::table::{Route, route_upstream};
 use crate::rpc::builtin::Builtin;
 
 pub(super) async fn routes(
-    visitor: Visitor,
-    State(registry): State<Registry<RouteSpec>>,
-    State(InFile(file)): State<InFile>,
+    context: PageContext,
+
     Query(pager): Query<Pager>,
-    ended: Ended,
+    flash: Flash,
 ) -> Result<Response, Problem> {
-    visitor.caller.may_all(Role::Read)?;
-    let (table, file) = (visitor.gateway.shared.table.load_full(), file.borrow().clone());
+    context.caller.may_all(Role::Read)?;
+    let table = context.gateway.shared.table.load_full();
+    let file = context.dashboard.data.routes_file.borrow().clone();
     let (routes, links) = pager.select(table.routes());
     let names = routes.iter().map(|route| upstream_of(route)).collect();
-    let dashboard = &visitor.dashboard;
-    let (upstreams, requests) = tokio::join!(probe(&visitor, names), dashboard.route_requests());
+    let dashboard = &context.dashboard;
+    let (upstreams, requests) = tokio::join!(probe(&context, names), dashboard.route_requests());
     let content = html! {
-        (warnings(&registry.now(), table.is_partial))
+        (warnings(&dashboard.data.routes.current(), table.is_loading))
         @if routes.is_empty() { p.quiet { "No routes. Create one with " code { "PUT /v1/routes/NAME" } "." } } @else {
             table {
                 thead {
@@ -49,14 +47,14 @@ pub(super) async fn routes(
                     @for route in routes {
                         @let (name, spec) = (route.name(), route.spec());
                         @let counts = requests.get(name).copied().unwrap_or_default();
-                        @let course = dashboard.history.note(&format!("route/{name}"), dashboard.clock.now(), &counts);
+                        @let series = dashboard.history.record(&format!("route/{name}"), dashboard.clock.now(), &counts);
                         tr data-testid={ "route-" (name) } {
                             td { (name) }
                             td.wide { (conditions(spec)) }
                             td { (target(spec)) }
                             td { @if spec.redirect.is_some() { "–" } @else { (endpoints(&upstreams, &upstream_of(route))) } }
-                            td.number { (format::rate(course.rate(REQUESTS))) }
-                            td.number.bad[course.rate(SERVER_ERRORS) > Some(0.0)] { (format::rate(course.rate(SERVER_ERRORS))) }
+                            td.number { (format::rate(series.rate(REQUESTS))) }
+                            td.number.bad[series.rate(SERVER_ERRORS) > Some(0.0)] { (format::rate(series.rate(SERVER_ERRORS))) }
                             td.wide { @for feature in features(spec) { span.attribute { (feature) } " " } }
                             td { (if file.routes.contains_key(name) { "file" } else { "coordinator" }) }
                         }
@@ -67,24 +65,24 @@ pub(super) async fn routes(
         }
     };
     let main = html! { h1 { "Routes" } (live("routes", "Routes in matching order", &content)) };
-    Ok(page("Routes", &ended, &main))
+    Ok(render_page("Routes", &flash, &main))
 }
 
 pub(super) async fn methods(
-    visitor: Visitor,
-    State(registry): State<Registry<MethodSpec>>,
+    context: PageContext,
+
     Query(pager): Query<Pager>,
-    ended: Ended,
+    flash: Flash,
 ) -> Result<Response, Problem> {
-    visitor.caller.may_all(Role::Read)?;
-    let documents = registry.now();
+    context.caller.may_all(Role::Read)?;
+    let documents = context.dashboard.data.methods.current();
     let mut all: Vec<(&String, &MethodSpec)> = documents.entries.iter().collect();
     all.sort_by(|a, b| format::natural_order(a.0, b.0));
     let (methods, links) = pager.select(&all);
     let names = methods.iter().map(|(_, spec)| spec.service.to_string()).collect();
-    let upstreams = probe(&visitor, names).await;
+    let upstreams = probe(&context, names).await;
     let registered = html! {
-        (warnings(&documents, visitor.gateway.shared.table.load().is_partial))
+        (warnings(&documents, context.gateway.shared.table.load().is_loading))
         @if methods.is_empty() { p.quiet { "No methods. Register one with " code { "PUT /v1/methods/NAME" } "." } } @else {
             table {
                 thead { tr { th { "Method" } th { "Service" } th { "Endpoints" } th { "Request" } th.number { "Timeout" } th { "Options" } } }
@@ -122,16 +120,16 @@ pub(super) async fn methods(
             }
         }
     };
-    Ok(page("Methods", &ended, &main))
+    Ok(render_page("Methods", &flash, &main))
 }
 
 fn upstream_of(route: &Route) -> String {
-    route.spec().service.as_ref().map_or_else(|| own_upstream(route.name()), ToString::to_string)
+    route.spec().service.as_ref().map_or_else(|| route_upstream(route.name()), ToString::to_string)
 }
 
-async fn probe(visitor: &Visitor, names: BTreeSet<String>) -> Vec<ProbedUpstream> {
-    let upstreams = names.iter().filter_map(|name| visitor.gateway.upstreams().get(name)).collect();
-    reachability::probe(visitor, upstreams).await
+async fn probe(context: &PageContext, names: BTreeSet<String>) -> Vec<ProbedUpstream> {
+    let upstreams = names.iter().filter_map(|name| context.gateway.upstreams().get(name)).collect();
+    reachability::probe(context, upstreams).await
 }
 
 fn endpoints(upstreams: &[ProbedUpstream], service: &str) -> Markup {
@@ -148,10 +146,10 @@ fn endpoints(upstreams: &[ProbedUpstream], service: &str) -> Markup {
 
 /// Reports an outdated or missing copy, and stored definitions that are invalid. The validation
 /// errors can quote header values, so only the API returns them.
-fn warnings<T>(documents: &Documents<T>, is_partial: bool) -> Markup {
-    let invalid: &BTreeMap<String, String> = &documents.refused;
+fn warnings<T>(documents: &Documents<T>, is_loading: bool) -> Markup {
+    let invalid: &BTreeMap<String, String> = &documents.invalid;
     html! {
-        @if is_partial || documents.revision > 0 && !documents.connected { (outdated_copy()) }
+        @if is_loading || documents.revision > 0 && !documents.connected { (outdated_copy()) }
         @if !invalid.is_empty() {
             p.problem {
                 "These stored definitions are invalid and have no effect: "

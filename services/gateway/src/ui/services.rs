@@ -4,21 +4,19 @@ use std::collections::BTreeSet;
 
 use api::auth::Role;
 use api::coordinator::{Check, InstanceStatus};
-use axum::extract::State;
 use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
 use client::etcd::Instance;
 use maud::{Markup, html};
 
-use super::context::Visitor;
+use super::context::PageContext;
 use super::format::{self, Tone};
-use super::page::{Ended, live, outdated_copy, page as paged};
+use super::page::{Flash, live, outdated_copy, render_page};
 use super::pager::Pager;
 use super::reachability::{self, ProbedUpstream};
 use super::redact;
-use crate::handlers::Registered;
-use crate::upstream::address::address_of;
+use crate::upstream::address::parse_url;
 
 struct Row<'a> {
     service: &'a str,
@@ -27,16 +25,17 @@ struct Row<'a> {
 }
 
 pub(super) async fn page(
-    visitor: Visitor,
-    State(Registered(registry)): State<Registered>,
+    context: PageContext,
+
     Query(pager): Query<Pager>,
-    ended: Ended,
+    flash: Flash,
 ) -> Result<Response, Problem> {
     // The same rule as for `/v1/services`.
-    visitor.caller.may_all(Role::Read)?;
-    let known = registry.as_ref().map(|watch| watch.borrow().clone()).unwrap_or_default();
+    context.caller.may_all(Role::Read)?;
+    let registry = &context.dashboard.data.services;
+    let registered = registry.as_ref().map(|watch| watch.borrow().clone()).unwrap_or_default();
     let mut all = Vec::new();
-    for (service, instances) in &known.services {
+    for (service, instances) in &registered.services {
         all.extend(instances.iter().map(|(name, instance)| Row { service, name, instance }));
     }
     all.sort_by(|a, b| {
@@ -44,11 +43,11 @@ pub(super) async fn page(
     });
     let (rows, links) = pager.select(&all);
     let services: BTreeSet<&str> = rows.iter().map(|row| row.service).collect();
-    let upstreams = services.iter().filter_map(|it| visitor.gateway.upstreams().get(it)).collect();
-    let upstreams = reachability::probe(&visitor, upstreams).await;
+    let upstreams = services.iter().filter_map(|it| context.gateway.upstreams().get(it)).collect();
+    let upstreams = reachability::probe(&context, upstreams).await;
     let content = html! {
         @if registry.is_none() { p.quiet { "This gateway has no coordinator. Set " code { "coordinator.endpoints" } "." } }
-        @else if !known.connected { (outdated_copy()) }
+        @else if !registered.connected { (outdated_copy()) }
         @if rows.is_empty() { p.quiet { "No registered instances." } } @else {
             table {
                 thead { tr { th { "Service" } th { "Instance" } th { "State" } th { "Address" } th { "Registry check" } th { "Tags and metadata" } } }
@@ -58,12 +57,12 @@ pub(super) async fn page(
         }
     };
     let main = html! { h1 { "Services" } (live("services", "Registered instances", &content)) };
-    Ok(paged("Services", &ended, &main))
+    Ok(render_page("Services", &flash, &main))
 }
 
 fn render(row: &Row<'_>, upstreams: &[ProbedUpstream]) -> Markup {
     let Instance { value, url, reason, .. } = row.instance;
-    let address = address_of(url.as_str()).map(|it| it.to_string()).unwrap_or_default();
+    let address = parse_url(url.as_str()).map(|it| it.to_string()).unwrap_or_default();
     let upstream = upstreams.iter().find(|upstream| upstream.service == row.service);
     let endpoint =
         upstream.and_then(|it| it.endpoints.iter().find(|it| it.view.endpoint == address));

@@ -1,54 +1,54 @@
-//! The replicated store: its keys, to look at and to change.
+//! The page for browsing and editing the keys of the replica service.
 
 use api::replica::{Item, Page};
 use axum::response::Response;
-use bytes::Bytes;
 use chassis::extract::Query;
 use chassis::problem::Problem;
-use http::{HeaderMap, HeaderValue, Method, header};
+use http::Method;
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::context::Visitor;
+use super::context::{PageContext, Payload};
 use super::form::Form;
 use super::format;
-use super::page::{Done, Ended, live, page as paged, then};
+use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
 use crate::rpc::template::encode;
 
 const SERVICE: &str = "replica";
 const PATH: &str = "/ui/store";
 
-/// Which keys.
+/// Query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
-pub(super) struct Asked {
+pub(super) struct StoreQuery {
     #[serde(default)]
     prefix: String,
-    /// As the page before said.
+    /// The cursor from the previous page.
     #[serde(default)]
     start: String,
 }
 
 pub(super) async fn page(
-    visitor: Visitor,
-    (ended, Query(asked)): (Ended, Query<Asked>),
+    context: PageContext,
+    flash: Flash,
+    Query(query): Query<StoreQuery>,
 ) -> Result<Response, Problem> {
-    let start = if asked.start.is_empty() {
+    let start = if query.start.is_empty() {
         String::new()
     } else {
-        format!("&start={}", encode(&asked.start))
+        format!("&start={}", encode(&query.start))
     };
-    let path = format!("/v1/kv?limit=50&prefix={}{start}", encode(&asked.prefix));
-    let keys: Page = visitor.look(SERVICE, &path).await?;
+    let path = format!("/v1/kv?limit=50&prefix={}{start}", encode(&query.prefix));
+    let keys: Page = context.get(SERVICE, &path).await?;
     let main = html! {
         h1 { "Store" }
         form.row method="get" {
-            label { "Key prefix" input name="prefix" value=(asked.prefix) autocomplete="off"; }
+            label { "Key prefix" input name="prefix" value=(query.prefix) autocomplete="off"; }
             button { "Filter" }
         }
         (live("keys", "Keys in byte order", &html! {
             (table(&keys))
             @if let Some(next) = &keys.next {
-                nav.pager { a href={ (PATH) "?prefix=" (encode(&asked.prefix)) "&start=" (encode(next)) } { "Next page" } }
+                nav.pager { a href={ (PATH) "?prefix=" (encode(&query.prefix)) "&start=" (encode(next)) } { "Next page" } }
             }
         }))
         h2 { "Set a key" }
@@ -58,7 +58,7 @@ pub(super) async fn page(
             button { "Save" }
         }
     };
-    Ok(paged("Store", &ended, &main))
+    Ok(render_page("Store", &flash, &main))
 }
 
 fn table(keys: &Page) -> Markup {
@@ -72,9 +72,9 @@ fn table(keys: &Page) -> Markup {
                 @for item in &keys.items {
                     @let Item { key, value, value_base64, .. } = item;
                     tr data-testid="key" {
-                        td.key { (format::unfolding(&format!("key-{key}"), key)) }
+                        td.key { (format::expandable(&format!("key-{key}"), key)) }
                         @let binary = value_base64.as_ref().map(|bytes| format!("base64: {bytes}"));
-                        td { (format::unfolding(&format!("value-{key}"), value.as_deref().or(binary.as_deref()).unwrap_or_default())) }
+                        td { (format::expandable(&format!("value-{key}"), value.as_deref().or(binary.as_deref()).unwrap_or_default())) }
                         td { (item.content_type.as_deref().unwrap_or("–")) }
                         td { (item.version) }
                         td {
@@ -91,19 +91,16 @@ fn table(keys: &Page) -> Markup {
     }
 }
 
-pub(super) async fn put(visitor: Visitor, form: Form) -> Result<Response, Problem> {
+pub(super) async fn put(context: PageContext, form: Form) -> Result<Response, Problem> {
     let path = format!("/v1/kv/{}", encode(form.get("key")));
-    let text = HeaderValue::from_static("text/plain; charset=utf-8");
-    let headers = HeaderMap::from_iter([(header::CONTENT_TYPE, text)]);
-    let value = Bytes::from(form.get("data").to_owned());
-    visitor.act(SERVICE, (Method::PUT, &path), (headers, value)).await?;
-    Ok(then(PATH, Done::Stored, 1))
+    context.request(SERVICE, Method::PUT, &path, Payload::text(form.get("data"))).await?;
+    Ok(redirect_with_flash(PATH, FormOutcome::Stored, 1))
 }
 
-pub(super) async fn delete(visitor: Visitor, form: Form) -> Result<Response, Problem> {
-    form.is_meant()?;
-    // It is encoded as lists show it.
+pub(super) async fn delete(context: PageContext, form: Form) -> Result<Response, Problem> {
+    form.require_confirmation()?;
+    // The key is already percent-encoded, as the list returned it.
     let path = format!("/v1/kv/{}", form.get("key"));
-    visitor.act(SERVICE, (Method::DELETE, &path), Default::default()).await?;
-    Ok(then(PATH, Done::Deleted, 1))
+    context.request(SERVICE, Method::DELETE, &path, Payload::default()).await?;
+    Ok(redirect_with_flash(PATH, FormOutcome::Deleted, 1))
 }

@@ -1,4 +1,4 @@
-//! Topics: what is published, who is behind, and the messages themselves.
+//! The topic pages: partitions, subscription lag, recent messages, and a form to publish.
 
 use api::broker::{SubscriptionList, TopicList, TopicView};
 use api::headers::KEY;
@@ -9,11 +9,10 @@ use http::{HeaderName, HeaderValue, Method};
 use maud::{Markup, html};
 use serde::Deserialize;
 
-use super::context::Visitor;
+use super::context::{PageContext, Payload};
 use super::form::Form;
-use super::history::Course;
-use super::page::{Done, Ended, live, page, then};
-use super::queues::{as_json, typed};
+use super::history::Series;
+use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
 use super::recent::{self, RecentMessages};
 use super::{Dashboard, chart, format, redact};
 use crate::rpc::template::encode;
@@ -28,13 +27,13 @@ pub(super) struct TopicQuery {
     before: String,
 }
 
-pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Problem> {
-    let TopicList { mut topics } = visitor.look(SERVICE, "/v1/topics").await?;
+pub(super) async fn list(context: PageContext, flash: Flash) -> Result<Response, Problem> {
+    let TopicList { mut topics } = context.get(SERVICE, "/v1/topics").await?;
     topics.sort_by(|a, b| format::natural_order(&a.name, &b.name));
     for topic in &mut topics {
         topic.subscriptions.sort_by(|a, b| format::natural_order(a, b));
     }
-    let rows = topics.iter().map(|topic| (topic, visitor.dashboard.published(topic)));
+    let rows = topics.iter().map(|topic| (topic, context.dashboard.topic_series(topic)));
     let table = html! {
         table {
             thead {
@@ -44,13 +43,13 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
                 }
             }
             tbody {
-                @for (topic, course) in rows {
+                @for (topic, series) in rows {
                     tr data-testid={ "topic-" (topic.name) } {
                         td { a href=(page_of(&topic.name)) { (topic.name) } }
                         td.number { (topic.partitions) }
                         td.number { (format::count(topic.messages)) }
                         td.number { (format::bytes(topic.bytes)) }
-                        td.number { (format::rate(course.rate(0))) }
+                        td.number { (format::rate(series.rate(0))) }
                         td { (topic.subscriptions.join(", ")) }
                     }
                 }
@@ -65,20 +64,20 @@ pub(super) async fn list(visitor: Visitor, ended: Ended) -> Result<Response, Pro
             button { "Create" }
         }
     };
-    Ok(page(
+    Ok(render_page(
         "Topics",
-        &ended,
+        &flash,
         &html! { h1 { "Topics" } (live("topics", "All topics", &table)) (create) },
     ))
 }
 
-pub(super) async fn one(
-    visitor: Visitor,
+pub(super) async fn detail(
+    context: PageContext,
     Path(name): Path<String>,
-    ended: Ended,
+    flash: Flash,
     Query(TopicQuery { before }): Query<TopicQuery>,
 ) -> Result<Response, Problem> {
-    let broker = visitor.reader(SERVICE).await?;
+    let broker = context.reader(SERVICE).await?;
     let topic: TopicView = broker.get(&path_of(&name)).await?;
     let subscriptions = format!("{}/subscriptions", path_of(&name));
     let (subscriptions, messages) = tokio::join!(
@@ -88,7 +87,7 @@ pub(super) async fn one(
     let messages = match &messages {
         Ok(RecentMessages { messages, older }) => html! {
             @if messages.is_empty() { p.quiet { "No messages in this range." } }
-            @else { (visitor.dashboard.messages(messages)) }
+            @else { (context.dashboard.messages(messages)) }
             nav.pager aria-label="Messages" {
                 @if !before.is_empty() { a href=(page_of(&name)) { "Newest" } }
                 @if let Some(older) = older { a href={ (page_of(&name)) "?before=" (older) } { "Older" } }
@@ -96,14 +95,14 @@ pub(super) async fn one(
         },
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
-    let course = visitor.dashboard.published(&topic);
+    let series = context.dashboard.topic_series(&topic);
     let subscriptions = match subscriptions {
         Ok(list) => consumers(list),
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     let main = html! {
         h1 { "Topic " (topic.name) }
-        (live("partitions", "Partitions", &partitions(&topic, &course)))
+        (live("partitions", "Partitions", &partitions(&topic, &series)))
         (live("subscriptions", "Subscriptions", &subscriptions))
         (live("messages", "Messages, newest first", &messages))
         h2 { "Publish" }
@@ -116,10 +115,10 @@ pub(super) async fn one(
             }
         }
     };
-    Ok(page(&format!("Topics: {name}"), &ended, &main))
+    Ok(render_page(&format!("Topics: {name}"), &flash, &main))
 }
 
-fn partitions(topic: &TopicView, course: &Course) -> Markup {
+fn partitions(topic: &TopicView, series: &Series) -> Markup {
     html! {
         dl {
             (format::fact("Messages", &html! { (format::count(topic.messages)) " (" (format::bytes(topic.bytes)) ")" }))
@@ -131,19 +130,19 @@ fn partitions(topic: &TopicView, course: &Course) -> Markup {
             }
             tbody {
                 @for partition in &topic.partition_stats {
-                    @let place = topic.placement.iter().find(|group| group.partition == Some(partition.partition));
+                    @let placement = topic.placement.iter().find(|group| group.partition == Some(partition.partition));
                     tr {
                         td.number { (partition.partition) }
-                        td { (place.and_then(|place| place.leader.as_deref()).unwrap_or("–")) }
-                        td.number { (format::maybe(place.and_then(|place| place.term), format::count)) }
-                        td { (place.map(|place| place.replicas.join(", ")).unwrap_or_default()) }
+                        td { (placement.and_then(|placement| placement.leader.as_deref()).unwrap_or("–")) }
+                        td.number { (format::maybe(placement.and_then(|placement| placement.term), format::count)) }
+                        td { (placement.map(|placement| placement.replicas.join(", ")).unwrap_or_default()) }
                         td.number { (partition.earliest) } td.number { (partition.next) }
                         td.number { (format::count(partition.messages)) } td.number { (format::bytes(partition.bytes)) }
                     }
                 }
             }
         }
-        (chart::over_time("Messages per second", &[("published", course.rates(0))]))
+        (chart::over_time("Messages per second", &[("published", series.rates(0))]))
     }
 }
 
@@ -165,7 +164,7 @@ fn consumers(mut list: SubscriptionList) -> Markup {
                         td.number { (format::count(stats.lag)) } td.number { (format::count(stats.in_flight)) }
                         td.number { (format::maybe(stats.oldest_unacked_seconds, format::seconds)) }
                         td.number { (format::count(stats.redelivered)) }
-                        td.number.bad[0 < stats.dead_lettered] { (format::count(stats.dead_lettered)) }
+                        td.number.bad[stats.dead_lettered > 0] { (format::count(stats.dead_lettered)) }
                         td.number.bad[stats.lost() > 0] { (format::count(stats.lost())) }
                         td {
                             @match (&subscription.config.push, &subscription.push_paused, &subscription.push_failing) {
@@ -182,27 +181,26 @@ fn consumers(mut list: SubscriptionList) -> Markup {
     }
 }
 
-pub(super) async fn create(visitor: Visitor, form: Form) -> Result<Response, Problem> {
+pub(super) async fn create(context: PageContext, form: Form) -> Result<Response, Problem> {
     let name = form.get("name").trim();
     let partitions: u32 = form.get("partitions").parse().unwrap_or(1);
-    let (headers, _) = as_json("");
-    let spec = format!("{{\"partitions\":{partitions}}}").into();
-    let done = visitor.create(SERVICE, &path_of(name), (headers, spec)).await?;
-    Ok(then(&page_of(name), done, 0))
+    let spec = Payload::json(format!("{{\"partitions\":{partitions}}}"));
+    let done = context.create(SERVICE, &path_of(name), spec).await?;
+    Ok(redirect_with_flash(&page_of(name), done, 0))
 }
 
 pub(super) async fn publish(
-    visitor: Visitor,
+    context: PageContext,
     Path(name): Path<String>,
     form: Form,
 ) -> Result<Response, Problem> {
-    let (mut headers, body) = typed(&form);
+    let mut message = Payload::message(&form);
     if let Some(key) = HeaderValue::from_str(form.get("key")).ok().filter(|key| !key.is_empty()) {
-        headers.insert(HeaderName::from_static(KEY), key);
+        message.headers.insert(HeaderName::from_static(KEY), key);
     }
     let path = format!("{}/messages", path_of(&name));
-    visitor.act(SERVICE, (Method::POST, &path), (headers, body)).await?;
-    Ok(then(&page_of(&name), Done::Sent, 1))
+    context.request(SERVICE, Method::POST, &path, message).await?;
+    Ok(redirect_with_flash(&page_of(&name), FormOutcome::Sent, 1))
 }
 
 pub(super) fn path_of(name: &str) -> String {
@@ -214,10 +212,10 @@ fn page_of(name: &str) -> String {
 }
 
 impl Dashboard {
-    /// How many messages a topic ever got.
-    fn published(&self, topic: &TopicView) -> Course {
+    /// Samples the total number of messages published to a topic.
+    fn topic_series(&self, topic: &TopicView) -> Series {
         let next: u64 = topic.partition_stats.iter().map(|partition| partition.next).sum();
-        self.history.note(
+        self.history.record(
             &format!("topic/{}/{}", topic.name, topic.created_at),
             self.clock.now(),
             &[next as f64],

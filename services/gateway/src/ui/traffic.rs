@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 
 use telemetry::metrics::Format;
 
-use super::history::Course;
-use super::{Dashboard, ROOT};
+use super::Dashboard;
+use super::history::Series;
+use crate::routing::table::DASHBOARD;
 
 /// Indexes into [`Counts`].
 pub(super) const REQUESTS: usize = 0;
@@ -20,9 +21,9 @@ pub(super) type Counts = [f64; 3];
 
 impl Dashboard {
     /// Samples the number of requests from clients.
-    pub(super) async fn sample_requests(&self) -> Course {
+    pub(super) async fn sample_requests(&self) -> Series {
         let counts = client_requests(&self.encoded_metrics().await);
-        self.history.note("requests", self.clock.now(), &counts)
+        self.history.record("requests", self.clock.now(), &counts)
     }
 
     /// Returns the number of requests of each route that has received any.
@@ -44,7 +45,7 @@ fn client_requests(metrics: &str) -> Counts {
     let mut counts = Counts::default();
     for (labels, count) in series(metrics, "http_server_request_duration_seconds_count") {
         let route = label(labels, "http_route");
-        if !route.starts_with(ROOT) && route != "/version" {
+        if !route.starts_with(DASHBOARD) && route != "/version" {
             add(&mut counts, label(labels, "http_response_status_code"), count);
         }
     }

@@ -1,35 +1,29 @@
-//! What this gateway thinks of every endpoint, and how reliable services were.
+//! The page of upstream endpoints and availability statistics.
 
 use api::auth::Role;
 use api::gateway::{AvailabilityView, BreakerState};
-use axum::extract;
 use axum::response::Response;
 use chassis::problem::Problem;
 use maud::{Markup, html};
 
-use super::context::Visitor;
+use super::context::PageContext;
 use super::format::{self, Tone};
-use super::page::{Ended, live, page as paged};
+use super::page::{Flash, live, render_page};
 use super::reachability::{self, ProbedEndpoint, ProbedUpstream};
-use crate::availability::Availability;
 
-pub(super) async fn page(
-    visitor: Visitor,
-    extract::State(availability): extract::State<Availability>,
-    ended: Ended,
-) -> Result<Response, Problem> {
-    // As `/v1/upstreams` wants it.
-    visitor.caller.may_all(Role::Read)?;
-    let mut upstreams = reachability::probe(&visitor, visitor.gateway.upstreams().all()).await;
+pub(super) async fn page(context: PageContext, flash: Flash) -> Result<Response, Problem> {
+    // The same rule as for `/v1/upstreams`.
+    context.caller.may_all(Role::Read)?;
+    let mut upstreams = reachability::probe(&context, context.gateway.upstreams().all()).await;
     upstreams.sort_by(|a, b| format::natural_order(&a.service, &b.service));
-    let mut services = availability.view();
+    let mut services = context.dashboard.data.availability.view();
     services.sort_by(|a, b| format::natural_order(&a.service, &b.service));
     let main = html! {
         h1 { "Upstreams" }
         (live("endpoints", "Endpoints", &endpoints(&upstreams)))
         (live("availability", "Availability observed by this gateway", &reliability(&services)))
     };
-    Ok(paged("Upstreams", &ended, &main))
+    Ok(render_page("Upstreams", &flash, &main))
 }
 
 fn endpoints(upstreams: &[ProbedUpstream]) -> Markup {
@@ -73,7 +67,7 @@ fn row(service: &str, ProbedEndpoint { view: endpoint, state }: &ProbedEndpoint)
             td.number { (format::count(endpoint.requests)) }
             td.number { (format::count(endpoint.failures)) }
             td.number { (endpoint.pool.open) " of " (endpoint.pool.max) }
-            td { (format::unfolding(&format!("{service}-{}", endpoint.endpoint), endpoint.last_failure.as_deref().unwrap_or_default())) }
+            td { (format::expandable(&format!("{service}-{}", endpoint.endpoint), endpoint.last_failure.as_deref().unwrap_or_default())) }
         }
     }
 }

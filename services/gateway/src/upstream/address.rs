@@ -1,15 +1,19 @@
-//! Where an endpoint is, as people write it and as it is called.
+//! Parsing and formatting of endpoint addresses.
 
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// `host:port`, in lower case.
 pub(crate) type Authority = String;
 
-/// Where an endpoint is, and how it is talked to there.
+/// The resolved addresses of each DNS name, as `host:port`.
+pub(crate) type Addresses = BTreeMap<Authority, Vec<Authority>>;
+
+/// The address of an endpoint and its TLS setting.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Address {
     pub authority: Authority,
-    /// Over TLS, with whoever proves to be this host; plain HTTP without.
+    /// The host name that the certificate must match. `None` selects plain HTTP.
     pub tls: Option<String>,
 }
 
@@ -26,24 +30,20 @@ impl fmt::Display for Address {
     }
 }
 
-/// An [`Authority`] taken apart.
+/// Splits an [`Authority`] into its host and port.
 pub(crate) fn host_and_port(authority: &str) -> (&str, u16) {
     let (host, port) = authority.rsplit_once(':').unwrap_or((authority, ""));
     (host, port.parse().unwrap_or(80))
 }
 
-/// Reads an endpoint as people write it: `http://host:port` or `https://host:port`, nothing more.
-///
-/// # Errors
-///
-/// When it is something else; the text says what is wrong.
-pub(crate) fn address_of(url: &str) -> Result<Address, InvalidEndpoint> {
-    let invalid = |why| InvalidEndpoint::Url { url: shortened(url), why };
+/// Parses an endpoint URL: `http://host:port` or `https://host:port`, without a path or query.
+pub(crate) fn parse_url(url: &str) -> Result<Address, InvalidEndpoint> {
+    let invalid = |reason| InvalidEndpoint::Url { url: shortened(url), reason };
     if url.len() > api::gateway::MAX_PATH_BYTES {
         return Err(invalid("the URL is too long"));
     }
     let uri: http::Uri = url.parse().map_err(|_| invalid("not a valid URL"))?;
-    let (is_secure, default) = match uri.scheme_str() {
+    let (is_secure, default_port) = match uri.scheme_str() {
         Some("http") => (false, 80),
         Some("https") => (true, 443),
         _ => return Err(invalid("the scheme must be `http` or `https`")),
@@ -57,7 +57,7 @@ pub(crate) fn address_of(url: &str) -> Result<Address, InvalidEndpoint> {
     }
     let port = match authority.port() {
         Some(port) => port.as_u16(),
-        None if authority.as_str() == authority.host() => default,
+        None if authority.as_str() == authority.host() => default_port,
         None => return Err(invalid("the port must be a number from 1 to 65535")),
     };
     if port == 0 {
@@ -68,13 +68,9 @@ pub(crate) fn address_of(url: &str) -> Result<Address, InvalidEndpoint> {
     Ok(Address { authority, tls: is_secure.then_some(host) })
 }
 
-/// Reads a name whose addresses are endpoints: `host:port`, or `https://host:port` if they prove to be
-/// that host.
-///
-/// # Errors
-///
-/// When it is something else.
-pub(crate) fn name_of(text: &str) -> Result<Address, InvalidEndpoint> {
+/// Parses a `dns` setting: `host:port`, or `https://host:port` to verify each resolved address
+/// against that host name.
+pub(crate) fn parse_dns_name(text: &str) -> Result<Address, InvalidEndpoint> {
     let (scheme, name) = match text.strip_prefix("https://") {
         Some(name) => ("https", name),
         None => ("http", text),
@@ -82,15 +78,15 @@ pub(crate) fn name_of(text: &str) -> Result<Address, InvalidEndpoint> {
     if name.contains('/') || !name.contains(':') {
         return Err(InvalidEndpoint::Dns { name: shortened(text) });
     }
-    address_of(&format!("{scheme}://{name}"))
+    parse_url(&format!("{scheme}://{name}"))
         .map_err(|_| InvalidEndpoint::Dns { name: shortened(text) })
 }
 
 /// An invalid `endpoints`, `dns` or `health_path` value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum InvalidEndpoint {
-    #[error("endpoints: invalid URL `{url}`: {why}; use http://host:port or https://host:port")]
-    Url { url: String, why: &'static str },
+    #[error("endpoints: invalid URL `{url}`: {reason}; use http://host:port or https://host:port")]
+    Url { url: String, reason: &'static str },
     #[error("dns: invalid name `{name}`; use host:port or https://host:port")]
     Dns { name: String },
     #[error("health_path must start with `/`")]
@@ -106,13 +102,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_is_a_host_and_a_port() {
-        let shown = |url| address_of(url).unwrap().to_string();
-        assert_eq!(shown("http://127.0.0.1:7070"), "http://127.0.0.1:7070");
-        assert_eq!(shown("http://Broker.Local:7070/"), "http://broker.local:7070");
-        assert_eq!(shown("http://[::1]:80"), "http://[::1]:80");
-        assert_eq!(shown("http://shop"), "http://shop:80");
-        assert_eq!(shown("https://Shop.Example"), "https://shop.example:443");
+    fn endpoint_url_accepts_only_scheme_host_and_port() {
+        let normalized = |url| parse_url(url).unwrap().to_string();
+        assert_eq!(normalized("http://127.0.0.1:7070"), "http://127.0.0.1:7070");
+        assert_eq!(normalized("http://Broker.Local:7070/"), "http://broker.local:7070");
+        assert_eq!(normalized("http://[::1]:80"), "http://[::1]:80");
+        assert_eq!(normalized("http://shop"), "http://shop:80");
+        assert_eq!(normalized("https://Shop.Example"), "https://shop.example:443");
         for bad in [
             "",
             "127.0.0.1:7070",
@@ -125,17 +121,17 @@ mod tests {
             "ftp://h:1",
             "http://h h:1",
         ] {
-            assert!(address_of(bad).is_err(), "{bad}");
+            assert!(parse_url(bad).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn what_a_name_stands_for_proves_to_be_that_name() {
-        assert_eq!(name_of("shop:80"), address_of("http://shop:80"));
-        let secure = name_of("https://Shop:443").unwrap();
+    fn dns_name_is_used_for_certificate_verification() {
+        assert_eq!(parse_dns_name("shop:80"), parse_url("http://shop:80"));
+        let secure = parse_dns_name("https://Shop:443").unwrap();
         assert_eq!(secure.tls.as_deref(), Some("shop"));
         for bad in ["shop", "https://shop", "http://shop:80", "https://shop:443/"] {
-            assert!(name_of(bad).is_err(), "{bad}");
+            assert!(parse_dns_name(bad).is_err(), "{bad}");
         }
     }
 }

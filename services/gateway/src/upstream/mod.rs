@@ -1,12 +1,13 @@
-//! What the gateway may call: services, their endpoints, and how each of them is doing.
+//! Upstreams and their endpoints, with load balancing, circuit breakers and outlier ejection.
 //!
-//! An upstream is a service, or a route that names its own endpoints. Its endpoints come from the
-//! configuration and from the coordinator; both together are the set. A change of the set keeps
-//! the pool, load and breaker of every endpoint that stays.
+//! An upstream (a cluster, in Envoy's terms) is a service, or a route that defines its own
+//! endpoints. Its endpoints are the union of the static and the registered ones. An update keeps
+//! the connection [`pool`], load statistics and breaker of every endpoint that remains.
 
 pub(crate) mod address;
 pub(crate) mod health_check;
 pub(crate) mod pool;
+pub(crate) mod static_endpoints;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
@@ -27,84 +28,82 @@ use resilience::limit::{Place, Places};
 use resilience::{Clock, SystemClock};
 use telemetry::client::Peer;
 
-use crate::config::with_policy;
-use crate::metrics::Calls;
-use crate::upstream::address::{Address, host_and_port};
-use crate::upstream::pool::dial::Dialer;
-use crate::upstream::pool::{Pool, PoolConfig, Tasks};
+use self::address::{Address, host_and_port};
+use self::pool::dial::Dialer;
+use self::pool::{Pool, PoolConfig, Tasks};
+use crate::metrics::RequestSeries;
 
 /// One endpoint of an upstream.
-pub(crate) type Endpoint = balance::Endpoint<EndpointKey, Remote>;
-/// One endpoint with the right to call it once.
-pub(crate) type Pick = Picked<EndpointKey, Remote>;
+pub(crate) type Endpoint = balance::Endpoint<EndpointKey, EndpointData>;
+/// An endpoint that the load balancer selected for one attempt.
+pub(crate) type Pick = Picked<EndpointKey, EndpointData>;
 
-/// Which endpoint. One that registers anew after a crash is a new one: what its predecessor did
-/// is not held against it.
+/// The identity of an endpoint. An instance that registers again after a crash gets a new key, and
+/// therefore a fresh breaker.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct EndpointKey {
     pub address: Address,
     pub protocol: Protocol,
-    /// The revision of its registration; zero if it was configured.
+    /// The revision of the registration; zero for a static endpoint.
     pub incarnation: i64,
 }
 
-/// What the gateway keeps for one endpoint besides its load and breaker.
-pub(crate) struct Remote {
+/// The pool and statistics of an endpoint. The load balancer holds its latency and breaker.
+pub(crate) struct EndpointData {
     pub pool: Pool,
-    /// What is measured of the attempts at it.
+    /// Client metrics of the attempts.
     pub peer: Peer,
-    /// Exchanges that have begun and whose response has not ended.
+    /// Number of attempts whose response has not ended.
     pub in_flight: Arc<AtomicU64>,
     requests: AtomicU64,
     failures: AtomicU64,
     last_failure: Mutex<Option<String>>,
-    /// Checks that failed in a row.
-    unwell: AtomicU32,
+    /// Number of consecutive failed health checks.
+    failed_checks: AtomicU32,
 }
 
-impl Remote {
-    fn new(key: &EndpointKey, parts: &Parts) -> Self {
+impl EndpointData {
+    fn new(key: &EndpointKey, settings: &UpstreamSettings) -> Self {
         let (host, port) = host_and_port(&key.address.authority);
         Self {
-            pool: parts.pool(key),
+            pool: settings.pool(key),
             peer: Peer::new(host, port),
             in_flight: Arc::default(),
             requests: AtomicU64::new(0),
             failures: AtomicU64::new(0),
             last_failure: Mutex::new(None),
-            unwell: AtomicU32::new(0),
+            failed_checks: AtomicU32::new(0),
         }
     }
 
     /// Counts an attempt.
-    pub(crate) fn begin(&self) -> InFlight {
+    pub(crate) fn start_attempt(&self) -> InFlight {
         self.requests.fetch_add(1, Relaxed);
         self.in_flight.fetch_add(1, Relaxed);
         InFlight(Arc::clone(&self.in_flight))
     }
 
-    /// Counts a failure and remembers why, for whoever asks `/v1/upstreams`.
-    pub(crate) fn failed(&self, reason: String) {
+    /// Counts a failure and records its cause for `/v1/upstreams`.
+    pub(crate) fn record_failure(&self, reason: String) {
         self.failures.fetch_add(1, Relaxed);
-        self.explain(reason);
+        self.set_last_failure(reason);
     }
 
-    /// A check passed.
-    pub(crate) fn checked_well(&self) {
-        self.unwell.store(0, Relaxed);
+    pub(crate) fn reset_failed_checks(&self) {
+        self.failed_checks.store(0, Relaxed);
     }
 
-    /// A check failed. How many did in a row.
-    pub(crate) fn checked_unwell(&self) -> u32 {
-        self.unwell.fetch_add(1, Relaxed).saturating_add(1)
+    /// Counts a failed health check and returns the number of consecutive failures.
+    pub(crate) fn count_failed_check(&self) -> u32 {
+        self.failed_checks.fetch_add(1, Relaxed).saturating_add(1)
     }
 
-    pub(crate) fn explain(&self, reason: String) {
+    pub(crate) fn set_last_failure(&self, reason: String) {
         *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some(reason);
     }
 }
 
-/// An exchange that has not ended; dropped, it has.
+/// Counts an attempt as in flight until it is dropped.
 pub(crate) struct InFlight(Arc<AtomicU64>);
 
 impl Drop for InFlight {
@@ -113,15 +112,15 @@ impl Drop for InFlight {
     }
 }
 
-/// Where an endpoint is known from.
+/// The source and the settings of an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Origin {
+pub(crate) struct EndpointMetadata {
     pub source: EndpointSource,
     pub instance: Option<String>,
-    /// The path at which it says whether it is well.
+    /// Path for active health checks.
     pub health_path: Option<String>,
-    /// It is in another zone than this gateway.
-    pub is_far: bool,
+    /// The endpoint is in a different zone from this gateway.
+    pub is_remote_zone: bool,
     /// Position among the static endpoints of its upstream.
     pub position: usize,
     /// Cluster identity in its registration.
@@ -130,7 +129,7 @@ pub(crate) struct Origin {
 
 /// A node that is listed with an upstream but receives no traffic.
 #[derive(Clone, Debug)]
-pub(crate) struct Excluded {
+pub(crate) struct ExcludedEndpoint {
     pub endpoint: String,
     pub instance: Option<String>,
     pub source: EndpointSource,
@@ -139,7 +138,7 @@ pub(crate) struct Excluded {
     pub is_conflict: bool,
 }
 
-impl Excluded {
+impl ExcludedEndpoint {
     fn view(&self) -> EndpointView {
         EndpointView {
             endpoint: self.endpoint.clone(),
@@ -161,32 +160,32 @@ impl Excluded {
 /// One service, or one route with its own endpoints.
 pub(crate) struct Upstream {
     name: String,
-    /// What its route says of breakers.
+    /// The route's overrides of the breaker settings.
     breaker: BreakerSpec,
-    endpoints: EndpointSet<EndpointKey, Remote>,
-    origins: ArcSwap<BTreeMap<EndpointKey, Origin>>,
-    excluded: ArcSwap<Vec<Excluded>>,
+    endpoints: EndpointSet<EndpointKey, EndpointData>,
+    metadata_by_key: ArcSwap<BTreeMap<EndpointKey, EndpointMetadata>>,
+    excluded: ArcSwap<Vec<ExcludedEndpoint>>,
     budget: BudgetHandle,
     hedges: HedgeHandle,
-    /// For requests that have no answer yet.
-    places: Places,
-    pub(crate) calls: Arc<Calls>,
+    /// Limits the requests that await response headers.
+    concurrency: Places,
+    pub(crate) calls: Arc<RequestSeries>,
 }
 
-/// What every upstream is made with.
+/// The settings that all upstreams share.
 #[derive(Clone)]
-pub(crate) struct Parts {
+pub(crate) struct UpstreamSettings {
     pub pool: PoolConfig,
-    /// Whose word counts for who an endpoint on `https` is.
+    /// The CAs that verify `https` endpoints.
     pub trust: Arc<Trust>,
     pub breaker: breaker::Config,
     pub budget: resilience::budget::Config,
-    /// Requests to each upstream that may be without an answer.
+    /// Maximum number of requests per upstream that await response headers.
     pub max_in_flight: usize,
     pub tasks: Tasks,
 }
 
-impl Parts {
+impl UpstreamSettings {
     fn pool(&self, key: &EndpointKey) -> Pool {
         let dialer = Dialer {
             address: key.address.clone(),
@@ -198,19 +197,24 @@ impl Parts {
 }
 
 impl Upstream {
-    fn new(name: String, breaker: BreakerSpec, calls: Arc<Calls>, parts: &Parts) -> Self {
-        let budget = BudgetHandle::new(parts.budget, SystemClock);
+    fn new(
+        name: String,
+        breaker: BreakerSpec,
+        calls: Arc<RequestSeries>,
+        settings: &UpstreamSettings,
+    ) -> Self {
+        let budget = BudgetHandle::new(settings.budget, SystemClock);
         Self {
             name,
             breaker,
             endpoints: EndpointSet::new(balance::Config {
-                breaker: with_policy(parts.breaker, breaker),
+                breaker: with_overrides(settings.breaker, breaker),
                 ..balance::Config::default()
             }),
-            origins: ArcSwap::default(),
+            metadata_by_key: ArcSwap::default(),
             excluded: ArcSwap::default(),
             hedges: HedgeHandle::new(hedge::Config::default(), budget.clone(), SystemClock),
-            places: Places::new(parts.max_in_flight),
+            concurrency: Places::new(settings.max_in_flight),
             calls,
             budget,
         }
@@ -228,12 +232,12 @@ impl Upstream {
         &self.hedges
     }
 
-    /// A place for one more request, until its answer begins; `None` when all are taken.
-    pub(crate) fn enter(&self) -> Option<Place<'_>> {
-        self.places.try_enter()
+    /// Acquires a concurrency permit, or returns `None` at the limit.
+    pub(crate) fn try_acquire(&self) -> Option<Place<'_>> {
+        self.concurrency.try_enter()
     }
 
-    /// Whether one is known that was not tried and would be called.
+    /// Returns true if an endpoint other than `key` has a breaker that is not open.
     pub(crate) fn has_other_than(&self, key: &EndpointKey) -> bool {
         let set = self.endpoints.snapshot();
         set.iter().any(|one| one.key != *key && one.state() != State::Open)
@@ -244,37 +248,41 @@ impl Upstream {
         self.endpoints.pick_by(by, tried)
     }
 
-    /// Whether there are endpoints, and whether one of them is well.
-    pub(crate) fn is_available(&self) -> (bool, bool) {
+    /// Returns true if any endpoint can take traffic, or `None` if there are no endpoints.
+    pub(crate) fn is_available(&self) -> Option<bool> {
         let endpoints = self.endpoints.snapshot();
         let is_up = |endpoint: &Arc<Endpoint>| {
             matches!(endpoint.state(), State::Closed | State::Ramping)
                 && endpoint.is_well()
                 && self.endpoints.ejected_for(endpoint).is_none()
         };
-        (endpoints.iter().next().is_some(), endpoints.iter().any(is_up))
+        endpoints.iter().next().map(|_| endpoints.iter().any(is_up))
     }
 
-    /// The endpoints that can be asked how they are, and where.
-    pub(crate) fn checked(&self) -> Vec<(Arc<Endpoint>, String)> {
-        let (origins, endpoints) = (self.origins.load(), self.endpoints.snapshot());
+    /// Returns the endpoints that have a health check, with its path.
+    pub(crate) fn health_checked_endpoints(&self) -> Vec<(Arc<Endpoint>, String)> {
+        let (metadata_by_key, endpoints) = (self.metadata_by_key.load(), self.endpoints.snapshot());
         let path = |endpoint: &Arc<Endpoint>| {
-            let path = origins.get(&endpoint.key)?.health_path.clone()?;
+            let path = metadata_by_key.get(&endpoint.key)?.health_path.clone()?;
             Some((Arc::clone(endpoint), path))
         };
         endpoints.iter().filter_map(path).collect()
     }
 
-    fn replace(&self, endpoints: &BTreeMap<EndpointKey, Origin>, parts: &Parts) {
-        self.origins.store(Arc::new(endpoints.clone()));
-        let remote = |key: &EndpointKey| Remote::new(key, parts);
-        // The same keys go to an endpoint that has started anew.
+    fn replace(
+        &self,
+        endpoints: &BTreeMap<EndpointKey, EndpointMetadata>,
+        settings: &UpstreamSettings,
+    ) {
+        self.metadata_by_key.store(Arc::new(endpoints.clone()));
+        let data = |key: &EndpointKey| EndpointData::new(key, settings);
+        // Hash only the address, so that a restarted endpoint keeps its consistent hashing keys.
         let seed = |key: &EndpointKey| hash_of(&key.address.authority);
-        let member = |(key, origin): (&EndpointKey, &Origin)| {
-            let (seed, is_near) = (seed(key), !origin.is_far);
+        let member = |(key, metadata): (&EndpointKey, &EndpointMetadata)| {
+            let (seed, is_near) = (seed(key), !metadata.is_remote_zone);
             Member { seed, is_near, ..Member::from(key.clone()) }
         };
-        self.endpoints.replace(endpoints.iter().map(member), remote);
+        self.endpoints.replace(endpoints.iter().map(member), data);
     }
 
     fn sweep(&self) {
@@ -291,16 +299,16 @@ impl Upstream {
         self.endpoints.snapshot().iter().for_each(|endpoint| endpoint.value.pool.clear());
     }
 
-    /// For `/v1/upstreams`.
+    /// Returns the state for `/v1/upstreams`.
     pub(crate) fn view(&self) -> api::gateway::UpstreamView {
-        let origins = self.origins.load();
+        let metadata_by_key = self.metadata_by_key.load();
         let endpoints = self.endpoints.snapshot();
         let view = |endpoint: &Arc<Endpoint>| {
             let ejected_for = self.endpoints.ejected_for(endpoint);
-            view(endpoint, origins.get(&endpoint.key), ejected_for)
+            view(endpoint, metadata_by_key.get(&endpoint.key), ejected_for)
         };
         let mut views: Vec<_> = endpoints.iter().map(view).collect();
-        views.extend(self.excluded.load().iter().map(Excluded::view));
+        views.extend(self.excluded.load().iter().map(ExcludedEndpoint::view));
         api::gateway::UpstreamView {
             service: self.name.clone(),
             budget_left: self.budget.left(),
@@ -312,10 +320,10 @@ impl Upstream {
 
 fn view(
     endpoint: &Endpoint,
-    origin: Option<&Origin>,
+    metadata: Option<&EndpointMetadata>,
     ejected_for: Option<Duration>,
 ) -> EndpointView {
-    let remote = &endpoint.value;
+    let data = &endpoint.value;
     let breaker = match endpoint.state() {
         State::Closed => BreakerState::Closed,
         State::Open => BreakerState::Open,
@@ -330,21 +338,21 @@ fn view(
         }
         _ => EndpointHealth::Ejected,
     };
-    let requests = remote.requests.load(Relaxed);
+    let requests = data.requests.load(Relaxed);
     let latency = endpoint.latency(SystemClock.now()).as_secs_f64() * 1000.0;
-    let pool = remote.pool.stats();
+    let pool = data.pool.stats();
     EndpointView {
         endpoint: endpoint.key.address.to_string(),
-        instance: origin.and_then(|origin| origin.instance.clone()),
-        source: origin.map_or(EndpointSource::Static, |origin| origin.source),
+        instance: metadata.and_then(|metadata| metadata.instance.clone()),
+        source: metadata.map_or(EndpointSource::Static, |metadata| metadata.source),
         health,
         breaker,
         retry_after_ms: endpoint.retry_after().or(ejected_for).map(|wait| wait.as_millis() as u64),
-        in_flight: remote.in_flight.load(Relaxed),
+        in_flight: data.in_flight.load(Relaxed),
         latency_ewma_ms: (requests > 0).then_some((latency * 1000.0).round() / 1000.0),
         requests,
-        failures: remote.failures.load(Relaxed),
-        last_failure: remote.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone(),
+        failures: data.failures.load(Relaxed),
+        last_failure: data.last_failure.lock().unwrap_or_else(PoisonError::into_inner).clone(),
         pool: PoolView {
             open: pool.open as u64,
             idle: pool.idle as u64,
@@ -354,72 +362,73 @@ fn view(
     }
 }
 
-/// All upstreams, by name. Read on every request, changed rarely and as a whole.
+/// All upstreams by name. The map is read on every request and replaced atomically.
 pub(crate) struct Upstreams {
-    parts: Parts,
+    settings: UpstreamSettings,
     by_name: ArcSwap<BTreeMap<String, Arc<Upstream>>>,
 }
 
-/// What an upstream should be.
+/// The desired state of an upstream.
 #[derive(Debug, Default)]
-pub(crate) struct Members {
-    pub endpoints: BTreeMap<EndpointKey, Origin>,
-    pub excluded: Vec<Excluded>,
+pub(crate) struct UpstreamSpec {
+    pub endpoints: BTreeMap<EndpointKey, EndpointMetadata>,
+    pub excluded: Vec<ExcludedEndpoint>,
     pub breaker: BreakerSpec,
 }
 
-/// What the upstreams should be, by name.
-pub(crate) type Wanted = BTreeMap<String, Members>;
+/// The desired state of all upstreams, by name.
+pub(crate) type UpstreamSpecs = BTreeMap<String, UpstreamSpec>;
 
 impl Upstreams {
-    pub(crate) fn new(parts: Parts) -> Self {
-        Self { parts, by_name: ArcSwap::default() }
+    pub(crate) fn new(settings: UpstreamSettings) -> Self {
+        Self { settings, by_name: ArcSwap::default() }
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<Upstream>> {
         self.by_name.load().get(name).cloned()
     }
 
-    /// Where work goes that no request waits for.
+    /// Returns the tracker for background tasks.
     pub(crate) fn tasks(&self) -> &Tasks {
-        &self.parts.tasks
+        &self.settings.tasks
     }
 
     /// Creates a connection pool that belongs to no upstream.
     pub(crate) fn new_pool(&self, key: &EndpointKey) -> Pool {
-        self.parts.pool(key)
+        self.settings.pool(key)
     }
 
     pub(crate) fn all(&self) -> Vec<Arc<Upstream>> {
         self.by_name.load().values().cloned().collect()
     }
 
-    /// Makes `wanted` the upstreams. Requests on their way finish with what they hold.
+    /// Replaces the upstreams. Requests in flight finish on the endpoints that they hold.
     ///
-    /// One task calls this (`discovery`), so that two changes never race.
-    pub(crate) fn replace(&self, wanted: &Wanted) {
-        let known = self.by_name.load_full();
+    /// Only the discovery task calls this, so updates never race.
+    pub(crate) fn replace(&self, specs: &UpstreamSpecs) {
+        let existing = self.by_name.load_full();
         let mut next = BTreeMap::new();
-        for (name, Members { endpoints, excluded, breaker }) in wanted {
-            let upstream = match known.get(name) {
-                Some(known) if known.breaker == *breaker => Arc::clone(known),
+        for (name, UpstreamSpec { endpoints, excluded, breaker }) in specs {
+            let upstream = match existing.get(name) {
+                Some(existing) if existing.breaker == *breaker => Arc::clone(existing),
                 // New breaker settings reset everything but the metrics.
-                known => {
-                    let calls = known.map(|known| Arc::clone(&known.calls)).unwrap_or_default();
-                    Arc::new(Upstream::new(name.clone(), *breaker, calls, &self.parts))
+                existing => {
+                    let calls =
+                        existing.map(|existing| Arc::clone(&existing.calls)).unwrap_or_default();
+                    Arc::new(Upstream::new(name.clone(), *breaker, calls, &self.settings))
                 }
             };
-            upstream.replace(endpoints, &self.parts);
+            upstream.replace(endpoints, &self.settings);
             upstream.excluded.store(Arc::new(excluded.clone()));
             next.insert(name.clone(), upstream);
         }
-        for deleted in known.values().filter(|known| !next.contains_key(known.name())) {
+        for deleted in existing.values().filter(|existing| !next.contains_key(existing.name())) {
             deleted.calls.retire();
         }
         self.by_name.store(Arc::new(next));
     }
 
-    /// Closes connections that nobody has used for a while.
+    /// Closes idle connections, and preconnects to healthy endpoints.
     pub(crate) fn sweep(&self) {
         self.by_name.load().values().for_each(|upstream| upstream.sweep());
     }
@@ -427,5 +436,47 @@ impl Upstreams {
     /// Closes every connection that is not in use.
     pub(crate) fn clear(&self) {
         self.by_name.load().values().for_each(|upstream| upstream.clear());
+    }
+}
+
+/// Applies a route's breaker overrides to the gateway's settings.
+fn with_overrides(settings: breaker::Config, policy: BreakerSpec) -> breaker::Config {
+    let time = |ms: Option<u64>, or| ms.map_or(or, Duration::from_millis);
+    let share = |percent: Option<u32>, or| percent.map_or(or, |percent| percent.saturating_mul(10));
+    let open_max = time(policy.open_max_ms, settings.open_max);
+    // If the two limits conflict, the one that the route sets wins.
+    let open_min = match policy.open_min_ms {
+        Some(ms) => Duration::from_millis(ms),
+        None if policy.open_max_ms.is_some() => settings.open_min.min(open_max),
+        None => settings.open_min,
+    };
+    breaker::Config {
+        consecutive_failures: policy.consecutive_failures.unwrap_or(settings.consecutive_failures),
+        failure_permille: share(policy.failure_percent, settings.failure_permille),
+        min_volume: policy.min_volume.unwrap_or(settings.min_volume),
+        slow_after: time(policy.slow_after_ms, settings.slow_after),
+        slow_permille: share(policy.slow_percent, settings.slow_permille),
+        open_min,
+        open_max: open_max.max(open_min),
+        ramp: time(policy.ramp_ms, settings.ramp),
+        ..settings
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::config::Breaker;
+
+    #[test]
+    fn route_override_of_one_open_limit_adjusts_other() {
+        let settings = Breaker::default().settings();
+        let open = |policy: &str| {
+            let config = with_overrides(settings, serde_json::from_str(policy).unwrap());
+            (config.open_min.as_millis(), config.open_max.as_millis())
+        };
+        assert_eq!(open("{}"), (1_000, 2_500));
+        assert_eq!(open(r#"{"open_max_ms":100}"#), (100, 100));
+        assert_eq!(open(r#"{"open_min_ms":9000}"#), (9_000, 9_000));
     }
 }

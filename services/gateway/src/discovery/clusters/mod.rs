@@ -1,8 +1,8 @@
 //! Restricts the coordinator, broker and replica upstreams to one cluster each.
 //!
 //! Registration rejects most conflicts, but an endpoint can also be configured statically or
-//! registered by hand. The gateway therefore asks the endpoints for their identity ([`probe`]) and
-//! excludes those that conflict with the cluster it serves ([`select`]). Excluded endpoints and
+//! registered by hand. The gateway therefore queries the endpoints for their identity ([`probe`])
+//! and excludes those that conflict with the cluster it serves ([`select`]). Excluded endpoints and
 //! rejected nodes are listed in `/v1/upstreams` as ejected.
 
 mod probe;
@@ -20,7 +20,7 @@ use tokio::sync::watch;
 use crate::config::Config;
 use crate::discovery::changed;
 use crate::routing::table::SERVICES;
-use crate::upstream::{EndpointKey, Excluded, Members, Wanted};
+use crate::upstream::{EndpointKey, ExcludedEndpoint, UpstreamSpec, UpstreamSpecs};
 use probe::{Observations, Targets};
 use select::{Candidate, Exclusion};
 
@@ -32,7 +32,7 @@ pub(crate) struct ClusterFilter {
     keys: Option<watch::Receiver<Arc<Snapshot>>>,
     targets: watch::Sender<Targets>,
     observations: watch::Receiver<Observations>,
-    served: BTreeMap<&'static str, Served>,
+    served: BTreeMap<&'static str, ServedClusters>,
     /// Descriptions of the current conflicts.
     conflicts: watch::Sender<BTreeSet<String>>,
     gauges: Family<Gauge>,
@@ -40,7 +40,7 @@ pub(crate) struct ClusterFilter {
 
 /// The recipient of a service's traffic after the last update.
 #[derive(Default)]
-struct Served {
+struct ServedClusters {
     clusters: Vec<ClusterIdentity>,
     /// The only endpoint, which was not probed because there was nothing to compare it with.
     unprobed: Option<EndpointKey>,
@@ -74,29 +74,29 @@ impl ClusterFilter {
         }
     }
 
-    /// Moves the endpoints that must not receive traffic to [`Members::excluded`].
-    pub(crate) fn apply(&mut self, wanted: &mut Wanted) {
+    /// Moves the endpoints that must not receive traffic to [`UpstreamSpec::excluded`].
+    pub(crate) fn apply(&mut self, specs: &mut UpstreamSpecs) {
         let snapshot = self.keys.as_mut().map(|keys| keys.borrow_and_update().clone());
         let snapshot = snapshot.unwrap_or_default();
         let mut targets = Targets::new();
         let mut conflicts = BTreeSet::new();
         for service in SERVICES.into_iter().chain([Config::SERVICE]) {
-            let Some(members) = wanted.get_mut(service) else {
+            let Some(spec) = specs.get_mut(service) else {
                 self.gauges.remove(&[service]);
                 continue;
             };
             let keys = ClusterKeys::read(service, snapshot.entries.values());
             let recorded = keys.record.identities().count();
-            if service != Config::SERVICE && members.endpoints.len() + recorded > 1 {
-                targets.extend(members.endpoints.keys().cloned());
-                self.exclude(service, members, &keys);
-            } else if let Some((key, origin)) = members.endpoints.first_key_value() {
-                let unprobed = origin.identity.id().is_none().then(|| key.clone());
-                let clusters = vec![origin.identity.clone()];
-                self.served.insert(service, Served { clusters, unprobed });
+            if service != Config::SERVICE && spec.endpoints.len() + recorded > 1 {
+                targets.extend(spec.endpoints.keys().cloned());
+                self.exclude(service, spec, &keys);
+            } else if let Some((key, metadata)) = spec.endpoints.first_key_value() {
+                let unprobed = metadata.identity.id().is_none().then(|| key.clone());
+                let clusters = vec![metadata.identity.clone()];
+                self.served.insert(service, ServedClusters { clusters, unprobed });
             }
             for rejection in &keys.rejections {
-                members.excluded.push(Excluded {
+                spec.excluded.push(ExcludedEndpoint {
                     endpoint: rejection.url.clone(),
                     instance: Some(rejection.node.clone()),
                     source: EndpointSource::Discovered,
@@ -104,9 +104,10 @@ impl ClusterFilter {
                     is_conflict: true,
                 });
             }
-            let conflicting = || members.excluded.iter().filter(|it| it.is_conflict);
+            let conflicting = || spec.excluded.iter().filter(|it| it.is_conflict);
             self.gauges.with(&[service]).set_count(conflicting().count() as u64);
-            let describe = |it: &Excluded| format!("{service} {}: {}", it.endpoint, it.reason);
+            let describe =
+                |it: &ExcludedEndpoint| format!("{service} {}: {}", it.endpoint, it.reason);
             conflicts.extend(conflicting().map(describe));
         }
         self.targets.send_if_modified(|old| std::mem::replace(old, targets.clone()) != targets);
@@ -116,11 +117,11 @@ impl ClusterFilter {
         self.conflicts.send_replace(conflicts);
     }
 
-    fn exclude(&mut self, service: &'static str, members: &mut Members, keys: &ClusterKeys) {
+    fn exclude(&mut self, service: &'static str, spec: &mut UpstreamSpec, keys: &ClusterKeys) {
         let observations = self.observations.borrow_and_update().clone();
         let served = self.served.entry(service).or_default();
-        for (key, exclusion) in served.update(members, &keys.record, &observations) {
-            let Some(origin) = members.endpoints.remove(&key) else { continue };
+        for (key, exclusion) in served.update(spec, &keys.record, &observations) {
+            let Some(metadata) = spec.endpoints.remove(&key) else { continue };
             let is_conflict = matches!(exclusion, Exclusion::Conflict { .. });
             let reason = match exclusion {
                 Exclusion::Conflict { own, served } => format!(
@@ -132,35 +133,39 @@ impl ClusterFilter {
                     error.unwrap_or("the node has not reported its cluster yet").to_owned()
                 }
             };
-            let (endpoint, instance) = (key.address.to_string(), origin.instance);
-            let source = origin.source;
-            members.excluded.push(Excluded { endpoint, instance, source, reason, is_conflict });
+            let (endpoint, instance) = (key.address.to_string(), metadata.instance);
+            let source = metadata.source;
+            spec.excluded.push(ExcludedEndpoint {
+                endpoint,
+                instance,
+                source,
+                reason,
+                is_conflict,
+            });
         }
     }
 }
 
-impl Served {
+impl ServedClusters {
     /// Selects the clusters to serve, and returns the endpoints to exclude.
     fn update(
         &mut self,
-        members: &Members,
+        spec: &UpstreamSpec,
         record: &ClusterRecord,
         observations: &Observations,
     ) -> Vec<(EndpointKey, Exclusion)> {
-        if let Some(incumbent) =
-            self.unprobed.take().filter(|it| members.endpoints.contains_key(it))
-        {
+        if let Some(incumbent) = self.unprobed.take().filter(|it| spec.endpoints.contains_key(it)) {
             let Some(observation) = observations.get(&incumbent) else {
                 // New endpoints wait for the first probe of the one that has the traffic.
-                let others = members.endpoints.keys().filter(|key| **key != incumbent);
+                let others = spec.endpoints.keys().filter(|key| **key != incumbent);
                 let excluded = others.map(|key| (key.clone(), Exclusion::Unidentified)).collect();
                 self.unprobed = Some(incumbent);
                 return excluded;
             };
             self.clusters.extend(observation.identity.clone());
         }
-        let candidates: Vec<_> = (members.endpoints.iter())
-            .map(|(key, origin)| Candidate::new(key, origin, observations.get(key)))
+        let candidates: Vec<_> = (spec.endpoints.iter())
+            .map(|(key, metadata)| Candidate::new(key, metadata, observations.get(key)))
             .collect();
         let selection = select::select(&candidates, record, &self.clusters);
         self.clusters = selection.served;

@@ -70,8 +70,8 @@ impl Prober {
         self.observations.send_if_modified(|observations| {
             let mut next = Observations::new();
             for (key, result) in self.pools.keys().zip(results) {
-                let known = observations.get(key).and_then(|it| it.identity.clone());
-                next.insert(key.clone(), Observation::new(known, result));
+                let previous = observations.get(key).and_then(|it| it.identity.clone());
+                next.insert(key.clone(), Observation::new(previous, result));
             }
             let is_changed = *observations != next;
             *observations = next;
@@ -81,12 +81,14 @@ impl Prober {
 }
 
 impl Observation {
-    fn new(known: Option<ClusterIdentity>, result: Result<ClusterIdentity, String>) -> Self {
+    fn new(previous: Option<ClusterIdentity>, result: Result<ClusterIdentity, String>) -> Self {
         let is_starting = |it: &ClusterIdentity| it.is_published() && it.id().is_none();
-        let identity = match (known, result) {
+        let identity = match (previous, result) {
             (None, Err(error)) => return Self { identity: None, error: Some(error) },
-            (Some(known), Err(_)) => known,
-            (Some(known), Ok(reported)) if known.id().is_some() && is_starting(&reported) => known,
+            (Some(previous), Err(_)) => previous,
+            (Some(previous), Ok(reported)) if previous.id().is_some() && is_starting(&reported) => {
+                previous
+            }
             (_, Ok(reported)) => reported,
         };
         Self { identity: Some(identity), error: None }

@@ -9,7 +9,7 @@ use api::gateway::EndpointSource;
 use client::etcd::{ClusterIdentity, ClusterRecord};
 
 use super::probe::Observation;
-use crate::upstream::{EndpointKey, Origin};
+use crate::upstream::{EndpointKey, EndpointMetadata};
 
 /// An endpoint and the best knowledge of its cluster.
 #[derive(Clone, Debug)]
@@ -25,17 +25,21 @@ pub(super) struct Candidate {
 
 impl Candidate {
     /// A probed identity overrides the registered one, which may have been written by hand.
-    pub(super) fn new(key: &EndpointKey, origin: &Origin, seen: Option<&Observation>) -> Self {
-        let probed = seen.and_then(|observation| observation.identity.as_ref());
+    pub(super) fn new(
+        key: &EndpointKey,
+        metadata: &EndpointMetadata,
+        observed: Option<&Observation>,
+    ) -> Self {
+        let probed = observed.and_then(|observation| observation.identity.as_ref());
         let identity = match probed {
             Some(probed) if probed.id().is_some() => probed,
-            Some(probed) if probed.is_published() && origin.identity.id().is_none() => probed,
-            _ => &origin.identity,
+            Some(probed) if probed.is_published() && metadata.identity.id().is_none() => probed,
+            _ => &metadata.identity,
         };
         Self {
             key: key.clone(),
-            is_static: origin.source == EndpointSource::Static,
-            position: origin.position,
+            is_static: metadata.source == EndpointSource::Static,
+            position: metadata.position,
             is_identified: identity.id().is_some()
                 || (probed.is_some() && !identity.is_published()),
             identity: identity.clone(),
@@ -51,7 +55,7 @@ enum Priority {
     Configured,
     /// The coordinator's record, which holds the upstream even if the cluster has no endpoint.
     Recorded,
-    Served,
+    ServedClusters,
     Other,
 }
 
@@ -86,7 +90,7 @@ pub(super) fn select(
             (true, _, true) | (_, true, true) => Priority::Established,
             (true, false, false) => Priority::Configured,
             (false, true, false) => Priority::Recorded,
-            (false, false, true) => Priority::Served,
+            (false, false, true) => Priority::ServedClusters,
             (false, false, false) => Priority::Other,
         }
     };

@@ -1,7 +1,7 @@
-//! Answers that are sent to whoever wants them, until they are taken.
+//! Webhook delivery of the results of asynchronous calls.
 //!
-//! The broker keeps them and says when to try again: after a second, and up to ten minutes later each
-//! time, for a day. They are signed as Standard Webhooks describes it.
+//! The broker schedules the retries, with exponential backoff from 1 second to 10 minutes, for up
+//! to a day. Requests are signed as specified by Standard Webhooks.
 
 use std::time::Duration;
 
@@ -17,27 +17,28 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
 use super::broker::Attributes;
-use super::{CALLBACKS, Later};
+use super::{AsyncCalls, CALLBACKS};
 
-/// How long whoever gets an answer may take to say so.
+/// Timeout of a callback request.
 const TIMEOUT: Duration = Duration::from_secs(20);
 const WEBHOOK_ID: HeaderName = HeaderName::from_static("webhook-id");
 const WEBHOOK_TIMESTAMP: HeaderName = HeaderName::from_static("webhook-timestamp");
 const WEBHOOK_SIGNATURE: HeaderName = HeaderName::from_static("webhook-signature");
 
-/// An answer on its way.
+/// The message body of a callback that awaits delivery.
 #[derive(Debug, Serialize, Deserialize)]
-struct Parcel {
-    /// Of the call.
+struct PendingCallback {
+    /// The ID of the call.
     id: String,
     url: String,
-    /// What it is signed with. Older gateways know of none.
+    /// The signing secret. Older gateways store none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     secret: Option<String>,
-    answer: Box<RawValue>,
+    #[serde(rename = "answer")]
+    result: Box<RawValue>,
 }
 
-/// Reads where an answer is to be sent.
+/// Parses a callback URL.
 pub(super) fn url(text: &str) -> Result<Url, &'static str> {
     let url: Url = text.parse().map_err(|_| "not a valid URL; use https://host/path")?;
     let is_web = matches!(url.scheme(), "http" | "https") && url.has_host();
@@ -47,44 +48,46 @@ pub(super) fn url(text: &str) -> Result<Url, &'static str> {
     Ok(url)
 }
 
-impl Later {
-    /// Stores an answer that is to be sent.
-    pub(super) async fn keep_callback(
+impl AsyncCalls {
+    /// Queues a result for delivery to `url`.
+    pub(super) async fn store_callback(
         &self,
         id: &str,
-        (url, secret): (String, Option<String>),
-        answer: &RpcResponse,
+        url: String,
+        secret: Option<String>,
+        result: &RpcResponse,
     ) -> Result<(), Problem> {
-        let answer = to_raw_value(answer).map_err(|error| Problem::internal(&error))?;
-        let parcel = Parcel { id: id.to_owned(), url, secret, answer };
-        let body = serde_json::to_vec(&parcel).map_err(|error| Problem::internal(&error))?;
+        let result = to_raw_value(result).map_err(|error| Problem::internal(&error))?;
+        let callback = PendingCallback { id: id.to_owned(), url, secret, result };
+        let body = serde_json::to_vec(&callback).map_err(|error| Problem::internal(&error))?;
         self.broker.send(CALLBACKS, id, Attributes::default(), body).await?;
-        self.answered.notify_one();
+        self.callback_stored.notify_one();
         Ok(())
     }
 
-    /// Sends one, and settles it by what came of that.
+    /// Attempts a callback, then acks or nacks its message.
     pub(super) async fn deliver(&self, delivery: &Delivery, clock: &Clock) -> Result<(), Problem> {
         let data = delivery.data.as_ref().map_or("", |data| data.get());
-        let is_taken = match serde_json::from_str::<Parcel>(data) {
-            Ok(parcel) => self.post(parcel, clock.unix_ms() / 1_000).await,
-            // What is no parcel never becomes one.
+        let is_done = match serde_json::from_str::<PendingCallback>(data) {
+            Ok(callback) => self.post(callback, clock.unix_ms() / 1_000).await,
+            // A malformed message is dropped, because a retry cannot fix it.
             Err(_) => true,
         };
-        let how = if is_taken { "ack" } else { "nack" };
-        self.broker.settle(CALLBACKS, how, &delivery.ack_id).await
+        let action = if is_done { "ack" } else { "nack" };
+        self.broker.settle(CALLBACKS, action, &delivery.ack_id).await
     }
 
-    /// Whether it was taken.
-    async fn post(&self, parcel: Parcel, unix_seconds: u64) -> bool {
-        let Ok(url) = url(&parcel.url) else { return true };
-        let (mut headers, id) = (headers(&parcel, unix_seconds), parcel.id);
+    /// Sends the webhook request. Returns false if it must be retried.
+    async fn post(&self, callback: PendingCallback, unix_seconds: u64) -> bool {
+        let Ok(url) = url(&callback.url) else { return true };
+        let (mut headers, id) = (headers(&callback, unix_seconds), callback.id);
         telemetry::trace::inject_traceparent(&mut headers);
-        let body = parcel.answer.get().to_owned().into();
-        let posted = self.poster.post(Letter { url, headers, body, timeout: TIMEOUT }).await;
+        let body = callback.result.get().to_owned().into();
+        let posted =
+            self.webhook_client.post(Letter { url, headers, body, timeout: TIMEOUT }).await;
         let reason = match posted {
-            Ok(answered) if (200..300).contains(&answered.status) => return true,
-            Ok(answered) => format!("the receiver returned {}", answered.status),
+            Ok(response) if (200..300).contains(&response.status) => return true,
+            Ok(response) => format!("the receiver returned {}", response.status),
             Err(error) => chain(&error),
         };
         tracing::info!(id, reason, "callback delivery failed; it will be retried");
@@ -92,20 +95,20 @@ impl Later {
     }
 }
 
-fn headers(parcel: &Parcel, unix_seconds: u64) -> HeaderMap {
-    let secret = parcel.secret.as_ref().and_then(|secret| sign::parse(secret).ok());
+fn headers(callback: &PendingCallback, unix_seconds: u64) -> HeaderMap {
+    let secret = callback.secret.as_ref().and_then(|secret| sign::parse(secret).ok());
     let signed = secret.map(|secret| {
-        let body = parcel.answer.get().as_bytes();
-        sign::signature(std::iter::once(&secret[..]), (&parcel.id, unix_seconds), body)
+        let body = callback.result.get().as_bytes();
+        sign::signature(std::iter::once(&secret[..]), (&callback.id, unix_seconds), body)
     });
-    let fields = [
+    let values = [
         (CONTENT_TYPE, Some("application/json".to_owned())),
-        (WEBHOOK_ID, Some(parcel.id.clone())),
+        (WEBHOOK_ID, Some(callback.id.clone())),
         (WEBHOOK_TIMESTAMP, Some(unix_seconds.to_string())),
         (WEBHOOK_SIGNATURE, signed),
     ];
     let field = |(name, value): (HeaderName, Option<String>)| Some((name, value?.try_into().ok()?));
-    fields.into_iter().filter_map(field).collect()
+    values.into_iter().filter_map(field).collect()
 }
 
 #[cfg(test)]
@@ -113,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_goes_to_a_page_of_the_web() {
+    fn callback_url_must_be_http_without_credentials() {
         assert!(url("https://shop.example/answers?x=1").is_ok());
         for bad in ["", "shop.example", "ftp://a/b", "https://user:secret@a/b", "data:,x"] {
             assert!(url(bad).is_err(), "{bad}");

@@ -11,7 +11,7 @@ use chassis::problem::Problem;
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue};
 
-use super::{OWNER, Stored, digest, seal};
+use super::{OWNER, StoredCall, digest, seal};
 
 /// The client that submits a call or requests its result.
 pub(crate) struct Requester {
@@ -64,7 +64,11 @@ pub(super) struct Unverified;
 
 impl Vault {
     /// Adds the requester's credentials to a call that is otherwise complete.
-    pub(super) fn seal(&self, stored: &mut Stored, requester: &Requester) -> Result<(), Problem> {
+    pub(super) fn seal(
+        &self,
+        stored: &mut StoredCall,
+        requester: &Requester,
+    ) -> Result<(), Problem> {
         let Some(owner) = &requester.owner else { return Ok(()) };
         let Some(secret) = &self.service_token else {
             if requester.caller.is_known() {
@@ -89,7 +93,7 @@ impl Vault {
     /// Restores a stored call and returns the `Authorization` header to run it with.
     pub(super) fn open(
         &self,
-        stored: &mut Stored,
+        stored: &mut StoredCall,
         owner: Option<&str>,
     ) -> Result<Option<HeaderValue>, Unverified> {
         if let Some(method) = stored.method.take() {
@@ -109,7 +113,7 @@ impl Vault {
 }
 
 /// The associated data of a call: everything that decides what runs and where the result goes.
-fn binding(stored: &Stored, owner: &str) -> Vec<u8> {
+fn binding(stored: &StoredCall, owner: &str) -> Vec<u8> {
     let call = &stored.call;
     let parts: [&str; 7] = [
         &stored.id,

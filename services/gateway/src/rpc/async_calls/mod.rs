@@ -1,17 +1,16 @@
-//! Calls that are answered later: they wait in a queue of the broker, and so do their answers.
+//! Asynchronous RPC calls. Calls and their results are stored in queues of the broker.
 //!
 //! ```text
-//! respond-async ─▶ quartet.rpc ─▶ any gateway ([`worker`]) ─▶ the method ─▶ quartet.rpc.results
-//! GET /v1/rpc/{id} ◀── by correlation ───────────────────────────────────────────┘
+//! respond-async ─▶ quartet.rpc ─▶ any gateway's worker ─▶ the method ─▶ quartet.rpc.results
+//! GET /v1/rpc/{id} ◀── by correlation ID ─────────────────────────────────────┘
 //! ```
 //!
-//! Answers that somebody wants to be sent wait in a third queue ([`callbacks`]).
+//! Results with a callback URL also go to a third queue ([`callbacks`]).
 //!
 //! **Invariant:** a call never runs with the gateway's own token ([`credentials`]).
 //!
-//! **Invariant:** a call is taken off its queue after its answer is on disk: a gateway that dies in
-//! between leaves it to another. So a method may be called twice, each time with the same
-//! `Idempotency-Key`.
+//! **Invariant:** the [`worker`] acks a call only after its result is on disk. If the gateway dies
+//! in between, another one runs the call again, with the same `Idempotency-Key`.
 
 mod broker;
 mod callbacks;
@@ -37,40 +36,41 @@ use self::broker::{Attributes, Broker};
 pub(crate) use self::credentials::{Requester, Vault};
 pub(crate) use self::worker::Worker;
 
-/// Calls that wait.
+/// The queue of pending calls.
 const CALLS: &str = "quartet.rpc";
-/// Their answers.
+/// The queue of results.
 const RESULTS: &str = "quartet.rpc.results";
-/// Answers on their way to whoever wants them sent.
+/// The queue of results that await delivery to a callback URL.
 const CALLBACKS: &str = "quartet.rpc.callbacks";
-/// The attribute of a call and of its answer that stands for what the method was told.
-const TOLD: &str = "told";
+/// The attribute of a call and of its result that holds a hash of the call's data and callback URL.
+/// It detects the reuse of an idempotency key.
+const FINGERPRINT: &str = "told";
 /// The attribute of a call and of its result that identifies the caller.
 const OWNER: &str = "owner";
-/// How long an answer is kept, and a call waits at most.
-const KEPT_SECONDS: u64 = 3_600;
+/// Time to live of a pending call and of a result.
+const TTL_SECONDS: u64 = 3_600;
 
-/// The asynchronous calls of all gateways. Clones share everything.
+/// Stores asynchronous calls and reads their results. Cheap to clone.
 #[derive(Clone)]
-pub(crate) struct Later {
+pub(crate) struct AsyncCalls {
     broker: Broker,
     rpc: Rpc,
     vault: Vault,
-    /// A call was stored here: somebody has to look.
-    stored: Arc<Notify>,
-    /// The same for a callback.
-    answered: Arc<Notify>,
-    poster: Caller,
+    /// Wakes the worker after this gateway has stored a call.
+    call_stored: Arc<Notify>,
+    /// Wakes the worker after this gateway has stored a callback.
+    callback_stored: Arc<Notify>,
+    webhook_client: Caller,
 }
 
-/// A call as it is stored.
+/// The message body of a pending call.
 #[derive(Debug, Serialize, Deserialize)]
-struct Stored {
+struct StoredCall {
     id: String,
-    /// Under which the method is called.
+    /// The `Idempotency-Key` with which the method is called.
     key: String,
-    /// What its callback is signed with. Older gateways drop a call with a field that they do not know, so it
-    /// is not in there.
+    /// The signing secret of the callback. It is outside `call`, because older gateways drop a call
+    /// with unknown fields.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     secret: Option<String>,
     call: RpcRequest,
@@ -82,35 +82,41 @@ struct Stored {
     method: Option<String>,
 }
 
-/// A call that is stored.
+/// The result of storing a call.
 pub(crate) struct Receipt {
-    /// Under which its answer will be.
+    /// The ID under which the result can be read.
     pub id: String,
-    /// What its callback will be signed with, if that was drawn now.
-    pub drawn: Option<String>,
+    /// The callback's signing secret, if the gateway has just generated it.
+    pub generated_secret: Option<String>,
 }
 
-/// What is known of a call.
-pub(crate) enum Known {
-    /// The envelope of its answer, as it is.
-    Answered(Box<serde_json::value::RawValue>),
-    /// It waits, or runs.
+/// The state of an asynchronous call.
+pub(crate) enum CallState {
+    /// The call has completed with this `RpcResponse`.
+    Completed(Box<serde_json::value::RawValue>),
+    /// The call is queued or running.
     Pending,
     /// The call does not exist, has expired, or belongs to another caller.
-    Nothing,
+    NotFound,
 }
 
-impl Later {
-    /// `poster` sends callbacks.
-    pub(crate) fn new(rpc: Rpc, poster: Caller, vault: Vault) -> Self {
+impl AsyncCalls {
+    pub(crate) fn new(rpc: Rpc, webhook_client: Caller, vault: Vault) -> Self {
         let broker = Broker::new(rpc.gateway.clone(), vault.service_token.clone());
-        Self { broker, rpc, vault, stored: Arc::default(), answered: Arc::default(), poster }
+        Self {
+            broker,
+            rpc,
+            vault,
+            call_stored: Arc::default(),
+            callback_stored: Arc::default(),
+            webhook_client,
+        }
     }
 
-    /// Whether the callback of a call, if it has one, can be sent.
+    /// Validates the callback URL and secret of a call, if it has them.
     pub(crate) fn check(&self, call: &RpcRequest) -> Result<(), Problem> {
-        let invalid = |field: &str, why: &dyn std::fmt::Display| {
-            Problem::new(Code::InvalidRequest, format!("{field}: {why}"))
+        let invalid = |field: &str, reason: &dyn std::fmt::Display| {
+            Problem::new(Code::InvalidRequest, format!("{field}: {reason}"))
         };
         let (callback, secret) = match (&call.callback, &call.callback_secret) {
             (Some(callback), secret) => (callback, secret),
@@ -120,15 +126,15 @@ impl Later {
         if let Some(secret) = secret {
             sign::parse(secret).map_err(|error| invalid("callback_secret", &error))?;
         }
-        let url = callbacks::url(callback).map_err(|why| invalid("callback", &why))?;
-        self.poster.check(&url).map_err(|error| invalid("callback", &error))
+        let url = callbacks::url(callback).map_err(|reason| invalid("callback", &reason))?;
+        self.webhook_client.check(&url).map_err(|error| invalid("callback", &error))
     }
 
     /// Stores a call. A retry by the same requester with the same key is the same call.
     ///
     /// # Errors
     ///
-    /// When it is not stored, or was before under this key with other data.
+    /// Fails if the broker does not store the call, or the key was used before with different data.
     pub(crate) async fn store(
         &self,
         mut call: RpcRequest,
@@ -141,39 +147,41 @@ impl Later {
             None => TraceContext::random().trace_id.to_string(),
         };
         let data = call.data.as_ref().map_or("null", |data| data.get());
-        let told = digest(&[data, call.callback.as_deref().unwrap_or_default()]);
-        let given = call.callback_secret.take();
-        let is_unsigned = call.callback.is_some() && given.is_none();
-        let drawn = is_unsigned.then(|| sign::show(&sign::draw()));
-        let mut stored = Stored {
+        let fingerprint = digest(&[data, call.callback.as_deref().unwrap_or_default()]);
+        let client_secret = call.callback_secret.take();
+        let is_unsigned = call.callback.is_some() && client_secret.is_none();
+        let generated_secret = is_unsigned.then(|| sign::show(&sign::draw()));
+        let mut stored = StoredCall {
             id: id.clone(),
-            // The ID includes the caller, which a service that does not know it cannot do itself.
+            // The ID is scoped to the caller, which a service without authentication cannot do
+            // itself.
             key: key.filter(|_| caller.is_none()).unwrap_or(&id).to_owned(),
-            secret: given.or_else(|| drawn.clone()),
+            secret: client_secret.or_else(|| generated_secret.clone()),
             call,
             credentials: None,
             method: None,
         };
         self.vault.seal(&mut stored, requester)?;
         // A retry of a completed call refers to its result.
-        let is_known = key.is_some() && self.is_known(&id, &told).await?;
-        let is_new = !is_known && {
+        let is_duplicate = key.is_some() && self.is_duplicate(&id, &fingerprint).await?;
+        let is_new = !is_duplicate && {
             let body = serde_json::to_vec(&stored).map_err(|error| Problem::internal(&error))?;
-            let attributes = Attributes { told: Some(&told), owner: requester.owner.as_deref() };
+            let attributes =
+                Attributes { fingerprint: Some(&fingerprint), owner: requester.owner.as_deref() };
             let is_first = self.broker.send(CALLS, &id, attributes, body).await?;
-            // Somebody else may have been faster.
-            let _ = is_first || self.is_known(&id, &told).await?;
+            // A concurrent request stored the same ID, so compare its fingerprint.
+            let _ = is_first || self.is_duplicate(&id, &fingerprint).await?;
             is_first
         };
-        self.stored.notify_one();
-        Ok(Receipt { id, drawn: drawn.filter(|_| is_new) })
+        self.call_stored.notify_one();
+        Ok(Receipt { id, generated_secret: generated_secret.filter(|_| is_new) })
     }
 
-    /// Whether a call is stored or answered already; it must have been `told` the same.
-    async fn is_known(&self, id: &str, told: &str) -> Result<bool, Problem> {
-        let Some((_, known)) = self.find(id).await? else { return Ok(false) };
-        // Older gateways do not note it.
-        if known.attributes.get(TOLD).is_some_and(|before| before != told) {
+    /// Returns true if the call is pending or completed. Fails if its fingerprint differs.
+    async fn is_duplicate(&self, id: &str, fingerprint: &str) -> Result<bool, Problem> {
+        let Some((_, existing)) = self.find(id).await? else { return Ok(false) };
+        // Older gateways record no fingerprint.
+        if existing.attributes.get(FINGERPRINT).is_some_and(|before| before != fingerprint) {
             let detail = "this Idempotency-Key was already used for this method with different data; use a \
                           new key for each call, and reuse a key only to retry";
             return Err(Problem::new(Code::IdempotencyMismatch, detail));
@@ -181,18 +189,22 @@ impl Later {
         Ok(true)
     }
 
-    /// The state of a call, as far as the requester may see it.
-    pub(crate) async fn look(&self, id: &str, requester: &Requester) -> Result<Known, Problem> {
+    /// Returns the state of a call, as far as the requester may see it.
+    pub(crate) async fn state(
+        &self,
+        id: &str,
+        requester: &Requester,
+    ) -> Result<CallState, Problem> {
         match self.find(id).await?.filter(|(_, message)| requester.may_see(message)) {
-            Some((RESULTS, answer)) => answered(answer),
-            Some(_) => Ok(Known::Pending),
-            None => Ok(Known::Nothing),
+            Some((RESULTS, result)) => completed(result),
+            Some(_) => Ok(CallState::Pending),
+            None => Ok(CallState::NotFound),
         }
     }
 
-    /// The answer of a call or, without one, the call; and in which queue it is.
+    /// Returns the result of a call, or else the pending call, with the name of its queue.
     async fn find(&self, id: &str) -> Result<Option<(&'static str, PeekedMessage)>, Problem> {
-        // It may be answered between the first two looks.
+        // The call may complete between the first two reads.
         for queue in [RESULTS, CALLS, RESULTS] {
             if let Some(found) = self.broker.peek(queue, id).await? {
                 return Ok(Some((queue, found)));
@@ -202,14 +214,14 @@ impl Later {
     }
 }
 
-fn answered(message: PeekedMessage) -> Result<Known, Problem> {
-    message.data.map(Known::Answered).ok_or_else(|| {
+fn completed(message: PeekedMessage) -> Result<CallState, Problem> {
+    message.data.map(CallState::Completed).ok_or_else(|| {
         let detail = format!("the stored result is not JSON; another client wrote to `{RESULTS}`");
         Problem::new(Code::BadGateway, detail)
     })
 }
 
-/// 128 bits in hex that stand for these texts.
+/// Returns a 128-bit hash of the texts, in hexadecimal.
 fn digest(texts: &[&str]) -> String {
     let mut digest = Sha256::new();
     for text in texts {

@@ -1,4 +1,5 @@
-//! Carries out calls that wait, of whichever gateway stored them.
+//! The consumer that executes asynchronous calls and delivers callbacks, whichever gateway stored
+//! them.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,19 +18,19 @@ use tokio_util::task::TaskTracker;
 
 use super::broker::Attributes;
 use super::credentials::Unverified;
-use super::{CALLBACKS, CALLS, Later, OWNER, RESULTS, Stored, TOLD};
+use super::{AsyncCalls, CALLBACKS, CALLS, FINGERPRINT, OWNER, RESULTS, StoredCall};
 use crate::rpc::{Caller, Reply};
 
-/// Calls that one gateway carries out at a time.
+/// Maximum number of messages per queue that one gateway processes concurrently.
 const MAX_RUNNING: usize = 32;
-/// Before the first look after a start: what a gateway left behind waits that long.
-const FIRST_LOOK: Duration = Duration::from_secs(10);
-/// Between two looks while there is no queue of calls, or no broker.
-const LOOK: Duration = Duration::from_secs(60);
-/// Before the broker is asked again that could not answer.
-const PAUSE: Duration = Duration::from_secs(2);
-/// How often a call that runs is kept from others: well within its deadline.
-const KEEP: Duration = Duration::from_secs(10);
+/// Delay before the first receive after startup, unless this gateway stores a message earlier.
+const STARTUP_DELAY: Duration = Duration::from_secs(10);
+/// Poll interval while the queue does not exist.
+const POLL_INTERVAL: Duration = Duration::from_secs(60);
+/// Delay after a failed receive.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+/// Interval between extensions of a running call's ack deadline. It is well below the deadline.
+const EXTEND_INTERVAL: Duration = Duration::from_secs(10);
 /// Deliveries before a call that cannot be verified fails. During an upgrade or a rotation of the
 /// service token, another gateway may be able to run it.
 const UNVERIFIED_DELIVERIES: u32 = 30;
@@ -39,9 +40,9 @@ const UNVERIFIED: &str = "the gateway cannot verify the caller of this call, bec
     gateway or one with another service token stored it; check whether it took effect, then submit \
     it with a new Idempotency-Key";
 
-/// What it takes to carry out calls.
+/// The task that consumes the call and callback queues.
 pub(crate) struct Worker {
-    pub(crate) later: Later,
+    pub(crate) async_calls: AsyncCalls,
     pub(crate) clock: Clock,
     pub(crate) budget: chassis::budget::Budget,
     pub(crate) tasks: TaskTracker,
@@ -51,28 +52,29 @@ pub(crate) struct Worker {
 impl Worker {
     /// Runs until the gateway drains. The polls are untraced; each delivery continues its call's trace.
     pub(crate) async fn run(self) {
-        let work = async { tokio::join!(self.work(CALLS), self.work(CALLBACKS)) };
-        self.draining.run_until_cancelled(work.untraced()).await;
+        let consumers = async { tokio::join!(self.consume(CALLS), self.consume(CALLBACKS)) };
+        self.draining.run_until_cancelled(consumers.untraced()).await;
     }
 
-    /// Takes from a queue as much as it can carry out.
-    async fn work(&self, queue: &'static str) {
-        let places = Arc::new(Semaphore::new(MAX_RUNNING));
-        self.pause(queue, FIRST_LOOK).await;
+    /// Receives as many messages from a queue as there are free permits, and processes each in its
+    /// own task.
+    async fn consume(&self, queue: &'static str) {
+        let permits = Arc::new(Semaphore::new(MAX_RUNNING));
+        self.sleep(queue, STARTUP_DELAY).await;
         loop {
             let first =
-                places.clone().acquire_owned().await.expect("the semaphore is never closed");
-            let max = 1 + places.available_permits();
-            match self.later.broker.receive(queue, max).await {
+                permits.clone().acquire_owned().await.expect("the semaphore is never closed");
+            let max = 1 + permits.available_permits();
+            match self.async_calls.broker.receive(queue, max).await {
                 Ok(Some(deliveries)) => {
                     let mut first = Some(first);
                     for delivery in deliveries {
-                        let place =
-                            first.take().or_else(|| places.clone().try_acquire_owned().ok());
-                        self.begin(queue, delivery, place);
+                        let permit =
+                            first.take().or_else(|| permits.clone().try_acquire_owned().ok());
+                        self.spawn_delivery(queue, delivery, permit);
                     }
                 }
-                Ok(None) => self.pause(queue, LOOK).await,
+                Ok(None) => self.sleep(queue, POLL_INTERVAL).await,
                 Err(problem) => {
                     let detail = &problem.details().detail;
                     tracing::debug!(
@@ -80,27 +82,36 @@ impl Worker {
                         detail,
                         "cannot receive asynchronous calls from the broker"
                     );
-                    self.pause(queue, PAUSE).await;
+                    self.sleep(queue, RETRY_DELAY).await;
                 }
             }
         }
     }
 
-    /// Shorter, if something is stored here.
-    async fn pause(&self, queue: &str, pause: Duration) {
-        let stored = if queue == CALLS { &self.later.stored } else { &self.later.answered };
-        let _ = tokio::time::timeout(pause, stored.notified()).await;
+    /// Sleeps for `delay`, or until this gateway stores a message in `queue`.
+    async fn sleep(&self, queue: &str, delay: Duration) {
+        let stored = if queue == CALLS {
+            &self.async_calls.call_stored
+        } else {
+            &self.async_calls.callback_stored
+        };
+        let _ = tokio::time::timeout(delay, stored.notified()).await;
     }
 
-    fn begin(&self, queue: &'static str, delivery: Delivery, place: Option<OwnedSemaphorePermit>) {
-        let (later, clock) = (self.later.clone(), self.clock.clone());
+    fn spawn_delivery(
+        &self,
+        queue: &'static str,
+        delivery: Delivery,
+        permit: Option<OwnedSemaphorePermit>,
+    ) {
+        let (async_calls, clock) = (self.async_calls.clone(), self.clock.clone());
         let budget = self.budget.clone();
         self.tasks.spawn(async move {
-            let mut span = process(queue, &delivery);
+            let mut span = start_span(queue, &delivery);
             let done = async {
                 match queue {
-                    CALLS => later.carry_out(&delivery, &clock).await,
-                    _ => later.deliver(&delivery, &clock).await,
+                    CALLS => async_calls.execute(&delivery, &clock).await,
+                    _ => async_calls.deliver(&delivery, &clock).await,
                 }
             };
             let done = budget.scope(done).in_span(&span).await;
@@ -114,15 +125,15 @@ impl Worker {
                     "cannot complete an asynchronous call; the broker will redeliver it"
                 );
             }
-            drop(place);
+            drop(permit);
         });
     }
 }
 
-impl Later {
-    async fn carry_out(&self, delivery: &Delivery, clock: &Clock) -> Result<(), Problem> {
+impl AsyncCalls {
+    async fn execute(&self, delivery: &Delivery, clock: &Clock) -> Result<(), Problem> {
         let data = delivery.data.as_ref().map_or("", |data| data.get());
-        let Ok(mut stored) = serde_json::from_str::<Stored>(data) else {
+        let Ok(mut stored) = serde_json::from_str::<StoredCall>(data) else {
             tracing::warn!(
                 id = delivery.id,
                 queue = CALLS,
@@ -131,14 +142,15 @@ impl Later {
             return self.broker.settle(CALLS, "ack", &delivery.ack_id).await;
         };
         let attribute = |name: &str| delivery.attributes.get(name).map(String::as_str);
-        let attributes = Attributes { told: attribute(TOLD), owner: attribute(OWNER) };
+        let attributes =
+            Attributes { fingerprint: attribute(FINGERPRINT), owner: attribute(OWNER) };
         let opened = self.vault.open(&mut stored, attributes.owner);
-        let Stored { id, key, secret, mut call, .. } = stored;
+        let StoredCall { id, key, secret, mut call, .. } = stored;
         let callback = call.callback.take();
         let reply = match opened {
             Ok(authorization) => {
                 let caller = Caller { headers: headers(&key, authorization), deadline: None };
-                self.kept(delivery, self.rpc.call(call, caller, clock)).await
+                self.with_deadline_extension(delivery, self.rpc.call(call, caller, clock)).await
             }
             Err(Unverified) if delivery.delivery < UNVERIFIED_DELIVERIES => {
                 return self.broker.release(&delivery.ack_id, UNVERIFIED_DELAY_MS).await;
@@ -152,18 +164,22 @@ impl Later {
             serde_json::to_vec(&reply.envelope).map_err(|error| Problem::internal(&error))?;
         self.broker.send(RESULTS, &id, attributes, body).await?;
         if let Some(url) = callback {
-            self.keep_callback(&id, (url, secret), &reply.envelope).await?;
+            self.store_callback(&id, url, secret, &reply.envelope).await?;
         }
         self.broker.settle(CALLS, "ack", &delivery.ack_id).await
     }
 
-    /// Keeps a call from others while it runs.
-    async fn kept<T>(&self, delivery: &Delivery, run: impl Future<Output = T>) -> T {
+    /// Runs `run`, and extends the ack deadline of the delivery until it completes.
+    async fn with_deadline_extension<T>(
+        &self,
+        delivery: &Delivery,
+        run: impl Future<Output = T>,
+    ) -> T {
         let mut run = std::pin::pin!(run);
         loop {
             tokio::select! {
                 done = &mut run => return done,
-                () = tokio::time::sleep(KEEP) => {
+                () = tokio::time::sleep(EXTEND_INTERVAL) => {
                     if let Err(problem) = self.broker.settle(CALLS, "extend", &delivery.ack_id).await {
                         let detail = problem.details().detail.clone();
                         tracing::debug!(detail, "cannot extend the ack deadline of an asynchronous call");
@@ -174,7 +190,7 @@ impl Later {
     }
 }
 
-/// The headers with which a call is executed.
+/// Returns the headers with which a call is executed.
 fn headers(key: &str, authorization: Option<HeaderValue>) -> HeaderMap {
     let key = HeaderValue::try_from(key).ok();
     let key = key.map(|key| (HeaderName::from_static(IDEMPOTENCY_KEY), key));
@@ -182,7 +198,7 @@ fn headers(key: &str, authorization: Option<HeaderValue>) -> HeaderMap {
 }
 
 /// Starts the span of a delivery, in the trace of the request that stored the message.
-fn process(queue: &'static str, delivery: &Delivery) -> ActiveSpan {
+fn start_span(queue: &'static str, delivery: &Delivery) -> ActiveSpan {
     let attribute = |name: &str| delivery.attributes.get(name).map(String::as_str);
     let mut span = Span::consumer("process");
     if let Some(traceparent) = attribute(TRACEPARENT) {

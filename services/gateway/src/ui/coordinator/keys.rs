@@ -8,25 +8,25 @@ use http::Uri;
 use maud::{Markup, html};
 
 use super::{KeyRange, SERVICE, allow_forbidden, key_text};
-use crate::ui::context::Visitor;
-use crate::ui::page::{Ended, live, page as paged};
+use crate::ui::context::PageContext;
+use crate::ui::page::{Flash, live, render_page};
 use crate::ui::pager::PAGE_ROWS;
 use crate::ui::{format, redact};
 
 pub(in crate::ui) async fn page(
-    visitor: Visitor,
+    context: PageContext,
     uri: Uri,
-    ended: Ended,
+    flash: Flash,
 ) -> Result<Response, Problem> {
     let range = KeyRange::of(&uri);
-    let keys = visitor.look::<KeyPage>(SERVICE, &range.request(&range.start, PAGE_ROWS)).await;
+    let keys = context.get::<KeyPage>(SERVICE, &range.request(&range.start, PAGE_ROWS)).await;
     let content = allow_forbidden(keys.map(|keys| table(&keys, &range)))?;
     let main = html! {
         h1 { "Coordinator keys" }
         (range.filter_form("Key prefix"))
         (live("keys", "Keys in byte order", &content))
     };
-    Ok(paged("Keys", &ended, &main))
+    Ok(render_page("Keys", &flash, &main))
 }
 
 fn table(keys: &KeyPage, range: &KeyRange) -> Markup {
@@ -38,7 +38,7 @@ fn table(keys: &KeyPage, range: &KeyRange) -> Markup {
                     @for entry in &keys.kvs {
                         @let key = key_text(&entry.key);
                         tr data-testid="key" {
-                            td.key { (format::unfolding(&format!("key-{key}"), &key)) }
+                            td.key { (format::expandable(&format!("key-{key}"), &key)) }
                             td.wide { (value(&key, entry)) }
                             td.number { (entry.version) }
                             td.number { (entry.mod_revision) }
@@ -63,5 +63,5 @@ fn value(key: &str, entry: &KeyValue) -> Markup {
     if is_definition || redact::is_secret(key, &text) {
         return html! { span.quiet { (redact::HIDDEN) } };
     }
-    format::unfolding(&format!("value-{key}"), &text)
+    format::expandable(&format!("value-{key}"), &text)
 }

@@ -8,20 +8,20 @@ use futures_util::{StreamExt as _, stream};
 use maud::{Markup, html};
 
 use super::{CONCURRENCY, SERVICE, key_text};
-use crate::ui::context::{Reader, Visitor};
+use crate::ui::context::{NodeReader, PageContext};
 use crate::ui::format;
-use crate::ui::page::{Ended, live, page as paged};
+use crate::ui::page::{Flash, live, render_page};
 use crate::ui::pager::Pager;
 
 /// Number of keys that are shown for a lease.
 const SHOWN_KEYS: usize = 3;
 
 pub(in crate::ui) async fn page(
-    visitor: Visitor,
+    context: PageContext,
     Query(pager): Query<Pager>,
-    ended: Ended,
+    flash: Flash,
 ) -> Result<Response, Problem> {
-    let coordinator = visitor.reader(SERVICE).await?;
+    let coordinator = context.reader(SERVICE).await?;
     let LeaseList { mut leases } = coordinator.get("/v1/leases").await?;
     // The API sorts by expiry, which changes with every keepalive.
     leases.sort_by_key(|lease| lease.id);
@@ -41,10 +41,10 @@ pub(in crate::ui) async fn page(
         }
     };
     let main = html! { h1 { "Leases" } (live("leases", "Leases by ID", &content)) };
-    Ok(paged("Leases", &ended, &main))
+    Ok(render_page("Leases", &flash, &main))
 }
 
-async fn row(coordinator: &Reader<'_>, lease: &Lease) -> Markup {
+async fn row(coordinator: &NodeReader<'_>, lease: &Lease) -> Markup {
     let details = coordinator.get::<Lease>(&format!("/v1/leases/{}", lease.id)).await;
     let duration = |seconds: u64| format!("{} s", format::count(seconds));
     html! {
@@ -57,7 +57,7 @@ async fn row(coordinator: &Reader<'_>, lease: &Lease) -> Markup {
                     Ok(keys) => {
                         @if keys.is_empty() { "–" }
                         @for (index, key) in keys.iter().take(SHOWN_KEYS).enumerate() {
-                            div { (format::unfolding(&format!("{}-{index}", lease.id), &key_text(key))) }
+                            div { (format::expandable(&format!("{}-{index}", lease.id), &key_text(key))) }
                         }
                         @if keys.len() > SHOWN_KEYS { span.quiet { "and " (keys.len() - SHOWN_KEYS) " more" } }
                     }

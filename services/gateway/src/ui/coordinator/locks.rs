@@ -12,8 +12,8 @@ use maud::{Markup, html};
 
 use super::{CONCURRENCY, KeyRange, SERVICE, allow_forbidden};
 use crate::rpc::template::encode;
-use crate::ui::context::{Reader, Visitor};
-use crate::ui::page::{Ended, live, page as paged};
+use crate::ui::context::{NodeReader, PageContext};
+use crate::ui::page::{Flash, live, render_page};
 use crate::ui::pager::PAGE_ROWS;
 use crate::ui::{format, redact};
 
@@ -25,22 +25,22 @@ const SCAN_REQUESTS: usize = 5;
 const SHOWN_WAITERS: usize = 3;
 
 pub(in crate::ui) async fn page(
-    visitor: Visitor,
+    context: PageContext,
     uri: Uri,
-    ended: Ended,
+    flash: Flash,
 ) -> Result<Response, Problem> {
     let range = KeyRange::of(&uri);
-    let coordinator = visitor.reader(SERVICE).await?;
+    let coordinator = context.reader(SERVICE).await?;
     let content = allow_forbidden(table(&coordinator, &range).await)?;
     let main = html! {
         h1 { "Locks and elections" }
         (range.filter_form("Name prefix"))
         (live("locks", "Holders and waiters", &content))
     };
-    Ok(paged("Locks", &ended, &main))
+    Ok(render_page("Locks", &flash, &main))
 }
 
-async fn table(coordinator: &Reader<'_>, range: &KeyRange) -> Result<Markup, Problem> {
+async fn table(coordinator: &NodeReader<'_>, range: &KeyRange) -> Result<Markup, Problem> {
     let Scan { names, next } = scan(coordinator, range).await?;
     let mut reads = Vec::new();
     for name in &names {
@@ -68,7 +68,7 @@ struct Scan {
     next: Option<String>,
 }
 
-async fn scan(coordinator: &Reader<'_>, range: &KeyRange) -> Result<Scan, Problem> {
+async fn scan(coordinator: &NodeReader<'_>, range: &KeyRange) -> Result<Scan, Problem> {
     let mut scan = Scan { names: Vec::new(), next: Some(range.start.clone()) };
     for _ in 0..SCAN_REQUESTS {
         let Some(start) = scan.next.take() else { break };
@@ -96,7 +96,7 @@ fn lock_name(entry: &KeyValue) -> Option<Vec<u8>> {
     Some(entry.key.decode().ok()?.strip_suffix(suffix.as_bytes())?.to_vec())
 }
 
-async fn row(coordinator: &Reader<'_>, name: &[u8]) -> Markup {
+async fn row(coordinator: &NodeReader<'_>, name: &[u8]) -> Markup {
     let state = match std::str::from_utf8(name) {
         Ok(name) => {
             let state = coordinator.get::<LockState>(&format!("/v1/locks/{}", encode(name))).await;
@@ -110,11 +110,11 @@ async fn row(coordinator: &Reader<'_>, name: &[u8]) -> Markup {
     // The owner of an election is the value that its candidate has published.
     let owner = |id: &str, owner: &str| {
         let text = if redact::is_secret("", owner) { redact::HIDDEN } else { owner };
-        format::unfolding(&format!("{id}-{name}"), text)
+        format::expandable(&format!("{id}-{name}"), text)
     };
     html! {
         tr data-testid="lock" {
-            td.key { (format::unfolding(&format!("name-{name}"), &name)) }
+            td.key { (format::expandable(&format!("name-{name}"), &name)) }
             @match &state {
                 Ok(LockState { holder: Some(holder), waiters, .. }) => {
                     td.wide { (owner("holder", &holder.owner)) }

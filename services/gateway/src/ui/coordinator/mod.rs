@@ -61,7 +61,7 @@ impl KeyRange {
     }
 }
 
-/// Shows a 403 below the filter form, where a visitor with a restricted token can enter a prefix.
+/// Shows a 403 below the filter form, where a user with a restricted token can enter a prefix.
 fn allow_forbidden(content: Result<Markup, Problem>) -> Result<Markup, Problem> {
     content.or_else(|problem| match problem.code() {
         Code::Forbidden => Ok(html! {

@@ -8,43 +8,38 @@ mod verdict;
 
 use api::auth::Role;
 use api::gateway::AvailabilityList;
-use axum::extract;
 use axum::response::Response;
 use chassis::problem::Problem;
 use diagnosis::{Access, Check, GatewayState, Readiness, Survey};
 use maud::html;
 use telemetry::trace::WithContext as _;
 
-use super::ROOT;
-use super::context::Visitor;
+use super::Dashboard;
+use super::context::PageContext;
 use super::form::Form;
 use super::monitor::upstream_list;
-use super::page::{Done, Ended, live, page as paged, then};
-use crate::handlers::State;
+use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
+use crate::routing::table::DASHBOARD;
 
-pub(super) async fn page(
-    visitor: Visitor,
-    extract::State(state): extract::State<State>,
-    ended: Ended,
-) -> Response {
+pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
     // The whole page shows what `/v1/upstreams`, `/v1/cluster` and `/metrics` restrict.
-    if let Err(problem) = visitor.caller.may_all(Role::Read) {
+    if let Err(problem) = context.caller.may_all(Role::Read) {
         let main = html! {
             h1.unseen { "Overview" }
             section #health data-live { (verdict::unknown(&problem.details().detail)) }
         };
-        return paged("Overview", &ended, &main);
+        return render_page("Overview", &flash, &main);
     }
-    let dashboard = &visitor.dashboard;
-    let gateway = gateway_state(&state);
+    let dashboard = &context.dashboard;
+    let gateway = gateway_state(dashboard);
     let targets = dashboard.roster.targets(&gateway.upstreams, dashboard.clock.unix_ms());
-    let fetcher = visitor.fetcher();
+    let fetcher = context.fetcher();
     let survey = Box::pin(Survey::collect(&fetcher, gateway, targets, Access::Direct));
     let survey = survey.untraced().await;
     dashboard.roster.reconcile(&survey.nodes);
     let nodes = inventory::list(&survey, &dashboard.roster.entries(), &dashboard.node);
     let verdict = verdict::render(survey.findings(), &nodes);
-    let rates = Box::pin(rates::render(&visitor, &survey)).await;
+    let rates = Box::pin(rates::render(&context, &survey)).await;
     let main = html! {
         h1.unseen { "Overview" }
         section #health data-live { (verdict) }
@@ -55,29 +50,30 @@ pub(super) async fn page(
         (live("replica", "Replica", &tables::replicas(&survey.nodes, &nodes)))
         (live("gateway", "Gateway", &tables::gateways(&nodes)))
     };
-    paged("Overview", &ended, &main)
+    render_page("Overview", &flash, &main)
 }
 
 /// Removes a decommissioned node from the roster.
-pub(super) async fn forget(visitor: Visitor, form: Form) -> Result<Response, Problem> {
-    visitor.caller.may_all(Role::Admin)?;
-    visitor.dashboard.roster.forget(form.get("service"), form.get("name"));
-    Ok(then(ROOT, Done::Forgotten, 1))
+pub(super) async fn forget(context: PageContext, form: Form) -> Result<Response, Problem> {
+    context.caller.may_all(Role::Admin)?;
+    context.dashboard.roster.forget(form.get("service"), form.get("name"));
+    Ok(redirect_with_flash(DASHBOARD, FormOutcome::Forgotten, 1))
 }
 
-fn gateway_state(state: &State) -> GatewayState {
-    let checks = state.dashboard.health.findings().into_iter().map(|finding| Check {
+fn gateway_state(dashboard: &Dashboard) -> GatewayState {
+    let data = &dashboard.data;
+    let checks = dashboard.health.findings().into_iter().map(|finding| Check {
         name: finding.name,
         ok: finding.failure.is_none(),
         reason: finding.failure,
         notice: finding.is_notice,
     });
-    let table = state.gateway.shared.table.load();
+    let table = data.gateway.shared.table.load();
     GatewayState {
-        upstreams: upstream_list(&state.gateway),
-        availability: AvailabilityList { services: state.availability.view() },
+        upstreams: upstream_list(&data.gateway),
+        availability: AvailabilityList { services: data.availability.view() },
         readiness: Readiness { checks: checks.collect() },
         routes: table.routes().iter().map(|route| route.spec().clone()).collect(),
-        methods: state.methods.now().entries.values().cloned().collect(),
+        methods: data.methods.current().entries.values().cloned().collect(),
     }
 }

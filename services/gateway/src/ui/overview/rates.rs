@@ -5,8 +5,8 @@ use diagnosis::Survey;
 use futures_util::future::join_all;
 use maud::{Markup, html};
 
-use crate::ui::context::Visitor;
-use crate::ui::history::Course;
+use crate::ui::context::PageContext;
+use crate::ui::history::Series;
 use crate::ui::topics::path_of;
 use crate::ui::traffic::{CLIENT_ERRORS, REQUESTS, SERVER_ERRORS};
 use crate::ui::{NODE_TIMEOUT, chart, format};
@@ -22,15 +22,15 @@ struct MessageTotals {
     backlog: Option<u64>,
 }
 
-pub(super) async fn render(visitor: &Visitor, survey: &Survey) -> Markup {
-    let dashboard = &visitor.dashboard;
-    let (requests, totals) = tokio::join!(dashboard.sample_requests(), totals(visitor, survey));
+pub(super) async fn render(context: &PageContext, survey: &Survey) -> Markup {
+    let dashboard = &context.dashboard;
+    let (requests, totals) = tokio::join!(dashboard.sample_requests(), totals(context, survey));
     let sample = |name, total: Option<u64>| {
-        Some(dashboard.history.note(name, dashboard.clock.now(), &[total? as f64]))
+        Some(dashboard.history.record(name, dashboard.clock.now(), &[total? as f64]))
     };
     let (published, acked) = (sample("published", totals.published), sample("acked", totals.acked));
-    let rate = |course: &Option<Course>| format::rate(course.as_ref().and_then(|it| it.rate(0)));
-    let rates = |course: &Option<Course>| course.as_ref().map(|it| it.rates(0)).unwrap_or_default();
+    let rate = |series: &Option<Series>| format::rate(series.as_ref().and_then(|it| it.rate(0)));
+    let rates = |series: &Option<Series>| series.as_ref().map(|it| it.rates(0)).unwrap_or_default();
     let errors = requests.rate(SERVER_ERRORS);
     html! {
         dl.tiles {
@@ -49,7 +49,7 @@ pub(super) async fn render(visitor: &Visitor, survey: &Survey) -> Markup {
     }
 }
 
-async fn totals(visitor: &Visitor, survey: &Survey) -> MessageTotals {
+async fn totals(context: &PageContext, survey: &Survey) -> MessageTotals {
     let (Some(Ok(queues)), Some(Ok(topics))) = (&survey.queues, &survey.topics) else {
         return MessageTotals::default();
     };
@@ -62,7 +62,7 @@ async fn totals(visitor: &Visitor, survey: &Survey) -> MessageTotals {
     published +=
         topics.topics.iter().flat_map(|it| &it.partition_stats).map(|it| it.next).sum::<u64>();
     let published = Some(published);
-    let Ok(Some(lists)) = tokio::time::timeout(NODE_TIMEOUT, subscriptions(visitor, topics)).await
+    let Ok(Some(lists)) = tokio::time::timeout(NODE_TIMEOUT, subscriptions(context, topics)).await
     else {
         return MessageTotals { published, ..MessageTotals::default() };
     };
@@ -73,14 +73,14 @@ async fn totals(visitor: &Visitor, survey: &Survey) -> MessageTotals {
     MessageTotals { published, acked: Some(acked), backlog: Some(backlog) }
 }
 
-async fn subscriptions(visitor: &Visitor, topics: &TopicList) -> Option<Vec<SubscriptionList>> {
+async fn subscriptions(context: &PageContext, topics: &TopicList) -> Option<Vec<SubscriptionList>> {
     let subscribed = topics.topics.iter().filter(|topic| !topic.subscriptions.is_empty());
     let paths: Vec<_> =
         subscribed.map(|it| format!("{}/subscriptions", path_of(&it.name))).collect();
     if paths.len() > MAX_SUBSCRIBED_TOPICS {
         return None;
     }
-    let broker = visitor.reader("broker").await.ok()?;
+    let broker = context.reader("broker").await.ok()?;
     let mut reads = Vec::new();
     for path in &paths {
         reads.push(broker.get::<SubscriptionList>(path));

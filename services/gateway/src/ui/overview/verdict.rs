@@ -52,7 +52,7 @@ pub(super) fn render(mut findings: Vec<Finding>, nodes: &[Node<'_>]) -> Markup {
     }
 }
 
-/// The verdict shown when the visitor lacks permission to run the checks.
+/// The verdict shown when the user lacks permission to run the checks.
 pub(super) fn unknown(reason: &str) -> Markup {
     banner(Tone::Neutral, "Health unknown", reason)
 }

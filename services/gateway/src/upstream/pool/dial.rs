@@ -1,4 +1,4 @@
-//! New connections to an endpoint: plain, or over TLS with whoever proves to be it.
+//! Opens TCP and TLS connections to an endpoint.
 
 use std::io;
 use std::sync::Arc;
@@ -14,39 +14,39 @@ use tokio_util::either::Either;
 use crate::upstream::address::Address;
 use crate::upstream::pool::CheckoutError;
 
-/// An endpoint that does not confirm what it was sent for so long is gone. Without this, whoever writes to
-/// a machine that has vanished learns of it after a quarter of an hour.
-const GONE_AFTER: Duration = Duration::from_secs(30);
+/// The connection fails if sent data stays unacknowledged for this long. The kernel's default takes
+/// about 15 minutes to detect a vanished host.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A connection on which nothing was said yet.
+/// A plain or TLS socket, before the HTTP handshake.
 pub(crate) type Socket = Either<TcpStream, Box<TlsStream<TcpStream>>>;
 
 /// Connects to one endpoint.
 pub(crate) struct Dialer {
     pub address: Address,
     pub protocol: Protocol,
-    /// Whose word counts for who an endpoint is.
+    /// The CAs that verify the endpoint's certificate.
     pub trust: Arc<Trust>,
 }
 
 impl Dialer {
     pub(crate) async fn dial(&self) -> Result<Socket, CheckoutError> {
-        // A name is looked up every time.
+        // A host name is resolved again for every connection.
         let stream = connect(&self.address.authority).await.map_err(CheckoutError::Connect)?;
         match &self.address.tls {
             None => Ok(Either::Left(stream)),
-            Some(host) => self.secured(host, stream).await.map_err(CheckoutError::Tls),
+            Some(host) => self.tls_handshake(host, stream).await.map_err(CheckoutError::Tls),
         }
     }
 
-    async fn secured(&self, host: &str, stream: TcpStream) -> io::Result<Socket> {
-        let wanted: &[u8] = match self.protocol {
+    async fn tls_handshake(&self, host: &str, stream: TcpStream) -> io::Result<Socket> {
+        let alpn: &[u8] = match self.protocol {
             Protocol::Http1 => b"http/1.1",
             Protocol::Http2 => b"h2",
         };
-        let stream = self.trust.secure(host, Some(wanted), stream).await?;
-        // RFC 9113 §3.2: HTTP/2 is spoken only if both said so.
-        if self.protocol == Protocol::Http2 && stream.get_ref().1.alpn_protocol() != Some(wanted) {
+        let stream = self.trust.secure(host, Some(alpn), stream).await?;
+        // RFC 9113 §3.2: HTTP/2 over TLS requires ALPN.
+        if self.protocol == Protocol::Http2 && stream.get_ref().1.alpn_protocol() != Some(alpn) {
             return Err(io::Error::other("the endpoint does not offer HTTP/2 through ALPN"));
         }
         Ok(Either::Right(Box::new(stream)))
@@ -57,7 +57,7 @@ async fn connect(authority: &str) -> io::Result<TcpStream> {
     let stream = TcpStream::connect(authority).await?;
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
-    set_tcp_user_timeout(&stream, GONE_AFTER.as_millis() as u32)?;
+    set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT.as_millis() as u32)?;
     Ok(stream)
 }
 
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn p5_what_is_written_goes_at_once_or_fails_soon() {
+    async fn socket_has_nodelay_and_user_timeout() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let stream = connect(&listener.local_addr().unwrap().to_string()).await.unwrap();
         assert!(stream.nodelay().unwrap());

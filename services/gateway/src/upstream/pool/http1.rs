@@ -1,9 +1,9 @@
-//! One HTTP/1 connection to an endpoint, driven by the request that uses it.
+//! An HTTP/1 upstream connection, polled by the request that uses it.
 //!
-//! hyper wants a connection to be polled for as long as something happens on it. A task of its own would do
-//! that, and be woken with every request, every answer and every piece of a body, often on another core than
-//! the request's. So the request does it itself, and one that waits for its next request is not polled at all:
-//! whether it still lives is asked when it is taken.
+//! hyper requires a connection to be polled while it is active. A dedicated task would be woken for
+//! every request, response and body frame, often on another core. The request therefore polls the
+//! connection itself. An idle connection is not polled at all, and is checked for liveness at
+//! checkout.
 
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
@@ -22,60 +22,61 @@ use tokio::task::coop::unconstrained;
 use crate::message::request_body::OutboundBody;
 use crate::upstream::pool::dial::Socket;
 
-/// Lines that the head of an answer may have.
-const LINES: usize = 1000;
+/// Maximum number of response headers on a connection with the raised limit.
+const MAX_HEADERS: usize = 1000;
 
 /// Size limit of the read and write buffers. They stay full while a client or an endpoint is not reading.
 const BUFFER_BYTES: usize = 128 * 1024;
 
-/// See the module.
-pub(crate) struct Line {
-    /// It takes answers of any number of lines.
-    pub is_wide: bool,
+/// A hyper client connection and its request sender.
+pub(crate) struct Http1Connection {
+    /// The connection accepts up to [`MAX_HEADERS`] response headers.
+    pub many_headers: bool,
     sender: SendRequest<OutboundBody>,
-    /// `None` once it has ended.
-    connection: Option<Driven>,
+    /// `None` once the connection has closed.
+    connection: Option<ConnectionFuture>,
 }
 
-type Driven = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
+type ConnectionFuture = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
-/// The next part of a body.
+/// The result of polling a response body.
 pub(crate) type NextFrame = Poll<Option<hyper::Result<Frame<Bytes>>>>;
 
-impl Line {
-    /// `is_wide`: answers may have [`LINES`], which costs memory with each of them, instead of a hundred.
-    pub(crate) async fn new(socket: TokioIo<Socket>, is_wide: bool) -> hyper::Result<Self> {
+impl Http1Connection {
+    /// Performs the handshake. `many_headers` raises hyper's limit of 100 response headers to
+    /// [`MAX_HEADERS`], which costs memory for every response.
+    pub(crate) async fn new(socket: TokioIo<Socket>, many_headers: bool) -> hyper::Result<Self> {
         let mut http = http1::Builder::new();
-        if is_wide {
-            http.max_headers(LINES);
+        if many_headers {
+            http.max_headers(MAX_HEADERS);
         } else {
             http.max_buf_size(BUFFER_BYTES);
         }
         let (sender, connection) = http.handshake(socket).await?;
-        Ok(Self { is_wide, sender, connection: Some(Box::pin(connection.with_upgrades())) })
+        Ok(Self { many_headers, sender, connection: Some(Box::pin(connection.with_upgrades())) })
     }
 
-    /// Sends a request and waits for the head of its answer. What was never written comes back with the
-    /// error.
+    /// Sends a request and waits for the response headers. A request that was never written is
+    /// returned with the error.
     pub(crate) async fn send(
         &mut self,
         request: Request<OutboundBody>,
     ) -> Result<Response<Incoming>, TrySendError<Request<OutboundBody>>> {
-        // Only the connection brings an answer, so nobody has to be woken for it: it is looked at after each
-        // of the connection's polls, whatever else this task has done before.
-        let mut answer = pin!(unconstrained(self.sender.try_send_request(request)));
+        // Only polling the connection can complete the response, so it needs no waker. It is
+        // checked after every such poll, regardless of the task's cooperative budget.
+        let mut response = pin!(unconstrained(self.sender.try_send_request(request)));
         join_burst().await;
         let connection = &mut self.connection;
         std::future::poll_fn(move |cx| {
             drive(connection, cx);
-            answer.as_mut().poll(&mut Context::from_waker(Waker::noop()))
+            response.as_mut().poll(&mut Context::from_waker(Waker::noop()))
         })
         .await
     }
 
-    /// The next part of an answer's body.
+    /// Polls the next frame of a response body.
     pub(crate) fn poll_frame(&mut self, body: &mut Incoming, cx: &mut Context<'_>) -> NextFrame {
-        // Whoever takes a piece asks for the next one, and with that for more from the connection.
+        // The caller polls again after each frame, and the connection is driven then.
         if let Poll::Ready(frame) = quietly(|| Pin::new(&mut *body).poll_frame(cx)) {
             return Poll::Ready(frame);
         }
@@ -83,7 +84,7 @@ impl Line {
         quietly(|| Pin::new(body).poll_frame(cx))
     }
 
-    /// Waits until it is somebody else's: whoever changes the protocol gets the socket.
+    /// Drives the connection until hyper releases the socket after a protocol upgrade.
     pub(crate) async fn switched(
         &mut self,
         upgrade: OnUpgrade,
@@ -96,16 +97,16 @@ impl Line {
         .await
     }
 
-    /// Whether it can take a request now. Not if its other end has closed it, nor while it still sends a
-    /// request that was answered early (F6).
+    /// Returns true if the connection can take a request. It cannot if the endpoint closed it, or
+    /// while it is still sending a request that got an early response.
     pub(crate) fn is_ready(&mut self) -> bool {
         drive(&mut self.connection, &mut Context::from_waker(Waker::noop()));
         self.connection.is_some() && self.sender.is_ready()
     }
 }
 
-fn drive(connection: &mut Option<Driven>, cx: &mut Context<'_>) {
-    // Whoever waits for an answer gets the error; it is not lost here.
+fn drive(connection: &mut Option<ConnectionFuture>, cx: &mut Context<'_>) {
+    // hyper also delivers the error to the pending request.
     if connection.as_mut().is_some_and(|driven| driven.as_mut().poll(cx).is_ready()) {
         *connection = None;
     }

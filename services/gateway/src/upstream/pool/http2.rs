@@ -1,8 +1,9 @@
-//! HTTP/2 connections to one endpoint: few, each with many requests at once.
+//! Multiplexed HTTP/2 connections to one endpoint.
 //!
-//! One connection would be enough for the protocol, but not for the machine: all its requests share one
-//! window and one task at each end. So there is another one for every hundred requests at a time, or for as
-//! many as the endpoint takes on one: what is sent beyond that it refuses, or lets wait.
+//! The protocol needs only one connection, but its streams would share one flow control window and
+//! one task at each end. The pool therefore opens another connection for every 100 concurrent
+//! streams, or earlier at the endpoint's `SETTINGS_MAX_CONCURRENT_STREAMS`, beyond which streams
+//! are refused or queued.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -18,41 +19,41 @@ use resilience::{Clock as _, SystemClock};
 use crate::message::request_body::OutboundBody;
 use crate::upstream::address::Address;
 use crate::upstream::pool::dial::Socket;
-use crate::upstream::pool::{CheckoutError, Pool, Want};
+use crate::upstream::pool::{CheckoutError, Freshness, Pool};
 
-/// Requests on one connection before there is another, unless the endpoint takes fewer.
-const STREAMS: usize = 100;
-/// Connections to one endpoint; with more requests they share these.
-pub(crate) const CONNECTIONS: usize = 16;
-/// How often it is looked whether a new connection can be used.
-const LOOK_EVERY: Duration = Duration::from_millis(1);
-/// An endpoint that does not answer a ping for so long is gone.
-const PING_EVERY: Duration = Duration::from_secs(20);
+/// Streams per connection before another is opened, unless the endpoint allows fewer.
+const MAX_STREAMS: usize = 100;
+/// Maximum number of connections to one endpoint. Further streams share them.
+pub(crate) const MAX_CONNECTIONS: usize = 16;
+/// Poll interval while waiting for the endpoint's `SETTINGS` frame.
+const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Interval between keepalive pings, which detect a dead connection.
+const PING_INTERVAL: Duration = Duration::from_secs(20);
 
 #[derive(Default)]
-pub(crate) struct Streams {
-    connections: Mutex<Vec<Shared>>,
-    /// Held while one connects: who comes meanwhile waits for that connection.
+pub(crate) struct Http2Pool {
+    connections: Mutex<Vec<SharedConnection>>,
+    /// Held while connecting, so that concurrent requests wait for the same new connection.
     connecting: tokio::sync::Mutex<()>,
 }
 
-struct Shared {
+struct SharedConnection {
     sender: SendRequest<OutboundBody>,
-    /// Requests that are on their way.
+    /// Number of active streams.
     requests: Arc<AtomicUsize>,
-    /// So many may be.
-    room: usize,
-    born: Instant,
-    retires: Instant,
-    used: Instant,
+    /// Number of streams at which the connection counts as full.
+    max_streams: usize,
+    opened_at: Instant,
+    expires_at: Instant,
+    last_used: Instant,
 }
 
-/// One request's part of a connection.
+/// One request's stream on a shared connection.
 pub(crate) struct Stream {
     pub sender: SendRequest<OutboundBody>,
     requests: Arc<AtomicUsize>,
-    /// When its connection was made.
-    pub born: Instant,
+    /// The time at which the connection was opened.
+    pub opened_at: Instant,
 }
 
 impl Drop for Stream {
@@ -61,113 +62,120 @@ impl Drop for Stream {
     }
 }
 
-impl Shared {
+impl SharedConnection {
     async fn connect(pool: &Pool) -> Result<Self, CheckoutError> {
         let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
             .timer(TokioTimer::new())
-            .keep_alive_interval(PING_EVERY)
-            // Until the endpoint says how many it takes.
+            .keep_alive_interval(PING_INTERVAL)
+            // Zero marks that the endpoint's `SETTINGS` have not arrived.
             .initial_max_send_streams(0)
             .handshake(pool.dial().await?)
             .await
             .map_err(CheckoutError::Handshake)?;
-        let room = pool.in_time(room(&mut connection)).await?;
+        let max_streams = pool.with_connect_timeout(stream_limit(&mut connection)).await?;
         pool.drive(connection);
         let now = SystemClock.now();
-        let retires = pool.retires(now);
-        Ok(Self { sender, requests: Arc::default(), room, born: now, retires, used: now })
+        let expires_at = pool.expiry(now);
+        Ok(Self {
+            sender,
+            requests: Arc::default(),
+            max_streams,
+            opened_at: now,
+            expires_at,
+            last_used: now,
+        })
     }
 
     fn stream(&mut self, now: Instant) -> Stream {
-        self.used = now;
+        self.last_used = now;
         self.requests.fetch_add(1, Relaxed);
         let requests = Arc::clone(&self.requests);
-        Stream { sender: self.sender.clone(), requests, born: self.born }
+        Stream { sender: self.sender.clone(), requests, opened_at: self.opened_at }
     }
 }
 
 type Connection = http2::Connection<TokioIo<Socket>, OutboundBody, TokioExecutor>;
 
-/// How many requests an endpoint takes at once. That is the first thing it says, but hyper does not tell when
-/// it has.
-async fn room(connection: &mut Connection) -> Result<usize, CheckoutError> {
+/// Waits for the endpoint's concurrent stream limit. It is in the first frame, but hyper offers no
+/// notification, so this polls.
+async fn stream_limit(connection: &mut Connection) -> Result<usize, CheckoutError> {
     loop {
         match connection.current_max_send_streams() {
             0 => tokio::select! {
                 _ = &mut *connection => return Err(CheckoutError::NotHttp2),
-                () = tokio::time::sleep(LOOK_EVERY) => (),
+                () = tokio::time::sleep(SETTINGS_POLL_INTERVAL) => (),
             },
-            room => return Ok(room.min(STREAMS)),
+            max_streams => return Ok(max_streams.min(MAX_STREAMS)),
         }
     }
 }
 
-impl Streams {
-    /// A place on the connection with the fewest requests, or on a new one. Whether it is an old one.
+impl Http2Pool {
+    /// Returns a stream on the least busy connection or on a new one, and true if the connection is
+    /// reused.
     pub(crate) async fn checkout(
         &self,
-        want: Want,
+        freshness: Freshness,
         now: Instant,
         pool: &Pool,
     ) -> Result<(Stream, bool), CheckoutError> {
-        if let Some(stream) = self.least_busy(want, now) {
+        if let Some(stream) = self.least_busy(freshness, now) {
             return Ok((stream, true));
         }
-        let _turn = self.connecting.lock().await;
-        if let Some(stream) = self.least_busy(want, now) {
+        let _connecting = self.connecting.lock().await;
+        if let Some(stream) = self.least_busy(freshness, now) {
             return Ok((stream, true));
         }
-        let mut shared = Shared::connect(pool).await?;
+        let mut shared = SharedConnection::connect(pool).await?;
         let stream = shared.stream(now);
         self.lock().push(shared);
         Ok((stream, false))
     }
 
-    /// Opens a connection for later.
+    /// Opens a connection in advance.
     pub(crate) async fn open(&self, pool: &Pool) -> Result<(), CheckoutError> {
-        let _turn = self.connecting.lock().await;
-        let shared = Shared::connect(pool).await?;
+        let _connecting = self.connecting.lock().await;
+        let shared = SharedConnection::connect(pool).await?;
         self.lock().push(shared);
         Ok(())
     }
 
-    /// Closes connections that nobody has used for a while, and those that are too old, once their last
-    /// request has ended.
+    /// Drops closed connections, and idle ones that have expired or exceeded the idle timeout.
     pub(crate) fn sweep(&self, now: Instant, idle_timeout: Duration) {
         self.lock().retain(|shared| {
             let is_idle = shared.requests.load(Relaxed) == 0;
-            let is_old =
-                shared.retires <= now || now.saturating_duration_since(shared.used) >= idle_timeout;
+            let is_old = now >= shared.expires_at
+                || now.saturating_duration_since(shared.last_used) >= idle_timeout;
             !(shared.sender.is_closed() || is_idle && is_old)
         });
     }
 
-    /// Closes every connection, once its last request has ended.
+    /// Drops all connections. Each closes when its last stream ends.
     pub(crate) fn clear(&self) {
         self.lock().clear();
     }
 
-    fn least_busy(&self, want: Want, now: Instant) -> Option<Stream> {
+    fn least_busy(&self, freshness: Freshness, now: Instant) -> Option<Stream> {
         let mut connections = self.lock();
         connections.retain(|shared| !shared.sender.is_closed());
-        let is_full = connections.len() >= CONNECTIONS;
-        let will_do = |shared: &&mut Shared| match want {
-            Want::Any => now < shared.retires,
-            Want::MadeAfter(then) => then < shared.born,
+        let is_full = connections.len() >= MAX_CONNECTIONS;
+        let is_usable = |shared: &&mut SharedConnection| match freshness {
+            Freshness::Any => now < shared.expires_at,
+            Freshness::OpenedAfter(time) => shared.opened_at > time,
         };
-        let young = connections.iter_mut().filter(will_do);
-        let least = young.min_by_key(|shared| shared.requests.load(Relaxed))?;
-        let has_room = is_full || least.requests.load(Relaxed) < least.room;
-        has_room.then(|| least.stream(now))
+        let usable = connections.iter_mut().filter(is_usable);
+        let least = usable.min_by_key(|shared| shared.requests.load(Relaxed))?;
+        let has_capacity = is_full || least.requests.load(Relaxed) < least.max_streams;
+        has_capacity.then(|| least.stream(now))
     }
 
-    fn lock(&self) -> MutexGuard<'_, Vec<Shared>> {
+    fn lock(&self) -> MutexGuard<'_, Vec<SharedConnection>> {
         self.connections.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// A request to `address` as HTTP/2 has it: the host is part of its target.
-pub(crate) fn addressed(
+/// Converts a request to HTTP/2 form, with the scheme and authority in the URI.
+pub(crate) fn to_http2(
     mut request: Request<OutboundBody>,
     address: &Address,
 ) -> Request<OutboundBody> {

@@ -1,12 +1,11 @@
-//! Connections to one endpoint.
+//! The connection pool of one endpoint.
 //!
-//! With HTTP/1.1 one request at a time on each ([`crate::upstream::pool::http1`]). A connection is lent to one request and comes
-//! back when its response has been read to the end; whatever else happens to it closes it. With HTTP/2 many
-//! share one ([`crate::upstream::pool::http2`]). The number of requests at once is bounded, and so is the number of
-//! those that wait.
+//! An [`http1`] connection carries one request at a time. It returns to the pool after its response
+//! has been read to the end, and is closed in every other case. [`http2`] connections are
+//! multiplexed. The numbers of active and of pending requests are both limited.
 
 pub(crate) mod dial;
-pub(crate) mod http1;
+mod http1;
 pub(crate) mod http2;
 
 use std::io;
@@ -28,34 +27,34 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use self::dial::{Dialer, Socket};
+use self::http1::{Http1Connection, NextFrame};
+use self::http2::{Http2Pool, Stream};
 use crate::message::request_body::OutboundBody;
-use crate::upstream::pool::dial::{Dialer, Socket};
-use crate::upstream::pool::http1::{Line, NextFrame};
-use crate::upstream::pool::http2::{Stream, Streams};
 
-/// How many connections, and for how long.
+/// The limits and timeouts of a pool.
 #[derive(Clone, Debug)]
 pub(crate) struct PoolConfig {
     pub max_connections: usize,
     pub max_idle: usize,
-    /// So many are kept open, in use or not.
+    /// Number of connections that are kept open, in use or not.
     pub min_open: usize,
     pub max_waiting: usize,
     pub wait: Duration,
     pub idle_timeout: Duration,
-    /// A connection this old carries no further request: a name may mean another address by now.
+    /// An older connection is not reused, so that DNS changes take effect.
     pub max_age: Duration,
     pub connect_timeout: Duration,
 }
 
-/// Where the pool's tasks run and when they end.
+/// The tracker and the shutdown signal for background tasks.
 #[derive(Clone)]
 pub(crate) struct Tasks {
     pub tracker: TaskTracker,
     pub stop: CancellationToken,
 }
 
-/// Why there is no connection. Nothing was sent.
+/// The reason why no connection is available. The request was not sent.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CheckoutError {
     #[error("connection pool exhausted: {max} connections in use, {waiting} requests waiting")]
@@ -82,26 +81,26 @@ struct Inner {
     dialer: Dialer,
     config: PoolConfig,
     tasks: Tasks,
-    lent: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     waiting: AtomicUsize,
     open: Arc<AtomicUsize>,
-    /// The endpoint has given an answer with more lines than usual.
-    is_wide: AtomicBool,
-    /// Connections are being opened in advance.
+    /// The endpoint has exceeded hyper's default limit on response headers.
+    many_headers: AtomicBool,
+    /// A task is preconnecting.
     warming: AtomicBool,
     /// Most recently used last.
-    idle: Mutex<Vec<Idle>>,
-    /// The connections, if the endpoint speaks HTTP/2.
-    streams: Option<Streams>,
+    idle: Mutex<Vec<IdleConnection>>,
+    /// Set if the endpoint uses HTTP/2.
+    http2_pool: Option<Http2Pool>,
 }
 
-struct Idle {
-    line: Open,
-    retires: Instant,
+struct IdleConnection {
+    open: OpenConnection,
+    expires_at: Instant,
     since: Instant,
 }
 
-/// What a pool is doing, for display.
+/// Pool statistics for `/v1/upstreams`.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct PoolStats {
     pub open: usize,
@@ -110,87 +109,89 @@ pub(crate) struct PoolStats {
     pub waiting: usize,
 }
 
-/// Which connections will do.
+/// The connections that a checkout may return.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Want {
+pub(crate) enum Freshness {
     Any,
-    /// Made after this: an older one has just turned out to be dead, and others may be as well.
-    MadeAfter(Instant),
+    /// Only a connection opened after this time. An older one was just found dead, so others may be
+    /// too.
+    OpenedAfter(Instant),
 }
 
-/// A connection that counts as open.
-struct Open {
-    line: Line,
+/// An HTTP/1 connection that is counted in [`PoolStats::open`].
+struct OpenConnection {
+    connection: Http1Connection,
     _open: OpenGuard,
 }
 
-/// What carries a request.
-enum Carrier {
-    Http1(Open),
+/// The HTTP/1 connection or HTTP/2 stream that carries a request.
+enum Transport {
+    Http1(OpenConnection),
     Http2(Stream),
 }
 
-/// A connection on loan. Dropped, it is closed; see [`Connection::give_back`].
+/// A checked-out connection. Dropping it closes it; [`Connection::release`] returns it to the pool.
 pub(crate) struct Connection {
-    carrier: Carrier,
-    /// It has carried a request before, so its other end may have closed it meanwhile.
+    transport: Transport,
+    /// The connection has been used before, so the endpoint may have closed it in the meantime.
     pub reused: bool,
-    retires: Instant,
+    expires_at: Instant,
     pool: Pool,
-    _lent: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Pool {
     pub(crate) fn new(dialer: Dialer, config: PoolConfig, tasks: Tasks) -> Self {
-        let lent = Arc::new(Semaphore::new(config.max_connections));
+        let permits = Arc::new(Semaphore::new(config.max_connections));
         let inner = Inner {
-            streams: (dialer.protocol == Protocol::Http2).then(Streams::default),
+            http2_pool: (dialer.protocol == Protocol::Http2).then(Http2Pool::default),
             dialer,
             config,
             tasks,
-            lent,
+            permits,
             waiting: AtomicUsize::new(0),
             open: Arc::new(AtomicUsize::new(0)),
-            is_wide: AtomicBool::new(false),
+            many_headers: AtomicBool::new(false),
             warming: AtomicBool::new(false),
             idle: Mutex::new(Vec::new()),
         };
         Self { inner: Arc::new(inner) }
     }
 
-    /// Lends a connection: the one used last if it is still good, else a new one.
+    /// Returns the most recently used live connection, or opens a new one.
     pub(crate) async fn checkout(
         &self,
-        want: Want,
+        freshness: Freshness,
         now: Instant,
     ) -> Result<Connection, CheckoutError> {
-        // In boxes: what waits is large, and most requests find a connection at once.
-        let lent = match Arc::clone(&self.inner.lent).try_acquire_owned() {
-            Ok(lent) => lent,
-            Err(_) => Box::pin(self.permit()).await?,
+        // The slow paths are boxed: their futures are large, and most requests find an idle
+        // connection.
+        let permit = match Arc::clone(&self.inner.permits).try_acquire_owned() {
+            Ok(permit) => permit,
+            Err(_) => Box::pin(self.wait_for_permit()).await?,
         };
-        if let Some(streams) = &self.inner.streams {
-            let (stream, reused) = Box::pin(streams.checkout(want, now, self)).await?;
-            let carrier = Carrier::Http2(stream);
+        if let Some(http2_pool) = &self.inner.http2_pool {
+            let (stream, reused) = Box::pin(http2_pool.checkout(freshness, now, self)).await?;
+            let transport = Transport::Http2(stream);
             let pool = self.clone();
-            return Ok(Connection { carrier, reused, retires: now, pool, _lent: lent });
+            return Ok(Connection { transport, reused, expires_at: now, pool, _permit: permit });
         }
-        let used = match want {
-            Want::Any => self.take_idle(now),
-            Want::MadeAfter(_) => None,
+        let pooled = match freshness {
+            Freshness::Any => self.take_idle(now),
+            Freshness::OpenedAfter(_) => None,
         };
-        let reused = used.is_some();
-        let (line, retires) = match used {
-            Some(used) => (used.line, used.retires),
-            None => (Box::pin(self.connect()).await?, self.retires(now)),
+        let reused = pooled.is_some();
+        let (open, expires_at) = match pooled {
+            Some(pooled) => (pooled.open, pooled.expires_at),
+            None => (Box::pin(self.connect()).await?, self.expiry(now)),
         };
-        let carrier = Carrier::Http1(line);
-        Ok(Connection { carrier, reused, retires, pool: self.clone(), _lent: lent })
+        let transport = Transport::Http1(open);
+        Ok(Connection { transport, reused, expires_at, pool: self.clone(), _permit: permit })
     }
 
     /// Returns true if a request has to wait for a connection because of `max_connections`.
     pub(crate) fn is_exhausted(&self) -> bool {
-        self.inner.lent.available_permits() == 0
+        self.inner.permits.available_permits() == 0
     }
 
     pub(crate) fn stats(&self) -> PoolStats {
@@ -202,22 +203,22 @@ impl Pool {
         }
     }
 
-    /// Closes connections that have not been used for too long, or that the other end closed.
+    /// Closes connections that exceeded the idle timeout, and drops those that the endpoint closed.
     pub(crate) fn sweep(&self, now: Instant) {
         let timeout = self.inner.config.idle_timeout;
-        if let Some(streams) = &self.inner.streams {
-            streams.sweep(now, timeout);
+        if let Some(http2_pool) = &self.inner.http2_pool {
+            http2_pool.sweep(now, timeout);
         }
         self.idle().retain_mut(|idle| {
-            now.saturating_duration_since(idle.since) < timeout && idle.line.line.is_ready()
+            now.saturating_duration_since(idle.since) < timeout && idle.open.connection.is_ready()
         });
     }
 
-    /// Opens connections in advance, so that the next requests find them.
+    /// Preconnects in the background until `min_open` connections are open.
     pub(crate) fn warm(&self) {
-        let most = if self.inner.streams.is_some() { http2::CONNECTIONS } else { usize::MAX };
-        let wanted = self.inner.config.min_open.min(most);
-        let missing = wanted.saturating_sub(self.inner.open.load(Relaxed));
+        let max = if self.inner.http2_pool.is_some() { http2::MAX_CONNECTIONS } else { usize::MAX };
+        let target = self.inner.config.min_open.min(max);
+        let missing = target.saturating_sub(self.inner.open.load(Relaxed));
         if missing == 0 || self.inner.warming.swap(true, Relaxed) {
             return;
         }
@@ -225,7 +226,7 @@ impl Pool {
         self.inner.tasks.tracker.spawn(async move {
             let connecting = async {
                 for _ in 0..missing {
-                    // Whether the endpoint can be reached is for requests and checks to find out.
+                    // Requests and health checks report an unreachable endpoint.
                     if pool.open_one().await.is_err() {
                         return;
                     }
@@ -237,77 +238,77 @@ impl Pool {
     }
 
     async fn open_one(&self) -> Result<(), CheckoutError> {
-        if let Some(streams) = &self.inner.streams {
-            return streams.open(self).await;
+        if let Some(http2_pool) = &self.inner.http2_pool {
+            return http2_pool.open(self).await;
         }
-        let line = self.connect().await?;
+        let open = self.connect().await?;
         let now = SystemClock.now();
-        self.put_idle(Idle { line, retires: self.retires(now), since: now });
+        self.put_idle(IdleConnection { open, expires_at: self.expiry(now), since: now });
         Ok(())
     }
 
     /// Closes every connection that is not in use.
     pub(crate) fn clear(&self) {
         self.idle().clear();
-        if let Some(streams) = &self.inner.streams {
-            streams.clear();
+        if let Some(http2_pool) = &self.inner.http2_pool {
+            http2_pool.clear();
         }
     }
 
-    /// Waits for one of the connections that are all in use.
-    async fn permit(&self) -> Result<OwnedSemaphorePermit, CheckoutError> {
+    /// Waits for a permit when `max_connections` is reached.
+    async fn wait_for_permit(&self) -> Result<OwnedSemaphorePermit, CheckoutError> {
         let inner = &self.inner;
-        let waiting = Waiting::begin(&inner.waiting);
+        let waiting = PendingGuard::new(&inner.waiting);
         let busy =
             CheckoutError::Busy { max: inner.config.max_connections, waiting: waiting.before };
         if waiting.before >= inner.config.max_waiting {
             return Err(busy);
         }
-        let acquired = Arc::clone(&inner.lent).acquire_owned();
+        let acquired = Arc::clone(&inner.permits).acquire_owned();
         match tokio::time::timeout(inner.config.wait, acquired).await {
             Ok(permit) => Ok(permit.expect("the semaphore is never closed")),
             Err(_) => Err(busy),
         }
     }
 
-    fn take_idle(&self, now: Instant) -> Option<Idle> {
+    fn take_idle(&self, now: Instant) -> Option<IdleConnection> {
         let mut idle = self.idle();
         let timeout = self.inner.config.idle_timeout;
         while let Some(last) = idle.last() {
             if now.saturating_duration_since(last.since) >= timeout {
-                // The rest has been idle for even longer.
+                // The remaining connections have been idle for even longer.
                 idle.clear();
                 return None;
             }
-            let mut used = idle.pop()?;
-            if now < used.retires && used.line.line.is_ready() {
-                return Some(used);
+            let mut pooled = idle.pop()?;
+            if now < pooled.expires_at && pooled.open.connection.is_ready() {
+                return Some(pooled);
             }
         }
         None
     }
 
-    /// When a connection made now carries its last request. Spread, so that connections made
-    /// together do not end together.
-    pub(crate) fn retires(&self, now: Instant) -> Instant {
-        let spread = 0.8 + 0.4 * (system_random() % 1000) as f64 / 1000.0;
-        now + self.inner.config.max_age.mul_f64(spread)
+    /// Returns the expiry time for a new connection. Jitter prevents connections that were opened
+    /// together from expiring together.
+    pub(crate) fn expiry(&self, now: Instant) -> Instant {
+        let jitter = 0.8 + 0.4 * (system_random() % 1000) as f64 / 1000.0;
+        now + self.inner.config.max_age.mul_f64(jitter)
     }
 
-    async fn connect(&self) -> Result<Open, CheckoutError> {
-        let is_wide = self.inner.is_wide.load(Relaxed);
-        let line = Line::new(self.dial().await?, is_wide).await;
-        let line = line.map_err(CheckoutError::Handshake)?;
-        Ok(Open { line, _open: OpenGuard::begin(Arc::clone(&self.inner.open)) })
+    async fn connect(&self) -> Result<OpenConnection, CheckoutError> {
+        let many_headers = self.inner.many_headers.load(Relaxed);
+        let connection = Http1Connection::new(self.dial().await?, many_headers).await;
+        let connection = connection.map_err(CheckoutError::Handshake)?;
+        Ok(OpenConnection { connection, _open: OpenGuard::new(Arc::clone(&self.inner.open)) })
     }
 
-    /// A new connection to the endpoint, on which nothing was said yet.
+    /// Opens a socket to the endpoint.
     pub(crate) async fn dial(&self) -> Result<TokioIo<Socket>, CheckoutError> {
-        self.in_time(self.inner.dialer.dial()).await.map(TokioIo::new)
+        self.with_connect_timeout(self.inner.dialer.dial()).await.map(TokioIo::new)
     }
 
-    /// Gives up what takes longer than connecting may.
-    pub(crate) async fn in_time<T>(
+    /// Runs `step` under the connect timeout.
+    pub(crate) async fn with_connect_timeout<T>(
         &self,
         step: impl Future<Output = Result<T, CheckoutError>>,
     ) -> Result<T, CheckoutError> {
@@ -316,125 +317,127 @@ impl Pool {
         done.unwrap_or(Err(CheckoutError::ConnectTimeout(limit)))
     }
 
-    /// Lets a connection that many requests share live until it ends or the gateway does.
+    /// Spawns a task that drives an HTTP/2 connection until it closes or the gateway stops.
     pub(crate) fn drive<E>(
         &self,
         connection: impl Future<Output = Result<(), E>> + Send + 'static,
     ) {
-        let open = OpenGuard::begin(Arc::clone(&self.inner.open));
+        let open = OpenGuard::new(Arc::clone(&self.inner.open));
         let stop = self.inner.tasks.stop.clone();
         self.inner.tasks.tracker.spawn(async move {
             let _open = open;
             tokio::select! {
-                // Whoever waits for the response gets the error; it is not lost here.
+                // hyper also delivers the error to the pending requests.
                 _ = connection => (),
                 () = stop.cancelled() => (),
             }
         });
     }
 
-    fn put_idle(&self, used: Idle) {
+    fn put_idle(&self, pooled: IdleConnection) {
         let mut idle = self.idle();
         if idle.len() < self.inner.config.max_idle && !self.inner.tasks.stop.is_cancelled() {
-            idle.push(used);
+            idle.push(pooled);
         }
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<Idle>> {
-        // A panic cannot leave a half-changed list behind.
+    fn idle(&self) -> MutexGuard<'_, Vec<IdleConnection>> {
+        // Poisoning is harmless: a panic cannot leave the list inconsistent.
         self.inner.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl Connection {
-    /// Sends a request. What was never written comes back with the error.
+    /// Sends a request. A request that was never written is returned with the error.
     pub(crate) async fn send(
         &mut self,
         request: Request<OutboundBody>,
     ) -> Result<Response<Incoming>, TrySendError<Request<OutboundBody>>> {
-        match &mut self.carrier {
-            Carrier::Http1(open) => open.line.send(request).await,
-            Carrier::Http2(stream) => stream.sender.try_send_request(request).await,
+        match &mut self.transport {
+            Transport::Http1(open) => open.connection.send(request).await,
+            Transport::Http2(stream) => stream.sender.try_send_request(request).await,
         }
     }
 
-    /// The next part of the body of the answer that has come on it.
+    /// Polls the next frame of the response body.
     pub(crate) fn poll_frame(&mut self, body: &mut Incoming, cx: &mut Context<'_>) -> NextFrame {
-        match &mut self.carrier {
-            Carrier::Http1(open) => open.line.poll_frame(body, cx),
-            Carrier::Http2(_) => Pin::new(body).poll_frame(cx),
+        match &mut self.transport {
+            Transport::Http1(open) => open.connection.poll_frame(body, cx),
+            Transport::Http2(_) => Pin::new(body).poll_frame(cx),
         }
     }
 
-    /// The socket, after an answer that changes the protocol.
+    /// Returns the socket after a 101 response.
     pub(crate) async fn switched(&mut self, upgrade: OnUpgrade) -> hyper::Result<Upgraded> {
-        match &mut self.carrier {
-            Carrier::Http1(open) => open.line.switched(upgrade).await,
-            Carrier::Http2(_) => upgrade.await,
+        match &mut self.transport {
+            Transport::Http1(open) => open.connection.switched(upgrade).await,
+            Transport::Http2(_) => upgrade.await,
         }
     }
 
-    /// An answer on it had too many lines: the next connections read more. Whether one of them may help.
-    pub(crate) fn widen(&self) -> bool {
-        let is_narrow = matches!(&self.carrier, Carrier::Http1(open) if !open.line.is_wide);
-        if is_narrow && !self.pool.inner.is_wide.swap(true, Relaxed) {
+    /// Raises the response header limit for the pool's future connections. Returns true if this
+    /// connection had the lower limit, so a new one may succeed.
+    pub(crate) fn raise_header_limit(&self) -> bool {
+        let has_default_limit =
+            matches!(&self.transport, Transport::Http1(open) if !open.connection.many_headers);
+        if has_default_limit && !self.pool.inner.many_headers.swap(true, Relaxed) {
             self.pool.idle().clear();
         }
-        is_narrow
+        has_default_limit
     }
 
-    /// What will do in its place, once it has turned out to be dead.
-    pub(crate) fn successor(&self) -> Want {
-        Want::MadeAfter(match &self.carrier {
-            Carrier::Http1(_) => SystemClock.now(),
-            Carrier::Http2(stream) => stream.born,
+    /// Returns the requirement for a replacement after this connection was found dead.
+    pub(crate) fn replacement(&self) -> Freshness {
+        Freshness::OpenedAfter(match &self.transport {
+            Transport::Http1(_) => SystemClock.now(),
+            Transport::Http2(stream) => stream.opened_at,
         })
     }
 
     pub(crate) const fn is_http2(&self) -> bool {
-        matches!(self.carrier, Carrier::Http2(_))
+        matches!(self.transport, Transport::Http2(_))
     }
 
-    /// Where work that outlives the request runs.
+    /// Returns the tracker for work that outlives the request.
     pub(crate) fn tasks(&self) -> Tasks {
         self.pool.inner.tasks.clone()
     }
 
-    /// Returns the connection for the next request, if it is ready for one.
-    pub(crate) fn give_back(self, now: Instant) {
-        let Self { carrier, retires, pool, .. } = self;
-        // A stream ends by itself; its connection was never away.
-        let Carrier::Http1(mut line) = carrier else { return };
-        let will_do = line.line.is_wide || !pool.inner.is_wide.load(Relaxed);
-        if will_do && line.line.is_ready() {
-            pool.put_idle(Idle { line, retires, since: now });
+    /// Returns the connection to the pool, if it can take another request.
+    pub(crate) fn release(self, now: Instant) {
+        let Self { transport, expires_at, pool, .. } = self;
+        // An HTTP/2 connection never leaves the pool.
+        let Transport::Http1(mut open) = transport else { return };
+        let is_usable = open.connection.many_headers || !pool.inner.many_headers.load(Relaxed);
+        if is_usable && open.connection.is_ready() {
+            pool.put_idle(IdleConnection { open, expires_at, since: now });
         }
     }
 }
 
-/// Counts a waiting request for as long as it waits, also when it is cancelled.
-struct Waiting<'a> {
+/// Counts a pending request until it is dropped, which covers cancellation.
+struct PendingGuard<'a> {
     counter: &'a AtomicUsize,
     before: usize,
 }
 
-impl<'a> Waiting<'a> {
-    fn begin(counter: &'a AtomicUsize) -> Self {
+impl<'a> PendingGuard<'a> {
+    fn new(counter: &'a AtomicUsize) -> Self {
         Self { before: counter.fetch_add(1, Relaxed), counter }
     }
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for PendingGuard<'_> {
     fn drop(&mut self) {
         self.counter.fetch_sub(1, Relaxed);
     }
 }
 
-/// Counts an open connection for as long as it is one.
+/// Counts an open connection until it is dropped.
 struct OpenGuard(Arc<AtomicUsize>);
 
 impl OpenGuard {
-    fn begin(counter: Arc<AtomicUsize>) -> Self {
+    fn new(counter: Arc<AtomicUsize>) -> Self {
         counter.fetch_add(1, Relaxed);
         Self(counter)
     }

@@ -1,0 +1,121 @@
+//! Converts a routed downstream request into an upstream request and sends it.
+
+use std::sync::Mutex;
+
+use chassis::bounds::is_grpc;
+use chassis::deadline::Deadline;
+use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Response, Uri, Version};
+use hyper::upgrade::OnUpgrade;
+use resilience::retry::Repeat;
+
+use super::prefix::X_FORWARDED_PREFIX;
+use crate::call::{CallError, Upgrade};
+use crate::gateway::{Gateway, OutboundRequest};
+use crate::message::body::BoxBody;
+use crate::message::headers::{Downstream, to_upstream, upgrade_of};
+use crate::message::request_body::RequestBody;
+use crate::message::rewrite::HeaderMutations;
+use crate::message::target::Target;
+use crate::message::trusted_proxies::peer;
+use crate::routing::table::Policy;
+
+/// The destination and policy with which a request is forwarded.
+pub(super) struct Forwarding<'a> {
+    pub upstream: &'a str,
+    /// The path and query to send upstream.
+    pub upstream_target: PathAndQuery,
+    pub policy: Policy,
+    /// The route sets `timeout_ms`.
+    pub has_route_timeout: bool,
+    pub is_long_poll: bool,
+    /// The value of `X-Forwarded-Prefix`, if the gateway removed a prefix from the path.
+    pub prefix: Option<HeaderValue>,
+    /// The route's changes to the request headers.
+    pub changes: Option<&'a HeaderMutations>,
+    pub host: Option<HeaderValue>,
+    pub mirror: Option<String>,
+}
+
+impl<'a> Forwarding<'a> {
+    pub(super) fn to(upstream: &'a str, upstream_target: PathAndQuery, policy: Policy) -> Self {
+        Self {
+            upstream,
+            upstream_target,
+            policy,
+            has_route_timeout: false,
+            is_long_poll: false,
+            prefix: None,
+            changes: None,
+            host: None,
+            mirror: None,
+        }
+    }
+}
+
+/// Sanitizes the request headers and sends the request upstream.
+pub(super) fn send<'a>(
+    gateway: &'a Gateway,
+    mut head: Box<Parts>,
+    body: RequestBody,
+    target: Target,
+    forwarding: Forwarding<'_>,
+) -> impl Future<Output = Result<Response<BoxBody>, CallError>> + use<'a> {
+    let deadline = head.extensions.get::<Deadline>().map(|deadline| deadline.0);
+    let upgrade = take_upgrade(&mut head);
+    let client = Downstream {
+        address: peer(&head),
+        host: target.authority.clone(),
+        is_secure: chassis::is_secure(&head.extensions),
+        is_proxy: gateway.shared.proxies.is_peer_trusted(&head),
+    };
+    let repeat = Repeat::of(&head.method, &head.headers);
+    let is_untimed_grpc =
+        head.version == Version::HTTP_2 && !forwarding.has_route_timeout && is_grpc(&head.headers);
+    to_upstream(&mut head.headers, &client, &gateway.shared.pseudonym, head.version);
+    if chassis::field(&head.headers, api::headers::TRACESTATE).is_some() {
+        // Drops a `tracestate` that is invalid or belongs to an invalid `traceparent`.
+        telemetry::trace::inject(&mut head.headers);
+    }
+    // The upstream must see the host that the route was matched on, unless the route rewrites it.
+    match forwarding.host.or(target.authority) {
+        Some(host) => drop(head.headers.insert(HOST, host)),
+        None => drop(head.headers.remove(HOST)),
+    }
+    if let Some(prefix) = forwarding.prefix {
+        head.headers.insert(X_FORWARDED_PREFIX, prefix);
+    }
+    if let Some(changes) = forwarding.changes {
+        changes.apply(&mut head.headers);
+    }
+    head.uri = Uri::from(forwarding.upstream_target);
+    head.version = Version::HTTP_11;
+    let outbound = OutboundRequest {
+        upstream: forwarding.upstream.to_owned(),
+        head,
+        body,
+        policy: forwarding.policy,
+        has_route_timeout: forwarding.has_route_timeout,
+        deadline,
+        repeat,
+        upgrade,
+        is_long_poll: forwarding.is_long_poll,
+        is_untimed_grpc,
+        mirror: forwarding.mirror,
+    };
+    gateway.send(outbound)
+}
+
+/// Takes the upgrade of an HTTP/1.1 request. HTTP/2's extended CONNECT is not supported.
+fn take_upgrade(head: &mut Parts) -> Option<Upgrade> {
+    let protocol = upgrade_of(&head.headers).filter(|_| head.version == Version::HTTP_11)?;
+    // A body would be read as part of the tunnel.
+    let has_length = head.headers.get(CONTENT_LENGTH).is_some_and(|length| length != "0");
+    if has_length || head.headers.contains_key(TRANSFER_ENCODING) {
+        return None;
+    }
+    let client = head.extensions.remove::<OnUpgrade>()?;
+    Some(Upgrade { protocol, client: Mutex::new(Some(client)) })
+}

@@ -1,0 +1,85 @@
+//! Static endpoints: those listed in the configuration, the routes file or a route.
+
+use api::gateway::{BreakerSpec, EndpointSource, Protocol, RouteSpec};
+use client::etcd::ClusterIdentity;
+use serde::{Deserialize, Serialize};
+
+use super::address::{Address, Addresses, InvalidEndpoint, parse_dns_name, parse_url};
+use super::{EndpointKey, EndpointMetadata};
+
+/// The static endpoints of one service.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Endpoints {
+    /// URLs of the form `http://host:port` or `https://host:port`.
+    pub endpoints: Vec<String>,
+    /// DNS name, as `host:port` or `https://host:port`. Every address that it resolves to is an
+    /// endpoint. Empty: no name.
+    pub dns: String,
+    /// Upstream protocol: `http1`, or `http2` for gRPC.
+    pub protocol: Protocol,
+    /// Path for active health checks, such as `/healthz`. Empty: no checks.
+    pub health_path: String,
+}
+
+/// The validated static endpoints of an upstream.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct StaticEndpoints {
+    pub addresses: Vec<Address>,
+    /// A DNS name whose addresses are additional endpoints.
+    pub name: Option<Address>,
+    pub protocol: Protocol,
+    pub health_path: Option<String>,
+    pub breaker: BreakerSpec,
+}
+
+impl StaticEndpoints {
+    /// Validates the configured endpoints and health check path.
+    pub(crate) fn parse(config: &Endpoints) -> Result<Self, InvalidEndpoint> {
+        let addresses =
+            config.endpoints.iter().map(|url| parse_url(url)).collect::<Result<_, _>>()?;
+        let health_path = Some(config.health_path.clone()).filter(|path| !path.is_empty());
+        if health_path.as_ref().is_some_and(|path| !path.starts_with('/')) {
+            return Err(InvalidEndpoint::HealthPath);
+        }
+        let name = Some(config.dns.as_str()).filter(|name| !name.is_empty());
+        let name = name.map(parse_dns_name).transpose()?;
+        let (protocol, breaker) = (config.protocol, BreakerSpec::default());
+        Ok(Self { addresses, name, protocol, health_path, breaker })
+    }
+
+    /// Returns the endpoints of a route that defines its own.
+    pub(crate) fn of_route(spec: &RouteSpec) -> Option<Self> {
+        if spec.endpoints.is_empty() && spec.dns.is_none() {
+            return None;
+        }
+        let addresses = spec.endpoints.iter().filter_map(|url| parse_url(url).ok()).collect();
+        let name = spec.dns.as_deref().and_then(|name| parse_dns_name(name).ok());
+        let (protocol, health_path) = (spec.protocol, spec.health_path.clone());
+        let breaker = spec.policy.breaker.unwrap_or_default();
+        Some(Self { addresses, name, protocol, health_path, breaker })
+    }
+
+    /// Returns the listed endpoints, followed by the addresses of the DNS name.
+    pub(crate) fn endpoints(&self, resolved: &Addresses) -> Vec<(EndpointKey, EndpointMetadata)> {
+        let from_dns = self.name.iter().flat_map(|name| {
+            let found = resolved.get(&name.authority).into_iter().flatten();
+            found.map(|found| Address { authority: found.clone(), tls: name.tls.clone() })
+        });
+        let endpoints = self.addresses.iter().cloned().chain(from_dns).enumerate();
+        let endpoints = endpoints.map(|(position, address)| {
+            let key = EndpointKey { address, protocol: self.protocol, incarnation: 0 };
+            let health_path = self.health_path.clone();
+            let metadata = EndpointMetadata {
+                source: EndpointSource::Static,
+                instance: None,
+                health_path,
+                is_remote_zone: false,
+                position,
+                identity: ClusterIdentity::default(),
+            };
+            (key, metadata)
+        });
+        endpoints.collect()
+    }
+}
