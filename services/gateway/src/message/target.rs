@@ -274,8 +274,8 @@ mod tests {
             let result = validate(&parts(Version::HTTP_11, bad, &[b"a"]));
             assert_eq!(result, Err(TargetError::DotSegment), "{bad}");
         }
-        for good in ["/a..b/c.", "/...", "/a%2eb"] {
-            assert!(validate(&parts(Version::HTTP_11, good, &[b"a"])).is_ok(), "{good}");
+        for valid in ["/a..b/c.", "/...", "/a%2eb"] {
+            assert!(validate(&parts(Version::HTTP_11, valid, &[b"a"])).is_ok(), "{valid}");
         }
         for bad in ["/a//b", "/a%2Fb", "/a%5cb", "/a%00", "/a\\b"] {
             assert!(check_route_path(bad).is_err(), "{bad}");

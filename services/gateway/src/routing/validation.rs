@@ -368,7 +368,7 @@ mod tests {
 
     #[test]
     fn route_needs_valid_match_and_one_target() {
-        for good in [
+        for valid in [
             r#"{"match":{"path_prefix":"/shop"},"service":"shop"}"#,
             r#"{"match":{"host":"*.example.org"},"endpoints":["http://127.0.0.1:1"]}"#,
             r#"{"match":{"host":"[::1]"},"service":"shop","policy":{"retries":0,"timeout_ms":1}}"#,
@@ -381,7 +381,7 @@ mod tests {
                 "policy":{"rate_limit":{"requests":5,"by":{"header":"x-user"}},"hedge":true,
                 "split":[{"service":"t","weight":5}],"mirror":{"service":"u"},"balance":"consistent_hash"}}"#,
         ] {
-            assert_eq!(check_json(good), Ok(()), "{good}");
+            assert_eq!(check_json(valid), Ok(()), "{valid}");
         }
         for bad in [
             r#"{"match":{"path_prefix":"/shop"}}"#,

@@ -160,8 +160,8 @@ mod tests {
 
     #[test]
     fn invalid_templates_are_rejected() {
-        for good in ["/", "/a/b", "/a%20b", "/{x}", "/{x}{y}"] {
-            assert!(Template::parse(good).is_ok(), "{good}");
+        for valid in ["/", "/a/b", "/a%20b", "/{x}", "/{x}{y}"] {
+            assert!(Template::parse(valid).is_ok(), "{valid}");
         }
         for bad in [
             "",
