@@ -11,18 +11,18 @@
 //! stands in the report.
 //! **Invariant:** nothing runs on after the end, however that comes about.
 
+mod etcd_api;
 mod events;
 mod load;
-mod v3;
 
-mod client;
 mod cpu;
 mod host;
+mod load_tool;
 mod systems;
 
-mod bar;
-mod frame;
 mod report;
+mod runner;
+mod target;
 
 mod broker;
 mod coordinator;

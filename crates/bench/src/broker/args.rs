@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use super::super::frame::Extent;
+use super::super::runner::Extent;
 use super::super::systems::System;
 
 /// What can be measured alone.

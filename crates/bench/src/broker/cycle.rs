@@ -21,7 +21,7 @@ use super::super::systems::{Cluster, System};
 use super::args::BrokerArgs;
 use super::publish::WARM_UP;
 use super::table::{self, Row};
-use super::{Source, api, clients};
+use super::{Source, api, tools};
 use cli::output::note;
 
 /// So many send, and as many receive.
@@ -66,9 +66,7 @@ pub(super) async fn measure(args: &BrokerArgs, source: &mut Source) -> anyhow::R
             let cluster = source.start(system, 1).await?;
             for case in cases {
                 let sample = match source.peer(system) {
-                    Some(peer) => {
-                        clients::cycle(peer, &cluster, case, args.extent.window()).await?
-                    }
+                    Some(peer) => tools::cycle(peer, &cluster, case, args.extent.window()).await?,
                     None => Some(sample(args, &cluster, case).await?),
                 };
                 samples.entry((case, system)).or_default().extend(sample);

@@ -6,8 +6,8 @@
 pub(crate) mod args;
 
 mod api;
-mod clients;
 mod table;
+mod tools;
 
 mod backlog;
 mod cycle;
@@ -16,15 +16,15 @@ mod fanout;
 mod publish;
 mod topics;
 
-mod bars;
+mod targets;
 
 use anyhow::bail;
 use serde::Serialize;
 
-use super::bar::Bar;
-use super::frame::{self, Findings, SystemInfo, in_turns};
 use super::host::Machine;
+use super::runner::{self, Findings, SystemInfo, in_turns};
 use super::systems::{Cluster, Launcher, System};
+use super::target::Bar;
 use args::{BrokerArgs, Part, Peer};
 use cli::cluster::{self, Node, Service};
 use cli::output::{Output, say};
@@ -62,7 +62,7 @@ pub(crate) async fn run(
     let source = Source { launcher, peers, known: Vec::new() };
     let launcher = source.launcher.clone();
     let work = Box::pin(measure(&args, source));
-    frame::run(machine, Some(launcher), work, output, stop).await
+    runner::run(machine, Some(launcher), work, output, stop).await
 }
 
 /// Those of the brokers serve all; RabbitMQ needs one more.
@@ -127,7 +127,7 @@ impl Source {
 
 impl Findings for Figures {
     fn judge(&self) -> Vec<Bar> {
-        bars::judge(self)
+        targets::judge(self)
     }
 
     fn print(&self) {

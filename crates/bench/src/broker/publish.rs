@@ -10,7 +10,7 @@ use super::super::report::{CpuSpent, Sample};
 use super::super::systems::{Cluster, System};
 use super::args::BrokerArgs;
 use super::table::{self, Row};
-use super::{Source, api, clients};
+use super::{Source, api, tools};
 use cli::output::note;
 
 /// Connections open, caches fill.
@@ -55,7 +55,7 @@ pub(super) async fn measure(args: &BrokerArgs, source: &mut Source) -> anyhow::R
                 for case in cases(args, nodes) {
                     let sample = match source.peer(system) {
                         Some(peer) => {
-                            clients::publish(peer, &cluster, case, args.extent.window()).await?
+                            tools::publish(peer, &cluster, case, args.extent.window()).await?
                         }
                         None => sample(args, &cluster, case, &prepared).await?,
                     };

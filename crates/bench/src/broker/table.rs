@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use super::super::report::{self, Sample};
 use super::super::systems::System;
-use super::clients;
+use super::tools;
 use cli::output::{Table, say};
 
 /// One line of the table.
@@ -32,7 +32,7 @@ impl Row {
             operation,
             nodes,
             system,
-            client: clients::name(system),
+            client: tools::name(system),
             median: Sample::of_runs(&runs),
             quartet_rate: None,
             quartet_per_core: None,

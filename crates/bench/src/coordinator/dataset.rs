@@ -8,8 +8,8 @@ use rand::rngs::StdRng;
 use rand::{RngCore, SeedableRng};
 use serde_json::{Value, json};
 
+use super::super::etcd_api;
 use super::super::load::{Connection, Target};
-use super::super::v3;
 
 pub(super) const VALUE_BYTES: usize = 256;
 /// How many keys puts and gets choose from.
@@ -33,7 +33,7 @@ pub(super) async fn load(target: &Target, keys: Range<usize>) -> anyhow::Result<
     let mut connection = Connection::open(target).await?;
     for start in keys.clone().step_by(BATCH) {
         let batch = batch(start..keys.end.min(start + BATCH));
-        v3::call(&mut connection, "/v3/kv/txn", &batch).await?;
+        etcd_api::call(&mut connection, "/v3/kv/txn", &batch).await?;
     }
     Ok(())
 }
@@ -46,7 +46,7 @@ fn batch(keys: Range<usize>) -> Value {
 
 /// As `/v3/kv/put` takes it.
 pub(super) fn put(key: &str, value: &str) -> Value {
-    json!({ "key": v3::base64(key.as_bytes()), "value": v3::base64(value.as_bytes()) })
+    json!({ "key": etcd_api::base64(key.as_bytes()), "value": etcd_api::base64(value.as_bytes()) })
 }
 
 #[cfg(test)]

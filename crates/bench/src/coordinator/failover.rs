@@ -14,10 +14,10 @@ use serde::Serialize;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::super::etcd_api;
 use super::super::load::{Connection, Target};
 use super::super::report::median;
 use super::super::systems::{Cluster, System};
-use super::super::v3;
 use super::args::CoordinatorArgs;
 use super::{Source, SystemInfo, dataset};
 use cli::output::{Table, note};
@@ -201,8 +201,8 @@ async fn present(targets: &[Target]) -> anyhow::Result<BTreeSet<usize>> {
         return found
             .iter()
             .map(|found| {
-                let key =
-                    v3::text(&found["key"]).context("a listed key is not base64-encoded UTF-8")?;
+                let key = etcd_api::text(&found["key"])
+                    .context("a listed key is not base64-encoded UTF-8")?;
                 let unexpected = || format!("key `{key}` was not written by the benchmark");
                 let (_, number) = key.rsplit_once('/').with_context(unexpected)?;
                 number.parse().with_context(unexpected)
@@ -217,7 +217,7 @@ fn key(number: usize) -> String {
 
 /// `/` is followed by `0`.
 fn all_keys() -> Value {
-    json!({ "key": v3::base64(b"failover/"), "range_end": v3::base64(b"failover0") })
+    json!({ "key": etcd_api::base64(b"failover/"), "range_end": etcd_api::base64(b"failover0") })
 }
 
 /// A client as people write them: it stays with a node until that one fails it.
@@ -241,7 +241,7 @@ impl<'a> Client<'a> {
                 Some(connection) => connection,
                 closed => closed.insert(Connection::open(target).await?),
             };
-            v3::call(connection, path, body).await
+            etcd_api::call(connection, path, body).await
         };
         if let Ok(Ok(answer)) = timeout(self.patience, exchange).await {
             return Some(answer);

@@ -2,11 +2,11 @@
 
 pub(crate) mod args;
 
-mod bars;
 mod capacity;
 mod dataset;
 mod failover;
 mod operations;
+mod targets;
 mod throughput;
 mod watchers;
 
@@ -14,12 +14,12 @@ use std::path::PathBuf;
 
 use serde::Serialize;
 
-use super::bar::Bar;
-use super::frame::{self, Findings, SystemInfo, in_turns};
 use super::host::Machine;
 use super::load::Target;
 use super::report::{self, Row};
+use super::runner::{self, Findings, SystemInfo, in_turns};
 use super::systems::{Cluster, Launcher, Member, System};
+use super::target::Bar;
 use args::{Against, CoordinatorArgs, Part};
 use cli::cluster::{self, Node, Service};
 use cli::output::{Output, note, say};
@@ -55,7 +55,7 @@ pub(crate) async fn run(
         Source::Running(_) => None,
     };
     let work = Box::pin(measure(&args, &source));
-    frame::run(machine, launcher, work, output, stop).await
+    runner::run(machine, launcher, work, output, stop).await
 }
 
 async fn measure(
@@ -144,7 +144,7 @@ impl Source {
 
 impl Findings for Figures {
     fn judge(&self) -> Vec<Bar> {
-        bars::judge(self)
+        targets::judge(self)
     }
 
     fn print(&self) {

@@ -4,10 +4,10 @@ use bytes::Bytes;
 use http::Request;
 use serde_json::json;
 
+use super::super::etcd_api;
 use super::super::events::Shape;
 use super::super::load::Requests;
 use super::super::systems::{System, nginx};
-use super::super::v3;
 use super::dataset::{KEYS, VALUE_BYTES, key, put, value};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -74,7 +74,7 @@ impl Api {
 
     pub(super) fn put(self, key: &str, value: &str) -> Request<Bytes> {
         match self {
-            Self::V3 => v3::request("/v3/kv/put", put(key, value).to_string()),
+            Self::V3 => etcd_api::request("/v3/kv/put", put(key, value).to_string()),
             Self::V1 => plain("PUT", key, "", value.to_owned()),
         }
     }
@@ -95,12 +95,12 @@ impl Api {
         match (self, operation) {
             (_, Operation::Put) => self.put(&key, &value(number)),
             (Self::V3, Operation::Get) => {
-                let body = json!({ "key": v3::base64(key.as_bytes()) });
-                v3::request("/v3/kv/range", body.to_string())
+                let body = json!({ "key": etcd_api::base64(key.as_bytes()) });
+                etcd_api::request("/v3/kv/range", body.to_string())
             }
             (Self::V3, Operation::SerializableGet | Operation::OneNodeGet) => {
-                let body = json!({ "key": v3::base64(key.as_bytes()), "serializable": true });
-                v3::request("/v3/kv/range", body.to_string())
+                let body = json!({ "key": etcd_api::base64(key.as_bytes()), "serializable": true });
+                etcd_api::request("/v3/kv/range", body.to_string())
             }
             (Self::V1, Operation::Get) => plain("GET", &key, "", String::new()),
             (Self::V1, Operation::SerializableGet | Operation::OneNodeGet) => {

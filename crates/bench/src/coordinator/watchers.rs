@@ -18,11 +18,11 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::super::etcd_api;
 use super::super::events::{Scanner, TIME_DIGITS};
 use super::super::host;
 use super::super::load::{Connection, Space, Stream, Tally, Target};
 use super::super::systems::{Cluster, System};
-use super::super::v3;
 use super::args::CoordinatorArgs;
 use super::operations::Api;
 use super::{Source, SystemInfo, dataset};
@@ -233,9 +233,8 @@ impl Job {
                 .body(Bytes::new())
                 .expect("the request is valid"),
             Api::V3 => {
-                let range =
-                    json!({ "key": v3::base64(b"watched/"), "range_end": v3::base64(b"watched0") });
-                v3::request("/v3/watch", json!({ "create_request": range }).to_string())
+                let range = json!({ "key": etcd_api::base64(b"watched/"), "range_end": etcd_api::base64(b"watched0") });
+                etcd_api::request("/v3/watch", json!({ "create_request": range }).to_string())
             }
         }
     }

@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use hdrhistogram::Histogram;
 use tokio::process::Command;
 
-use super::super::client::{Ended, run};
+use super::super::load_tool::{Ended, run};
 use super::super::report::{Counted, Sample};
 use super::super::systems::{Cluster, System, nginx};
 

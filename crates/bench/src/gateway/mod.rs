@@ -6,11 +6,11 @@
 
 pub(crate) mod args;
 
-mod bars;
 mod changes;
 mod http2;
 mod idle;
 mod latency;
+mod targets;
 mod throughput;
 
 use std::path::PathBuf;
@@ -18,12 +18,12 @@ use std::path::PathBuf;
 use anyhow::{Context, ensure};
 use serde::Serialize;
 
-use super::bar::Bar;
-use super::frame::{self, Findings, SystemInfo, in_turns};
 use super::host::{self, Machine};
 use super::load::Target;
 use super::report::{self, Row};
+use super::runner::{self, Findings, SystemInfo, in_turns};
 use super::systems::{Cluster, Launcher, System, nginx};
+use super::target::Bar;
 use args::{GatewayArgs, Part};
 use cli::cluster::{self, Node, Service};
 use cli::output::{Output, say};
@@ -71,7 +71,7 @@ pub(crate) async fn run(
     let source = Source::new(&args, data, port_offset)?;
     let launcher = source.launcher.clone();
     let work = Box::pin(measure(&args, source));
-    frame::run(machine, Some(launcher), work, output, stop).await
+    runner::run(machine, Some(launcher), work, output, stop).await
 }
 
 async fn measure(
@@ -198,7 +198,7 @@ fn routes(backend: &Target, more: &str) -> String {
 
 impl Findings for Figures {
     fn judge(&self) -> Vec<Bar> {
-        bars::judge(self)
+        targets::judge(self)
     }
 
     fn print(&self) {

@@ -7,12 +7,12 @@
 //! with [`Load::every`] not before its time. What a server does not take, nobody sends; a late answer
 //! counts with all of its time.
 
-mod client;
 mod connection;
-mod exchange;
+mod failover_client;
+mod raw;
 mod requests;
+mod stats;
 mod stream;
-mod tally;
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -26,12 +26,12 @@ use tokio::sync::oneshot;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-pub(crate) use client::Client;
 pub(crate) use connection::{Answer, Connection, Target};
-pub(crate) use exchange::{Exchange, Written};
+pub(crate) use failover_client::Client;
+pub(crate) use raw::{Exchange, Written};
 pub(crate) use requests::Requests;
+pub(crate) use stats::Tally;
 pub(crate) use stream::{Space, Stream};
-pub(crate) use tally::Tally;
 
 /// How long an answer may take that was asked for before the end.
 const PATIENCE: Duration = Duration::from_secs(10);

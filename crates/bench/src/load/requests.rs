@@ -6,7 +6,7 @@ use rand::Rng;
 use rand::rngs::StdRng;
 
 use super::Answer;
-use super::exchange::Written;
+use super::raw::Written;
 
 /// Equally likely requests of one kind, and what a good answer to them is.
 #[derive(Clone, Debug)]

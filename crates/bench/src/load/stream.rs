@@ -15,7 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
 
 use super::Target;
-use super::exchange::{self, MAX_HEADERS, Written};
+use super::raw::{self, MAX_HEADERS, Written};
 
 /// What is read at once.
 const SPACE_BYTES: usize = 128 << 10;
@@ -43,7 +43,7 @@ impl Stream {
     pub(crate) async fn open(target: &Target, request: &Request<Bytes>) -> anyhow::Result<Self> {
         let mut socket = target.connect().await?;
         let mut output = Vec::new();
-        Written::new(request).write(&exchange::host(target), &mut output);
+        Written::new(request).write(&raw::host(target), &mut output);
         socket.write_all(&output).await.context("cannot send the request")?;
         let mut begun = BytesMut::new();
         loop {

@@ -8,21 +8,21 @@ pub(crate) mod args;
 mod api;
 
 mod capacity;
-mod copy;
 mod failover;
 mod lag;
+mod resync;
 mod throughput;
 
-mod bars;
+mod targets;
 
 use anyhow::bail;
 use serde::Serialize;
 
-use super::bar::Bar;
-use super::frame::{self, Findings, SystemInfo, in_turns};
 use super::host::Machine;
 use super::report::{self, Row};
+use super::runner::{self, Findings, SystemInfo, in_turns};
 use super::systems::{Cluster, Launcher, System};
+use super::target::Bar;
 use args::{Part, ReplicaArgs};
 use cli::cluster::{self, Node, Service};
 use cli::output::{Output, say};
@@ -36,7 +36,7 @@ struct Figures {
     /// Reads and writes.
     throughput: Vec<Row>,
     lag: Option<lag::Lag>,
-    copy: Option<copy::FullCopy>,
+    copy: Option<resync::FullCopy>,
     failover: Option<failover::Failover>,
     capacity: Option<capacity::Capacity>,
 }
@@ -60,7 +60,7 @@ pub(crate) async fn run(
     let source = Source::new(&args, data, port_offset)?;
     let launcher = source.launcher.clone();
     let work = Box::pin(measure(&args, source));
-    frame::run(machine, Some(launcher), work, output, stop).await
+    runner::run(machine, Some(launcher), work, output, stop).await
 }
 
 async fn measure(
@@ -75,7 +75,7 @@ async fn measure(
         found.lag = Some(lag::measure(args, &mut source).await?);
     }
     if args.extent.wants(Part::Copy) {
-        found.copy = Some(copy::measure(args, &mut source).await?);
+        found.copy = Some(resync::measure(args, &mut source).await?);
     }
     if args.extent.wants(Part::Failover) {
         found.failover = Some(failover::measure(args, &mut source).await?);
@@ -161,7 +161,7 @@ impl Source {
 
 impl Findings for Figures {
     fn judge(&self) -> Vec<Bar> {
-        bars::judge(self)
+        targets::judge(self)
     }
 
     fn print(&self) {
@@ -182,7 +182,7 @@ impl Findings for Figures {
         }
         if let Some(one) = &self.copy {
             say!("\nFull resync of a replica with an empty data directory");
-            copy::print(one);
+            resync::print(one);
         }
         if let Some(one) = &self.failover {
             say!(

@@ -7,7 +7,7 @@ use anyhow::Context;
 use tokio::process::Command;
 
 use super::process::Spec;
-use super::{Cluster, Launcher, System, front, nginx};
+use super::{Cluster, Launcher, System, http_server, nginx};
 use crate::load::Target;
 use cli::cluster::{self, Node, Service};
 
@@ -34,7 +34,7 @@ pub(super) async fn start_proxy(
         log: directory.join("haproxy.log"),
         pid_file: launcher.pid_file("haproxy"),
     };
-    front::start(System::HaProxy, version, spec, (port, nginx::PATH)).await
+    http_server::start(System::HaProxy, version, spec, (port, nginx::PATH)).await
 }
 
 fn configuration(port: u16, backend: &Target) -> String {

@@ -3,14 +3,14 @@
 //! **Invariant:** whatever was started here is gone when its [`Cluster`] is dropped.
 
 mod etcd;
-mod front;
 mod haproxy;
+mod http_server;
 mod nats;
 pub(crate) mod nginx;
 mod process;
 mod quartet;
 mod rabbitmq;
-mod ready;
+mod readiness;
 mod redis;
 mod webdis;
 
@@ -22,12 +22,12 @@ use anyhow::{Context, bail};
 use serde::Serialize;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::etcd_api;
 use super::host;
 use super::load::Target;
-use super::v3;
 use cli::cluster::Service;
 pub(crate) use process::Process;
-use ready::Greeting;
+use readiness::Greeting;
 
 /// A start elects a leader, on a machine that may be busy.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -267,7 +267,7 @@ impl Cluster {
             Self { system, version: String::new(), members, greeting, helpers: Vec::new() };
         cluster.version = cluster.wait_ready().await?;
         if system == System::Quartet {
-            let own = v3::own_version(&cluster.members[0].target).await?;
+            let own = etcd_api::own_version(&cluster.members[0].target).await?;
             cluster.version = format!("{own}, with the API of etcd {}", cluster.version);
         }
         Ok(cluster)
@@ -363,8 +363,8 @@ impl Cluster {
 }
 
 impl Member {
-    async fn status(&self) -> anyhow::Result<v3::Status> {
-        timeout(ready::TIMEOUT, v3::status(&self.target))
+    async fn status(&self) -> anyhow::Result<etcd_api::Status> {
+        timeout(readiness::TIMEOUT, etcd_api::status(&self.target))
             .await
             .context("the status request timed out")?
     }

@@ -8,7 +8,7 @@ use anyhow::Context;
 use tokio::process::Command;
 
 use super::process::Spec;
-use super::{Cluster, Launcher, System, front};
+use super::{Cluster, Launcher, System, http_server};
 use crate::load::Target;
 use cli::cluster::{self, Node, Service};
 
@@ -83,7 +83,7 @@ async fn run(
         pid_file: launcher.pid_file(system.name()),
     };
     let version = version(&nginx).await?;
-    front::start(system, version, spec, (port, PATH)).await
+    http_server::start(system, version, spec, (port, PATH)).await
 }
 
 /// One process, so that all of its CPU time is seen; no log, and files stay open.

@@ -7,7 +7,7 @@ use anyhow::Context;
 use serde_json::json;
 
 use super::process::Spec;
-use super::{Cluster, Greeting, Launcher, Member, Process, System, front, redis};
+use super::{Cluster, Greeting, Launcher, Member, Process, System, http_server, redis};
 use crate::load::Target;
 use cli::cluster::{self, Node, Service};
 
@@ -24,7 +24,7 @@ pub(super) async fn start(launcher: &Launcher, directory: &Path) -> anyhow::Resu
     cluster.members.insert(0, speaker);
     let Member { target, process } = &mut cluster.members[0];
     let process = process.as_mut().context("the benchmark did not start this server")?;
-    front::wait(System::Webdis, (target, "/PING"), process).await?;
+    http_server::wait(System::Webdis, (target, "/PING"), process).await?;
     Ok(cluster)
 }
 

@@ -1,13 +1,13 @@
 //! What has to be reached, and whether it was. Of what was not measured, nothing is said.
 
-use super::super::bar::{Bar, none};
 use super::super::report::{Row, median};
 use super::super::systems::System;
+use super::super::target::{Bar, none};
 use super::Figures;
 use super::capacity::Capacity;
-use super::copy::FullCopy;
 use super::failover::{Failover, longest};
 use super::lag::Lag;
+use super::resync::FullCopy;
 use super::throughput::Operation;
 
 /// Of what nginx serves in the same CPU time.

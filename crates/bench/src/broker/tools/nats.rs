@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use super::super::super::client::{Ended, run};
+use super::super::super::load_tool::{Ended, run};
 use super::super::super::report::{Counted, Sample};
 use super::super::super::systems::Cluster;
 use super::super::args::Peer;

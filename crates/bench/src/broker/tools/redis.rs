@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Context;
 use tokio::process::Command;
 
-use super::super::super::client::{Ended, run};
+use super::super::super::load_tool::{Ended, run};
 use super::super::super::report::{Counted, Sample};
 use super::super::super::systems::Cluster;
 use super::super::api;

@@ -7,9 +7,9 @@ use anyhow::Context;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 
-use super::bar::{self, Bar};
 use super::host::Machine;
 use super::systems::{Cluster, Launcher, System};
+use super::target::{self, Bar};
 use cli::output::{Output, note, say};
 
 /// What to measure, how long, and where. `P`: what can be measured alone.
@@ -149,7 +149,7 @@ impl<F: Findings> Report<F> {
         self.findings.print();
         if !self.bars.is_empty() {
             say!("");
-            bar::print(&self.bars);
+            target::print(&self.bars);
         }
     }
 }

@@ -6,7 +6,7 @@ use http::Request;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::process::Spec;
-use super::ready::{self, Greeting};
+use super::readiness::{self, Greeting};
 use super::{Cluster, Member, POLL, Process, READY_TIMEOUT, System};
 use crate::load::{Connection, Target};
 
@@ -46,7 +46,7 @@ async fn ask(target: &Target, path: &str) -> anyhow::Result<()> {
         .body(Bytes::new())
         .with_context(|| format!("invalid request path {path}"))?;
     let asking = async { Connection::open(target).await?.send(request).await };
-    let answer = timeout(ready::TIMEOUT, asking).await.context("the request timed out")??;
+    let answer = timeout(readiness::TIMEOUT, asking).await.context("the request timed out")??;
     if !answer.status.is_success() {
         bail!("GET {path} returned {answer}");
     }

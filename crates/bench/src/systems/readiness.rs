@@ -9,8 +9,8 @@ use memchr::memmem;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
+use crate::etcd_api;
 use crate::load::{Connection, Target};
-use crate::v3;
 
 /// One question.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ impl Greeting {
     async fn ask(self, target: &Target) -> anyhow::Result<String> {
         match self {
             Self::Etcd => {
-                let status = v3::status(target).await?;
+                let status = etcd_api::status(target).await?;
                 status.leader.context("the node has no leader")?;
                 Ok(status.version)
             }
@@ -49,7 +49,7 @@ impl Greeting {
                     Request::get("/readyz").body(Bytes::new()).expect("the request is valid");
                 let answer = Connection::open(target).await?.send(request).await?;
                 ensure!(answer.status.is_success(), "/readyz returned {answer}");
-                v3::own_version(target).await
+                etcd_api::own_version(target).await
             }
             Self::Amqp => {
                 // The mechanisms of authentication stand behind the properties.

@@ -1,8 +1,8 @@
 //! What has to be reached, and whether it was. Of what was not measured, nothing is said.
 
-use super::super::bar::{Bar, none};
 use super::super::report::Row;
 use super::super::systems::System;
+use super::super::target::{Bar, none};
 use super::Figures;
 use super::throughput::{ALL, LARGE, PLAIN, SMALL};
 

@@ -1,7 +1,7 @@
 //! What has to be reached, and whether it was. Of what was not measured, nothing is said.
 
-use super::super::bar::{Bar, none};
 use super::super::systems::System;
+use super::super::target::{Bar, none};
 use super::Figures;
 use super::backlog::Backlog;
 use super::failover::Failover;

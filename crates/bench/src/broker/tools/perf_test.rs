@@ -8,8 +8,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use super::super::super::client::{CLIENT_TIMEOUT, spawn};
 use super::super::super::cpu::Clocks;
+use super::super::super::load_tool::{CLIENT_TIMEOUT, spawn};
 use super::super::super::report::{Counted, Sample};
 use super::super::super::systems::Cluster;
 use super::super::args::Peer;
