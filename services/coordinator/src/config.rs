@@ -207,7 +207,7 @@ impl ServiceConfig for Config {
     }
 
     fn check_files(&self) -> Result<(), chassis::StartError> {
-        crate::member::check_data_dir(self).map(drop)
+        crate::cluster::member::check_data_dir(self).map(drop)
     }
 
     fn validate(&self) -> Result<(), String> {

@@ -8,9 +8,10 @@ use consensus::{Index, NodeId};
 use raft_node::{Group, Leadership, ProposeError, QueryError};
 use tokio::sync::{Notify, mpsc, watch};
 
-use crate::capacity::Capacity;
+use crate::limits::Capacity;
 use crate::metrics::Metrics;
-use crate::pins::Pins;
+use crate::state_machine::clock::Time;
+use crate::state_machine::pins::Pins;
 use crate::state_machine::{Machine, Newest, Outcome};
 use crate::store::{
     Access, Actor, AlarmKind, AuthCommand, AuthError, Caller, Command, Compacted, Denied,
@@ -18,7 +19,6 @@ use crate::store::{
     LeaseSeen, Place, RangeReads, Registered, Registration, RepeatError, Reply, Request, Revision,
     RevisionError, Revoked, Snapshot, Stamp, Store, TokenDigest, Txn, TxnError, TxnResult,
 };
-use crate::time::Time;
 use crate::trace;
 
 /// How long a command may take. After that its outcome is unknown.

@@ -1,6 +1,6 @@
 //! Who answers: the id in `/v3` headers, the name in `/v1`.
 
-use crate::member::Member;
+use crate::cluster::member::Member;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Identity {

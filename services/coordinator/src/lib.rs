@@ -28,50 +28,39 @@ pub mod store;
 
 mod authn;
 pub mod backup;
-mod bootstrap;
-mod commit_hint;
 mod config;
 mod coordinator;
-mod force;
-mod freed;
 mod identity;
-mod leading;
-mod line;
-mod member;
+mod maintenance;
 mod metrics;
-mod observe;
-mod pins;
-mod publish;
-mod quorum;
-mod ready;
-mod runs;
 mod state_machine;
-mod time;
 mod trace;
-mod upkeep;
-mod watching;
 
-mod capacity;
-mod checks;
 mod command_line;
+mod health_checks;
+mod limits;
 mod registry;
 
+mod cluster;
+mod error;
 mod handlers;
+mod locks;
+mod watch;
 
 use std::sync::Arc;
 
 use chassis::{Context, Service, StartError};
 use tokio::sync::{Notify, watch};
 
+use cluster::member::Member;
 pub use command_line::run;
 pub use config::Config;
 pub use coordinator::{CommandError, Coordinator, Failure};
 use identity::Identity;
-use leading::Leading;
-use member::Member;
+use maintenance::Upkeep;
+use maintenance::leader_init::Leading;
 use metrics::Metrics;
-use time::Time;
-use upkeep::Upkeep;
+use state_machine::clock::Time;
 
 /// Opens the log, replays it, and serves.
 pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
@@ -89,8 +78,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let quota = config.quota_bytes;
     let subscribed = Arc::new(Notify::new());
     let watched = (published, Arc::clone(&subscribed));
-    let capacity =
-        capacity::Capacity { quota_bytes: quota, data_dir: config.base.data_dir.clone() };
+    let capacity = limits::Capacity { quota_bytes: quota, data_dir: config.base.data_dir.clone() };
     let (coordinator, used_tokens) =
         Coordinator::new((group.clone(), newest.clone()), watched, time, capacity, metrics);
     Metrics::observe(&context.metrics, newest.clone(), group.leadership(), quota);
@@ -104,15 +92,19 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
 
     let stop = || context.stop.clone();
     context.tasks.spawn(authn::note_uses(coordinator.clone(), used_tokens, stop()));
-    context.tasks.spawn(publish::run(group, newest, subscribed, publish, stop()));
+    context.tasks.spawn(watch::notify::run(group, newest, subscribed, publish, stop()));
     let upkeep = Upkeep {
         coordinator: coordinator.clone(),
-        history: upkeep::History::of(&config),
-        check: ready::watch(&context, &groups, &coordinator),
+        history: maintenance::History::of(&config),
+        check: cluster::readiness::watch(&context, &groups, &coordinator),
         leading,
     };
     context.tasks.spawn(upkeep.run(stop()));
-    context.tasks.spawn(checks::run(coordinator.clone(), config.max_concurrent_checks, stop()));
+    context.tasks.spawn(health_checks::run(
+        coordinator.clone(),
+        config.max_concurrent_checks,
+        stop(),
+    ));
 
     context.tasks.spawn(member.clone().leave(context.draining.clone()));
 

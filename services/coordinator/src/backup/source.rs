@@ -7,8 +7,8 @@ use raft_node::{Groups, ReadError};
 use storage::Wal;
 
 use super::BackupRefused;
+use crate::cluster::member::GROUP;
 use crate::coordinator::{Coordinator, Failure};
-use crate::member::GROUP;
 use crate::state_machine::apply_entry;
 use crate::store::{Revision, Snapshot, Store};
 

@@ -12,7 +12,7 @@ use storage::data_dir::{DataDirError, RestoreTarget};
 use super::USAGE;
 use super::etcd_values::{self, ValueError};
 use crate::backup::{self, BackupError};
-use crate::member::GROUP;
+use crate::cluster::member::GROUP;
 use crate::store::{Restoring, Revision, Store};
 
 /// The highest revision that a restored cluster may start at. etcd's API has signed revisions.

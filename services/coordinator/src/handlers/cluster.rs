@@ -13,8 +13,8 @@ use consensus::{NodeId, Status};
 use raft_node::{Changed, MemberError, MemberInfo, MemberList, MemberRequest, Members};
 use serde::Deserialize;
 
-use super::refusal::Refusal as _;
 use super::{App, State, member_start};
+use crate::error::Refusal as _;
 
 pub(super) fn router() -> Router<App> {
     Router::new()
@@ -208,7 +208,7 @@ async fn ask(app: &App, wish: &MemberRequest) -> Result<Changed, Problem> {
         Err(error) => error,
     };
     let members = app.members().list().await.unwrap_or_default();
-    Err(Problem::new(super::refusal::member_code(&error), error.describe(&members)))
+    Err(Problem::new(crate::error::member_code(&error), error.describe(&members)))
 }
 
 /// The member of this id or name.

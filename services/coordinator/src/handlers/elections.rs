@@ -14,14 +14,14 @@ use chassis::sse;
 
 use super::idempotency::{IdempotencyKey, Once};
 use super::json_body::JsonBody;
-use super::line;
 use super::params::invalid;
 use super::quorum_loss;
+use super::wait_queue;
 use super::watch::json;
 use super::wire;
 use super::{App, State};
-use crate::line::TurnError;
-use crate::observe::{Observation, Observer};
+use crate::locks::election_observer::{Observation, Observer};
+use crate::locks::wait_queue::TurnError;
 use crate::store::{Enqueue, Record, places};
 
 pub(super) fn router() -> Router<App> {
@@ -61,13 +61,14 @@ pub(super) async fn campaign(
 ) -> Result<Json<Candidate>, Problem> {
     let CampaignRequest { value, ttl_seconds, wait_seconds, lease } =
         request.map(|Json(request)| request).unwrap_or_default();
-    let (lease, ttl_seconds) = line::lease(lease, ttl_seconds)?;
-    let patience = line::patience(wait_seconds, deadline)?;
+    let (lease, ttl_seconds) = wait_queue::lease(lease, ttl_seconds)?;
+    let patience = wait_queue::patience(wait_seconds, deadline)?;
     let said = value.map(|value| value.decode()).transpose();
     let said = said.map_err(|error| invalid(format!("value: {error}")))?.unwrap_or_default();
     app.check_len(said.len())?;
-    let ask = Enqueue { name: line::name(&name)?, value: said, lease, ttl_seconds, replace: true };
-    let problem = |error| line::problem("election", &name, &error);
+    let ask =
+        Enqueue { name: wait_queue::name(&name)?, value: said, lease, ttl_seconds, replace: true };
+    let problem = |error| wait_queue::problem("election", &name, &error);
     let place = app.line().turn(once, ask, patience).await.map_err(problem)?.place;
     let key = place.key.clone();
     // This node has answered for the place, so it has the place: nothing can fail any more.
@@ -90,7 +91,7 @@ pub(super) async fn show(
     State(app): State<App>,
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
-    let key = line::name(&name)?;
+    let key = wait_queue::name(&name)?;
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_read(&store, &places(&key))?;
     let election = name.clone();
@@ -131,7 +132,7 @@ pub(super) async fn observe(
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
     quorum_loss::check(&app)?;
-    let observer = Observer::open(app.coordinator(), line::name(&name)?).await?;
+    let observer = Observer::open(app.coordinator(), wait_queue::name(&name)?).await?;
     let events = futures_util::stream::unfold((observer, name), async |(mut observer, name)| {
         let Observation { leader, revision } = observer.next().await?;
         let event = match leader {
@@ -169,6 +170,6 @@ pub(super) async fn resign(
     Once(once, Json(request)): Once<Json<ResignRequest>>,
 ) -> Result<Json<Released>, Problem> {
     let lease = wire::lease_id(Some(request.lease.0))?;
-    let revision = line::release(&app, once, &line::name(&name)?, lease).await?;
+    let revision = wait_queue::release(&app, once, &wait_queue::name(&name)?, lease).await?;
     Ok(Json(Released { revision: revision.0 }))
 }

@@ -16,10 +16,10 @@ use super::condition::Condition;
 use super::idempotency::{IdempotencyKey, Once};
 use super::json_body::JsonBody;
 use super::params::{Params, encode, invalid, key, quoted};
-use super::refusal::{Refusal as _, refused};
 use super::wire::{key_value, lease_id};
 use super::{App, State};
 use crate::coordinator::Change;
+use crate::error::{Refusal as _, refused};
 use crate::store::{Delete, KeyRange, Op, OpResult, PageLimit, Put, Revision, Txn, TxnResult};
 
 const REVISION: HeaderName = HeaderName::from_static(REVISION_HEADER);

@@ -13,9 +13,9 @@ use chassis::problem::Problem;
 use super::idempotency::{IdempotencyKey, Once};
 use super::json_body::JsonBody;
 use super::params::{invalid, quoted};
-use super::refusal::{Refusal as _, refused};
 use super::wire;
 use super::{App, State};
+use crate::error::{Refusal as _, refused};
 use crate::store::{LeaseId, LeaseNotFound, MAX_TTL_SECONDS};
 
 pub(super) fn router() -> Router<App> {

@@ -14,8 +14,8 @@ use chassis::problem::Problem;
 
 use super::idempotency::{IdempotencyKey, Once};
 use super::json_body::JsonBody;
-use super::line;
 use super::params::{Params, invalid};
+use super::wait_queue;
 use super::wire;
 use super::{App, State};
 use crate::store::{Enqueue, Record, Store, places};
@@ -61,12 +61,12 @@ pub(super) async fn acquire(
     if owner.len() > MAX_OWNER_BYTES {
         return Err(invalid(format!("owner must be at most {MAX_OWNER_BYTES} bytes long")));
     }
-    let (lease, ttl_seconds) = line::lease(lease, ttl_seconds)?;
-    let patience = line::patience(wait_seconds, deadline)?;
+    let (lease, ttl_seconds) = wait_queue::lease(lease, ttl_seconds)?;
+    let patience = wait_queue::patience(wait_seconds, deadline)?;
     let value = Bytes::from(owner.clone());
-    let ask = Enqueue { name: line::name(&name)?, value, lease, ttl_seconds, replace: false };
+    let ask = Enqueue { name: wait_queue::name(&name)?, value, lease, ttl_seconds, replace: false };
     let turn = app.line().turn(once, ask, patience).await;
-    let place = turn.map_err(|error| line::problem("lock", &name, &error))?.place;
+    let place = turn.map_err(|error| wait_queue::problem("lock", &name, &error))?.place;
     let owner = if owner.is_empty() { place.lease.to_string() } else { owner };
     Ok(Json(Lock { name, lease: WireLeaseId(place.lease.0), fencing_token: place.token.0, owner }))
 }
@@ -84,7 +84,7 @@ pub(super) async fn show(
     State(app): State<App>,
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
-    let key = line::name(&name)?;
+    let key = wait_queue::name(&name)?;
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_read(&store, &places(&key))?;
     let now_ms = app.coordinator().now_ms();
@@ -99,7 +99,7 @@ pub(super) async fn show(
 fn place(store: &Store, record: &Record, now_ms: u64) -> LockPlace {
     let lease = store.leases.get(record.lease);
     LockPlace {
-        owner: line::owner(record),
+        owner: wait_queue::owner(record),
         lease: WireLeaseId(record.lease.0),
         fencing_token: record.create_revision.0,
         remaining_seconds: lease.map_or(0, |lease| lease.remaining_seconds(now_ms)),
@@ -137,6 +137,6 @@ pub(super) async fn release(
         )
     })?;
     let lease = wire::lease_id(Some(lease))?;
-    let revision = line::release(&app, once, &line::name(&name)?, lease).await?;
+    let revision = wait_queue::release(&app, once, &wait_queue::name(&name)?, lease).await?;
     Ok(Json(Released { revision: revision.0 }))
 }

@@ -1,18 +1,17 @@
 //! HTTP: the native face under `/v1`, and the face of an etcd under `/v3`.
 
-mod access;
 mod audit;
 mod caller;
 mod cluster;
 mod condition;
 mod elections;
-mod encoded;
 mod etcd;
+mod event_cache;
+mod host_cors;
 mod idempotency;
 mod json_body;
 mod kv;
 mod leases;
-mod line;
 mod locks;
 mod member_start;
 mod object_limit;
@@ -20,11 +19,11 @@ mod params;
 pub(crate) mod peers;
 mod permissions;
 mod quorum_loss;
-mod refusal;
 mod services;
 mod snapshot;
 mod txn;
 mod version;
+mod wait_queue;
 mod watch;
 mod wire;
 
@@ -46,18 +45,18 @@ use utoipa::OpenApi as _;
 
 use crate::authn::Authenticator;
 use crate::backup::Backups;
+use crate::cluster::member::GROUP;
+use crate::cluster::quorum::QuorumMonitor;
 use crate::config::Config;
 use crate::coordinator::{Coordinator, Failure};
 use crate::identity::Identity;
-use crate::line::Line;
-use crate::member::GROUP;
-use crate::quorum::QuorumMonitor;
-use crate::runs::Runs;
+use crate::locks::wait_queue::Line;
 use crate::store::{Actor, Caller, KeyRange, Lease, Snapshot, Store};
-use access::Access;
+use crate::watch::cache::Runs;
 use caller::State;
-use encoded::Encoded;
 pub(crate) use etcd::{BOUNDS, faces};
+use event_cache::Encoded;
+use host_cors::Access;
 
 /// The etcd whose behaviour `/v3` shows. Clients parse both and decide by them what they may use.
 const ETCD_VERSION: &str = "3.5.21";
@@ -254,7 +253,7 @@ pub(crate) fn public(app: App) -> (Router, Option<Front>) {
     let access = app.inner.access.clone();
     let (router, front) = native.merge(etcd::routes(&app)).with_state(app);
     match access {
-        Some(access) => (router.layer(from_fn_with_state(access, access::guard)), None),
+        Some(access) => (router.layer(from_fn_with_state(access, host_cors::guard)), None),
         None => (router, Some(front)),
     }
 }

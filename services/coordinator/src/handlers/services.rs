@@ -20,10 +20,10 @@ use super::json_body::JsonBody;
 use super::params::{Params, invalid};
 use super::watch::{self, Told};
 use super::{App, State};
-use crate::checks;
+use crate::health_checks;
 use crate::registry::{self, InstanceName, has_tags};
-use crate::runs::{Encoding, Form};
 use crate::store::{self, KeyRange, LeaseId, Record, WatchFilter};
+use crate::watch::cache::{Encoding, Form};
 
 /// Compare-and-swap attempts of one `PATCH` before it reports a conflict.
 const MAX_UPDATE_ATTEMPTS: usize = 100;
@@ -455,7 +455,7 @@ fn check_check(check: &Check, address: &str, port: u16) -> Result<(), Problem> {
         )),
         (Some(_), None) => Err(invalid("check.ttl_seconds must be between 1 and 86400")),
         (None, Some(http)) => {
-            checks::url(address, port, http)
+            health_checks::url(address, port, http)
                 .map_err(|why| invalid(format!("check.http: {why}")))?;
             match check.interval_seconds {
                 None | Some(1..=3600) => Ok(()),

@@ -13,9 +13,9 @@ use super::idempotency::{IdempotencyKey, Once};
 use super::json_body::{self, JsonBody};
 use super::object_limit::ObjectLimit;
 use super::params::invalid;
-use super::refusal::{Refusal as _, refused};
 use super::wire;
 use super::{App, State};
+use crate::error::{Refusal as _, refused};
 use crate::store::Revision;
 
 pub(super) fn routes() -> RouteTable<App> {

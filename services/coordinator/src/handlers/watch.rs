@@ -15,12 +15,12 @@ use chassis::sse::{self, Event, Piece};
 use futures_util::Stream;
 
 use super::params::{Params, check_key, invalid};
-use super::refusal::Refusal as _;
 use super::wire::{attached, key_value};
 use super::{App, State, quorum_loss};
-use crate::runs::{Crowd, Encoding, Form};
+use crate::error::Refusal as _;
 use crate::store::{self, Denied, KeyRange, Record, Revision, Store, WatchFilter};
-use crate::watching::{Reader, Seen, Watching};
+use crate::watch::cache::{Crowd, Encoding, Form};
+use crate::watch::watcher::{Reader, Seen, Watching};
 
 /// How often a quiet watch hears where the store is, if the store has moved.
 const BOOKMARK_PERIOD: Duration = Duration::from_secs(5);

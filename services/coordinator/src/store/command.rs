@@ -8,12 +8,12 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::auth::{AuthCommand, Caller};
+use super::idempotency::Request;
 use super::ids::{LeaseId, Revision};
 use super::lease::LeaseSeen;
-use super::line::Enqueue;
 use super::registration::Registration;
-use super::requests::Request;
 use super::txn::Txn;
+use super::wait_queue::Enqueue;
 
 /// The next version is 4, because members announce 3 already: see `bootstrap::MEMBER_VERSION`.
 const VERSION: u8 = 2;

@@ -10,59 +10,59 @@
 //! a lack of space.
 
 mod auth;
-mod check;
 mod command;
 mod compaction;
 mod footprint;
 mod gaps;
 mod hash;
+mod idempotency;
 mod ids;
 mod key;
 mod lease;
-mod line;
 mod log;
 mod mvcc;
 mod quota;
 mod range;
 mod records;
 mod registration;
-mod requests;
 mod restore;
 mod scan;
 mod snapshot;
 mod snapshot_input;
 mod txn;
+mod validate;
+mod wait_queue;
 mod watch;
 
 use std::sync::Arc;
 
+use idempotency::Now;
 use imbl::OrdSet;
-use requests::Now;
 use serde::{Deserialize, Serialize};
 
 pub use auth::{
     Access, Actor, Auth, AuthCommand, AuthError, Caller, Denied, Granted, PasswordHash, Permission,
     PermissionKind, Rights, TokenDigest,
 };
-pub use check::TxnInvalid;
 pub use command::{AlarmKind, Command, DecodeError, Stamp};
 pub use compaction::Compacted;
 pub use hash::KeysHash;
+pub use idempotency::{
+    MAX_REQUEST_BYTES, MAX_REQUESTS, REQUEST_WINDOW_MS, RepeatError, Request, Requests,
+};
 pub use ids::{KeyRange, LeaseId, Revision};
 pub use key::Key;
 pub use lease::{GrantError, Lease, LeaseNotFound, LeaseSeen, Leases, MAX_TTL_SECONDS};
-pub use line::{Enqueue, EnqueueError, Place, place_key, places};
 pub use mvcc::{Mvcc, Record, RevisionError};
 pub use quota::NoSpace;
 pub use range::{Page, PageLimit, RangeQuery, RangeResult, RevisionFilter, SortOrder, SortTarget};
 pub use registration::{Deregistered, Registered, Registration};
-pub use requests::{
-    MAX_REQUEST_BYTES, MAX_REQUESTS, REQUEST_WINDOW_MS, RepeatError, Request, Requests,
-};
 pub use restore::Restoring;
 pub(crate) use scan::{RangeReads, RangeRecords, RangeScan};
 pub use snapshot::SnapshotError;
 pub use txn::{Compare, Delete, Op, OpResult, Operand, Put, Relation, Txn, TxnError, TxnResult};
+pub use validate::TxnInvalid;
+pub use wait_queue::{Enqueue, EnqueueError, Place, place_key, places};
 pub use watch::{Batch, Event, HistoryCompacted, WatchFilter};
 pub(crate) use watch::{BatchLimit, Position};
 

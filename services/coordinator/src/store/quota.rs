@@ -5,9 +5,9 @@
 
 use super::command::AlarmKind;
 use super::lease::GrantError;
-use super::line::EnqueueError;
 use super::mvcc::record_cost;
 use super::txn::{Op, Put, TxnError};
+use super::wait_queue::EnqueueError;
 use super::{Reply, Store};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

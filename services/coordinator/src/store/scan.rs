@@ -9,10 +9,10 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
+use super::idempotency::MAX_ANSWER_BYTES;
 use super::ids::KeyRange;
 use super::mvcc::{Mvcc, Record, RevisionError, record_cost, visible};
 use super::range::{RangeQuery, RangeResult, SortOrder, SortTarget, compare};
-use super::requests::MAX_ANSWER_BYTES;
 use super::txn::{OpResult, TxnResult};
 
 /// Records that one request collects before its range reads are deferred.

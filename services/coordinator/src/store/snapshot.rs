@@ -19,10 +19,10 @@ use super::Store;
 use super::auth::Auth;
 use super::command::AlarmKind;
 use super::gaps::Gaps;
+use super::idempotency::Requests;
 use super::ids::{LeaseId, Revision};
 use super::lease::{Lease, Leases};
 use super::mvcc::{Mvcc, Record};
-use super::requests::Requests;
 use super::snapshot_input::SnapshotInput;
 
 const VERSION: u8 = 3;

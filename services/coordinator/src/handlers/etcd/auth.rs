@@ -3,7 +3,6 @@
 use super::super::App;
 use super::super::caller::Peer;
 use super::EtcdError;
-use super::answer::{Message, Reply};
 use super::error;
 use super::maintenance::administered;
 use super::message::codec::Uint;
@@ -13,6 +12,7 @@ use super::message::{
     UsersResponse,
 };
 use super::require_leader::Unguarded;
+use super::response::{Message, Reply};
 use crate::authn::{AuthenticateError, MAX_PASSWORD_BYTES};
 use crate::store::{AuthCommand, AuthError, PasswordHash};
 

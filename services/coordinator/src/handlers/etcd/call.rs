@@ -11,10 +11,10 @@ use utoipa::ToSchema;
 
 use super::super::caller::Peer;
 use super::super::{App, audit};
-use super::answer::{LargeReply, Message, Reply};
-use super::description::Messages;
 use super::message::Empty;
+use super::openapi::Messages;
 use super::require_leader::Unguarded;
+use super::response::{LargeReply, Message, Reply};
 use super::{EtcdError, Route, preflight};
 
 pub(super) struct Call {

@@ -6,7 +6,6 @@ use raft_node::{Changed, MemberEntry, MemberError, MemberList, MemberRequest, Me
 
 use super::super::App;
 use super::EtcdError;
-use super::answer::{Message, Reply};
 use super::error;
 use super::maintenance::administered;
 use super::message::codec::Uint;
@@ -15,6 +14,7 @@ use super::message::{
     MemberRequest as MemberMessage, MemberUpdateRequest,
 };
 use super::require_leader::Unguarded;
+use super::response::{Message, Reply};
 use crate::store::Revision;
 
 /// Clients replace their list of endpoints by what this answers.

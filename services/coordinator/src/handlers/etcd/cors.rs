@@ -14,7 +14,7 @@ static OPEN: LazyLock<Headers> =
 static CLOSED: LazyLock<Headers> =
     LazyLock::new(|| policy(&[]).preflight_headers(&HeaderMap::new()));
 
-pub(in super::super) fn policy(origins: &[String]) -> Policy {
+pub(in crate::handlers) fn policy(origins: &[String]) -> Policy {
     Policy::new(Rules {
         origins: origins.to_vec(),
         methods: vec![Method::POST, Method::GET, Method::OPTIONS, Method::PUT, Method::DELETE],
@@ -25,7 +25,7 @@ pub(in super::super) fn policy(origins: &[String]) -> Policy {
 
 /// Allows every origin that the chassis has admitted. If `access.origins` lists origins, the access guard
 /// replaces these headers.
-pub(in super::super) fn open(mut response: Response) -> Response {
+pub(in crate::handlers) fn open(mut response: Response) -> Response {
     OPEN.append_to(response.headers_mut());
     response
 }

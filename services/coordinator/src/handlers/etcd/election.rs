@@ -6,7 +6,6 @@ use futures_util::stream;
 
 use super::super::App;
 use super::EtcdError;
-use super::answer::{Message, Reply, chunk, endless};
 use super::error::{self, GrpcCode};
 use super::lock::SESSION_TTL_SECONDS;
 use super::message::codec::{Blob, Int};
@@ -15,8 +14,9 @@ use super::message::{
     LeaderResponse, ProclaimRequest, ResignRequest,
 };
 use super::require_leader::{self, Unguarded};
-use crate::line::Patience;
-use crate::observe::Observer;
+use super::response::{Message, Reply, chunk, endless};
+use crate::locks::election_observer::Observer;
+use crate::locks::wait_queue::Patience;
 use crate::store::{
     Compare, Delete, Enqueue, KeyRange, LeaseId, Op, Operand, Put, Relation, Txn, places,
 };

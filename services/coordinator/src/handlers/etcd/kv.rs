@@ -1,12 +1,12 @@
 //! `/v3/kv/*`.
 
 use super::super::json_body::{self, JsonBody};
-use super::answer::{LargeReply, Message, Reply};
 use super::message::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderOnly, KeyValue, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 use super::require_leader::Unguarded;
+use super::response::{LargeReply, Message, Reply};
 use super::{EtcdError, streamed};
 use crate::store::{Op, OpResult, RangeReads, Txn};
 

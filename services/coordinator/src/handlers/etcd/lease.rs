@@ -10,15 +10,15 @@ use futures_util::stream;
 use super::super::App;
 use super::super::json_body::{Brackets, JsonBody};
 use super::EtcdError;
-use super::answer::{LargeReply, Message, Reply, chunk, live};
-use super::documents::Documents;
 use super::error;
 use super::message::codec::{Blob, Int};
 use super::message::{
     HeaderOnly, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
     LeaseRequest, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
 };
+use super::request_stream::Documents;
 use super::require_leader::{self, Unguarded};
+use super::response::{LargeReply, Message, Reply, chunk, live};
 use crate::coordinator::CommandError;
 use crate::store::{LeaseId, Snapshot};
 

@@ -4,12 +4,12 @@
 //! they report as unknown (2), in the words of what failed.
 
 use super::EtcdError;
-use super::answer::{Message, Reply};
 use super::error::{self, GrpcCode};
 use super::message::codec::Blob;
 use super::message::{HeaderOnly, LockRequest, LockResponse, UnlockRequest};
 use super::require_leader::Unguarded;
-use crate::line::{Patience, TurnError};
+use super::response::{Message, Reply};
+use crate::locks::wait_queue::{Patience, TurnError};
 use crate::store::{Delete, Enqueue, EnqueueError, KeyRange, LeaseId, Op, Txn};
 
 /// What a lease lasts that is made for a caller without one. Nobody renews it.

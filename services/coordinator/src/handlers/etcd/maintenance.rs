@@ -10,7 +10,6 @@ use raft_node::MemberRequest;
 
 use super::super::{App, ETCD_VERSION, audit, snapshot};
 use super::EtcdError;
-use super::answer::{Message, Reply, chunk, success};
 use super::error;
 use super::message::codec::{Blob, Enum, Int, Uint};
 use super::message::{
@@ -19,6 +18,7 @@ use super::message::{
     SnapshotResponse, StatusResponse,
 };
 use super::require_leader::Unguarded;
+use super::response::{Message, Reply, chunk, success};
 use crate::backup::BackupRefused;
 use crate::store::{AlarmKind, Revision, Snapshot, Store};
 

@@ -10,13 +10,10 @@
 //!
 //! **Invariant:** no answer in here is a problem document.
 
-mod answer;
 mod auth;
 mod call;
 mod cluster;
 pub(super) mod cors;
-mod description;
-mod documents;
 mod election;
 mod error;
 mod health;
@@ -25,10 +22,13 @@ mod lease;
 mod lock;
 mod maintenance;
 mod message;
+mod openapi;
 mod operation_docs;
-mod refusal;
+mod rejection;
 mod request_body;
+mod request_stream;
 mod require_leader;
+mod response;
 mod streamed;
 mod watch;
 mod watcher;
@@ -42,13 +42,13 @@ use chassis::bounds::Own;
 
 use super::{App, audit};
 use call::{Call, call, fast, stream};
-pub(super) use description::described;
 pub(crate) use error::EtcdError;
 use message::{
     Empty, LeaderRequest, LeaderResponse, LeaseKeepAliveResponse, LeaseRequest, SnapshotResponse,
     WatchRequest, WatchResponse,
 };
-pub(crate) use refusal::faces;
+pub(super) use openapi::described;
+pub(crate) use rejection::faces;
 
 /// Streams of requests, each of which is bounded, and waits that end with the caller, its lease or
 /// the drain.

@@ -19,12 +19,12 @@ use tokio::sync::watch;
 use tokio::time::Interval;
 
 use super::super::App;
-use super::answer::{chunk, endless};
-use super::documents::Documents;
 use super::error;
 use super::message::codec::Int;
 use super::message::{WatchCreateRequest, WatchRequest, WatchResponse};
+use super::request_stream::Documents;
 use super::require_leader::{self, Unguarded};
+use super::response::{chunk, endless};
 use super::watcher::Watcher;
 use super::{EtcdError, error::GrpcCode};
 use crate::store::{Access, HistoryCompacted, Revision, Rights, Snapshot, Store};

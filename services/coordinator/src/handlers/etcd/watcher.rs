@@ -6,14 +6,14 @@ use bytes::Bytes;
 
 use super::super::App;
 use super::EtcdError;
-use super::answer::chunk;
 use super::error::GrpcCode;
 use super::message::codec::Int;
 use super::message::{
     EncodedEvent, FilterType, WatchCreateRequest, WatchResponse, encode_event, key_range,
 };
-use crate::runs::{Encoding, Form, Read};
+use super::response::chunk;
 use crate::store::{Event, HistoryCompacted, KeyRange, Position, Revision, Store, WatchFilter};
+use crate::watch::cache::{Encoding, Form, Read};
 
 /// With `fragment`, messages are cut at about this size.
 const FRAGMENT_BYTES: usize = 1 << 20;

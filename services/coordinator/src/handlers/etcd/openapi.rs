@@ -84,7 +84,7 @@ struct StreamFailure {
 }
 
 /// The paths under `/v3`. Those under `/v3beta` are the same.
-pub(in super::super) fn described() -> OpenApi {
+pub(in crate::handlers) fn described() -> OpenApi {
     let mut paths = PathsBuilder::new().path_from::<health::__path_health>().build();
     let mut schemas = Vec::new();
     add::<Failure>(&mut schemas);

@@ -6,7 +6,7 @@ use chassis::problem::Problem;
 use raft_node::MemberError;
 
 use crate::coordinator::{CommandError, Failure};
-use crate::line::TurnError;
+use crate::locks::wait_queue::TurnError;
 use crate::registry::RegistryError;
 use crate::store::{
     Denied, EnqueueError, GrantError, HistoryCompacted, LeaseNotFound, NoSpace, RepeatError, Reply,
@@ -40,11 +40,11 @@ impl From<Failure> for Problem {
 }
 
 /// What the state refuses, with a code of its own.
-pub(super) trait Refusal: std::error::Error + 'static {
+pub(crate) trait Refusal: std::error::Error + 'static {
     fn problem(&self) -> Problem;
 }
 
-pub(super) fn refused<E: Refusal>(error: CommandError<E>) -> Problem {
+pub(crate) fn refused<E: Refusal>(error: CommandError<E>) -> Problem {
     match error {
         CommandError::Refused(refusal) => refusal.problem(),
         CommandError::Failed(failure) => failure.into(),
@@ -57,7 +57,7 @@ impl Refusal for MemberError {
     }
 }
 
-pub(super) const fn member_code(error: &MemberError) -> Code {
+pub(crate) const fn member_code(error: &MemberError) -> Code {
     match error {
         MemberError::Unknown { .. } | MemberError::NoSuchName { .. } => Code::MemberNotFound,
         MemberError::Exists { .. }

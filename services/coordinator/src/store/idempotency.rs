@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use super::compaction::Compacted;
 use super::ids::Revision;
 use super::lease::Lease;
-use super::line::Place;
 use super::mvcc::{Record, record_cost};
 use super::registration::{Deregistered, Registered};
 use super::txn::{OpResult, TxnResult};
+use super::wait_queue::Place;
 use super::{Reply, Revoked};
 
 /// How long the answer to a request is remembered, in milliseconds.

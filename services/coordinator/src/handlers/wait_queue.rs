@@ -9,9 +9,9 @@ use chassis::problem::Problem;
 
 use super::App;
 use super::params::{invalid, quoted};
-use super::refusal::{Refusal as _, refused};
 use super::wire;
-use crate::line::{Patience, TurnError};
+use crate::error::{Refusal as _, refused};
+use crate::locks::wait_queue::{Patience, TurnError};
 use crate::store::Request;
 use crate::store::{
     Delete, KeyRange, LeaseId, MAX_TTL_SECONDS, Op, OpResult, Revision, Txn, place_key,

@@ -4,6 +4,10 @@
 //! shared: one is made when the first reader comes after a change, and let go with the next change;
 //! for as long as a clone lives, each change copies what it touches.
 
+pub(crate) mod clock;
+pub(crate) mod freed;
+pub(crate) mod pins;
+
 use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,8 +17,8 @@ use raft_node::{Encode, Entry, Group, RestoreError, SnapshotData, StateMachine};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::freed::FreedMemory;
-use crate::pins::Pins;
+use crate::state_machine::freed::FreedMemory;
+use crate::state_machine::pins::Pins;
 use crate::store::{Command, RangeReads, Reply, Snapshot, SnapshotError, Store};
 
 /// How often a Raft snapshot reports the memory that it has released.

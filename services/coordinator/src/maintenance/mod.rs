@@ -1,5 +1,7 @@
 //! What the leader does by itself: ends leases, saves the time, forgets old history.
 
+pub(crate) mod leader_init;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -9,7 +11,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
 use crate::coordinator::{CommandError, Coordinator, Failure};
-use crate::leading::Leading;
+use crate::maintenance::leader_init::Leading;
 use crate::store::{Command, Revision, Store};
 
 /// Leases that one command ends.

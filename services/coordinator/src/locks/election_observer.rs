@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::coordinator::{Coordinator, Failure};
 use crate::store::{Record, Revision, Store, WatchFilter, places};
-use crate::watching::{Seen, Watching};
+use crate::watch::watcher::{Seen, Watching};
 
 /// A watch that only wants changes asks for bookmarks so rarely.
 const BOOKMARK_PERIOD: Duration = Duration::from_secs(3600);

@@ -10,11 +10,11 @@ use tokio::time::Instant;
 
 use crate::coordinator::Coordinator;
 use crate::metrics::Metrics;
-use crate::runs::{Crowd, Read, read_batch};
 use crate::store::{
     Access, Event, HistoryCompacted, KeyRange, Position, Record, Revision, Rights, Snapshot, Store,
     WatchFilter,
 };
+use crate::watch::cache::{Crowd, Read, read_batch};
 
 /// What a watcher is told. `R`: many changes at once, if it takes them so.
 #[derive(Debug)]

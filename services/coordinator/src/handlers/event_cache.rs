@@ -1,6 +1,6 @@
 //! One change is encoded once, also for watchers that are told different runs.
 //!
-//! Those with equal ranges share all they are told: see [`crate::runs`]. Those with different ones,
+//! Those with equal ranges share all they are told: see [`crate::watch::cache`]. Those with different ones,
 //! or with ids of their own in their messages, hear of the same change within the same few
 //! milliseconds all the same: what is alike for all of them is found here by whoever is not the
 //! first.

@@ -21,7 +21,7 @@ use consensus::{HardState, Index, NodeId, Term};
 use raft_node::{Group, Groups};
 use storage::Write;
 
-use crate::member::GROUP;
+use crate::cluster::member::GROUP;
 use crate::state_machine::{LogPosition, Machine, Newest};
 
 const FILE: &str = "commit-hint";

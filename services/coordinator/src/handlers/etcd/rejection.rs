@@ -7,9 +7,9 @@ use chassis::budget;
 use chassis::faces::Render;
 use chassis::problem::Problem;
 
-use super::answer::{METHOD_NOT_ALLOWED, NOT_FOUND, text};
 use super::cors;
 use super::error::{self, EtcdError, GrpcCode};
+use super::response::{METHOD_NOT_ALLOWED, NOT_FOUND, text};
 use crate::config::Config;
 
 /// Where problems look like an etcd's. What is refused before it is known whose page asks is shown

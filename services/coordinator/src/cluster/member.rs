@@ -13,13 +13,13 @@ use raft_node::{
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
+use crate::cluster::quorum::QuorumMonitor;
+use crate::cluster::{bootstrap, commit_hint};
 use crate::config::Config;
 use crate::handlers;
-use crate::quorum::QuorumMonitor;
+use crate::state_machine::clock::Time;
 use crate::state_machine::{Machine, Newest};
 use crate::store::Command;
-use crate::time::Time;
-use crate::{bootstrap, commit_hint};
 
 /// The one group of this service.
 pub(crate) const GROUP: GroupId = GroupId(1);
@@ -76,7 +76,8 @@ impl Member {
         let data_dir = attached.await.map_err(StartError::from_error)?;
         context.members.set(groups.any_peer_at(&entrance.cluster()));
         context.peers.open(handlers::peers::router(groups.peer_service()));
-        let recovered = crate::force::recover(config, &entrance, &groups, &data_dir).await;
+        let recovered =
+            crate::cluster::force_new_cluster::recover(config, &entrance, &groups, &data_dir).await;
         recovered.map_err(StartError::from_error)?;
         let beginning = entrance.beginning(&groups, waits).await.map_err(StartError::from_error)?;
         data_dir.verify(&beginning, waits).await.map_err(StartError::from_error)?;

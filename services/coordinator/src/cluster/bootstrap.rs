@@ -14,7 +14,7 @@ use consensus::Membership;
 use raft_node::{Beginning, Groups, MemberInfo, SeedError};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::member::GROUP;
+use crate::cluster::member::GROUP;
 use crate::store::Store;
 
 /// The version that a member announces if it takes part in this. No command has this version.

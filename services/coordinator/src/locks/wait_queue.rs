@@ -19,9 +19,9 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::cluster::quorum::QuorumMonitor;
 use crate::coordinator::{CommandError, Coordinator, Failure};
 use crate::metrics::Metrics;
-use crate::quorum::QuorumMonitor;
 use crate::store::{
     Actor, Caller, Enqueue, EnqueueError, LeaseId, MAX_TTL_SECONDS, Place, Record, Request,
     Revision,

@@ -1,0 +1,4 @@
+//! TODO
+
+pub(crate) mod election_observer;
+pub(crate) mod wait_queue;
