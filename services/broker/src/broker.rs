@@ -16,7 +16,7 @@ use crate::peer_ops::PeerOps;
 use crate::queues::Queues;
 use crate::request_reply::RequestReply;
 use crate::route::{Peers, Router};
-use crate::storage::entry_cache::Recent;
+use crate::storage::entry_cache::EntryCache;
 use crate::streams::Streams;
 use crate::subscriptions::Subscriptions;
 use crate::topics::Topics;
@@ -53,7 +53,7 @@ impl Broker {
         let node = Arc::new(Node {
             name: context.node.as_str().into(),
             groups: member.groups.clone(),
-            entry_cache: Recent::default(),
+            entry_cache: EntryCache::default(),
             catalog: member.catalog.clone(),
             directory: watch::Sender::new(Arc::default()),
             behind: watch::Sender::new(None),

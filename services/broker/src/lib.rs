@@ -1,4 +1,47 @@
-//! x
+//! The broker: topics, subscriptions, queues and streams over HTTP.
+//!
+//! The messaging rules are the I/O-free state machines of `messaging`, and `raft-node` replicates
+//! them over one WAL. Each partition, queue and stream group is a Raft group. One more group, the
+//! catalog, records what exists and where its replicas are. Any broker accepts any request.
+//!
+//! # Modules
+//!
+//! From the top down. A module imports only modules that are listed after it.
+//!
+//! - `start`: opens the data directory, builds the features and spawns the background tasks.
+//! - `handlers`: the native, SQS and Durable Streams HTTP APIs, and the peer listener.
+//! - `broker`: one instance of each feature, as the state of the handlers.
+//! - `peer_ops`: the dispatch table for the requests of other brokers.
+//! - `cluster`: membership, reconciliation, replica placement and recovery.
+//! - `backup`: online backup and restore.
+//! - `backlog`: the backlog gauges.
+//! - `maintenance`: the leader tasks of queues and partitions, including dead-lettering.
+//! - `webhooks`: push delivery of subscriptions.
+//! - `streams`: Durable Streams.
+//! - `request_reply`: request-reply over queues.
+//! - `subscriptions`: pull, settle and seek.
+//! - `queues`: send, receive, settle, peek and redrive.
+//! - `topics`: publish, read and SSE fan-out.
+//! - `catalog`: creates, changes and deletes topics, subscriptions and queues.
+//! - `delivery`: long polls and settlement, shared by queues and subscriptions.
+//! - `replicas`: the lifecycle of a local replica and its leader task.
+//! - `route`: executes an operation on the local replica or on a peer.
+//! - `node`: the local Raft groups, directory, clocks and task tracker.
+//! - `directory`: an immutable view of the catalog, with a handle per group.
+//! - `storage`: the state machines, and reads of messages from the WAL.
+//! - `sqs`: the I/O-free rules of the SQS protocol.
+//! - `trace`: messaging spans.
+//! - `encoding`: incoming messages, CloudEvents, JSON payloads and timestamps.
+//! - `error`: the shared error types and their problem codes.
+//! - `config`: the settings.
+//! - `metrics`: the messaging counters and histograms.
+//! - `time`: cluster time.
+//!
+//! **Invariant:** a publish, send or ack succeeds only after a majority has it on disk.
+//! **Invariant:** a message is removed from a queue only after its dead-letter queue has stored it.
+//! **Invariant:** a delivery needs no write of its own; see the delivery rules in `messaging`.
+//! **Invariant:** if a consumer disconnects before its response, its messages go to the next
+//! consumer.
 
 mod backlog;
 mod backup;

@@ -1,4 +1,4 @@
-//! What the broker counts, by the names of the OpenTelemetry conventions for messaging.
+//! Messaging metrics, named after the OpenTelemetry semantic conventions.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -18,7 +18,7 @@ use tokio_util::task::TaskTracker;
 use crate::directory::Directory;
 use crate::encoding::timestamp::rfc3339;
 use crate::error::{LogError, NotFound};
-use crate::storage::entry_cache::Recent;
+use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::CatalogMachine;
 use crate::time::Time;
 
@@ -31,7 +31,7 @@ pub(crate) struct Node {
     /// The local replicas of all Raft groups, and the WAL that they share.
     pub(crate) groups: Groups,
     /// Queue entries that were recently read from the WAL.
-    pub(crate) entry_cache: Recent,
+    pub(crate) entry_cache: EntryCache,
     pub(crate) catalog: Group<CatalogMachine>,
     /// The catalog as this node serves it. Only the reconciler writes it.
     pub(crate) directory: watch::Sender<Arc<Directory>>,
@@ -61,7 +61,7 @@ impl Node {
     /// Returns the directory for a listing. Fails until this node has caught up with the catalog.
     pub(crate) fn complete_directory(&self) -> Result<Arc<Directory>, NotFound> {
         let directory = self.directory();
-        directory.check_whole()?;
+        directory.check_caught_up()?;
         Ok(directory)
     }
 

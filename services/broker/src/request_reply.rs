@@ -1,15 +1,15 @@
-//! Questions through a queue: the answer is a message too, found by what it answers.
+//! Request-reply over queues. A reply is a message that the caller finds by its correlation id.
 //!
 //! ```text
-//! request ─▶ queue ─▶ whoever receives ─▶ reply ─▶ reply queue ─▶ whoever waits for the correlation
+//! request ─▶ queue ─▶ consumer ─▶ reply ─▶ reply queue ─▶ caller that waits for the correlation id
 //! ```
 //!
-//! All answers are in one queue. Whose they are is in their correlation: see [`correlation`].
+//! All replies share one queue. The correlation id identifies the caller: see [`correlation`].
 //!
-//! **Invariant:** the answer is on disk before its question is settled, so a question whose answer
-//! is lost comes again. Its answers are stored once.
-//! **Invariant:** an answer reaches nobody but who asked, and comes from nobody but who may receive
-//! from the queue that was asked.
+//! **Invariant:** a reply is durable before its request is acknowledged, so a request whose reply
+//! is lost is redelivered. Duplicate replies are stored once.
+//! **Invariant:** a reply reaches only the caller, and comes only from a client that may receive
+//! from the request's queue.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -28,16 +28,16 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
 use crate::catalog::CatalogAdmin;
-use crate::delivery::long_poll::{self, Patience};
-use crate::delivery::settle::{Act, Outcome};
+use crate::delivery::long_poll::{self, WaitLimit};
+use crate::delivery::settle::{SettleAction, SettleOutcome};
 use crate::directory::QueueHandle;
 use crate::encoding::message::NewJob;
 use crate::error::{AdminError, LogError, MessageError};
 use crate::node::Node;
 use crate::queues::Queues;
-use crate::queues::peek::Peeked;
+use crate::queues::peek::StoredMessage;
 use crate::queues::send::Batch;
-use crate::route::{At, By, Kind, OnFullDisk, Op, Router, propose_leading};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, Router, RunsOn, propose_leading};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
 use crate::trace::{self, Destination};
@@ -59,7 +59,7 @@ fn asked_queue(correlation_id: &str) -> Option<&str> {
 
 /// What an answer answers.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct ReplyAddress {
     pub(crate) reply_to: Option<String>,
     pub(crate) correlation_id: Option<String>,
 }
@@ -97,14 +97,14 @@ impl RequestReply {
         queue: &Name,
         mut job: NewJob,
         idempotency_key: Option<String>,
-        patience: Patience,
+        wait_limit: WaitLimit,
         retention: ReplyRetention,
-    ) -> Result<Option<Peeked>, RequestError> {
+    ) -> Result<Option<StoredMessage>, RequestError> {
         self.node.directory().queue(queue).map_err(MessageError::from)?;
         let replies = self.reply_queue().await?;
         let id = job.correlation_id.take().unwrap_or_default();
         if retention == ReplyRetention::Keep {
-            let found = self.answer(&replies, &id, Patience::default(), retention).await?;
+            let found = self.await_reply(&replies, &id, WaitLimit::default(), retention).await?;
             if found.is_some() {
                 return Ok(found);
             }
@@ -112,40 +112,40 @@ impl RequestReply {
         job.message.set(REPLY_TO, replies.to_string());
         job.message.set(CORRELATION_ID, id.clone());
         self.queues.send(queue, Batch { jobs: vec![job], idempotency_key }).await?;
-        Ok(self.answer(&replies, &id, patience, retention).await?)
+        Ok(self.await_reply(&replies, &id, wait_limit, retention).await?)
     }
 
     /// The answer to what [`Self::request`] has asked under this correlation, and keeps.
-    pub(crate) async fn late_answer(
+    pub(crate) async fn fetch_reply(
         &self,
         queue: &Name,
         correlation_id: &str,
-        patience: Patience,
-    ) -> Result<Option<Peeked>, RequestError> {
+        wait_limit: WaitLimit,
+    ) -> Result<Option<StoredMessage>, RequestError> {
         self.node.directory().queue(queue).map_err(MessageError::from)?;
         let replies = self.reply_queue().await?;
-        Ok(self.answer(&replies, correlation_id, patience, ReplyRetention::Keep).await?)
+        Ok(self.await_reply(&replies, correlation_id, wait_limit, ReplyRetention::Keep).await?)
     }
 
     /// The answer of this correlation in a queue, or none while patience lasts.
-    pub(crate) async fn answer(
+    pub(crate) async fn await_reply(
         &self,
         queue: &Name,
         correlation_id: &str,
-        patience: Patience,
+        wait_limit: WaitLimit,
         retention: ReplyRetention,
-    ) -> Result<Option<Peeked>, MessageError> {
+    ) -> Result<Option<StoredMessage>, MessageError> {
         let queue = self.node.directory().queue(queue)?;
         let is_kept = retention == ReplyRetention::Keep;
         let ask = |wait_ms| {
             let correlation_id = correlation_id.to_owned();
-            let answer = self.router.run(&queue, Answer { correlation_id, is_kept, wait_ms });
+            let answer = self.router.run(&queue, AwaitReply { correlation_id, is_kept, wait_ms });
             async { Ok(answer.await?.into_iter().collect()) }
         };
         let from = Destination::named(&queue.name);
         let mut span = trace::receive(from);
-        let replies: Result<Vec<Peeked>, _> = span
-            .instrument(long_poll::poll_remote(&self.node, &queue.port.gone, patience, ask))
+        let replies: Result<Vec<StoredMessage>, _> = span
+            .instrument(long_poll::poll_remote(&self.node, &queue.route.gone, wait_limit, ask))
             .await;
         if let Ok(replies) = &replies {
             let envelopes = replies.iter().map(|reply| &reply.record.envelope);
@@ -166,14 +166,14 @@ impl RequestReply {
         id: AckId,
         message: crate::encoding::message::NewMessage,
         caller: &Caller,
-    ) -> Result<Option<(Outcome, Asked)>, Problem> {
+    ) -> Result<Option<(SettleOutcome, ReplyAddress)>, Problem> {
         let handle = self.node.directory().queue(queue)?;
-        let nothing = Asked { reply_to: None, correlation_id: None };
-        if id.group != handle.port.id.0 || id.subscription != 0 {
-            return Ok(Some((Outcome::Unknown, nothing)));
+        let nothing = ReplyAddress { reply_to: None, correlation_id: None };
+        if id.group != handle.route.id.0 || id.subscription != 0 {
+            return Ok(Some((SettleOutcome::Unknown, nothing)));
         }
-        let asked = match self.router.run(&handle, Question { id }).await? {
-            (Outcome::Ok, asked) => asked,
+        let asked = match self.router.run(&handle, ReplyAddressQuery { id }).await? {
+            (SettleOutcome::Ok, asked) => asked,
             (outcome, asked) => return Ok(Some((outcome, asked))),
         };
         let to = asked.reply_to.as_ref().and_then(|name| name.parse::<Name>().ok());
@@ -195,7 +195,7 @@ impl RequestReply {
             ..NewJob::default()
         };
         self.queues.send(&to, Batch { jobs: vec![job], ..Batch::default() }).await?;
-        let outcomes = self.queues.settle_jobs(queue, &[Some(id)], Act::Ack).await?;
+        let outcomes = self.queues.settle_jobs(queue, &[Some(id)], SettleAction::Ack).await?;
         Ok(outcomes.first().map(|outcome| (*outcome, asked)))
     }
 
@@ -224,19 +224,19 @@ pub(crate) enum RequestError {
 
 /// The message of a correlation, by the leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Answer {
+pub(crate) struct AwaitReply {
     correlation_id: String,
     is_kept: bool,
     wait_ms: u64,
 }
 
-impl Op for Answer {
-    const KIND: Kind = Kind::Answer;
-    const BY: By = By::Leader;
+impl Op for AwaitReply {
+    const KIND: OpKind = OpKind::Answer;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = QueueHandle;
-    type Answer = Option<Peeked>;
+    type Reply = Option<StoredMessage>;
 
-    async fn run(self, at: At<QueueHandle>) -> Result<Option<Peeked>, MessageError> {
+    async fn run(self, at: OpContext<QueueHandle>) -> Result<Option<StoredMessage>, MessageError> {
         let until = at.node().clock.now() + Duration::from_millis(self.wait_ms);
         let found = find(&at, &self.correlation_id, until).await?;
         if let Some(found) = found.as_ref().filter(|_| !self.is_kept) {
@@ -260,10 +260,10 @@ impl Op for Answer {
 
 /// Looks at least once, and waits for it until then.
 async fn find(
-    at: &At<QueueHandle>,
+    at: &OpContext<QueueHandle>,
     correlation_id: &str,
     until: Instant,
-) -> Result<Option<Peeked>, MessageError> {
+) -> Result<Option<StoredMessage>, MessageError> {
     let hash = stable_hash(correlation_id.as_bytes());
     loop {
         let look = move |machine: &mut QueueMachine| {
@@ -291,17 +291,17 @@ async fn find(
 }
 
 async fn read(
-    at: &At<QueueHandle>,
+    at: &OpContext<QueueHandle>,
     id: MessageId,
     deliveries: u32,
     stored: Stored,
     correlation_id: &str,
-) -> Result<Option<Peeked>, MessageError> {
-    let mut records = log::stored(&at.group, &[&stored], &at.node().entry_cache).await?;
+) -> Result<Option<StoredMessage>, MessageError> {
+    let mut records = log::read_queued(&at.group, &[&stored], &at.node().entry_cache).await?;
     at.confirm().await?;
     let record = records.pop().ok_or(LogError::Unreadable { source: None })?;
     let is_it = attribute(&record.envelope.attributes, CORRELATION_ID) == Some(correlation_id);
-    Ok(is_it.then_some(Peeked { id, deliveries, stored, record }))
+    Ok(is_it.then_some(StoredMessage { id, deliveries, stored, record }))
 }
 
 fn attribute<'a>(attributes: &'a [(String, String)], name: &str) -> Option<&'a str> {
@@ -310,18 +310,21 @@ fn attribute<'a>(attributes: &'a [(String, String)], name: &str) -> Option<&'a s
 
 /// What the message of a delivery asks, by the leader, if it is still its consumer's.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Question {
+pub(crate) struct ReplyAddressQuery {
     id: AckId,
 }
 
-impl Op for Question {
-    const KIND: Kind = Kind::Question;
-    const BY: By = By::Leader;
-    const MAY_REPEAT: bool = true;
+impl Op for ReplyAddressQuery {
+    const KIND: OpKind = OpKind::Question;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
     type On = QueueHandle;
-    type Answer = (Outcome, Asked);
+    type Reply = (SettleOutcome, ReplyAddress);
 
-    async fn run(self, at: At<QueueHandle>) -> Result<(Outcome, Asked), MessageError> {
+    async fn run(
+        self,
+        at: OpContext<QueueHandle>,
+    ) -> Result<(SettleOutcome, ReplyAddress), MessageError> {
         let (id, now) = (self.id, at.node().now_ms());
         let look = move |machine: &mut QueueMachine| {
             machine.0.advance(now);
@@ -330,17 +333,18 @@ impl Op for Question {
             Ok::<_, NotLeading>((verdict, machine.0.get(message)))
         };
         let (verdict, stored) = at.group.local(look).await??;
-        let nothing = Asked { reply_to: None, correlation_id: None };
+        let nothing = ReplyAddress { reply_to: None, correlation_id: None };
         let stored = match (verdict, stored) {
             (Verdict::Held, Some(stored)) => stored,
-            (Verdict::Late, _) => return Ok((Outcome::Late, nothing)),
-            _ => return Ok((Outcome::Unknown, nothing)),
+            (Verdict::Late, _) => return Ok((SettleOutcome::Late, nothing)),
+            _ => return Ok((SettleOutcome::Unknown, nothing)),
         };
-        let mut records = log::stored(&at.group, &[&stored], &at.node().entry_cache).await?;
+        let mut records = log::read_queued(&at.group, &[&stored], &at.node().entry_cache).await?;
         let record = records.pop().ok_or(LogError::Unreadable { source: None })?;
         let named = |name| attribute(&record.envelope.attributes, name).map(str::to_owned);
-        let asked = Asked { reply_to: named(REPLY_TO), correlation_id: named(CORRELATION_ID) };
-        Ok((Outcome::Ok, asked))
+        let asked =
+            ReplyAddress { reply_to: named(REPLY_TO), correlation_id: named(CORRELATION_ID) };
+        Ok((SettleOutcome::Ok, asked))
     }
 }
 

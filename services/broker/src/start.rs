@@ -10,7 +10,7 @@ use messaging::catalog::{self, Announced};
 use raft_node::MemberInfo;
 
 use crate::broker::Broker;
-use crate::cluster::{self, Member, Mover, Planner, Reconcile};
+use crate::cluster::{self, Member, Planner, Reconciler, ReplicaMover};
 use crate::config::Config;
 use crate::metrics::Metrics;
 use crate::node::Node;
@@ -78,7 +78,7 @@ pub(crate) async fn open(context: Context<Config>) -> Result<(Arc<Broker>, Servi
     let broker =
         Arc::new(Broker::new(&context, &member, announced.client_url.clone(), webhook_caller));
     let Broker { node, router, .. } = &*broker;
-    let mut reconcile = Reconcile::new(
+    let mut reconcile = Reconciler::new(
         router,
         announced,
         Metrics::new(&context.metrics),
@@ -92,7 +92,7 @@ pub(crate) async fn open(context: Context<Config>) -> Result<(Arc<Broker>, Servi
     if member.is_alone {
         // A standalone broker serves all its groups from the first request on.
         match reconcile.follow().await {
-            Ok(()) => node.directory().whole.set(),
+            Ok(()) => node.directory().caught_up.set(),
             Err(error) => {
                 tracing::error!(%error, "cannot apply the catalog");
                 member.catch_up(node);
@@ -104,7 +104,7 @@ pub(crate) async fn open(context: Context<Config>) -> Result<(Arc<Broker>, Servi
 
     context.tasks.spawn(reconcile.run());
     context.tasks.spawn(Planner::new(router, &context.config.cluster).run());
-    context.tasks.spawn(Mover::new(router).run());
+    context.tasks.spawn(ReplicaMover::new(router).run());
     context.tasks.spawn(peer_probe::listen(router.clone()));
     peer_ops.get_or_init(|| broker.peer_ops());
     let (ended, removed) = (member.catalog.ended(), member.keep(&context));
@@ -154,11 +154,11 @@ fn probe_replicas(context: &Context<Config>, node: Arc<Node>) {
     });
 }
 
-/// Reports conditions that need an operator. They do not fail the readiness check, because no other
-/// broker would serve the client any better.
+/// Reports conditions that need an operator, and starts the orphan count. They do not fail the
+/// readiness check, because no other broker would serve the client any better.
 fn register_notices(context: &Context<Config>, router: &Arc<Router>) {
     let clock_router = router.clone();
-    context.health.notice("clock", move || clock_router.wrong_clock().map_or(Ok(()), Err));
+    context.health.notice("clock", move || clock_router.clock_problem().map_or(Ok(()), Err));
 
     let orphans = Arc::new(AtomicUsize::new(0));
     context.tasks.spawn(cluster::count_orphans(router.node.clone(), orphans.clone()));

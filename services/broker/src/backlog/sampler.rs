@@ -14,9 +14,9 @@ use messaging::ids::{Millis, Name, Offset, SubscriptionId};
 use raft_node::{Group, StateMachine};
 use tokio::time::{Instant, timeout_at};
 
-use crate::directory::{Home, PartitionHandle, Port, QueueHandle, Route};
+use crate::directory::{AnyGroup, GroupRoute, PartitionHandle, QueueHandle, RouteTarget};
 use crate::node::Node;
-use crate::storage::log::{self, Places};
+use crate::storage::log::{self, Locations};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
 /// How long a scrape waits for busy groups. It omits a group that has not responded by then.
@@ -86,13 +86,13 @@ impl Sampler {
         let (mut queues, mut partitions) = (Vec::new(), Vec::new());
         for home in directory.groups.values() {
             match home {
-                Home::Queue(queue) if queue.port.is_here() => {
+                AnyGroup::Queue(queue) if queue.route.is_here() => {
                     queues.push(read_queue(node, Arc::clone(queue), deadline));
                 }
-                Home::Partition(partition) if partition.port.is_here() => {
+                AnyGroup::Partition(partition) if partition.route.is_here() => {
                     partitions.push(self.read_partition(node, Arc::clone(partition), deadline));
                 }
-                Home::Queue(_) | Home::Partition(_) | Home::Streams(_) => (),
+                AnyGroup::Queue(_) | AnyGroup::Partition(_) | AnyGroup::Streams(_) => (),
             }
         }
         let queues = stream::iter(queues).buffer_unordered(CONCURRENCY).collect::<Vec<_>>();
@@ -124,7 +124,7 @@ impl Sampler {
         partition: Arc<PartitionHandle>,
         deadline: Instant,
     ) -> Option<(Name, PartitionSample)> {
-        let group = timeout_at(deadline, led_group(node, &partition.port)).await.ok()??;
+        let group = timeout_at(deadline, led_group(node, &partition.route)).await.ok()??;
         let now = node.now_ms();
         let read = group.local(move |machine| positions(machine, now));
         let positions = timeout_at(deadline, read).await.ok()?.ok()?;
@@ -152,7 +152,7 @@ async fn read_queue(
     queue: Arc<QueueHandle>,
     deadline: Instant,
 ) -> Option<(Name, Backlog)> {
-    let group = timeout_at(deadline, led_group(node, &queue.port)).await.ok()??;
+    let group = timeout_at(deadline, led_group(node, &queue.route)).await.ok()??;
     let now = node.now_ms();
     let read = group.local(move |machine: &mut QueueMachine| {
         let queue = &mut machine.0;
@@ -167,15 +167,15 @@ async fn read_queue(
 
 /// The group, if this broker leads it. Waits while this broker is about to, as it is just after a
 /// restart or an election, because no other broker reports the group then.
-async fn led_group<M: StateMachine>(node: &Node, port: &Port<M>) -> Option<Group<M>> {
+async fn led_group<M: StateMachine>(node: &Node, route: &GroupRoute<M>) -> Option<Group<M>> {
     loop {
-        match port.route().ok()? {
-            Route::Leading { group, .. } => return Some(group),
-            Route::Member { leader, .. }
-                if leader == Some(node.id()) || port.placement().replicas.len() == 1 => {}
-            Route::Member { .. } | Route::Elsewhere => return None,
+        match route.resolve().ok()? {
+            RouteTarget::Leader { group, .. } => return Some(group),
+            RouteTarget::Follower { leader, .. }
+                if leader == Some(node.id()) || route.placement().replicas.len() == 1 => {}
+            RouteTarget::Follower { .. } | RouteTarget::Remote => return None,
         }
-        port.settle().await;
+        route.wait_for_leader_change().await;
     }
 }
 
@@ -197,7 +197,7 @@ fn positions(machine: &mut PartitionMachine, now: Millis) -> Vec<Position> {
 }
 
 async fn publish_time(group: &Group<PartitionMachine>, offset: Offset) -> Option<Millis> {
-    let places = group.local(move |machine| Places::page(machine, offset.0, 1)).await.ok()?;
+    let places = group.local(move |machine| Locations::page(machine, offset.0, 1)).await.ok()?;
     log::published_at(group, &places, offset.0).await.ok()?
 }
 

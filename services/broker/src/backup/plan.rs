@@ -195,7 +195,7 @@ impl Planner {
         let intact = placement.replicas.iter().filter(|replica| !replica.damaged);
         let mut nodes: Vec<NodeId> = intact.map(|replica| replica.node).collect();
         nodes.sort_by_key(|node| {
-            (*node != backups.node.id(), backups.router.peers.is_silent(*node))
+            (*node != backups.node.id(), backups.router.peers.is_unresponsive(*node))
         });
         nodes
     }

@@ -14,10 +14,10 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::{Sessions, SourceError, format};
-use crate::directory::{Home, Port, Route};
+use crate::directory::{AnyGroup, GroupRoute, RouteTarget};
 use crate::node::Node;
-use crate::replicas::is_whole;
-use crate::route::{Call, Kind};
+use crate::replicas::is_complete;
+use crate::route::{OpKind, PeerRequest};
 use crate::storage::capture::{Capturable, Capture};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
@@ -65,10 +65,10 @@ pub(crate) enum SourceReply {
     Chunk(Bytes),
 }
 
-impl Call for SourceRequest {
-    const KIND: Kind = Kind::Backup;
-    const MAY_REPEAT: bool = true;
-    type Answer = Result<SourceReply, SourceError>;
+impl PeerRequest for SourceRequest {
+    const KIND: OpKind = OpKind::Backup;
+    const IDEMPOTENT: bool = true;
+    type Reply = Result<SourceReply, SourceError>;
 
     fn wait_ms(&self) -> u64 {
         0
@@ -108,9 +108,11 @@ impl SourceRequest {
             Step::Open | Step::Seal => {
                 let home = sessions.node.directory().groups.get(&group).cloned();
                 match home.ok_or_else(SourceError::no_replica)? {
-                    Home::Partition(partition) => self.capture(sessions, &partition.port).await,
-                    Home::Queue(queue) => self.capture(sessions, &queue.port).await,
-                    Home::Streams(streams) => self.capture(sessions, &streams.port).await,
+                    AnyGroup::Partition(partition) => {
+                        self.capture(sessions, &partition.route).await
+                    }
+                    AnyGroup::Queue(queue) => self.capture(sessions, &queue.route).await,
+                    AnyGroup::Streams(streams) => self.capture(sessions, &streams.route).await,
                 }
             }
             Step::OpenLog(kind) => self.open_log(sessions, group, kind),
@@ -129,22 +131,24 @@ impl SourceRequest {
     async fn capture<M: Capturable>(
         &self,
         sessions: &Arc<Sessions>,
-        port: &Port<M>,
+        route: &GroupRoute<M>,
     ) -> Result<SourceReply, SourceError> {
-        let (Route::Leading { group, .. } | Route::Member { group, .. }) = port.route()? else {
+        let (RouteTarget::Leader { group, .. } | RouteTarget::Follower { group, .. }) =
+            route.resolve()?
+        else {
             return Err(SourceError::no_replica());
         };
         group.barrier().await?;
         if matches!(self.step, Step::Seal) {
             return self.seal(sessions, &group).await;
         }
-        if !is_whole(&group).await? {
+        if !is_complete(&group).await? {
             return Err(SourceError::no_replica());
         }
         let open = |machine: &mut M| (machine.open(), machine.has_moved_messages());
         let (capture, has_moved_messages) = group.local(open).await?;
         compact_after_release(&sessions.node, group, &capture);
-        sessions.insert(self.backup, port.id, Source::Open(capture));
+        sessions.insert(self.backup, route.id, Source::Open(capture));
         Ok(SourceReply::Opened { has_moved_messages })
     }
 
@@ -169,7 +173,8 @@ impl SourceRequest {
         group: GroupId,
         kind: &GroupKind,
     ) -> Result<SourceReply, SourceError> {
-        let is_damaged = sessions.node.directory().groups.get(&group).is_some_and(Home::is_damaged);
+        let is_damaged =
+            sessions.node.directory().groups.get(&group).is_some_and(AnyGroup::is_damaged);
         let log = sessions.node.groups.wal().group(group);
         let log = log
             .filter(|log| log.last > Index::ZERO && !log.filling)

@@ -1,4 +1,7 @@
-//! x
+//! Copies settings from the catalog into the log of a queue or partition.
+//!
+//! The group's leader compares versions and proposes what is missing. If it crashes in between, the
+//! next leader completes the work.
 
 use std::collections::BTreeMap;
 
@@ -12,49 +15,49 @@ use serde::{Deserialize, Serialize};
 use crate::catalog::upgrade;
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::{At, By, Kind, OnFullDisk, Op, propose_leading};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
 use crate::storage::log;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
-/// The leader gives a queue the settings it has at this revision of the catalog.
+/// Makes the leader of a queue apply the settings that it has at this catalog revision.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ConfigureQueue {
     pub(super) revision: u64,
 }
 
 impl Op for ConfigureQueue {
-    const KIND: Kind = Kind::ConfigureQueue;
-    const BY: By = By::Leader;
+    const KIND: OpKind = OpKind::ConfigureQueue;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = QueueHandle;
-    type Answer = ();
+    type Reply = ();
 
-    async fn run(self, at: At<QueueHandle>) -> Result<(), MessageError> {
+    async fn run(self, at: OpContext<QueueHandle>) -> Result<(), MessageError> {
         at.node().wait_for_revision(self.revision).await?;
         configure_queue(&at).await
     }
 }
 
-/// The same for a partition.
+/// Makes the leader of a partition apply the settings that it has at this catalog revision.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ConfigurePartition {
     pub(super) revision: u64,
 }
 
 impl Op for ConfigurePartition {
-    const KIND: Kind = Kind::ConfigurePartition;
-    const BY: By = By::Leader;
+    const KIND: OpKind = OpKind::ConfigurePartition;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = PartitionHandle;
-    type Answer = ();
+    type Reply = ();
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<(), MessageError> {
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<(), MessageError> {
         at.node().wait_for_revision(self.revision).await?;
         configure_partition(&at).await
     }
 }
 
 /// Gives a queue the settings it does not have yet.
-pub(crate) async fn configure_queue(at: &At<QueueHandle>) -> Result<(), MessageError> {
-    let At { router, group, .. } = at;
+pub(crate) async fn configure_queue(at: &OpContext<QueueHandle>) -> Result<(), MessageError> {
+    let OpContext { router, group, .. } = at;
     let Some(queue) = router.node.directory().queue_in(group.id()) else { return Ok(()) };
     let entry = &queue.entry;
     let read = group.local(|machine: &mut QueueMachine| {
@@ -74,8 +77,10 @@ pub(crate) async fn configure_queue(at: &At<QueueHandle>) -> Result<(), MessageE
 }
 
 /// Gives a partition the settings and subscriptions it does not have yet.
-pub(crate) async fn configure_partition(at: &At<PartitionHandle>) -> Result<(), MessageError> {
-    let At { router, handle: partition, group, .. } = at;
+pub(crate) async fn configure_partition(
+    at: &OpContext<PartitionHandle>,
+) -> Result<(), MessageError> {
+    let OpContext { router, handle: partition, group, .. } = at;
     let term = at.term()?;
     let directory = router.node.directory();
     let Some(topic) = partition.topic_in(&directory) else { return Ok(()) };
@@ -119,7 +124,10 @@ pub(crate) async fn configure_partition(at: &At<PartitionHandle>) -> Result<(), 
 }
 
 /// A start as it is logged: times are looked up here, as only the log knows them.
-pub(crate) async fn position(at: &At<PartitionHandle>, start: Start) -> Result<Position, LogError> {
+pub(crate) async fn position(
+    at: &OpContext<PartitionHandle>,
+    start: Start,
+) -> Result<Position, LogError> {
     Ok(match start {
         Start::Earliest => Position::Earliest,
         Start::Latest => Position::Latest,

@@ -1,8 +1,8 @@
-//! Creating, changing and deleting.
+//! Catalog administration: creates, changes and deletes topics, subscriptions and queues.
 //!
-//! Every change goes through the catalog's log first. Every broker follows the catalog
-//! ([`crate::cluster`]); the leader of a group gives it the settings that it does not have yet, by
-//! version. A crash between two of these steps is mended by whoever leads then.
+//! Every change is first committed to the catalog's log, which every broker follows (see
+//! [`crate::cluster`]). The leader of each affected group then applies the new settings: see
+//! [`configure`].
 
 pub(crate) mod configure;
 mod sequencer;

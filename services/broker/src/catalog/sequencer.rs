@@ -26,7 +26,7 @@ use tokio::sync::watch;
 use super::CatalogAdmin;
 use crate::error::{AdminError, LogError, MessageError, Rejection};
 use crate::node::Node;
-use crate::route::{Call, Kind, OnFullDisk, propose_leading};
+use crate::route::{OnFullDisk, OpKind, PeerRequest, propose_leading};
 
 /// The first command version whose brokers use the sequencer. No log entry has this version.
 const VERSION: u32 = 5;
@@ -90,10 +90,10 @@ pub(crate) struct AppliedWrite {
     pub(crate) revision: u64,
 }
 
-impl Call for CatalogWrite {
-    const KIND: Kind = Kind::WriteCatalog;
-    const MAY_REPEAT: bool = false;
-    type Answer = WriteReply;
+impl PeerRequest for CatalogWrite {
+    const KIND: OpKind = OpKind::WriteCatalog;
+    const IDEMPOTENT: bool = false;
+    type Reply = WriteReply;
 
     fn wait_ms(&self) -> u64 {
         0
@@ -251,7 +251,7 @@ impl CatalogAdmin {
             };
             let may_wait = self.node.clock.now() < deadline && !self.node.stop.is_cancelled();
             match outcome {
-                Err(error) if error.may_pass() && may_wait => {
+                Err(error) if error.is_retryable() && may_wait => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 outcome => return outcome,

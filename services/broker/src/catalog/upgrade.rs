@@ -10,13 +10,15 @@ use messaging::ids::Millis;
 use raft_node::ProposeError;
 
 use crate::error::MessageError;
-use crate::route::{At, Handle, OnFullDisk, propose_leading};
+use crate::route::{GroupHandle, OnFullDisk, OpContext, propose_leading};
 
 /// Interval between attempts in a cluster of mixed versions.
 const RETRY_MS: u64 = 5_000;
 
 /// Proposes the upgrade. Returns the time of the next attempt if a broker does not support it yet.
-pub(crate) async fn propose<H: Handle>(at: &At<H>) -> Result<Option<Millis>, MessageError> {
+pub(crate) async fn propose<H: GroupHandle>(
+    at: &OpContext<H>,
+) -> Result<Option<Millis>, MessageError> {
     let now = at.node().now_ms();
     let payload = ExtensionCommand::Upgrade.payload(now, &Records::default());
     // Allowed on a full disk, because a lower retention that frees space follows it.

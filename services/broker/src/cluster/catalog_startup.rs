@@ -1,4 +1,4 @@
-//! The catalog's group on this broker.
+//! Starts the local replica of the catalog, waiting for disk space if necessary.
 
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use consensus::{GroupId, Index};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use raft_node::{DataDirGuard, Entrance, Groups, PendingRecovery};
 
-use super::{Reconcile, RecoverReplica};
+use super::{Reconciler, RecoverReplica};
 use crate::config::Config;
 use crate::route::{LOST_GROUP_REMEDY, Router};
 use crate::storage::state_machine::CatalogMachine;
@@ -44,7 +44,7 @@ fn is_usable(groups: &Groups, group: GroupId) -> bool {
 /// Makes this broker the only member of every group that it hosts, and logs the lost groups.
 pub(crate) async fn recover_groups(
     router: &Arc<Router>,
-    reconcile: &mut Reconcile,
+    reconcile: &mut Reconciler,
     recovery: PendingRecovery,
 ) -> Result<(), StartError> {
     loop {

@@ -1,7 +1,7 @@
-//! Leadership handed over because an operator asks for it.
+//! Leadership transfer at an operator's request.
 //!
-//! The leader judges: it knows what the other copies have. Nothing is begun that would leave the
-//! group without a leader for long.
+//! The current leader validates the target, because it knows the progress of every replica. It
+//! starts no transfer that would leave the group without a leader for long.
 
 use std::marker::PhantomData;
 use std::time::Duration;
@@ -12,10 +12,10 @@ use messaging::catalog::CatalogCommand;
 use serde::{Deserialize, Serialize};
 
 use super::ClusterAdmin;
-use crate::directory::{Home, PartitionHandle, QueueHandle, StreamsHandle};
+use crate::directory::{AnyGroup, PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::{AdminError, LogError, MessageError};
-use crate::replicas::{HasWhole, Whole};
-use crate::route::{At, By, Kind, Op};
+use crate::replicas::{CompletenessQuery, HostedGroup};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
 
 /// A copy that lacks more entries than this is not waited for: nothing is written meanwhile.
 const MAX_LAG: u64 = 1_000;
@@ -26,7 +26,7 @@ const HANDING: usize = 16;
 
 /// Who leads now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Handed {
+pub(crate) struct NewLeader {
     pub(crate) leader: NodeId,
     pub(crate) term: Term,
     /// Another led before.
@@ -35,7 +35,7 @@ pub(crate) struct Handed {
 
 /// Why a group is led by whom it was led before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
-pub(crate) enum Stays {
+pub(crate) enum TransferError {
     #[error("the target broker hosts no replica; GET /v1/cluster/groups lists the replicas")]
     NoCopy,
     #[error("the target replica is not a voter yet; retry after the replica reassignment")]
@@ -54,7 +54,7 @@ pub(crate) enum Stays {
 
 /// What was done for all groups that one broker led.
 #[derive(Debug, Default)]
-pub(crate) struct Handovers {
+pub(crate) struct TransferSummary {
     pub(crate) moved: u64,
     pub(crate) stayed: Vec<(GroupId, String)>,
 }
@@ -63,9 +63,9 @@ impl ClusterAdmin {
     /// Lets this broker lead the group, and prefers it from now on.
     pub(crate) async fn transfer(
         &self,
-        home: &Home,
+        home: &AnyGroup,
         to: NodeId,
-    ) -> Result<Result<Handed, Stays>, AdminError> {
+    ) -> Result<Result<NewLeader, TransferError>, AdminError> {
         let handed = self.hand_over(home, None, Some(to)).await?;
         if handed.is_ok() {
             let moves = vec![(home.id(), to)];
@@ -76,15 +76,15 @@ impl ClusterAdmin {
     }
 
     /// Lets others lead what `from` leads: `to`, where it has a copy, or whoever has most.
-    pub(crate) async fn transfer_all(&self, from: NodeId, to: Option<NodeId>) -> Handovers {
+    pub(crate) async fn transfer_all(&self, from: NodeId, to: Option<NodeId>) -> TransferSummary {
         let directory = self.node.directory();
-        let mut homes: Vec<Home> = directory.groups.values().cloned().collect();
+        let mut homes: Vec<AnyGroup> = directory.groups.values().cloned().collect();
         homes.retain(|home| home.is_on(from));
         let handing = homes
             .into_iter()
             .map(|home| async move { (self.hand_over(&home, Some(from), to).await, home) });
         let mut handing = stream::iter(handing).buffer_unordered(HANDING);
-        let mut all = Handovers::default();
+        let mut all = TransferSummary::default();
         while let Some((handed, home)) = handing.next().await {
             let group = home.id();
             match handed {
@@ -99,14 +99,20 @@ impl ClusterAdmin {
 
     async fn hand_over(
         &self,
-        home: &Home,
+        home: &AnyGroup,
         from: Option<NodeId>,
         to: Option<NodeId>,
-    ) -> Result<Result<Handed, Stays>, MessageError> {
+    ) -> Result<Result<NewLeader, TransferError>, MessageError> {
         match home {
-            Home::Queue(queue) => self.router.run(queue, HandOver::new(from, to)).await,
-            Home::Partition(partition) => self.router.run(partition, HandOver::new(from, to)).await,
-            Home::Streams(streams) => self.router.run(streams, HandOver::new(from, to)).await,
+            AnyGroup::Queue(queue) => {
+                self.router.run(queue, TransferLeadership::new(from, to)).await
+            }
+            AnyGroup::Partition(partition) => {
+                self.router.run(partition, TransferLeadership::new(from, to)).await
+            }
+            AnyGroup::Streams(streams) => {
+                self.router.run(streams, TransferLeadership::new(from, to)).await
+            }
         }
     }
 }
@@ -114,7 +120,7 @@ impl ClusterAdmin {
 /// Asks the leader of a group to let another lead.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-pub(crate) struct HandOver<H> {
+pub(crate) struct TransferLeadership<H> {
     /// Only if this one leads.
     from: Option<NodeId>,
     /// None: whoever has most.
@@ -123,94 +129,94 @@ pub(crate) struct HandOver<H> {
     on: PhantomData<fn() -> H>,
 }
 
-impl<H> HandOver<H> {
+impl<H> TransferLeadership<H> {
     fn new(from: Option<NodeId>, to: Option<NodeId>) -> Self {
         Self { from, to, on: PhantomData }
     }
 }
 
-impl<H> Clone for HandOver<H> {
+impl<H> Clone for TransferLeadership<H> {
     fn clone(&self) -> Self {
         Self::new(self.from, self.to)
     }
 }
 
 /// What can be handed over.
-pub(crate) trait HandsOver: HasWhole {
-    const HAND_OVER: Kind;
+pub(crate) trait Transferable: HostedGroup {
+    const HAND_OVER: OpKind;
 }
 
-impl HandsOver for QueueHandle {
-    const HAND_OVER: Kind = Kind::HandOverQueue;
+impl Transferable for QueueHandle {
+    const HAND_OVER: OpKind = OpKind::HandOverQueue;
 }
 
-impl HandsOver for PartitionHandle {
-    const HAND_OVER: Kind = Kind::HandOverPartition;
+impl Transferable for PartitionHandle {
+    const HAND_OVER: OpKind = OpKind::HandOverPartition;
 }
 
-impl HandsOver for StreamsHandle {
-    const HAND_OVER: Kind = Kind::HandOverStreams;
+impl Transferable for StreamsHandle {
+    const HAND_OVER: OpKind = OpKind::HandOverStreams;
 }
 
-impl<H: HandsOver> Op for HandOver<H> {
-    const KIND: Kind = H::HAND_OVER;
-    const BY: By = By::Leader;
+impl<H: Transferable> Op for TransferLeadership<H> {
+    const KIND: OpKind = H::HAND_OVER;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = H;
-    type Answer = Result<Handed, Stays>;
+    type Reply = Result<NewLeader, TransferError>;
 
-    async fn run(self, at: At<H>) -> Result<Result<Handed, Stays>, MessageError> {
+    async fn run(self, at: OpContext<H>) -> Result<Result<NewLeader, TransferError>, MessageError> {
         let (me, term) = (at.node().id(), at.term()?);
         if self.from.is_some_and(|from| from != me) || self.to == Some(me) {
-            return Ok(Ok(Handed { leader: me, term, is_new: false }));
+            return Ok(Ok(NewLeader { leader: me, term, is_new: false }));
         }
         let status = at.group.status().await.map_err(|_| LogError::Stopped)?;
         if status.role != RoleName::Leader || status.term != term {
             return Err(LogError::NoLeader { hint: status.leader }.into());
         }
         let to = match (self.to, best(&status)) {
-            (Some(to), _) if at.handle.port().placement().planned().all(|node| node != to) => {
-                return Ok(Err(Stays::NoCopy));
+            (Some(to), _) if at.handle.route().placement().planned().all(|node| node != to) => {
+                return Ok(Err(TransferError::NoCopy));
             }
             (Some(to), _) | (None, Some(to)) => to,
-            (None, None) => return Ok(Err(Stays::Nobody)),
+            (None, None) => return Ok(Err(TransferError::Nobody)),
         };
         if let Err(stays) = fits(&status, to) {
             return Ok(Err(stays));
         }
-        let whole = Whole::<H>::default();
+        let whole = CompletenessQuery::<H>::default();
         match at.router.call(to, at.group.id(), &whole).await {
             Ok(true) => {}
-            Ok(false) => return Ok(Err(Stays::Incomplete)),
+            Ok(false) => return Ok(Err(TransferError::Incomplete)),
             Err(error) => {
-                let title = at.handle.port().title();
+                let title = at.handle.route().title();
                 tracing::warn!(title, %error, "cannot reach the target of a leadership transfer");
-                return Ok(Err(Stays::Silent));
+                return Ok(Err(TransferError::Silent));
             }
         }
         if at.group.transfer(to).await.map_err(|_| LogError::Stopped)?.is_err() {
-            return Ok(Err(Stays::Silent));
+            return Ok(Err(TransferError::Silent));
         }
         let mut leadership = at.group.leadership();
         let taken = leadership.wait_for(|now| term < now.term && now.leader.is_some());
         let taken = tokio::time::timeout(PATIENCE, taken).await;
         Ok(match taken.ok().and_then(Result::ok).map(|now| *now) {
             Some(now) if now.leader == Some(to) => {
-                Ok(Handed { leader: to, term: now.term, is_new: true })
+                Ok(NewLeader { leader: to, term: now.term, is_new: true })
             }
-            _ => Err(Stays::NotTaken),
+            _ => Err(TransferError::NotTaken),
         })
     }
 }
 
 /// Whether this member would lead at once.
-fn fits(status: &Status, to: NodeId) -> Result<(), Stays> {
+fn fits(status: &Status, to: NodeId) -> Result<(), TransferError> {
     if !status.membership.voters.contains(&to) {
-        return Err(Stays::NotVoter);
+        return Err(TransferError::NotVoter);
     }
     let peer = status.peers.iter().find(|peer| peer.node == to && peer.reachable);
-    let Index(matched) = peer.ok_or(Stays::Silent)?.matched;
+    let Index(matched) = peer.ok_or(TransferError::Silent)?.matched;
     match status.last.0.saturating_sub(matched) {
-        entries if entries > MAX_LAG => Err(Stays::Behind { entries }),
+        entries if entries > MAX_LAG => Err(TransferError::Behind { entries }),
         _ => Ok(()),
     }
 }
@@ -259,15 +265,15 @@ mod tests {
     fn only_a_voter_that_answers_and_is_close_behind_takes_over() {
         let status = status(&[(2, 1_000, true), (3, 999, true), (4, 2_000, true)]);
         assert_eq!(fits(&status, NodeId(2)), Ok(()));
-        assert_eq!(fits(&status, NodeId(3)), Err(Stays::Behind { entries: 1_001 }));
-        assert_eq!(fits(&status, NodeId(4)), Err(Stays::NotVoter));
+        assert_eq!(fits(&status, NodeId(3)), Err(TransferError::Behind { entries: 1_001 }));
+        assert_eq!(fits(&status, NodeId(4)), Err(TransferError::NotVoter));
         assert_eq!(best(&status), Some(NodeId(2)));
     }
 
     #[test]
     fn one_that_is_silent_is_not_chosen() {
         let status = status(&[(2, 2_000, false), (3, 1_500, true)]);
-        assert_eq!(fits(&status, NodeId(2)), Err(Stays::Silent));
+        assert_eq!(fits(&status, NodeId(2)), Err(TransferError::Silent));
         assert_eq!(best(&status), Some(NodeId(3)));
     }
 

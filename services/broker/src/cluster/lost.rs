@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use consensus::{GroupId, Membership, NodeId};
 use messaging::catalog::{Catalog, CatalogCommand};
 
-use crate::directory::Home;
+use crate::directory::AnyGroup;
 use crate::route::{LOST_GROUP_REMEDY, Router};
 
 /// Maximum number of groups that `/readyz` names.
@@ -17,7 +17,8 @@ const NAMED_MAX: usize = 10;
 /// The names of all lost groups.
 pub(super) fn lost_groups(router: &Router) -> Vec<String> {
     let directory = router.node.directory();
-    let lost = directory.groups.values().map(Home::placement).filter(|found| router.is_lost(found));
+    let lost =
+        directory.groups.values().map(AnyGroup::placement).filter(|found| router.is_lost(found));
     lost.map(|placement| placement.kind.to_string()).collect()
 }
 

@@ -1,4 +1,4 @@
-//! This broker as a member of the catalog's group: alone, a founder, or one that was added.
+//! This broker's membership in the catalog's Raft group: standalone, bootstrapped or joined.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -142,7 +142,7 @@ impl Member {
                 }
             };
             if node.stop.clone().run_until_cancelled(seen).await.is_some() {
-                node.directory().whole.set();
+                node.directory().caught_up.set();
                 check.pass();
             }
         });

@@ -1,4 +1,4 @@
-//! Which brokers there are, as operators see and change it.
+//! Membership administration: lists, adds, drains and removes brokers.
 
 use consensus::NodeId;
 use messaging::catalog::{CATALOG, Catalog, CatalogCommand, CatalogRefused};

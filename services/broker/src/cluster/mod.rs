@@ -1,14 +1,13 @@
-//! The broker as one of many: the catalog, and what it makes each broker do.
+//! Cluster management: membership, reconciliation with the catalog, replica placement and recovery.
 //!
 //! ```text
-//! catalog (a copy on every broker) ──applied──▶ reconcile ─▶ groups start and leave here,
-//!                                                            addresses, directory
-//! catalog's leader ─▶ planner: who is up, which copies move, who should lead
-//! a group's leader ─▶ mover: members change as the catalog says, leading is handed over
+//! catalog (on every broker) ─▶ reconcile: starts and removes local replicas, updates the directory
+//! catalog leader ────────────▶ planner: marks brokers up or down, plans replicas and leaders
+//! group leader ──────────────▶ mover: changes the Raft membership, transfers leadership
 //! ```
 //!
-//! **Invariant:** a copy of a group is removed only while the applied catalog lists it as leaving,
-//! or when it was started here by an older catalog after that: see `Catalog::has_no_copy`.
+//! **Invariant:** a replica is removed only while the applied catalog lists it as leaving, or if an
+//! outdated catalog restarted it here afterwards: see `Catalog::has_no_copy`.
 
 mod catalog_startup;
 mod force;
@@ -30,14 +29,14 @@ use crate::node::Node;
 use crate::route::Router;
 
 pub(crate) use force::recover_groups;
-pub(crate) use leader_transfer::{HandOver, Handovers};
+pub(crate) use leader_transfer::{TransferLeadership, TransferSummary};
 pub(crate) use lost::check_no_lost_groups;
 pub(crate) use member::{Member, check_data_dir};
-pub(crate) use mover::Mover;
+pub(crate) use mover::ReplicaMover;
 pub(crate) use orphans::count as count_orphans;
 pub(crate) use planner::Planner;
 pub(crate) use readiness::watch as watch_leader;
-pub(crate) use reconcile::Reconcile;
+pub(crate) use reconcile::Reconciler;
 pub(crate) use recover::RecoverError;
 pub(crate) use recover_replica::RecoverReplica;
 

@@ -1,8 +1,8 @@
-//! Carries out what the catalog says about the members of the groups that are led here.
+//! Replica reassignment: executes the catalog's placement for the groups that this broker leads.
 //!
-//! The order is that of [`placement::step`](messaging::placement::step): the group is looked at
-//! first, then the catalog behind a barrier; a change is made in the term that was looked at; and
-//! before the catalog is told that a move is over, the group confirms that it is still led here.
+//! The steps follow [`placement::step`](messaging::placement::step). The mover reads the group's
+//! status first, then the catalog behind a read barrier. It changes the membership only in the term
+//! that it observed, and confirms its leadership before it reports a move as finished.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use messaging::catalog::{Catalog, CatalogCommand, Placement};
 use messaging::placement::{GroupView, Step, step};
 use tokio::time::Instant;
 
-use crate::directory::{Home, Led};
+use crate::directory::{AnyGroup, LeaderTerm};
 use crate::error::{AdminError, LogError};
-use crate::replicas::{HasWhole, Whole};
+use crate::replicas::{CompletenessQuery, HostedGroup};
 use crate::route::Router;
 
 /// Between two looks while something moves.
@@ -26,8 +26,8 @@ const REST: Duration = Duration::from_secs(1);
 /// Groups at rest that are looked at at a time: one leader may go each time.
 const LOOKS: usize = 20;
 
-/// See the module.
-pub(crate) struct Mover {
+/// Executes replica reassignments for the groups that this broker leads.
+pub(crate) struct ReplicaMover {
     router: Arc<Router>,
     /// What was committed when a learner was first seen.
     asked: BTreeMap<GroupId, (NodeId, Term, Index)>,
@@ -36,7 +36,7 @@ pub(crate) struct Mover {
     last: GroupId,
 }
 
-impl Mover {
+impl ReplicaMover {
     pub(crate) fn new(router: &Arc<Router>) -> Self {
         let (router, rested) = (router.clone(), Instant::now());
         Self { router, asked: BTreeMap::new(), rested, last: GroupId(0) }
@@ -81,7 +81,7 @@ impl Mover {
     /// behind by a leader that is no more.
     fn resting(&mut self, catalog: &Catalog) -> Vec<GroupId> {
         let (me, directory) = (self.router.node.id(), self.router.node.directory());
-        let is_led = |group: &GroupId| directory.groups.get(group).is_some_and(Home::is_led);
+        let is_led = |group: &GroupId| directory.groups.get(group).is_some_and(AnyGroup::is_led);
         let is_others = |group: &GroupId| {
             catalog.groups().get(group).is_some_and(|placement| placement.preferred != me)
         };
@@ -95,9 +95,9 @@ impl Mover {
     async fn advance(&mut self, group: GroupId, catalog: &Catalog) {
         let home = self.router.node.directory().groups.get(&group).cloned();
         let advanced = match home {
-            Some(Home::Queue(queue)) => self.step(&queue, catalog).await,
-            Some(Home::Partition(partition)) => self.step(&partition, catalog).await,
-            Some(Home::Streams(streams)) => self.step(&streams, catalog).await,
+            Some(AnyGroup::Queue(queue)) => self.step(&queue, catalog).await,
+            Some(AnyGroup::Partition(partition)) => self.step(&partition, catalog).await,
+            Some(AnyGroup::Streams(streams)) => self.step(&streams, catalog).await,
             None => Ok(()),
         };
         if let Err(error) = advanced {
@@ -105,18 +105,18 @@ impl Mover {
         }
     }
 
-    async fn step<H: HasWhole>(
+    async fn step<H: HostedGroup>(
         &mut self,
         handle: &Arc<H>,
         known: &Catalog,
     ) -> Result<(), AdminError> {
-        let (port, me) = (handle.port(), self.router.node.id());
-        let (Some(group), Some(led)) = (port.group(), port.led()) else { return Ok(()) };
+        let (route, me) = (handle.route(), self.router.node.id());
+        let (Some(group), Some(led)) = (route.group(), route.led()) else { return Ok(()) };
         let status = group.status().await.map_err(|_| LogError::Stopped)?;
         if status.role != RoleName::Leader || status.term != led.term {
             return Ok(());
         }
-        let id = port.id;
+        let id = route.id;
         let look = move |catalog: &Catalog| {
             let is_draining = catalog.brokers().get(&me).is_some_and(|broker| broker.draining);
             Some((catalog.groups().get(&id)?.clone(), is_draining))
@@ -135,7 +135,7 @@ impl Mover {
             Step::AddLearner(node) => vec![Change::AddLearner { node, info: Bytes::new() }],
             Step::Finish { promote, remove } => {
                 if let Some(node) = promote
-                    && !self.is_whole(handle, node).await
+                    && !self.is_complete(handle, node).await
                 {
                     tracing::debug!(group = id.0, "new replica is still catching up");
                     return Ok(());
@@ -165,11 +165,11 @@ impl Mover {
             }
         };
         // From here on others belong to it.
-        port.is_joined();
+        route.mark_shared();
         match group.change(led.term, changes).await.map_err(|_| LogError::Stopped)? {
             Ok(_) => tracing::info!(
                 group = id.0,
-                title = handle.port().title(),
+                title = handle.route().title(),
                 "replica membership changed"
             ),
             Err(refused) => {
@@ -180,9 +180,9 @@ impl Mover {
     }
 
     /// Whether the copy over there has all messages.
-    async fn is_whole<H: HasWhole>(&self, handle: &Arc<H>, node: NodeId) -> bool {
-        let (router, whole) = (&self.router, Whole::<H>::default());
-        let asked = router.call(node, handle.port().id, &whole).await;
+    async fn is_complete<H: HostedGroup>(&self, handle: &Arc<H>, node: NodeId) -> bool {
+        let (router, whole) = (&self.router, CompletenessQuery::<H>::default());
+        let asked = router.call(node, handle.route().id, &whole).await;
         asked.unwrap_or(false)
     }
 
@@ -191,7 +191,7 @@ impl Mover {
         group: GroupId,
         placement: &Placement,
         status: &Status,
-        led: Led,
+        led: LeaderTerm,
         is_draining: bool,
     ) -> GroupView {
         let membership = &status.membership;

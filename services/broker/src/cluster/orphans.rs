@@ -1,8 +1,8 @@
-//! Copies in this broker's log that belong to nothing in the catalog.
+//! Counts orphans: replicas in this broker's WAL that belong to nothing in the catalog.
 //!
-//! There should be none: what is deleted or moved is removed here before the catalog forgets it. So
-//! they are left of a crash, or of a catalog that is gone and whose data somebody may still want.
-//! They are counted and stay.
+//! Normally there are none, because a broker removes a replica before the catalog forgets it. An
+//! orphan remains from a crash, or from a lost catalog whose data an operator may still want.
+//! Orphans are therefore reported and never deleted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -23,16 +23,16 @@ const START: Duration = Duration::from_millis(500);
 pub(crate) async fn count(node: Arc<Node>, count: Arc<AtomicUsize>) {
     let counting = async {
         loop {
-            let is_whole = node.complete_directory().is_ok();
+            let is_caught_up = node.complete_directory().is_ok();
             // In this order: what is made meanwhile is in the catalog before it is in the log.
             let held = node.groups.wal().groups();
             let Ok(catalog) = node.catalog.local(|machine| machine.0.clone()).await else {
                 return;
             };
-            if is_whole {
+            if is_caught_up {
                 count.store(orphans(&node.groups, &held, &catalog), Ordering::Relaxed);
             }
-            tokio::time::sleep(if is_whole { PAUSE } else { START }).await;
+            tokio::time::sleep(if is_caught_up { PAUSE } else { START }).await;
         }
     };
     node.stop.run_until_cancelled(counting).await;

@@ -1,8 +1,8 @@
-//! What the leader of the catalog does for the whole cluster: it sees who is up, plans where
-//! copies go, and who votes on the catalog.
+//! The placement planner, which runs on the catalog leader. It marks brokers up or down, plans
+//! replica moves and promotes catalog voters.
 //!
-//! All of this is proposed in the term in which it was seen, and every command of a plan names the
-//! state it was made for.
+//! Each command is proposed in the term in which its input was observed, and names the state that
+//! it was planned for.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,15 +28,15 @@ const SILENCE: Duration = Duration::from_secs(10);
 /// Most brokers that vote on the catalog.
 const MAX_VOTERS: usize = 5;
 
-/// See the module.
+/// Plans the placement of replicas while this broker leads the catalog.
 pub(crate) struct Planner {
     router: Arc<Router>,
     limits: PlanLimits,
-    leading: Option<Leading>,
+    leading: Option<LeaderState>,
 }
 
 /// What this broker has seen since it leads the catalog.
-struct Leading {
+struct LeaderState {
     term: Term,
     since_ms: Millis,
     /// When each broker was heard last.
@@ -84,7 +84,7 @@ impl Planner {
                 return Ok(());
             }
             let (since_ms, heard) = (self.router.node.now_ms(), BTreeMap::new());
-            self.leading = Some(Leading { term, since_ms, heard, planned: None });
+            self.leading = Some(LeaderState { term, since_ms, heard, planned: None });
         }
         let status = catalog.status().await.map_err(|_| crate::error::LogError::Stopped)?;
         let state = catalog.local(|machine| machine.0.clone()).await?;
@@ -98,7 +98,7 @@ impl Planner {
     }
 
     async fn propose(&self, command: &CatalogCommand) -> Result<(), AdminError> {
-        let Some(Leading { term, .. }) = self.leading else { return Ok(()) };
+        let Some(LeaderState { term, .. }) = self.leading else { return Ok(()) };
         let payload = self.router.node.payload(command);
         let proposed = self.router.node.catalog.propose_leading(term, payload, true).await?;
         if let Err(refused) = proposed.reply {

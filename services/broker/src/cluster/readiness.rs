@@ -1,5 +1,5 @@
-//! Whether somebody leads the catalog: who cannot tell is cut off from most brokers, and should be
-//! asked for nothing.
+//! Readiness check that fails while the catalog has no known leader. This broker is then
+//! partitioned from the majority, and clients should use another.
 
 use std::sync::Arc;
 

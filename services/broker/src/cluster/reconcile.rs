@@ -1,7 +1,7 @@
-//! Brings what this broker serves up to what the catalog says, one owner task.
+//! The reconciler: one task that updates the directory and the local replicas to match the catalog.
 //!
-//! It follows the catalog as it is applied here and looks only at what was touched. What cannot be
-//! brought up now keeps nothing else from it: it is tried again until it succeeds.
+//! It follows the locally applied catalog and examines only the entries that changed. A replica
+//! that cannot be started or removed does not block the others, and is retried until it succeeds.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,15 +19,15 @@ use tokio_util::sync::CancellationToken;
 
 use crate::backup::Sessions;
 use crate::directory::{
-    Directory, Here, Home, Line, PartitionHandle, Port, QueueHandle, StreamsHandle,
-    SubscriptionHandle, TopicHandle, Unserved,
+    AnyGroup, Directory, GroupRoute, LocalReplica, PartitionHandle, QueueHandle, ReplicaFault,
+    StreamsHandle, SubscriptionHandle, TopicHandle, WaitQueue,
 };
 use crate::error::AdminError;
 use crate::maintenance::{PartitionMaintenance, QueueMaintenance};
 use crate::metrics::Metrics;
 use crate::replicas::{self, LeaderTask};
-use crate::route::{Handle as _, Router};
-use crate::storage::state_machine::Hosted;
+use crate::route::{GroupHandle as _, Router};
+use crate::storage::state_machine::HostedMachine;
 use crate::streams::StreamExpiry;
 use crate::webhooks::Webhooks;
 
@@ -38,8 +38,8 @@ const STARTING: usize = 64;
 /// What a group writes before it is of use, in bytes.
 const START_BYTES: usize = 1024;
 
-/// See the module.
-pub(crate) struct Reconcile {
+/// Keeps the directory and the local replicas in line with the catalog.
+pub(crate) struct Reconciler {
     router: Arc<Router>,
     /// The description of this broker that the catalog should have.
     announced: Announced,
@@ -55,7 +55,7 @@ pub(crate) struct Reconcile {
     deferred: BTreeSet<GroupId>,
 }
 
-impl Reconcile {
+impl Reconciler {
     pub(crate) fn new(
         router: &Arc<Router>,
         announced: Announced,
@@ -172,13 +172,13 @@ impl Reconcile {
             match touched {
                 Touched::Topic(name) => {
                     for partition in directory.topics.get(name).iter().flat_map(|t| &t.partitions) {
-                        partition.port.keeper.notify_one();
-                        partition.port.wake();
+                        partition.route.maintenance.notify_one();
+                        partition.route.wake();
                     }
                 }
                 Touched::Queue(name) => {
                     if let Some(queue) = directory.queues.get(name) {
-                        queue.port.keeper.notify_one();
+                        queue.route.maintenance.notify_one();
                     }
                 }
                 Touched::Broker(_) | Touched::Streams | Touched::Group(_) => (),
@@ -189,8 +189,8 @@ impl Reconcile {
     fn update_peer(&self, catalog: &Catalog, node: NodeId) {
         let peers = &self.router.peers;
         match catalog.brokers().get(&node) {
-            Some(broker) => peers.know(node, &broker.announced.name, &broker.announced.peer_url),
-            None => peers.forget(node),
+            Some(broker) => peers.insert(node, &broker.announced.name, &broker.announced.peer_url),
+            None => peers.remove(node),
         }
     }
 
@@ -199,7 +199,7 @@ impl Reconcile {
         let Some(entry) = catalog.topics().get(name) else {
             if let Some(before) = directory.topics.remove(name) {
                 for partition in &before.partitions {
-                    directory.groups.remove(&partition.port.id);
+                    directory.groups.remove(&partition.route.id);
                 }
             }
             return;
@@ -212,19 +212,19 @@ impl Reconcile {
         for (number, id) in (0..).zip(&entry.partitions) {
             let partition = directory.partition_in(*id).or_else(|| {
                 let placement = catalog.groups().get(id)?.clone();
-                let port = Arc::new(Port::new(*id, me, placement));
+                let route = Arc::new(GroupRoute::new(*id, me, placement));
                 let (topic, returned) = (name.clone(), Arc::default());
-                Some(Arc::new(PartitionHandle { port, topic, number, returned }))
+                Some(Arc::new(PartitionHandle { route, topic, number, returned }))
             });
             let partition = partition.expect("every partition in the catalog has a placement");
-            directory.groups.insert(*id, Home::Partition(partition.clone()));
+            directory.groups.insert(*id, AnyGroup::Partition(partition.clone()));
             partitions.push(partition);
         }
         if let Some(before) = &before {
             // The name was given to another topic meanwhile.
             let is_gone = |id: &GroupId| !entry.partitions.contains(id);
-            for partition in before.partitions.iter().filter(|one| is_gone(&one.port.id)) {
-                directory.groups.remove(&partition.port.id);
+            for partition in before.partitions.iter().filter(|one| is_gone(&one.route.id)) {
+                directory.groups.remove(&partition.route.id);
             }
         }
         let topic = self.topic_handle(name, entry, partitions, before.as_ref());
@@ -259,21 +259,21 @@ impl Reconcile {
             || self.metrics.destination(name.as_str(), ""),
             |before| before.metrics.clone(),
         );
-        let whole = self.router.node.directory().whole.clone();
-        TopicHandle::new(name.clone(), entry.clone(), partitions, subscriptions, whole, metrics)
+        let caught_up = self.router.node.directory().caught_up.clone();
+        TopicHandle::new(name.clone(), entry.clone(), partitions, subscriptions, caught_up, metrics)
     }
 
     fn queue(&self, catalog: &Catalog, directory: &mut Directory, name: &Name) {
         let before = directory.queues.get(name).cloned();
         let entry = catalog.queues().get(name);
         if let Some(before) = &before
-            && entry.is_none_or(|entry| entry.group != before.port.id)
+            && entry.is_none_or(|entry| entry.group != before.route.id)
         {
             directory.queues.remove(name);
-            directory.groups.remove(&before.port.id);
+            directory.groups.remove(&before.route.id);
         }
         let Some(entry) = entry.cloned() else { return };
-        let before = before.filter(|before| before.port.id == entry.group);
+        let before = before.filter(|before| before.route.id == entry.group);
         if before.as_ref().is_some_and(|before| before.entry == entry) {
             return;
         }
@@ -282,18 +282,19 @@ impl Reconcile {
             || self.metrics.destination(name.as_str(), ""),
             |before| before.metrics.clone(),
         );
-        let (port, returned, line) = match before {
-            Some(before) => (before.port.clone(), before.returned.clone(), before.line.clone()),
+        let (route, returned, line) = match before {
+            Some(before) => (before.route.clone(), before.returned.clone(), before.line.clone()),
             None => {
                 let placement = catalog.groups().get(&entry.group).cloned();
                 let placement = placement.expect("every queue in the catalog has a placement");
-                let port = Arc::new(Port::new(entry.group, self.router.node.id(), placement));
-                (port, Arc::default(), Arc::new(Line::new(self.max_waiters)))
+                let route =
+                    Arc::new(GroupRoute::new(entry.group, self.router.node.id(), placement));
+                (route, Arc::default(), Arc::new(WaitQueue::new(self.max_waiters)))
             }
         };
         let (name, group) = (name.clone(), entry.group);
-        let queue = Arc::new(QueueHandle { name, entry, port, returned, line, metrics });
-        directory.groups.insert(group, Home::Queue(queue.clone()));
+        let queue = Arc::new(QueueHandle { name, entry, route, returned, line, metrics });
+        directory.groups.insert(group, AnyGroup::Queue(queue.clone()));
         directory.queues.insert(queue.name.clone(), queue);
     }
 
@@ -307,10 +308,10 @@ impl Reconcile {
         let handles = entry.groups.iter().map(|group| {
             let placement = catalog.groups().get(group).cloned();
             let placement = placement.expect("every stream group in the catalog has a placement");
-            let port = Arc::new(Port::new(*group, me, placement));
+            let route = Arc::new(GroupRoute::new(*group, me, placement));
             let places = Arc::new(Semaphore::new(max));
-            let handle = Arc::new(StreamsHandle { entry: entry.clone(), port, places });
-            directory.groups.insert(*group, Home::Streams(handle.clone()));
+            let handle = Arc::new(StreamsHandle { entry: entry.clone(), route, places });
+            directory.groups.insert(*group, AnyGroup::Streams(handle.clone()));
             handle
         });
         directory.streams = handles.collect();
@@ -331,11 +332,11 @@ impl Reconcile {
             let home = directory.groups.get(&id);
             let placement = catalog.groups().get(&id);
             if let (Some(home), Some(placement)) = (home, placement) {
-                home.place(placement.clone());
+                home.set_placement(placement.clone());
             }
             let leaving = catalog.leaving().get(&id).and_then(|nodes| nodes.get(&me));
             let known = home.or_else(|| before.groups.get(&id));
-            let runs = known.is_some_and(Home::is_here) || self.stray.contains(&id);
+            let runs = known.is_some_and(AnyGroup::is_here) || self.stray.contains(&id);
             let is_stray = runs && catalog.has_no_copy(id, me);
             if leaving.is_some() || is_stray {
                 if let Some(home) = known {
@@ -372,7 +373,7 @@ impl Reconcile {
         }
         let started = stream::iter(starting).buffer_unordered(STARTING);
         self.again.extend(started.filter_map(std::future::ready).collect::<Vec<_>>().await);
-        self.say_left(left).await
+        self.report_removed(left).await
     }
 
     /// A backup delays the removal of a replica, unless the disk is full and needs the space.
@@ -387,21 +388,21 @@ impl Reconcile {
     /// Starts a copy, unless it runs. What it answers is to be tried again.
     fn start(
         &self,
-        home: Home,
+        home: AnyGroup,
         placement: Arc<Placement>,
         duty: Duty,
     ) -> impl Future<Output = Option<GroupId>> + use<> {
         let (router, webhooks) = (self.router.clone(), self.webhooks.clone());
         async move {
             match home {
-                Home::Queue(queue) => {
+                AnyGroup::Queue(queue) => {
                     start(&router, queue, &placement, duty, || QueueMaintenance).await
                 }
-                Home::Partition(partition) => {
+                AnyGroup::Partition(partition) => {
                     let new_task = move || PartitionMaintenance::new(&webhooks);
                     start(&router, partition, &placement, duty, new_task).await
                 }
-                Home::Streams(streams) => {
+                AnyGroup::Streams(streams) => {
                     start(&router, streams, &placement, duty, || StreamExpiry).await
                 }
             }
@@ -409,7 +410,7 @@ impl Reconcile {
     }
 
     /// Only the catalog knows that copies are to go, and only from here that they are gone.
-    async fn say_left(&mut self, copies: Vec<(GroupId, u64)>) -> Result<(), AdminError> {
+    async fn report_removed(&mut self, copies: Vec<(GroupId, u64)>) -> Result<(), AdminError> {
         if copies.is_empty() {
             return Ok(());
         }
@@ -496,23 +497,23 @@ async fn start<T: LeaderTask>(
     duty: Duty,
     new_task: impl Fn() -> T + Send + 'static,
 ) -> Option<GroupId> {
-    let port = handle.port().clone();
-    if port.is_here() && !port.is_to_start() {
+    let route = handle.route().clone();
+    if route.is_here() && !route.is_start_pending() {
         return None;
     }
-    match begin(router, port.id, placement, duty).await {
+    match begin(router, route.id, placement, duty).await {
         Ok(group) => {
             let end = CancellationToken::new();
-            port.be(Here::Member { group: group.clone(), end: end.clone() });
+            route.set_replica(LocalReplica::Running { group: group.clone(), end: end.clone() });
             replicas::spawn(router, handle, group, end, new_task);
             None
         }
         Err(unserved) => {
-            let again = matches!(unserved, Unserved::NotYet(_)).then_some(port.id);
+            let again = matches!(unserved, ReplicaFault::NotYet(_)).then_some(route.id);
             if again.is_none() {
-                replicas::report_damaged(&router.node, &port);
+                replicas::report_corrupt(&router.node, &route);
             }
-            port.be(Here::Unserved(unserved));
+            route.set_replica(LocalReplica::Faulted(unserved));
             again
         }
     }
@@ -520,12 +521,12 @@ async fn start<T: LeaderTask>(
 
 /// A group that does not start is kept as such: the others are served, and requests for this one
 /// are told what is wrong with it.
-async fn begin<M: Hosted>(
+async fn begin<M: HostedMachine>(
     router: &Arc<Router>,
     id: GroupId,
     placement: &Placement,
     duty: Duty,
-) -> Result<Group<M>, Unserved> {
+) -> Result<Group<M>, ReplicaFault> {
     let groups = &router.node.groups;
     let beginning = match duty {
         Duty::Found => {
@@ -545,11 +546,11 @@ async fn begin<M: Hosted>(
         StartError::DiskFull | StartError::Overloaded | StartError::Stopped => {
             let title = &placement.kind;
 tracing::warn!(group = id.0, %title, %error, "cannot start a replica yet");
-            Unserved::NotYet(error.to_string())
+            ReplicaFault::NotYet(error.to_string())
         }
         error => {
             tracing::error!(group = id.0, title = %placement.kind, %error, "cannot start a replica");
-            Unserved::Damaged(chain(&error))
+            ReplicaFault::Damaged(chain(&error))
         }
     })
 }

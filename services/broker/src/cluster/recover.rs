@@ -161,7 +161,7 @@ impl Recovery<'_> {
         let newest = replicas.into_iter().max_by_key(|(node, state)| {
             (state.membership.is_voter(*node), state.last_term, state.last_index, *node)
         });
-        let (keeper, outcome) = match newest {
+        let (survivor, outcome) = match newest {
             Some((node, ReplicaState { membership, .. })) if membership.is_voter(node) => {
                 let is_sole = membership.members().len() == 1;
                 let quorum = membership.tally(|voter| Some(usable.contains(&voter)));
@@ -178,16 +178,16 @@ impl Recovery<'_> {
             None => (self.begin_empty_replica(group).await?, Outcome::Recreated),
         };
         // Without a majority no leader executes the move, so it can be ended safely only now.
-        self.end_move(group, keeper).await?;
+        self.end_move(group, survivor).await?;
         let deadline = Instant::now() + REPLICA_TIMEOUT;
-        while self.call(keeper, group, placement, RecoverReplica::Force).await?.is_none() {
+        while self.call(survivor, group, placement, RecoverReplica::Force).await?.is_none() {
             // The broker has yet to apply the catalog entry that gives it the replica.
             if Instant::now() >= deadline {
                 return Err(RecoverError::NoBroker(placement.kind.to_string()));
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         }
-        self.drop_other_replicas(group, keeper).await?;
+        self.drop_other_replicas(group, survivor).await?;
         Ok(outcome)
     }
 
@@ -206,7 +206,7 @@ impl Recovery<'_> {
                 admin.router.call(node, group, &request).await
             };
             match reply {
-                Err(error) if error.may_pass() && Instant::now() < deadline => {
+                Err(error) if error.is_retryable() && Instant::now() < deadline => {
                     tokio::time::sleep(RETRY_INTERVAL).await;
                 }
                 reply => {
@@ -243,13 +243,13 @@ impl Recovery<'_> {
     }
 
     /// Ends the group's move, if any, such that `keeper` has a replica and no other broker gains one.
-    async fn end_move(&self, group: GroupId, keeper: NodeId) -> Result<(), AdminError> {
+    async fn end_move(&self, group: GroupId, survivor: NodeId) -> Result<(), AdminError> {
         loop {
             let placement = self.placement(group).await?;
             let (Some(moving), generation) = (placement.move_, placement.generation) else {
                 return Ok(());
             };
-            let done = moving.add.map_or(moving.remove != Some(keeper), |node| node == keeper);
+            let done = moving.add.map_or(moving.remove != Some(survivor), |node| node == survivor);
             let command = if done || moving.cancelled {
                 CatalogCommand::EndMove { group, generation, done }
             } else {
@@ -261,9 +261,13 @@ impl Recovery<'_> {
 
     /// Removes all replicas but `keeper`'s from the placement. Those on lost brokers go last: they
     /// mark the recovery as unfinished and keep the planner from moving the group.
-    async fn drop_other_replicas(&self, group: GroupId, keeper: NodeId) -> Result<(), AdminError> {
+    async fn drop_other_replicas(
+        &self,
+        group: GroupId,
+        survivor: NodeId,
+    ) -> Result<(), AdminError> {
         let mut others: Vec<_> =
-            self.placement(group).await?.nodes().filter(|node| *node != keeper).collect();
+            self.placement(group).await?.nodes().filter(|node| *node != survivor).collect();
         others.sort_by_key(|node| !self.members.contains(node));
         for node in others {
             loop {

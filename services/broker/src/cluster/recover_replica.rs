@@ -6,11 +6,11 @@ use consensus::{GroupId, Index, Membership, Term};
 use messaging::skip::SkipIds;
 use serde::{Deserialize, Serialize};
 
-use crate::directory::{Home, Port};
+use crate::directory::{AnyGroup, GroupRoute};
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
-use crate::route::{Call, Kind};
-use crate::storage::state_machine::Hosted;
+use crate::route::{OpKind, PeerRequest};
+use crate::storage::state_machine::HostedMachine;
 
 /// Pause while a forced replica elects itself.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -33,10 +33,10 @@ pub(crate) struct ReplicaState {
     pub(super) membership: Membership,
 }
 
-impl Call for RecoverReplica {
-    const KIND: Kind = Kind::RecoverReplica;
-    const MAY_REPEAT: bool = false;
-    type Answer = Option<ReplicaState>;
+impl PeerRequest for RecoverReplica {
+    const KIND: OpKind = OpKind::RecoverReplica;
+    const IDEMPOTENT: bool = false;
+    type Reply = Option<ReplicaState>;
 
     fn wait_ms(&self) -> u64 {
         0
@@ -52,27 +52,29 @@ impl RecoverReplica {
     ) -> Result<Option<ReplicaState>, MessageError> {
         let home = node.directory().groups.get(&group).cloned();
         match home.ok_or(LogError::NotHere)? {
-            Home::Queue(queue) => self.run(node, &queue.port).await,
-            Home::Partition(partition) => self.run(node, &partition.port).await,
-            Home::Streams(streams) => self.run(node, &streams.port).await,
+            AnyGroup::Queue(queue) => self.run(node, &queue.route).await,
+            AnyGroup::Partition(partition) => self.run(node, &partition.route).await,
+            AnyGroup::Streams(streams) => self.run(node, &streams.route).await,
         }
     }
 
-    async fn run<M: Hosted>(
+    async fn run<M: HostedMachine>(
         self,
         node: &Node,
-        port: &Port<M>,
+        route: &GroupRoute<M>,
     ) -> Result<Option<ReplicaState>, MessageError> {
-        let placement = port.placement();
+        let placement = route.placement();
         // A replica that is about to start must not be mistaken for a lost one.
-        if port.is_to_start() || (!port.is_here() && placement.duty(node.id()).is_some()) {
+        if route.is_start_pending() || (!route.is_here() && placement.duty(node.id()).is_some()) {
             return Err(LogError::NotHere.into());
         }
-        let Some(group) = port.group().filter(|group| !group.is_filling()) else { return Ok(None) };
+        let Some(group) = route.group().filter(|group| !group.is_filling()) else {
+            return Ok(None);
+        };
         if self == Self::Force {
             // An empty replica does not know the terms of the lost ones, which ack ids contain.
             // Every recovery advances the placement's generation, so that is an upper bound.
-            let is_empty = !node.groups.has(port.id);
+            let is_empty = !node.groups.has(route.id);
             let min_generation = if is_empty { placement.generation } else { 0 };
             let skip_ids = SkipIds::payload(node.now_ms(), node.time.wall_ms());
             group
@@ -85,7 +87,7 @@ impl RecoverReplica {
             }
         }
         let status = group.status().await.map_err(|_| LogError::Stopped)?;
-        let log = node.groups.wal().group(port.id);
+        let log = node.groups.wal().group(route.id);
         let (last_term, last_index) = log.map(|log| (log.last_term, log.last)).unwrap_or_default();
         let membership = Membership::clone(&status.membership);
         Ok(Some(ReplicaState { last_term, last_index, membership }))

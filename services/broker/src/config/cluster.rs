@@ -1,4 +1,4 @@
-//! How brokers make one cluster.
+//! The `[cluster]` settings: membership and replica placement.
 
 use messaging::catalog::MAX_BROKER_TEXT;
 use serde::{Deserialize, Serialize};

@@ -1,32 +1,31 @@
-//! Messages on their way from the machine to a consumer.
+//! A drop guard that returns leased messages if their consumer disconnects.
 //!
-//! Between the moment a message is held for a consumer and the moment its response is handed to
-//! the connection, the consumer may leave. Then the message goes back at once, and the delivery
-//! does not count: nobody saw it.
+//! A consumer can disconnect after its messages are leased and before its response reaches the
+//! connection. The messages are then released immediately, and the delivery does not count.
 
 use std::sync::Arc;
 
 use messaging::dispatch::Taken;
 
-use crate::directory::{Port, Returned};
+use crate::directory::{GroupRoute, ReturnedDeliveries};
 
-/// Taken messages. Dropped before [`Handed::deliver`], they go back.
+/// Taken messages. Dropped before [`DeliveryGuard::deliver`], they go back.
 #[derive(Debug)]
-pub(crate) struct Handed<K: Copy, M> {
+pub(crate) struct DeliveryGuard<K: Copy, M> {
     of: K,
     taken: Vec<Taken>,
-    returned: Arc<Returned<K>>,
-    port: Arc<Port<M>>,
+    returned: Arc<ReturnedDeliveries<K>>,
+    route: Arc<GroupRoute<M>>,
 }
 
-impl<K: Copy, M> Handed<K, M> {
+impl<K: Copy, M> DeliveryGuard<K, M> {
     pub(crate) fn new(
         of: K,
         taken: Vec<Taken>,
-        returned: Arc<Returned<K>>,
-        port: Arc<Port<M>>,
+        returned: Arc<ReturnedDeliveries<K>>,
+        route: Arc<GroupRoute<M>>,
     ) -> Self {
-        Self { of, taken, returned, port }
+        Self { of, taken, returned, route }
     }
 
     pub(crate) fn taken(&self) -> &[Taken] {
@@ -48,16 +47,16 @@ impl<K: Copy, M> Handed<K, M> {
 
     fn report(self) {
         if self.taken.is_empty() {
-            self.port.keeper.notify_one();
+            self.route.maintenance.notify_one();
         }
     }
 }
 
-impl<K: Copy, M> Drop for Handed<K, M> {
+impl<K: Copy, M> Drop for DeliveryGuard<K, M> {
     fn drop(&mut self) {
         if !self.taken.is_empty() {
             self.returned.put(self.of, std::mem::take(&mut self.taken));
-            self.port.keeper.notify_one();
+            self.route.maintenance.notify_one();
         }
     }
 }

@@ -1,7 +1,7 @@
-//! Waiting for messages: one request of a line looks, the others stand behind it.
+//! Long polling with a FIFO wait queue.
 //!
-//! When something arrives, one request wakes and not all of them; and who came first is served
-//! first.
+//! Only the request at the head of the queue polls for messages. A new message therefore wakes one
+//! request, and the oldest request is served first.
 
 use std::time::{Duration, Instant};
 
@@ -9,13 +9,13 @@ use chassis::deadline::Deadline;
 use messaging::ids::Millis;
 use tokio_util::sync::CancellationToken;
 
-use crate::directory::Line;
+use crate::directory::WaitQueue;
 use crate::error::MessageError;
 use crate::node::Node;
 
 /// How long a request waits for its first message.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Patience {
+pub(crate) struct WaitLimit {
     /// Zero: not at all.
     pub wait: Duration,
     /// When its caller gives up.
@@ -24,33 +24,33 @@ pub(crate) struct Patience {
 
 /// What a consumer asks for.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Ask {
+pub(crate) struct ReceiveOptions {
     /// Most messages.
     pub max: usize,
     /// How long they are the consumer's; absent: as the queue or subscription says.
     pub ack_timeout_ms: Option<u64>,
     /// How long to wait for the first.
-    pub patience: Patience,
+    pub wait_limit: WaitLimit,
 }
 
 /// Where messages come from.
-pub(crate) trait Source {
+pub(crate) trait MessageSource {
     type Message;
 
     /// Takes what is there. If there is nothing: when something may be there without a change.
-    async fn take(&mut self) -> Result<Looked<Self::Message>, MessageError>;
+    async fn take(&mut self) -> Result<PollResult<Self::Message>, MessageError>;
 
     /// Resolves when a look may find more than before.
     async fn changed(&mut self);
 }
 
 /// What one look found.
-pub(crate) struct Looked<T> {
+pub(crate) struct PollResult<T> {
     pub(crate) messages: Vec<T>,
     pub(crate) next_due: Option<Millis>,
 }
 
-impl<T> Default for Looked<T> {
+impl<T> Default for PollResult<T> {
     fn default() -> Self {
         Self { messages: Vec::new(), next_due: None }
     }
@@ -61,7 +61,7 @@ const MIN_PAUSE: Duration = Duration::from_millis(1);
 /// Looks at least this often: a clock that was set back must not hold anyone.
 const MAX_PAUSE: Duration = Duration::from_secs(5);
 
-impl Patience {
+impl WaitLimit {
     /// How long to wait, counted from `now`. What is kept back lets the empty answer arrive in
     /// time.
     pub(crate) fn left(self, now: Instant) -> Duration {
@@ -72,17 +72,17 @@ impl Patience {
     }
 }
 
-/// Asks until something is answered, patience ends or this broker drains: whoever is asked
-/// may end its wait before that, or lead no more.
+/// Repeats a long poll on the leader until it returns messages, the wait limit passes or this
+/// broker drains. One poll may end early, for example when the leader changes.
 pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageError>>>(
     node: &Node,
     gone: &CancellationToken,
-    patience: Patience,
+    wait_limit: WaitLimit,
     ask: impl Fn(u64) -> F,
 ) -> Result<Vec<T>, MessageError> {
     let clock = &node.clock;
     let now = clock.now();
-    let until = now + patience.left(now);
+    let until = now + wait_limit.left(now);
     loop {
         let left = until.saturating_duration_since(clock.now());
         let asked = ask(u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
@@ -96,7 +96,7 @@ pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageErro
         };
         let nothing = match &outcome {
             Ok(messages) => messages.is_empty(),
-            Err(error) => error.may_pass() && !gone.is_cancelled(),
+            Err(error) => error.is_retryable() && !gone.is_cancelled(),
         };
         if !nothing || until <= clock.now() || node.draining.is_cancelled() {
             return outcome;
@@ -105,14 +105,15 @@ pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageErro
     }
 }
 
-/// The first messages of `source`, or none when patience or the server ends.
-pub(crate) async fn poll_local<S: Source>(
+/// Waits in the wait queue for the first messages of `source`. Returns no messages if the wait
+/// limit passes or this broker drains.
+pub(crate) async fn poll_local<S: MessageSource>(
     node: &Node,
-    line: &Line,
+    line: &WaitQueue,
     mut source: S,
-    patience: Patience,
+    wait_limit: WaitLimit,
 ) -> Result<Vec<S::Message>, MessageError> {
-    if patience.wait.is_zero() {
+    if wait_limit.wait.is_zero() {
         return Ok(source.take().await?.messages);
     }
     let Ok(_place) = line.places.try_acquire() else {
@@ -134,7 +135,7 @@ pub(crate) async fn poll_local<S: Source>(
             }
         }
     };
-    let Patience { wait, deadline } = patience;
+    let WaitLimit { wait, deadline } = wait_limit;
     // In a box: whoever takes what is there need not carry it.
     let waiting = Box::pin(chassis::long_poll::wait(look, wait, deadline, &node.draining));
     waiting.await.unwrap_or(Ok(Vec::new()))

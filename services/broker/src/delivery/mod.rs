@@ -1,4 +1,4 @@
-//! Delivery.
+//! The delivery mechanisms that queues and subscriptions share: long polls, leases and settlement.
 
 pub(crate) mod guard;
 pub(crate) mod long_poll;

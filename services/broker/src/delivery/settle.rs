@@ -1,8 +1,8 @@
-//! Acks, nacks and extensions, of queues and subscriptions.
+//! Settlement (ack, nack and extend): the parts that queues and subscriptions share.
 //!
-//! Who holds what is the leader's own knowledge, so each id is judged there first. An ack that is
-//! judged good then goes through the log, where it meets everything that happened before it, and
-//! only then is it answered.
+//! Leases exist only on the leader, so the leader validates each ack id first. A valid ack is then
+//! appended to the log, which orders it after all earlier commands. The response waits for that
+//! entry.
 
 use chassis::operation_span::OperationSpan;
 use messaging::ack::AckId;
@@ -10,7 +10,7 @@ use messaging::dispatch::{Release, Verdict};
 use messaging::subscription::SettleReply;
 use serde::{Deserialize, Serialize};
 
-use crate::directory::Port;
+use crate::directory::GroupRoute;
 use crate::error::MessageError;
 use crate::trace;
 
@@ -19,7 +19,7 @@ pub(crate) const ACK_GRACE_MS: u64 = 30_000;
 
 /// What to do with deliveries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Act {
+pub(crate) enum SettleAction {
     /// They are done.
     Ack,
     /// They are done, also where their time is over, as long as nobody got them again. In a
@@ -34,7 +34,7 @@ pub(crate) enum Act {
     },
 }
 
-impl Act {
+impl SettleAction {
     pub(crate) const fn is_ack(&self) -> bool {
         matches!(self, Self::Ack | Self::AckLate)
     }
@@ -50,7 +50,7 @@ impl Act {
 
 /// What became of one id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Outcome {
+pub(crate) enum SettleOutcome {
     /// As asked.
     Ok,
     /// Its time was over, or it was delivered again. Nothing was done.
@@ -59,7 +59,7 @@ pub(crate) enum Outcome {
     Unknown,
 }
 
-impl From<SettleReply> for Outcome {
+impl From<SettleReply> for SettleOutcome {
     fn from(reply: SettleReply) -> Self {
         match reply {
             SettleReply::Settled => Self::Ok,
@@ -72,21 +72,21 @@ impl From<SettleReply> for Outcome {
 /// Ends a settle span, which counts the ack IDs that had no effect.
 pub(crate) fn finish(
     mut span: OperationSpan,
-    result: Result<Vec<Outcome>, MessageError>,
-) -> Result<Vec<Outcome>, MessageError> {
+    result: Result<Vec<SettleOutcome>, MessageError>,
+) -> Result<Vec<SettleOutcome>, MessageError> {
     if let (Some(span), Ok(outcomes)) = (span.recorded(), &result) {
         let count = |outcome| outcomes.iter().filter(|other| **other == outcome).count();
-        span.set("quartet.settle.late", count(Outcome::Late));
-        span.set("quartet.settle.unknown", count(Outcome::Unknown));
+        span.set("quartet.settle.late", count(SettleOutcome::Late));
+        span.set("quartet.settle.unknown", count(SettleOutcome::Unknown));
     }
     trace::finish(span, &result);
     result
 }
 
 /// A nack may bring a message to whoever waits; nacks and extensions are to be reported.
-pub(crate) fn wake<M>(port: &Port<M>) {
-    port.keeper.notify_one();
-    port.wake();
+pub(crate) fn wake<M>(route: &GroupRoute<M>) {
+    route.maintenance.notify_one();
+    route.wake();
 }
 
 pub(crate) fn selected<'a>(
@@ -100,20 +100,24 @@ pub(crate) fn only_ids(mine: &[(usize, AckId)]) -> Vec<AckId> {
     mine.iter().map(|(_, id)| *id).collect()
 }
 
-pub(crate) fn held(mine: &[AckId], verdicts: &[Verdict]) -> Vec<(u64, u32)> {
-    let held = mine.iter().zip(verdicts).filter(|(_, verdict)| **verdict == Verdict::Held);
-    held.map(|(id, _)| (id.message, id.delivery)).collect()
+pub(crate) fn in_flight_items(mine: &[AckId], verdicts: &[Verdict]) -> Vec<(u64, u32)> {
+    let in_flight_items =
+        mine.iter().zip(verdicts).filter(|(_, verdict)| **verdict == Verdict::Held);
+    in_flight_items.map(|(id, _)| (id.message, id.delivery)).collect()
 }
 
 /// The log's word counts for what went through it.
-pub(crate) fn outcomes(verdicts: &[Verdict], replies: Option<&[SettleReply]>) -> Vec<Outcome> {
+pub(crate) fn outcomes(
+    verdicts: &[Verdict],
+    replies: Option<&[SettleReply]>,
+) -> Vec<SettleOutcome> {
     let mut replies = replies.map(|replies| replies.iter());
     let outcome = |verdict: &Verdict| match verdict {
-        Verdict::Late => Outcome::Late,
-        Verdict::Unknown => Outcome::Unknown,
+        Verdict::Late => SettleOutcome::Late,
+        Verdict::Unknown => SettleOutcome::Unknown,
         Verdict::Held => match &mut replies {
-            None => Outcome::Ok,
-            Some(replies) => replies.next().map_or(Outcome::Unknown, |reply| (*reply).into()),
+            None => SettleOutcome::Ok,
+            Some(replies) => replies.next().map_or(SettleOutcome::Unknown, |reply| (*reply).into()),
         },
     };
     verdicts.iter().map(outcome).collect()
@@ -122,9 +126,9 @@ pub(crate) fn outcomes(verdicts: &[Verdict], replies: Option<&[SettleReply]>) ->
 /// Outcomes in the order of the request. What belongs to nobody here is unknown.
 pub(crate) fn scatter(
     len: usize,
-    parts: impl IntoIterator<Item = (Vec<(usize, AckId)>, Vec<Outcome>)>,
-) -> Vec<Outcome> {
-    let mut outcomes = vec![Outcome::Unknown; len];
+    parts: impl IntoIterator<Item = (Vec<(usize, AckId)>, Vec<SettleOutcome>)>,
+) -> Vec<SettleOutcome> {
+    let mut outcomes = vec![SettleOutcome::Unknown; len];
     for ((at, _), outcome) in
         parts.into_iter().flat_map(|(mine, settled)| mine.into_iter().zip(settled))
     {
@@ -133,6 +137,6 @@ pub(crate) fn scatter(
     outcomes
 }
 
-pub(crate) fn good(outcomes: &[Outcome]) -> u64 {
-    outcomes.iter().filter(|outcome| **outcome == Outcome::Ok).count() as u64
+pub(crate) fn count_ok(outcomes: &[SettleOutcome]) -> u64 {
+    outcomes.iter().filter(|outcome| **outcome == SettleOutcome::Ok).count() as u64
 }

@@ -17,7 +17,7 @@ use telemetry::trace::{MAX_LINKS, TraceContext};
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::encoding::message::creation_context;
 use crate::node::Node;
-use crate::storage::log::{self, MAX_ANSWER_BYTES, Places, Want, fitting};
+use crate::storage::log::{self, Locations, MAX_RESPONSE_BYTES, Selection, fitting};
 use crate::storage::state_machine::QueueMachine;
 
 /// How long reading the messages may take. After that the span has no links.
@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads messages of a queue. `None` if this broker has no replica of it.
 pub(crate) fn in_queue(node: &Arc<Node>, queue: &QueueHandle, ids: &[AckId]) -> Option<LinkLookup> {
-    let (node, group, ids) = (node.clone(), queue.port.group()?, message_ids(ids));
+    let (node, group, ids) = (node.clone(), queue.route.group()?, message_ids(ids));
     Some(Box::pin(async move {
         let find = move |machine: &mut QueueMachine| {
             ids.into_iter().filter_map(|id| machine.0.get(MessageId(id))).collect::<Vec<_>>()
@@ -33,30 +33,30 @@ pub(crate) fn in_queue(node: &Arc<Node>, queue: &QueueHandle, ids: &[AckId]) -> 
         let stored = group.local(find).await?;
         let fits = fitting(stored.iter().map(|stored| stored.size.total()));
         let stored: Vec<_> = stored.iter().take(fits).collect();
-        log::stored(&group, &stored, &node.entry_cache).await
+        log::read_queued(&group, &stored, &node.entry_cache).await
     }))
 }
 
 /// Reads messages of a partition. `None` if this broker has no replica of it.
 pub(crate) fn in_partition(partition: &PartitionHandle, ids: &[AckId]) -> Option<LinkLookup> {
-    let (group, offsets) = (partition.port.group()?, message_ids(ids));
+    let (group, offsets) = (partition.route.group()?, message_ids(ids));
     Some(Box::pin(async move {
         let mut records = Vec::new();
         let mut bytes = 0;
         // Sizes are unknown before the read, so small chunks bound the memory.
         for chunk in offsets.chunks(16) {
             let wanted = chunk.to_vec();
-            let places = group.local(move |machine| Places::holding(machine, wanted)).await?;
-            let messages = log::published(&group, &places, |offset| match offset {
-                offset if chunk.contains(&offset) => Want::Take,
-                offset if chunk.last().is_some_and(|last| offset < *last) => Want::Skip,
-                _ => Want::Stop,
+            let places = group.local(move |machine| Locations::holding(machine, wanted)).await?;
+            let messages = log::read_published(&group, &places, |offset| match offset {
+                offset if chunk.contains(&offset) => Selection::Take,
+                offset if chunk.last().is_some_and(|last| offset < *last) => Selection::Skip,
+                _ => Selection::Stop,
             });
             for message in messages.await? {
                 bytes += message.record.body.len() as u64;
                 records.push(message.record);
             }
-            if bytes > MAX_ANSWER_BYTES {
+            if bytes > MAX_RESPONSE_BYTES {
                 break;
             }
         }

@@ -1,4 +1,4 @@
-//! A group as this node reaches it: whether it has a copy, whether it leads, who else may.
+//! The routing state of one Raft group: its local replica, its placement and its last known leader.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -13,18 +13,18 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::{LogError, MessageError};
 
-/// One group. It lives as long as what is in the group, wherever that moves.
-pub(crate) struct Port<M> {
+/// The routing state of one group. It lives as long as the group, wherever the replicas move.
+pub(crate) struct GroupRoute<M> {
     pub(crate) id: GroupId,
     /// This node.
     me: NodeId,
-    here: watch::Sender<Here<M>>,
-    led: watch::Sender<Option<Led>>,
+    here: watch::Sender<LocalReplica<M>>,
+    led: watch::Sender<Option<LeaderTerm>>,
     placement: watch::Sender<Arc<Placement>>,
     /// Who leads, as another broker said. 0: nobody said.
     hint: AtomicU64,
     /// Wakes the keeper: there is progress to report or something to give up.
-    pub(crate) keeper: Arc<Notify>,
+    pub(crate) maintenance: Arc<Notify>,
     /// Counts what brings messages besides log entries.
     changes: watch::Sender<u64>,
     /// Cancelled when the group is deleted.
@@ -33,32 +33,32 @@ pub(crate) struct Port<M> {
     pub(crate) dead_letter_error: watch::Sender<Option<String>>,
 }
 
-/// What this node has of a group.
-pub(crate) enum Here<M> {
+/// The state of this node's replica of a group.
+pub(crate) enum LocalReplica<M> {
     /// Nothing.
-    Elsewhere,
+    Absent,
     /// A copy.
-    Member {
+    Running {
         group: Group<M>,
         /// Cancelled when the copy goes.
         end: CancellationToken,
     },
     /// A copy that is not served.
-    Unserved(Unserved),
+    Faulted(ReplicaFault),
 }
 
-/// Why a copy is not served.
+/// The reason that a local replica is not served.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Unserved {
+pub(crate) enum ReplicaFault {
     /// Its log or snapshot cannot be used: that stays so.
     Damaged(String),
     /// There was no room to start it: that is tried again.
     NotYet(String),
 }
 
-/// This node leads.
+/// A term in which this node leads.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Led {
+pub(crate) struct LeaderTerm {
     /// What it leads in; also names what it hands out.
     pub(crate) term: Term,
     pub(crate) since: Instant,
@@ -66,40 +66,40 @@ pub(crate) struct Led {
     pub(crate) is_alone: bool,
 }
 
-/// Where a request for a group goes.
-pub(crate) enum Route<M> {
+/// The destination of a request for a group.
+pub(crate) enum RouteTarget<M> {
     /// It is led here.
-    Leading { group: Group<M>, led: Led },
+    Leader { group: Group<M>, led: LeaderTerm },
     /// A copy is here, and may be led elsewhere.
-    Member { group: Group<M>, leader: Option<NodeId> },
+    Follower { group: Group<M>, leader: Option<NodeId> },
     /// Nothing is here.
-    Elsewhere,
+    Remote,
 }
 
-/// A moment of a group: when it is another, there may be more than before.
+/// A change token for long polls. A different version means that new messages may be available.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Moment {
+pub(crate) struct GroupVersion {
     term: Term,
     applied: Index,
     changes: u64,
 }
 
-impl<M> std::fmt::Debug for Port<M> {
+impl<M> std::fmt::Debug for GroupRoute<M> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Port").field(&self.id).finish()
+        f.debug_tuple("GroupRoute").field(&self.id).finish()
     }
 }
 
-impl<M> Port<M> {
+impl<M> GroupRoute<M> {
     pub(crate) fn new(id: GroupId, me: NodeId, placement: Arc<Placement>) -> Self {
         Self {
             id,
             me,
-            here: watch::Sender::new(Here::Elsewhere),
+            here: watch::Sender::new(LocalReplica::Absent),
             led: watch::Sender::new(None),
             placement: watch::Sender::new(placement),
             hint: AtomicU64::new(0),
-            keeper: Arc::default(),
+            maintenance: Arc::default(),
             changes: watch::Sender::new(0),
             gone: CancellationToken::new(),
             dead_letter_error: watch::Sender::new(None),
@@ -116,26 +116,26 @@ impl<M> Port<M> {
         self.placement.borrow().kind.to_string()
     }
 
-    pub(crate) fn place(&self, placement: Arc<Placement>) {
+    pub(crate) fn set_placement(&self, placement: Arc<Placement>) {
         self.placement.send_replace(placement);
     }
 
     /// What this node has of it from now on.
-    pub(crate) fn be(&self, here: Here<M>) {
+    pub(crate) fn set_replica(&self, here: LocalReplica<M>) {
         let before = self.here.send_replace(here);
-        if let Here::Member { end, .. } = before {
+        if let LocalReplica::Running { end, .. } = before {
             end.cancel();
         }
     }
 
     /// This node leads, or does so no more.
-    pub(crate) fn lead(&self, led: Option<Led>) {
+    pub(crate) fn set_leader_term(&self, led: Option<LeaderTerm>) {
         self.led.send_replace(led);
         self.wake();
     }
 
     /// Others are about to belong to the group.
-    pub(crate) fn is_joined(&self) {
+    pub(crate) fn mark_shared(&self) {
         self.led.send_modify(|led| {
             if let Some(led) = led {
                 led.is_alone = false;
@@ -143,7 +143,7 @@ impl<M> Port<M> {
         });
     }
 
-    pub(crate) fn led(&self) -> Option<Led> {
+    pub(crate) fn led(&self) -> Option<LeaderTerm> {
         *self.led.borrow()
     }
 
@@ -161,7 +161,7 @@ impl<M> Port<M> {
     /// Why it is not served, if it should be.
     pub(crate) fn unserved(&self) -> Option<MessageError> {
         let error = match &*self.here.borrow() {
-            Here::Unserved(unserved) => unserved.error(),
+            LocalReplica::Faulted(unserved) => unserved.error(),
             _ => return None,
         };
         Some(MessageError::from(error).in_group(|| self.title()))
@@ -169,24 +169,24 @@ impl<M> Port<M> {
 
     /// Whether this broker has a replica that is corrupt.
     pub(crate) fn is_damaged(&self) -> bool {
-        matches!(&*self.here.borrow(), Here::Unserved(Unserved::Damaged(_)))
+        matches!(&*self.here.borrow(), LocalReplica::Faulted(ReplicaFault::Damaged(_)))
     }
 
     /// It may start at the next attempt.
-    pub(crate) fn is_to_start(&self) -> bool {
-        matches!(&*self.here.borrow(), Here::Unserved(Unserved::NotYet(_)))
+    pub(crate) fn is_start_pending(&self) -> bool {
+        matches!(&*self.here.borrow(), LocalReplica::Faulted(ReplicaFault::NotYet(_)))
     }
 
     /// There is a copy, served or not.
     pub(crate) fn is_here(&self) -> bool {
-        !matches!(&*self.here.borrow(), Here::Elsewhere)
+        !matches!(&*self.here.borrow(), LocalReplica::Absent)
     }
 
     /// Resolves when the copy here goes: at once, if there is none.
-    pub(crate) async fn is_left(&self) {
+    pub(crate) async fn replica_removed(&self) {
         let end = match &*self.here.borrow() {
-            Here::Member { end, .. } => end.clone(),
-            Here::Elsewhere | Here::Unserved(_) => return,
+            LocalReplica::Running { end, .. } => end.clone(),
+            LocalReplica::Absent | LocalReplica::Faulted(_) => return,
         };
         end.cancelled().await;
     }
@@ -194,18 +194,18 @@ impl<M> Port<M> {
     /// The copy that is served here.
     pub(crate) fn group(&self) -> Option<Group<M>> {
         match &*self.here.borrow() {
-            Here::Member { group, .. } => Some(group.clone()),
+            LocalReplica::Running { group, .. } => Some(group.clone()),
             _ => None,
         }
     }
 
     /// Another broker has said who leads.
-    pub(crate) fn hint(&self, leader: Option<NodeId>) {
+    pub(crate) fn set_leader_hint(&self, leader: Option<NodeId>) {
         self.hint.store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
     }
 
     /// Whom to ask, the most likely leader first.
-    pub(crate) fn others(&self, me: NodeId) -> Vec<NodeId> {
+    pub(crate) fn candidates(&self, me: NodeId) -> Vec<NodeId> {
         let placement = self.placement.borrow().clone();
         let hint = Some(NodeId(self.hint.load(Ordering::Relaxed))).filter(|hint| hint.0 != 0);
         let preferred = Some(placement.preferred).filter(|node| placement.replica(*node).is_some());
@@ -219,29 +219,29 @@ impl<M> Port<M> {
     }
 }
 
-impl<M: StateMachine> Port<M> {
+impl<M: StateMachine> GroupRoute<M> {
     /// Where a request goes now.
-    pub(crate) fn route(&self) -> Result<Route<M>, LogError> {
+    pub(crate) fn resolve(&self) -> Result<RouteTarget<M>, LogError> {
         let group = match &*self.here.borrow() {
-            Here::Member { group, .. } => group.clone(),
-            Here::Elsewhere => return Ok(Route::Elsewhere),
+            LocalReplica::Running { group, .. } => group.clone(),
+            LocalReplica::Absent => return Ok(RouteTarget::Remote),
             // The others may have what this one has not.
-            Here::Unserved(_) if self.placement.borrow().replicas.len() > 1 => {
-                return Ok(Route::Elsewhere);
+            LocalReplica::Faulted(_) if self.placement.borrow().replicas.len() > 1 => {
+                return Ok(RouteTarget::Remote);
             }
-            Here::Unserved(unserved) => return Err(unserved.error()),
+            LocalReplica::Faulted(unserved) => return Err(unserved.error()),
         };
         let now = *group.leadership().borrow();
         Ok(match self.led() {
-            Some(led) if now.is_here && now.term == led.term => Route::Leading { group, led },
-            _ if self.is_coming(&group) || self.is_going() => Route::Elsewhere,
-            _ => Route::Member { group, leader: now.leader },
+            Some(led) if now.is_here && now.term == led.term => RouteTarget::Leader { group, led },
+            _ if self.is_joining(&group) || self.is_leaving() => RouteTarget::Remote,
+            _ => RouteTarget::Follower { group, leader: now.leader },
         })
     }
 
     /// The copy here is still being brought up. Whoever asked it would wait until that is done, which
     /// may take hours; the others have everything.
-    fn is_coming(&self, group: &Group<M>) -> bool {
+    fn is_joining(&self, group: &Group<M>) -> bool {
         let placement = self.placement.borrow();
         placement.move_.is_some_and(|moving| moving.add == Some(self.me))
             || placement.replicas.len() > 1 && group.is_filling()
@@ -249,7 +249,7 @@ impl<M: StateMachine> Port<M> {
 
     /// The copy here is about to go. What it passed on might be stored after that, and nobody here
     /// would learn of it.
-    fn is_going(&self) -> bool {
+    fn is_leaving(&self) -> bool {
         let moving = self.placement.borrow().move_;
         moving.is_some_and(|moving| moving.remove == Some(self.me) && !moving.cancelled)
     }
@@ -257,14 +257,14 @@ impl<M: StateMachine> Port<M> {
     /// The term of the copy that is served here.
     pub(crate) fn term(&self) -> Option<Term> {
         match &*self.here.borrow() {
-            Here::Member { group, .. } => Some(group.leadership().borrow().term),
+            LocalReplica::Running { group, .. } => Some(group.leadership().borrow().term),
             _ => None,
         }
     }
 
     /// Now, as this copy has it.
-    pub(crate) fn moment(&self, group: &Group<M>) -> Moment {
-        Moment {
+    pub(crate) fn version(&self, group: &Group<M>) -> GroupVersion {
+        GroupVersion {
             term: self.led().map_or(Term(0), |led| led.term),
             applied: *group.applied().borrow(),
             changes: *self.changes.borrow(),
@@ -272,9 +272,9 @@ impl<M: StateMachine> Port<M> {
     }
 
     /// Resolves when it is another moment. Not when the group has ended and nothing can come.
-    pub(crate) async fn after(&self, group: &Group<M>, seen: Moment) {
+    pub(crate) async fn changed_since(&self, group: &Group<M>, seen: GroupVersion) {
         let (mut applied, mut changes) = (group.applied(), self.changes.subscribe());
-        while self.moment(group) == seen {
+        while self.version(group) == seen {
             tokio::select! {
                 Ok(()) = applied.changed() => (),
                 Ok(()) = changes.changed() => (),
@@ -285,9 +285,9 @@ impl<M: StateMachine> Port<M> {
 
     /// Who leads, as far as is known on this node.
     pub(crate) fn leader(&self, me: NodeId) -> Option<NodeId> {
-        match self.route() {
-            Ok(Route::Leading { .. }) => Some(me),
-            Ok(Route::Member { leader, .. }) => leader,
+        match self.resolve() {
+            Ok(RouteTarget::Leader { .. }) => Some(me),
+            Ok(RouteTarget::Follower { leader, .. }) => leader,
             _ => {
                 let known = self.group().and_then(|group| group.leadership().borrow().leader);
                 let hint = Some(NodeId(self.hint.load(Ordering::Relaxed)));
@@ -297,7 +297,7 @@ impl<M: StateMachine> Port<M> {
     }
 
     /// A moment in which who leads may have become clear.
-    pub(crate) async fn settle(&self) {
+    pub(crate) async fn wait_for_leader_change(&self) {
         /// The next try comes at the latest then.
         const PAUSE: std::time::Duration = std::time::Duration::from_millis(25);
         let mut led = self.led.subscribe();
@@ -305,7 +305,7 @@ impl<M: StateMachine> Port<M> {
     }
 }
 
-impl Unserved {
+impl ReplicaFault {
     fn error(&self) -> LogError {
         match self.clone() {
             Self::Damaged(reason) => LogError::Damaged { reason },

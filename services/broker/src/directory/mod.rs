@@ -1,7 +1,7 @@
-//! What exists, with the handles to reach it: the catalog as this node serves it.
+//! The directory: this node's view of the catalog, with a handle for each topic, queue and group.
 //!
-//! A directory never changes; a change makes another one and puts it in the place of the first.
-//! Whoever holds a handle of a deleted thing finds its group stopped.
+//! A directory is immutable, and the reconciler replaces it as a whole. The handle of a deleted
+//! resource stays valid, but its group is stopped.
 
 mod group_route;
 
@@ -20,7 +20,9 @@ use crate::error::NotFound;
 use crate::metrics::Destination;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
-pub(crate) use group_route::{Here, Led, Moment, Port, Route, Unserved};
+pub(crate) use group_route::{
+    GroupRoute, GroupVersion, LeaderTerm, LocalReplica, ReplicaFault, RouteTarget,
+};
 
 /// Everything that exists. A clone shares what it can, and costs next to nothing.
 #[derive(Clone, Debug)]
@@ -34,16 +36,16 @@ pub(crate) struct Directory {
     /// Where streams live: by the hash of their path in one of these. None before there is one.
     pub(crate) streams: Arc<[Arc<StreamsHandle>]>,
     /// What lives in each group.
-    pub(crate) groups: OrdMap<GroupId, Home>,
-    pub(crate) whole: Whole,
+    pub(crate) groups: OrdMap<GroupId, AnyGroup>,
+    pub(crate) caught_up: CaughtUp,
 }
 
-/// Whether this broker has seen everything that was acknowledged before it started. Until then it
-/// cannot say that something does not exist.
+/// Set once this broker has applied everything that was acknowledged before it started. Until then
+/// it cannot report that a resource does not exist.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Whole(Arc<AtomicBool>);
+pub(crate) struct CaughtUp(Arc<AtomicBool>);
 
-impl Whole {
+impl CaughtUp {
     /// From now on.
     pub(crate) fn set(&self) {
         self.0.store(true, Ordering::Release);
@@ -60,9 +62,9 @@ impl Whole {
     }
 }
 
-/// What lives in a group.
+/// The handle of a group of any kind.
 #[derive(Clone, Debug)]
-pub(crate) enum Home {
+pub(crate) enum AnyGroup {
     Partition(Arc<PartitionHandle>),
     Queue(Arc<QueueHandle>),
     Streams(Arc<StreamsHandle>),
@@ -78,28 +80,28 @@ pub(crate) struct TopicHandle {
     pub(crate) metrics: Destination,
     /// Where the next batch without a key goes.
     turn: AtomicU32,
-    whole: Whole,
+    caught_up: CaughtUp,
 }
 
 /// One partition.
 #[derive(Debug)]
 pub(crate) struct PartitionHandle {
-    pub(crate) port: Arc<Port<PartitionMachine>>,
+    pub(crate) route: Arc<GroupRoute<PartitionMachine>>,
     pub(crate) topic: Name,
     pub(crate) number: u32,
     /// What did not reach a consumer, for the keeper to take back.
-    pub(crate) returned: Arc<Returned<Part>>,
+    pub(crate) returned: Arc<ReturnedDeliveries<DeliveryScope>>,
 }
 
 /// What was handed out of: a subscription, its generation, and the life of the leader.
-pub(crate) type Part = (SubscriptionId, u32, Epoch);
+pub(crate) type DeliveryScope = (SubscriptionId, u32, Epoch);
 
 /// A subscription, over all partitions of its topic.
 #[derive(Debug)]
 pub(crate) struct SubscriptionHandle {
     pub(crate) name: Name,
     pub(crate) entry: SubscriptionEntry,
-    pub(crate) line: Line,
+    pub(crate) line: WaitQueue,
     pub(crate) metrics: Destination,
     /// Which partition the next pull looks at first.
     first: AtomicU32,
@@ -110,9 +112,9 @@ pub(crate) struct SubscriptionHandle {
 pub(crate) struct QueueHandle {
     pub(crate) name: Name,
     pub(crate) entry: Arc<QueueEntry>,
-    pub(crate) port: Arc<Port<QueueMachine>>,
-    pub(crate) returned: Arc<Returned<Epoch>>,
-    pub(crate) line: Arc<Line>,
+    pub(crate) route: Arc<GroupRoute<QueueMachine>>,
+    pub(crate) returned: Arc<ReturnedDeliveries<Epoch>>,
+    pub(crate) line: Arc<WaitQueue>,
     pub(crate) metrics: Destination,
 }
 
@@ -120,14 +122,14 @@ pub(crate) struct QueueHandle {
 #[derive(Debug)]
 pub(crate) struct StreamsHandle {
     pub(crate) entry: Arc<StreamsEntry>,
-    pub(crate) port: Arc<Port<StreamsMachine>>,
+    pub(crate) route: Arc<GroupRoute<StreamsMachine>>,
     /// Live readers that may wait at a time.
     pub(crate) places: Arc<Semaphore>,
 }
 
-/// Consumers that wait for messages: one of them looks, the others stand behind it.
+/// The long polls that wait for one queue or subscription. Only the first one polls.
 #[derive(Debug)]
-pub(crate) struct Line {
+pub(crate) struct WaitQueue {
     /// First come, first served.
     pub(crate) turn: Semaphore,
     pub(crate) places: Semaphore,
@@ -136,33 +138,33 @@ pub(crate) struct Line {
 
 /// Deliveries that did not reach their consumer.
 #[derive(Debug)]
-pub(crate) struct Returned<K>(Mutex<Vec<(K, Vec<Taken>)>>);
+pub(crate) struct ReturnedDeliveries<K>(Mutex<Vec<(K, Vec<Taken>)>>);
 
 impl Directory {
     /// Refuses while this broker may not know all that exists: for lists of it, and for whoever would
     /// do something final about what is not there.
-    pub(crate) fn check_whole(&self) -> Result<(), NotFound> {
-        self.whole.check()
+    pub(crate) fn check_caught_up(&self) -> Result<(), NotFound> {
+        self.caught_up.check()
     }
 
     /// The topic of this name.
     pub(crate) fn topic(&self, name: &Name) -> Result<Arc<TopicHandle>, NotFound> {
-        let unknown = || self.whole.or_unsure(NotFound::Topic(name.clone()));
+        let unknown = || self.caught_up.or_unsure(NotFound::Topic(name.clone()));
         self.topics.get(name).cloned().ok_or_else(unknown)
     }
 
     /// The queue of this name.
     pub(crate) fn queue(&self, name: &Name) -> Result<Arc<QueueHandle>, NotFound> {
-        let unknown = || self.whole.or_unsure(NotFound::Queue(name.clone()));
+        let unknown = || self.caught_up.or_unsure(NotFound::Queue(name.clone()));
         self.queues.get(name).cloned().ok_or_else(unknown)
     }
 
     /// Why partitions and queues are not served here, if some are not.
     pub(crate) fn unserved(&self) -> impl Iterator<Item = String> + '_ {
         let reasons = self.groups.values().filter_map(|home| match home {
-            Home::Partition(partition) => partition.port.unserved(),
-            Home::Queue(queue) => queue.port.unserved(),
-            Home::Streams(streams) => streams.port.unserved(),
+            AnyGroup::Partition(partition) => partition.route.unserved(),
+            AnyGroup::Queue(queue) => queue.route.unserved(),
+            AnyGroup::Streams(streams) => streams.route.unserved(),
         });
         reasons.map(|reason| reason.to_string())
     }
@@ -176,77 +178,77 @@ impl Directory {
 
     /// Whether some group is led here.
     pub(crate) fn leads(&self) -> bool {
-        self.groups.values().any(Home::is_led)
+        self.groups.values().any(AnyGroup::is_led)
     }
 
     /// The queue that lives in this group.
     pub(crate) fn queue_in(&self, group: GroupId) -> Option<Arc<QueueHandle>> {
         match self.groups.get(&group)? {
-            Home::Queue(queue) => Some(queue.clone()),
-            Home::Partition(_) | Home::Streams(_) => None,
+            AnyGroup::Queue(queue) => Some(queue.clone()),
+            AnyGroup::Partition(_) | AnyGroup::Streams(_) => None,
         }
     }
 
     /// The partition that lives in this group.
     pub(crate) fn partition_in(&self, group: GroupId) -> Option<Arc<PartitionHandle>> {
         match self.groups.get(&group)? {
-            Home::Partition(partition) => Some(partition.clone()),
-            Home::Queue(_) | Home::Streams(_) => None,
+            AnyGroup::Partition(partition) => Some(partition.clone()),
+            AnyGroup::Queue(_) | AnyGroup::Streams(_) => None,
         }
     }
 
     /// The streams that live in this group.
     pub(crate) fn streams_in(&self, group: GroupId) -> Option<Arc<StreamsHandle>> {
         match self.groups.get(&group)? {
-            Home::Streams(streams) => Some(streams.clone()),
-            Home::Partition(_) | Home::Queue(_) => None,
+            AnyGroup::Streams(streams) => Some(streams.clone()),
+            AnyGroup::Partition(_) | AnyGroup::Queue(_) => None,
         }
     }
 }
 
-impl Home {
+impl AnyGroup {
     /// This node leads it.
     pub(crate) fn is_led(&self) -> bool {
         match self {
-            Self::Partition(partition) => partition.port.led().is_some(),
-            Self::Queue(queue) => queue.port.led().is_some(),
-            Self::Streams(streams) => streams.port.led().is_some(),
+            Self::Partition(partition) => partition.route.led().is_some(),
+            Self::Queue(queue) => queue.route.led().is_some(),
+            Self::Streams(streams) => streams.route.led().is_some(),
         }
     }
 
     /// Who leads it, as far as is known on this node.
     pub(crate) fn leader(&self, me: NodeId) -> Option<NodeId> {
         match self {
-            Self::Partition(partition) => partition.port.leader(me),
-            Self::Queue(queue) => queue.port.leader(me),
-            Self::Streams(streams) => streams.port.leader(me),
+            Self::Partition(partition) => partition.route.leader(me),
+            Self::Queue(queue) => queue.route.leader(me),
+            Self::Streams(streams) => streams.route.leader(me),
         }
     }
 
     /// Whether this broker has a replica that is corrupt.
     pub(crate) fn is_damaged(&self) -> bool {
         match self {
-            Self::Partition(partition) => partition.port.is_damaged(),
-            Self::Queue(queue) => queue.port.is_damaged(),
-            Self::Streams(streams) => streams.port.is_damaged(),
+            Self::Partition(partition) => partition.route.is_damaged(),
+            Self::Queue(queue) => queue.route.is_damaged(),
+            Self::Streams(streams) => streams.route.is_damaged(),
         }
     }
 
     /// Its group.
     pub(crate) fn id(&self) -> GroupId {
         match self {
-            Self::Partition(partition) => partition.port.id,
-            Self::Queue(queue) => queue.port.id,
-            Self::Streams(streams) => streams.port.id,
+            Self::Partition(partition) => partition.route.id,
+            Self::Queue(queue) => queue.route.id,
+            Self::Streams(streams) => streams.route.id,
         }
     }
 
     /// The name of the partition, queue or stream group, for errors and logs.
     pub(crate) fn title(&self) -> String {
         match self {
-            Self::Partition(partition) => partition.port.title(),
-            Self::Queue(queue) => queue.port.title(),
-            Self::Streams(streams) => streams.port.title(),
+            Self::Partition(partition) => partition.route.title(),
+            Self::Queue(queue) => queue.route.title(),
+            Self::Streams(streams) => streams.route.title(),
         }
     }
 
@@ -257,52 +259,52 @@ impl Home {
 
     pub(crate) fn placement(&self) -> Arc<Placement> {
         match self {
-            Self::Partition(partition) => partition.port.placement(),
-            Self::Queue(queue) => queue.port.placement(),
-            Self::Streams(streams) => streams.port.placement(),
+            Self::Partition(partition) => partition.route.placement(),
+            Self::Queue(queue) => queue.route.placement(),
+            Self::Streams(streams) => streams.route.placement(),
         }
     }
 
-    pub(crate) fn place(&self, placement: Arc<Placement>) {
+    pub(crate) fn set_placement(&self, placement: Arc<Placement>) {
         match self {
-            Self::Queue(queue) => queue.port.place(placement),
-            Self::Streams(streams) => streams.port.place(placement),
-            Self::Partition(partition) => partition.port.place(placement),
+            Self::Queue(queue) => queue.route.set_placement(placement),
+            Self::Streams(streams) => streams.route.set_placement(placement),
+            Self::Partition(partition) => partition.route.set_placement(placement),
         }
     }
 
     pub(crate) fn end(&self) {
         match self {
-            Self::Queue(queue) => queue.port.end(),
-            Self::Streams(streams) => streams.port.end(),
-            Self::Partition(partition) => partition.port.end(),
+            Self::Queue(queue) => queue.route.end(),
+            Self::Streams(streams) => streams.route.end(),
+            Self::Partition(partition) => partition.route.end(),
         }
     }
 
     /// Whether this node has a copy, served or not.
     pub(crate) fn is_here(&self) -> bool {
         match self {
-            Self::Queue(queue) => queue.port.is_here(),
-            Self::Streams(streams) => streams.port.is_here(),
-            Self::Partition(partition) => partition.port.is_here(),
+            Self::Queue(queue) => queue.route.is_here(),
+            Self::Streams(streams) => streams.route.is_here(),
+            Self::Partition(partition) => partition.route.is_here(),
         }
     }
 
     /// This node's copy goes.
     pub(crate) fn leave(&self) {
         match self {
-            Self::Queue(queue) => queue.port.be(Here::Elsewhere),
-            Self::Streams(streams) => streams.port.be(Here::Elsewhere),
-            Self::Partition(partition) => partition.port.be(Here::Elsewhere),
+            Self::Queue(queue) => queue.route.set_replica(LocalReplica::Absent),
+            Self::Streams(streams) => streams.route.set_replica(LocalReplica::Absent),
+            Self::Partition(partition) => partition.route.set_replica(LocalReplica::Absent),
         }
     }
 
     /// The term of its copy on this node.
     pub(crate) fn term(&self) -> Option<Term> {
         match self {
-            Self::Partition(partition) => partition.port.term(),
-            Self::Queue(queue) => queue.port.term(),
-            Self::Streams(streams) => streams.port.term(),
+            Self::Partition(partition) => partition.route.term(),
+            Self::Queue(queue) => queue.route.term(),
+            Self::Streams(streams) => streams.route.term(),
         }
     }
 }
@@ -316,7 +318,7 @@ impl Default for Directory {
             queues: OrdMap::new(),
             streams: Arc::default(),
             groups: OrdMap::new(),
-            whole: Whole::default(),
+            caught_up: CaughtUp::default(),
         }
     }
 }
@@ -325,7 +327,7 @@ impl PartitionHandle {
     /// Its topic, unless that is deleted.
     pub(crate) fn topic_in(&self, directory: &Directory) -> Option<Arc<TopicHandle>> {
         let topic = directory.topics.get(&self.topic)?;
-        let is_same = |one: &Arc<Self>| one.port.id == self.port.id;
+        let is_same = |one: &Arc<Self>| one.route.id == self.route.id;
         topic.partitions.iter().any(is_same).then(|| topic.clone())
     }
 }
@@ -336,17 +338,17 @@ impl TopicHandle {
         entry: Arc<Topic>,
         partitions: Vec<Arc<PartitionHandle>>,
         subscriptions: BTreeMap<Name, Arc<SubscriptionHandle>>,
-        whole: Whole,
+        caught_up: CaughtUp,
         metrics: Destination,
     ) -> Self {
-        Self { name, entry, partitions, subscriptions, metrics, turn: AtomicU32::new(0), whole }
+        Self { name, entry, partitions, subscriptions, metrics, turn: AtomicU32::new(0), caught_up }
     }
 
     /// The subscription of this name.
     pub(crate) fn subscription(&self, name: &Name) -> Result<Arc<SubscriptionHandle>, NotFound> {
         let unknown = || {
             let (topic, name) = (self.name.clone(), name.clone());
-            self.whole.or_unsure(NotFound::Subscription { topic, name })
+            self.caught_up.or_unsure(NotFound::Subscription { topic, name })
         };
         self.subscriptions.get(name).cloned().ok_or_else(unknown)
     }
@@ -371,7 +373,7 @@ impl TopicHandle {
     }
 
     /// The partition that is next, if nobody takes it.
-    pub(crate) fn coming_partition(&self) -> u32 {
+    pub(crate) fn peek_next_partition(&self) -> u32 {
         self.turn.load(Ordering::Relaxed) % self.partition_count()
     }
 }
@@ -383,7 +385,7 @@ impl SubscriptionHandle {
         max_waiters: usize,
         metrics: Destination,
     ) -> Self {
-        Self { name, entry, line: Line::new(max_waiters), metrics, first: AtomicU32::new(0) }
+        Self { name, entry, line: WaitQueue::new(max_waiters), metrics, first: AtomicU32::new(0) }
     }
 
     /// The partitions in the order this pull looks at them, so that none is always last.
@@ -393,19 +395,19 @@ impl SubscriptionHandle {
     }
 }
 
-impl Line {
+impl WaitQueue {
     pub(crate) fn new(max: usize) -> Self {
         Self { turn: Semaphore::new(1), places: Semaphore::new(max), max }
     }
 }
 
-impl<K> Default for Returned<K> {
+impl<K> Default for ReturnedDeliveries<K> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<K> Returned<K> {
+impl<K> ReturnedDeliveries<K> {
     pub(crate) fn put(&self, of: K, taken: Vec<Taken>) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).push((of, taken));
     }
@@ -427,9 +429,9 @@ mod tests {
         let later = directory.clone();
         assert_eq!(later.queue(&name).unwrap_err(), NotFound::Unsure);
         assert_eq!(later.topic(&name).unwrap_err(), NotFound::Unsure);
-        assert_eq!(later.check_whole().unwrap_err(), NotFound::Unsure);
-        directory.whole.set();
-        later.check_whole().unwrap();
+        assert_eq!(later.check_caught_up().unwrap_err(), NotFound::Unsure);
+        directory.caught_up.set();
+        later.check_caught_up().unwrap();
         assert_eq!(later.queue(&name).unwrap_err(), NotFound::Queue(name.clone()));
         assert_eq!(later.topic(&name).unwrap_err(), NotFound::Topic(name));
     }

@@ -1,6 +1,7 @@
-//! Which JSON can stand in an answer as it is.
+//! Decides whether a JSON payload can be embedded verbatim in a response.
 //!
-//! An answer has many payloads. One that common parsers refuse would cost its reader all the others.
+//! A response holds many payloads. If common parsers rejected one of them, the client would lose
+//! all the others too.
 
 use serde_json::value::RawValue;
 

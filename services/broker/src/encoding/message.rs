@@ -1,4 +1,4 @@
-//! A message on its way in, the same for topics and queues.
+//! Incoming messages of topics and queues, and the trace context that is stored with them.
 
 use api::broker::CORRELATION_ID;
 use bytes::Bytes;

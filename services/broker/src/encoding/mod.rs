@@ -1,4 +1,4 @@
-//! x
+//! The representations of a message outside the log: as it arrives, as JSON and as a CloudEvent.
 
 pub(crate) mod cloudevents;
 pub(crate) mod inline_json;

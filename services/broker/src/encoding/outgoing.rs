@@ -1,4 +1,4 @@
-//! x
+//! Converts a stored record to the JSON fields that all message responses share.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! x
+//! RFC 3339 formatting with millisecond precision.
 
 use messaging::ids::Millis;
 use time::OffsetDateTime;

@@ -1,4 +1,4 @@
-//! Facts that several operations fail with.
+//! The error types that several features share.
 
 mod problem;
 
@@ -96,7 +96,7 @@ pub(crate) enum LogError {
 
 impl LogError {
     /// Nothing was done, and another broker may be asked, or this one a moment later.
-    pub(crate) fn may_pass(&self) -> bool {
+    pub(crate) fn is_retryable(&self) -> bool {
         matches!(
             self,
             Self::NoLeader { .. } | Self::NotHere | Self::OutOfReach { .. } | Self::Stopped
@@ -447,9 +447,9 @@ impl From<NotLeading> for MessageError {
 }
 
 impl MessageError {
-    /// As [`LogError::may_pass`].
-    pub(crate) fn may_pass(&self) -> bool {
-        matches!(self, Self::Log(error, _) if error.may_pass())
+    /// As [`LogError::is_retryable`].
+    pub(crate) fn is_retryable(&self) -> bool {
+        matches!(self, Self::Log(error, _) if error.is_retryable())
     }
 
     /// Names the group in a log error that does not name one yet.

@@ -1,4 +1,4 @@
-//! What each failure is to a client.
+//! Maps each error to a problem code and document of the native API.
 
 use std::fmt::Display;
 

@@ -1,6 +1,7 @@
-//! What each path needs of a token. A name is that of a topic, a queue or a stream.
+//! Authorization rules: the role that each route requires on its topic, queue or stream.
 //!
-//! Whoever defines one may not reach what is another's through it: see [`may_send_to`].
+//! A client must not reach another client's queue through a resource that it administers: see
+//! [`may_send_to`].
 
 use api::auth::Role::{Admin, Consume, Read, Write};
 use api::broker::{

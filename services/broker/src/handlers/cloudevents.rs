@@ -1,4 +1,4 @@
-//! CloudEvents as requests bring them: one in headers, one as a document, or a batch of documents.
+//! Parses CloudEvents requests in the binary, structured and batch content modes.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! `/v1/cluster`: the brokers, what they carry, and changes of that.
+//! `/v1/cluster`: cluster status, membership, leadership transfer and recovery.
 
 use std::sync::Arc;
 
@@ -22,8 +22,8 @@ use serde::Deserialize;
 
 use super::placement::{group_view, name_of};
 use crate::broker::Broker;
-use crate::cluster::{Handovers, RecoverError};
-use crate::directory::Home;
+use crate::cluster::{RecoverError, TransferSummary};
+use crate::directory::AnyGroup;
 use crate::error::AdminError;
 
 pub(super) fn router() -> Router<Arc<Broker>> {
@@ -206,13 +206,13 @@ async fn transfer(
     State(broker): State<Arc<Broker>>,
     Json(request): Json<TransferRequest>,
 ) -> Result<Json<Transferred>, Problem> {
-    let wish = Wish::of(&request)?;
+    let wish = TransferSource::of(&request)?;
     let to = match &request.to {
         Some(to) => Some(broker.cluster.find_broker(to).await?),
         None => None,
     };
     let home = match (wish, &to) {
-        (Wish::From(from), _) => {
+        (TransferSource::From(from), _) => {
             let from = broker.cluster.find_broker(from).await?.node;
             let to = to.map(|to| to.node);
             if to == Some(from) {
@@ -241,14 +241,14 @@ async fn transfer(
 }
 
 /// What is to be led by another.
-enum Wish<'a> {
+enum TransferSource<'a> {
     Partition(&'a str, Option<u32>),
     Queue(&'a str),
     Streams(u32),
     From(&'a str),
 }
 
-impl<'a> Wish<'a> {
+impl<'a> TransferSource<'a> {
     fn of(request: &'a TransferRequest) -> Result<Self, Problem> {
         let TransferRequest { topic, partition, queue, streams, from, .. } = request;
         match (topic, queue, streams, from) {
@@ -263,7 +263,7 @@ impl<'a> Wish<'a> {
         }
     }
 
-    fn home(self, broker: &Broker) -> Result<Home, Problem> {
+    fn home(self, broker: &Broker) -> Result<AnyGroup, Problem> {
         let name = |name: &str| name.parse::<Name>().map_err(|error| invalid(error.to_string()));
         let directory = broker.node.directory();
         Ok(match self {
@@ -278,11 +278,11 @@ impl<'a> Wish<'a> {
                         ));
                     }
                 };
-                Home::Partition(topic.partition(partition)?.clone())
+                AnyGroup::Partition(topic.partition(partition)?.clone())
             }
-            Self::Queue(queue) => Home::Queue(directory.queue(&name(queue)?)?),
+            Self::Queue(queue) => AnyGroup::Queue(directory.queue(&name(queue)?)?),
             Self::Streams(number) => {
-                directory.check_whole()?;
+                directory.check_caught_up()?;
                 let found = directory.streams.get(number as usize).cloned();
                 let nobody = || {
                     let count = directory.streams.len();
@@ -292,7 +292,7 @@ impl<'a> Wish<'a> {
                     );
                     Problem::new(Code::NotFound, detail)
                 };
-                Home::Streams(found.ok_or_else(nobody)?)
+                AnyGroup::Streams(found.ok_or_else(nobody)?)
             }
             Self::From(_) => return Err(invalid("`from` does not identify a single group")),
         })
@@ -320,7 +320,7 @@ fn invalid(detail: impl std::fmt::Display) -> Problem {
     Problem::new(Code::InvalidRequest, detail)
 }
 
-fn handed_over(all: Handovers) -> Transferred {
+fn handed_over(all: TransferSummary) -> Transferred {
     /// More are not named.
     const MAX_STAYED: usize = 100;
     let stayed = all.stayed.into_iter().take(MAX_STAYED);

@@ -1,4 +1,4 @@
-//! Pull, receive, ack, nack, extend: the same shapes for subscriptions and queues.
+//! The consumer routes of subscriptions and queues: pull, receive, ack, nack and extend.
 
 use std::sync::Arc;
 
@@ -20,8 +20,8 @@ use messaging::ids::Name;
 
 use super::{outgoing, settings};
 use crate::broker::Broker;
-use crate::delivery::long_poll::{Ask, Patience};
-use crate::delivery::settle::{Act, Outcome};
+use crate::delivery::long_poll::{ReceiveOptions, WaitLimit};
+use crate::delivery::settle::{SettleAction, SettleOutcome};
 use crate::error::MessageError;
 
 /// Longest delay of a nack: 24 hours.
@@ -92,7 +92,7 @@ pub(super) async fn ack_messages(
     Json(request): Json<AckRequest>,
 ) -> Result<Json<Settled>, Problem> {
     let ids = Ids::asked(request.ack_ids)?;
-    Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, Act::Ack).await?))
+    Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, SettleAction::Ack).await?))
 }
 
 /// Nack messages of a subscription
@@ -134,7 +134,7 @@ async fn extend_messages(
     Json(request): Json<ExtendRequest>,
 ) -> Result<Json<Settled>, Problem> {
     let ack_timeout_ms = settings::ack_timeout(request.ack_deadline_seconds)?;
-    let act = Act::Extend { ack_timeout_ms };
+    let act = SettleAction::Extend { ack_timeout_ms };
     let ids = Ids::asked(request.ack_ids)?;
     Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, act).await?))
 }
@@ -154,7 +154,7 @@ pub(super) async fn ack_jobs(
     Json(request): Json<AckRequest>,
 ) -> Result<Json<Settled>, Problem> {
     let ids = Ids::asked(request.ack_ids)?;
-    Ok(Json(Source::Queue(queue).settle(&broker, ids, Act::Ack).await?))
+    Ok(Json(Source::Queue(queue).settle(&broker, ids, SettleAction::Ack).await?))
 }
 
 /// Nack messages of a queue
@@ -192,7 +192,9 @@ async fn extend_jobs(
 ) -> Result<Json<Settled>, Problem> {
     let ack_timeout_ms = settings::ack_timeout(request.ack_deadline_seconds)?;
     let ids = Ids::asked(request.ack_ids)?;
-    Ok(Json(Source::Queue(queue).settle(&broker, ids, Act::Extend { ack_timeout_ms }).await?))
+    Ok(Json(
+        Source::Queue(queue).settle(&broker, ids, SettleAction::Extend { ack_timeout_ms }).await?,
+    ))
 }
 
 /// Where messages are taken.
@@ -219,23 +221,27 @@ impl Source {
             return Ok(Json(Deliveries { messages, settled: None }));
         }
         let done = Ids::asked(done)?;
-        let at_once = Ask { patience: Patience::default(), ..ask };
+        let at_once = ReceiveOptions { wait_limit: WaitLimit::default(), ..ask };
         let take = async {
             let messages = self.take(broker, at_once).await?;
-            Ok::<_, MessageError>(Unseen { broker, source: self, messages })
+            Ok::<_, MessageError>(ReleaseGuard { broker, source: self, messages })
         };
-        let (settled, taken) = tokio::join!(self.settle(broker, done, Act::Ack), take);
+        let (settled, taken) = tokio::join!(self.settle(broker, done, SettleAction::Ack), take);
         let settled = settled?;
         // Whoever has settled something is told so, also if nothing could be taken then: the next
         // request meets the error again.
-        let mut messages = taken.map(Unseen::show).unwrap_or_default();
+        let mut messages = taken.map(ReleaseGuard::show).unwrap_or_default();
         if messages.is_empty() {
             messages = self.take(broker, ask).await.unwrap_or_default();
         }
         Ok(Json(Deliveries { messages, settled: Some(settled) }))
     }
 
-    async fn take(&self, broker: &Broker, ask: Ask) -> Result<Vec<Delivery>, MessageError> {
+    async fn take(
+        &self,
+        broker: &Broker,
+        ask: ReceiveOptions,
+    ) -> Result<Vec<Delivery>, MessageError> {
         Ok(match self {
             Self::Subscription(topic, name) => {
                 let taken = broker.subscriptions.pull(topic, name, ask).await?;
@@ -248,7 +254,12 @@ impl Source {
         })
     }
 
-    async fn settle(&self, broker: &Broker, ids: Ids, act: Act) -> Result<Settled, MessageError> {
+    async fn settle(
+        &self,
+        broker: &Broker,
+        ids: Ids,
+        act: SettleAction,
+    ) -> Result<Settled, MessageError> {
         let outcomes = match self {
             Self::Subscription(topic, name) => {
                 broker.subscriptions.settle_messages(topic, name, &ids.parsed, act).await?
@@ -286,19 +297,19 @@ impl From<Vec<String>> for Ids {
 
 /// Messages for a consumer whose acks are still on their way to the disk. Dropped, as when it leaves
 /// or they fail, the messages go back; where that cannot be told, their time ends by itself.
-struct Unseen<'a> {
+struct ReleaseGuard<'a> {
     broker: &'a Arc<Broker>,
     source: &'a Source,
     messages: Vec<Delivery>,
 }
 
-impl Unseen<'_> {
+impl ReleaseGuard<'_> {
     fn show(mut self) -> Vec<Delivery> {
         std::mem::take(&mut self.messages)
     }
 }
 
-impl Drop for Unseen<'_> {
+impl Drop for ReleaseGuard<'_> {
     fn drop(&mut self) {
         if self.messages.is_empty() {
             return;
@@ -306,7 +317,7 @@ impl Drop for Unseen<'_> {
         let (broker, source) = (self.broker.clone(), self.source.clone());
         let ids: Vec<String> = self.messages.drain(..).map(|message| message.ack_id).collect();
         self.broker.node.tasks.spawn(async move {
-            let give_back = Act::Nack(Release::Free { delay_ms: 0 });
+            let give_back = SettleAction::Nack(Release::Free { delay_ms: 0 });
             let _ = source.settle(&broker, ids.into(), give_back).await;
         });
     }
@@ -316,19 +327,19 @@ impl Drop for Unseen<'_> {
 fn ask(
     request: Option<Json<PullRequest>>,
     deadline: Option<Deadline>,
-) -> Result<(Ask, Vec<String>), Problem> {
+) -> Result<(ReceiveOptions, Vec<String>), Problem> {
     let Json(request) = request.unwrap_or_default();
     let PullRequest { max, wait_seconds, ack_deadline_seconds, ack_ids } = request;
     let wait = settings::wait(wait_seconds)?;
-    let ask = Ask {
+    let ask = ReceiveOptions {
         max: settings::count("max", max, DEFAULT_RECEIVE, MAX_RECEIVE)?,
         ack_timeout_ms: settings::ack_timeout(ack_deadline_seconds)?,
-        patience: Patience { wait, deadline },
+        wait_limit: WaitLimit { wait, deadline },
     };
     Ok((ask, ack_ids))
 }
 
-fn nack(request: &NackRequest) -> Result<Act, Problem> {
+fn nack(request: &NackRequest) -> Result<SettleAction, Problem> {
     if request.delay_ms.is_some_and(|delay| delay > MAX_NACK_DELAY_MS) {
         let detail = format!("delay_ms must be at most {MAX_NACK_DELAY_MS} (24 hours)");
         return Err(Problem::new(Code::InvalidRequest, detail));
@@ -343,18 +354,18 @@ fn nack(request: &NackRequest) -> Result<Act, Problem> {
             `failed: false`";
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
-    Ok(Act::Nack(match request.failed {
+    Ok(SettleAction::Nack(match request.failed {
         None | Some(true) => Release::Failed { delay_ms: request.delay_ms, reason },
         Some(false) => Release::Free { delay_ms: request.delay_ms.unwrap_or(0) },
     }))
 }
 
-fn settled(ids: Vec<String>, outcomes: &[Outcome]) -> Settled {
+fn settled(ids: Vec<String>, outcomes: &[SettleOutcome]) -> Settled {
     let results = ids.into_iter().zip(outcomes).map(|(ack_id, outcome)| {
         let result = match outcome {
-            Outcome::Ok => AckOutcome::Ok,
-            Outcome::Late => AckOutcome::Late,
-            Outcome::Unknown => AckOutcome::Unknown,
+            SettleOutcome::Ok => AckOutcome::Ok,
+            SettleOutcome::Late => AckOutcome::Late,
+            SettleOutcome::Unknown => AckOutcome::Unknown,
         };
         AckResult { ack_id, result }
     });
@@ -407,17 +418,17 @@ mod tests {
         assert!(sent.status().is_success());
 
         let queue = Source::Queue("jobs".parse().unwrap());
-        let patience = Patience { wait: Duration::from_secs(20), deadline: None };
-        let ask = Ask { max: 1, ack_timeout_ms: None, patience };
+        let wait_limit = WaitLimit { wait: Duration::from_secs(20), deadline: None };
+        let ask = ReceiveOptions { max: 1, ack_timeout_ms: None, wait_limit };
         let messages = queue.take(&broker, ask).await.unwrap();
         assert_eq!(messages.len(), 1);
-        drop(Unseen { broker: &broker, source: &queue, messages });
+        drop(ReleaseGuard { broker: &broker, source: &queue, messages });
         let again = queue.take(&broker, ask).await.unwrap();
         assert_eq!(again.len(), 1, "it goes to the next before its time ends");
         // And not when somebody has seen it.
-        let seen = Unseen { broker: &broker, source: &queue, messages: again }.show();
+        let seen = ReleaseGuard { broker: &broker, source: &queue, messages: again }.show();
         assert_eq!(seen.len(), 1);
-        let at_once = Ask { patience: Patience::default(), ..ask };
+        let at_once = ReceiveOptions { wait_limit: WaitLimit::default(), ..ask };
         assert!(queue.take(&broker, at_once).await.unwrap().is_empty());
         running.stop().await;
     }

@@ -1,4 +1,4 @@
-//! Messages as requests bring them: a raw body with headers, or a batch of JSON lines.
+//! Parses and validates incoming messages: a raw body with headers, or an NDJSON batch.
 
 use api::broker::{PublishLine, ReplyRequest, SendLine};
 use api::headers;

@@ -23,10 +23,10 @@ use serde::Deserialize;
 
 use super::{incoming, node_header, position, settings, trace_headers};
 use crate::broker::Broker;
-use crate::delivery::long_poll::Patience;
-use crate::topics::fanout::Part;
+use crate::delivery::long_poll::WaitLimit;
+use crate::topics::fanout::PartitionEvents;
 use crate::topics::publish::{Batch, Receipt};
-use crate::topics::read::From;
+use crate::topics::read::ReadPosition;
 
 /// `from` of the page after an NDJSON page, which has no place for it in its body.
 const NEXT: HeaderName = HeaderName::from_static("x-next");
@@ -109,7 +109,7 @@ pub(super) async fn publish(
     if dry_run {
         let producer = incoming::producer(&request)?.map(|producer| producer.id);
         let remembered = producer.or(incoming::scoped_idempotency_key(&request, &caller)?);
-        let would = broker.topics.would_publish(&topic, messages, remembered.as_deref())?;
+        let would = broker.topics.dry_run_publish(&topic, messages, remembered.as_deref())?;
         return Ok(Json(would).into_response());
     }
     let batch = Batch {
@@ -196,7 +196,7 @@ async fn read(
     }
     let from = position::from(query.from.as_deref().unwrap_or("earliest"))?;
     let mut reader = broker.topics.reader(&topic, query.partition, &from, max).await?;
-    let messages = reader.read(Patience { wait, deadline }).await?;
+    let messages = reader.read(WaitLimit { wait, deadline }).await?;
     let next = reader.cursor();
     let messages: Vec<_> = messages.into_iter().map(|it| it.into_api(broker.node.skew())).collect();
     match accept {
@@ -246,8 +246,8 @@ impl Ids {
     /// The id of an event is the offset of its message, as all streams of one partition have it;
     /// in a stream of several partitions it is the next offset of each, as only that says what was
     /// seen.
-    fn pieces(&mut self, part: &Part) -> Vec<Piece> {
-        let Part { partition, run, range } = part;
+    fn pieces(&mut self, part: &PartitionEvents) -> Vec<Piece> {
+        let PartitionEvents { partition, run, range } = part;
         if self.at.keys().eq([partition]) {
             self.at.extend(range.clone().next_back().map(|at| (*partition, run.offset(at) + 1)));
             return vec![Piece::Written(run.events().written(range.clone()))];
@@ -267,7 +267,7 @@ impl Ids {
 }
 
 /// Where to go on after the event of this id.
-fn after(id: &str) -> Result<From, Problem> {
+fn after(id: &str) -> Result<ReadPosition, Problem> {
     let next = id.parse::<u64>().ok().and_then(|offset| offset.checked_add(1));
     position::from(&next.map_or_else(|| id.to_owned(), |next| next.to_string()))
 }

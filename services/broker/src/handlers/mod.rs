@@ -1,4 +1,5 @@
-//! HTTP: a request becomes a call of the broker in its first lines, and an answer in its last.
+//! The HTTP layer. A handler parses its request, calls a feature of [`Broker`] and encodes the
+//! result.
 
 mod authz;
 mod incoming;
@@ -93,7 +94,7 @@ pub(crate) fn public(broker: Arc<Broker>) -> (Router, Front) {
         .with_state(broker)
 }
 
-/// Describes them.
+/// Builds the OpenAPI document of the public routes.
 pub(crate) fn openapi() -> OpenApi {
     let mut document = topics::Api::openapi();
     document.merge(messages::Api::openapi());

@@ -1,17 +1,17 @@
-//! Messages as answers show them.
+//! Converts delivered and peeked messages to their API representations.
 
 use api::broker::{Delivery, PeekedMessage};
 use chassis::clock_file::Skew;
 
 use crate::encoding::outgoing::Parts;
 use crate::encoding::timestamp::rfc3339;
-use crate::queues::peek::Peeked;
+use crate::queues::peek::StoredMessage;
 use crate::queues::receive::Job;
-use crate::subscriptions::pull::Delivered;
+use crate::subscriptions::pull::PulledMessage;
 
 /// A message of a subscription.
-pub(super) fn delivered(delivered: Delivered, skew: Skew) -> Delivery {
-    let Delivered { ack_id, partition, taken, at_ms, record } = delivered;
+pub(super) fn delivered(delivered: PulledMessage, skew: Skew) -> Delivery {
+    let PulledMessage { ack_id, partition, taken, at_ms, record } = delivered;
     let parts = Parts::new(record, skew);
     Delivery {
         id: format!("{partition}:{}", taken.id),
@@ -56,8 +56,8 @@ pub(super) fn job(job: Job, skew: Skew) -> Delivery {
 }
 
 /// A message of a queue that nobody takes.
-pub(super) fn peeked(peeked: Peeked, skew: Skew) -> PeekedMessage {
-    let Peeked { id, deliveries, stored, record } = peeked;
+pub(super) fn peeked(peeked: StoredMessage, skew: Skew) -> PeekedMessage {
+    let StoredMessage { id, deliveries, stored, record } = peeked;
     let parts = Parts::new(record, skew);
     PeekedMessage {
         id: id.0.to_string(),

@@ -1,7 +1,8 @@
 //! `PATCH` of topics, subscriptions and queues: JSON merge patches (RFC 7396).
 //!
 //! Each handler converts the stored settings to the body that `PUT` takes, applies the patch and
-//! validates the result as `PUT` does. [`Broker::update`] makes the read and the write atomic.
+//! validates the result as `PUT` does. The read and the write are atomic: see
+//! [`CatalogAdmin::update`](crate::catalog::CatalogAdmin::update).
 
 use std::sync::Arc;
 

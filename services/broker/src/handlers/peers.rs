@@ -1,4 +1,4 @@
-//! What other brokers reach.
+//! The routes of the peer listener.
 
 use std::sync::{Arc, OnceLock};
 
@@ -38,7 +38,7 @@ async fn serve(State(cell): State<StartupCell>, body: Bytes) -> Result<impl Into
     Ok(([(CONTENT_TYPE, HeaderValue::from_static(wire::MEDIA_TYPE))], reply))
 }
 
-async fn time(State(cell): State<StartupCell>) -> Result<Json<peer_probe::Now>, Problem> {
+async fn time(State(cell): State<StartupCell>) -> Result<Json<peer_probe::TimeResponse>, Problem> {
     Ok(Json(started(&cell)?.time()))
 }
 

@@ -1,4 +1,4 @@
-//! Where groups live, for people.
+//! Converts the placement of groups to its API representation.
 
 use api::broker::{GroupMove, GroupView};
 use chassis::problem::Problem;
@@ -38,7 +38,7 @@ pub(super) fn group_view(
     let directory = broker.node.directory();
     let home = directory.groups.get(&group);
     let leader = home.and_then(|home| home.leader(broker.node.id()));
-    let term = home.and_then(crate::directory::Home::term);
+    let term = home.and_then(crate::directory::AnyGroup::term);
     GroupView {
         group: group.0,
         topic,

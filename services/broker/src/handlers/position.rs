@@ -1,4 +1,4 @@
-//! Positions in a topic as text.
+//! Parses read positions: `earliest`, `latest`, an offset, a time or a cursor.
 
 use api::problem::Code;
 use chassis::problem::Problem;
@@ -6,7 +6,7 @@ use messaging::config::Start;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-use crate::topics::read::From;
+use crate::topics::read::ReadPosition;
 
 /// Where to start: a word, an offset, a time.
 pub(super) fn start(text: &str) -> Result<Start, Problem> {
@@ -32,7 +32,7 @@ pub(super) fn start(text: &str) -> Result<Start, Problem> {
 }
 
 /// The same, or `partition:offset,…`.
-pub(super) fn from(text: &str) -> Result<From, Problem> {
+pub(super) fn from(text: &str) -> Result<ReadPosition, Problem> {
     let pair = |part: &str| {
         let (partition, offset) = part.split_once(':')?;
         Some((partition.parse().ok()?, offset.parse().ok()?))
@@ -46,9 +46,9 @@ pub(super) fn from(text: &str) -> Result<From, Problem> {
                 let detail = "the position lists a partition twice; give one offset per partition";
                 return Err(Problem::new(Code::InvalidRequest, detail));
             }
-            Ok(From::Offsets(offsets))
+            Ok(ReadPosition::Offsets(offsets))
         }
-        None => Ok(From::Start(start(text)?)),
+        None => Ok(ReadPosition::Start(start(text)?)),
     }
 }
 
@@ -58,13 +58,13 @@ mod tests {
 
     #[test]
     fn every_form_is_read() {
-        assert_eq!(from("earliest").unwrap(), From::Start(Start::Earliest));
-        assert_eq!(from("42").unwrap(), From::Start(Start::Offset(42)));
-        assert_eq!(from("0:7,3:0").unwrap(), From::Offsets(vec![(0, 7), (3, 0)]));
+        assert_eq!(from("earliest").unwrap(), ReadPosition::Start(Start::Earliest));
+        assert_eq!(from("42").unwrap(), ReadPosition::Start(Start::Offset(42)));
+        assert_eq!(from("0:7,3:0").unwrap(), ReadPosition::Offsets(vec![(0, 7), (3, 0)]));
         let noon = Start::Time(1_769_860_800_000);
-        assert_eq!(from("2026-01-31T12:00:00Z").unwrap(), From::Start(noon));
-        assert_eq!(from("2026-01-31T13:00:00 01:00").unwrap(), From::Start(noon));
-        assert_eq!(from("1960-01-01T00:00:00Z").unwrap(), From::Start(Start::Time(0)));
+        assert_eq!(from("2026-01-31T12:00:00Z").unwrap(), ReadPosition::Start(noon));
+        assert_eq!(from("2026-01-31T13:00:00 01:00").unwrap(), ReadPosition::Start(noon));
+        assert_eq!(from("1960-01-01T00:00:00Z").unwrap(), ReadPosition::Start(Start::Time(0)));
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Queues: create, change, send, look, purge, redrive, delete.
+//! `/v1/queues`: queue administration, send, peek, purge and synchronous redrive.
 
 use std::sync::Arc;
 
@@ -25,7 +25,7 @@ use super::messages::PublishQuery;
 use super::placement::places;
 use super::{age_seconds, created, incoming, outgoing, redrives, settings, trace_headers};
 use crate::broker::Broker;
-use crate::delivery::long_poll::Patience;
+use crate::delivery::long_poll::WaitLimit;
 use crate::directory::QueueHandle;
 use crate::queues::send::Batch;
 use crate::request_reply::ReplyRetention;
@@ -170,7 +170,7 @@ pub(super) async fn send(
 ) -> Result<Response, Problem> {
     let jobs = incoming::jobs(&request, body, &broker.limits)?;
     if dry_run {
-        return Ok(Json(broker.queues.would_send(&queue, &jobs)?).into_response());
+        return Ok(Json(broker.queues.dry_run_send(&queue, &jobs)?).into_response());
     }
     let batch =
         Batch { jobs, idempotency_key: incoming::scoped_idempotency_key(&request, &caller)? };
@@ -221,7 +221,7 @@ async fn peek(
     if let Some(id) = query.correlation_id {
         let found = broker
             .request_reply
-            .answer(&queue, &id, Patience { wait, deadline }, ReplyRetention::Keep)
+            .await_reply(&queue, &id, WaitLimit { wait, deadline }, ReplyRetention::Keep)
             .await?;
         return Ok(Json(Peeked {
             messages: found
@@ -292,7 +292,7 @@ async fn redrive(
 pub(super) async fn view(broker: &Broker, queue: &Name) -> Result<QueueView, Problem> {
     let queue = broker.node.directory().queue(queue)?;
     let mut view = describe(broker, &queue).await?;
-    view.placement = places(broker, [queue.port.id].into_iter()).await?.pop();
+    view.placement = places(broker, [queue.route.id].into_iter()).await?.pop();
     Ok(view)
 }
 

@@ -1,4 +1,4 @@
-//! Redrives as tasks: begin, look, cancel.
+//! The routes that start, list and cancel redrive tasks.
 
 use std::sync::Arc;
 
@@ -56,16 +56,16 @@ async fn begin(
     }
     let to = destination(to.as_deref())?;
     may_redrive(&caller, &broker, &queue, to.as_ref())?;
-    let (from, order) = broker.queues.way_back(&queue, to.as_ref())?;
+    let (from, order) = broker.queues.redrive_plan(&queue, to.as_ref())?;
     // The task routes of such a queue refer to the tasks of its dead-letter queue.
-    if broker.queues.way_back(&queue, None)?.0 != from {
+    if broker.queues.redrive_plan(&queue, None)?.0 != from {
         return Err(invalid(format!(
             "queue `{queue}` has a dead-letter queue, so it cannot run a task that redrives to a \
              subscription; use POST /v1/queues/{queue}/redrive"
         )));
     }
     let order = MoveOrder { rate: rate_per_second, max, ..order };
-    let task = broker.queues.begin_move(&from, order).await?;
+    let task = broker.queues.start_redrive_task(&from, order).await?;
     let location = format!("{}/{}", REDRIVES.replace("{queue}", queue.as_str()), task.id);
     Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(view(&broker, &from, task))))
 }
@@ -118,7 +118,7 @@ async fn cancel(
     Path((queue, id)): Path<(Name, u64)>,
 ) -> Result<Json<RedriveView>, Problem> {
     let (from, _) = task(&broker, &queue, id).await?;
-    let task = broker.queues.cancel_move(&from, id).await?;
+    let task = broker.queues.cancel_redrive_task(&from, id).await?;
     Ok(Json(view(&broker, &from, task)))
 }
 
@@ -131,8 +131,8 @@ pub(super) fn destination(to: Option<&str>) -> Result<Option<RedriveTo>, Problem
 
 /// The redrives that begin at this queue: of those in its dead-letter queue, only its own.
 async fn tasks(broker: &Broker, queue: &Name) -> Result<(Name, Vec<MoveTask>), MessageError> {
-    let (from, order) = broker.queues.way_back(queue, None)?;
-    let mut tasks = broker.queues.moves(&from).await?;
+    let (from, order) = broker.queues.redrive_plan(queue, None)?;
+    let mut tasks = broker.queues.redrive_tasks(&from).await?;
     tasks.retain(|task| order.only.is_none() || task.order.only == order.only);
     Ok((from, tasks))
 }

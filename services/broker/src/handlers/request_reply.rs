@@ -1,4 +1,4 @@
-//! Questions through a queue, and their answers.
+//! The request-reply routes of a queue.
 
 use std::sync::Arc;
 
@@ -24,8 +24,8 @@ use telemetry::trace::TraceContext;
 
 use super::{incoming, outgoing, settings};
 use crate::broker::Broker;
-use crate::delivery::long_poll::Patience;
-use crate::delivery::settle::Outcome;
+use crate::delivery::long_poll::WaitLimit;
+use crate::delivery::settle::SettleOutcome;
 use crate::request_reply::{ReplyRetention, RequestError, correlation};
 
 pub(super) fn router() -> Router<Arc<Broker>> {
@@ -90,9 +90,9 @@ async fn request(
     let default_ttl = if wait.is_zero() { REPLY_SECONDS * 1_000 } else { wait.as_millis() as u64 };
     job.ttl_ms = Some(job.ttl_ms.unwrap_or(default_ttl));
 
-    let patience = Patience { wait, deadline };
+    let wait_limit = WaitLimit { wait, deadline };
     let found =
-        broker.request_reply.request(&queue, job, idempotency_key, patience, retention).await;
+        broker.request_reply.request(&queue, job, idempotency_key, wait_limit, retention).await;
     let reply = found.map_err(problem)?.map(|it| outgoing::peeked(it, broker.node.skew()));
     let requested = Requested { correlation_id: id.clone(), reply };
     if requested.reply.is_some() {
@@ -132,9 +132,9 @@ async fn find(
     Query(query): Query<AnswerQuery>,
     deadline: Option<Deadline>,
 ) -> Result<Json<Peeked>, Problem> {
-    let patience = Patience { wait: settings::wait(query.wait_seconds)?, deadline };
+    let wait_limit = WaitLimit { wait: settings::wait(query.wait_seconds)?, deadline };
     let id = correlation(&queue, &caller, &query.correlation_id);
-    let found = broker.request_reply.late_answer(&queue, &id, patience).await.map_err(problem)?;
+    let found = broker.request_reply.fetch_reply(&queue, &id, wait_limit).await.map_err(problem)?;
     Ok(Json(Peeked {
         messages: found.into_iter().map(|it| outgoing::peeked(it, broker.node.skew())).collect(),
     }))
@@ -176,9 +176,9 @@ async fn reply(
         return Err(Problem::new(Code::InvalidRequest, detail));
     };
     let result = match outcome {
-        Outcome::Ok => AckOutcome::Ok,
-        Outcome::Late => AckOutcome::Late,
-        Outcome::Unknown => AckOutcome::Unknown,
+        SettleOutcome::Ok => AckOutcome::Ok,
+        SettleOutcome::Late => AckOutcome::Late,
+        SettleOutcome::Unknown => AckOutcome::Unknown,
     };
     Ok(Json(Replied { result, correlation_id: asked.correlation_id }))
 }

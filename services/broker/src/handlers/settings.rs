@@ -1,4 +1,4 @@
-//! Settings as the API spells them, checked and turned into what the machines keep, and back.
+//! Validates resource settings and converts them between the API and the state machines.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;

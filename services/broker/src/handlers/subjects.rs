@@ -1,4 +1,4 @@
-//! Live reading of every topic that matches a pattern.
+//! `GET /v1/subjects`: an SSE stream of all topics that match a wildcard pattern.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -21,8 +21,8 @@ use serde::Deserialize;
 
 use super::position;
 use crate::broker::Broker;
-use crate::topics::fanout::Part;
-use crate::topics::wildcard::{Heard, Listener, Positions};
+use crate::topics::fanout::PartitionEvents;
+use crate::topics::wildcard::{Positions, TopicEvents, WildcardSubscriber};
 
 /// Partitions that an id names at most. A stream of more has no ids, for they would outgrow its
 /// messages and the header that brings them back.
@@ -101,8 +101,8 @@ async fn listen(
 }
 
 /// The messages with the name of their topic, and ids where those are not too long.
-fn pieces(listener: &mut Listener, heard: &Heard) -> Vec<Piece> {
-    let Heard { topic, part: Part { partition, run, range } } = heard;
+fn pieces(listener: &mut WildcardSubscriber, heard: &TopicEvents) -> Vec<Piece> {
+    let TopicEvents { topic, part: PartitionEvents { partition, run, range } } = heard;
     let named = run.named(topic);
     let has_ids = has_ids(listener);
     let event = |at| {
@@ -114,7 +114,7 @@ fn pieces(listener: &mut Listener, heard: &Heard) -> Vec<Piece> {
     range.clone().map(event).collect()
 }
 
-fn has_ids(listener: &Listener) -> bool {
+fn has_ids(listener: &WildcardSubscriber) -> bool {
     listener.partitions() <= ID_PARTITIONS
 }
 

@@ -1,4 +1,4 @@
-//! Subscriptions: create, change, look, seek, delete.
+//! The routes for subscription administration and seek.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Topics: create, change, look, delete.
+//! `/v1/topics`: topic administration.
 
 use std::sync::Arc;
 
@@ -111,7 +111,7 @@ pub(super) fn command(
 pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicView, Problem> {
     let topic = broker.node.directory().topic(topic)?;
     let mut view = describe(broker, &topic).await?;
-    view.placement = places(broker, topic.partitions.iter().map(|one| one.port.id)).await?;
+    view.placement = places(broker, topic.partitions.iter().map(|one| one.route.id)).await?;
     view.oldest_age_seconds = age_seconds(broker, broker.topics.oldest_ms(&topic).await);
     Ok(view)
 }

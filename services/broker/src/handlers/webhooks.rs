@@ -1,4 +1,4 @@
-//! Webhooks of subscriptions: as they are asked for and shown, and what is done to them.
+//! Webhook settings of a subscription, and the resume, rotate-secret and test routes.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ use super::subscriptions::describe;
 use crate::broker::Broker;
 use crate::directory::SubscriptionHandle;
 use crate::error::AdminError;
-use crate::webhooks::Failing;
+use crate::webhooks::FailureStreak;
 
 const DEFAULT_IN_FLIGHT: u32 = 32;
 const MAX_IN_FLIGHT: u32 = 1_000;
@@ -111,7 +111,7 @@ async fn test(
     let subscription = broker.node.directory().topic(&topic)?.subscription(&name)?;
     match broker.webhooks.test_push(&subscription).await {
         Some(tested) => {
-            let crate::webhooks::Tested { delivered, status, detail } = tested;
+            let crate::webhooks::TestResult { delivered, status, detail } = tested;
             Ok(Json(PushTested { delivered, status, detail }))
         }
         None => Err(refused(topic, name)),
@@ -221,8 +221,8 @@ pub(super) fn shown_pause(broker: &Broker, push: &Push) -> Option<PushPaused> {
     Some(PushPaused { reason: reason.clone(), since: broker.node.timestamp(*since) })
 }
 
-pub(super) fn shown_failing(broker: &Broker, failing: Failing) -> PushFailing {
-    let Failing { reason, since_ms, next_ms, .. } = failing;
+pub(super) fn shown_failing(broker: &Broker, failing: FailureStreak) -> PushFailing {
+    let FailureStreak { reason, since_ms, next_ms, .. } = failing;
     PushFailing {
         reason,
         since: broker.node.timestamp(since_ms),

@@ -1,8 +1,8 @@
-//! Messages that are given up: into the dead-letter queue, or away.
+//! Dead-lettering: moves failed and expired messages to a dead-letter queue, or discards them.
 //!
-//! The dead-letter queue has them on disk before they are removed where they were, and stores each
-//! only once: a crash in between repeats the move, and the repeat is recognised by its source. So a
-//! message is never in neither queue. Where there is no room for all, the first ones move.
+//! The dead-letter queue stores a message durably before its source removes it. After a crash in
+//! between, the move is retried and deduplicated by its source, so a message is always in at least
+//! one of the two. If the dead-letter queue lacks capacity, only the first messages move.
 
 use std::sync::Arc;
 
@@ -16,9 +16,9 @@ use messaging::subscription::{self, Settle};
 
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::MessageError;
-use crate::queues::send::{self, Fitted, Moved};
-use crate::route::{At, OnFullDisk, Router, propose_leading};
-use crate::storage::log::{self, Places, RedrivenMessages, Want};
+use crate::queues::send::{self, MoveProgress, MovedMessage};
+use crate::route::{OnFullDisk, OpContext, Router, propose_leading};
+use crate::storage::log::{self, Locations, RedrivenMessages, Selection};
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace;
 
@@ -26,26 +26,27 @@ use crate::trace;
 const MAX_HISTORY: usize = 16;
 
 /// Gives up messages of a queue.
-pub(crate) async fn give_up_jobs(
-    at: &At<QueueHandle>,
+pub(crate) async fn remove_from_queue(
+    at: &OpContext<QueueHandle>,
     doomed: &[(Doomed, Stored)],
     target: Option<&Name>,
 ) -> Result<(), MessageError> {
-    let At { router, handle: queue, group, .. } = at;
+    let OpContext { router, handle: queue, group, .. } = at;
     let term = at.term()?;
     let mut full = None;
     if let Some(target) = target {
         let stored: Vec<_> = doomed.iter().map(|(_, stored)| stored).collect();
-        let records = log::stored(group, &stored, &router.node.entry_cache).await?;
-        let moves = doomed.iter().zip(records).map(|((doomed, stored), record)| Move {
-            doomed: doomed.clone(),
-            record,
-            from: Source { group: group.id().0, subscription: 0, message: doomed.id },
-            source: format!("queue/{}", queue.name),
-            source_id: doomed.id.to_string(),
-            priority: stored.priority,
-            group: stored.group,
-        });
+        let records = log::read_queued(group, &stored, &router.node.entry_cache).await?;
+        let moves =
+            doomed.iter().zip(records).map(|((doomed, stored), record)| PendingDeadLetter {
+                doomed: doomed.clone(),
+                record,
+                from: Source { group: group.id().0, subscription: 0, message: doomed.id },
+                source: format!("queue/{}", queue.name),
+                source_id: doomed.id.to_string(),
+                priority: stored.priority,
+                group: stored.group,
+            });
         full = store(router, target, moves.collect()).await?;
     }
     let doomed: Vec<_> = doomed.iter().map(|(doomed, _)| doomed).collect();
@@ -70,23 +71,23 @@ pub(crate) async fn give_up_jobs(
 }
 
 /// Messages of a subscription in one partition that are given up.
-pub(crate) struct Messages<'a> {
-    pub(crate) at: &'a At<PartitionHandle>,
+pub(crate) struct SubscriptionDeadLetters<'a> {
+    pub(crate) at: &'a OpContext<PartitionHandle>,
     /// Its identity, name and generation.
     pub(crate) subscription: (SubscriptionId, &'a Name, u32),
     pub(crate) doomed: &'a [Doomed],
 }
 
-impl Messages<'_> {
-    pub(crate) async fn give_up(&self, target: Option<&Name>) -> Result<(), MessageError> {
-        let At { router, handle: partition, group, .. } = self.at;
+impl SubscriptionDeadLetters<'_> {
+    pub(crate) async fn remove(&self, target: Option<&Name>) -> Result<(), MessageError> {
+        let OpContext { router, handle: partition, group, .. } = self.at;
         let term = self.at.term()?;
         let (id, name, generation) = self.subscription;
         let mut full = None;
         if let Some(target) = target {
             let (topic, number) = (&partition.topic, partition.number);
             let (records, redriven) = self.records().await?;
-            let moves = records.into_iter().map(|(doomed, record)| Move {
+            let moves = records.into_iter().map(|(doomed, record)| PendingDeadLetter {
                 record,
                 from: Source::of_subscription(group.id().0, (id, generation), doomed.id),
                 source: format!("topic/{topic}/subscription/{name}"),
@@ -123,15 +124,15 @@ impl Messages<'_> {
         let offsets: Vec<_> = doomed.iter().map(|doomed| doomed.id).collect();
         let (id, ids) = (self.subscription.0, offsets.clone());
         let locate = move |machine: &mut PartitionMachine| {
-            (RedrivenMessages::among(machine, id, &ids), Places::holding(machine, ids))
+            (RedrivenMessages::among(machine, id, &ids), Locations::holding(machine, ids))
         };
         let (redriven, places) = group.local(locate).await?;
-        let messages = log::published(group, &places, |offset| {
-            if offsets.binary_search(&offset).is_ok() { Want::Take } else { Want::Skip }
+        let messages = log::read_published(group, &places, |offset| {
+            if offsets.binary_search(&offset).is_ok() { Selection::Take } else { Selection::Skip }
         });
         let mut messages = messages.await?;
         if let Some(places) = redriven.places() {
-            messages.extend(log::published(group, &places, |_| Want::Take).await?);
+            messages.extend(log::read_published(group, &places, |_| Selection::Take).await?);
         }
         let messages = messages.into_iter().filter_map(|message| {
             let at = offsets.binary_search(&message.offset).ok()?;
@@ -141,7 +142,7 @@ impl Messages<'_> {
     }
 }
 
-struct Move {
+struct PendingDeadLetter {
     doomed: Doomed,
     record: Record,
     from: Source,
@@ -160,14 +161,14 @@ fn line(DeadLetterNote { source, reason, failure, .. }: &DeadLetterNote) -> Stri
 }
 
 /// There was no room for all.
-struct Full {
+struct PartialMove {
     /// The first that is not there.
     from: u64,
     error: MessageError,
 }
 
 /// How many of these, in order, are in the dead-letter queue.
-fn moved(doomed: &[&Doomed], full: Option<&Full>) -> usize {
+fn moved(doomed: &[&Doomed], full: Option<&PartialMove>) -> usize {
     full.map_or(doomed.len(), |full| doomed.partition_point(|doomed| doomed.id < full.from))
 }
 
@@ -175,12 +176,12 @@ fn moved(doomed: &[&Doomed], full: Option<&Full>) -> usize {
 async fn store(
     router: &Arc<Router>,
     target: &Name,
-    moves: Vec<Move>,
-) -> Result<Option<Full>, MessageError> {
+    moves: Vec<PendingDeadLetter>,
+) -> Result<Option<PartialMove>, MessageError> {
     let Some(first) = moves.first() else { return Ok(None) };
     let target = router.node.directory().queue(target)?;
     // A full queue is retried indefinitely, so only the first failed attempt starts a trace.
-    let is_retry = target.port.dead_letter_error.borrow().is_some();
+    let is_retry = target.route.dead_letter_error.borrow().is_some();
     let envelopes = moves.iter().map(|one| &one.record.envelope);
     let describe = || trace::dead_letter(&first.source, &target.name, envelopes);
     let span =
@@ -188,9 +189,9 @@ async fn store(
     let stored = span.instrument(append(router, &target, moves)).await;
     let error = match &stored {
         Ok(None) => None,
-        Ok(Some(Full { error, .. })) | Err(error) => Some(error),
+        Ok(Some(PartialMove { error, .. })) | Err(error) => Some(error),
     };
-    target.port.dead_letter_error.send_replace(error.map(ToString::to_string));
+    target.route.dead_letter_error.send_replace(error.map(ToString::to_string));
     match error {
         None => span.succeed(),
         Some(error) => span.fail(error.code(), error),
@@ -201,8 +202,8 @@ async fn store(
 async fn append(
     router: &Arc<Router>,
     target: &Arc<QueueHandle>,
-    moves: Vec<Move>,
-) -> Result<Option<Full>, MessageError> {
+    moves: Vec<PendingDeadLetter>,
+) -> Result<Option<PartialMove>, MessageError> {
     let ids: Vec<u64> = moves.iter().map(|one| one.doomed.id).collect();
     let now = router.node.now_ms();
     let max_priority = target.entry.config.max_priority;
@@ -230,9 +231,9 @@ async fn append(
             dead_lettered: true,
             ..Outgoing::default()
         };
-        Moved { record: Record { envelope, body }, outgoing }
+        MovedMessage { record: Record { envelope, body }, outgoing }
     });
     let moved: Vec<_> = moved.collect();
-    let Fitted { count, full } = send::store_moved(router, target, &moved).await?;
-    Ok(full.map(|error| Full { from: ids[count], error }))
+    let MoveProgress { count, full } = send::store_moved(router, target, &moved).await?;
+    Ok(full.map(|error| PartialMove { from: ids[count], error }))
 }

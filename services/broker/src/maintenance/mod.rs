@@ -1,8 +1,8 @@
-//! The owner of a group's timed work on the node that leads it.
+//! The leader maintenance tasks of queues and partitions.
 //!
-//! It reports progress to the log in batches, gives up what failed too often or expired, takes
-//! back what did not reach its consumer, and lets retention go on when nobody publishes. It sleeps
-//! until it is woken or something is due; a group where nothing happens costs nothing.
+//! A task logs delivery progress in batches, dead-letters messages that expired or failed too
+//! often, releases messages that did not reach their consumer, and applies retention while no
+//! client publishes. It sleeps until it is notified or work is due, so an idle group costs nothing.
 
 mod dead_letter;
 mod partition;

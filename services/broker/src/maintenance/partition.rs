@@ -1,4 +1,4 @@
-//! x
+//! Leader maintenance of a partition: retention, subscription progress, dead letters and webhooks.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::catalog::configure::configure_partition;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, PartitionHandle};
 use crate::error::MessageError;
-use crate::replicas::{LeaderTask, Next};
-use crate::route::{At, OnFullDisk, propose_leading};
+use crate::replicas::{LeaderTask, NextRun};
+use crate::route::{OnFullDisk, OpContext, propose_leading};
 use crate::storage::state_machine::PartitionMachine;
 use crate::webhooks::{Pushers, Webhooks};
 
@@ -37,14 +37,14 @@ impl LeaderTask for PartitionMaintenance {
         Some(partition.topic_in(directory)?.entry.clone())
     }
 
-    async fn configure(&mut self, at: &At<PartitionHandle>) -> Result<(), MessageError> {
+    async fn configure(&mut self, at: &OpContext<PartitionHandle>) -> Result<(), MessageError> {
         configure_partition(at).await?;
         self.pushers.follow(at);
         Ok(())
     }
 
-    async fn maintain(at: &At<PartitionHandle>) -> Result<Next, MessageError> {
-        let At { router, handle: partition, group, .. } = at;
+    async fn maintain(at: &OpContext<PartitionHandle>) -> Result<NextRun, MessageError> {
+        let OpContext { router, handle: partition, group, .. } = at;
         let term = at.term()?;
         let (now, returned) = (router.node.now_ms(), partition.returned.take());
         let look = move |machine: &mut PartitionMachine| {
@@ -56,10 +56,10 @@ impl LeaderTask for PartitionMaintenance {
                     leading.untake(taken);
                 }
             }
-            look_at(machine, now)
+            collect_due_work(machine, now)
         };
         let look = group.local(look).await?;
-        partition.port.wake();
+        partition.route.wake();
         if look.trim {
             let trim = router.node.payload(&PartitionCommand::Trim);
             propose_leading(group, term, trim, OnFullDisk::Allow).await?;
@@ -67,28 +67,28 @@ impl LeaderTask for PartitionMaintenance {
         let (mut more, mut failure) = (look.trim, None);
         // One subscription's failure, such as a full dead-letter queue, must not hold up the others.
         for subscription in look.subscriptions {
-            match tend_subscription(at, subscription).await {
+            match maintain_subscription(at, subscription).await {
                 Ok(has_more) => more |= has_more,
                 Err(error) => failure = Some(error),
             }
         }
         let upgrade_due = if look.needs_upgrade { upgrade::propose(at).await? } else { None };
         match failure {
-            _ if more => Ok(Next::Now),
+            _ if more => Ok(NextRun::Now),
             Some(error) => Err(error),
-            None => Ok(Next::Due(look.next_due.into_iter().chain(upgrade_due).min())),
+            None => Ok(NextRun::Due(look.next_due.into_iter().chain(upgrade_due).min())),
         }
     }
 }
 
-struct PartitionLook {
-    subscriptions: Vec<SubscriptionLook>,
+struct DueWork {
+    subscriptions: Vec<SubscriptionWork>,
     next_due: Option<Millis>,
     trim: bool,
     needs_upgrade: bool,
 }
 
-struct SubscriptionLook {
+struct SubscriptionWork {
     id: SubscriptionId,
     name: Name,
     generation: u32,
@@ -98,11 +98,11 @@ struct SubscriptionLook {
 }
 
 /// Logs a subscription's delivery progress and moves its dead letters. Returns true if more are due.
-async fn tend_subscription(
-    at: &At<PartitionHandle>,
-    subscription: SubscriptionLook,
+async fn maintain_subscription(
+    at: &OpContext<PartitionHandle>,
+    subscription: SubscriptionWork,
 ) -> Result<bool, MessageError> {
-    let SubscriptionLook { id, name, generation, delivered, doomed, dead_letter } = subscription;
+    let SubscriptionWork { id, name, generation, delivered, doomed, dead_letter } = subscription;
     let mut more = doomed.len() == MAX_DOOMED;
     if let Some(delivered) = delivered {
         more |= delivered.progress.len() == MAX_PROGRESS;
@@ -122,13 +122,13 @@ async fn tend_subscription(
     }
     if !doomed.is_empty() {
         let subscription = (id, &name, generation);
-        let given_up = dead_letter::Messages { at, subscription, doomed: &doomed };
-        given_up.give_up(dead_letter.as_ref()).await?;
+        let given_up = dead_letter::SubscriptionDeadLetters { at, subscription, doomed: &doomed };
+        given_up.remove(dead_letter.as_ref()).await?;
     }
     Ok(more)
 }
 
-fn look_at(machine: &mut PartitionMachine, now: Millis) -> PartitionLook {
+fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
     let ids: Vec<_> = machine.0.subscriptions().map(|(id, _)| id).collect();
     let mut next_due = None;
     let mut subscriptions = Vec::new();
@@ -139,7 +139,7 @@ fn look_at(machine: &mut PartitionMachine, now: Millis) -> PartitionLook {
         let subscription = leading.get();
         next_due = next_due.into_iter().chain(subscription.dispatcher().next_due()).min();
         if delivered.is_some() || !doomed.is_empty() {
-            subscriptions.push(SubscriptionLook {
+            subscriptions.push(SubscriptionWork {
                 id,
                 name: subscription.name().clone(),
                 generation: subscription.generation(),
@@ -153,5 +153,5 @@ fn look_at(machine: &mut PartitionMachine, now: Millis) -> PartitionLook {
     let trim = expires.is_some_and(|at| at <= now);
     let next_due = next_due.into_iter().chain(expires).min();
     let needs_upgrade = !machine.0.is_upgraded() && machine.0.subscriptions().next().is_some();
-    PartitionLook { subscriptions, next_due, trim, needs_upgrade }
+    DueWork { subscriptions, next_due, trim, needs_upgrade }
 }

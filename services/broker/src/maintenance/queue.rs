@@ -1,4 +1,4 @@
-//! x
+//! Leader maintenance of a queue: delivery progress, expiry, dead letters and redrive tasks.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::catalog::upgrade;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::MessageError;
 use crate::queues::redrive::task;
-use crate::replicas::{LeaderTask, Next};
-use crate::route::{At, OnFullDisk, propose_leading};
+use crate::replicas::{LeaderTask, NextRun};
+use crate::route::{OnFullDisk, OpContext, propose_leading};
 use crate::storage::state_machine::QueueMachine;
 
 /// The leader task of a queue.
@@ -25,15 +25,15 @@ impl LeaderTask for QueueMaintenance {
     type Entry = QueueEntry;
 
     fn entry(queue: &QueueHandle, directory: &Directory) -> Option<Arc<QueueEntry>> {
-        Some(directory.queue_in(queue.port.id)?.entry.clone())
+        Some(directory.queue_in(queue.route.id)?.entry.clone())
     }
 
-    async fn configure(&mut self, at: &At<QueueHandle>) -> Result<(), MessageError> {
+    async fn configure(&mut self, at: &OpContext<QueueHandle>) -> Result<(), MessageError> {
         configure_queue(at).await
     }
 
-    async fn maintain(at: &At<QueueHandle>) -> Result<Next, MessageError> {
-        let At { router, handle: queue, group, .. } = at;
+    async fn maintain(at: &OpContext<QueueHandle>) -> Result<NextRun, MessageError> {
+        let OpContext { router, handle: queue, group, .. } = at;
         let term = at.term()?;
         let (now, returned) = (router.node.now_ms(), queue.returned.take());
         let look = move |machine: &mut QueueMachine| {
@@ -42,7 +42,7 @@ impl LeaderTask for QueueMaintenance {
                 machine.0.untake(taken);
             }
             machine.0.advance(now);
-            QueueLook {
+            DueWork {
                 progress: machine.0.take_progress(MAX_PROGRESS),
                 doomed: machine.0.doomed(MAX_DOOMED),
                 dead_letter: machine.0.config().dead_letter.clone(),
@@ -53,7 +53,7 @@ impl LeaderTask for QueueMaintenance {
         };
         let look = group.local(look).await?;
         // Time has passed or messages came back: whoever waits looks again.
-        queue.port.wake();
+        queue.route.wake();
         let more = look.progress.len() == MAX_PROGRESS || look.doomed.len() == MAX_DOOMED;
         if !look.progress.is_empty() {
             let command = QueueCommand::Delivered { progress: look.progress.clone() };
@@ -66,24 +66,24 @@ impl LeaderTask for QueueMaintenance {
         }
         let upgrade_due = if look.needs_upgrade { upgrade::propose(at).await? } else { None };
         if !look.doomed.is_empty() {
-            let QueueLook { doomed, drop_expired, .. } = look;
+            let DueWork { doomed, drop_expired, .. } = look;
             let is_letter =
                 |doomed: &Doomed| !drop_expired || doomed.reason == Reason::MaxDeliveries;
             let (letters, dropped): (Vec<_>, Vec<_>) =
                 doomed.into_iter().partition(|(doomed, _)| is_letter(doomed));
-            dead_letter::give_up_jobs(at, &dropped, None).await?;
-            dead_letter::give_up_jobs(at, &letters, look.dead_letter.as_ref()).await?;
+            dead_letter::remove_from_queue(at, &dropped, None).await?;
+            dead_letter::remove_from_queue(at, &letters, look.dead_letter.as_ref()).await?;
         }
-        Ok(match task::tend(at).await? {
-            Next::Due(due) if !more => {
-                Next::Due([look.next_due, due, upgrade_due].into_iter().flatten().min())
+        Ok(match task::advance(at).await? {
+            NextRun::Due(due) if !more => {
+                NextRun::Due([look.next_due, due, upgrade_due].into_iter().flatten().min())
             }
-            Next::Due(_) | Next::Now => Next::Now,
+            NextRun::Due(_) | NextRun::Now => NextRun::Now,
         })
     }
 }
 
-struct QueueLook {
+struct DueWork {
     progress: Vec<(u64, Progress)>,
     doomed: Vec<(Doomed, Stored)>,
     dead_letter: Option<Name>,

@@ -1,4 +1,4 @@
-//! x
+//! Work queues: send, receive, settle, peek, purge and redrive.
 
 pub(crate) mod access;
 pub(crate) mod peek;
@@ -36,16 +36,8 @@ impl Queues {
     /// Removes every message of a queue.
     pub(crate) async fn purge(&self, queue: &Name) -> Result<u64, MessageError> {
         let queue = self.node.directory().queue(queue)?;
-        match self
-            .router
-            .propose(
-                &queue,
-                self.node.payload(&QueueCommand::Purge),
-                OnFullDisk::Allow,
-                RequestScope,
-            )
-            .await?
-        {
+        let purge = self.node.payload(&QueueCommand::Purge);
+        match self.router.propose(&queue, purge, OnFullDisk::Allow, RequestScope).await? {
             QueueReply::Purged(removed) => Ok(removed),
             _ => Err(LogError::Misunderstood.into()),
         }

@@ -1,4 +1,4 @@
-//! Taking messages of a queue.
+//! Receive: leases messages of a queue to a consumer, with an optional long poll.
 
 use std::time::Duration;
 
@@ -10,11 +10,11 @@ use messaging::queue::{Receipt, Received};
 use serde::{Deserialize, Serialize};
 
 use super::Queues;
-use crate::delivery::guard::Handed;
-use crate::delivery::long_poll::{self, Ask, Looked, Patience, Source};
-use crate::directory::{Moment, QueueHandle};
+use crate::delivery::guard::DeliveryGuard;
+use crate::delivery::long_poll::{self, MessageSource, PollResult, ReceiveOptions, WaitLimit};
+use crate::directory::{GroupVersion, QueueHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::{At, By, Kind, Op};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
 use crate::trace::{self, Destination};
@@ -32,14 +32,18 @@ pub(crate) struct Job {
 
 impl Queues {
     /// Takes up to `max` messages. None, when there are none until patience ends.
-    pub(crate) async fn receive(&self, queue: &Name, ask: Ask) -> Result<Vec<Job>, MessageError> {
+    pub(crate) async fn receive(
+        &self,
+        queue: &Name,
+        ask: ReceiveOptions,
+    ) -> Result<Vec<Job>, MessageError> {
         let queue = self.node.directory().queue(queue)?;
         let from = Destination::named(&queue.name);
         let mut span = trace::receive(from);
-        let Ask { max, ack_timeout_ms, patience } = ask;
+        let ReceiveOptions { max, ack_timeout_ms, wait_limit } = ask;
         let receive = |wait_ms| self.router.run(&queue, Receive { max, ack_timeout_ms, wait_ms });
         let mut received = span
-            .instrument(long_poll::poll_remote(&self.node, &queue.port.gone, patience, receive))
+            .instrument(long_poll::poll_remote(&self.node, &queue.route.gone, wait_limit, receive))
             .await;
         if matches!(received, Err(MessageError::Log(..)))
             && let Err(deleted) = self.node.directory().queue(&queue.name)
@@ -65,17 +69,17 @@ pub(crate) struct Receive {
 }
 
 impl Op for Receive {
-    const KIND: Kind = Kind::Receive;
-    const BY: By = By::Leader;
-    const MAY_REPEAT: bool = true;
+    const KIND: OpKind = OpKind::Receive;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
     type On = QueueHandle;
-    type Answer = Vec<Job>;
+    type Reply = Vec<Job>;
 
-    async fn run(self, at: At<QueueHandle>) -> Result<Vec<Job>, MessageError> {
+    async fn run(self, at: OpContext<QueueHandle>) -> Result<Vec<Job>, MessageError> {
         let (router, line) = (at.router.clone(), at.handle.line.clone());
-        let patience = Patience { wait: Duration::from_millis(self.wait_ms), deadline: None };
-        let source = QueueSource { at, ask: self, seen: Moment::default() };
-        long_poll::poll_local(&router.node, &line, source, patience).await
+        let wait_limit = WaitLimit { wait: Duration::from_millis(self.wait_ms), deadline: None };
+        let source = QueueSource { at, ask: self, seen: GroupVersion::default() };
+        long_poll::poll_local(&router.node, &line, source, wait_limit).await
     }
 
     fn wait_ms(&self) -> u64 {
@@ -84,26 +88,26 @@ impl Op for Receive {
 }
 
 struct QueueSource {
-    at: At<QueueHandle>,
+    at: OpContext<QueueHandle>,
     ask: Receive,
-    seen: Moment,
+    seen: GroupVersion,
 }
 
-impl Source for QueueSource {
+impl MessageSource for QueueSource {
     type Message = Job;
 
-    async fn take(&mut self) -> Result<Looked<Job>, MessageError> {
-        let At { router, handle: queue, group, .. } = &self.at;
-        self.seen = queue.port.moment(group);
+    async fn take(&mut self) -> Result<PollResult<Job>, MessageError> {
+        let OpContext { router, handle: queue, group, .. } = &self.at;
+        self.seen = queue.route.version(group);
         let begun = router.node.clock.now();
         let (received, handed) = self.hand_out().await?;
         if received.receipts.is_empty() {
-            return Ok(Looked { messages: Vec::new(), next_due: received.next_due });
+            return Ok(PollResult { messages: Vec::new(), next_due: received.next_due });
         }
         let fits = log::reserve_fitting(&received.receipts, |receipt| receipt.stored.size.total())?;
         let receipts = &received.receipts[..fits];
         let stored: Vec<_> = receipts.iter().map(|receipt| &receipt.stored).collect();
-        let records = log::stored(group, &stored, &router.node.entry_cache);
+        let records = log::read_queued(group, &stored, &router.node.entry_cache);
         let (records, confirmed) = tokio::join!(records, self.at.confirm());
         confirmed?;
         let records = records?;
@@ -118,24 +122,24 @@ impl Source for QueueSource {
         handed.deliver(jobs.len());
         let took = router.node.clock.now() - begun;
         queue.metrics.consumed(jobs.len() as u64, took);
-        Ok(Looked { messages: jobs, next_due: None })
+        Ok(PollResult { messages: jobs, next_due: None })
     }
 
     async fn changed(&mut self) {
-        self.at.handle.port.after(&self.at.group, self.seen).await;
+        self.at.handle.route.changed_since(&self.at.group, self.seen).await;
     }
 }
 
 impl QueueSource {
     /// Takes messages. A consumer that leaves drops what is handed here, and it goes back.
-    async fn hand_out(&self) -> Result<(Received, Handed<Epoch, QueueMachine>), LogError> {
+    async fn hand_out(&self) -> Result<(Received, DeliveryGuard<Epoch, QueueMachine>), LogError> {
         let Receive { max, ack_timeout_ms, .. } = self.ask;
         let now = self.at.node().now_ms();
-        let (returned, port) = (self.at.handle.returned.clone(), self.at.handle.port.clone());
+        let (returned, route) = (self.at.handle.returned.clone(), self.at.handle.route.clone());
         let take = move |machine: &mut QueueMachine| {
             let received = machine.0.receive(now, max, ack_timeout_ms)?;
             let taken = received.receipts.iter().map(|receipt| receipt.taken).collect();
-            let handed = Handed::new(received.epoch, taken, returned, port);
+            let handed = DeliveryGuard::new(received.epoch, taken, returned, route);
             Ok::<_, NotLeading>((received, handed))
         };
         Ok(self.at.group.local(take).await??)

@@ -1,4 +1,4 @@
-//! Sending to a queue: one command, stored whole or refused whole.
+//! Send: stores a batch in a queue with one atomic command.
 
 use std::sync::Arc;
 
@@ -63,7 +63,7 @@ impl Queues {
 
     /// What would become of these messages of one request. Whether there is room for them shows only
     /// when they come.
-    pub(crate) fn would_send(
+    pub(crate) fn dry_run_send(
         &self,
         queue: &Name,
         jobs: &[NewJob],
@@ -77,8 +77,8 @@ impl Queues {
         Ok(WouldSend {
             queue: queue.name.to_string(),
             count: jobs.len() as u64,
-            leader: self.router.leader_name(&queue.port),
-            replicas: self.router.replica_names(&queue.port),
+            leader: self.router.leader_name(&queue.route),
+            replicas: self.router.replica_names(&queue.route),
         })
     }
 }
@@ -149,7 +149,7 @@ async fn propose(
 }
 
 /// A message that is moved here from elsewhere.
-pub(crate) struct Moved {
+pub(crate) struct MovedMessage {
     pub record: Record,
     /// Its size is found out here.
     pub outgoing: Outgoing,
@@ -157,7 +157,7 @@ pub(crate) struct Moved {
 
 /// How far a move came.
 #[derive(Debug)]
-pub(crate) struct Fitted {
+pub(crate) struct MoveProgress {
     /// So many messages are there, the first ones.
     pub count: usize,
     /// Why the others are not: there is no room for the next one.
@@ -169,8 +169,8 @@ pub(crate) struct Fitted {
 pub(crate) async fn store_moved(
     router: &Arc<Router>,
     target: &Arc<QueueHandle>,
-    moved: &[Moved],
-) -> Result<Fitted, MessageError> {
+    moved: &[MovedMessage],
+) -> Result<MoveProgress, MessageError> {
     let (mut count, mut most) = (0, usize::MAX);
     while count < moved.len() {
         let (len, payload) = command(router, moved[count..].iter().take(most));
@@ -179,20 +179,23 @@ pub(crate) async fn store_moved(
             // A command is taken whole or not at all: fewer may fit.
             Err(MessageError::QueueFull { .. }) if len > 1 => most = len / 2,
             Err(full @ MessageError::QueueFull { .. }) => {
-                return Ok(Fitted { count, full: Some(full) });
+                return Ok(MoveProgress { count, full: Some(full) });
             }
             Err(error) => return Err(error),
         }
     }
-    Ok(Fitted { count, full: None })
+    Ok(MoveProgress { count, full: None })
 }
 
 /// One that stores the first of these, and how many.
-fn command<'a>(router: &Arc<Router>, moved: impl Iterator<Item = &'a Moved>) -> (usize, Bytes) {
+fn command<'a>(
+    router: &Arc<Router>,
+    moved: impl Iterator<Item = &'a MovedMessage>,
+) -> (usize, Bytes) {
     /// It ends with the message that reaches so many bytes.
     const MAX_BYTES: usize = 1 << 20;
     let (mut records, mut messages) = (Records::default(), Vec::new());
-    for Moved { record, outgoing } in moved {
+    for MovedMessage { record, outgoing } in moved {
         records.push(&record.envelope, &record.body);
         let size = *records.sizes.last().expect("a record was just pushed");
         messages.push(Outgoing { size, ..outgoing.clone() });

@@ -1,4 +1,4 @@
-//! x
+//! Ack, nack and extend for the deliveries of a queue.
 
 use std::sync::Arc;
 
@@ -10,28 +10,29 @@ use serde::{Deserialize, Serialize};
 
 use super::Queues;
 use crate::delivery::settle::{
-    ACK_GRACE_MS, Act, Outcome, finish, good, held, only_ids, outcomes, scatter, selected, wake,
+    ACK_GRACE_MS, SettleAction, SettleOutcome, count_ok, finish, in_flight_items, only_ids,
+    outcomes, scatter, selected, wake,
 };
 use crate::delivery::span_links;
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
-use crate::route::{At, By, Kind, LinkLookup, OnFullDisk, Op, propose_leading};
+use crate::route::{LinkLookup, OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
 use crate::storage::state_machine::QueueMachine;
 use crate::trace::{self, Destination};
 
 impl Queues {
-    /// Settles, gives back or extends deliveries of a queue. One outcome for each id, in order;
-    /// `None` stands for a text that is no ack id.
+    /// Acks, nacks or extends deliveries of a queue. Returns one outcome per id, in order. `None`
+    /// stands for a text that is not an ack id.
     pub(crate) async fn settle_jobs(
         &self,
         queue: &Name,
         ids: &[Option<AckId>],
-        act: Act,
-    ) -> Result<Vec<Outcome>, MessageError> {
+        act: SettleAction,
+    ) -> Result<Vec<SettleOutcome>, MessageError> {
         let begun = self.node.clock.now();
         let queue = self.node.directory().queue(queue)?;
-        let here = |id: &AckId| id.group == queue.port.id.0 && id.subscription == 0;
+        let here = |id: &AckId| id.group == queue.route.id.0 && id.subscription == 0;
         let mine: Vec<(usize, AckId)> = selected(ids, here).collect();
         let mut span = trace::settle(act.name(), Destination::named(&queue.name), ids.len());
         let mut settled = Ok(Vec::new());
@@ -46,26 +47,26 @@ impl Queues {
         let outcomes = settled.map(|settled| scatter(ids.len(), [(mine, settled)]));
         let outcomes = finish(span, outcomes)?;
         if act.is_ack() {
-            queue.metrics.settled(good(&outcomes), self.node.clock.now() - begun);
+            queue.metrics.settled(count_ok(&outcomes), self.node.clock.now() - begun);
         }
         Ok(outcomes)
     }
 }
 
-/// Deliveries of a queue, settled by its leader. One outcome for each.
+/// Settles deliveries of a queue, on its leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SettleJobs {
     ids: Vec<AckId>,
-    act: Act,
+    act: SettleAction,
 }
 
 impl Op for SettleJobs {
-    const KIND: Kind = Kind::SettleJobs;
-    const BY: By = By::Leader;
+    const KIND: OpKind = OpKind::SettleJobs;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = QueueHandle;
-    type Answer = Vec<Outcome>;
+    type Reply = Vec<SettleOutcome>;
 
-    async fn run(self, at: At<QueueHandle>) -> Result<Vec<Outcome>, MessageError> {
+    async fn run(self, at: OpContext<QueueHandle>) -> Result<Vec<SettleOutcome>, MessageError> {
         Ok(settle_in_queue(&at, self.ids, self.act).await?)
     }
 
@@ -75,11 +76,11 @@ impl Op for SettleJobs {
 }
 
 async fn settle_in_queue(
-    at: &At<QueueHandle>,
+    at: &OpContext<QueueHandle>,
     mine: Vec<AckId>,
-    act: Act,
-) -> Result<Vec<Outcome>, LogError> {
-    let At { router, handle: queue, group, .. } = at;
+    act: SettleAction,
+) -> Result<Vec<SettleOutcome>, LogError> {
+    let OpContext { router, handle: queue, group, .. } = at;
     let term = at.term()?;
     let (now, is_ack) = (router.node.now_ms(), act.is_ack());
     let judge = move |machine: &mut QueueMachine| {
@@ -87,14 +88,16 @@ async fn settle_in_queue(
         let judge = |id: &AckId| {
             let message = MessageId(id.message);
             let mut verdict = machine.0.verdict(message, id.delivery, id.epoch)?;
-            if verdict == Verdict::Late && act == Act::AckLate && machine.0.was_last(id) {
+            if verdict == Verdict::Late && act == SettleAction::AckLate && machine.0.was_last(id) {
                 verdict = Verdict::Held;
             }
             if verdict == Verdict::Held {
                 match &act {
-                    Act::Ack | Act::AckLate => machine.0.hold_for_ack(message, now + ACK_GRACE_MS),
-                    Act::Nack(how) => machine.0.release(message, how.clone()),
-                    Act::Extend { ack_timeout_ms } => {
+                    SettleAction::Ack | SettleAction::AckLate => {
+                        machine.0.hold_for_ack(message, now + ACK_GRACE_MS)
+                    }
+                    SettleAction::Nack(how) => machine.0.release(message, how.clone()),
+                    SettleAction::Extend { ack_timeout_ms } => {
                         let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
                         machine.0.extend(message, now.saturating_add(timeout));
                     }
@@ -103,11 +106,11 @@ async fn settle_in_queue(
             Ok(verdict)
         };
         let verdicts = mine.iter().map(judge).collect::<Result<Vec<_>, NotLeading>>()?;
-        Ok::<_, NotLeading>((held(&mine, &verdicts), verdicts))
+        Ok::<_, NotLeading>((in_flight_items(&mine, &verdicts), verdicts))
     };
     let (items, verdicts) = group.local(judge).await??;
     if !is_ack {
-        wake(&queue.port);
+        wake(&queue.route);
     }
     if !is_ack || items.is_empty() {
         return Ok(outcomes(&verdicts, None));

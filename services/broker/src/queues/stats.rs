@@ -1,4 +1,4 @@
-//! x
+//! Queue statistics, read from the leader.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Queues;
 use crate::directory::QueueHandle;
 use crate::error::MessageError;
-use crate::route::{At, By, Kind, Op};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::QueueMachine;
 
 /// A queue.
@@ -34,22 +34,22 @@ impl Queues {
         &self,
         queue: &Arc<QueueHandle>,
     ) -> Result<QueueStats, MessageError> {
-        self.router.run(queue, QueueLook).await
+        self.router.run(queue, QueueStatsQuery).await
     }
 }
 
 /// A look at a queue, by its leader.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct QueueLook;
+pub(crate) struct QueueStatsQuery;
 
-impl Op for QueueLook {
-    const KIND: Kind = Kind::QueueLook;
-    const BY: By = By::Leader;
-    const MAY_REPEAT: bool = true;
+impl Op for QueueStatsQuery {
+    const KIND: OpKind = OpKind::QueueLook;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
     type On = QueueHandle;
-    type Answer = QueueStats;
+    type Reply = QueueStats;
 
-    async fn run(self, at: At<QueueHandle>) -> Result<QueueStats, MessageError> {
+    async fn run(self, at: OpContext<QueueHandle>) -> Result<QueueStats, MessageError> {
         let now = at.node().now_ms();
         let look = move |machine: &mut QueueMachine| {
             machine.0.advance(now);

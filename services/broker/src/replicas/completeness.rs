@@ -1,7 +1,7 @@
-//! Whether a copy has everything that its machine reads from the log.
+//! Checks that a replica has every log entry that its state machine refers to.
 //!
-//! A copy without it may vote and hold what comes, but it must not lead, and no other copy may go
-//! because this one is there.
+//! An incomplete replica may vote and accept new entries. It must not lead, and it must not replace
+//! another replica.
 
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -12,11 +12,11 @@ use messaging::catalog::{CatalogCommand, Placement};
 use raft_node::{Group, QueryError};
 use serde::{Deserialize, Serialize};
 
-use crate::directory::{PartitionHandle, Port, QueueHandle, StreamsHandle};
+use crate::directory::{GroupRoute, PartitionHandle, QueueHandle, StreamsHandle};
 use crate::error::MessageError;
 use crate::node::Node;
-use crate::route::{At, By, Handle, Kind, Op};
-use crate::storage::state_machine::Hosted;
+use crate::route::{GroupHandle, Op, OpContext, OpKind, RunsOn};
+use crate::storage::state_machine::HostedMachine;
 
 /// Between two looks: what was let go between asking the machine and asking the log is not missing.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -25,7 +25,7 @@ const LOOKS: usize = 3;
 const AGAIN: Duration = Duration::from_secs(1);
 
 /// Whether nothing is missing.
-pub(crate) async fn is_whole<M: Hosted>(group: &Group<M>) -> Result<bool, QueryError> {
+pub(crate) async fn is_complete<M: HostedMachine>(group: &Group<M>) -> Result<bool, QueryError> {
     for _ in 0..LOOKS {
         if group.missing().await?.is_empty() {
             return Ok(true);
@@ -37,18 +37,22 @@ pub(crate) async fn is_whole<M: Hosted>(group: &Group<M>) -> Result<bool, QueryE
 
 /// Tells the catalog that this node cannot use its copy, until it knows: another broker is to have
 /// one, or this one a new one.
-pub(crate) fn report_damaged<M: Send + 'static>(node: &Arc<Node>, port: &Arc<Port<M>>) {
-    let (node, port) = (node.clone(), port.clone());
+pub(crate) fn report_corrupt<M: Send + 'static>(node: &Arc<Node>, route: &Arc<GroupRoute<M>>) {
+    let (node, route) = (node.clone(), route.clone());
     let (tasks, stop) = (node.tasks.clone(), node.stop.clone());
     tasks.spawn(stop.run_until_cancelled_owned(async move {
-        while say_damaged(&node, port.id, &port.placement()).await {
+        while report_corrupt_once(&node, route.id, &route.placement()).await {
             tokio::time::sleep(AGAIN).await;
         }
     }));
 }
 
 /// Says so once. False if nobody has to hear it any more.
-pub(super) async fn say_damaged(node: &Node, group: GroupId, placement: &Arc<Placement>) -> bool {
+pub(super) async fn report_corrupt_once(
+    node: &Node,
+    group: GroupId,
+    placement: &Arc<Placement>,
+) -> bool {
     let me = node.id();
     let Some(replica) = placement.replica(me).filter(|replica| !replica.damaged) else {
         return false;
@@ -64,48 +68,48 @@ pub(super) async fn say_damaged(node: &Node, group: GroupId, placement: &Arc<Pla
 /// Asks a member whether its copy is whole.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
-pub(crate) struct Whole<H> {
+pub(crate) struct CompletenessQuery<H> {
     #[serde(skip)]
     on: PhantomData<fn() -> H>,
 }
 
-impl<H> Default for Whole<H> {
+impl<H> Default for CompletenessQuery<H> {
     fn default() -> Self {
         Self { on: PhantomData }
     }
 }
 
-impl<H> Clone for Whole<H> {
+impl<H> Clone for CompletenessQuery<H> {
     fn clone(&self) -> Self {
         Self::default()
     }
 }
 
 /// What can be asked so.
-pub(crate) trait HasWhole: Handle<Machine: Hosted> {
-    const KIND: Kind;
+pub(crate) trait HostedGroup: GroupHandle<Machine: HostedMachine> {
+    const KIND: OpKind;
 }
 
-impl HasWhole for QueueHandle {
-    const KIND: Kind = Kind::WholeQueue;
+impl HostedGroup for QueueHandle {
+    const KIND: OpKind = OpKind::WholeQueue;
 }
 
-impl HasWhole for PartitionHandle {
-    const KIND: Kind = Kind::WholePartition;
+impl HostedGroup for PartitionHandle {
+    const KIND: OpKind = OpKind::WholePartition;
 }
 
-impl HasWhole for StreamsHandle {
-    const KIND: Kind = Kind::WholeStreams;
+impl HostedGroup for StreamsHandle {
+    const KIND: OpKind = OpKind::WholeStreams;
 }
 
-impl<H: HasWhole> Op for Whole<H> {
-    const KIND: Kind = H::KIND;
-    const BY: By = By::ThisCopy;
-    const MAY_REPEAT: bool = true;
+impl<H: HostedGroup> Op for CompletenessQuery<H> {
+    const KIND: OpKind = H::KIND;
+    const RUNS_ON: RunsOn = RunsOn::AddressedReplica;
+    const IDEMPOTENT: bool = true;
     type On = H;
-    type Answer = bool;
+    type Reply = bool;
 
-    async fn run(self, at: At<H>) -> Result<bool, MessageError> {
-        Ok(is_whole(&at.group).await?)
+    async fn run(self, at: OpContext<H>) -> Result<bool, MessageError> {
+        Ok(is_complete(&at.group).await?)
     }
 }

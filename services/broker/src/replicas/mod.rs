@@ -1,19 +1,20 @@
-//! Copies of groups on this node: one task each, that follows until it leads.
+//! The lifecycle of a local replica: one task per group, which runs a [`LeaderTask`] while it
+//! leads.
 //!
 //! ```text
-//! follow ──leads──▶ barrier ─▶ lead(epoch) ─▶ configure ─▶ tend, tend, …
-//!    ▲                                                        │
-//!    └──────────── follow(): what only it knew is forgotten ◀─┘ leads no more
+//! follower ──elected──▶ read barrier ─▶ lead(epoch) ─▶ configure ─▶ maintain, maintain, …
+//!     ▲                                                                 │
+//!     └─────────── follow(): drops the leader-local state ◀─────────────┘ leadership lost
 //! ```
 //!
-//! **Invariant:** a machine hands out messages only in a term in which this node leads and has
-//! applied everything that was acknowledged before it.
-//! **Invariant:** what was begun in one term is not carried on in another.
+//! **Invariant:** a state machine delivers messages only in a term in which this node leads and has
+//! applied every entry that was acknowledged earlier.
+//! **Invariant:** work that starts in one term never continues in another.
 
 mod completeness;
 mod sleep;
 
-use crate::route::Handle as _;
+use crate::route::GroupHandle as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -24,14 +25,14 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::directory::{Directory, Here, Led, Unserved};
+use crate::directory::{Directory, LeaderTerm, LocalReplica, ReplicaFault};
 use crate::error::MessageError;
-use crate::route::{At, Router};
-use crate::storage::state_machine::Hosted;
-use completeness::say_damaged;
+use crate::route::{OpContext, Router};
+use crate::storage::state_machine::HostedMachine;
+use completeness::report_corrupt_once;
 
-pub(crate) use completeness::{HasWhole, Whole, is_whole, report_damaged};
-pub(crate) use sleep::Next;
+pub(crate) use completeness::{CompletenessQuery, HostedGroup, is_complete, report_corrupt};
+pub(crate) use sleep::NextRun;
 
 /// Before a copy that is not fit to lead looks again whether it is.
 const UNFIT: Duration = Duration::from_secs(1);
@@ -40,7 +41,7 @@ const RETRY: Duration = Duration::from_millis(50);
 
 /// The background work of a group's leader. An instance lives for one term.
 pub(crate) trait LeaderTask: Send + 'static {
-    type On: HasWhole;
+    type On: HostedGroup;
     /// The group's settings in the catalog.
     type Entry: Send + Sync + 'static;
 
@@ -50,15 +51,18 @@ pub(crate) trait LeaderTask: Send + 'static {
     /// Applies the current settings. Runs at the start of the term and after each change.
     fn configure(
         &mut self,
-        at: &At<Self::On>,
+        at: &OpContext<Self::On>,
     ) -> impl Future<Output = Result<(), MessageError>> + Send;
 
     /// Does the work that is due, and returns when to run next.
-    fn maintain(at: &At<Self::On>) -> impl Future<Output = Result<Next, MessageError>> + Send;
+    fn maintain(
+        at: &OpContext<Self::On>,
+    ) -> impl Future<Output = Result<NextRun, MessageError>> + Send;
 }
 
-/// Follows and leads until the copy goes, or the process stops.
-pub(crate) fn spawn<H: HasWhole, T: LeaderTask<On = H>>(
+/// Runs the replica until it is removed or the process stops. `new_task` is called once per term of
+/// leadership.
+pub(crate) fn spawn<H: HostedGroup, T: LeaderTask<On = H>>(
     router: &Arc<Router>,
     handle: Arc<H>,
     group: Group<H::Machine>,
@@ -79,17 +83,17 @@ group.ended().await
             () = stop.cancelled() => (),
             () = end.cancelled() => (),
             reason = failed => {
-                let port = handle.port();
-                tracing::error!(group = port.id.0, title = port.title(), %reason, "replica stopped");
-                port.be(Here::Unserved(Unserved::Damaged(reason.to_string())));
-                report_damaged(&router.node, port);
+                let route = handle.route();
+                tracing::error!(group = route.id.0, title = route.title(), %reason, "replica stopped");
+                route.set_replica(LocalReplica::Faulted(ReplicaFault::Damaged(reason.to_string())));
+                report_corrupt(&router.node, route);
             }
         }
-        handle.port().lead(None);
+        handle.route().set_leader_term(None);
     });
 }
 
-async fn serve<H: HasWhole, T: LeaderTask<On = H>>(
+async fn serve<H: HostedGroup, T: LeaderTask<On = H>>(
     router: &Arc<Router>,
     handle: &Arc<H>,
     group: &Group<H::Machine>,
@@ -99,16 +103,16 @@ async fn serve<H: HasWhole, T: LeaderTask<On = H>>(
     loop {
         let now = *leadership.borrow_and_update();
         if now.is_here {
-            let at = At::new(router, handle, group.clone(), None, ());
+            let at = OpContext::new(router, handle, group.clone(), None, ());
             tokio::select! {
                 () = is_over(leadership.clone(), now.term) => (),
                 () = lead(at, now.term, new_task()) => (),
             }
-            handle.port().lead(None);
-            if group.local(Hosted::follow).await.is_err() {
+            handle.route().set_leader_term(None);
+            if group.local(HostedMachine::follow).await.is_err() {
                 return;
             }
-            handle.port().wake();
+            handle.route().wake();
         } else if leadership.changed().await.is_err() {
             return;
         }
@@ -122,7 +126,7 @@ async fn is_over(mut leadership: watch::Receiver<Leadership>, term: Term) {
 }
 
 /// Leads until it is cancelled, or the group has ended.
-async fn lead<T: LeaderTask>(mut at: At<T::On>, term: Term, task: T) {
+async fn lead<T: LeaderTask>(mut at: OpContext<T::On>, term: Term, task: T) {
     while at.group.leading().await != Some(term) {
         tokio::time::sleep(RETRY).await;
     }
@@ -131,26 +135,26 @@ async fn lead<T: LeaderTask>(mut at: At<T::On>, term: Term, task: T) {
         status.membership.members().into_iter().eq([me]) && !status.membership.is_joint()
     });
     // Whoever is alone has what there is.
-    while !is_alone && !is_whole(&at.group).await.unwrap_or(true) {
-        let (group, title) = (at.group.id().0, at.handle.port().title());
+    while !is_alone && !is_complete(&at.group).await.unwrap_or(true) {
+        let (group, title) = (at.group.id().0, at.handle.route().title());
         tracing::error!(group, title, "replica is missing messages and cannot lead");
-        say_damaged(at.node(), at.group.id(), &at.handle.port().placement()).await;
+        report_corrupt_once(at.node(), at.group.id(), &at.handle.route().placement()).await;
         at.group.resign().await;
         tokio::time::sleep(UNFIT).await;
     }
     // A term is led by one life of one process, which is all an epoch must be.
     let epoch = Epoch(term.0);
-    let keeper = at.handle.port().keeper.clone();
-    if at.group.local(move |machine| machine.lead(epoch, keeper)).await.is_err() {
+    let maintenance = at.handle.route().maintenance.clone();
+    if at.group.local(move |machine| machine.lead(epoch, maintenance)).await.is_err() {
         return;
     }
-    let led = Led { term, since: Instant::now(), is_alone };
+    let led = LeaderTerm { term, since: Instant::now(), is_alone };
     at.led = Some(led);
-    at.handle.port().lead(at.led);
+    at.handle.route().set_leader_term(at.led);
     run_task(&at, task).await;
 }
 
-async fn run_task<T: LeaderTask>(at: &At<T::On>, mut task: T) {
+async fn run_task<T: LeaderTask>(at: &OpContext<T::On>, mut task: T) {
     let mut configured: Option<Arc<T::Entry>> = None;
 
     loop {
@@ -166,7 +170,7 @@ async fn run_task<T: LeaderTask>(at: &At<T::On>, mut task: T) {
                 configured = entry;
 
                 // Consumers that wait find a subscription gone.
-                at.handle.port().wake();
+                at.handle.route().wake();
             }
         }
         let next = match outcome {

@@ -1,11 +1,11 @@
-//! Until when a keeper sleeps.
+//! Schedules the next run of a leader task.
 
 use std::time::Duration;
 
 use messaging::ids::Millis;
 
 use crate::error::MessageError;
-use crate::route::{At, Handle};
+use crate::route::{GroupHandle, OpContext};
 
 /// How long progress is gathered before it is reported: what a restart may deliver again at once.
 const GATHER: Duration = Duration::from_millis(50);
@@ -15,22 +15,22 @@ const RETRY: Duration = Duration::from_secs(1);
 const MAX_SLEEP: Duration = Duration::from_secs(60);
 
 /// When to look again.
-pub(crate) enum Next {
+pub(crate) enum NextRun {
     /// There was more than one look takes.
     Now,
     /// When woken, or at this time.
     Due(Option<Millis>),
 }
 
-pub(super) async fn until<H: Handle>(at: &At<H>, next: Result<Next, MessageError>) {
+pub(super) async fn until<H: GroupHandle>(at: &OpContext<H>, next: Result<NextRun, MessageError>) {
     let pause = match next {
-        Ok(Next::Now) => Duration::ZERO,
-        Ok(Next::Due(due)) => due.map_or(MAX_SLEEP, |due| {
+        Ok(NextRun::Now) => Duration::ZERO,
+        Ok(NextRun::Due(due)) => due.map_or(MAX_SLEEP, |due| {
             Duration::from_millis(due.saturating_sub(at.node().now_ms())).min(MAX_SLEEP)
         }),
         Err(error) => {
-            if !at.handle.port().gone.is_cancelled() {
-                let name = at.handle.port().title();
+            if !at.handle.route().gone.is_cancelled() {
+                let name = at.handle.route().title();
                 tracing::debug!(name, %error, "leader maintenance postponed");
             }
             return tokio::time::sleep(RETRY).await;
@@ -38,6 +38,6 @@ pub(super) async fn until<H: Handle>(at: &At<H>, next: Result<Next, MessageError
     };
     tokio::select! {
         () = tokio::time::sleep(pause) => (),
-        () = at.handle.port().keeper.notified() => tokio::time::sleep(GATHER).await,
+        () = at.handle.route().maintenance.notified() => tokio::time::sleep(GATHER).await,
     }
 }

@@ -1,13 +1,25 @@
-//! Which broker carries out an operation, and the way there.
+//! Request routing: executes an operation on the broker that has the right replica.
 //!
 //! ```text
-//! handlers ─▶ on_leader, on_member ─┬─ here: Op::run
-//!                                   └─ else: peer call ─▶ serve ─▶ Op::run there
+//! feature ─▶ Router::run ─┬─ local replica: Op::run
+//!                         └─ peer call ─▶ peer_ops ─▶ Router::serve ─▶ Op::run
 //! ```
 //!
-//! **Invariant:** a call between brokers is answered or refused, never passed on.
-//! **Invariant:** an operation is tried again only where the answer says that nothing was done, or
-//! where it does nothing twice.
+//! # Two forwarding layers
+//!
+//! 1. This module forwards whole operations over the broker's peer RPC. An operation that needs
+//!    leader-local state, such as a receive, goes to the leader. A proposal goes to any replica,
+//!    and only if this broker has none that is usable.
+//! 2. `raft-node` forwards log entries from a follower to its leader over the Raft transport.
+//!
+//! A publish therefore takes no extra hop on the leader, one on a follower, and up to two on a
+//! broker without a replica. The first layer is needed because only a member of a group can use the
+//! second.
+//!
+//! **Invariant:** a broker executes or rejects a peer call, and never forwards it in another peer
+//! call.
+//! **Invariant:** an operation is retried only if it was certainly not applied, or if it is
+//! idempotent.
 
 mod op;
 mod peer;
@@ -24,14 +36,14 @@ use consensus::{GroupId, NodeId};
 use messaging::catalog::Placement;
 use raft_node::StateMachine;
 
-use crate::directory::{Port, Route};
+use crate::directory::{GroupRoute, RouteTarget};
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
 use crate::route::served_by::RequestScope;
 use served_by::Recorder;
 
-pub(crate) use op::{At, By, Handle, Kind, LinkLookup, Op};
-pub(crate) use peer::{Call, Peers};
+pub(crate) use op::{GroupHandle, LinkLookup, Op, OpContext, OpKind, RunsOn};
+pub(crate) use peer::{PeerRequest, Peers};
 pub(crate) use propose::{Deduplication, OnFullDisk, Propose, propose_leading};
 
 /// Maximum time to look for a broker that can execute an operation.
@@ -39,8 +51,8 @@ const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between the rounds of [`Router::run_until_available`].
 const UNAVAILABLE_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The ways to continue with a lost group.
-pub(crate) const LOST_GROUP_REMEDY: &str = "to continue without the messages, delete the topic or queue, or \
-    send POST /v1/cluster/recover with {\"recreate_empty\":true}";
+pub(crate) const LOST_GROUP_REMEDY: &str = "to continue without the messages, delete the topic or \
+    queue, or send POST /v1/cluster/recover with {\"recreate_empty\":true}";
 
 /// Executes operations on Raft groups, on this broker or on a peer.
 pub(crate) struct Router {
@@ -51,13 +63,13 @@ pub(crate) struct Router {
 }
 
 impl Router {
-    /// Executes an operation on the replica that [`Op::BY`] requires. Retries for up to
+    /// Executes an operation on the replica that [`Op::RUNS_ON`] requires. Retries for up to
     /// [`ROUTE_TIMEOUT`] while the operation was certainly not applied.
     pub(crate) fn run<O: Op>(
         self: &Arc<Self>,
         on: &Arc<O::On>,
         op: O,
-    ) -> impl Future<Output = Result<O::Answer, MessageError>> {
+    ) -> impl Future<Output = Result<O::Reply, MessageError>> {
         self.run_with(on, op, (), RequestScope)
     }
 
@@ -68,21 +80,23 @@ impl Router {
         op: O,
         state: S,
         mut recorder: impl Recorder,
-    ) -> Result<O::Answer, MessageError> {
+    ) -> Result<O::Reply, MessageError> {
         let until = self.node.clock.now() + ROUTE_TIMEOUT;
-        let port = on.port();
+        let route = on.route();
         let mut attempt = 0;
         loop {
             match self.try_once(on, &op, state.clone(), attempt, &mut recorder).await {
-                Err(error) if error.may_pass() && port.gone.is_cancelled() => return Err(on.gone()),
-                Err(error) if error.may_pass() => {
+                Err(error) if error.is_retryable() && route.gone.is_cancelled() => {
+                    return Err(on.gone());
+                }
+                Err(error) if error.is_retryable() => {
                     if self.node.clock.now() >= until || self.node.stop.is_cancelled() {
-                        return Err(error.in_group(|| port.title()));
+                        return Err(error.in_group(|| route.title()));
                     }
                     attempt += 1;
-                    Box::pin(port.settle()).await;
+                    Box::pin(route.wait_for_leader_change()).await;
                 }
-                outcome => return outcome.map_err(|error| error.in_group(|| port.title())),
+                outcome => return outcome.map_err(|error| error.in_group(|| route.title())),
             }
         }
     }
@@ -93,12 +107,12 @@ impl Router {
         self: &Arc<Self>,
         on: &Arc<O::On>,
         op: O,
-    ) -> Result<O::Answer, MessageError> {
+    ) -> Result<O::Reply, MessageError> {
         loop {
             let outcome = self.run(on, op.clone()).await;
-            let is_over = on.port().gone.is_cancelled() || self.node.stop.is_cancelled();
+            let is_over = on.route().gone.is_cancelled() || self.node.stop.is_cancelled();
             match outcome {
-                Err(error) if error.may_pass() && !is_over => {
+                Err(error) if error.is_retryable() && !is_over => {
                     tracing::debug!(%error, "no replica is available; retrying");
                     Box::pin(tokio::time::sleep(UNAVAILABLE_RETRY_DELAY)).await;
                 }
@@ -115,46 +129,47 @@ impl Router {
         state: S,
         attempt: usize,
         mut recorder: impl Recorder,
-    ) -> Result<O::Answer, MessageError> {
-        let port = on.port();
+    ) -> Result<O::Reply, MessageError> {
+        let route = on.route();
         let me = self.node.id();
-        let to = match port.route()? {
-            Route::Leading { group, led } => {
+        let to = match route.resolve()? {
+            RouteTarget::Leader { group, led } => {
                 recorder.record(&self.node.name);
-                return run_here(op.clone(), At::new(self, on, group, Some(led), state)).await;
+                return run_here(op.clone(), OpContext::new(self, on, group, Some(led), state))
+                    .await;
             }
-            Route::Member { group, .. } if O::BY == By::AnyMember => {
+            RouteTarget::Follower { group, .. } if O::RUNS_ON == RunsOn::AnyReplica => {
                 recorder.record(&self.node.name);
-                return run_here(op.clone(), At::new(self, on, group, None, state)).await;
+                return run_here(op.clone(), OpContext::new(self, on, group, None, state)).await;
             }
-            Route::Member { leader: Some(leader), .. } if leader != me => leader,
-            Route::Member { .. } => return Err(LogError::NoLeader { hint: None }.into()),
-            Route::Elsewhere => {
-                self.check_not_lost(&port.placement())?;
-                let mut others = port.others(me);
+            RouteTarget::Follower { leader: Some(leader), .. } if leader != me => leader,
+            RouteTarget::Follower { .. } => return Err(LogError::NoLeader { hint: None }.into()),
+            RouteTarget::Remote => {
+                self.check_not_lost(&route.placement())?;
+                let mut others = route.candidates(me);
                 // Unresponsive brokers are tried last.
-                others.sort_by_key(|node| self.peers.is_silent(*node));
+                others.sort_by_key(|node| self.peers.is_unresponsive(*node));
                 *others.get(attempt % others.len().max(1)).ok_or(LogError::NotHere)?
             }
         };
         // Boxed, so that the future of a local operation stays small.
         let outcome =
-            Box::pin(self.peers.call::<S, O>(&self.node, to, port.id, op, recorder)).await;
+            Box::pin(self.peers.call::<S, O>(&self.node, to, route.id, op, recorder)).await;
         match &outcome {
-            Ok(_) => port.hint(Some(to)),
-            Err(MessageError::Log(LogError::NoLeader { hint }, _)) => port.hint(*hint),
+            Ok(_) => route.set_leader_hint(Some(to)),
+            Err(MessageError::Log(LogError::NoLeader { hint }, _)) => route.set_leader_hint(*hint),
             Err(_) => (),
         }
         outcome
     }
 
     /// Sends a request to one specific broker, without retries.
-    pub(crate) async fn call<C: Call>(
+    pub(crate) async fn call<C: PeerRequest>(
         &self,
         to: NodeId,
         group: GroupId,
         request: &C,
-    ) -> Result<C::Answer, MessageError> {
+    ) -> Result<C::Reply, MessageError> {
         self.peers.call(&self.node, to, group, request, RequestScope).await
     }
 
@@ -167,13 +182,13 @@ impl Router {
     }
 
     /// Returns the name of the group's last known leader.
-    pub(crate) fn leader_name<M: StateMachine>(&self, port: &Port<M>) -> Option<String> {
-        port.leader(self.node.id()).map(|node| self.name_of(node))
+    pub(crate) fn leader_name<M: StateMachine>(&self, route: &GroupRoute<M>) -> Option<String> {
+        route.leader(self.node.id()).map(|node| self.name_of(node))
     }
 
     /// Returns the names of the brokers that host the group.
-    pub(crate) fn replica_names<M>(&self, port: &Port<M>) -> Vec<String> {
-        port.placement().nodes().map(|node| self.name_of(node)).collect()
+    pub(crate) fn replica_names<M>(&self, route: &GroupRoute<M>) -> Vec<String> {
+        route.placement().nodes().map(|node| self.name_of(node)).collect()
     }
 
     /// Returns true if a forced recovery has removed every broker of this placement.
@@ -192,13 +207,13 @@ impl Router {
 }
 
 /// Executes an operation on the local replica. A long poll ends early if the replica is removed.
-async fn run_here<S, O: Op<S>>(op: O, at: At<O::On, S>) -> Result<O::Answer, MessageError> {
-    if !<O as Op<S>>::MAY_REPEAT || Op::wait_ms(&op) == 0 {
+async fn run_here<S, O: Op<S>>(op: O, at: OpContext<O::On, S>) -> Result<O::Reply, MessageError> {
+    if !<O as Op<S>>::IDEMPOTENT || Op::wait_ms(&op) == 0 {
         return op.run(at).await;
     }
     let handle = at.handle.clone();
     tokio::select! {
         outcome = op.run(at) => outcome,
-        () = handle.port().is_left() => Err(LogError::NotHere.into()),
+        () = handle.route().replica_removed() => Err(LogError::NotHere.into()),
     }
 }

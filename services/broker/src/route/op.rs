@@ -1,4 +1,4 @@
-//! What one broker asks of another: the same code where it runs here.
+//! The [`Op`] trait: an operation on a group, which runs locally or travels to a peer.
 
 use std::sync::Arc;
 
@@ -10,26 +10,28 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::Router;
-use crate::directory::{Directory, Led, PartitionHandle, Port, QueueHandle, StreamsHandle};
+use crate::directory::{
+    Directory, GroupRoute, LeaderTerm, PartitionHandle, QueueHandle, StreamsHandle,
+};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::node::Node;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
-/// Something that lives in a group.
-pub(crate) trait Handle: Send + Sync + Sized + 'static {
+/// A partition, queue or stream group, as the target of an operation.
+pub(crate) trait GroupHandle: Send + Sync + Sized + 'static {
     type Machine: StateMachine;
 
-    fn port(&self) -> &Arc<Port<Self::Machine>>;
-    /// What is said of it when it is deleted.
+    fn route(&self) -> &Arc<GroupRoute<Self::Machine>>;
+    /// Returns the error for an operation on the group after its deletion.
     fn gone(&self) -> MessageError;
     fn find(directory: &Directory, group: GroupId) -> Option<Arc<Self>>;
 }
 
-impl Handle for QueueHandle {
+impl GroupHandle for QueueHandle {
     type Machine = QueueMachine;
 
-    fn port(&self) -> &Arc<Port<QueueMachine>> {
-        &self.port
+    fn route(&self) -> &Arc<GroupRoute<QueueMachine>> {
+        &self.route
     }
 
     fn gone(&self) -> MessageError {
@@ -41,11 +43,11 @@ impl Handle for QueueHandle {
     }
 }
 
-impl Handle for PartitionHandle {
+impl GroupHandle for PartitionHandle {
     type Machine = PartitionMachine;
 
-    fn port(&self) -> &Arc<Port<PartitionMachine>> {
-        &self.port
+    fn route(&self) -> &Arc<GroupRoute<PartitionMachine>> {
+        &self.route
     }
 
     fn gone(&self) -> MessageError {
@@ -57,11 +59,11 @@ impl Handle for PartitionHandle {
     }
 }
 
-impl Handle for StreamsHandle {
+impl GroupHandle for StreamsHandle {
     type Machine = StreamsMachine;
 
-    fn port(&self) -> &Arc<Port<StreamsMachine>> {
-        &self.port
+    fn route(&self) -> &Arc<GroupRoute<StreamsMachine>> {
+        &self.route
     }
 
     /// Never: where streams live stays.
@@ -74,9 +76,10 @@ impl Handle for StreamsHandle {
     }
 }
 
-/// Which operation: as it travels. Numbers are never used again.
+/// The operation number on the wire. Variants are never removed or reordered, and their names
+/// appear in the spans of peer calls.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-pub(crate) enum Kind {
+pub(crate) enum OpKind {
     ProposeToQueue,
     ProposeToPartition,
     ConfigureQueue,
@@ -117,13 +120,13 @@ pub(crate) enum Kind {
     PauseQuery,
 }
 
-/// Who can carry out an operation.
+/// The replica that can execute an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum By {
+pub(crate) enum RunsOn {
     Leader,
-    AnyMember,
+    AnyReplica,
     /// Whoever is asked, also while its copy is still being brought up.
-    ThisCopy,
+    AddressedReplica,
 }
 
 /// A read of the messages that a span links to.
@@ -135,18 +138,18 @@ pub(crate) type LinkLookup = BoxFuture<'static, Result<Vec<Record>, LogError>>;
 pub(crate) trait Op<S = ()>:
     Serialize + DeserializeOwned + Clone + Send + Sync + 'static
 {
-    const KIND: Kind;
-    const BY: By;
+    const KIND: OpKind;
+    const RUNS_ON: RunsOn;
     /// True if a second execution is harmless, because the operation only reads, or leases messages
     /// that are redelivered anyway. It is then retried even if its reply was lost.
-    const MAY_REPEAT: bool = false;
-    type On: Handle;
-    type Answer: Serialize + DeserializeOwned + Send;
+    const IDEMPOTENT: bool = false;
+    type On: GroupHandle;
+    type Reply: Serialize + DeserializeOwned + Send;
 
     fn run(
         self,
-        at: At<Self::On, S>,
-    ) -> impl Future<Output = Result<Self::Answer, MessageError>> + Send;
+        at: OpContext<Self::On, S>,
+    ) -> impl Future<Output = Result<Self::Reply, MessageError>> + Send;
 
     /// Returns the duration of the operation's long poll, in milliseconds.
     fn wait_ms(&self) -> u64 {
@@ -160,27 +163,27 @@ pub(crate) trait Op<S = ()>:
 }
 
 /// The local replica on which an operation runs.
-pub(crate) struct At<H: Handle, S = ()> {
+pub(crate) struct OpContext<H: GroupHandle, S = ()> {
     pub(crate) router: Arc<Router>,
     pub(crate) handle: Arc<H>,
     pub(crate) group: Group<H::Machine>,
     /// Set if this broker leads the group.
-    pub(crate) led: Option<Led>,
+    pub(crate) led: Option<LeaderTerm>,
     pub(crate) state: S,
 }
 
-impl<H: Handle> Clone for At<H> {
+impl<H: GroupHandle> Clone for OpContext<H> {
     fn clone(&self) -> Self {
         Self::new(&self.router, &self.handle, self.group.clone(), self.led, ())
     }
 }
 
-impl<H: Handle, S> At<H, S> {
+impl<H: GroupHandle, S> OpContext<H, S> {
     pub(crate) fn new(
         router: &Arc<Router>,
         handle: &Arc<H>,
         group: Group<H::Machine>,
-        led: Option<Led>,
+        led: Option<LeaderTerm>,
         state: S,
     ) -> Self {
         Self { router: router.clone(), handle: handle.clone(), group, led, state }
@@ -190,16 +193,16 @@ impl<H: Handle, S> At<H, S> {
         &self.router.node
     }
 
-    /// The term in which this node leads.
+    /// Returns the term in which this node leads.
     pub(crate) fn term(&self) -> Result<Term, LogError> {
         self.led.map(|led| led.term).ok_or(LogError::NoLeader { hint: None })
     }
 
-    /// This node still leads in the term in which it began: what was handed out was its to hand
-    /// out, and whatever another leader had acknowledged before is applied here.
+    /// Confirms that this node still leads in the same term (ReadIndex). Its leases are then valid,
+    /// and it has applied everything that an earlier leader acknowledged.
     pub(crate) async fn confirm(&self) -> Result<(), LogError> {
         let Some(led) = self.led else { return Err(LogError::NoLeader { hint: None }) };
-        if led.is_alone && self.handle.port().led().is_some_and(|now| now.is_alone) {
+        if led.is_alone && self.handle.route().led().is_some_and(|now| now.is_alone) {
             return Ok(());
         }
         // In a box, as whoever is alone need not carry it.

@@ -1,4 +1,4 @@
-//! Calls to other brokers.
+//! The client side of the peer RPC, and the table of known brokers.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,10 +12,10 @@ use resilience::retry::Repeat;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::peer_probe::Pulse;
+use super::peer_probe::PeerProbe;
 use super::served_by::Recorder;
-use super::wire::{self, Head};
-use super::{Kind, Op};
+use super::wire::{self, Header};
+use super::{Op, OpKind};
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
 
@@ -25,18 +25,18 @@ const ANSWER: Duration = Duration::from_secs(10);
 pub(super) const USER_AGENT: &str = concat!("quartet-broker/", env!("CARGO_PKG_VERSION"));
 
 /// A request that one broker sends to another. The items mean the same as in [`Op`].
-pub(crate) trait Call<S = ()>: Serialize {
-    const KIND: Kind;
-    const MAY_REPEAT: bool;
-    type Answer: DeserializeOwned;
+pub(crate) trait PeerRequest<S = ()>: Serialize {
+    const KIND: OpKind;
+    const IDEMPOTENT: bool;
+    type Reply: DeserializeOwned;
 
     fn wait_ms(&self) -> u64;
 }
 
-impl<S, O: Op<S>> Call<S> for O {
-    const KIND: Kind = <O as Op<S>>::KIND;
-    const MAY_REPEAT: bool = <O as Op<S>>::MAY_REPEAT;
-    type Answer = <O as Op<S>>::Answer;
+impl<S, O: Op<S>> PeerRequest<S> for O {
+    const KIND: OpKind = <O as Op<S>>::KIND;
+    const IDEMPOTENT: bool = <O as Op<S>>::IDEMPOTENT;
+    type Reply = <O as Op<S>>::Reply;
 
     fn wait_ms(&self) -> u64 {
         Op::wait_ms(self)
@@ -56,7 +56,7 @@ struct Peer {
     name: Arc<str>,
     url: String,
     client: Client,
-    pulse: Arc<Pulse>,
+    probe: Arc<PeerProbe>,
 }
 
 impl Peers {
@@ -69,7 +69,7 @@ impl Peers {
     }
 
     /// A broker is reached there.
-    pub(crate) fn know(&self, node: NodeId, name: &str, url: &str) {
+    pub(crate) fn insert(&self, node: NodeId, name: &str, url: &str) {
         let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if known.get(&node).is_some_and(|peer| peer.url == url && &*peer.name == name) {
             return;
@@ -80,31 +80,31 @@ impl Peers {
         let Some((client, at)) = client else {
             return tracing::warn!(name, url, "broker has an invalid peer URL");
         };
-        let pulse = Arc::new(Pulse::new(&at, &self.trust));
-        let peer = Peer { name: name.into(), url: url.to_owned(), client, pulse };
+        let probe = Arc::new(PeerProbe::new(&at, &self.trust));
+        let peer = Peer { name: name.into(), url: url.to_owned(), client, probe };
         if let Some(before) = known.insert(node, peer) {
-            before.pulse.end();
+            before.probe.end();
         }
     }
 
     /// A broker belongs to the cluster no more.
-    pub(crate) fn forget(&self, node: NodeId) {
+    pub(crate) fn remove(&self, node: NodeId) {
         let gone = self.known.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
         if let Some(gone) = gone {
-            gone.pulse.end();
+            gone.probe.end();
         }
     }
 
     /// A broker was asked and did not answer.
-    pub(crate) fn is_silent(&self, node: NodeId) -> bool {
-        self.get(node).is_some_and(|peer| peer.pulse.is_silent())
+    pub(crate) fn is_unresponsive(&self, node: NodeId) -> bool {
+        self.get(node).is_some_and(|peer| peer.probe.is_unresponsive())
     }
 
     /// The other brokers than this one, by name.
-    pub(super) fn pulses(&self, me: NodeId) -> Vec<(Arc<str>, Arc<Pulse>)> {
+    pub(super) fn probes(&self, me: NodeId) -> Vec<(Arc<str>, Arc<PeerProbe>)> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
         let others = known.iter().filter(|(node, _)| **node != me);
-        others.map(|(_, peer)| (peer.name.clone(), peer.pulse.clone())).collect()
+        others.map(|(_, peer)| (peer.name.clone(), peer.probe.clone())).collect()
     }
 
     /// What a broker is called, if it is known.
@@ -116,21 +116,21 @@ impl Peers {
         self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
     }
 
-    /// Asks this broker, and nobody else.
-    pub(super) async fn call<S, O: Call<S>>(
+    /// Sends one request to the broker `to`, and records that broker if it responds.
+    pub(super) async fn call<S, O: PeerRequest<S>>(
         &self,
         node: &Node,
         to: NodeId,
         group: GroupId,
         op: &O,
         mut recorder: impl Recorder,
-    ) -> Result<O::Answer, MessageError> {
+    ) -> Result<O::Reply, MessageError> {
         let Some(peer) = self.get(to) else {
             let reason = "the address of its broker is not known yet".to_owned();
             return Err(LogError::OutOfReach { reason }.into());
         };
         let (version, cluster, from) = (wire::VERSION, self.cluster, node.id());
-        let head = Head { version, cluster, from, to, kind: O::KIND, group };
+        let head = Header { version, cluster, from, to, kind: O::KIND, group };
         let call = peer.client.call(Method::POST, wire::PATH);
         let call = call
             .body(wire::MEDIA_TYPE, wire::encode(&head, op))
@@ -139,20 +139,20 @@ impl Peers {
             .repeat(Repeat::Unsafe);
         let call = if op.wait_ms() == 0 { call } else { call.waits() };
         let silent = || LogError::OutOfReach { reason: format!("{} does not respond", peer.name) };
-        let sent = match O::MAY_REPEAT {
+        let sent = match O::IDEMPOTENT {
             false => call.send().await,
             true => tokio::select! {
                 sent = call.send() => sent,
-                () = peer.pulse.silence() => return Err(silent().into()),
+                () = peer.probe.silence() => return Err(silent().into()),
             },
         };
         match sent {
             Ok(reply) => {
                 recorder.record(&peer.name);
-                let answer = wire::decode::<Result<O::Answer, MessageError>>(&reply.body);
+                let answer = wire::decode::<Result<O::Reply, MessageError>>(&reply.body);
                 answer.unwrap_or_else(|| Err(LogError::Indeterminate.into()))
             }
-            Err(error) if error.outcome == Outcome::NotDone || O::MAY_REPEAT => {
+            Err(error) if error.outcome == Outcome::NotDone || O::IDEMPOTENT => {
                 let reason = format!("{}: {error}", peer.name);
                 Err(LogError::OutOfReach { reason }.into())
             }

@@ -1,9 +1,10 @@
-//! Whether the other brokers live, and what time it is there.
+//! Peer liveness probe, which also compares clocks.
 //!
-//! Who waits at another broker hears nothing while there is nothing new, and as little when that
-//! broker hangs or is cut off. So whoever is waited for is asked the time, again and again and on a
-//! connection of its own: one who does not say it within an election's time is asked for nothing
-//! more, and what waits there goes elsewhere. That costs one small call for all who wait.
+//! A long poll on a peer is silent both when nothing is new and when the peer hangs or is
+//! partitioned. This broker therefore requests the time from each peer that it waits for,
+//! periodically and on a separate connection. If a peer does not respond within an election
+//! timeout, it counts as unresponsive, and its long polls move to another replica. One small
+//! request serves all waiters.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -30,7 +31,7 @@ const MAX_WAY_MS: u64 = 500;
 
 /// What a broker says.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Now {
+pub(crate) struct TimeResponse {
     /// Milliseconds since 1970, by its own clock.
     pub(crate) unix_ms: u64,
     /// Its cluster time. Older releases do not send it.
@@ -43,7 +44,7 @@ pub(crate) struct Now {
 
 /// Another broker, as it was heard last.
 #[derive(Debug)]
-pub(super) struct Pulse {
+pub(super) struct PeerProbe {
     /// `None`: its address is of no use.
     client: Option<Client>,
     /// It does not answer. Whoever waits there listens to this.
@@ -52,7 +53,7 @@ pub(super) struct Pulse {
     clocks: Mutex<Option<Clocks>>,
 }
 
-impl Pulse {
+impl PeerProbe {
     pub(super) fn new(url: &Url, trust: &Arc<Trust>) -> Self {
         let config = Config {
             max_reply_bytes: MAX_BYTES,
@@ -78,7 +79,7 @@ impl Pulse {
         self.silent.send_replace(true);
     }
 
-    pub(super) fn is_silent(&self) -> bool {
+    pub(super) fn is_unresponsive(&self) -> bool {
         *self.silent.borrow()
     }
 
@@ -93,15 +94,15 @@ impl Pulse {
 
     /// Somebody has to know soon whether it lives, or what time it is there.
     fn is_watched(&self) -> bool {
-        self.silent.receiver_count() > 0 || self.is_silent() || self.start_ms().is_none()
+        self.silent.receiver_count() > 0 || self.is_unresponsive() || self.start_ms().is_none()
     }
 
-    async fn ask(&self, time: &Time, patience: Duration) {
+    async fn ask(&self, time: &Time, timeout: Duration) {
         let Some(client) = &self.client else { return };
         let before = time.now_ms();
-        let call = client.call(Method::GET, PATH).timeout(patience).repeat(Repeat::Unsafe);
+        let call = client.call(Method::GET, PATH).timeout(timeout).repeat(Repeat::Unsafe);
         let (is_heard, said) = match call.send().untraced().await {
-            Ok(reply) => (true, serde_json::from_slice::<Now>(&reply.body).ok()),
+            Ok(reply) => (true, serde_json::from_slice::<TimeResponse>(&reply.body).ok()),
             // One of an earlier version, or one that starts: it lives.
             Err(error) => (error.status.is_some(), None),
         };
@@ -113,7 +114,7 @@ impl Pulse {
         let way = time.now_ms().saturating_sub(before);
         match said {
             // It was said half way, about.
-            Some(Now { unix_ms, cluster_ms, is_new }) if way <= MAX_WAY_MS => {
+            Some(TimeResponse { unix_ms, cluster_ms, is_new }) if way <= MAX_WAY_MS => {
                 let at_start = |ms: u64| time.start_of(ms.saturating_add(way / 2));
                 let (wall, cluster) = (at_start(unix_ms), cluster_ms.map(at_start));
                 *self.clocks() = Some(Clocks { wall, cluster, is_new });
@@ -126,7 +127,7 @@ impl Pulse {
 
 /// Listens to the others for as long as the process lives.
 pub(crate) async fn listen(router: Arc<Router>) {
-    let patience = router.election_timeout;
+    let timeout = router.election_timeout;
     let mut rested = tokio::time::Instant::now();
     let stop = router.node.stop.clone();
     let listening = async {
@@ -135,16 +136,16 @@ pub(crate) async fn listen(router: Arc<Router>) {
             if is_everybody {
                 rested = tokio::time::Instant::now();
             }
-            let pulses = router.peers.pulses(router.node.id());
-            let asked = pulses.iter().filter(|(_, pulse)| is_everybody || pulse.is_watched());
-            let asked = asked.map(|(_, pulse)| {
+            let probes = router.peers.probes(router.node.id());
+            let asked = probes.iter().filter(|(_, probe)| is_everybody || probe.is_watched());
+            let asked = asked.map(|(_, probe)| {
                 let time = &router.node.time;
-                async move { pulse.ask(time, patience).await }
+                async move { probe.ask(time, timeout).await }
             });
             futures_util::future::join_all(asked).await;
-            let others: Vec<_> = pulses.iter().filter_map(|(_, pulse)| *pulse.clocks()).collect();
+            let others: Vec<_> = probes.iter().filter_map(|(_, probe)| *probe.clocks()).collect();
             router.node.time.synchronize(&others);
-            tokio::time::sleep(patience / 2).await;
+            tokio::time::sleep(timeout / 2).await;
         }
     };
     stop.run_until_cancelled(listening).await;
@@ -152,7 +153,7 @@ pub(crate) async fn listen(router: Arc<Router>) {
 
 impl Router {
     /// Which clock is wrong, if one is: this one, or else another that was heard.
-    pub(crate) fn wrong_clock(&self) -> Option<String> {
+    pub(crate) fn clock_problem(&self) -> Option<String> {
         let time = &self.node.time;
         let seconds = |ms: i64| {
             let side = if ms < 0 { "behind" } else { "ahead of" };
@@ -167,8 +168,8 @@ impl Router {
             ));
         }
         let own = time.start_of(time.wall_ms());
-        let pulses = self.peers.pulses(self.node.id()).into_iter();
-        let mut apart = pulses.filter_map(|(name, pulse)| Some((name, pulse.start_ms()? - own)));
+        let probes = self.peers.probes(self.node.id()).into_iter();
+        let mut apart = probes.filter_map(|(name, probe)| Some((name, probe.start_ms()? - own)));
         let (name, ahead_ms) =
             apart.find(|(_, ahead)| u128::from(ahead.unsigned_abs()) > MAX_APART.as_millis())?;
         let how = seconds(ahead_ms);
@@ -189,11 +190,11 @@ mod tests {
     async fn who_takes_calls_and_answers_none_is_silent() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
-        let pulse = Pulse::new(&Url::parse(&url).unwrap(), &Arc::default());
-        assert!(!pulse.is_silent());
+        let probe = PeerProbe::new(&Url::parse(&url).unwrap(), &Arc::default());
+        assert!(!probe.is_unresponsive());
         let time = Time::new(Clock::system(), None);
-        tokio::join!(pulse.silence(), pulse.ask(&time, Duration::from_millis(50)));
-        assert!(pulse.is_silent() && pulse.is_watched(), "it is asked until it answers");
-        assert_eq!(pulse.start_ms(), None);
+        tokio::join!(probe.silence(), probe.ask(&time, Duration::from_millis(50)));
+        assert!(probe.is_unresponsive() && probe.is_watched(), "it is asked until it answers");
+        assert_eq!(probe.start_ms(), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Commands on their way into the log of a group.
+//! Proposes a command to the log of a group, through the local replica or through a peer.
 
 use std::sync::Arc;
 
@@ -10,8 +10,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::served_by::Recorder;
-use super::{At, By, Handle, Kind, Op, Router};
-use crate::directory::{PartitionHandle, QueueHandle, Route, StreamsHandle};
+use super::{GroupHandle, Op, OpContext, OpKind, Router, RunsOn};
+use crate::directory::{PartitionHandle, QueueHandle, RouteTarget, StreamsHandle};
 use crate::error::{LogError, MessageError};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
@@ -42,7 +42,7 @@ pub(crate) async fn propose_leading<M: StateMachine>(
     Ok(group.propose_leading(term, payload, on_full_disk == OnFullDisk::Allow).await?.reply)
 }
 
-/// A command from a broker that has no copy of the group.
+/// A command from a broker that has no usable replica of the group.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct Propose<H> {
@@ -64,34 +64,36 @@ impl<H> Clone for Propose<H> {
     }
 }
 
-/// What takes commands from elsewhere.
-pub(crate) trait TakesCommands: Handle<Machine: StateMachine<Reply = Self::Reply>> {
-    const KIND: Kind;
+/// A group that accepts proposals from peers.
+pub(crate) trait ProposalTarget:
+    GroupHandle<Machine: StateMachine<Reply = Self::Reply>>
+{
+    const KIND: OpKind;
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 }
 
-impl TakesCommands for QueueHandle {
-    const KIND: Kind = Kind::ProposeToQueue;
+impl ProposalTarget for QueueHandle {
+    const KIND: OpKind = OpKind::ProposeToQueue;
     type Reply = <QueueMachine as StateMachine>::Reply;
 }
 
-impl TakesCommands for PartitionHandle {
-    const KIND: Kind = Kind::ProposeToPartition;
+impl ProposalTarget for PartitionHandle {
+    const KIND: OpKind = OpKind::ProposeToPartition;
     type Reply = <PartitionMachine as StateMachine>::Reply;
 }
 
-impl TakesCommands for StreamsHandle {
-    const KIND: Kind = Kind::ProposeToStreams;
+impl ProposalTarget for StreamsHandle {
+    const KIND: OpKind = OpKind::ProposeToStreams;
     type Reply = <StreamsMachine as StateMachine>::Reply;
 }
 
-impl<H: TakesCommands> Op for Propose<H> {
-    const KIND: Kind = H::KIND;
-    const BY: By = By::AnyMember;
+impl<H: ProposalTarget> Op for Propose<H> {
+    const KIND: OpKind = H::KIND;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
     type On = H;
-    type Answer = H::Reply;
+    type Reply = H::Reply;
 
-    async fn run(self, at: At<H>) -> Result<H::Reply, MessageError> {
+    async fn run(self, at: OpContext<H>) -> Result<H::Reply, MessageError> {
         let payload = frame::restamp(self.payload, at.node().now_ms());
         propose_local(&at.group, payload, self.freeing).await
     }
@@ -112,7 +114,7 @@ async fn propose_local<M: StateMachine>(
 
 impl Router {
     /// Appends a command to the log of a group, wherever its replicas are.
-    pub(crate) async fn propose<H: TakesCommands>(
+    pub(crate) async fn propose<H: ProposalTarget>(
         self: &Arc<Self>,
         on: &Arc<H>,
         payload: Bytes,
@@ -120,9 +122,9 @@ impl Router {
         mut recorder: impl Recorder,
     ) -> Result<H::Reply, MessageError> {
         let freeing = on_full_disk == OnFullDisk::Allow;
-        let in_group = |error: MessageError| error.in_group(|| on.port().title());
-        let route = on.port().route().map_err(|error| in_group(error.into()))?;
-        if let Route::Leading { group, .. } | Route::Member { group, .. } = route {
+        let in_group = |error: MessageError| error.in_group(|| on.route().title());
+        let route = on.route().resolve().map_err(|error| in_group(error.into()))?;
+        if let RouteTarget::Leader { group, .. } | RouteTarget::Follower { group, .. } = route {
             recorder.record(&self.node.name);
             match propose_local(&group, payload.clone(), freeing).await {
                 // The local replica was just removed, and nothing was applied.
@@ -135,7 +137,7 @@ impl Router {
 
     /// Proposes new messages. If they are deduplicated, a proposal with an unknown outcome is retried
     /// once.
-    pub(crate) async fn propose_messages<H: TakesCommands>(
+    pub(crate) async fn propose_messages<H: ProposalTarget>(
         self: &Arc<Self>,
         on: &Arc<H>,
         payload: Bytes,

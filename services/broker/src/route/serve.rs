@@ -6,9 +6,9 @@ use consensus::GroupId;
 use raft_node::Leadership;
 use tokio::sync::watch;
 
-use super::wire::{self, Head};
-use super::{At, By, Handle as _, Op, Router, run_here};
-use crate::directory::Route;
+use super::wire::{self, Header};
+use super::{GroupHandle as _, Op, OpContext, Router, RunsOn, run_here};
+use crate::directory::RouteTarget;
 use crate::error::{LogError, MessageError};
 
 /// Number of election timeouts without a leader after which a replica counts as partitioned.
@@ -16,7 +16,7 @@ const LEADERLESS_ELECTIONS: u32 = 3;
 
 impl Router {
     /// Checks that a peer call is compatible, addressed to this broker and sent by a member.
-    pub(crate) fn check_header(&self, header: &Head) -> Result<(), &'static str> {
+    pub(crate) fn check_header(&self, header: &Header) -> Result<(), &'static str> {
         if header.version != wire::VERSION {
             return Err("incompatible peer protocol version; upgrade the older broker");
         }
@@ -40,20 +40,24 @@ impl Router {
         group: GroupId,
         op: O,
         state: S,
-    ) -> Result<O::Answer, MessageError> {
+    ) -> Result<O::Reply, MessageError> {
         let handle = O::On::find(&self.node.directory(), group).ok_or(LogError::NotHere)?;
-        let (group, led) = match handle.port().route()? {
-            Route::Leading { group, led } => (group, Some(led)),
-            _ if O::BY == By::ThisCopy => (handle.port().group().ok_or(LogError::NotHere)?, None),
-            Route::Member { group, .. } if O::BY == By::AnyMember => (group, None),
-            Route::Member { leader, .. } => {
+        let (group, led) = match handle.route().resolve()? {
+            RouteTarget::Leader { group, led } => (group, Some(led)),
+            _ if O::RUNS_ON == RunsOn::AddressedReplica => {
+                (handle.route().group().ok_or(LogError::NotHere)?, None)
+            }
+            RouteTarget::Follower { group, .. } if O::RUNS_ON == RunsOn::AnyReplica => {
+                (group, None)
+            }
+            RouteTarget::Follower { leader, .. } => {
                 let hint = leader.filter(|leader| *leader != self.node.id());
                 return Err(LogError::NoLeader { hint }.into());
             }
-            Route::Elsewhere => return Err(LogError::NotHere.into()),
+            RouteTarget::Remote => return Err(LogError::NotHere.into()),
         };
-        let at = At::new(self, &handle, group.clone(), led, state);
-        if !O::MAY_REPEAT || op.wait_ms() == 0 {
+        let at = OpContext::new(self, &handle, group.clone(), led, state);
+        if !O::IDEMPOTENT || op.wait_ms() == 0 {
             return op.run(at).await;
         }
         tokio::select! {

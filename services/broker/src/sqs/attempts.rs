@@ -1,5 +1,5 @@
-//! Receives that are repeated under the same id: the first answer again, as long as nothing
-//! happened to what was in it.
+//! Deduplicates receives by `ReceiveRequestAttemptId`. A retry gets the first response again, as
+//! long as none of its messages was settled or changed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ type AttemptKey = (u64, String);
 
 /// An answer that may be asked for again.
 #[derive(Clone, Debug)]
-pub(crate) struct Remembered {
+pub(crate) struct CachedReceive {
     /// The deliveries in it.
     pub(crate) acks: Vec<AckId>,
     /// The answer.
@@ -32,7 +32,7 @@ pub(crate) struct Remembered {
 /// The answers that are remembered, by group and attempt id.
 #[derive(Debug, Default)]
 pub(crate) struct Attempts {
-    known: BTreeMap<AttemptKey, (u64, Remembered)>,
+    known: BTreeMap<AttemptKey, (u64, CachedReceive)>,
     /// By age.
     order: BTreeMap<u64, (Millis, AttemptKey)>,
     next: u64,
@@ -41,13 +41,13 @@ pub(crate) struct Attempts {
 
 impl Attempts {
     /// What was answered under this id within the last five minutes.
-    pub(crate) fn get(&mut self, now: Millis, key: &AttemptKey) -> Option<Remembered> {
+    pub(crate) fn get(&mut self, now: Millis, key: &AttemptKey) -> Option<CachedReceive> {
         self.expire(now);
         self.known.get(key).map(|(_, remembered)| remembered.clone())
     }
 
     /// Remembers an answer.
-    pub(crate) fn put(&mut self, now: Millis, key: AttemptKey, remembered: Remembered) {
+    pub(crate) fn put(&mut self, now: Millis, key: AttemptKey, remembered: CachedReceive) {
         self.expire(now);
         self.remove(&key);
         self.bytes += remembered.bytes;
@@ -63,7 +63,7 @@ impl Attempts {
     /// Something happened to these deliveries: what they were answered in is not repeated.
     pub(crate) fn forget(&mut self, acks: &[AckId]) {
         let touched =
-            |remembered: &Remembered| acks.iter().any(|ack| remembered.acks.contains(ack));
+            |remembered: &CachedReceive| acks.iter().any(|ack| remembered.acks.contains(ack));
         let stale = self.known.iter().filter(|(_, (_, remembered))| touched(remembered));
         let stale: Vec<_> = stale.map(|(key, _)| key.clone()).collect();
         stale.iter().for_each(|key| self.remove(key));
@@ -97,8 +97,8 @@ mod tests {
         AckId { group, subscription, generation, message, delivery, epoch: Epoch(1) }
     }
 
-    fn answer(message: u64, bytes: usize) -> Remembered {
-        Remembered { acks: vec![ack(message)], answer: Arc::new(message.into()), bytes }
+    fn answer(message: u64, bytes: usize) -> CachedReceive {
+        CachedReceive { acks: vec![ack(message)], answer: Arc::new(message.into()), bytes }
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! What is wrong with a batch as a whole.
+//! Validates the size and the entry ids of a batch request.
 
 use std::collections::BTreeSet;
 

@@ -1,7 +1,7 @@
-//! What goes wrong, as SQS names it.
+//! SQS error codes.
 //!
-//! An error has two names. The shape is what clients of the JSON protocol choose an exception by;
-//! the code is the older name, which botocore shows as `Error.Code`. Both must be right.
+//! An error has two names, and both must be correct. Clients of the JSON protocol choose an
+//! exception by the shape. The query code is the older name, which botocore shows as `Error.Code`.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! What each failure is to a client of SQS.
+//! Maps each broker error to an SQS error.
 
 use messaging::catalog::CatalogRefused;
 use messaging::queue::Refused;

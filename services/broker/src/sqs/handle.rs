@@ -1,4 +1,4 @@
-//! Receipt handles: what a consumer sends back to settle a delivery.
+//! Receipt handles, with which a consumer settles a delivery.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -19,7 +19,7 @@ pub(crate) const MAX_HELD_MS: u64 = 12 * 3_600_000;
 /// The sum tells a handle that was cut or made up from one that is merely old. It is no secret:
 /// whoever may reach a queue may settle what is in it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Handle {
+pub(crate) struct ReceiptHandle {
     pub(crate) ack: AckId,
     pub(crate) received_ms: Millis,
 }
@@ -27,7 +27,7 @@ pub(crate) struct Handle {
 const VERSION: u8 = 1;
 const LEN: usize = 37;
 
-impl Handle {
+impl ReceiptHandle {
     /// As a client sees it.
     pub(crate) fn text(&self) -> String {
         let AckId { group, message, delivery, epoch, .. } = self.ack;
@@ -76,7 +76,7 @@ impl Handle {
 mod tests {
     use super::*;
 
-    fn handle() -> Handle {
+    fn handle() -> ReceiptHandle {
         let ack = AckId {
             group: 7,
             subscription: 0,
@@ -85,18 +85,18 @@ mod tests {
             delivery: 3,
             epoch: Epoch(1 << 40),
         };
-        Handle { ack, received_ms: 1_700_000_000_000 }
+        ReceiptHandle { ack, received_ms: 1_700_000_000_000 }
     }
 
     #[test]
     fn a_handle_comes_back_as_it_went() {
-        assert_eq!(Handle::parse(&handle().text(), 7), Ok(handle()));
+        assert_eq!(ReceiptHandle::parse(&handle().text(), 7), Ok(handle()));
     }
 
     #[test]
     fn a_handle_that_was_never_given_out_is_told() {
         let text = handle().text();
-        let code = |text: &str, group| Handle::parse(text, group).unwrap_err().code;
+        let code = |text: &str, group| ReceiptHandle::parse(text, group).unwrap_err().code;
         assert_eq!(code(&text, 8), Code::ReceiptHandleIsInvalid);
         assert_eq!(code("", 7), Code::ReceiptHandleIsInvalid);
         assert_eq!(code("bogus", 7), Code::ReceiptHandleIsInvalid);

@@ -1,4 +1,5 @@
-//! Digests: clients compare them with their own, and refuse a message where they differ.
+//! MD5 digests of bodies and attributes. An SDK rejects a message whose digest differs from its
+//! own.
 
 use std::fmt::Write as _;
 

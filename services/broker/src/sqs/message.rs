@@ -1,8 +1,8 @@
-//! Message attributes: as they come, as they are kept, as they are answered.
+//! SQS message attributes in their wire and stored forms.
 //!
-//! An attribute is kept as an attribute of ours, `sqs.<name>` = `<type>:<value>`, binary values in
-//! base64, so that consumers on our own face see it. The other way round, attributes of messages
-//! that came over our own face are strings here.
+//! An attribute is stored as the native attribute `sqs.<name>` = `<type>:<value>`, with binary
+//! values in base64, so consumers of the native API see it. SQS consumers see native attributes as
+//! strings.
 
 use std::collections::BTreeMap;
 
@@ -200,13 +200,13 @@ fn is_number(text: &str) -> bool {
 
 /// Which attributes a consumer asks for.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Wanted {
+pub(crate) struct AttributeFilter {
     all: bool,
     names: Vec<String>,
     prefixes: Vec<String>,
 }
 
-impl Wanted {
+impl AttributeFilter {
     /// Parses `MessageAttributeNames`: exact names, `PREFIX.*`, or one of `All`, `*` and `.*`.
     pub(crate) fn new(asked: Vec<String>) -> Self {
         let mut wanted = Self::default();
@@ -318,7 +318,7 @@ mod tests {
         let envelope = Envelope { attributes: attributes.into(), ..Envelope::default() };
         let names = |asked: &[&str]| {
             let asked = asked.iter().map(|name| (*name).to_owned()).collect();
-            let found = Wanted::new(asked).of(&envelope).into_keys();
+            let found = AttributeFilter::new(asked).of(&envelope).into_keys();
             found.collect::<Vec<_>>()
         };
         assert_eq!(names(&[]), [""; 0]);

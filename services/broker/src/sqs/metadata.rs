@@ -1,4 +1,4 @@
-//! What SQS keeps with a queue and the engine does not know: attributes, tags.
+//! The SQS attributes and tags of a queue that the engine does not use.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const MAX_TAG: (usize, usize) = (128, 256);
 /// The catalog's notes on a queue, as this face writes them.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Notes {
+pub(crate) struct QueueMetadata {
     /// Attributes in their canonical form. Those at their default are not here.
     pub(super) attributes: BTreeMap<String, String>,
     /// Tags.
@@ -26,7 +26,7 @@ pub(crate) struct Notes {
     pub(crate) purged_ms: Option<Millis>,
 }
 
-impl Notes {
+impl QueueMetadata {
     /// Notes of the catalog. A queue that this face never touched has none.
     pub(crate) fn read(text: &str) -> Self {
         serde_json::from_str(text).unwrap_or_default()
@@ -65,22 +65,22 @@ mod tests {
 
     #[test]
     fn notes_come_back_as_they_were_written() {
-        let mut notes = Notes { modified_ms: Some(7), ..Notes::default() };
+        let mut notes = QueueMetadata { modified_ms: Some(7), ..QueueMetadata::default() };
         notes.tag(BTreeMap::from([("k".to_owned(), String::new())])).unwrap();
-        assert_eq!(Notes::read(&notes.text()), notes);
-        assert_eq!(Notes::read(""), Notes::default());
+        assert_eq!(QueueMetadata::read(&notes.text()), notes);
+        assert_eq!(QueueMetadata::read(""), QueueMetadata::default());
     }
 
     #[test]
     fn tags_have_bounds() {
         let tags = |count: usize| (0..count).map(|n| (format!("k{n}"), "v".to_owned())).collect();
-        let mut notes = Notes::default();
+        let mut notes = QueueMetadata::default();
         assert_eq!(notes.tag(tags(50)), Ok(()));
         assert_eq!(notes.tag(tags(50)), Ok(()), "the same ones again");
         assert!(notes.tag(tags(51)).is_err());
         for key in ["", "aws:x", "AWS:x", &"k".repeat(129)] {
             let tag = BTreeMap::from([(key.to_owned(), "v".to_owned())]);
-            assert!(Notes::default().tag(tag).is_err(), "{key}");
+            assert!(QueueMetadata::default().tag(tag).is_err(), "{key}");
         }
     }
 }

@@ -1,13 +1,12 @@
-//! The rules of the SQS protocol, apart from HTTP and from the broker: what names, attributes,
-//! digests, receipt handles and errors look like.
+//! The I/O-free rules of the SQS protocol: names, attributes, digests, receipt handles and errors.
 //!
-//! A queue of SQS is a queue of ours: whoever creates, sends or receives on one face may go on on
-//! the other. What the engine knows lives in [`QueueConfig`](messaging::config::QueueConfig), the
-//! rest in the catalog's notes on the queue ([`Notes`]), and what SQS keeps with a message in its
-//! attributes, under names that begin with `sqs.`.
+//! An SQS queue is an ordinary queue, so clients can mix the SQS and native APIs. Settings that the
+//! engine uses are in [`QueueConfig`](messaging::config::QueueConfig), and the rest are in the
+//! catalog's notes on the queue ([`QueueMetadata`]). SQS data of a message is stored in attributes
+//! with the prefix `sqs.`.
 //!
 //! **Invariant:** nothing here reads a clock or waits.
-//! **Invariant:** a digest covers exactly what is answered beside it.
+//! **Invariant:** a digest covers exactly the data that is returned with it.
 
 mod actions;
 mod attempts;
@@ -29,14 +28,14 @@ mod text;
 mod trace_header;
 
 pub(crate) use actions::ACTIONS;
-pub(crate) use attempts::{Attempts, Remembered};
+pub(crate) use attempts::{Attempts, CachedReceive};
 pub(crate) use batch::check_batch;
 pub(crate) use error::{Code, Fault};
-pub(crate) use handle::Handle;
+pub(crate) use handle::ReceiptHandle;
 pub(crate) use md5::{of_attributes, of_body};
-pub(crate) use message::{Wanted, base64_encoding};
-pub(crate) use metadata::Notes;
-pub(crate) use names::{Home, message_id, sequence_number};
+pub(crate) use message::{AttributeFilter, base64_encoding};
+pub(crate) use metadata::QueueMetadata;
+pub(crate) use names::{QueueNaming, message_id, sequence_number};
 pub(crate) use outgoing::{Entry, Prepared, prepare};
 pub(crate) use policy::{grant, revoke};
 pub(crate) use queue_type::check_queue_type;

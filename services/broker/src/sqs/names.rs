@@ -1,4 +1,4 @@
-//! Names of queues as SQS writes them: bare, as URL, as ARN. And identities of messages.
+//! Queue names, URLs and ARNs, and message ids.
 
 use messaging::ids::{MessageId, Name};
 
@@ -11,7 +11,7 @@ pub(super) const FIFO: &str = ".fifo";
 
 /// Where a client thinks it is: what its URLs and ARNs are made of.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Home {
+pub(crate) struct QueueNaming {
     /// Such as `http://localhost:7070`, without a slash at the end.
     pub(crate) base: String,
     /// Twelve digits.
@@ -20,7 +20,7 @@ pub(crate) struct Home {
     pub(crate) region: String,
 }
 
-impl Home {
+impl QueueNaming {
     /// The URL of a queue.
     pub(crate) fn url(&self, queue: &Name) -> String {
         format!("{}/{}/{queue}", self.base, self.account)
@@ -37,8 +37,8 @@ impl Home {
         let is_ours =
             (parts.next(), parts.next(), parts.next()) == (Some("arn"), Some("aws"), Some("sqs"));
         let (_region, account, name) = (parts.next()?, parts.next()?, parts.next()?);
-        let is_whole = parts.next().is_none();
-        (is_ours && is_whole && account == self.account).then(|| name.parse().ok()).flatten()
+        let is_complete = parts.next().is_none();
+        (is_ours && is_complete && account == self.account).then(|| name.parse().ok()).flatten()
     }
 
     /// The queue that a URL names; its host is not looked at. A bare name is one too.
@@ -113,8 +113,8 @@ pub(crate) fn sequence_number(message: MessageId) -> String {
 mod tests {
     use super::*;
 
-    fn home() -> Home {
-        Home {
+    fn home() -> QueueNaming {
+        QueueNaming {
             base: "http://localhost:7070".to_owned(),
             account: "000000000000".to_owned(),
             region: "eu-west-1".to_owned(),

@@ -1,4 +1,4 @@
-//! A message that is sent: checked, and turned into one of ours.
+//! Validates a message that an SQS client sends, and converts it to a native message.
 
 use std::collections::BTreeMap;
 
@@ -218,14 +218,14 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::sqs::Home;
-    use crate::sqs::metadata::Notes;
+    use crate::sqs::QueueNaming;
+    use crate::sqs::metadata::QueueMetadata;
 
     fn queue(fifo: bool, attributes: &[(&str, &str)]) -> Settings {
         let config = QueueConfig { fifo, ..QueueConfig::default() };
-        let mut settings = Settings { config, notes: Notes::default() };
+        let mut settings = Settings { config, notes: QueueMetadata::default() };
         let text = str::to_owned;
-        let home = Home { base: text("b"), account: text("a"), region: text("r") };
+        let home = QueueNaming { base: text("b"), account: text("a"), region: text("r") };
         let attributes = attributes.iter().map(|(name, value)| (text(name), text(value))).collect();
         settings.set_all(&attributes, &home).unwrap();
         settings

@@ -1,5 +1,5 @@
-//! Permissions: statements of a queue's policy. They are kept and told, not enforced: who may reach
-//! a broker is decided by its own tokens.
+//! The statements of a queue's `Policy`. They are stored and returned but not enforced, because the
+//! broker authorizes requests by its own tokens.
 
 use serde_json::{Value, json};
 

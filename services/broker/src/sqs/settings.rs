@@ -1,4 +1,4 @@
-//! A queue's attributes: names and texts outside, settings of the engine and notes inside.
+//! Converts between SQS queue attributes and the queue's settings and metadata.
 
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
@@ -10,8 +10,8 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::error::{Code, Fault};
-use super::metadata::Notes;
-use super::names::{Home, new_name};
+use super::metadata::QueueMetadata;
+use super::names::{QueueNaming, new_name};
 
 const CONTENT_BASED: &str = "ContentBasedDeduplication";
 const DATA_KEY_REUSE: &str = "KmsDataKeyReusePeriodSeconds";
@@ -67,7 +67,7 @@ const LONGEST_S: u64 = 1_209_600;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) config: QueueConfig,
-    pub(crate) notes: Notes,
+    pub(crate) notes: QueueMetadata,
 }
 
 #[derive(Deserialize)]
@@ -98,14 +98,14 @@ impl Settings {
         let name = new_name(name, fifo)?;
         let ttl_ms = Some(345_600_000);
         let config = QueueConfig { fifo, ttl_ms, drop_expired: true, ..QueueConfig::default() };
-        Ok((name, Self { config, notes: Notes::default() }))
+        Ok((name, Self { config, notes: QueueMetadata::default() }))
     }
 
     /// Sets several attributes. Some only make sense together.
     pub(crate) fn set_all(
         &mut self,
         attributes: &BTreeMap<String, String>,
-        home: &Home,
+        home: &QueueNaming,
     ) -> Result<(), Fault> {
         for (name, value) in attributes {
             self.set(name, value, home)?;
@@ -123,7 +123,7 @@ impl Settings {
         Ok(())
     }
 
-    fn set(&mut self, name: &str, value: &str, home: &Home) -> Result<(), Fault> {
+    fn set(&mut self, name: &str, value: &str, home: &QueueNaming) -> Result<(), Fault> {
         let config = &mut self.config;
         // Policies are JSON documents, often read from a file with a byte order mark.
         let is_json = matches!(name, "RedrivePolicy" | REDRIVE_ALLOW | POLICY);
@@ -186,7 +186,7 @@ impl Settings {
         Ok(())
     }
 
-    fn set_redrive_policy(&mut self, value: &str, home: &Home) -> Result<(), Fault> {
+    fn set_redrive_policy(&mut self, value: &str, home: &QueueNaming) -> Result<(), Fault> {
         if value.is_empty() || value == "{}" {
             self.config.dead_letter = None;
             self.config.policy.max_deliveries = None;
@@ -267,7 +267,7 @@ impl Settings {
         &self,
         asked: &[String],
         queue: &Name,
-        home: &Home,
+        home: &QueueNaming,
     ) -> Result<BTreeMap<String, String>, Fault> {
         let mut shown = BTreeMap::new();
         for name in asked {
@@ -277,7 +277,8 @@ impl Settings {
                 shown.extend(told.filter_map(|name| {
                     Some((self.get(&name, queue, home)?, name)).map(|(value, name)| (name, value))
                 }));
-                let plain = Self { config: QueueConfig::default(), notes: Notes::default() };
+                let plain =
+                    Self { config: QueueConfig::default(), notes: QueueMetadata::default() };
                 for name in TOLD_IF_SET {
                     let value = self.get(name, queue, home);
                     if let Some(value) =
@@ -298,7 +299,7 @@ impl Settings {
         Ok(shown)
     }
 
-    fn get(&self, name: &str, queue: &Name, home: &Home) -> Option<String> {
+    fn get(&self, name: &str, queue: &Name, home: &QueueNaming) -> Option<String> {
         let config = &self.config;
         let or = |default: &str| Some(self.note(name).unwrap_or(default).to_owned());
         let in_fifo = |default: &str| config.fifo.then(|| or(default)).flatten();
@@ -425,9 +426,9 @@ fn unknown(name: &str) -> Fault {
 mod tests {
     use super::*;
 
-    fn home() -> Home {
+    fn home() -> QueueNaming {
         let text = str::to_owned;
-        Home { base: text("http://h"), account: text("000000000000"), region: text("r") }
+        QueueNaming { base: text("http://h"), account: text("000000000000"), region: text("r") }
     }
 
     fn map(pairs: &[(&str, &str)]) -> BTreeMap<String, String> {

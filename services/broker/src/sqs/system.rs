@@ -1,4 +1,4 @@
-//! System attributes: what the queue says of a message it hands out.
+//! The system attributes of a received message.
 
 use std::collections::{BTreeMap, BTreeSet};
 

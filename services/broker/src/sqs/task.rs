@@ -1,4 +1,4 @@
-//! Handles of move tasks: which task of which queue.
+//! Task handles, which identify a message move task and its queue.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

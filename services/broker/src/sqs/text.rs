@@ -1,4 +1,4 @@
-//! What texts of a message may consist of.
+//! Validates the characters of message bodies and tokens.
 
 use super::error::{Code, Fault};
 

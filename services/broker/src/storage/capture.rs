@@ -13,7 +13,9 @@ use messaging::stream::StreamCommand;
 use raft_node::Entry;
 use tokio::sync::watch;
 
-use crate::storage::state_machine::{Hosted, PartitionMachine, QueueMachine, StreamsMachine};
+use crate::storage::state_machine::{
+    HostedMachine, PartitionMachine, QueueMachine, StreamsMachine,
+};
 
 /// One backup's hold on one replica. Dropping it releases the log entries.
 #[derive(Debug, Default)]
@@ -131,7 +133,7 @@ impl Captures {
 }
 
 /// A state machine that a backup can capture.
-pub(crate) trait Capturable: Hosted {
+pub(crate) trait Capturable: HostedMachine {
     /// A command that is harmless at any time.
     fn no_op() -> impl Command;
 

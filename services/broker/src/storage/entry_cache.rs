@@ -1,8 +1,8 @@
-//! Entries of several messages that were read a moment ago.
+//! A small cache of recently read log entries that hold several messages.
 //!
-//! A batch is one entry of the log. Who receives its messages one at a time would have all of it
-//! read and checked for each of them, once it has left the log's memory. What is committed does not
-//! change, and numbers of groups do not come again, so nothing here is ever out of date.
+//! A batch is one log entry. Without the cache, a consumer that receives one message at a time
+//! would read and checksum the whole entry for each, once it has left the WAL's memory. Committed
+//! entries never change and group ids are never reused, so the cache needs no invalidation.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -17,18 +17,18 @@ const MAX_BYTES: usize = 8 << 20;
 
 /// The entries read last, of all groups.
 #[derive(Debug, Default)]
-pub(crate) struct Recent {
-    kept: Mutex<Kept>,
+pub(crate) struct EntryCache {
+    kept: Mutex<CachedEntries>,
 }
 
 #[derive(Debug, Default)]
-struct Kept {
+struct CachedEntries {
     /// The oldest first.
     entries: VecDeque<(GroupId, Entry)>,
     bytes: usize,
 }
 
-impl Recent {
+impl EntryCache {
     pub(crate) fn get(&self, group: GroupId, index: Index) -> Option<Entry> {
         let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
         let is_wanted = |(of, entry): &&(GroupId, Entry)| (*of, entry.index) == (group, index);
@@ -65,7 +65,7 @@ mod tests {
 
     #[test]
     fn the_oldest_go_when_there_are_too_many_or_they_are_too_large() {
-        let (recent, group) = (Recent::default(), GroupId(7));
+        let (recent, group) = (EntryCache::default(), GroupId(7));
         for index in 1..=MAX_ENTRIES as u64 + 1 {
             recent.keep(group, &entry(index, 10));
         }

@@ -1,4 +1,6 @@
-//! x
+//! The replicated state machines, and reads of their messages from the WAL.
+//!
+//! A state machine holds only the locations of messages. The bodies stay in the log entries.
 
 pub(crate) mod capture;
 pub(crate) mod entry_cache;

@@ -1,4 +1,4 @@
-//! x
+//! The requests that wait on a queue's leader for a message with a given correlation id.
 
 use std::collections::BTreeMap;
 
@@ -6,13 +6,13 @@ use tokio::sync::oneshot;
 
 /// Those who wait for answers, at the leader.
 #[derive(Debug, Default)]
-pub(crate) struct Waiters {
+pub(crate) struct ReplyWaiters {
     by_correlation: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
     /// When there are so many, those that have left are looked for.
     sweep_at: usize,
 }
 
-impl Waiters {
+impl ReplyWaiters {
     /// Told when there is an answer, or when nobody can tell any more.
     pub(crate) fn wait(&mut self, correlation: u64) -> oneshot::Receiver<()> {
         const MIN: usize = 64;
@@ -48,7 +48,7 @@ mod tests {
 
     #[test]
     fn everybody_who_waits_is_told_and_who_left_is_forgotten() {
-        let mut waiters = Waiters::default();
+        let mut waiters = ReplyWaiters::default();
         let (mut first, mut second, mut other) =
             (waiters.wait(1), waiters.wait(1), waiters.wait(2));
         waiters.wake(1);

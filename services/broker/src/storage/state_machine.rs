@@ -1,4 +1,4 @@
-//! The machines of `messaging` as groups that `raft-node` drives.
+//! Adapts the state machines of `messaging` to the [`StateMachine`] trait of `raft-node`.
 
 use std::ops::RangeInclusive;
 use std::sync::Arc;
@@ -13,8 +13,8 @@ use raft_node::{Encode, Entry, RestoreError, StateMachine};
 use tokio::sync::Notify;
 
 use super::capture::Captures;
-use super::reply_waiters::Waiters;
-use super::stream_waiters::Bells;
+use super::reply_waiters::ReplyWaiters;
+use super::stream_waiters::StreamWaiters;
 
 /// What exists.
 #[derive(Debug, Default)]
@@ -22,39 +22,39 @@ pub(crate) struct CatalogMachine(pub Catalog);
 
 /// One partition of a topic.
 #[derive(Debug, Default)]
-pub(crate) struct PartitionMachine(pub Partition, Alarm, pub Captures);
+pub(crate) struct PartitionMachine(pub Partition, MaintenanceWaker, pub Captures);
 
 /// One queue.
 #[derive(Debug, Default)]
-pub(crate) struct QueueMachine(pub Queue, pub Waiters, Alarm, pub Captures);
+pub(crate) struct QueueMachine(pub Queue, pub ReplyWaiters, MaintenanceWaker, pub Captures);
 
 /// The streams of one group, and who waits for them on this node.
 #[derive(Debug, Default)]
 pub(crate) struct StreamsMachine {
     pub streams: Streams,
-    pub bells: Bells,
+    pub waiters: StreamWaiters,
     pub captures: Captures,
 }
 
 /// Wakes the keeper of a group that is led here. It sleeps until something is due, and entries bring
 /// what is due earlier, whichever broker took them.
 #[derive(Debug, Default)]
-pub(crate) struct Alarm(Option<Arc<Notify>>);
+pub(crate) struct MaintenanceWaker(Option<Arc<Notify>>);
 
-impl Alarm {
+impl MaintenanceWaker {
     /// An entry was applied; this is when something was due before it, and now.
     fn hear(&self, before: Option<Millis>, now: Option<Millis>) {
         let is_earlier = now.is_some_and(|now| before.is_none_or(|before| now < before));
-        if is_earlier && let Some(keeper) = &self.0 {
-            keeper.notify_one();
+        if is_earlier && let Some(maintenance) = &self.0 {
+            maintenance.notify_one();
         }
     }
 }
 
 /// A machine whose leader hands out messages.
-pub(crate) trait Hosted: StateMachine + Default {
+pub(crate) trait HostedMachine: StateMachine + Default {
     /// From now on this node leads; `epoch` names this life of it, `keeper` wakes its keeper.
-    fn lead(&mut self, epoch: Epoch, keeper: Arc<Notify>);
+    fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>);
     /// It leads no more: what it knew alone is forgotten.
     fn follow(&mut self);
 }
@@ -102,15 +102,15 @@ impl StateMachine for PartitionMachine {
     }
 }
 
-impl Hosted for PartitionMachine {
-    fn lead(&mut self, epoch: Epoch, keeper: Arc<Notify>) {
+impl HostedMachine for PartitionMachine {
+    fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>) {
         self.0.lead(epoch);
-        self.1 = Alarm(Some(keeper));
+        self.1 = MaintenanceWaker(Some(maintenance));
     }
 
     fn follow(&mut self) {
         self.0.follow();
-        self.1 = Alarm::default();
+        self.1 = MaintenanceWaker::default();
     }
 }
 
@@ -144,17 +144,17 @@ impl StateMachine for QueueMachine {
     }
 }
 
-impl Hosted for QueueMachine {
-    fn lead(&mut self, epoch: Epoch, keeper: Arc<Notify>) {
+impl HostedMachine for QueueMachine {
+    fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>) {
         self.0.lead(epoch);
-        self.2 = Alarm(Some(keeper));
+        self.2 = MaintenanceWaker(Some(maintenance));
     }
 
     fn follow(&mut self) {
         self.0.follow();
         // They look for the next leader.
         self.1.clear();
-        self.2 = Alarm::default();
+        self.2 = MaintenanceWaker::default();
     }
 }
 
@@ -163,7 +163,7 @@ impl StateMachine for StreamsMachine {
 
     fn apply(&mut self, entry: &Entry) -> StreamReply {
         let reply = self.streams.apply(entry.index, &entry.payload);
-        self.bells.ring(self.streams.touched());
+        self.waiters.notify(self.streams.touched());
         reply
     }
 
@@ -174,7 +174,7 @@ impl StateMachine for StreamsMachine {
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.bells.ring_all();
+        self.waiters.notify_all();
         self.streams.restore(snapshot).map_err(unreadable)
     }
 
@@ -183,7 +183,7 @@ impl StateMachine for StreamsMachine {
     }
 }
 
-impl Hosted for StreamsMachine {
+impl HostedMachine for StreamsMachine {
     /// Whoever makes or reads a stream tells the keeper: see `streams::Used`.
     fn lead(&mut self, epoch: Epoch, _: Arc<Notify>) {
         self.streams.lead(epoch);

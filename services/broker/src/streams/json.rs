@@ -1,4 +1,4 @@
-//! JSON streams: what is appended, as it is stored and read.
+//! JSON mode: flattens appended arrays for storage, and joins messages into an array for reads.
 
 use chassis::extract::decode_json;
 use serde_json::value::RawValue;
@@ -6,13 +6,13 @@ use serde_json::value::RawValue;
 /// A body that is not valid JSON, with the parser's description.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub(crate) struct NoJson(String);
+pub(crate) struct InvalidJson(String);
 
 /// The messages of a body, with commas between them: the elements of an array, or the value
 /// itself. They stay as they were written. Empty if there are none.
-pub(crate) fn messages(body: &[u8]) -> Result<Vec<u8>, NoJson> {
+pub(crate) fn messages(body: &[u8]) -> Result<Vec<u8>, InvalidJson> {
     let value: Box<RawValue> =
-        decode_json(body).map_err(|problem| NoJson(problem.details().detail.clone()))?;
+        decode_json(body).map_err(|problem| InvalidJson(problem.details().detail.clone()))?;
     let text = value.get();
     let Some(inside) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) else {
         return Ok(text.as_bytes().to_vec());

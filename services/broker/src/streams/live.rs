@@ -1,4 +1,4 @@
-//! Live readers: each wants what comes next, and waits until it comes.
+//! Live readers of a stream, for long polls and SSE.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use messaging::stream::{Lifetime, StreamConfig, StreamPath, StreamRefused};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
-use super::{Grown, Start, Streams, View};
+use super::{Start, StreamView, Streams, WaitForChange};
 use crate::directory::StreamsHandle;
 use crate::error::MessageError;
 
@@ -19,17 +19,17 @@ const USES: u32 = 3;
 const MIN_USE: Duration = Duration::from_millis(250);
 
 /// A reader that stays.
-pub(crate) struct Live {
+pub(crate) struct LiveReader {
     streams: Arc<Streams>,
     path: StreamPath,
     home: Arc<StreamsHandle>,
     /// Where it is.
-    view: View,
+    view: StreamView,
     _place: OwnedSemaphorePermit,
 }
 
 /// How a wait ended.
-pub(crate) enum Waiting {
+pub(crate) enum WaitOutcome {
     /// There is more, or the stream has ended.
     Over,
     /// There was nothing in this time.
@@ -42,18 +42,18 @@ impl Streams {
         self: &Arc<Self>,
         path: &StreamPath,
         start: Start,
-    ) -> Result<Live, MessageError> {
+    ) -> Result<LiveReader, MessageError> {
         let (home, view) = self.read_stream(path, start).await?;
         let Ok(place) = home.places.clone().try_acquire_owned() else {
             return Err(MessageError::TooManyWaiting { max: self.max_waiters });
         };
-        Ok(Live { streams: self.clone(), path: path.clone(), home, view, _place: place })
+        Ok(LiveReader { streams: self.clone(), path: path.clone(), home, view, _place: place })
     }
 }
 
-impl Live {
+impl LiveReader {
     /// What it found last.
-    pub(crate) fn view(&self) -> &View {
+    pub(crate) fn view(&self) -> &StreamView {
         &self.view
     }
 
@@ -65,7 +65,7 @@ impl Live {
     /// Goes on behind what it found last.
     pub(crate) async fn read_on(&mut self) -> Result<(), MessageError> {
         let start = Start::At(self.view.next);
-        let (_, view) = self.streams.look_at_stream(&self.path, start).await?;
+        let (_, view) = self.streams.peek_stream(&self.path, start).await?;
         if view.id != self.view.id {
             // Its place was taken by another, with other offsets.
             return Err(StreamRefused::NoStream.into());
@@ -75,15 +75,15 @@ impl Live {
     }
 
     /// Waits for more, until this time at the latest, or the drain.
-    pub(crate) async fn wait(&mut self, until: Instant) -> Result<Waiting, MessageError> {
+    pub(crate) async fn wait(&mut self, until: Instant) -> Result<WaitOutcome, MessageError> {
         let config = self.view.config.clone();
         while self.view.appends.is_empty() && !self.view.is_end() {
             let left = until.saturating_duration_since(Instant::now());
             if left.is_zero() || self.streams.node.draining.is_cancelled() {
-                return Ok(Waiting::TimedOut);
+                return Ok(WaitOutcome::TimedOut);
             }
             let wait = left.min(GROWN).min(pause(&config));
-            let grown = Grown {
+            let grown = WaitForChange {
                 path: self.path.clone(),
                 id: self.view.id,
                 tail: self.view.tail,
@@ -92,12 +92,12 @@ impl Live {
             let grown = self.streams.router.run_until_available(&self.home, grown);
             match tokio::time::timeout(left, grown).await {
                 Ok(grown) => grown?,
-                Err(_elapsed) => return Ok(Waiting::TimedOut),
+                Err(_elapsed) => return Ok(WaitOutcome::TimedOut),
             }
             self.read_on().await?;
-            self.streams.use_stream(&self.home, &self.path, &config).await;
+            self.streams.touch_stream(&self.home, &self.path, &config).await;
         }
-        Ok(Waiting::Over)
+        Ok(WaitOutcome::Over)
     }
 }
 

@@ -1,16 +1,16 @@
-//! Streams: created, appended to, closed, deleted and read, on whichever broker.
+//! Durable Streams: create, append, close, delete and read, on any broker.
 //!
 //! ```text
-//! command ─▶ group of the path ─▶ log ─▶ apply: decided there, and only there
-//! look ────▶ any member, behind a barrier ─▶ pieces ─▶ bodies from the log
-//! grown ───▶ the same member: a bell that the stream's next entry rings
+//! command ───▶ group of the path ─▶ log ─▶ apply, which alone decides the outcome
+//! read ──────▶ any replica, behind a read barrier ─▶ locations ─▶ bodies from the log
+//! long poll ─▶ any replica: woken by the stream's next entry
 //! ```
 //!
-//! Streams do not have groups of their own: a fixed number of groups, made with the first stream,
-//! shares them by the hash of their path. So a stream costs one log entry, and a hundred thousand
-//! of them no more timers, elections and files than sixteen do.
+//! Streams are sharded by the hash of their path over a fixed number of groups, which are created
+//! with the first stream. A stream therefore costs one log entry, and 100,000 streams need no more
+//! timers, elections or files than 16.
 //!
-//! **Invariant:** whoever was answered finds what it was told, on any broker.
+//! **Invariant:** a read on any broker reflects every write that was acknowledged before it.
 
 mod expiry;
 pub(crate) mod json;
@@ -33,9 +33,9 @@ use crate::route::served_by::RequestScope;
 use crate::route::{OnFullDisk, Router};
 use crate::storage::state_machine::CatalogMachine;
 
-pub(crate) use expiry::{StreamExpiry, Used};
-pub(crate) use live::{Live, Waiting};
-pub(crate) use read::{Grown, Look, Start, View};
+pub(crate) use expiry::{StreamExpiry, TouchStream};
+pub(crate) use live::{LiveReader, WaitOutcome};
+pub(crate) use read::{ReadStream, Start, StreamView, WaitForChange};
 
 /// Groups that share the streams. Fixed by the first stream of a cluster.
 const GROUPS: u32 = 16;
@@ -72,7 +72,7 @@ impl Streams {
     }
 
     /// Where a stream of this path lives, if there are streams at all.
-    pub(crate) async fn stream_home(
+    pub(crate) async fn stream_group(
         &self,
         path: &StreamPath,
     ) -> Result<Option<Arc<StreamsHandle>>, LogError> {
@@ -98,14 +98,14 @@ impl Streams {
         let StreamCommand::Create { path, config, .. } = &command else {
             return Err(MessageError::from(LogError::Misunderstood).into());
         };
-        let home = match self.stream_home(path).await.map_err(MessageError::from)? {
+        let home = match self.stream_group(path).await.map_err(MessageError::from)? {
             Some(home) => home,
             None => {
                 let copies = self.catalog.replica_request(None);
                 self.catalog
                     .change(CatalogCommand::FoundStreams { groups: GROUPS, copies })
                     .await?;
-                let home = self.stream_home(path).await.map_err(MessageError::from)?;
+                let home = self.stream_group(path).await.map_err(MessageError::from)?;
                 home.ok_or(MessageError::from(LogError::NotHere))?
             }
         };
@@ -114,7 +114,7 @@ impl Streams {
         let done = self.command(&home, payload, OnFullDisk::Reject).await?;
         if lifetime != Lifetime::Unbounded {
             // Its leader has to know when it is due, but is none the wiser for being told twice.
-            let _ = self.router.run(&home, Used { path, is_new: true }).await;
+            let _ = self.router.run(&home, TouchStream { path, is_new: true }).await;
         }
         Ok(done)
     }
@@ -126,7 +126,7 @@ impl Streams {
         command: &StreamCommand,
         content: &[u8],
     ) -> Result<StreamDone, MessageError> {
-        let home = self.stream_home(path).await?.ok_or(StreamRefused::NoStream)?;
+        let home = self.stream_group(path).await?.ok_or(StreamRefused::NoStream)?;
         let payload = frame::encode_with(self.node.now_ms(), command, content);
         let on_full_disk = match command {
             StreamCommand::Delete { .. } => OnFullDisk::Allow,
@@ -145,8 +145,8 @@ impl Streams {
         let until = self.node.clock.now() + PATIENCE;
         loop {
             match self.router.propose(home, payload.clone(), on_full_disk, RequestScope).await {
-                Err(error) if error.may_pass() && self.node.clock.now() < until => {
-                    home.port.settle().await;
+                Err(error) if error.is_retryable() && self.node.clock.now() < until => {
+                    home.route.wait_for_leader_change().await;
                 }
                 reply => return Ok(reply??),
             }

@@ -1,4 +1,4 @@
-//! Looking at a stream, and waiting until it is another.
+//! The operations that read a stream and wait for its next change.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use raft_node::Group;
 use serde::{Deserialize, Serialize};
 
 use super::Streams;
-use super::expiry::Used;
+use super::expiry::TouchStream;
 use crate::directory::StreamsHandle;
 use crate::error::{LogError, MessageError};
-use crate::route::{At, By, Kind, Op};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::StreamsMachine;
 
 /// Bytes after which an answer takes no further append.
-const MAX_ANSWER_BYTES: u64 = 1 << 20;
+const MAX_PAGE_BYTES: u64 = 1 << 20;
 /// Bytes asked of the log at once.
 const READ_BYTES: usize = 1 << 20;
 
@@ -42,7 +42,7 @@ pub(crate) enum Start {
 
 /// A stream, and a part of it.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct View {
+pub(crate) struct StreamView {
     pub(crate) id: StreamId,
     pub(crate) config: Arc<StreamConfig>,
     /// Where the part begins.
@@ -56,7 +56,7 @@ pub(crate) struct View {
     pub(crate) appends: Vec<Bytes>,
 }
 
-impl View {
+impl StreamView {
     /// There is no more, as yet.
     pub(crate) fn is_up_to_date(&self) -> bool {
         self.next == self.tail
@@ -70,13 +70,13 @@ impl View {
 
 impl Streams {
     /// Looks at a stream without using it.
-    pub(crate) async fn look_at_stream(
+    pub(crate) async fn peek_stream(
         &self,
         path: &StreamPath,
         start: Start,
-    ) -> Result<(Arc<StreamsHandle>, View), MessageError> {
-        let home = self.stream_home(path).await?.ok_or(StreamRefused::NoStream)?;
-        let view = self.router.run(&home, Look { path: path.clone(), start }).await?;
+    ) -> Result<(Arc<StreamsHandle>, StreamView), MessageError> {
+        let home = self.stream_group(path).await?.ok_or(StreamRefused::NoStream)?;
+        let view = self.router.run(&home, ReadStream { path: path.clone(), start }).await?;
         Ok((home, view))
     }
 
@@ -85,21 +85,21 @@ impl Streams {
         &self,
         path: &StreamPath,
         start: Start,
-    ) -> Result<(Arc<StreamsHandle>, View), MessageError> {
-        let (home, view) = self.look_at_stream(path, start).await?;
-        self.use_stream(&home, path, &view.config).await;
+    ) -> Result<(Arc<StreamsHandle>, StreamView), MessageError> {
+        let (home, view) = self.peek_stream(path, start).await?;
+        self.touch_stream(&home, path, &view.config).await;
         Ok((home, view))
     }
 
     /// A stream that expires when it is idle is not.
-    pub(super) async fn use_stream(
+    pub(super) async fn touch_stream(
         &self,
         home: &Arc<StreamsHandle>,
         path: &StreamPath,
         config: &StreamConfig,
     ) {
         if matches!(config.lifetime, Lifetime::Idle(_)) {
-            let used = Used { path: path.clone(), is_new: false };
+            let used = TouchStream { path: path.clone(), is_new: false };
             if let Err(error) = self.router.run(home, used).await {
                 tracing::debug!(%error, "cannot report a stream read to its leader");
             }
@@ -109,7 +109,7 @@ impl Streams {
 
 /// Looks at a stream, at any member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Look {
+pub(crate) struct ReadStream {
     path: StreamPath,
     start: Start,
 }
@@ -121,14 +121,14 @@ struct Plan {
     pieces: Vec<Piece>,
 }
 
-impl Op for Look {
-    const KIND: Kind = Kind::StreamLook;
-    const BY: By = By::AnyMember;
-    const MAY_REPEAT: bool = true;
+impl Op for ReadStream {
+    const KIND: OpKind = OpKind::StreamLook;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
     type On = StreamsHandle;
-    type Answer = View;
+    type Reply = StreamView;
 
-    async fn run(self, at: At<StreamsHandle>) -> Result<View, MessageError> {
+    async fn run(self, at: OpContext<StreamsHandle>) -> Result<StreamView, MessageError> {
         for _ in 0..LOOKS {
             let plan = self.plan(&at).await?;
             let Some((appends, next)) = bodies(&at.group, &plan).await? else {
@@ -136,7 +136,7 @@ impl Op for Look {
                 continue;
             };
             let Plan { stream, start, .. } = plan;
-            return Ok(View {
+            return Ok(StreamView {
                 id: stream.id,
                 config: stream.config.clone(),
                 start,
@@ -147,14 +147,14 @@ impl Op for Look {
             });
         }
         // A copy that is still being filled lacks what others have: that passes.
-        let is_leader = at.handle.port.led().is_some();
+        let is_leader = at.handle.route.led().is_some();
         Err(if is_leader { LogError::Unreadable { source: None } } else { LogError::NotHere }
             .into())
     }
 }
 
-impl Look {
-    async fn plan(&self, at: &At<StreamsHandle>) -> Result<Plan, MessageError> {
+impl ReadStream {
+    async fn plan(&self, at: &OpContext<StreamsHandle>) -> Result<Plan, MessageError> {
         let (path, start, now) = (self.path.clone(), self.start, at.node().now_ms());
         let look = move |machine: &StreamsMachine| {
             let stream = machine.streams.get(&path, now).ok_or(StreamRefused::NoStream)?.clone();
@@ -165,7 +165,7 @@ impl Look {
             };
             let start = stream.skip_gap(start);
             let is_within = start.appends < stream.tail.appends || start == stream.tail;
-            let pieces = stream.from(start, MAX_ANSWER_BYTES);
+            let pieces = stream.from(start, MAX_PAGE_BYTES);
             let plan = Plan { stream, start, pieces };
             if is_within { Ok(plan) } else { Err(MessageError::NoSuchPosition) }
         };
@@ -182,14 +182,14 @@ async fn bodies(
     let (mut appends, mut end) = (Vec::new(), start);
     let mut charge = Charge::current();
     let unread = plan.stream.tail.bytes.saturating_sub(start.bytes);
-    charge.wait_for(unread.min(MAX_ANSWER_BYTES)).await.map_err(|_| LogError::Overloaded)?;
+    charge.wait_for(unread.min(MAX_PAGE_BYTES)).await.map_err(|_| LogError::Overloaded)?;
     for piece in &plan.pieces {
         let mut at = piece.start;
         let (mut index, last) = (piece.first.0, *piece.indexes().end());
         while index <= last {
             let (back, from) = (group.read(Index(index), READ_BYTES).await?, index);
             for entry in back.entries {
-                if last < index || end.bytes - start.bytes >= MAX_ANSWER_BYTES {
+                if last < index || end.bytes - start.bytes >= MAX_PAGE_BYTES {
                     break;
                 }
                 if entry.index.0 != index {
@@ -210,7 +210,7 @@ async fn bodies(
                 }
                 (at, index) = (after, index + 1);
             }
-            if end.bytes - start.bytes >= MAX_ANSWER_BYTES {
+            if end.bytes - start.bytes >= MAX_PAGE_BYTES {
                 return Ok(Some((appends, end)));
             }
             if index == from {
@@ -223,21 +223,21 @@ async fn bodies(
 
 /// Waits until a stream is another than it was seen, at any member.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Grown {
+pub(crate) struct WaitForChange {
     pub(super) path: StreamPath,
     pub(super) id: StreamId,
     pub(super) tail: Position,
     pub(super) wait_ms: u64,
 }
 
-impl Op for Grown {
-    const KIND: Kind = Kind::StreamGrown;
-    const BY: By = By::AnyMember;
-    const MAY_REPEAT: bool = true;
+impl Op for WaitForChange {
+    const KIND: OpKind = OpKind::StreamGrown;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
     type On = StreamsHandle;
-    type Answer = ();
+    type Reply = ();
 
-    async fn run(self, at: At<StreamsHandle>) -> Result<(), MessageError> {
+    async fn run(self, at: OpContext<StreamsHandle>) -> Result<(), MessageError> {
         let Self { path, id, tail, wait_ms } = self;
         let listen = move |machine: &mut StreamsMachine| {
             let stream = machine.streams.get(&path, 0);
@@ -245,7 +245,7 @@ impl Op for Grown {
             let is_same = stream.is_some_and(|stream| {
                 stream.id == id && stream.tail <= tail && !stream.is_closed()
             });
-            is_same.then(|| machine.bells.hear(&path))
+            is_same.then(|| machine.waiters.subscribe(&path))
         };
         let Some(mut bell) = at.group.local(listen).await? else { return Ok(()) };
         let (wait, draining) = (Duration::from_millis(wait_ms), &at.node().draining);

@@ -1,4 +1,4 @@
-//! x
+//! Subscriptions, the durable consumer groups of a topic: pull, settle, seek and statistics.
 
 pub(crate) mod pull;
 pub(crate) mod seek;

@@ -1,7 +1,7 @@
-//! Taking messages of a subscription, from all partitions of its topic, wherever they are led.
+//! Pull: leases messages of a subscription from the leaders of all its partitions.
 //!
-//! The partitions are asked in turn for what is there. When nothing is, they are asked to say when
-//! there may be something, which holds nothing: so a wait that is given up has leased nothing.
+//! A pull queries the partitions in rotating order. If all are empty, it long-polls them for a
+//! change. That long poll leases nothing, so cancelling it is harmless.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -16,13 +16,16 @@ use messaging::subscription::{Fed, Pulled};
 use serde::{Deserialize, Serialize};
 
 use super::Subscriptions;
-use crate::delivery::guard::Handed;
-use crate::delivery::long_poll::{self, Ask, Looked, Source};
-use crate::directory::{Moment, Part, PartitionHandle, SubscriptionHandle, TopicHandle};
+use crate::delivery::guard::DeliveryGuard;
+use crate::delivery::long_poll::{self, MessageSource, PollResult, ReceiveOptions};
+use crate::directory::{
+    DeliveryScope, GroupVersion, PartitionHandle, SubscriptionHandle, TopicHandle,
+};
 use crate::error::{LogError, MessageError, NotFound};
-use crate::route::{At, By, Kind, Op, Router};
+use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
 use crate::storage::log::{
-    self, MAX_ANSWER_BYTES, Places, Published, RedrivenMessages, Want, record_bytes,
+    self, Locations, MAX_RESPONSE_BYTES, PartitionMessage, RedrivenMessages, Selection,
+    record_bytes,
 };
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace::{self, Destination};
@@ -34,7 +37,7 @@ const PAUSE: Duration = Duration::from_millis(50);
 
 /// A message of a subscription, handed to a consumer.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Delivered {
+pub(crate) struct PulledMessage {
     /// Settles this delivery.
     pub ack_id: AckId,
     /// Where the message is.
@@ -54,8 +57,8 @@ impl Subscriptions {
         &self,
         topic: &Name,
         subscription: &Name,
-        ask: Ask,
-    ) -> Result<Vec<Delivered>, MessageError> {
+        ask: ReceiveOptions,
+    ) -> Result<Vec<PulledMessage>, MessageError> {
         let topic = self.node.directory().topic(topic)?;
         let subscription = topic.subscription(subscription)?;
         let from = Destination::subscription(&topic.name, &subscription.name);
@@ -64,11 +67,11 @@ impl Subscriptions {
             router: self.router.clone(),
             topic: topic.clone(),
             subscription: subscription.clone(),
-            seen: vec![Moment::default(); topic.partitions.len()],
+            seen: vec![GroupVersion::default(); topic.partitions.len()],
             ask,
         };
-        let wait = long_poll::poll_local(&self.node, &subscription.line, source, ask.patience);
-        let mut pulled: Result<Vec<Delivered>, _> = span.instrument(wait).await;
+        let wait = long_poll::poll_local(&self.node, &subscription.line, source, ask.wait_limit);
+        let mut pulled: Result<Vec<PulledMessage>, _> = span.instrument(wait).await;
         if matches!(pulled, Err(MessageError::Log(..)))
             && let Err(deleted) = self.node.directory().topic(&topic.name)
         {
@@ -89,27 +92,27 @@ struct SubscriptionSource {
     topic: Arc<TopicHandle>,
     subscription: Arc<SubscriptionHandle>,
     /// The moment of each partition when it was last looked at.
-    seen: Vec<Moment>,
-    ask: Ask,
+    seen: Vec<GroupVersion>,
+    ask: ReceiveOptions,
 }
 
-impl Source for SubscriptionSource {
-    type Message = Delivered;
+impl MessageSource for SubscriptionSource {
+    type Message = PulledMessage;
 
-    async fn take(&mut self) -> Result<Looked<Delivered>, MessageError> {
+    async fn take(&mut self) -> Result<PollResult<PulledMessage>, MessageError> {
         let begun = self.router.node.clock.now();
-        let mut looked = Looked::default();
+        let mut looked = PollResult::default();
         let mut bytes = 0;
         for number in self.subscription.order(self.topic.partition_count()) {
             let left = self.ask.max - looked.messages.len();
-            if left == 0 || bytes > MAX_ANSWER_BYTES / 2 {
+            if left == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
                 break;
             }
             let partition = self.topic.partition(number)?;
             let (subscription, ack_timeout_ms) =
                 (self.subscription.entry.id, self.ask.ack_timeout_ms);
             let per_group = PerGroup::Many;
-            let take = Take { subscription, max: left, ack_timeout_ms, per_group };
+            let take = PullPartition { subscription, max: left, ack_timeout_ms, per_group };
             match self.router.run(partition, take).await {
                 Ok(None) => return Err(self.gone().into()),
                 Ok(Some(here)) => {
@@ -138,7 +141,8 @@ impl Source for SubscriptionSource {
     async fn changed(&mut self) {
         let partitions = self.topic.partitions.iter().zip(&self.seen);
         let changes = partitions.map(|(partition, seen)| {
-            let (router, ready) = (&self.router, Ready { seen: *seen, wait_ms: READY_MS });
+            let (router, ready) =
+                (&self.router, WaitForMessages { seen: *seen, wait_ms: READY_MS });
             Box::pin(async move {
                 if router.run(partition, ready).await.is_err() {
                     tokio::time::sleep(PAUSE).await;
@@ -156,14 +160,14 @@ impl SubscriptionSource {
     }
 
     fn may_wait(&self, partition: &PartitionHandle, error: &MessageError) -> bool {
-        let waits = !self.ask.patience.wait.is_zero();
-        waits && error.may_pass() && !partition.port.gone.is_cancelled()
+        let waits = !self.ask.wait_limit.wait.is_zero();
+        waits && error.is_retryable() && !partition.route.gone.is_cancelled()
     }
 }
 
 /// Messages of a subscription in one partition, from its leader.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Take {
+pub(crate) struct PullPartition {
     pub(crate) subscription: SubscriptionId,
     pub(crate) max: usize,
     pub(crate) ack_timeout_ms: Option<u64>,
@@ -174,50 +178,50 @@ pub(crate) struct Take {
 
 /// What was taken of one partition.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct TakenHere {
-    pub(crate) messages: Vec<Delivered>,
+pub(crate) struct PullReply {
+    pub(crate) messages: Vec<PulledMessage>,
     /// When there may be more although nothing changes.
     pub(crate) due_in_ms: Option<u64>,
     /// As it was looked at.
-    pub(crate) seen: Moment,
+    pub(crate) seen: GroupVersion,
 }
 
-impl Op for Take {
-    const KIND: Kind = Kind::Take;
-    const BY: By = By::Leader;
-    const MAY_REPEAT: bool = true;
+impl Op for PullPartition {
+    const KIND: OpKind = OpKind::Take;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
     /// None: there is no such subscription.
-    type Answer = Option<TakenHere>;
+    type Reply = Option<PullReply>;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<Option<TakenHere>, MessageError> {
-        let seen = at.handle.port.moment(&at.group);
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<Option<PullReply>, MessageError> {
+        let seen = at.handle.route.version(&at.group);
         let Some(looked) = (PartitionSource { at: &at, ask: self }).take().await? else {
             return Ok(None);
         };
         let now = at.node().now_ms();
         let due_in_ms = looked.next_due.map(|due| due.saturating_sub(now));
-        Ok(Some(TakenHere { messages: looked.messages, due_in_ms, seen }))
+        Ok(Some(PullReply { messages: looked.messages, due_in_ms, seen }))
     }
 }
 
 /// Waits until a partition may have more than it had.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Ready {
-    seen: Moment,
+pub(crate) struct WaitForMessages {
+    seen: GroupVersion,
     wait_ms: u64,
 }
 
-impl Op for Ready {
-    const KIND: Kind = Kind::Ready;
-    const BY: By = By::Leader;
-    const MAY_REPEAT: bool = true;
+impl Op for WaitForMessages {
+    const KIND: OpKind = OpKind::Ready;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
-    type Answer = ();
+    type Reply = ();
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<(), MessageError> {
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<(), MessageError> {
         let (wait, draining) = (Duration::from_millis(self.wait_ms), &at.node().draining);
-        let change = at.handle.port.after(&at.group, self.seen);
+        let change = at.handle.route.changed_since(&at.group, self.seen);
         if chassis::long_poll::wait(change, wait, None, draining).await.is_none() {
             // Another leads soon; until then nobody has to ask without a pause.
             tokio::time::sleep(PAUSE).await;
@@ -232,22 +236,22 @@ impl Op for Ready {
 
 /// One partition, for one pull.
 struct PartitionSource<'a> {
-    at: &'a At<PartitionHandle>,
-    ask: Take,
+    at: &'a OpContext<PartitionHandle>,
+    ask: PullPartition,
 }
 
 /// What the machine handed out, and where to read it.
-struct Out {
+struct LeasedBatch {
     pulled: Pulled,
-    places: Places,
+    places: Locations,
     redriven: RedrivenMessages,
-    handed: Handed<Part, PartitionMachine>,
+    handed: DeliveryGuard<DeliveryScope, PartitionMachine>,
     generation: u32,
 }
 
 impl PartitionSource<'_> {
     /// None: there is no such subscription.
-    async fn take(&self) -> Result<Option<Looked<Delivered>>, MessageError> {
+    async fn take(&self) -> Result<Option<PollResult<PulledMessage>>, MessageError> {
         loop {
             let Some(out) = self.hand_out().await? else { return Ok(None) };
             match out.pulled.feed.clone() {
@@ -259,10 +263,10 @@ impl PartitionSource<'_> {
     }
 
     /// Takes messages, as `receive` does.
-    async fn hand_out(&self) -> Result<Option<Out>, LogError> {
+    async fn hand_out(&self) -> Result<Option<LeasedBatch>, LogError> {
         let (now, id) = (self.at.node().now_ms(), self.ask.subscription);
-        let Take { max, ack_timeout_ms, per_group, .. } = self.ask;
-        let (returned, port) = (self.at.handle.returned.clone(), self.at.handle.port.clone());
+        let PullPartition { max, ack_timeout_ms, per_group, .. } = self.ask;
+        let (returned, route) = (self.at.handle.returned.clone(), self.at.handle.route.clone());
         let take = move |machine: &mut PartitionMachine| {
             let Some(mut leading) = machine.0.subscription_mut(id) else { return Ok(None) };
             let pulled = leading.pull(now, max, per_group, ack_timeout_ms)?;
@@ -272,24 +276,24 @@ impl PartitionSource<'_> {
             let redriven = RedrivenMessages::among(machine, id, &offsets);
             let looking = pulled.feed.clone().filter(|_| offsets.is_empty());
             let places = match looking {
-                Some(range) => Places::within(machine, &range),
-                None => Places::holding(machine, offsets),
+                Some(range) => Locations::within(machine, &range),
+                None => Locations::holding(machine, offsets),
             };
             let taken = pulled.taken.clone();
-            let handed = Handed::new((id, generation, pulled.epoch), taken, returned, port);
-            Ok::<_, NotLeading>(Some(Out { pulled, places, redriven, handed, generation }))
+            let handed = DeliveryGuard::new((id, generation, pulled.epoch), taken, returned, route);
+            Ok::<_, NotLeading>(Some(LeasedBatch { pulled, places, redriven, handed, generation }))
         };
         Ok(self.at.group.local(take).await??)
     }
 
     /// Looks at messages for the filter and the key order.
-    async fn feed(&self, range: Range<u64>, places: Places) -> Result<(), LogError> {
+    async fn feed(&self, range: Range<u64>, places: Locations) -> Result<(), LogError> {
         let group = &self.at.group;
         let wanted = range.clone();
-        let batch = log::batch(group, &places, move |offset| match offset {
-            offset if offset < wanted.start => Want::Skip,
-            offset if offset < wanted.end => Want::Take,
-            _ => Want::Stop,
+        let batch = log::read_batch(group, &places, move |offset| match offset {
+            offset if offset < wanted.start => Selection::Skip,
+            offset if offset < wanted.end => Selection::Take,
+            _ => Selection::Stop,
         });
         let batch = batch.await?;
         let range = range.start..batch.truncated_at().unwrap_or(range.end);
@@ -310,23 +314,23 @@ impl PartitionSource<'_> {
         };
         group.local(feed).await?;
         // What the filter passed over is to be reported.
-        self.at.handle.port.keeper.notify_one();
+        self.at.handle.route.maintenance.notify_one();
         Ok(())
     }
 
-    async fn read(&self, out: Out) -> Result<Looked<Delivered>, LogError> {
-        let Out { pulled, places, redriven, handed, generation } = out;
+    async fn read(&self, out: LeasedBatch) -> Result<PollResult<PulledMessage>, LogError> {
+        let LeasedBatch { pulled, places, redriven, handed, generation } = out;
         if pulled.taken.is_empty() {
-            return Ok(Looked { messages: Vec::new(), next_due: pulled.next_due });
+            return Ok(PollResult { messages: Vec::new(), next_due: pulled.next_due });
         }
         let mut offsets: Vec<_> = pulled.taken.iter().map(|taken| taken.id).collect();
         offsets.sort_unstable();
         let last = *offsets.last().expect("at least one message was leased");
         let group = &self.at.group;
-        let batch = log::batch(group, &places, |offset| match offset {
-            offset if last < offset => Want::Stop,
-            offset if offsets.binary_search(&offset).is_ok() => Want::Take,
-            _ => Want::Skip,
+        let batch = log::read_batch(group, &places, |offset| match offset {
+            offset if last < offset => Selection::Stop,
+            offset if offsets.binary_search(&offset).is_ok() => Selection::Take,
+            _ => Selection::Skip,
         });
         let (batch, confirmed) = tokio::join!(batch, self.at.confirm());
         confirmed?;
@@ -338,7 +342,7 @@ impl PartitionSource<'_> {
             // A missing message is beyond `end`, or was removed and is therefore settled.
             let found = messages.binary_search_by_key(&taken.id, |message| message.offset);
             let Ok(at) = found else { continue };
-            let Published { offset, at_ms, record } = messages[at].clone();
+            let PartitionMessage { offset, at_ms, record } = messages[at].clone();
             let ack_id = AckId {
                 group: group.id().0,
                 subscription: self.ask.subscription.0,
@@ -349,13 +353,13 @@ impl PartitionSource<'_> {
             };
             let partition = self.at.handle.number;
             let taken = Taken { id: redriven.offset_of(offset), ..*taken };
-            delivered.push(Delivered { ack_id, partition, taken, at_ms, record });
+            delivered.push(PulledMessage { ack_id, partition, taken, at_ms, record });
         }
         handed.deliver_below(end);
-        Ok(Looked { messages: delivered, next_due: None })
+        Ok(PollResult { messages: delivered, next_due: None })
     }
 }
 
-fn group_of(message: &Published) -> Option<u64> {
+fn group_of(message: &PartitionMessage) -> Option<u64> {
     message.record.envelope.key.as_deref().map(|key| stable_hash(key.as_bytes()))
 }

@@ -1,4 +1,4 @@
-//! x
+//! Seek: moves a subscription to another position in each partition.
 
 use messaging::config::Start;
 use messaging::ids::{Name, SubscriptionId};
@@ -10,8 +10,8 @@ use super::Subscriptions;
 use crate::catalog::configure::position;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
-use crate::route::{At, By, Kind, OnFullDisk, Op, propose_leading};
-use crate::topics::read::From;
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
+use crate::topics::read::ReadPosition;
 
 impl Subscriptions {
     /// Moves a subscription. Answers the new position in each partition.
@@ -19,11 +19,11 @@ impl Subscriptions {
         &self,
         topic: &Name,
         name: &Name,
-        to: &From,
+        to: &ReadPosition,
     ) -> Result<Vec<u64>, MessageError> {
         let topic = self.node.directory().topic(topic)?;
         let id = topic.subscription(name)?.entry.id;
-        if let From::Offsets(offsets) = to {
+        if let ReadPosition::Offsets(offsets) = to {
             for (number, _) in offsets {
                 topic.partition(*number)?;
             }
@@ -47,14 +47,14 @@ pub(crate) struct Seek {
 }
 
 impl Op for Seek {
-    const KIND: Kind = Kind::Seek;
-    const BY: By = By::Leader;
+    const KIND: OpKind = OpKind::Seek;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = PartitionHandle;
-    type Answer = Option<u64>;
+    type Reply = Option<u64>;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<Option<u64>, MessageError> {
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<Option<u64>, MessageError> {
         let Self { id, to } = self;
-        let At { router, handle: partition, group, .. } = &at;
+        let OpContext { router, handle: partition, group, .. } = &at;
         let Some(to) = to else {
             let floor = group.query(move |machine| machine.0.subscription(id).map(|it| it.floor()));
             return Ok(Some(floor.await?.unwrap_or_default()));
@@ -66,16 +66,16 @@ impl Op for Seek {
             PartitionReply::NoSubscription => None,
             _ => return Err(LogError::Misunderstood.into()),
         };
-        partition.port.wake();
+        partition.route.wake();
         Ok(sought)
     }
 }
 
 /// Where to go in this partition; `None`: stay.
-fn start_in(to: &From, partition: u32) -> Option<Start> {
+fn start_in(to: &ReadPosition, partition: u32) -> Option<Start> {
     match to {
-        From::Start(start) => Some(*start),
-        From::Offsets(offsets) => {
+        ReadPosition::Start(start) => Some(*start),
+        ReadPosition::Offsets(offsets) => {
             let offset = offsets.iter().find(|(number, _)| *number == partition)?.1;
             Some(Start::Offset(offset))
         }

@@ -1,4 +1,4 @@
-//! x
+//! Ack, nack and extend for the deliveries of a subscription.
 
 use std::sync::Arc;
 
@@ -12,25 +12,27 @@ use serde::{Deserialize, Serialize};
 
 use super::Subscriptions;
 use crate::delivery::settle::{
-    ACK_GRACE_MS, Act, Outcome, finish, good, held, only_ids, outcomes, scatter, selected, wake,
+    ACK_GRACE_MS, SettleAction, SettleOutcome, count_ok, finish, in_flight_items, only_ids,
+    outcomes, scatter, selected, wake,
 };
 use crate::delivery::span_links;
 use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
-use crate::route::{At, By, Kind, LinkLookup, OnFullDisk, Op, propose_leading};
+use crate::route::{LinkLookup, OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace::{self, Destination};
 
 impl Subscriptions {
-    /// The same for a subscription.
+    /// Acks, nacks or extends deliveries of a subscription. Returns one outcome per id, in order.
+    /// `None` stands for a text that is not an ack id.
     pub(crate) async fn settle_messages(
         &self,
         topic: &Name,
         subscription: &Name,
         ids: &[Option<AckId>],
-        act: Act,
-    ) -> Result<Vec<Outcome>, MessageError> {
+        act: SettleAction,
+    ) -> Result<Vec<SettleOutcome>, MessageError> {
         let begun = self.node.clock.now();
         let topic = self.node.directory().topic(topic)?;
         let subscription = topic.subscription(subscription)?;
@@ -39,7 +41,7 @@ impl Subscriptions {
         let mut span = trace::settle(act.name(), destination, ids.len());
         let (is_recorded, mut lookups) = (span.recorded().is_some(), Vec::new());
         let settles = topic.partitions.iter().filter_map(|partition| {
-            let here = |ack: &AckId| ack.group == partition.port.id.0 && ack.subscription == id.0;
+            let here = |ack: &AckId| ack.group == partition.route.id.0 && ack.subscription == id.0;
             let mine: Vec<(usize, AckId)> = selected(ids, here).collect();
             if mine.is_empty() {
                 return None;
@@ -59,27 +61,27 @@ impl Subscriptions {
         let parts: Result<Vec<_>, _> = settled.into_iter().collect();
         let outcomes = finish(span, parts.map(|parts| scatter(ids.len(), parts)))?;
         if act.is_ack() {
-            subscription.metrics.settled(good(&outcomes), self.node.clock.now() - begun);
+            subscription.metrics.settled(count_ok(&outcomes), self.node.clock.now() - begun);
         }
         Ok(outcomes)
     }
 }
 
-/// The same in one partition.
+/// Settles deliveries of a subscription in one partition, on its leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SettleMessages {
     pub(crate) subscription: SubscriptionId,
     pub(crate) ids: Vec<AckId>,
-    pub(crate) act: Act,
+    pub(crate) act: SettleAction,
 }
 
 impl Op for SettleMessages {
-    const KIND: Kind = Kind::SettleMessages;
-    const BY: By = By::Leader;
+    const KIND: OpKind = OpKind::SettleMessages;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = PartitionHandle;
-    type Answer = Vec<Outcome>;
+    type Reply = Vec<SettleOutcome>;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<Vec<Outcome>, MessageError> {
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<Vec<SettleOutcome>, MessageError> {
         Ok(settle_in_partition(&at, self.subscription, self.ids, self.act).await?)
     }
 
@@ -89,12 +91,12 @@ impl Op for SettleMessages {
 }
 
 async fn settle_in_partition(
-    at: &At<PartitionHandle>,
+    at: &OpContext<PartitionHandle>,
     id: SubscriptionId,
     mine: Vec<AckId>,
-    act: Act,
-) -> Result<Vec<Outcome>, LogError> {
-    let At { router, handle: partition, group, .. } = at;
+    act: SettleAction,
+) -> Result<Vec<SettleOutcome>, LogError> {
+    let OpContext { router, handle: partition, group, .. } = at;
     let term = at.term()?;
     let (now, is_ack) = (router.node.now_ms(), act.is_ack());
     let judge = move |machine: &mut PartitionMachine| {
@@ -107,9 +109,11 @@ async fn settle_in_partition(
             let verdict = leading.verdict(id.generation, id.message, id.delivery, id.epoch)?;
             if verdict == Verdict::Held {
                 match &act {
-                    Act::Ack | Act::AckLate => leading.hold_for_ack(id.message, now + ACK_GRACE_MS),
-                    Act::Nack(how) => leading.release(id.message, how.clone()),
-                    Act::Extend { ack_timeout_ms } => {
+                    SettleAction::Ack | SettleAction::AckLate => {
+                        leading.hold_for_ack(id.message, now + ACK_GRACE_MS)
+                    }
+                    SettleAction::Nack(how) => leading.release(id.message, how.clone()),
+                    SettleAction::Extend { ack_timeout_ms } => {
                         let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
                         leading.extend(id.message, now.saturating_add(timeout));
                     }
@@ -118,11 +122,11 @@ async fn settle_in_partition(
             Ok(verdict)
         };
         let verdicts = mine.iter().map(judge).collect::<Result<Vec<_>, NotLeading>>()?;
-        Ok::<_, NotLeading>((held(&mine, &verdicts), verdicts, generation))
+        Ok::<_, NotLeading>((in_flight_items(&mine, &verdicts), verdicts, generation))
     };
     let (items, verdicts, generation) = group.local(judge).await??;
     if !is_ack {
-        wake(&partition.port);
+        wake(&partition.route);
     }
     if !is_ack || items.is_empty() {
         return Ok(outcomes(&verdicts, None));
@@ -131,7 +135,7 @@ async fn settle_in_partition(
     let payload = router.node.payload(&PartitionCommand::Settle { id, settle });
     match propose_leading(group, term, payload, OnFullDisk::Allow).await? {
         PartitionReply::Settled(replies) => Ok(outcomes(&verdicts, Some(&replies))),
-        PartitionReply::NoSubscription => Ok(vec![Outcome::Unknown; verdicts.len()]),
+        PartitionReply::NoSubscription => Ok(vec![SettleOutcome::Unknown; verdicts.len()]),
         _ => Err(LogError::Misunderstood),
     }
 }

@@ -1,4 +1,4 @@
-//! x
+//! Subscription statistics, summed over the leaders of all partitions.
 
 use futures_util::future::join_all;
 use messaging::dispatch::Depth;
@@ -9,8 +9,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::Subscriptions;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::MessageError;
-use crate::route::{At, By, Kind, Op};
-use crate::storage::log::{self, Places};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
+use crate::storage::log::{self, Locations};
 use crate::storage::state_machine::PartitionMachine;
 
 /// A subscription, over all partitions.
@@ -60,7 +60,7 @@ impl Subscriptions {
         name: &Name,
     ) -> Result<SubscriptionStats, MessageError> {
         let id = topic.subscription(name)?.entry.id;
-        let look = SubscriptionLook { id };
+        let look = SubscriptionStatsQuery { id };
         let looks = topic.partitions.iter().map(|partition| self.router.run(partition, look));
         let mut sum = SubscriptionStats::default();
         for here in join_all(looks).await {
@@ -72,18 +72,21 @@ impl Subscriptions {
 
 /// A look at a subscription in one partition, by its leader. None: it is not there.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct SubscriptionLook {
+pub(crate) struct SubscriptionStatsQuery {
     id: SubscriptionId,
 }
 
-impl Op for SubscriptionLook {
-    const KIND: Kind = Kind::SubscriptionLook;
-    const BY: By = By::Leader;
-    const MAY_REPEAT: bool = true;
+impl Op for SubscriptionStatsQuery {
+    const KIND: OpKind = OpKind::SubscriptionLook;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
-    type Answer = Option<SubscriptionStats>;
+    type Reply = Option<SubscriptionStats>;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<Option<SubscriptionStats>, MessageError> {
+    async fn run(
+        self,
+        at: OpContext<PartitionHandle>,
+    ) -> Result<Option<SubscriptionStats>, MessageError> {
         let (now, id) = (at.node().now_ms(), self.id);
         let look = move |machine: &mut PartitionMachine| {
             machine.0.subscription_mut(id)?.advance(now);
@@ -97,7 +100,7 @@ impl Op for SubscriptionLook {
                 drops: subscription.drops(),
             };
             let redriven_ms = subscription.oldest_redriven_ms();
-            Some((stats, oldest, Places::page(machine, oldest, 1), redriven_ms))
+            Some((stats, oldest, Locations::page(machine, oldest, 1), redriven_ms))
         };
         let looked = at.group.local(look).await?;
         at.confirm().await?;

@@ -1,4 +1,5 @@
-//! Where a publish or a send would go, without it going anywhere.
+//! Dry run of a publish: reports the partition and subscriptions of each message, and stores
+//! nothing.
 
 use api::broker::{WouldDeliver, WouldPublish};
 use messaging::frame::Envelope;
@@ -8,12 +9,12 @@ use super::publish::{check_keys, check_retention_of};
 use crate::directory::TopicHandle;
 use crate::encoding::message::NewMessage;
 use crate::error::MessageError;
-use crate::topics::publish::pick;
+use crate::topics::publish::partition_for_key;
 
 impl Topics {
     /// What would become of each of these messages of one request. Those without a key go by what
     /// the request is `remembered` under.
-    pub(crate) fn would_publish(
+    pub(crate) fn dry_run_publish(
         &self,
         topic: &TopicHandle,
         messages: Vec<NewMessage>,
@@ -21,19 +22,22 @@ impl Topics {
     ) -> Result<Vec<WouldPublish>, MessageError> {
         check_keys(topic, &messages)?;
         let partitions = topic.partition_count();
-        let keyless =
-            remembered.map_or_else(|| topic.coming_partition(), |text| pick(text, partitions));
+        let keyless = remembered.map_or_else(
+            || topic.peek_next_partition(),
+            |text| partition_for_key(text, partitions),
+        );
         check_retention_of(topic, &messages, keyless)?;
         let would = messages.into_iter().map(|message| {
             let by_key = message.key.is_some();
-            let partition = message.key.as_deref().map_or(keyless, |key| pick(key, partitions));
-            let port = &topic.partition(partition)?.port;
+            let partition =
+                message.key.as_deref().map_or(keyless, |key| partition_for_key(key, partitions));
+            let route = &topic.partition(partition)?.route;
             let subscriptions = wanted(topic, message);
             Ok(WouldPublish {
                 partition,
                 by_key,
-                leader: self.router.leader_name(port),
-                replicas: self.router.replica_names(port),
+                leader: self.router.leader_name(route),
+                replicas: self.router.replica_names(route),
                 subscriptions,
             })
         });

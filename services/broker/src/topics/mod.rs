@@ -1,4 +1,4 @@
-//! x
+//! Topics: publish, paged reads, SSE fan-out and statistics.
 
 mod dry_run;
 pub(crate) mod fanout;
@@ -12,7 +12,7 @@ use std::sync::Arc;
 use crate::error::MessageError;
 use crate::node::Node;
 use crate::route::Router;
-use fanout::{Hub, Live};
+use fanout::{Fanout, TopicSubscriber};
 use read::Reader;
 
 /// The operations on the messages of topics.
@@ -20,16 +20,25 @@ use read::Reader;
 pub(crate) struct Topics {
     node: Arc<Node>,
     router: Arc<Router>,
-    hub: Arc<Hub>,
+    fanout: Arc<Fanout>,
 }
 
 impl Topics {
     pub(crate) fn new(router: &Arc<Router>) -> Self {
-        Self { node: router.node.clone(), router: router.clone(), hub: Arc::new(Hub::new(router)) }
+        Self {
+            node: router.node.clone(),
+            router: router.clone(),
+            fanout: Arc::new(Fanout::new(router)),
+        }
     }
 
     /// Continues from the reader's positions with a live subscription.
-    pub(crate) fn subscribe(&self, reader: &Reader) -> Result<Live, MessageError> {
-        Live::new(&self.hub, reader.topic.clone(), reader.positions(), reader.is_whole)
+    pub(crate) fn subscribe(&self, reader: &Reader) -> Result<TopicSubscriber, MessageError> {
+        TopicSubscriber::new(
+            &self.fanout,
+            reader.topic.clone(),
+            reader.positions(),
+            reader.includes_new_partitions,
+        )
     }
 }

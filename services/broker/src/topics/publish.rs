@@ -1,4 +1,4 @@
-//! Publishing to a topic: one command for each partition that a batch touches.
+//! Publish: splits a batch by partition and proposes one command to each.
 
 use futures_util::future::join_all;
 use messaging::frame::{self, Records};
@@ -92,8 +92,10 @@ impl Topics {
         let id = producer.as_ref().map(|producer| producer.id.as_str());
         // A retry must reach the partition that remembers its producer or idempotency key.
         let remembered = id.or(idempotency_key.as_deref());
-        let keyless = remembered
-            .map_or_else(|| topic.next_partition(), |text| pick(text, topic.partition_count()));
+        let keyless = remembered.map_or_else(
+            || topic.next_partition(),
+            |text| partition_for_key(text, topic.partition_count()),
+        );
         let parts = split(topic, messages, keyless, creator);
         parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))?;
         if producer.is_some() && parts.len() != 1 {
@@ -180,7 +182,7 @@ impl Topics {
     }
 }
 
-/// Refuses messages that nothing could take the place of, if the topic is compacted.
+/// Rejects messages without a key if the topic is compacted.
 pub(super) fn check_keys(topic: &TopicHandle, messages: &[NewMessage]) -> Result<(), MessageError> {
     let is_refused = topic.entry.compacted && messages.iter().any(|it| it.key.is_none());
     if is_refused { Err(MessageError::NoKey(topic.name.clone())) } else { Ok(()) }
@@ -208,14 +210,14 @@ pub(super) fn check_retention_of(
     parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))
 }
 
-/// The partition of what has this key.
-pub(crate) fn pick(key: &str, partitions: u32) -> u32 {
+/// Returns the partition that a key maps to.
+pub(crate) fn partition_for_key(key: &str, partitions: u32) -> u32 {
     let partition = stable_hash(key.as_bytes()) % u64::from(partitions);
     u32::try_from(partition).expect("at most 64 partitions")
 }
 
-/// What stands for a key in a compacted partition. It never changes.
-fn stand_in(key: &str) -> Key {
+/// Returns the digest under which a compacted partition stores a key. It must never change.
+fn compaction_key(key: &str) -> Key {
     let digest = Sha256::digest(key);
     Key(*digest.first_chunk().expect("a SHA-256 digest has 32 bytes"))
 }
@@ -237,16 +239,16 @@ fn split(
     creator: &Creator,
 ) -> Vec<Part> {
     let partitions = topic.partition_count();
-    let pick = |key: &str| pick(key, partitions);
+    let partition_for_key = |key: &str| partition_for_key(key, partitions);
     let part = |partition| Part { partition, records: Records::default(), keys: Vec::new() };
     let mut parts: Vec<_> = (0..partitions).map(part).collect();
     for message in messages {
-        let partition = message.key.as_deref().map_or(keyless, pick);
+        let partition = message.key.as_deref().map_or(keyless, partition_for_key);
         let room = message.room();
         let (envelope, body) = message.envelope(creator);
         let Part { records, keys, .. } = &mut parts[partition as usize];
         if topic.entry.compacted {
-            keys.extend(envelope.key.as_deref().map(stand_in));
+            keys.extend(envelope.key.as_deref().map(compaction_key));
         }
         if records.is_empty() {
             *records = Records::with_capacity(room);

@@ -1,4 +1,4 @@
-//! Reading a topic without a subscription: pages, long polls, live streams.
+//! Reads a topic by offset, without a subscription: pages and long polls.
 
 use api::broker::Message;
 use std::sync::Arc;
@@ -11,13 +11,15 @@ use messaging::ids::Name;
 use serde::{Deserialize, Serialize};
 
 use super::Topics;
-use crate::delivery::long_poll::{Looked, Source};
-use crate::directory::{Moment, PartitionHandle, TopicHandle};
+use crate::delivery::long_poll::{MessageSource, PollResult};
+use crate::directory::{GroupVersion, PartitionHandle, TopicHandle};
 use crate::encoding::outgoing::Parts;
 use crate::encoding::timestamp::rfc3339;
 use crate::error::{LogError, MessageError, NotFound};
-use crate::route::{At, By, Kind, Op, Router};
-use crate::storage::log::{self, MAX_ANSWER_BYTES, Places, Published, Want, record_bytes};
+use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
+use crate::storage::log::{
+    self, Locations, MAX_RESPONSE_BYTES, PartitionMessage, Selection, record_bytes,
+};
 
 /// How long a partition is asked to wait at a time.
 const GROWN_MS: u64 = 30_000;
@@ -32,7 +34,7 @@ pub(crate) struct Reader {
     pub(super) topic: Arc<TopicHandle>,
     positions: Vec<Position>,
     /// Reads every partition, also those that are added.
-    pub(super) is_whole: bool,
+    pub(super) includes_new_partitions: bool,
     max: usize,
     /// The position that is read first next time, so that a busy partition starves none.
     turn: usize,
@@ -42,12 +44,12 @@ struct Position {
     partition: u32,
     offset: u64,
     /// The moment when it was last looked at.
-    seen: Moment,
+    seen: GroupVersion,
 }
 
 /// Where to read from.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum From {
+pub(crate) enum ReadPosition {
     /// The same place in every partition.
     Start(Start),
     /// An offset for each of these partitions, in the order they are read. Others were added since,
@@ -61,7 +63,7 @@ pub(crate) struct ReadMessage {
     /// Which partition.
     pub partition: u32,
     /// The message.
-    pub message: Published,
+    pub message: PartitionMessage,
 }
 
 impl Topics {
@@ -70,7 +72,7 @@ impl Topics {
         &self,
         topic: &Name,
         partition: Option<u32>,
-        from: &From,
+        from: &ReadPosition,
         max: usize,
     ) -> Result<Reader, MessageError> {
         let topic = self.node.directory().topic(topic)?;
@@ -83,22 +85,31 @@ impl Topics {
             let handle = topic.partition(number)?;
             let offset = match from {
                 // Without a partition it is from when the first one was all there was.
-                From::Start(Start::Offset(_)) if partition.is_none() && number > 0 => 0,
-                From::Start(Start::Offset(offset)) => *offset,
-                From::Start(Start::Earliest) => 0,
-                From::Start(from) => self.router.run(handle, Locate { from: *from }).await?,
-                From::Offsets(offsets) => {
+                ReadPosition::Start(Start::Offset(_)) if partition.is_none() && number > 0 => 0,
+                ReadPosition::Start(Start::Offset(offset)) => *offset,
+                ReadPosition::Start(Start::Earliest) => 0,
+                ReadPosition::Start(from) => {
+                    self.router.run(handle, Locate { from: *from }).await?
+                }
+                ReadPosition::Offsets(offsets) => {
                     offsets.iter().find(|(other, _)| *other == number).map_or(0, |(_, at)| *at)
                 }
             };
-            positions.push(Position { partition: number, offset, seen: Moment::default() });
+            positions.push(Position { partition: number, offset, seen: GroupVersion::default() });
         }
-        if matches!(from, From::Offsets(_) | From::Start(Start::Offset(_))) {
+        if matches!(from, ReadPosition::Offsets(_) | ReadPosition::Start(Start::Offset(_))) {
             let given = positions.iter().filter(|at| at.offset > 0);
             try_join_all(given.map(|at| self.check(&topic, at))).await?;
         }
-        let is_whole = partition.is_none();
-        Ok(Reader { router: self.router.clone(), topic, positions, is_whole, max, turn: 0 })
+        let includes_new_partitions = partition.is_none();
+        Ok(Reader {
+            router: self.router.clone(),
+            topic,
+            positions,
+            includes_new_partitions,
+            max,
+            turn: 0,
+        })
     }
 
     /// Refuses a position that its partition has not come to. Whoever waited there would miss what is
@@ -114,7 +125,7 @@ impl Topics {
     }
 }
 
-impl From {
+impl ReadPosition {
     /// All of so many partitions, in the order they are read.
     fn order(&self, count: u32) -> Vec<u32> {
         let Self::Offsets(offsets) = self else { return (0..count).collect() };
@@ -147,13 +158,13 @@ pub(crate) struct Locate {
 }
 
 impl Op for Locate {
-    const KIND: Kind = Kind::Locate;
-    const BY: By = By::AnyMember;
-    const MAY_REPEAT: bool = true;
+    const KIND: OpKind = OpKind::Locate;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
-    type Answer = u64;
+    type Reply = u64;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<u64, MessageError> {
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<u64, MessageError> {
         Ok(match self.from {
             Start::Offset(offset) => offset,
             Start::Earliest => 0,
@@ -167,43 +178,43 @@ impl Op for Locate {
 
 /// The next messages of one partition, by any member.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Page {
+pub(crate) struct ReadPage {
     pub(crate) from: u64,
     pub(crate) max: usize,
 }
 
-/// See [`Page`].
+/// See [`ReadPage`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Paged {
-    pub(crate) messages: Vec<Published>,
-    seen: Moment,
+pub(crate) struct PageReply {
+    pub(crate) messages: Vec<PartitionMessage>,
+    seen: GroupVersion,
 }
 
-impl Op for Page {
-    const KIND: Kind = Kind::Page;
-    const BY: By = By::AnyMember;
-    const MAY_REPEAT: bool = true;
+impl Op for ReadPage {
+    const KIND: OpKind = OpKind::Page;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
-    type Answer = Paged;
+    type Reply = PageReply;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<Paged, MessageError> {
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<PageReply, MessageError> {
         let Self { from, max } = self;
         let group = &at.group;
-        let seen = at.handle.port.moment(group);
+        let seen = at.handle.route.version(group);
         for _ in 0..LOOKS {
-            let places = group.query(move |machine| Places::page(machine, from, max)).await?;
+            let places = group.query(move |machine| Locations::page(machine, from, max)).await?;
             let mut count = 0;
-            let batch = log::batch(group, &places, |offset| {
+            let batch = log::read_batch(group, &places, |offset| {
                 if offset < from {
-                    return Want::Skip;
+                    return Selection::Skip;
                 }
                 count += 1;
-                if count <= max { Want::Take } else { Want::Stop }
+                if count <= max { Selection::Take } else { Selection::Stop }
             });
             let messages = batch.await?.reserve()?.messages;
             // An empty page says that this is the end.
             if !messages.is_empty() || places.is_empty() {
-                return Ok(Paged { messages, seen });
+                return Ok(PageReply { messages, seen });
             }
         }
         Err(LogError::Unreadable { source: None }.into())
@@ -212,21 +223,21 @@ impl Op for Page {
 
 /// Waits until a partition has more than it had, at any member.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Grown {
-    seen: Moment,
+pub(crate) struct WaitForAppend {
+    seen: GroupVersion,
     wait_ms: u64,
 }
 
-impl Op for Grown {
-    const KIND: Kind = Kind::Grown;
-    const BY: By = By::AnyMember;
-    const MAY_REPEAT: bool = true;
+impl Op for WaitForAppend {
+    const KIND: OpKind = OpKind::Grown;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
-    type Answer = ();
+    type Reply = ();
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<(), MessageError> {
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<(), MessageError> {
         let (wait, draining) = (Duration::from_millis(self.wait_ms), &at.node().draining);
-        let growth = at.handle.port.after(&at.group, self.seen);
+        let growth = at.handle.route.changed_since(&at.group, self.seen);
         if chassis::long_poll::wait(growth, wait, None, draining).await.is_none() {
             // It may be draining: nobody has to ask without a pause.
             tokio::time::sleep(PAUSE).await;
@@ -239,22 +250,22 @@ impl Op for Grown {
     }
 }
 
-impl Source for Reader {
+impl MessageSource for Reader {
     type Message = ReadMessage;
 
-    async fn take(&mut self) -> Result<Looked<ReadMessage>, MessageError> {
-        let mut looked = Looked::default();
+    async fn take(&mut self) -> Result<PollResult<ReadMessage>, MessageError> {
+        let mut looked = PollResult::default();
         let count = self.positions.len();
         let mut read_to = Vec::new();
         let mut bytes = 0;
         for step in 0..count {
             let left = self.max - looked.messages.len();
-            if left == 0 || bytes > MAX_ANSWER_BYTES / 2 {
+            if left == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
                 break;
             }
             let number = (self.turn + step) % count;
             let at = &mut self.positions[number];
-            let page = Page { from: at.offset, max: left };
+            let page = ReadPage { from: at.offset, max: left };
             let paged = match self.router.run(self.topic.partition(at.partition)?, page).await {
                 // The messages that were read may be the ones that exhaust the memory budget.
                 Err(MessageError::Log(LogError::Overloaded, _)) if bytes > 0 => break,
@@ -279,7 +290,7 @@ impl Source for Reader {
         let (router, topic) = (&self.router, &self.topic);
         let changes = self.positions.iter().map(|at| {
             Box::pin(async move {
-                let grown = Grown { seen: at.seen, wait_ms: GROWN_MS };
+                let grown = WaitForAppend { seen: at.seen, wait_ms: GROWN_MS };
                 let Ok(partition) = topic.partition(at.partition) else { return };
                 if router.run(partition, grown).await.is_err() {
                     tokio::time::sleep(PAUSE).await;
@@ -298,7 +309,7 @@ impl Reader {
             if !looked.messages.is_empty() {
                 return Ok(looked.messages);
             }
-            let gone = self.topic.partitions[0].port.gone.clone();
+            let gone = self.topic.partitions[0].route.gone.clone();
             tokio::select! {
                 () = self.changed() => (),
                 () = gone.cancelled() => {
@@ -311,15 +322,15 @@ impl Reader {
     /// The first messages within this patience, or none.
     pub(crate) async fn read(
         &mut self,
-        patience: crate::delivery::long_poll::Patience,
+        wait_limit: crate::delivery::long_poll::WaitLimit,
     ) -> Result<Vec<ReadMessage>, MessageError> {
         let looked = self.take().await?;
-        if !looked.messages.is_empty() || patience.wait.is_zero() {
+        if !looked.messages.is_empty() || wait_limit.wait.is_zero() {
             return Ok(looked.messages);
         }
         let draining = self.router.node.draining.clone();
         let wait =
-            chassis::long_poll::wait(self.next(), patience.wait, patience.deadline, &draining);
+            chassis::long_poll::wait(self.next(), wait_limit.wait, wait_limit.deadline, &draining);
         wait.await.unwrap_or(Ok(Vec::new()))
     }
 }

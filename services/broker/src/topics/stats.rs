@@ -1,4 +1,4 @@
-//! What topics, subscriptions and queues look like right now, and seeks.
+//! Partition statistics, read from any replica.
 
 use futures_util::future::join_all;
 use messaging::ids::Millis;
@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::Topics;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::MessageError;
-use crate::route::{At, By, Kind, Op};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 
 /// One partition.
@@ -29,15 +29,18 @@ impl Topics {
         &self,
         topic: &TopicHandle,
     ) -> Result<Vec<PartitionStats>, MessageError> {
-        let looks =
-            topic.partitions.iter().map(|partition| self.router.run(partition, PartitionLook));
+        let looks = topic
+            .partitions
+            .iter()
+            .map(|partition| self.router.run(partition, PartitionStatsQuery));
         join_all(looks).await.into_iter().collect()
     }
 
     /// When the oldest message of a topic was published. None as well while a partition does not say:
-    /// brokers of before know no [`OldestLook`].
+    /// brokers of before know no [`OldestMessageQuery`].
     pub(crate) async fn oldest_ms(&self, topic: &TopicHandle) -> Option<Millis> {
-        let looks = topic.partitions.iter().map(|partition| self.router.run(partition, OldestLook));
+        let looks =
+            topic.partitions.iter().map(|partition| self.router.run(partition, OldestMessageQuery));
         let oldest: Result<Vec<_>, _> = join_all(looks).await.into_iter().collect();
         oldest.ok()?.into_iter().flatten().min()
     }
@@ -45,16 +48,16 @@ impl Topics {
 
 /// A look at a partition, by any member.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct PartitionLook;
+pub(crate) struct PartitionStatsQuery;
 
-impl Op for PartitionLook {
-    const KIND: Kind = Kind::PartitionLook;
-    const BY: By = By::AnyMember;
-    const MAY_REPEAT: bool = true;
+impl Op for PartitionStatsQuery {
+    const KIND: OpKind = OpKind::PartitionLook;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
-    type Answer = PartitionStats;
+    type Reply = PartitionStats;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<PartitionStats, MessageError> {
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<PartitionStats, MessageError> {
         let look = |machine: &PartitionMachine| PartitionStats {
             earliest: machine.0.earliest().0,
             next: machine.0.next().0,
@@ -67,16 +70,16 @@ impl Op for PartitionLook {
 
 /// When the oldest message of a partition was published, by any member.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct OldestLook;
+pub(crate) struct OldestMessageQuery;
 
-impl Op for OldestLook {
-    const KIND: Kind = Kind::OldestLook;
-    const BY: By = By::AnyMember;
-    const MAY_REPEAT: bool = true;
+impl Op for OldestMessageQuery {
+    const KIND: OpKind = OpKind::OldestLook;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
-    type Answer = Option<Millis>;
+    type Reply = Option<Millis>;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<Option<Millis>, MessageError> {
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<Option<Millis>, MessageError> {
         Ok(at.group.query(|machine| machine.0.oldest_ms()).await?)
     }
 }

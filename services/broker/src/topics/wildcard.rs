@@ -1,7 +1,7 @@
-//! Live reading of every topic whose name matches a pattern, also of those that are made later.
+//! Wildcard subscriptions: a live read of all topics that match a pattern, including future ones.
 //!
-//! What is published is read once for all who listen: see [`hub`](crate::topics::fanout). No topic is asked for
-//! more before what it brought is sent on.
+//! Each message is read once for all subscribers: see [`fanout`](super::fanout). Backpressure is
+//! per topic: the next batch is requested only after the previous one was sent.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,8 +16,8 @@ use tokio::sync::watch;
 use super::Topics;
 use crate::directory::Directory;
 use crate::error::{MessageError, NotFound};
-use crate::topics::fanout::{Live, Part};
-use crate::topics::read::From;
+use crate::topics::fanout::{PartitionEvents, TopicSubscriber};
+use crate::topics::read::ReadPosition;
 
 /// Most topics that one stream follows.
 pub(crate) const MAX_TOPICS: usize = 1_000;
@@ -29,17 +29,17 @@ pub(crate) type Positions = BTreeMap<u32, u64>;
 
 /// Messages with the topic they are of.
 #[derive(Debug)]
-pub(crate) struct Heard {
+pub(crate) struct TopicEvents {
     pub(crate) topic: Name,
-    pub(crate) part: Part,
+    pub(crate) part: PartitionEvents,
 }
 
-/// See the module.
-pub(crate) struct Listener {
+/// A live subscriber of all topics that match a pattern.
+pub(crate) struct WildcardSubscriber {
     source: Topics,
     pattern: Pattern,
     directory: watch::Receiver<Arc<Directory>>,
-    topics: SelectAll<BoxStream<'static, Result<Heard, MessageError>>>,
+    topics: SelectAll<BoxStream<'static, Result<TopicEvents, MessageError>>>,
     /// By topic, as far as was noted.
     positions: BTreeMap<Name, Positions>,
     partitions: usize,
@@ -53,12 +53,12 @@ impl Topics {
         pattern: Pattern,
         known: Option<&BTreeMap<Name, Positions>>,
         from: Start,
-    ) -> Result<Listener, MessageError> {
+    ) -> Result<WildcardSubscriber, MessageError> {
         let mut directory = self.node.directory.subscribe();
         let now = directory.borrow_and_update().clone();
         // What is seen later counts as made later, and begins at its first message.
-        now.check_whole()?;
-        let mut listener = Listener {
+        now.check_caught_up()?;
+        let mut listener = WildcardSubscriber {
             source: self.clone(),
             pattern,
             directory,
@@ -67,19 +67,19 @@ impl Topics {
             partitions: 0,
         };
         let place = |name: &Name| match known.map(|known| known.get(name)) {
-            Some(Some(known)) => From::Offsets(known.clone().into_iter().collect()),
+            Some(Some(known)) => ReadPosition::Offsets(known.clone().into_iter().collect()),
             // It was made since.
-            Some(None) => From::Start(Start::Earliest),
-            None => From::Start(from),
+            Some(None) => ReadPosition::Start(Start::Earliest),
+            None => ReadPosition::Start(from),
         };
         listener.follow(&now, place).await?;
         Ok(listener)
     }
 }
 
-impl Listener {
+impl WildcardSubscriber {
     /// The next messages of some topic. An error ends it.
-    pub(crate) async fn next(&mut self) -> Result<Heard, MessageError> {
+    pub(crate) async fn next(&mut self) -> Result<TopicEvents, MessageError> {
         loop {
             tokio::select! {
                 Some(heard) = self.topics.next() => return heard,
@@ -89,7 +89,7 @@ impl Listener {
                     }
                     let now = self.directory.borrow_and_update().clone();
                     self.positions.retain(|name, _| now.topics.contains_key(name));
-                    self.follow(&now, |_| From::Start(Start::Earliest)).await?;
+                    self.follow(&now, |_| ReadPosition::Start(Start::Earliest)).await?;
                 }
             }
         }
@@ -116,7 +116,7 @@ impl Listener {
     async fn follow(
         &mut self,
         directory: &Directory,
-        place: impl Fn(&Name) -> From,
+        place: impl Fn(&Name) -> ReadPosition,
     ) -> Result<(), MessageError> {
         let is_new =
             |name: &Name| !self.positions.contains_key(name) && self.pattern.matches(name.as_str());
@@ -134,7 +134,7 @@ impl Listener {
                     Err(
                         MessageError::Future { .. }
                         | MessageError::NotFound(NotFound::Partition { .. }),
-                    ) => source.reader(&name, None, &From::Start(Start::Earliest), 1).await,
+                    ) => source.reader(&name, None, &ReadPosition::Start(Start::Earliest), 1).await,
                     reader => reader,
                 };
                 reader.map(|it| (name, it))
@@ -158,11 +158,14 @@ impl Listener {
 
 /// Until the topic is deleted. Whatever else ends it has to end the whole stream: its listener
 /// would take the silence of one topic for its having nothing to say.
-fn parts(name: Name, live: Live) -> BoxStream<'static, Result<Heard, MessageError>> {
-    let next = async |state: Option<(Name, Live)>| {
+fn parts(
+    name: Name,
+    live: TopicSubscriber,
+) -> BoxStream<'static, Result<TopicEvents, MessageError>> {
+    let next = async |state: Option<(Name, TopicSubscriber)>| {
         let (topic, mut live) = state?;
         match live.next().await {
-            Ok(part) => Some((Ok(Heard { topic: topic.clone(), part }), Some((topic, live)))),
+            Ok(part) => Some((Ok(TopicEvents { topic: topic.clone(), part }), Some((topic, live)))),
             Err(MessageError::NotFound(_)) => None,
             Err(error) => Some((Err(error), None)),
         }

@@ -1,4 +1,7 @@
-//! When an endpoint is called, and how often at a time: known to one broker, and to nobody else.
+//! Admission control for webhook requests: circuit breakers, `Retry-After` and the concurrency
+//! limit.
+//!
+//! This state is local to one broker.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -11,7 +14,7 @@ use resilience::breaker::{self, BreakerHandle, Guard};
 use tokio::sync::Notify;
 
 use super::attribution::Attribution;
-use super::health::{Failing, Health};
+use super::health::{FailureStreak, Health};
 
 /// A call that was lost ends at its own time limit, the longest of which is 300 seconds.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(330);
@@ -121,7 +124,11 @@ impl Endpoints {
     }
 
     /// The failure of a webhook, if it is failing, and the time until it admits a request.
-    pub(super) fn failing(&self, id: SubscriptionId, now: Instant) -> Option<(Failing, Duration)> {
+    pub(super) fn failing(
+        &self,
+        id: SubscriptionId,
+        now: Instant,
+    ) -> Option<(FailureStreak, Duration)> {
         let webhook = self.find(id)?;
         let left = webhook.requested_delay(now).max(webhook.open_breaker().map(|(left, _)| left));
         Some((webhook.health.failing()?, left.unwrap_or_default()))

@@ -1,7 +1,6 @@
-//! How the calls of a webhook go, for people: what is shown, and what is logged.
+//! Tracks consecutive failures of a webhook, for the API and the log.
 //!
-//! Known to the broker that calls, and to nobody else. Another leader begins anew, with its first
-//! call.
+//! The state is local to the broker that sends the requests. A new leader starts with none.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::Endpoints;
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
-use crate::route::{At, By, Kind, Op};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 
 /// Longest reason that is kept, in bytes.
@@ -21,7 +20,7 @@ const LONG_MS: u64 = 60_000;
 
 /// Calls that have come to nothing, since one succeeded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Failing {
+pub(crate) struct FailureStreak {
     /// When the first did.
     pub(crate) since_ms: Millis,
     /// When the last did.
@@ -32,7 +31,7 @@ pub(crate) struct Failing {
     pub(crate) next_ms: Option<Millis>,
 }
 
-impl Failing {
+impl FailureStreak {
     /// The same webhook, called from several partitions.
     pub(crate) fn and(self, other: Self) -> Self {
         let since_ms = self.since_ms.min(other.since_ms);
@@ -44,18 +43,18 @@ impl Failing {
 
 /// Of one subscription and URL.
 #[derive(Debug, Default)]
-pub(super) struct Health(Mutex<Option<Seen>>);
+pub(super) struct Health(Mutex<Option<StreakState>>);
 
 #[derive(Debug)]
-struct Seen {
-    failing: Failing,
+struct StreakState {
+    failing: FailureStreak,
     /// It has been so for long.
     is_long: bool,
 }
 
 /// What there is to log.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) enum News {
+pub(super) enum HealthChange {
     /// It has been failing since then.
     Fails(Millis),
     /// It succeeds again, after it had been failing since then.
@@ -64,21 +63,21 @@ pub(super) enum News {
 
 impl Health {
     /// A call was answered well.
-    pub(super) fn succeeded(&self) -> Option<News> {
+    pub(super) fn succeeded(&self) -> Option<HealthChange> {
         let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner).take()?;
-        seen.is_long.then_some(News::IsWell(seen.failing.since_ms))
+        seen.is_long.then_some(HealthChange::IsWell(seen.failing.since_ms))
     }
 
     /// A call came to nothing. Answers since when none has succeeded, too.
-    pub(super) fn failed(&self, now: Millis, reason: &str) -> (Millis, Option<News>) {
+    pub(super) fn failed(&self, now: Millis, reason: &str) -> (Millis, Option<HealthChange>) {
         let mut seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let reason = reason[..reason.floor_char_boundary(MAX_REASON)].to_owned();
         let since_ms = seen.as_ref().map_or(now, |seen| seen.failing.since_ms);
         let was_long = seen.as_ref().is_some_and(|seen| seen.is_long);
         let is_long = now.saturating_sub(since_ms) >= LONG_MS;
-        let failing = Failing { since_ms, last_ms: now, reason, next_ms: None };
-        *seen = Some(Seen { failing, is_long });
-        (since_ms, (is_long && !was_long).then_some(News::Fails(since_ms)))
+        let failing = FailureStreak { since_ms, last_ms: now, reason, next_ms: None };
+        *seen = Some(StreakState { failing, is_long });
+        (since_ms, (is_long && !was_long).then_some(HealthChange::Fails(since_ms)))
     }
 
     /// Returns true if every request has failed for at least a minute.
@@ -92,7 +91,7 @@ impl Health {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    pub(super) fn failing(&self) -> Option<Failing> {
+    pub(super) fn failing(&self) -> Option<FailureStreak> {
         let seen = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         seen.as_ref().map(|seen| seen.failing.clone())
     }
@@ -100,20 +99,20 @@ impl Health {
 
 /// A look at a webhook, from who calls it for this partition. None: nothing is wrong.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct PushLook {
+pub(crate) struct FailureQuery {
     pub(super) id: SubscriptionId,
 }
 
-impl Op<Arc<Endpoints>> for PushLook {
-    const KIND: Kind = Kind::PushLook;
-    const BY: By = By::Leader;
+impl Op<Arc<Endpoints>> for FailureQuery {
+    const KIND: OpKind = OpKind::PushLook;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = PartitionHandle;
-    type Answer = Option<Failing>;
+    type Reply = Option<FailureStreak>;
 
     async fn run(
         self,
-        at: At<PartitionHandle, Arc<Endpoints>>,
-    ) -> Result<Option<Failing>, MessageError> {
+        at: OpContext<PartitionHandle, Arc<Endpoints>>,
+    ) -> Result<Option<FailureStreak>, MessageError> {
         let Self { id } = self;
         let looked = at.state.failing(id, at.node().clock.now());
         let Some((failing, left)) = looked else { return Ok(None) };
@@ -127,7 +126,7 @@ impl Op<Arc<Endpoints>> for PushLook {
         };
         let left = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
         let next_ms = at.group.local(next).await?.map(|due| due.max(now.saturating_add(left)));
-        Ok(Some(Failing { next_ms, ..failing }))
+        Ok(Some(FailureStreak { next_ms, ..failing }))
     }
 }
 
@@ -141,10 +140,10 @@ mod tests {
         let fail = |at: u64| health.failed(at * 1_000, "500").1;
         let news: Vec<_> = (0..99).filter_map(fail).collect();
         assert!((99..1_000).all(|at| fail(at).is_none()) && health.is_long());
-        assert_eq!(news, [News::Fails(0)]);
+        assert_eq!(news, [HealthChange::Fails(0)]);
         let failing = health.failing().unwrap();
         assert_eq!((failing.since_ms, failing.last_ms), (0, 999_000));
-        assert_eq!(health.succeeded(), Some(News::IsWell(0)));
+        assert_eq!(health.succeeded(), Some(HealthChange::IsWell(0)));
         assert_eq!((health.failing(), health.succeeded()), (None, None));
         assert!(!health.is_long());
         assert_eq!(health.failed(7, "x"), (7, None));
@@ -153,7 +152,7 @@ mod tests {
 
     #[test]
     fn several_partitions_are_one_webhook() {
-        let failing = |since_ms, last_ms, next_ms| Failing {
+        let failing = |since_ms, last_ms, next_ms| FailureStreak {
             since_ms,
             last_ms,
             reason: last_ms.to_string(),

@@ -1,14 +1,15 @@
-//! Push: the leader of each partition takes messages as a consumer would, and calls an endpoint.
+//! Webhooks: the leader of each partition pulls messages like a consumer and posts them to an
+//! endpoint.
 //!
-//! Leases, counts, backoff and dead letters are those of every subscription; here is decided when
-//! an endpoint is called and what its answer means. A pusher lives as long as this node leads in
-//! one term: what it was about to settle afterwards, the log refuses, and the next leader sends
-//! the message again under the same `webhook-id`.
+//! Leases, delivery counts, backoff and dead letters work as for any subscription. This module
+//! decides when to send a request and what its response means. A pusher lives for one term of
+//! leadership. The log rejects its later settlements, and the next leader redelivers the message
+//! with the same `webhook-id`.
 //!
-//! **Invariant:** nothing is taken while the endpoint must not be called, so waiting costs no
-//! delivery.
-//! **Invariant:** redirects are not followed, and addresses within the site are not called unless
-//! the configuration says so.
+//! **Invariant:** no message is leased while the endpoint must not be called, so waiting does not
+//! count as a delivery.
+//! **Invariant:** redirects are not followed, and private addresses are rejected unless the
+//! configuration allows them (SSRF protection).
 
 mod attribution;
 mod endpoint;
@@ -35,12 +36,12 @@ use crate::config::Config;
 use crate::directory::{PartitionHandle, SubscriptionHandle, TopicHandle};
 use crate::node::Node;
 use crate::route::served_by::RequestScope;
-use crate::route::{At, Router};
+use crate::route::{OpContext, Router};
 use outcome::{Class, classify};
 use pusher::Pusher;
 
 pub(crate) use endpoint::Endpoints;
-pub(crate) use health::{Failing, PushLook};
+pub(crate) use health::{FailureQuery, FailureStreak};
 pub(crate) use pauses::PauseQuery;
 
 /// The state that the webhook pushers of this broker share.
@@ -78,19 +79,19 @@ impl Webhooks {
         &self,
         topic: &TopicHandle,
         subscription: &SubscriptionHandle,
-    ) -> Option<Failing> {
+    ) -> Option<FailureStreak> {
         subscription.entry.push.as_ref().filter(|push| push.paused.is_none())?;
-        let look = PushLook { id: subscription.entry.id };
+        let look = FailureQuery { id: subscription.entry.id };
         let looks = topic.partitions.iter().map(|partition| {
             self.router.run_with(partition, look, self.endpoints.clone(), RequestScope)
         });
         // Who cannot be asked calls nobody.
         let seen = join_all(looks).await.into_iter().filter_map(|seen| seen.ok().flatten());
-        seen.reduce(Failing::and)
+        seen.reduce(FailureStreak::and)
     }
 
     /// Calls the endpoint of a subscription once, with a made-up message. None: it has no endpoint.
-    pub(crate) async fn test_push(&self, subscription: &SubscriptionHandle) -> Option<Tested> {
+    pub(crate) async fn test_push(&self, subscription: &SubscriptionHandle) -> Option<TestResult> {
         /// As much of an answer as is shown.
         const SHOWN: usize = 1_024;
         let push = subscription.entry.push.as_ref()?;
@@ -106,7 +107,7 @@ impl Webhooks {
             Err(error) => error.to_string(),
         };
         let status = called.ok().map(|answered| answered.status);
-        Some(Tested { delivered, status, detail })
+        Some(TestResult { delivered, status, detail })
     }
 }
 
@@ -140,7 +141,7 @@ impl Pushers {
 
     /// Replaces those whose settings have changed, and starts those that are missing. Who is
     /// replaced takes nothing more, and its calls end as they would.
-    pub(crate) fn follow(&mut self, at: &At<PartitionHandle>) {
+    pub(crate) fn follow(&mut self, at: &OpContext<PartitionHandle>) {
         let Some(topic) = at.handle.topic_in(&at.node().directory()) else {
             return self.running.clear();
         };
@@ -171,7 +172,7 @@ impl Pushers {
 /// None if it does not push.
 fn spawn(
     webhooks: &Arc<Webhooks>,
-    at: &At<PartitionHandle>,
+    at: &OpContext<PartitionHandle>,
     subscription: &Arc<SubscriptionHandle>,
 ) -> Option<DropGuard> {
     let push = subscription.entry.push.clone().filter(|push| push.paused.is_none())?;
@@ -195,7 +196,7 @@ fn spawn(
 }
 
 /// What an endpoint made of a made-up message.
-pub(crate) struct Tested {
+pub(crate) struct TestResult {
     pub(crate) delivered: bool,
     pub(crate) status: Option<u16>,
     pub(crate) detail: String,

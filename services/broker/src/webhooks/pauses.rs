@@ -16,7 +16,7 @@ use crate::directory::{PartitionHandle, SubscriptionHandle, TopicHandle};
 use crate::error::MessageError;
 use crate::node::Node;
 use crate::route::served_by::RequestScope;
-use crate::route::{At, By, Kind, Op};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 
 /// The kind of a pause. It is sent between brokers, so new variants go at the end.
@@ -114,15 +114,15 @@ pub(crate) struct PauseQuery {
 }
 
 impl Op<Arc<Endpoints>> for PauseQuery {
-    const KIND: Kind = Kind::PauseQuery;
-    const BY: By = By::Leader;
-    const MAY_REPEAT: bool = true;
+    const KIND: OpKind = OpKind::PauseQuery;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
-    type Answer = Vec<Pause>;
+    type Reply = Vec<Pause>;
 
     async fn run(
         self,
-        at: At<PartitionHandle, Arc<Endpoints>>,
+        at: OpContext<PartitionHandle, Arc<Endpoints>>,
     ) -> Result<Vec<Pause>, MessageError> {
         let (id, now) = (self.id, at.node().now_ms());
         let read = move |machine: &mut PartitionMachine| Backlog::read(machine, id, now);
@@ -180,7 +180,7 @@ impl Backlog {
 /// The pause of messages that wait for `queue`, if this broker's latest move to it failed.
 fn dead_letter_pause(node: &Node, queue: &Name) -> Option<Pause> {
     let error = match node.directory().queue(queue) {
-        Ok(queue) => queue.port.dead_letter_error.borrow().clone()?,
+        Ok(queue) => queue.route.dead_letter_error.borrow().clone()?,
         Err(error) => error.to_string(),
     };
     let reason = format!("cannot move messages that reached max_deliveries: {error}");
@@ -189,7 +189,7 @@ fn dead_letter_pause(node: &Node, queue: &Name) -> Option<Pause> {
 
 /// The webhook's pauses in one partition. `has_ready` is true if a message is waiting to be sent.
 fn webhook_pauses(
-    at: &At<PartitionHandle, Arc<Endpoints>>,
+    at: &OpContext<PartitionHandle, Arc<Endpoints>>,
     id: SubscriptionId,
     has_ready: bool,
 ) -> Vec<Pause> {

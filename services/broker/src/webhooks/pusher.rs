@@ -1,4 +1,4 @@
-//! One subscription in one partition, pushed from where the partition is led.
+//! The task that pushes one subscription's messages from one partition that this broker leads.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,15 +12,15 @@ use messaging::dispatch::{PerGroup, Release};
 
 use super::Webhooks;
 use super::endpoint::{Permit, Slot, Slots, Webhook};
-use super::health::News;
+use super::health::HealthChange;
 use super::outcome::{Class, Outcome, classify};
 use super::request::{self, Subject};
 use super::settlement::{Attempt, Settlement};
-use crate::delivery::settle::Act;
-use crate::directory::{Moment, PartitionHandle, SubscriptionHandle};
+use crate::delivery::settle::SettleAction;
+use crate::directory::{GroupVersion, PartitionHandle, SubscriptionHandle};
 use crate::node::Node;
-use crate::route::{At, Op as _};
-use crate::subscriptions::pull::{Delivered, Take};
+use crate::route::{Op as _, OpContext};
+use crate::subscriptions::pull::{PullPartition, PulledMessage};
 use crate::subscriptions::settle::SettleMessages;
 use crate::trace::{self, Destination};
 
@@ -37,7 +37,7 @@ const ACK_TRIES: u32 = 5;
 
 pub(super) struct Pusher {
     pub(super) webhooks: Arc<Webhooks>,
-    pub(super) at: At<PartitionHandle>,
+    pub(super) at: OpContext<PartitionHandle>,
     pub(super) subscription: Arc<SubscriptionHandle>,
     pub(super) push: Push,
     pub(super) webhook: Arc<Webhook>,
@@ -56,14 +56,14 @@ enum Wait {
     End,
     For(Duration),
     Freed,
-    More(Moment, Duration),
+    More(GroupVersion, Duration),
 }
 
 /// This broker's part of `max_in_flight`, in proportion to the partitions that it leads.
 pub(super) fn share(node: &Node, partition: &PartitionHandle, push: &Push) -> usize {
     let max = push.max_in_flight as usize;
     let Some(topic) = partition.topic_in(&node.directory()) else { return 1 };
-    let led = topic.partitions.iter().filter(|one| one.port.led().is_some()).count();
+    let led = topic.partitions.iter().filter(|one| one.route.led().is_some()).count();
     (max * led / topic.partitions.len()).max(1)
 }
 
@@ -92,7 +92,7 @@ impl Pusher {
     }
 
     /// Takes no more than may be called now: what is not taken waits, and nothing is used up.
-    async fn turn(&self) -> Result<Vec<(Delivered, Admitted)>, Wait> {
+    async fn turn(&self) -> Result<Vec<(PulledMessage, Admitted)>, Wait> {
         if !self.is_current() {
             return Err(Wait::End);
         }
@@ -100,7 +100,7 @@ impl Pusher {
         let ack_timeout_ms = Some(self.push.timeout_ms + GRACE_MS);
         let (subscription, max) = (self.subscription.entry.id, admitted.len());
         // All that is taken is called at once, which would not keep the order of a key.
-        let take = Take { subscription, max, ack_timeout_ms, per_group: PerGroup::One };
+        let take = PullPartition { subscription, max, ack_timeout_ms, per_group: PerGroup::One };
         match take.run(self.at.clone()).await {
             Ok(Some(taken)) if taken.messages.is_empty() => {
                 let due = taken.due_in_ms.map_or(MAX_PAUSE, Duration::from_millis);
@@ -143,16 +143,16 @@ impl Pusher {
                 let _ = tokio::time::timeout(PAUSE, self.slots.freed()).await;
             }
             Wait::More(seen, due) => {
-                let more = self.at.handle.port.after(&self.at.group, seen);
+                let more = self.at.handle.route.changed_since(&self.at.group, seen);
                 let _ = tokio::time::timeout(due, more).await;
             }
         }
     }
 
-    async fn deliver(&self, message: Delivered, Admitted { permit, slot }: Admitted) {
+    async fn deliver(&self, message: PulledMessage, Admitted { permit, slot }: Admitted) {
         if let Some(release) = self.skip_probe(&message).await {
             drop(permit);
-            return self.apply(&message, Act::Nack(release)).await;
+            return self.apply(&message, SettleAction::Nack(release)).await;
         }
         let node = self.at.node();
         let (topic, begun) = (&self.at.handle.topic, node.clock.now());
@@ -216,15 +216,15 @@ impl Pusher {
         Outcome { class: Class::Stop, reason, retry_after: None }
     }
 
-    fn log(&self, news: Option<News>, reason: &str) {
+    fn log(&self, news: Option<HealthChange>, reason: &str) {
         let (topic, subscription) = (&self.at.handle.topic, &self.subscription.name);
         match news {
             None => (),
-            Some(News::Fails(since)) => {
+            Some(HealthChange::Fails(since)) => {
                 let since = self.at.node().timestamp(since);
                 tracing::warn!(%topic, %subscription, since, reason, "webhook requests are failing");
             }
-            Some(News::IsWell(since)) => {
+            Some(HealthChange::IsWell(since)) => {
                 let since = self.at.node().timestamp(since);
                 tracing::info!(%topic, %subscription, since, "webhook requests succeed again");
             }
@@ -233,22 +233,22 @@ impl Pusher {
 
     async fn settle(&self, attempt: &Attempt<'_>, settlement: Settlement) {
         let act = match settlement {
-            Settlement::Ack => Act::Ack,
-            Settlement::Nack(release) => Act::Nack(release),
+            Settlement::Ack => SettleAction::Ack,
+            Settlement::Nack(release) => SettleAction::Nack(release),
             Settlement::Pause => {
                 self.stop(attempt.outcome.reason.clone()).await;
-                Act::Nack(Release::Free { delay_ms: 0 })
+                SettleAction::Nack(Release::Free { delay_ms: 0 })
             }
         };
         self.apply(attempt.message, act).await;
     }
 
-    async fn apply(&self, message: &Delivered, act: Act) {
+    async fn apply(&self, message: &PulledMessage, act: SettleAction) {
         for _ in 0..ACK_TRIES {
             let (subscription, ids) = (self.subscription.entry.id, vec![message.ack_id]);
             let op = SettleMessages { subscription, ids, act: act.clone() };
             match op.run(self.at.clone()).await {
-                Ok(_) if act == Act::Ack => {
+                Ok(_) if act == SettleAction::Ack => {
                     return self.subscription.metrics.settled(1, Duration::ZERO);
                 }
                 Ok(_) => return,

@@ -1,4 +1,4 @@
-//! A message as a call of a webhook.
+//! Builds and signs the webhook request for a message.
 
 use bytes::Bytes;
 use client::Url;
@@ -10,7 +10,7 @@ use messaging::ids::Millis;
 use sha2::{Digest as _, Sha256};
 
 use crate::encoding::cloudevents::{self, Event};
-use crate::subscriptions::pull::Delivered;
+use crate::subscriptions::pull::PulledMessage;
 use crate::time::Time;
 
 /// What a letter is about.
@@ -19,7 +19,7 @@ pub(super) struct Subject<'a> {
     pub(super) id: &'a str,
     pub(super) topic: &'a str,
     pub(super) subscription: &'a str,
-    pub(super) message: &'a Delivered,
+    pub(super) message: &'a PulledMessage,
 }
 
 /// The `webhook-id` of a message, for the subscription that was created at `created_ms`.
@@ -28,7 +28,7 @@ pub(super) struct Subject<'a> {
 /// delivery. The group, subscription and offset make it unique within a cluster, also after a
 /// restore or forced recovery. The creation time and the content, which normally includes a random
 /// `traceparent`, distinguish clusters. It has no dots, which separate the signed parts.
-pub(super) fn id(created_ms: Millis, message: &Delivered) -> String {
+pub(super) fn id(created_ms: Millis, message: &PulledMessage) -> String {
     let Record { envelope, body } = &message.record;
     let mut digest = Sha256::new();
     for number in [created_ms, message.ack_id.group, message.ack_id.subscription, message.taken.id]

@@ -12,7 +12,7 @@ use super::endpoint::Permit;
 use super::outcome::{Class, Outcome};
 use super::pusher::Pusher;
 use crate::storage::state_machine::PartitionMachine;
-use crate::subscriptions::pull::Delivered;
+use crate::subscriptions::pull::PulledMessage;
 
 /// First retry delay if the subscription's backoff is immediate.
 const FIRST_RETRY_MS: u64 = 1_000;
@@ -51,7 +51,7 @@ impl Settlement {
 
 /// A completed request.
 pub(super) struct Attempt<'a> {
-    pub(super) message: &'a Delivered,
+    pub(super) message: &'a PulledMessage,
     pub(super) outcome: &'a Outcome,
     pub(super) elapsed: Duration,
 }
@@ -67,7 +67,7 @@ impl Pusher {
     ///
     /// The oldest message is always sent first. If it crashes the receiver, it would fail every
     /// probe, and no other message could show that the receiver works.
-    pub(super) async fn skip_probe(&self, message: &Delivered) -> Option<Release> {
+    pub(super) async fn skip_probe(&self, message: &PulledMessage) -> Option<Release> {
         let key = MessageKey { partition: message.partition, offset: message.taken.id };
         let is_oldest_failing =
             message.taken.delivery > 1 && self.webhook.attribution().is_oldest_failing(key);

@@ -1,8 +1,8 @@
-//! CloudEvents 1.0.2 over HTTP: how a message is one, and how attributes travel in headers.
+//! CloudEvents 1.0.2 over HTTP: converts messages to events and encodes attributes as headers.
 //!
-//! An event is kept as any other message: its data is the body, `datacontenttype` the content type,
-//! and its other attributes are attributes that begin with `ce-`. So whatever mode it came in, it
-//! leaves in the mode that is asked for.
+//! An event is stored like any other message. Its data is the body, `datacontenttype` is the
+//! content type, and its other attributes have the prefix `ce-`. It can therefore be delivered in
+//! any content mode, whichever mode it arrived in.
 
 mod json;
 mod validate;

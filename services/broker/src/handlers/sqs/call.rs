@@ -1,4 +1,4 @@
-//! What the actions share: who asks, how requests are read, which queue is meant.
+//! The context of an SQS request: authorization, body parsing and queue lookup.
 
 use std::ops::RangeInclusive;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,7 +20,7 @@ use crate::directory::QueueHandle;
 use crate::error::AdminError;
 use crate::handlers::base_url;
 use crate::queues::access::{may_return_dead_letters, may_use};
-use crate::sqs::{Attempts, Code, Fault, Home, Notes, Settings, TraceHeader};
+use crate::sqs::{Attempts, Code, Fault, QueueMetadata, QueueNaming, Settings, TraceHeader};
 
 /// How often a change is tried when others change the same queue.
 const TRIES: u32 = 20;
@@ -30,7 +30,7 @@ const PAUSE: Duration = Duration::from_millis(25);
 /// A request of a client.
 pub(super) struct Call {
     pub(super) broker: Arc<Broker>,
-    pub(super) home: Home,
+    pub(super) home: QueueNaming,
     pub(super) deadline: Option<Deadline>,
     pub(super) trace_header: Option<TraceHeader>,
     caller: Caller,
@@ -52,7 +52,7 @@ impl Call {
         let headers = request.headers();
         let base = base_url(&broker, request.uri(), headers, request.extensions());
         let region = signed_region(headers).unwrap_or_else(|| settings.region.clone());
-        let home = Home { base, account: settings.account.clone(), region };
+        let home = QueueNaming { base, account: settings.account.clone(), region };
         let trace_header = TraceHeader::of(headers);
         Self { broker, home, deadline, trace_header, caller, role, attempts }
     }
@@ -146,7 +146,7 @@ fn denied(problem: &Problem) -> Fault {
 
 /// A queue as SQS sees it.
 pub(super) fn settings(queue: &QueueHandle) -> Settings {
-    Settings { config: queue.entry.config.clone(), notes: Notes::read(&queue.entry.notes) }
+    Settings { config: queue.entry.config.clone(), notes: QueueMetadata::read(&queue.entry.notes) }
 }
 
 /// A request's members. Those that are not known are newer than this broker, and left alone.

@@ -1,7 +1,7 @@
-//! The face of SQS: the JSON protocol of its SDKs, on `POST /` and on the URLs of queues.
+//! The SQS-compatible API: the JSON protocol, on `POST /` and on queue URLs.
 //!
-//! A request is told by its header `x-amz-target`, wherever it goes; the queue is named in its
-//! body. See `crate::sqs` for the rules.
+//! The `x-amz-target` header selects the action, and the body names the queue. The protocol's rules
+//! are in [`crate::sqs`].
 
 mod call;
 mod move_tasks;

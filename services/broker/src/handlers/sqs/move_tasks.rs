@@ -1,4 +1,4 @@
-//! Tasks that bring dead letters back.
+//! The SQS message move task actions, which map to redrive tasks.
 
 use std::sync::Arc;
 
@@ -83,7 +83,7 @@ pub(super) async fn start(call: &Call, request: Request) -> Result<Value, Fault>
     let name = "MaxNumberOfMessagesPerSecond";
     let rate = rate.map(|_| bounded(name, rate, 1..=MAX_RATE, 0)).transpose()?;
     let order = MoveOrder { to, rate, ..MoveOrder::default() };
-    match call.broker.queues.begin_move(&from.name, order).await {
+    match call.broker.queues.start_redrive_task(&from.name, order).await {
         Ok(task) => {
             let task = Task { group: from.entry.group.0, id: task.id };
             Ok(json!({ "TaskHandle": task.text() }))
@@ -103,13 +103,13 @@ pub(super) async fn cancel(call: &Call, request: Request) -> Result<Value, Fault
     let nobody = || Fault::new(Code::ResourceNotFoundException, "Task does not exist.");
     let queue = call.broker.node.directory().queue_in(GroupId(task.group)).ok_or_else(nobody)?;
     call.allow(&queue.name)?;
-    let known = call.broker.queues.moves(&queue.name).await?;
+    let known = call.broker.queues.redrive_tasks(&queue.name).await?;
     let known = known.iter().find(|known| known.id == task.id).ok_or_else(nobody)?;
     if known.state != MoveState::Running {
         let message = "Only active tasks can be cancelled.";
         return Err(Fault::new(Code::UnsupportedOperation, message));
     }
-    match call.broker.queues.cancel_move(&queue.name, task.id).await {
+    match call.broker.queues.cancel_redrive_task(&queue.name, task.id).await {
         Ok(task) => Ok(json!({ "ApproximateNumberOfMessagesMoved": task.moved })),
         Err(MessageError::NoMove { .. }) => Err(nobody()),
         Err(error) => Err(error.into()),
@@ -120,7 +120,7 @@ pub(super) async fn cancel(call: &Call, request: Request) -> Result<Value, Fault
 pub(super) async fn list(call: &Call, request: Request) -> Result<Value, Fault> {
     let max = bounded("MaxResults", request.max_results, 1..=MAX_RESULTS, 1)?;
     let queue = queue_of(call, request.source_arn.as_deref(), "SourceArn")?;
-    let tasks = call.broker.queues.moves(&queue.name).await?;
+    let tasks = call.broker.queues.redrive_tasks(&queue.name).await?;
     let tasks = tasks.iter().rev().take(max as usize);
     let results: Vec<_> = tasks.map(|task| told(call, &queue, task)).collect();
     Ok(json!({ "Results": results }))

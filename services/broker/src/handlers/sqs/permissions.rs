@@ -1,4 +1,4 @@
-//! Permissions: statements of the attribute `Policy`.
+//! `AddPermission` and `RemovePermission`, which edit the queue's `Policy` attribute.
 
 use serde::Deserialize;
 use serde_json::{Value, json};

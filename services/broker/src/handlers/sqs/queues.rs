@@ -1,4 +1,4 @@
-//! Queues: create, find, look at, change, empty, delete.
+//! The SQS actions that create, list, configure, purge and delete queues.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! Receiving.
+//! `ReceiveMessage`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,13 +10,13 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::{Call, bounded, settings};
-use crate::delivery::long_poll::{Ask, Patience};
-use crate::delivery::settle::{Act, Outcome};
+use crate::delivery::long_poll::{ReceiveOptions, WaitLimit};
+use crate::delivery::settle::{SettleAction, SettleOutcome};
 use crate::directory::QueueHandle;
 use crate::queues::receive::Job;
 use crate::sqs::{
-    Code, Fault, Handle, Remembered, System, SystemNames, Wanted, check_token, message_id,
-    of_attributes, of_body, sequence_number,
+    AttributeFilter, CachedReceive, Code, Fault, ReceiptHandle, System, SystemNames, check_token,
+    message_id, of_attributes, of_body, sequence_number,
 };
 
 /// Most messages, longest wait and longest visibility timeout of one receive.
@@ -38,10 +38,10 @@ pub(super) struct Request {
 }
 
 /// What is told of every message.
-struct Telling<'a> {
+struct MessageEncoder<'a> {
     call: &'a Call,
     queue: &'a QueueHandle,
-    wanted: Wanted,
+    wanted: AttributeFilter,
     names: SystemNames,
     now: Millis,
 }
@@ -60,14 +60,15 @@ pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Faul
     let old = request.attribute_names.iter().flatten();
     let names =
         SystemNames::new(old.chain(request.message_system_attribute_names.iter().flatten()))?;
-    let wanted = Wanted::new(request.message_attribute_names.unwrap_or_default());
+    let wanted = AttributeFilter::new(request.message_attribute_names.unwrap_or_default());
     let attempt = attempt(&queue, request.receive_request_attempt_id)?;
     let attempt = attempt.map(|(group, id)| (group, call.scoped(id)));
     if let Some(again) = repeated(call, &queue, attempt.as_ref(), ack_timeout_ms).await? {
         return Ok((*again).clone());
     }
-    let patience = Patience { wait: Duration::from_secs(wait.into()), deadline: call.deadline };
-    let ask = Ask { max: max as usize, ack_timeout_ms: Some(ack_timeout_ms), patience };
+    let wait_limit = WaitLimit { wait: Duration::from_secs(wait.into()), deadline: call.deadline };
+    let ask =
+        ReceiveOptions { max: max as usize, ack_timeout_ms: Some(ack_timeout_ms), wait_limit };
     let jobs = call.broker.queues.receive(&queue.name, ask).await?;
     if jobs.is_empty() {
         check_in_flight(call, &queue).await?;
@@ -75,12 +76,13 @@ pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Faul
     }
     let acks = jobs.iter().map(|job| job.ack_id).collect();
     let bytes = jobs.iter().map(|job| job.record.body.len() + 1_024).sum();
-    let telling = Telling { call, queue: &queue, wanted, names, now: call.broker.node.now_ms() };
+    let telling =
+        MessageEncoder { call, queue: &queue, wanted, names, now: call.broker.node.now_ms() };
     let messages: Vec<_> = jobs.into_iter().map(|job| telling.tell(job)).collect();
     let answer = json!({ "Messages": messages });
     if let Some(attempt) = attempt {
         let answer = Arc::new(answer.clone());
-        let remembered = Remembered { acks, answer, bytes };
+        let remembered = CachedReceive { acks, answer, bytes };
         call.attempts(|attempts, now| attempts.put(now, attempt, remembered));
     }
     Ok(answer)
@@ -122,17 +124,17 @@ async fn repeated(
 ) -> Result<Option<Arc<Value>>, Fault> {
     let Some(attempt) = attempt else { return Ok(None) };
     let known = call.attempts(|attempts, now| attempts.get(now, attempt));
-    let Some(Remembered { acks, answer, .. }) = known else { return Ok(None) };
+    let Some(CachedReceive { acks, answer, .. }) = known else { return Ok(None) };
     let ids: Vec<_> = acks.iter().map(|ack| Some(*ack)).collect();
-    let act = Act::Extend { ack_timeout_ms: Some(ack_timeout_ms) };
+    let act = SettleAction::Extend { ack_timeout_ms: Some(ack_timeout_ms) };
     let outcomes = call.broker.queues.settle_jobs(&queue.name, &ids, act).await?;
-    Ok(outcomes.iter().all(|outcome| *outcome == Outcome::Ok).then_some(answer))
+    Ok(outcomes.iter().all(|outcome| *outcome == SettleOutcome::Ok).then_some(answer))
 }
 
-impl Telling<'_> {
+impl MessageEncoder<'_> {
     fn tell(&self, job: Job) -> Value {
         let Job { ack_id, receipt, record } = job;
-        let handle = Handle { ack: ack_id, received_ms: self.now };
+        let handle = ReceiptHandle { ack: ack_id, received_ms: self.now };
         let (group, id) = (self.queue.entry.group.0, MessageId(receipt.taken.id));
         let stored = &receipt.stored;
         // A dead letter is the message it was.

@@ -1,4 +1,4 @@
-//! Answers in the form of the JSON protocol.
+//! Encodes responses and errors in the SQS JSON protocol.
 
 use api::problem::ProblemDetails;
 use axum::Extension;

@@ -1,4 +1,4 @@
-//! Sending, one or up to ten.
+//! `SendMessage` and `SendMessageBatch`.
 
 use messaging::queue::SendReply;
 use serde::Deserialize;

@@ -1,4 +1,4 @@
-//! Deleting messages, and changing how long they are held.
+//! `DeleteMessage`, `ChangeMessageVisibility` and their batch forms.
 
 use futures_util::future::join_all;
 use messaging::ack::AckId;
@@ -7,9 +7,9 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::call::Call;
-use crate::delivery::settle::{Act, Outcome};
+use crate::delivery::settle::{SettleAction, SettleOutcome};
 use crate::directory::QueueHandle;
-use crate::sqs::{Code, Fault, Handle, check_batch};
+use crate::sqs::{Code, Fault, ReceiptHandle, check_batch};
 
 /// Longest time that a message may be held from now on, in seconds.
 const MAX_TIMEOUT: i64 = 43_200;
@@ -42,10 +42,10 @@ impl Entry {
         self.id.as_deref().unwrap_or_default()
     }
 
-    fn handle(&self, queue: &QueueHandle) -> Result<Handle, Fault> {
+    fn handle(&self, queue: &QueueHandle) -> Result<ReceiptHandle, Fault> {
         let text = self.receipt_handle.as_deref();
         let text = text.ok_or_else(|| Fault::missing("ReceiptHandle"))?;
-        Handle::parse(text, queue.entry.group.0)
+        ReceiptHandle::parse(text, queue.entry.group.0)
     }
 }
 
@@ -82,14 +82,14 @@ async fn delete_all(
     call.attempts(|attempts, _| attempts.forget(acks));
     let ids: Vec<_> = acks.iter().map(|ack| Some(*ack)).collect();
     let is_fifo = queue.entry.config.fifo;
-    let act = if is_fifo { Act::Ack } else { Act::AckLate };
+    let act = if is_fifo { SettleAction::Ack } else { SettleAction::AckLate };
     let outcomes = call.broker.queues.settle_jobs(&queue.name, &ids, act).await?;
     let outcome = |outcome| match outcome {
-        Outcome::Late if is_fifo => {
+        SettleOutcome::Late if is_fifo => {
             let reason = "The receipt handle has expired.";
             Err(Fault::value("ReceiptHandle", "(as given)", reason))
         }
-        Outcome::Ok | Outcome::Late | Outcome::Unknown => Ok(()),
+        SettleOutcome::Ok | SettleOutcome::Late | SettleOutcome::Unknown => Ok(()),
     };
     Ok(outcomes.into_iter().map(outcome).collect())
 }
@@ -124,17 +124,17 @@ async fn change_one(call: &Call, queue: &QueueHandle, entry: &Entry) -> Result<(
     call.attempts(|attempts, _| attempts.forget(&[handle.ack]));
     let act = match timeout_ms {
         // It comes again at once, and was received: that counts.
-        0 => Act::Nack(Release::Failed { delay_ms: Some(0), reason: None }),
-        timeout_ms => Act::Extend { ack_timeout_ms: Some(timeout_ms) },
+        0 => SettleAction::Nack(Release::Failed { delay_ms: Some(0), reason: None }),
+        timeout_ms => SettleAction::Extend { ack_timeout_ms: Some(timeout_ms) },
     };
     let outcomes = call.broker.queues.settle_jobs(&queue.name, &[Some(handle.ack)], act).await?;
     match outcomes.first() {
-        Some(Outcome::Ok) => Ok(()),
-        Some(Outcome::Late) => Err(Fault::new(
+        Some(SettleOutcome::Ok) => Ok(()),
+        Some(SettleOutcome::Late) => Err(Fault::new(
             Code::MessageNotInflight,
             "The message referred to is not in flight: its visibility timeout has expired.",
         )),
-        Some(Outcome::Unknown) | None => {
+        Some(SettleOutcome::Unknown) | None => {
             let reason =
                 "Message does not exist or is not available for visibility timeout change.";
             Err(Fault::value("ReceiptHandle", "(as given)", reason))

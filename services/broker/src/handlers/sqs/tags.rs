@@ -1,4 +1,4 @@
-//! Tags of queues.
+//! `TagQueue`, `UntagQueue` and `ListQueueTags`.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! POST.
+//! `POST /streams/{path}`: appends to a stream or closes it.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! PUT.
+//! `PUT /streams/{path}`: creates a stream.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! Cursors of live reads. They stand in the address of the next request, so that a cache in between
-//! answers many readers at once, and none of them for ever.
+//! Cursors for CDN request collapsing. A live reader puts the cursor in its next URL, so a cache
+//! can serve many readers with one response but cannot serve that response indefinitely.
 
 use messaging::ids::Millis;
 

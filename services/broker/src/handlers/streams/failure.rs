@@ -1,4 +1,5 @@
-//! Failures in the form of the protocol: a status, headers, and `{"error":{"code","message"}}`.
+//! Error responses of the Durable Streams protocol: a status, headers and
+//! `{"error":{"code","message"}}`.
 
 use api::problem::{Code, ProblemDetails};
 use axum::Extension;

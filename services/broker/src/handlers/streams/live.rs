@@ -1,4 +1,4 @@
-//! `live=sse`: data events, each with a control event that says where to go on.
+//! `live=sse`: sends each data event with a control event that carries the next offset.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,19 +17,19 @@ use tokio::time::Instant;
 
 use super::failure::Failure;
 use super::read::body;
-use super::request::Wanted;
+use super::request::ReadOptions;
 use super::{SSE_ENCODING, cursor};
 use crate::broker::Broker;
 use crate::node::Node;
-use crate::streams::{Live, View, Waiting};
+use crate::streams::{LiveReader, StreamView, WaitOutcome};
 
 /// A connection is closed after so long: its client goes on where it was, perhaps elsewhere.
 const LIFE: Duration = Duration::from_secs(60);
 
 /// A stream of events on its way.
-struct Telling {
+struct SseSession {
     node: Arc<Node>,
-    reader: Live,
+    reader: LiveReader,
     cursor: Option<u64>,
     until: Instant,
     /// Nothing was said yet: where it is, is said at once.
@@ -39,11 +39,11 @@ struct Telling {
 pub(super) async fn events(
     broker: &Broker,
     path: &StreamPath,
-    wanted: &Wanted,
+    wanted: &ReadOptions,
 ) -> Result<Response, Failure> {
     let reader = broker.streams.live_stream(path, wanted.start).await?;
     let is_text = reader.view().config.is_text();
-    let telling = Telling {
+    let telling = SseSession {
         node: broker.node.clone(),
         reader,
         cursor: wanted.cursor,
@@ -64,7 +64,7 @@ pub(super) async fn events(
     Ok(response)
 }
 
-impl Telling {
+impl SseSession {
     /// What is said next, and whether it is the last. Nothing: the connection ends.
     async fn next(&mut self) -> Option<(Bytes, bool)> {
         if !std::mem::take(&mut self.is_new) {
@@ -73,8 +73,8 @@ impl Telling {
                 Err(error) => Err(error),
             };
             match gone_on {
-                Ok(Waiting::Over) => {}
-                Ok(Waiting::TimedOut) => return None,
+                Ok(WaitOutcome::Over) => {}
+                Ok(WaitOutcome::TimedOut) => return None,
                 Err(error) => {
                     tracing::debug!(%error, "SSE read of a stream ended");
                     return None;
@@ -88,7 +88,7 @@ impl Telling {
 }
 
 /// A part as events.
-fn told(view: &View, cursor: u64) -> Bytes {
+fn told(view: &StreamView, cursor: u64) -> Bytes {
     let mut text = String::new();
     if !view.appends.is_empty() {
         let body = body(view);

@@ -1,5 +1,5 @@
-//! The face of Durable Streams, <https://github.com/durable-streams/durable-streams>: streams of
-//! bytes at `/streams/{path}`. See `docs/guides/broker/durable-streams.md`.
+//! The Durable Streams API (<https://github.com/durable-streams/durable-streams>): byte streams at
+//! `/streams/{path}`. See `docs/guides/broker/durable-streams.md`.
 
 mod append;
 mod cors;
@@ -81,7 +81,7 @@ async fn head(
 ) -> Result<Response, Failure> {
     let path = request::path(&path)?;
     crate::trace::stream_request("head", path.as_str());
-    let (_, view) = broker.streams.look_at_stream(&path, Start::Tail).await?;
+    let (_, view) = broker.streams.peek_stream(&path, Start::Tail).await?;
     let mut headers = state(view.tail, view.closed);
     headers.insert(CONTENT_TYPE, text(&view.config.content_type));
     headers.insert(CACHE_CONTROL, NO_STORE);

@@ -1,4 +1,4 @@
-//! GET: what is there, or what comes next.
+//! `GET /streams/{path}`: catch-up reads and long polls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use messaging::stream::StreamPath;
 use tokio::time::Instant;
 
 use super::failure::Failure;
-use super::request::{self, Mode, Wanted};
+use super::request::{self, Mode, ReadOptions};
 use super::{CURSOR, NO_STORE, TRUE, UP_TO_DATE, cursor, live, state, text};
 use crate::broker::Broker;
-use crate::delivery::long_poll::Patience;
+use crate::delivery::long_poll::WaitLimit;
 use crate::directory::StreamsHandle;
-use crate::streams::{Start, View, Waiting, json};
+use crate::streams::{Start, StreamView, WaitOutcome, json};
 
 /// What is at a position stays there: caches may answer for it.
 const CACHED: HeaderValue =
@@ -69,19 +69,19 @@ pub(super) async fn read(
 async fn long_poll(
     broker: &Broker,
     path: &StreamPath,
-    wanted: &Wanted,
+    wanted: &ReadOptions,
     deadline: Option<Deadline>,
     headers: &HeaderMap,
 ) -> Result<Response, Failure> {
     let mut reader = broker.streams.live_stream(path, wanted.start).await?;
     let wait = Duration::from_secs(broker.limits.streams.long_poll_seconds);
     let now = broker.node.clock.now();
-    let until = Instant::now() + Patience { wait, deadline }.left(now);
+    let until = Instant::now() + WaitLimit { wait, deadline }.left(now);
     let waited = reader.wait(until).await?;
     let (view, cursor) = (reader.view(), cursor::next(broker.node.now_ms(), wanted.cursor));
     let mut response = match waited {
-        Waiting::Over if !view.appends.is_empty() => page(reader.home(), view, wanted, headers),
-        Waiting::Over | Waiting::TimedOut => {
+        WaitOutcome::Over if !view.appends.is_empty() => page(reader.home(), view, wanted, headers),
+        WaitOutcome::Over | WaitOutcome::TimedOut => {
             let mut answer = state(view.tail, view.closed);
             answer.insert(UP_TO_DATE, TRUE);
             answer.insert(CACHE_CONTROL, NO_STORE);
@@ -93,7 +93,12 @@ async fn long_poll(
 }
 
 /// A part of a stream.
-fn page(home: &StreamsHandle, view: &View, wanted: &Wanted, headers: &HeaderMap) -> Response {
+fn page(
+    home: &StreamsHandle,
+    view: &StreamView,
+    wanted: &ReadOptions,
+    headers: &HeaderMap,
+) -> Response {
     let mut answer = state(view.next, view.is_end());
     answer.insert(CONTENT_TYPE, text(&view.config.content_type));
     if view.is_up_to_date() {
@@ -116,7 +121,7 @@ fn page(home: &StreamsHandle, view: &View, wanted: &Wanted, headers: &HeaderMap)
 }
 
 /// The content of a part, as readers get it at once.
-pub(super) fn body(view: &View) -> Vec<u8> {
+pub(super) fn body(view: &StreamView) -> Vec<u8> {
     match view.config.is_json() {
         true => json::array(&view.appends),
         false => view.appends.concat(),
@@ -124,10 +129,10 @@ pub(super) fn body(view: &View) -> Vec<u8> {
 }
 
 /// Names a part of one stream. Another has another identity, also at the same path.
-fn tag(home: &StreamsHandle, view: &View) -> String {
-    let View { id, start, next, .. } = view;
+fn tag(home: &StreamsHandle, view: &StreamView) -> String {
+    let StreamView { id, start, next, .. } = view;
     let closed = if view.is_end() { ":c" } else { "" };
-    format!("\"{}-{}:{start}:{next}{closed}\"", home.port.id.0, id.0)
+    format!("\"{}-{}:{start}:{next}{closed}\"", home.route.id.0, id.0)
 }
 
 /// Whether a list of tags names this one.

@@ -1,4 +1,4 @@
-//! What requests say in their path, headers and query.
+//! Parses the path, headers and query of Durable Streams requests.
 
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use messaging::partition::{MAX_PRODUCER_NUMBER, Producer};
@@ -130,14 +130,14 @@ pub(super) enum Mode {
 
 /// What of a stream is read, and how.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Wanted {
+pub(super) struct ReadOptions {
     pub(super) start: Start,
     pub(super) mode: Mode,
     pub(super) cursor: Option<u64>,
 }
 
 /// Parameters that are not known are nobody's mistake.
-pub(super) fn wanted(parameters: &[(String, String)]) -> Result<Wanted, Failure> {
+pub(super) fn wanted(parameters: &[(String, String)]) -> Result<ReadOptions, Failure> {
     let once = |name: &str| {
         let mut values = parameters.iter().filter(|(key, _)| key == name);
         match (values.next(), values.next()) {
@@ -168,7 +168,7 @@ pub(super) fn wanted(parameters: &[(String, String)]) -> Result<Wanted, Failure>
     };
     // One that is not ours is of no use, and no harm.
     let cursor = once("cursor")?.and_then(whole);
-    Ok(Wanted { start, mode, cursor })
+    Ok(ReadOptions { start, mode, cursor })
 }
 
 pub(super) fn invalid(message: impl std::fmt::Display) -> Failure {

@@ -1,4 +1,6 @@
-//! Dead letters on their way back, and other looks at a whole queue.
+//! Redrive: returns dead letters to their source, or moves them to another queue.
+//!
+//! This file has the synchronous form, and [`task`] has the background form.
 
 mod subscription;
 mod target;
@@ -14,7 +16,7 @@ use serde::{Deserialize, Serialize};
 use super::Queues;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::{At, By, Kind, OnFullDisk, Op, propose_leading};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
 use crate::storage::state_machine::QueueMachine;
 use target::Target;
 
@@ -48,7 +50,7 @@ impl FromStr for RedriveTo {
 
 /// What a redrive did.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Redriven {
+pub(crate) struct RedriveSummary {
     /// Messages moved.
     pub moved: u64,
     /// Messages looked at and left.
@@ -60,14 +62,14 @@ pub(crate) struct Redriven {
 pub(crate) type Reserved = (MessageId, u32, Stored);
 
 impl Queues {
-    /// Moves dead letters back at once: as [`Self::way_back`] says.
+    /// Moves dead letters back at once: as [`Self::redrive_plan`] says.
     pub(crate) async fn redrive(
         &self,
         queue: &Name,
         to: Option<&RedriveTo>,
         max: usize,
-    ) -> Result<Redriven, MessageError> {
-        let (from, order) = self.way_back(queue, to)?;
+    ) -> Result<RedriveSummary, MessageError> {
+        let (from, order) = self.redrive_plan(queue, to)?;
         let from = self.node.directory().queue(&from)?;
         self.router.run(&from, Redrive { to: order.to, max, only: order.only }).await
     }
@@ -84,16 +86,16 @@ pub(crate) struct Redrive {
 }
 
 impl Op for Redrive {
-    const KIND: Kind = Kind::Redrive;
-    const BY: By = By::Leader;
+    const KIND: OpKind = OpKind::Redrive;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = QueueHandle;
-    type Answer = Redriven;
+    type Reply = RedriveSummary;
 
-    async fn run(self, at: At<QueueHandle>) -> Result<Redriven, MessageError> {
+    async fn run(self, at: OpContext<QueueHandle>) -> Result<RedriveSummary, MessageError> {
         let directory = at.node().directory();
         let to = self.to.as_ref().map(|to| directory.queue(to)).transpose()?;
-        let mover = Mover { at, directory, to };
-        let mut done = Redriven::default();
+        let mover = Redriver { at, directory, to };
+        let mut done = RedriveSummary::default();
         let mut seen = Vec::new();
         while seen.len() < self.max {
             let batch = mover.reserve((self.max - seen.len()).min(BATCH), self.only).await?;
@@ -118,18 +120,18 @@ impl Op for Redrive {
 }
 
 /// Moves messages out of one queue.
-struct Mover {
-    at: At<QueueHandle>,
+struct Redriver {
+    at: OpContext<QueueHandle>,
     directory: Arc<Directory>,
     /// For all of them.
     to: Option<Arc<QueueHandle>>,
 }
 
-impl Mover {
+impl Redriver {
     fn count(
         &self,
-        done: &mut Redriven,
-        batch: Result<Redriven, MessageError>,
+        done: &mut RedriveSummary,
+        batch: Result<RedriveSummary, MessageError>,
     ) -> Result<(), MessageError> {
         let batch = batch?;
         done.moved += batch.moved;
@@ -146,14 +148,14 @@ impl Mover {
 
     async fn unreserve(&self, ids: Vec<MessageId>) -> Result<(), LogError> {
         self.at.group.local(move |machine| machine.0.unreserve(&ids)).await?;
-        self.at.handle.port.wake();
+        self.at.handle.route.wake();
         Ok(())
     }
 
-    async fn move_batch(&self, batch: Vec<Reserved>) -> Result<Redriven, MessageError> {
+    async fn move_batch(&self, batch: Vec<Reserved>) -> Result<RedriveSummary, MessageError> {
         let Routed { targets, unroutable } = Routed::new(batch, self.to.as_ref(), &self.directory);
         let reason = (!unroutable.is_empty()).then(|| NO_SOURCE.to_owned());
-        let mut done = Redriven { moved: 0, left: unroutable.len() as u64, reason };
+        let mut done = RedriveSummary { moved: 0, left: unroutable.len() as u64, reason };
         for (target, messages) in targets {
             let Transfer { count, obstacle } = self.move_to(&target, &messages).await?;
             done.moved += count as u64;
@@ -171,7 +173,7 @@ impl Mover {
         target: &Target,
         messages: &[Reserved],
     ) -> Result<Transfer, MessageError> {
-        let At { router, group, .. } = &self.at;
+        let OpContext { router, group, .. } = &self.at;
         let transfer = target.store(&self.at, messages).await?;
         if transfer.count > 0 {
             let items = messages[..transfer.count].iter();

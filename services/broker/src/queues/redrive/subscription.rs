@@ -16,7 +16,7 @@ use super::target::{Obstacle, Transfer};
 use crate::directory::{Directory, PartitionHandle, QueueHandle};
 use crate::error::{LogError, MessageError};
 use crate::route::served_by::RequestScope;
-use crate::route::{At, OnFullDisk};
+use crate::route::{OnFullDisk, OpContext};
 
 /// A log entry ends with the dead letter that reaches this size.
 const MAX_ENTRY_BYTES: usize = 1 << 20;
@@ -76,7 +76,7 @@ impl Origin {
 
 /// Stores as many `letters` of the queue `from` as fit. All are from the same partition.
 pub(super) async fn store(
-    from: &At<QueueHandle>,
+    from: &OpContext<QueueHandle>,
     subscription: SubscriptionId,
     letters: &[(MessageId, Record)],
 ) -> Result<Transfer, MessageError> {
@@ -84,7 +84,7 @@ pub(super) async fn store(
     let Some((_, first)) = letters.first() else { return Ok(Transfer { count, obstacle: None }) };
     let origin = Origin::of(first)?;
     let directory = router.node.directory();
-    directory.check_whole()?;
+    directory.check_caught_up()?;
     let Some(partition) = origin.partition(&directory, subscription) else {
         return Ok(Transfer { count, obstacle: Some(origin.deleted()) });
     };

@@ -11,8 +11,8 @@ use messaging::queue::{Outgoing, Source, Stored};
 use super::{Reserved, subscription};
 use crate::directory::{Directory, QueueHandle};
 use crate::error::MessageError;
-use crate::queues::send::{self, Fitted, Moved};
-use crate::route::At;
+use crate::queues::send::{self, MoveProgress, MovedMessage};
+use crate::route::OpContext;
 use crate::storage::log;
 
 /// The reason for skipping a message that has no destination.
@@ -83,12 +83,12 @@ impl Target {
     /// Stores as many messages of the queue `from` as fit. A retry stores none of them twice.
     pub(crate) async fn store(
         &self,
-        from: &At<QueueHandle>,
+        from: &OpContext<QueueHandle>,
         messages: &[Reserved],
     ) -> Result<Transfer, MessageError> {
-        let At { router, group, .. } = from;
+        let OpContext { router, group, .. } = from;
         let stored: Vec<_> = messages.iter().map(|(.., stored)| stored).collect();
-        let records = log::stored(group, &stored, &router.node.entry_cache).await?;
+        let records = log::read_queued(group, &stored, &router.node.entry_cache).await?;
         let messages = messages.iter().zip(records);
         match self {
             Self::Queue(queue) => {
@@ -97,7 +97,7 @@ impl Target {
                     to_queue(queue, source, stored, record)
                 });
                 let moved: Vec<_> = moved.collect();
-                let Fitted { count, full } = send::store_moved(router, queue, &moved).await?;
+                let MoveProgress { count, full } = send::store_moved(router, queue, &moved).await?;
                 Ok(Transfer { count, obstacle: full.map(|full| Obstacle::Full(full.to_string())) })
             }
             Self::Subscription(id) => {
@@ -108,12 +108,12 @@ impl Target {
     }
 }
 
-fn to_queue(queue: &QueueHandle, source: Source, stored: &Stored, record: Record) -> Moved {
+fn to_queue(queue: &QueueHandle, source: Source, stored: &Stored, record: Record) -> MovedMessage {
     let outgoing = Outgoing {
         priority: record.envelope.priority(stored.priority).min(queue.entry.config.max_priority),
         group: stored.group,
         source: Some(source),
         ..Outgoing::default()
     };
-    Moved { record, outgoing }
+    MovedMessage { record, outgoing }
 }

@@ -1,5 +1,6 @@
-//! Tasks that move messages out of a queue, above all dead letters on their way back: begun,
-//! looked at and cancelled by anybody, carried out by whoever leads the queue they leave.
+//! Redrive tasks, which move messages out of a queue in the background.
+//!
+//! Any broker can start, list or cancel a task. The leader of the source queue executes it.
 
 use std::sync::Arc;
 
@@ -13,8 +14,8 @@ use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
 use crate::queues::Queues;
 use crate::queues::redrive::{NO_SOURCE, Obstacle, RedriveTo, Routed, Transfer};
-use crate::replicas::Next;
-use crate::route::{At, By, Kind, OnFullDisk, Op, propose_leading};
+use crate::replicas::NextRun;
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
 
 /// Most messages moved at a time.
 const BATCH: usize = 100;
@@ -23,7 +24,7 @@ const FULL_MS: u64 = 1_000;
 
 /// What is asked about the tasks of a queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) enum Moves {
+pub(crate) enum RedriveTaskRequest {
     Begin(MoveOrder),
     Cancel(u64),
     List,
@@ -31,7 +32,7 @@ pub(crate) enum Moves {
 
 impl Queues {
     /// Begins to move messages out of `from`, which goes on by itself.
-    pub(crate) async fn begin_move(
+    pub(crate) async fn start_redrive_task(
         &self,
         from: &Name,
         order: MoveOrder,
@@ -40,23 +41,27 @@ impl Queues {
         if let Some(to) = &order.to {
             directory.queue(to)?;
         }
-        self.ask(&directory.queue(from)?, Moves::Begin(order)).await
+        self.ask(&directory.queue(from)?, RedriveTaskRequest::Begin(order)).await
     }
 
     /// Ends a task. What it has moved stays moved.
-    pub(crate) async fn cancel_move(&self, from: &Name, id: u64) -> Result<MoveTask, MessageError> {
-        self.ask(&self.node.directory().queue(from)?, Moves::Cancel(id)).await
+    pub(crate) async fn cancel_redrive_task(
+        &self,
+        from: &Name,
+        id: u64,
+    ) -> Result<MoveTask, MessageError> {
+        self.ask(&self.node.directory().queue(from)?, RedriveTaskRequest::Cancel(id)).await
     }
 
     /// The last tasks of a queue, the oldest first.
-    pub(crate) async fn moves(&self, from: &Name) -> Result<Vec<MoveTask>, MessageError> {
-        self.router.run(&self.node.directory().queue(from)?, Moves::List).await
+    pub(crate) async fn redrive_tasks(&self, from: &Name) -> Result<Vec<MoveTask>, MessageError> {
+        self.router.run(&self.node.directory().queue(from)?, RedriveTaskRequest::List).await
     }
 
     /// Where the dead letters of a queue are, and what brings them back: those of `queue` from its
     /// dead-letter queue; or, if it has none, those it holds to where they came from. With `to`,
     /// there instead. If `to` is a subscription, `queue` is the one that holds its dead letters.
-    pub(crate) fn way_back(
+    pub(crate) fn redrive_plan(
         &self,
         queue: &Name,
         to: Option<&RedriveTo>,
@@ -74,26 +79,30 @@ impl Queues {
         };
         Ok(match &queue.entry.config.dead_letter {
             Some(dead) => {
-                let (to, only) = (to.or_else(|| Some(queue.name.clone())), Some(queue.port.id.0));
+                let (to, only) = (to.or_else(|| Some(queue.name.clone())), Some(queue.route.id.0));
                 (dead.clone(), MoveOrder { to, only, ..MoveOrder::default() })
             }
             None => (queue.name.clone(), MoveOrder { to, ..MoveOrder::default() }),
         })
     }
 
-    async fn ask(&self, queue: &Arc<QueueHandle>, what: Moves) -> Result<MoveTask, MessageError> {
+    async fn ask(
+        &self,
+        queue: &Arc<QueueHandle>,
+        what: RedriveTaskRequest,
+    ) -> Result<MoveTask, MessageError> {
         let tasks = self.router.run(queue, what).await?;
         tasks.into_iter().next().ok_or_else(|| LogError::Misunderstood.into())
     }
 }
 
-impl Op for Moves {
-    const KIND: Kind = Kind::Moves;
-    const BY: By = By::Leader;
+impl Op for RedriveTaskRequest {
+    const KIND: OpKind = OpKind::Moves;
+    const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = QueueHandle;
-    type Answer = Vec<MoveTask>;
+    type Reply = Vec<MoveTask>;
 
-    async fn run(self, at: At<QueueHandle>) -> Result<Vec<MoveTask>, MessageError> {
+    async fn run(self, at: OpContext<QueueHandle>) -> Result<Vec<MoveTask>, MessageError> {
         let queue = &at.handle.name;
         let (command, id) = match self {
             Self::Begin(order) => (QueueCommand::BeginMove(order), 0),
@@ -106,7 +115,7 @@ impl Op for Moves {
         };
         let command = at.node().payload(&command);
         let reply = propose_leading(&at.group, at.term()?, command, OnFullDisk::Reject).await?;
-        at.handle.port.keeper.notify_one();
+        at.handle.route.maintenance.notify_one();
         match reply {
             QueueReply::Move(task) => Ok(vec![task]),
             QueueReply::Moving(MoveTask { id, .. }) => {
@@ -119,12 +128,12 @@ impl Op for Moves {
 }
 
 /// The next step of the task that runs, if one does.
-pub(crate) async fn tend(at: &At<QueueHandle>) -> Result<Next, MessageError> {
+pub(crate) async fn advance(at: &OpContext<QueueHandle>) -> Result<NextRun, MessageError> {
     let now = at.node().now_ms();
     let next = at.group.local(move |machine| machine.0.next_move(now, BATCH)).await?;
     let batch = match next {
-        NextMove::Idle => return Ok(Next::Due(None)),
-        NextMove::Wait(due) => return Ok(Next::Due(Some(due))),
+        NextMove::Idle => return Ok(NextRun::Due(None)),
+        NextMove::Wait(due) => return Ok(NextRun::Due(Some(due))),
         NextMove::Batch(batch) => batch,
     };
     let ids: Vec<MessageId> = batch.messages.iter().map(|(id, ..)| *id).collect();
@@ -139,8 +148,8 @@ pub(crate) async fn tend(at: &At<QueueHandle>) -> Result<Next, MessageError> {
         }
     };
     at.group.local(settle).await?;
-    at.handle.port.wake();
-    outcome.map(|_| Next::Now)
+    at.handle.route.wake();
+    outcome.map(|_| NextRun::Now)
 }
 
 enum Outcome {
@@ -150,10 +159,10 @@ enum Outcome {
 }
 
 /// Stored there before they are removed here, and stored there once.
-async fn step(at: &At<QueueHandle>, batch: MoveBatch) -> Result<Outcome, MessageError> {
+async fn step(at: &OpContext<QueueHandle>, batch: MoveBatch) -> Result<Outcome, MessageError> {
     let directory = at.node().directory();
     // What is not known yet is not gone: right after a start the task would fail for good.
-    directory.check_whole()?;
+    directory.check_caught_up()?;
     let MoveBatch { task, to, messages, held, through } = batch;
     let held_by = (!held.is_empty()).then(|| "the message was in flight".to_owned());
     let (moved, left, failed) = (Vec::new(), 0, false);

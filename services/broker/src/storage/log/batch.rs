@@ -4,17 +4,19 @@ use chassis::budget::Charge;
 use messaging::frame::Record;
 use raft_node::Group;
 
-use super::{Places, Published, RedrivenMessages, Want, published, published_in};
+use super::{
+    Locations, PartitionMessage, RedrivenMessages, Selection, published_in, read_published,
+};
 use crate::error::LogError;
 use crate::storage::state_machine::PartitionMachine;
 
 /// Bytes of messages that one answer holds; one message is always answered.
-pub(crate) const MAX_ANSWER_BYTES: u64 = 8 << 20;
+pub(crate) const MAX_RESPONSE_BYTES: u64 = 8 << 20;
 
 /// The first of the wanted messages, oldest first.
 #[derive(Debug)]
 pub(crate) struct Batch {
-    pub(crate) messages: Vec<Published>,
+    pub(crate) messages: Vec<PartitionMessage>,
     /// Further messages may be wanted, but were not read. `messages` is then not empty.
     is_truncated: bool,
 }
@@ -34,7 +36,7 @@ impl Batch {
         if !self.is_truncated
             && let Some(places) = redriven.places()
         {
-            let mut more = Box::pin(batch(group, &places, |_| Want::Take)).await?;
+            let mut more = Box::pin(read_batch(group, &places, |_| Selection::Take)).await?;
             self.messages.append(&mut more.messages);
             self.is_truncated = more.is_truncated;
         }
@@ -50,7 +52,7 @@ impl Batch {
     }
 }
 
-fn size(message: &Published) -> u64 {
+fn size(message: &PartitionMessage) -> u64 {
     record_bytes(&message.record)
 }
 
@@ -75,27 +77,32 @@ pub(crate) fn reserve_fitting<T>(
     Ok(count)
 }
 
-/// Like [`published`], but stops after about [`MAX_ANSWER_BYTES`] of the log are in memory.
-pub(crate) async fn batch(
+/// Like [`read_published`], but stops after about [`MAX_RESPONSE_BYTES`] of the log are in memory.
+pub(crate) async fn read_batch(
     group: &Group<PartitionMachine>,
-    places: &Places,
-    mut want: impl FnMut(u64) -> Want,
+    places: &Locations,
+    mut want: impl FnMut(u64) -> Selection,
 ) -> Result<Batch, LogError> {
     let mut charge = Charge::current();
     let spans = match places {
-        Places::Spans(spans) => spans,
-        Places::Single(single) => {
-            let mut wanted: Vec<_> =
-                single.iter().copied().filter(|(offset, _)| want(*offset) == Want::Take).collect();
+        Locations::Spans(spans) => spans,
+        Locations::Single(single) => {
+            let mut wanted: Vec<_> = single
+                .iter()
+                .copied()
+                .filter(|(offset, _)| want(*offset) == Selection::Take)
+                .collect();
             let count = fitting(wanted.iter().map(|(_, kept)| kept.size.total()));
             let is_truncated = count < wanted.len();
             let unread = wanted.split_off(count.min(wanted.len()));
             let bytes = wanted.iter().map(|(_, kept)| kept.size.total()).sum();
             charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
-            let messages = published(group, &Places::Single(wanted), |_| Want::Take).await?;
+            let messages =
+                read_published(group, &Locations::Single(wanted), |_| Selection::Take).await?;
             if messages.is_empty() && is_truncated {
                 // Compaction removed them all, and an empty batch would mean that none follow.
-                let messages = published(group, &Places::Single(unread), |_| Want::Take).await?;
+                let messages =
+                    read_published(group, &Locations::Single(unread), |_| Selection::Take).await?;
                 return Ok(Batch { messages, is_truncated: false });
             }
             return Ok(Batch { messages, is_truncated });
@@ -106,12 +113,12 @@ pub(crate) async fn batch(
         let bytes = retained + span.bytes;
         if messages.is_empty() {
             charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
-        } else if retained >= MAX_ANSWER_BYTES || !charge.try_overdraw(bytes) {
+        } else if retained >= MAX_RESPONSE_BYTES || !charge.try_overdraw(bytes) {
             return Ok(Batch { messages, is_truncated: true });
         }
         let mut found = published_in(group, std::slice::from_ref(span), |offset| {
             let wanted = want(offset);
-            is_complete |= wanted == Want::Stop;
+            is_complete |= wanted == Selection::Stop;
             wanted
         })
         .await?;
@@ -139,7 +146,7 @@ pub(crate) fn fitting(sizes: impl Iterator<Item = u64>) -> usize {
     let mut total = 0;
     let fits = sizes.take_while(|size| {
         total += size;
-        total <= MAX_ANSWER_BYTES
+        total <= MAX_RESPONSE_BYTES
     });
     fits.count().max(1)
 }

@@ -1,4 +1,4 @@
-//! Where messages of a partition are: span by span, or one by one if it is compacted.
+//! The locations of a partition's messages in the log: spans, or single entries if it is compacted.
 
 use std::ops::Range;
 
@@ -9,9 +9,9 @@ use messaging::ids::{Millis, Offset};
 use messaging::partition::{Kept, Span};
 use raft_node::Group;
 
-use super::{Published, Want, published_in};
+use super::{PartitionMessage, Selection, published_in};
 use crate::error::LogError;
-use crate::storage::log::MAX_ANSWER_BYTES;
+use crate::storage::log::MAX_RESPONSE_BYTES;
 use crate::storage::state_machine::PartitionMachine;
 
 /// Spans looked up for one page.
@@ -24,19 +24,19 @@ const ENTRIES: usize = 64;
 
 /// See the module. The messages of what a partition held when it was looked at.
 #[derive(Clone, Debug)]
-pub(crate) enum Places {
+pub(crate) enum Locations {
     Spans(Vec<Span>),
     Single(Vec<(u64, Kept)>),
 }
 
-impl Places {
+impl Locations {
     /// Of up to `max` messages from this offset on, or as many as one answer holds.
     pub(crate) fn page(machine: &PartitionMachine, from: u64, max: usize) -> Self {
         let mut bytes = 0;
         let mut fits = |more: u64| {
             let is_first = bytes == 0;
             bytes += more.max(1);
-            is_first || bytes <= MAX_ANSWER_BYTES
+            is_first || bytes <= MAX_RESPONSE_BYTES
         };
         if let Some(keyed) = machine.0.keyed() {
             let page = keyed.from(Offset(from)).take(max);
@@ -86,51 +86,51 @@ impl Places {
 
 /// Reads the messages of these places, oldest first, as long as `want` says so. Messages that have
 /// been dropped meanwhile are left out.
-pub(crate) async fn published(
+pub(crate) async fn read_published(
     group: &Group<PartitionMachine>,
-    places: &Places,
-    mut want: impl FnMut(u64) -> Want,
-) -> Result<Vec<Published>, LogError> {
+    places: &Locations,
+    mut want: impl FnMut(u64) -> Selection,
+) -> Result<Vec<PartitionMessage>, LogError> {
     let single = match places {
-        Places::Spans(spans) => return published_in(group, spans, want).await,
-        Places::Single(single) => single,
+        Locations::Spans(spans) => return published_in(group, spans, want).await,
+        Locations::Single(single) => single,
     };
     let mut wanted = Vec::new();
     for (offset, kept) in single {
         match want(*offset) {
-            Want::Take => wanted.push((*offset, *kept)),
-            Want::Skip => (),
-            Want::Stop => break,
+            Selection::Take => wanted.push((*offset, *kept)),
+            Selection::Skip => (),
+            Selection::Stop => break,
         }
     }
-    kept(group, &wanted).await
+    read_scattered(group, &wanted).await
 }
 
 /// When the first message from this offset on was published.
 pub(crate) async fn published_at(
     group: &Group<PartitionMachine>,
-    places: &Places,
+    places: &Locations,
     offset: u64,
 ) -> Result<Option<Millis>, LogError> {
-    if let Places::Spans(spans) = places
+    if let Locations::Spans(spans) = places
         && let Some(span) = spans.first().filter(|span| span.first_ms == span.last_ms)
     {
         return Ok(Some(span.first_ms));
     }
     let mut is_found = false;
-    let found = published(group, places, |at| match at < offset {
-        true => Want::Skip,
-        false if std::mem::replace(&mut is_found, true) => Want::Stop,
-        false => Want::Take,
+    let found = read_published(group, places, |at| match at < offset {
+        true => Selection::Skip,
+        false if std::mem::replace(&mut is_found, true) => Selection::Stop,
+        false => Selection::Take,
     });
     Ok(found.await?.first().map(|message| message.at_ms))
 }
 
 /// Reads messages that lie apart.
-pub(crate) async fn kept(
+pub(crate) async fn read_scattered(
     group: &Group<PartitionMachine>,
     wanted: &[(u64, Kept)],
-) -> Result<Vec<Published>, LogError> {
+) -> Result<Vec<PartitionMessage>, LogError> {
     let mut found = Vec::with_capacity(wanted.len());
     for part in wanted.chunks(ENTRIES) {
         let indexes: Vec<Index> = part.iter().map(|(_, kept)| kept.index).collect();
@@ -141,7 +141,7 @@ pub(crate) async fn kept(
             let record = frame::record(&entries[at].payload, kept.at as usize, kept.size);
             let record = record.ok_or(LogError::Unreadable { source: None })?;
             let record = alone(record, &entries[at].payload);
-            found.push(Published { offset: *offset, at_ms: kept.at_ms, record });
+            found.push(PartitionMessage { offset: *offset, at_ms: kept.at_ms, record });
         }
     }
     Ok(found)
@@ -204,10 +204,11 @@ mod tests {
 
     /// What somebody who reads from the beginning knows of each key.
     async fn read(life: &Life) -> BTreeMap<String, Bytes> {
-        let look = |machine: &PartitionMachine| Places::page(machine, 0, usize::MAX);
+        let look = |machine: &PartitionMachine| Locations::page(machine, 0, usize::MAX);
         let places = life.group.query(look).await.unwrap();
-        let messages = published(&life.group, &places, |_| Want::Take).await.unwrap();
-        let of = |message: Published| (message.record.envelope.key.unwrap(), message.record.body);
+        let messages = read_published(&life.group, &places, |_| Selection::Take).await.unwrap();
+        let of =
+            |message: PartitionMessage| (message.record.envelope.key.unwrap(), message.record.body);
         messages.into_iter().map(of).collect()
     }
 

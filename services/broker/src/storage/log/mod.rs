@@ -1,4 +1,4 @@
-//! Messages read back from the log: of a partition by its [`Places`], of a queue by log index.
+//! Reads messages from the WAL: by [`Locations`] for a partition, and by log index for a queue.
 
 mod batch;
 mod locations;
@@ -14,11 +14,11 @@ use raft_node::{Entry, Group};
 use serde::{Deserialize, Serialize};
 
 use crate::error::LogError;
-use crate::storage::entry_cache::Recent;
+use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
-pub(crate) use batch::{MAX_ANSWER_BYTES, batch, fitting, record_bytes, reserve_fitting};
-pub(crate) use locations::{Places, kept, published, published_at};
+pub(crate) use batch::{MAX_RESPONSE_BYTES, fitting, read_batch, record_bytes, reserve_fitting};
+pub(crate) use locations::{Locations, published_at, read_published, read_scattered};
 pub(crate) use redriven::RedrivenMessages;
 
 /// Bytes asked of the log at once.
@@ -28,7 +28,7 @@ const ENTRY_BYTES: usize = 256;
 
 /// A message of a partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Published {
+pub(crate) struct PartitionMessage {
     /// Where it is.
     pub offset: u64,
     /// When it was taken.
@@ -39,7 +39,7 @@ pub(crate) struct Published {
 
 /// Where a reader is in the log, for it to go on there and count on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Place {
+pub(crate) struct LogCursor {
     /// The next message.
     pub(crate) offset: u64,
     /// What comes at or after this index.
@@ -53,8 +53,8 @@ pub(crate) struct Place {
 async fn published_in(
     group: &Group<PartitionMachine>,
     spans: &[Span],
-    mut want: impl FnMut(u64) -> Want,
-) -> Result<Vec<Published>, LogError> {
+    mut want: impl FnMut(u64) -> Selection,
+) -> Result<Vec<PartitionMessage>, LogError> {
     let mut found = Vec::new();
     for span in spans {
         let mut walk = Walk { offset: span.first.0, at_ms: span.first_ms };
@@ -83,9 +83,9 @@ async fn published_in(
 pub(crate) async fn read_on(
     group: &Group<PartitionMachine>,
     span: &Span,
-    from: Place,
+    from: LogCursor,
     bytes: usize,
-) -> Result<(Vec<Published>, Place), LogError> {
+) -> Result<(Vec<PartitionMessage>, LogCursor), LogError> {
     let is_within =
         span.first.0 < from.offset && (span.first_index..=span.last_index).contains(&from.index);
     let (mut walk, mut index) = if is_within {
@@ -94,7 +94,7 @@ pub(crate) async fn read_on(
         (Walk { offset: span.first.0, at_ms: span.first_ms }, span.first_index)
     };
     let mut found = Vec::new();
-    let mut want = |offset| if offset < from.offset { Want::Skip } else { Want::Take };
+    let mut want = |offset| if offset < from.offset { Selection::Skip } else { Selection::Take };
     while index <= span.last_index && found.is_empty() {
         let back = group.read(index, bytes).await?;
         if back.next == index || back.gap.is_some_and(|gap| gap <= span.last_index) {
@@ -107,12 +107,12 @@ pub(crate) async fn read_on(
         }
     }
     let offset = walk.offset.max(from.offset);
-    Ok((found, Place { offset, index, at_ms: walk.at_ms }))
+    Ok((found, LogCursor { offset, index, at_ms: walk.at_ms }))
 }
 
 /// What to do with a message on the way.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Want {
+pub(crate) enum Selection {
     /// Take it.
     Take,
     /// Go on.
@@ -130,8 +130,8 @@ impl Walk {
     fn entry(
         &mut self,
         payload: &Bytes,
-        want: &mut impl FnMut(u64) -> Want,
-        found: &mut Vec<Published>,
+        want: &mut impl FnMut(u64) -> Selection,
+        found: &mut Vec<PartitionMessage>,
     ) -> Result<bool, LogError> {
         let Decoded { stamp, command, records: mut at } =
             frame::decode(payload).map_err(|_| LogError::Unreadable { source: None })?;
@@ -144,12 +144,12 @@ impl Walk {
         };
         for size in sizes {
             match want(self.offset) {
-                Want::Stop => return Ok(false),
-                Want::Skip => (),
-                Want::Take => {
+                Selection::Stop => return Ok(false),
+                Selection::Skip => (),
+                Selection::Take => {
                     let record = frame::record(payload, at, size);
                     let record = record.ok_or(LogError::Unreadable { source: None })?;
-                    found.push(Published { offset: self.offset, at_ms: self.at_ms, record });
+                    found.push(PartitionMessage { offset: self.offset, at_ms: self.at_ms, record });
                 }
             }
             self.offset += 1;
@@ -170,16 +170,16 @@ pub(crate) async fn offset_at(
     };
     let (span, offset) = group.query(look).await?;
     let Some(span) = span else { return Ok(offset) };
-    let messages = published_in(group, &[span], |_| Want::Take).await?;
+    let messages = published_in(group, &[span], |_| Selection::Take).await?;
     let first = messages.iter().find(|message| time <= message.at_ms);
     Ok(first.map_or(Offset(span.end()), |message| Offset(message.offset)))
 }
 
 /// Reads messages of a queue, in the order they are given.
-pub(crate) async fn stored(
+pub(crate) async fn read_queued(
     group: &Group<QueueMachine>,
     wanted: &[&Stored],
-    recent: &Recent,
+    recent: &EntryCache,
 ) -> Result<Vec<Record>, LogError> {
     let mut indexes: Vec<Index> = wanted.iter().map(|stored| stored.index).collect();
     indexes.sort_unstable();
@@ -210,7 +210,7 @@ async fn scattered(
     group: &Group<QueueMachine>,
     wanted: &[&Stored],
     mut indexes: &[Index],
-    recent: &Recent,
+    recent: &EntryCache,
 ) -> Result<Vec<Record>, LogError> {
     let mut records = vec![None; wanted.len()];
     while !indexes.is_empty() {
@@ -233,12 +233,12 @@ async fn entries(
     group: &Group<QueueMachine>,
     indexes: &[Index],
     bytes: usize,
-    recent: &Recent,
+    recent: &EntryCache,
 ) -> Result<Vec<Entry>, LogError> {
     let mut found: Vec<Entry> = Vec::with_capacity(indexes.len());
     let mut retained = 0;
     while let Some(next) = indexes.get(found.len())
-        && retained <= 2 * MAX_ANSWER_BYTES
+        && retained <= 2 * MAX_RESPONSE_BYTES
     {
         if let Some(entry) = recent.get(group.id(), *next) {
             retained += entry.payload.len() as u64;
@@ -330,7 +330,7 @@ mod tests {
         assert_eq!(spans.len(), 1);
         // A span's bytes only size the reads: so they are small.
         spans[0].bytes = 0;
-        let found = published_in(&second.group, &spans, |_| Want::Take).await.unwrap();
+        let found = published_in(&second.group, &spans, |_| Selection::Take).await.unwrap();
         let offsets: Vec<_> = found.iter().map(|message| message.offset).collect();
         assert_eq!(offsets, [0, 1, 2]);
         second.end().await;

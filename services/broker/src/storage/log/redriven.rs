@@ -4,7 +4,7 @@ use messaging::ids::SubscriptionId;
 use messaging::partition::{Kept, Key};
 use messaging::subscription::RedrivenMessage;
 
-use super::Places;
+use super::Locations;
 use crate::storage::state_machine::PartitionMachine;
 
 /// The redriven messages among some messages of a subscription, by ascending id.
@@ -27,12 +27,12 @@ impl RedrivenMessages {
 
     /// Their locations in the log, if there are any, with their ids as offsets. These ids are above
     /// all offsets, so a sorted list of messages stays sorted when they are appended.
-    pub(crate) fn places(&self) -> Option<Places> {
+    pub(crate) fn places(&self) -> Option<Locations> {
         let location = |(id, message): &(u64, RedrivenMessage)| {
             let RedrivenMessage { index, at, size, redriven_ms, .. } = *message;
             // A read does not use the compaction key.
             (*id, Kept { index, at_ms: redriven_ms, key: Key([0; 16]), at, size })
         };
-        (!self.0.is_empty()).then(|| Places::Single(self.0.iter().map(location).collect()))
+        (!self.0.is_empty()).then(|| Locations::Single(self.0.iter().map(location).collect()))
     }
 }

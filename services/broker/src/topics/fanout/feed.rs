@@ -1,4 +1,4 @@
-//! The next messages of a partition as soon as they are there, each read once.
+//! The long poll with which a tail reads the new messages of a partition, each exactly once.
 
 use std::time::Duration;
 
@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
-use crate::route::{At, By, Kind, Op};
-use crate::storage::log::{self, Place, Places, Published};
+use crate::route::{Op, OpContext, OpKind, RunsOn};
+use crate::storage::log::{self, Locations, LogCursor, PartitionMessage};
 use crate::storage::state_machine::PartitionMachine;
 
 /// Bytes that are read at a time, about.
@@ -20,25 +20,25 @@ const PAUSE: Duration = Duration::from_millis(50);
 /// Waits for the messages from a place on, at any member and as far as it has applied.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Feed {
-    pub(crate) from: Place,
+    pub(crate) from: LogCursor,
     pub(crate) wait_ms: u64,
 }
 
 /// See [`Feed`].
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct Fed {
-    pub(crate) messages: Vec<Published>,
-    pub(crate) next: Place,
+pub(crate) struct FeedReply {
+    pub(crate) messages: Vec<PartitionMessage>,
+    pub(crate) next: LogCursor,
 }
 
 impl Op for Feed {
-    const KIND: Kind = Kind::Feed;
-    const BY: By = By::AnyMember;
-    const MAY_REPEAT: bool = true;
+    const KIND: OpKind = OpKind::Feed;
+    const RUNS_ON: RunsOn = RunsOn::AnyReplica;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
-    type Answer = Fed;
+    type Reply = FeedReply;
 
-    async fn run(self, at: At<PartitionHandle>) -> Result<Fed, MessageError> {
+    async fn run(self, at: OpContext<PartitionHandle>) -> Result<FeedReply, MessageError> {
         let Self { from, wait_ms } = self;
         let (wait, draining) = (Duration::from_millis(wait_ms), &at.node().draining);
         let fed = chassis::long_poll::wait(next(&at, from), wait, None, draining).await;
@@ -46,7 +46,7 @@ impl Op for Feed {
             // Nobody has to ask without a pause.
             tokio::time::sleep(PAUSE).await;
         }
-        fed.unwrap_or(Ok(Fed { messages: Vec::new(), next: from }))
+        fed.unwrap_or(Ok(FeedReply { messages: Vec::new(), next: from }))
     }
 
     fn wait_ms(&self) -> u64 {
@@ -54,25 +54,29 @@ impl Op for Feed {
     }
 }
 
-async fn next(at: &At<PartitionHandle>, from: Place) -> Result<Fed, MessageError> {
-    let (group, port) = (&at.group, &at.handle.port);
+async fn next(at: &OpContext<PartitionHandle>, from: LogCursor) -> Result<FeedReply, MessageError> {
+    let (group, route) = (&at.group, &at.handle.route);
     loop {
-        let seen = port.moment(group);
-        let look =
-            move |machine: &mut PartitionMachine| Places::page(machine, from.offset, READ_MESSAGES);
+        let seen = route.version(group);
+        let look = move |machine: &mut PartitionMachine| {
+            Locations::page(machine, from.offset, READ_MESSAGES)
+        };
         match group.local(look).await? {
-            places if places.is_empty() => port.after(group, seen).await,
-            Places::Spans(spans) => {
+            places if places.is_empty() => route.changed_since(group, seen).await,
+            Locations::Spans(spans) => {
                 let (messages, next) = log::read_on(group, &spans[0], from, READ_BYTES).await?;
                 if from.offset < next.offset {
-                    return Ok(Fed { messages, next });
+                    return Ok(FeedReply { messages, next });
                 }
                 tokio::time::sleep(PAUSE).await;
             }
-            Places::Single(single) => {
+            Locations::Single(single) => {
                 let (last, _) = single[single.len() - 1];
-                let next = Place { offset: last + 1, ..from };
-                return Ok(Fed { messages: log::kept(group, &single).await?, next });
+                let next = LogCursor { offset: last + 1, ..from };
+                return Ok(FeedReply {
+                    messages: log::read_scattered(group, &single).await?,
+                    next,
+                });
             }
         }
     }

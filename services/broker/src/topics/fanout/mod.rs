@@ -1,17 +1,17 @@
-//! Live reading that many share: what is published is read and written out once for all of them.
+//! SSE fan-out: reads and encodes each published message once for all subscribers.
 //!
 //! ```text
-//! log ─▶ feed (one per partition that somebody listens to) ─▶ ring ─▶ listener, listener, …
-//!                                              log ─▶ page ─────────▶ a listener that is behind
+//! log ─▶ tail (one per partition with subscribers) ─▶ ring buffer ─▶ subscriber, subscriber, …
+//! log ─▶ page ─────────────────────────────────────────────────────▶ a lagging subscriber
 //! ```
 //!
-//! A listener has nothing but the offset it waits for. It takes what the ring has from there on,
-//! and what the ring has let go it reads from the log. So one that is slow, or stands still, holds
-//! neither the others nor any memory.
+//! A subscriber's only state is its next offset. It reads from the ring buffer, or from the log if
+//! the ring has already evicted that offset. A slow or stalled subscriber therefore neither blocks
+//! the others nor pins the ring's memory.
 //!
-//! **Invariant:** a listener sees every message from its offset on, in order, once, except for what
-//! retention or compaction drops before it comes by.
-//! **Invariant:** only what is committed is read, so what was heard is never taken back.
+//! **Invariant:** a subscriber receives every message from its offset on, in order and once, except
+//! for those that retention or compaction removes first.
+//! **Invariant:** only committed entries are read, so a delivered message is never revoked.
 
 mod feed;
 mod ring;
@@ -30,19 +30,19 @@ use crate::route::Router;
 use tail::Tail;
 
 pub(crate) use feed::Feed;
-pub(crate) use subscriber::{Live, Part};
+pub(crate) use subscriber::{PartitionEvents, TopicSubscriber};
 
 /// Bytes that all rings keep together. Above, each keeps only what it read last.
 const MAX_BYTES: usize = 64 << 20;
 
 /// The tails of this process, while somebody listens.
-pub(crate) struct Hub {
+pub(crate) struct Fanout {
     router: Arc<Router>,
     tails: Mutex<BTreeMap<GroupId, Arc<Tail>>>,
     bytes: AtomicUsize,
 }
 
-impl Hub {
+impl Fanout {
     pub(super) fn new(router: &Arc<Router>) -> Self {
         Self { router: router.clone(), tails: Mutex::default(), bytes: AtomicUsize::new(0) }
     }
@@ -53,7 +53,7 @@ impl Hub {
         partition: &Arc<PartitionHandle>,
     ) -> (Arc<Tail>, watch::Receiver<()>) {
         let mut tails = self.tails.lock().unwrap_or_else(PoisonError::into_inner);
-        let id = partition.port.id;
+        let id = partition.route.id;
         if let Some(tail) = tails.get(&id) {
             return (tail.clone(), tail.changes());
         }

@@ -1,4 +1,4 @@
-//! The newest messages of a partition, written out as events.
+//! A ring buffer of the newest messages of a partition, encoded as SSE events.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock};
 use chassis::sse::{self, Event};
 use messaging::ids::Name;
 
-use crate::storage::log::Published;
+use crate::storage::log::PartitionMessage;
 
 /// Most messages that a ring keeps.
 const MAX_MESSAGES: usize = 1_024;
@@ -16,7 +16,7 @@ const MAX_BYTES: usize = 4 << 20;
 
 /// Messages that were read at once, each as an event with its offset as id.
 #[derive(Debug)]
-pub(crate) struct Run {
+pub(crate) struct EventBatch {
     /// Of each message. They ascend.
     offsets: Vec<u64>,
     /// Whoever has heard all of it waits for this offset.
@@ -26,15 +26,15 @@ pub(crate) struct Run {
     named: OnceLock<sse::Run>,
 }
 
-impl Run {
+impl EventBatch {
     /// Writes messages out. `write` makes the data of one.
     pub(super) fn new(
-        messages: Vec<Published>,
+        messages: Vec<PartitionMessage>,
         end: u64,
-        write: impl Fn(Published) -> String,
+        write: impl Fn(PartitionMessage) -> String,
     ) -> Self {
         let offsets: Vec<_> = messages.iter().map(|message| message.offset).collect();
-        let event = |message: Published| {
+        let event = |message: PartitionMessage| {
             let id = message.offset;
             Event::new(write(message)).id(id)
         };
@@ -84,7 +84,7 @@ impl Run {
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Ring {
-    runs: VecDeque<Arc<Run>>,
+    runs: VecDeque<Arc<EventBatch>>,
     /// What it has begins here.
     start: u64,
     /// And ends here.
@@ -95,9 +95,9 @@ pub(super) struct Ring {
 
 /// What a ring has for somebody.
 #[derive(Debug)]
-pub(super) enum Look {
+pub(super) enum RingRead {
     /// These.
-    Run(Arc<Run>),
+    Run(Arc<EventBatch>),
     /// Nothing yet.
     Nothing,
     /// Nothing any more: it begins at this offset.
@@ -110,16 +110,16 @@ impl Ring {
     }
 
     /// What there is from an offset on.
-    pub(super) fn look(&self, offset: u64) -> Look {
+    pub(super) fn look(&self, offset: u64) -> RingRead {
         if offset < self.start {
-            return Look::Behind(self.start);
+            return RingRead::Behind(self.start);
         }
         let first = self.runs.partition_point(|run| run.end <= offset);
-        self.runs.get(first).map_or(Look::Nothing, |run| Look::Run(run.clone()))
+        self.runs.get(first).map_or(RingRead::Nothing, |run| RingRead::Run(run.clone()))
     }
 
     /// Takes what comes next, and lets the oldest go: `is_tight`: all of it.
-    pub(super) fn push(&mut self, run: Run, is_tight: bool) {
+    pub(super) fn push(&mut self, run: EventBatch, is_tight: bool) {
         self.next = run.end;
         self.messages += run.offsets.len();
         self.bytes += run.bytes();
@@ -150,25 +150,26 @@ mod tests {
         Record { envelope: Envelope::default(), body: Bytes::new() }
     }
 
-    fn run(offsets: Range<u64>, len: usize) -> Run {
+    fn run(offsets: Range<u64>, len: usize) -> EventBatch {
         let end = offsets.end;
-        let message = |offset| Published { offset, at_ms: 0, record: record() };
-        let write = |message: Published| format!("{{{}{}}}", message.offset, " ".repeat(len));
-        Run::new(offsets.map(message).collect(), end, write)
+        let message = |offset| PartitionMessage { offset, at_ms: 0, record: record() };
+        let write =
+            |message: PartitionMessage| format!("{{{}{}}}", message.offset, " ".repeat(len));
+        EventBatch::new(offsets.map(message).collect(), end, write)
     }
 
     fn offsets(ring: &Ring, from: u64) -> Option<Vec<u64>> {
         match ring.look(from) {
-            Look::Run(run) => Some(run.from(from).map(|at| run.offset(at)).collect()),
-            Look::Nothing => None,
-            Look::Behind(start) => panic!("{from} is behind {start}"),
+            RingRead::Run(run) => Some(run.from(from).map(|at| run.offset(at)).collect()),
+            RingRead::Nothing => None,
+            RingRead::Behind(start) => panic!("{from} is behind {start}"),
         }
     }
 
     #[test]
     fn everybody_goes_on_where_they_are() {
         let mut ring = Ring::new(5);
-        assert!(matches!(ring.look(4), Look::Behind(5)));
+        assert!(matches!(ring.look(4), RingRead::Behind(5)));
         assert_eq!(offsets(&ring, 5), None);
         ring.push(run(5..7, 1), false);
         ring.push(run(9..12, 1), false);
@@ -187,14 +188,14 @@ mod tests {
             ring.push(run(step * 20..step * 20 + 20, 1), false);
         }
         assert_eq!(ring.messages, 1_020);
-        assert!(matches!(ring.look(979), Look::Behind(980)));
+        assert!(matches!(ring.look(979), RingRead::Behind(980)));
         assert_eq!(offsets(&ring, 1_999), Some(vec![1_999]));
         // One run may be larger than all of a ring.
         ring.push(run(2_000..2_003, 2 << 20), false);
         assert_eq!(offsets(&ring, 2_002), Some(vec![2_002]));
-        assert!(matches!(ring.look(1_999), Look::Behind(2_000)));
+        assert!(matches!(ring.look(1_999), RingRead::Behind(2_000)));
         ring.push(run(2_003..2_004, 1), true);
-        assert!(matches!(ring.look(2_002), Look::Behind(2_003)));
+        assert!(matches!(ring.look(2_002), RingRead::Behind(2_003)));
         assert!(ring.bytes() < 100);
     }
 

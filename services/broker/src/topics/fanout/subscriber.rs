@@ -1,4 +1,4 @@
-//! Somebody who listens to partitions of a topic.
+//! A live subscriber of one topic, which merges the events of its partitions.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -8,13 +8,13 @@ use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use tokio::sync::watch;
 
-use super::Hub;
-use super::ring::{Look, Run};
-use super::tail::{Seen, Tail};
+use super::Fanout;
+use super::ring::{EventBatch, RingRead};
+use super::tail::{Tail, TailRead};
 use crate::directory::{Directory, PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::storage::log::record_bytes;
-use crate::topics::read::{Page, ReadMessage};
+use crate::topics::read::{ReadMessage, ReadPage};
 
 /// Messages that are read at a time by one that is behind.
 const PAGE: usize = 100;
@@ -25,13 +25,13 @@ const OVERLOAD_BACKOFF: Duration = Duration::from_millis(250);
 
 /// Messages of one partition, some of a run.
 #[derive(Debug)]
-pub(crate) struct Part {
+pub(crate) struct PartitionEvents {
     pub(crate) partition: u32,
-    pub(crate) run: Arc<Run>,
+    pub(crate) run: Arc<EventBatch>,
     pub(crate) range: Range<usize>,
 }
 
-impl Part {
+impl PartitionEvents {
     /// No more messages than there are places left, if there is a limit.
     pub(crate) fn keep(&mut self, left: Option<u32>) {
         let left = left.map_or(usize::MAX, |left| left as usize);
@@ -41,44 +41,45 @@ impl Part {
 
 /// Listens to some partitions of a topic, or to all. None is asked for more before what it brought
 /// was taken.
-pub(crate) struct Live {
-    hub: Arc<Hub>,
-    news: SelectAll<BoxStream<'static, Result<News, MessageError>>>,
+pub(crate) struct TopicSubscriber {
+    fanout: Arc<Fanout>,
+    news: SelectAll<BoxStream<'static, Result<SubscriberUpdate, MessageError>>>,
 }
 
-enum News {
-    Part(Part),
+enum SubscriberUpdate {
+    Part(PartitionEvents),
     /// Partitions that the topic did not have before.
     Added(Vec<Arc<PartitionHandle>>),
 }
 
-impl Live {
-    /// From these offsets on. `is_whole`: partitions that are not among them are added as soon as
+impl TopicSubscriber {
+    /// From these offsets on. `includes_new_partitions`: partitions that are not among them are added as soon as
     /// there are some.
     pub(crate) fn new(
-        hub: &Arc<Hub>,
+        fanout: &Arc<Fanout>,
         topic: Arc<TopicHandle>,
         positions: impl IntoIterator<Item = (u32, u64)>,
-        is_whole: bool,
+        includes_new_partitions: bool,
     ) -> Result<Self, MessageError> {
         let mut news = SelectAll::new();
         for (number, offset) in positions {
             let partition = topic.partition(number)?;
-            news.push(Listener::new(hub, partition, offset).parts());
+            news.push(PartitionSubscriber::new(fanout, partition, offset).parts());
         }
-        if is_whole {
-            news.push(added(topic, hub.router.node.directory.subscribe()));
+        if includes_new_partitions {
+            news.push(added(topic, fanout.router.node.directory.subscribe()));
         }
-        Ok(Self { hub: hub.clone(), news })
+        Ok(Self { fanout: fanout.clone(), news })
     }
 
     /// The next messages. After an error there are no more.
-    pub(crate) async fn next(&mut self) -> Result<Part, MessageError> {
+    pub(crate) async fn next(&mut self) -> Result<PartitionEvents, MessageError> {
         loop {
             match self.news.next().await {
-                Some(Ok(News::Part(part))) => return Ok(part),
-                Some(Ok(News::Added(partitions))) => {
-                    let listen = |partition| Listener::new(&self.hub, partition, 0).parts();
+                Some(Ok(SubscriberUpdate::Part(part))) => return Ok(part),
+                Some(Ok(SubscriberUpdate::Added(partitions))) => {
+                    let listen =
+                        |partition| PartitionSubscriber::new(&self.fanout, partition, 0).parts();
                     self.news.extend(partitions.iter().map(listen));
                 }
                 Some(Err(error)) => return Err(error),
@@ -92,7 +93,7 @@ impl Live {
 fn added(
     topic: Arc<TopicHandle>,
     mut directory: watch::Receiver<Arc<Directory>>,
-) -> BoxStream<'static, Result<News, MessageError>> {
+) -> BoxStream<'static, Result<SubscriberUpdate, MessageError>> {
     // It may have changed since the topic was looked up.
     directory.mark_changed();
     let next =
@@ -102,7 +103,7 @@ fn added(
                 directory.changed().await.ok()?;
                 let now = topic.partitions[0].topic_in(&directory.borrow_and_update())?;
                 if had < now.partitions.len() {
-                    let added = News::Added(now.partitions[had..].to_vec());
+                    let added = SubscriberUpdate::Added(now.partitions[had..].to_vec());
                     return Some((Ok(added), (now, directory)));
                 }
             }
@@ -111,8 +112,8 @@ fn added(
 }
 
 /// Listens to one partition.
-struct Listener {
-    hub: Arc<Hub>,
+struct PartitionSubscriber {
+    fanout: Arc<Fanout>,
     partition: Arc<PartitionHandle>,
     tail: Arc<Tail>,
     changes: watch::Receiver<()>,
@@ -121,62 +122,69 @@ struct Listener {
     page_len: usize,
 }
 
-impl Listener {
-    fn new(hub: &Arc<Hub>, partition: &Arc<PartitionHandle>, offset: u64) -> Self {
-        let (tail, changes) = hub.tail(partition);
-        Self { hub: hub.clone(), partition: partition.clone(), tail, changes, offset, page_len: 1 }
+impl PartitionSubscriber {
+    fn new(fanout: &Arc<Fanout>, partition: &Arc<PartitionHandle>, offset: u64) -> Self {
+        let (tail, changes) = fanout.tail(partition);
+        Self {
+            fanout: fanout.clone(),
+            partition: partition.clone(),
+            tail,
+            changes,
+            offset,
+            page_len: 1,
+        }
     }
 
-    fn parts(self) -> BoxStream<'static, Result<News, MessageError>> {
+    fn parts(self) -> BoxStream<'static, Result<SubscriberUpdate, MessageError>> {
         let next = async |listener: Option<Self>| {
             let mut listener = listener?;
             Some(match listener.next().await {
-                Ok(part) => (Ok(News::Part(part)), Some(listener)),
+                Ok(part) => (Ok(SubscriberUpdate::Part(part)), Some(listener)),
                 Err(error) => (Err(error), None),
             })
         };
         stream::unfold(Some(self), next).boxed()
     }
 
-    async fn next(&mut self) -> Result<Part, MessageError> {
+    async fn next(&mut self) -> Result<PartitionEvents, MessageError> {
         loop {
             // Before the look: what comes after it is a change.
             self.changes.mark_unchanged();
             match self.tail.look(self.offset) {
-                Seen::Ring(Look::Run(run)) => {
+                TailRead::Ring(RingRead::Run(run)) => {
                     let range = run.from(self.offset);
                     self.offset = run.end();
                     if !range.is_empty() {
                         return Ok(self.part(run, range));
                     }
                 }
-                Seen::Ring(Look::Nothing) => {
+                TailRead::Ring(RingRead::Nothing) => {
                     // Who makes changes is kept by `tail`.
                     let _ = self.changes.changed().await;
                 }
-                Seen::Ring(Look::Behind(start)) => {
+                TailRead::Ring(RingRead::Behind(start)) => {
                     if let Some(run) = self.page(start).await? {
                         let range = run.from(self.offset);
                         self.offset = run.end();
                         return Ok(self.part(Arc::new(run), range));
                     }
                 }
-                Seen::Over if self.partition.port.gone.is_cancelled() => {
+                TailRead::Over if self.partition.route.gone.is_cancelled() => {
                     return Err(NotFound::Topic(self.partition.topic.clone()).into());
                 }
-                Seen::Over => return Err(LogError::Stopped.into()),
+                TailRead::Over => return Err(LogError::Stopped.into()),
             }
         }
     }
 
-    fn part(&self, run: Arc<Run>, range: Range<usize>) -> Part {
-        Part { partition: self.partition.number, run, range }
+    fn part(&self, run: Arc<EventBatch>, range: Range<usize>) -> PartitionEvents {
+        PartitionEvents { partition: self.partition.number, run, range }
     }
 
     /// What the ring, which begins at `start`, has no more.
-    async fn page(&mut self, start: u64) -> Result<Option<Run>, MessageError> {
-        let page = Page { from: self.offset, max: self.page_len };
-        let messages = match self.hub.router.run_until_available(&self.partition, page).await {
+    async fn page(&mut self, start: u64) -> Result<Option<EventBatch>, MessageError> {
+        let page = ReadPage { from: self.offset, max: self.page_len };
+        let messages = match self.fanout.router.run_until_available(&self.partition, page).await {
             Err(MessageError::Log(LogError::Overloaded, _)) => {
                 tokio::time::sleep(OVERLOAD_BACKOFF).await;
                 return Ok(None);
@@ -191,8 +199,8 @@ impl Listener {
             return Ok(None);
         };
         let end = last.offset + 1;
-        let (number, skew) = (self.partition.number, self.hub.router.node.skew());
+        let (number, skew) = (self.partition.number, self.fanout.router.node.skew());
         let write = |message| ReadMessage { partition: number, message }.into_json(skew);
-        Ok(Some(Run::new(messages, end, write)))
+        Ok(Some(EventBatch::new(messages, end, write)))
     }
 }

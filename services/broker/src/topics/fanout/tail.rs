@@ -1,4 +1,4 @@
-//! Reads a partition for all who listen to it, for as long as somebody does.
+//! The task that tails a partition into its ring buffer while it has subscribers.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -6,12 +6,12 @@ use std::time::Duration;
 use messaging::config::Start;
 use tokio::sync::watch;
 
-use super::Hub;
+use super::Fanout;
 use super::feed::Feed;
-use super::ring::{Look, Ring, Run};
+use super::ring::{EventBatch, Ring, RingRead};
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
-use crate::storage::log::Place;
+use crate::storage::log::LogCursor;
 use crate::topics::read::{Locate, ReadMessage};
 
 /// How long a member is asked to wait at a time.
@@ -39,8 +39,8 @@ enum State {
 
 /// What a tail has for a listener.
 #[derive(Debug)]
-pub(super) enum Seen {
-    Ring(Look),
+pub(super) enum TailRead {
+    Ring(RingRead),
     Over,
 }
 
@@ -61,11 +61,11 @@ impl Tail {
     }
 
     /// What there is from an offset on.
-    pub(super) fn look(&self, offset: u64) -> Seen {
+    pub(super) fn look(&self, offset: u64) -> TailRead {
         match &*self.state.lock().unwrap_or_else(PoisonError::into_inner) {
-            State::Starting => Seen::Ring(Look::Nothing),
-            State::Running(ring) => Seen::Ring(ring.look(offset)),
-            State::Over => Seen::Over,
+            State::Starting => TailRead::Ring(RingRead::Nothing),
+            State::Running(ring) => TailRead::Ring(ring.look(offset)),
+            State::Over => TailRead::Over,
         }
     }
 
@@ -74,13 +74,13 @@ impl Tail {
         self.changes.send_replace(());
     }
 
-    fn push(&self, hub: &Arc<Hub>, run: Run) {
+    fn push(&self, fanout: &Arc<Fanout>, run: EventBatch) {
         if let State::Running(ring) =
             &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner)
         {
             let before = ring.bytes();
-            ring.push(run, hub.is_full());
-            hub.count(before, ring.bytes());
+            ring.push(run, fanout.is_full());
+            fanout.count(before, ring.bytes());
         }
         self.changes.send_replace(());
     }
@@ -94,50 +94,51 @@ impl Tail {
 }
 
 /// Follows a partition until nobody listens.
-pub(super) async fn run(hub: Arc<Hub>, partition: Arc<PartitionHandle>, tail: Arc<Tail>) {
-    let id = partition.port.id;
+pub(super) async fn run(fanout: Arc<Fanout>, partition: Arc<PartitionHandle>, tail: Arc<Tail>) {
+    let id = partition.route.id;
     let is_over = loop {
         tokio::select! {
             () = tail.changes.closed() => {
-                if hub.end(id, &tail, false) {
+                if fanout.end(id, &tail, false) {
                     break false;
                 }
             }
-            () = hub.router.node.stop.cancelled() => break true,
-            () = partition.port.gone.cancelled() => break true,
-            Err(error) = follow(&hub, &partition, &tail) => {
+            () = fanout.router.node.stop.cancelled() => break true,
+            () = partition.route.gone.cancelled() => break true,
+            Err(error) = follow(&fanout, &partition, &tail) => {
                 tracing::debug!(topic = %partition.topic, partition = partition.number, %error,
                     "stopped following a partition");
                 break true;
             }
         }
     };
-    hub.end(id, &tail, is_over);
-    hub.count(tail.bytes(), 0);
+    fanout.end(id, &tail, is_over);
+    fanout.count(tail.bytes(), 0);
     tail.be(State::Over);
 }
 
 /// Ends with an error.
 async fn follow(
-    hub: &Arc<Hub>,
+    fanout: &Arc<Fanout>,
     partition: &Arc<PartitionHandle>,
     tail: &Tail,
 ) -> Result<(), MessageError> {
-    let start = hub.router.run_until_available(partition, Locate { from: Start::Latest }).await?;
-    let mut from = Place { offset: start, ..Place::default() };
+    let start =
+        fanout.router.run_until_available(partition, Locate { from: Start::Latest }).await?;
+    let mut from = LogCursor { offset: start, ..LogCursor::default() };
     tail.be(State::Running(Ring::new(start)));
     let number = partition.number;
     loop {
         let fed =
-            hub.router.run_until_available(partition, Feed { from, wait_ms: WAIT_MS }).await?;
+            fanout.router.run_until_available(partition, Feed { from, wait_ms: WAIT_MS }).await?;
         if fed.messages.is_empty() && fed.next == from {
             continue;
         }
         from = fed.next;
         tail.push(
-            hub,
-            Run::new(fed.messages, from.offset, |message| {
-                ReadMessage { partition: number, message }.into_json(hub.router.node.skew())
+            fanout,
+            EventBatch::new(fed.messages, from.offset, |message| {
+                ReadMessage { partition: number, message }.into_json(fanout.router.node.skew())
             }),
         );
         let listeners = u32::try_from(tail.changes.receiver_count()).unwrap_or(u32::MAX);
