@@ -1,4 +1,5 @@
-//! Tokens: who may do what. The file that services read and `quartet token` writes.
+//! Bearer tokens and roles: the format of the file that `quartet token` writes and the services
+//! read.
 //!
 //! ```toml
 //! [[token]]
@@ -9,35 +10,35 @@
 //! expires = "2027-01-01T00:00:00Z"
 //! ```
 //!
-//! A token is [`TOKEN_PREFIX`] and 43 letters and digits: 256 bits of chance. So its plain SHA-256 tells
-//! nobody what it is, and no other hash is needed.
+//! A token is [`TOKEN_PREFIX`] followed by 43 random letters and digits (256 bits). With that much
+//! entropy, a plain SHA-256 cannot be reversed, so no password hash is needed.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Every token begins so: scanners of source code can find one that was left in it.
+/// Prefix of every token. It lets secret scanners find a token in source code.
 pub const TOKEN_PREFIX: &str = "qt_";
 
-/// What a token lets its bearer do.
+/// A set of operations that a token permits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Look at things, and read what is in them.
+    /// Read resources and their contents.
     Read,
     /// Publish, send, put and delete keys.
     Write,
-    /// Take messages and settle them.
+    /// Receive and settle messages.
     Consume,
-    /// All of these, and what defines topics, queues and routes.
+    /// All other roles, and the management of topics, queues and routes.
     Admin,
 }
 
 impl Role {
-    /// All of them.
+    /// All roles.
     pub const ALL: [Self; 4] = [Self::Read, Self::Write, Self::Consume, Self::Admin];
 
-    /// As it is written.
+    /// Returns the name of the role in the token file.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -55,7 +56,7 @@ impl fmt::Display for Role {
     }
 }
 
-/// The file.
+/// The contents of a token file.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TokenFile {
@@ -63,20 +64,20 @@ pub struct TokenFile {
     pub tokens: Vec<TokenEntry>,
 }
 
-/// One token. Several may have the same name: the old and the new one while a token is replaced.
+/// One token. Names need not be unique: during a rotation, the old and the new token share one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TokenEntry {
-    /// Whose it is: in the log, never a secret.
+    /// Name of the token's holder. It appears in logs and is not secret.
     pub name: String,
     /// The SHA-256 of the token, 64 hex digits.
     pub sha256: String,
     pub roles: Vec<Role>,
-    /// Topics, queues, streams, keys and routes whose names begin with one of these; none: all, and what
-    /// belongs to no name.
+    /// Restricts the token to topics, queues, streams, keys and routes whose names start with one
+    /// of these prefixes. If empty, the token covers all names, and operations that have no name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub prefixes: Vec<String>,
-    /// RFC 3339. From then on it is worth nothing.
+    /// Expiry time (RFC 3339).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub expires: Option<String>,
 }

@@ -1,35 +1,37 @@
-//! Names of the headers of our own, in the lower case that HTTP/2 demands.
+//! HTTP header names and media types. The names are in lowercase, as HTTP/2 requires.
 
-/// The trace this request belongs to, 32 hex digits. On every response, traced or not.
+/// Trace ID of the request, as 32 hex digits. Every response has it, even if the request was not
+/// traced.
 pub const TRACE_ID: &str = "x-trace-id";
-/// The node that answered. On every response.
+/// Name of the node that responded. Every response has it.
 pub const NODE: &str = "x-quartet-node";
-/// Milliseconds the caller will still wait. Every hop passes on what is left.
+/// Remaining time of the client's deadline, in milliseconds. Each hop forwards what is left.
 pub const DEADLINE_MS: &str = "x-deadline-ms";
-/// A request's time limit as users write it: `2` (seconds), `1.5`, `500ms`, `2s`.
+/// Request timeout in a human-friendly form: `2` (seconds), `1.5`, `500ms` or `2s`.
 pub const REQUEST_TIMEOUT: &str = "x-request-timeout";
-/// A request's time limit as gRPC writes it: up to eight digits and a unit of `H M S m u n`.
+/// Request timeout in gRPC's form: up to 8 digits and one of the units `H M S m u n`.
 pub const GRPC_TIMEOUT: &str = "grpc-timeout";
-/// Repeats of an unsafe request with the same key answer with the first result.
+/// Idempotency key. A retry with the same key returns the result of the first request.
 pub const IDEMPOTENCY_KEY: &str = "idempotency-key";
-/// Which attempt of one logical request this is; the first is 1. Inner layers then do not retry.
+/// Attempt number of a request, starting at 1. Later hops do not retry a request that is already a
+/// retry.
 pub const ATTEMPT: &str = "x-attempt";
-/// On copies of requests that a gateway mirrors: nobody waits for the answer.
+/// Marks a request that a gateway has mirrored. Its response is discarded.
 pub const MIRRORED: &str = "x-mirrored";
-/// Set on a request that a peer passed on: it is answered or refused, never passed on again.
+/// Marks a request that a peer has forwarded. It is never forwarded again.
 pub const FORWARDED_BY: &str = "x-quartet-forwarded-by";
 /// The W3C trace context of the caller.
 pub const TRACEPARENT: &str = "traceparent";
 /// Vendor state that travels with [`TRACEPARENT`].
 pub const TRACESTATE: &str = "tracestate";
-/// Where a stream of server-sent events resumes.
+/// ID of the event after which an SSE stream resumes.
 pub const LAST_EVENT_ID: &str = "last-event-id";
 
-/// Broker: the ordering key of a message, chooses its partition.
+/// Broker: ordering key of a message, which selects its partition.
 pub const KEY: &str = "x-key";
-/// Broker: prefix of headers that are kept as attributes of a message.
+/// Broker: prefix of headers that are stored as message attributes.
 pub const ATTRIBUTE_PREFIX: &str = "x-attr-";
-/// Broker: prefix of CloudEvents headers, kept as attributes of a message.
+/// Broker: prefix of CloudEvents headers, which are stored as message attributes.
 pub const CLOUD_EVENT_PREFIX: &str = "ce-";
 /// Broker: priority in a queue; higher is delivered first.
 pub const PRIORITY: &str = "x-priority";
@@ -37,38 +39,40 @@ pub const PRIORITY: &str = "x-priority";
 pub const DELAY_MS: &str = "x-delay-ms";
 /// Broker: milliseconds after which an undelivered message expires.
 pub const TTL_MS: &str = "x-ttl-ms";
-/// Broker: identity of a message for deduplication.
+/// Broker: deduplication ID of a message.
 pub const DEDUP_ID: &str = "x-dedup-id";
-/// Broker: what a message answers; it is found by that.
+/// Broker: correlation ID, by which a message can be looked up.
 pub const CORRELATION_ID: &str = "x-correlation-id";
 /// Broker: messages of one group are delivered in order, to one consumer at a time.
 pub const GROUP: &str = "x-group";
-/// Broker: who publishes and numbers its publishes; with [`PRODUCER_EPOCH`] and [`PRODUCER_SEQ`].
+/// Broker: ID of an idempotent producer. It is sent with [`PRODUCER_EPOCH`] and [`PRODUCER_SEQ`].
 pub const PRODUCER_ID: &str = "x-producer-id";
-/// Broker: which instance of the producer; a newer one keeps older ones out.
+/// Broker: epoch of the producer instance. A newer epoch fences older ones.
 pub const PRODUCER_EPOCH: &str = "x-producer-epoch";
-/// Broker: which request of this epoch, from 0. On the answer to a repeat: the newest one taken.
+/// Broker: sequence number of the request within the epoch, starting at 0. In the response to a
+/// duplicate, the highest sequence number accepted.
 pub const PRODUCER_SEQ: &str = "x-producer-seq";
 
-/// Replica: `<epoch>:<index>`, the position a session has seen.
+/// Replica: session token, the newest position (`<epoch>:<index>`) that a session has observed.
 pub const SESSION: &str = "x-session";
-/// Replica: how many nodes had the write on disk when it was answered.
+/// Replica: number of nodes that had acknowledged the write when the response was sent.
 pub const ACKED_BY: &str = "x-acked-by";
-/// Replica: how far the answering node was behind its primary.
+/// Replica: replication lag of the responding node, in milliseconds.
 pub const LAG_MS: &str = "x-lag-ms";
-/// Replica: `false` on a read of something that no quorum has confirmed yet: it may still be lost.
+/// Replica: `false` if a read returned data that no quorum has acknowledged yet, and that may still
+/// be lost.
 pub const COMMITTED: &str = "x-committed";
 /// Replica: the node that served a read.
 pub const SERVED_BY: &str = "x-served-by";
 /// Replica: `primary` or `replica`.
 pub const ROLE: &str = "x-role";
 
-/// Replica: between nodes, the hash slots that a page of keys is complete for.
+/// Replica: the hash slots that a page of keys covers completely. Used only between nodes.
 pub const SLOTS: &str = "x-quartet-slots";
 
 /// Media type of problem documents (RFC 9457).
 pub const PROBLEM_JSON: &str = "application/problem+json";
-/// Media type of batches: one JSON document a line.
+/// Media type of batches: one JSON value per line.
 pub const NDJSON: &str = "application/x-ndjson";
 /// Media type of server-sent events.
 pub const EVENT_STREAM: &str = "text/event-stream";

@@ -1,10 +1,19 @@
-//! Wire types of the four native HTTP APIs, the problem codes and the header names.
+//! Wire types of Quartet's HTTP APIs.
 //!
-//! Both sides of every connection use these types: the services answer with them and `client`
-//! reads them. A handler turns them into domain types in its first line and back in its last.
+//! The services respond with these types and `client` parses them. A handler converts a request to
+//! domain types on entry, and the result back to a wire type on exit. The doc comments of the types
+//! are also their OpenAPI descriptions.
 //!
-//! **Invariant:** pure data. No clock, no I/O, no async, no HTTP library.
-//! **Invariant:** a published field or code never changes its meaning; new ones are only added.
+//! - [`broker`], [`coordinator`], [`gateway`], [`replica`]: routes, bodies and limits of each
+//!   native API.
+//! - [`etcd`]: messages of the etcd-compatible JSON API.
+//! - [`problem`]: error responses (RFC 9457) and their stable codes.
+//! - [`headers`]: header names and media types.
+//! - [`auth`]: roles and the token file.
+//!
+//! **Invariant:** this crate is pure data. It uses no clock, I/O, async runtime or HTTP library.
+//!
+//! **Invariant:** a published field or code never changes its meaning. New ones may be added.
 
 pub mod auth;
 pub mod headers;
@@ -12,5 +21,6 @@ pub mod problem;
 
 pub mod broker;
 pub mod coordinator;
+pub mod etcd;
 pub mod gateway;
 pub mod replica;

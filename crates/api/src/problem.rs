@@ -1,4 +1,4 @@
-//! Errors on the wire: RFC 9457 documents with a stable code.
+//! Error responses: RFC 9457 problem details with a stable code.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use utoipa::ToSchema;
 
-/// Every code with its status and title, in one table: a new code does not compile without both.
+/// Defines [`Code`] from one table, so that a code cannot be added without a status and a title.
 macro_rules! codes {
     ($($(#[doc = $doc:literal])* $variant:ident = $status:literal $name:literal $title:literal;)+) => {
         /// Machine-readable error code. Clients match on this, never on the text.
@@ -21,7 +21,7 @@ macro_rules! codes {
             /// All codes, in the order of their definition.
             pub const ALL: &[Self] = &[$(Self::$variant,)+];
 
-            /// The HTTP status that always goes with this code.
+            /// Returns the HTTP status of this code.
             #[must_use]
             pub const fn status(self) -> u16 {
                 match self {
@@ -29,7 +29,7 @@ macro_rules! codes {
                 }
             }
 
-            /// The name on the wire, kebab-case.
+            /// Returns the kebab-case name that is sent in `code`.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self {
@@ -37,7 +37,7 @@ macro_rules! codes {
                 }
             }
 
-            /// The document's `title`: the same for every occurrence.
+            /// Returns the `title`, which is the same for every occurrence.
             #[must_use]
             pub const fn title(self) -> &'static str {
                 match self {
@@ -45,7 +45,7 @@ macro_rules! codes {
                 }
             }
 
-            /// The document's `type`: a stable URN.
+            /// Returns the `type`, a stable URN.
             #[must_use]
             pub const fn urn(self) -> &'static str {
                 match self {
@@ -53,7 +53,7 @@ macro_rules! codes {
                 }
             }
 
-            /// The code of this name, if it is one of ours.
+            /// Returns the code with this name, or `None` if the name is unknown.
             #[must_use]
             pub fn parse(name: &str) -> Option<Self> {
                 match name {
@@ -260,13 +260,13 @@ pub struct ProblemDetails {
     pub extensions: BTreeMap<String, Value>,
 }
 
-/// RFC 9457: an absent `type` means this.
+/// Returns the default `type` of RFC 9457.
 fn blank() -> String {
     "about:blank".to_owned()
 }
 
 impl ProblemDetails {
-    /// A document with everything that follows from the code.
+    /// Creates problem details with the type, title and status of `code`.
     pub fn new(code: Code, detail: impl Into<String>) -> Self {
         Self {
             kind: code.urn().to_owned(),
@@ -279,7 +279,7 @@ impl ProblemDetails {
         }
     }
 
-    /// The code, if this version knows it.
+    /// Returns the code, or `None` if this version does not know it.
     #[must_use]
     pub fn known_code(&self) -> Option<Code> {
         Code::parse(&self.code)
@@ -291,7 +291,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_distinct_kebab_case_and_errors() {
+    fn codes_are_unique_kebab_case_and_have_error_status() {
         let mut names: Vec<_> = Code::ALL.iter().map(|code| code.as_str()).collect();
         names.sort_unstable();
         names.dedup();
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_document_survives_the_wire_with_its_extensions() {
+    fn problem_details_round_trip_with_extensions() {
         let mut details = ProblemDetails::new(Code::Compacted, "start at revision 7");
         details.extensions.insert("oldest_revision".into(), 7.into());
         let text = serde_json::to_string(&details).unwrap();
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_foreign_document_with_an_unknown_code_is_still_read() {
+    fn problem_details_with_unknown_code_are_parsed() {
         let details: ProblemDetails =
             serde_json::from_str(r#"{"status":418,"code":"teapot","detail":"short"}"#).unwrap();
         assert_eq!((details.status, details.known_code()), (418, None));

@@ -1,4 +1,4 @@
-//! The readable start of a broker backup.
+//! The plain-text header of a broker backup.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,9 +14,9 @@ pub const BACKUP_MISSING: &str = "x-backup-missing";
 /// The second line of a backup, in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BackupSummary {
-    /// When the backup was taken, in milliseconds since the Unix epoch.
+    /// Time at which the backup was taken, in milliseconds since the Unix epoch.
     pub taken_ms: u64,
-    /// The cluster's time, in which the backup holds its deadlines, minus the wall clock.
+    /// Cluster time minus wall-clock time. The deadlines in the backup are in cluster time.
     #[serde(default)]
     pub clock_skew_ms: i64,
     /// Number of topics.

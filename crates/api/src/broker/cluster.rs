@@ -1,4 +1,4 @@
-//! `/v1/cluster`: the brokers, what each carries, and where groups live.
+//! `/v1/cluster`: broker membership, replica placement, leadership transfer and recovery.
 
 use serde::{Deserialize, Serialize};
 

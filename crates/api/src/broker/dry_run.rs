@@ -1,4 +1,4 @@
-//! Where messages would go.
+//! Dry runs: the routing of a publish or send that stores nothing.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

@@ -1,4 +1,4 @@
-//! Messages on their way in and out.
+//! Messages in publish, send, read and receive calls.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,7 @@
-//! Wire types of the broker: topics, subscriptions, queues and the messages in them.
+//! Wire types of the broker: topics, subscriptions, queues and their messages.
 //!
-//! Paths are axum patterns. `data` is the payload as it was published: the exact JSON where it was
-//! JSON, a JSON string where it was other UTF-8 text; everything else is in `data_base64`.
+//! Paths are axum route patterns. A JSON payload is returned byte for byte in `data`, other UTF-8
+//! text as a JSON string in `data`, and any other payload in `data_base64`.
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -50,21 +50,21 @@ pub use webhooks::{
     PushFailing, PushFormat, PushPaused, PushSpec, PushTested, RotateSecretRequest, RotatedSecret,
 };
 
-/// A backup of the whole cluster.
+/// Downloads a backup of the whole cluster.
 pub const SNAPSHOT: &str = "/v1/snapshot";
-/// The brokers.
+/// Lists the brokers.
 pub const CLUSTER: &str = "/v1/cluster";
-/// Where partitions and queues live.
+/// Lists the placement of partitions and queues.
 pub const CLUSTER_GROUPS: &str = "/v1/cluster/groups";
-/// Makes a place for a broker.
+/// Adds a broker to the cluster.
 pub const MEMBERS: &str = "/v1/cluster/members";
 /// One broker.
 pub const MEMBER: &str = "/v1/cluster/members/{id}";
-/// Moves everything off a broker.
+/// Moves all replicas off a broker.
 pub const MEMBER_DRAIN: &str = "/v1/cluster/members/{id}/drain";
-/// Lets a broker have copies again.
+/// Allows a drained broker to host replicas again.
 pub const MEMBER_UNDRAIN: &str = "/v1/cluster/members/{id}/undrain";
-/// Lets other brokers lead.
+/// Transfers leadership of groups.
 pub const TRANSFER: &str = "/v1/cluster/transfer";
 /// Recovers groups that have permanently lost their majority.
 pub const RECOVER: &str = "/v1/cluster/recover";
@@ -72,79 +72,79 @@ pub const RECOVER: &str = "/v1/cluster/recover";
 pub const TOPICS: &str = "/v1/topics";
 /// One topic.
 pub const TOPIC: &str = "/v1/topics/{topic}";
-/// Publish to a topic, or read it.
+/// Publishes to a topic, or reads it.
 pub const TOPIC_MESSAGES: &str = "/v1/topics/{topic}/messages";
-/// A live stream over every topic that matches a pattern.
+/// Streams the messages of all topics that match a pattern (SSE).
 pub const SUBJECTS: &str = "/v1/subjects";
 /// The subscriptions of a topic.
 pub const SUBSCRIPTIONS: &str = "/v1/topics/{topic}/subscriptions";
 /// One subscription.
 pub const SUBSCRIPTION: &str = "/v1/topics/{topic}/subscriptions/{name}";
-/// Take messages of a subscription.
+/// Receives messages from a subscription.
 pub const PULL: &str = "/v1/topics/{topic}/subscriptions/{name}/pull";
-/// Settle messages of a subscription.
+/// Acknowledges messages of a subscription.
 pub const SUBSCRIPTION_ACK: &str = "/v1/topics/{topic}/subscriptions/{name}/ack";
-/// Give messages of a subscription back.
+/// Releases messages of a subscription for redelivery.
 pub const SUBSCRIPTION_NACK: &str = "/v1/topics/{topic}/subscriptions/{name}/nack";
-/// Hold messages of a subscription longer.
+/// Extends the ack deadline of messages of a subscription.
 pub const SUBSCRIPTION_EXTEND: &str = "/v1/topics/{topic}/subscriptions/{name}/extend";
-/// Move a subscription to another position.
+/// Moves a subscription to another position.
 pub const SEEK: &str = "/v1/topics/{topic}/subscriptions/{name}/seek";
-/// Push again after the endpoint was gone.
+/// Resumes a paused webhook.
 pub const PUSH_RESUME: &str = "/v1/topics/{topic}/subscriptions/{name}/resume";
-/// Sign with another secret.
+/// Rotates the signing secret of a webhook.
 pub const PUSH_ROTATE: &str = "/v1/topics/{topic}/subscriptions/{name}/rotate-secret";
-/// Call the webhook once.
+/// Sends a test request to a webhook.
 pub const PUSH_TEST: &str = "/v1/topics/{topic}/subscriptions/{name}/test";
 /// All queues.
 pub const QUEUES: &str = "/v1/queues";
 /// One queue.
 pub const QUEUE: &str = "/v1/queues/{queue}";
-/// Send to a queue.
+/// Sends messages to a queue.
 pub const QUEUE_MESSAGES: &str = "/v1/queues/{queue}/messages";
-/// Take messages of a queue.
+/// Receives messages from a queue.
 pub const RECEIVE: &str = "/v1/queues/{queue}/receive";
-/// Settle messages of a queue.
+/// Acknowledges messages of a queue.
 pub const QUEUE_ACK: &str = "/v1/queues/{queue}/ack";
-/// Give messages of a queue back.
+/// Releases messages of a queue for redelivery.
 pub const QUEUE_NACK: &str = "/v1/queues/{queue}/nack";
-/// Hold messages of a queue longer.
+/// Extends the ack deadline of messages of a queue.
 pub const QUEUE_EXTEND: &str = "/v1/queues/{queue}/extend";
-/// Look at messages without taking them.
+/// Reads messages without receiving them.
 pub const PEEK: &str = "/v1/queues/{queue}/peek";
-/// Questions to whoever receives from a queue.
+/// Request-reply: sends a request to the consumers of a queue.
 pub const REQUESTS: &str = "/v1/queues/{queue}/requests";
-/// Their answers.
+/// Request-reply: replies to a received request.
 pub const REPLIES: &str = "/v1/queues/{queue}/replies";
-/// Remove every message of a queue.
+/// Deletes all messages of a queue.
 pub const PURGE: &str = "/v1/queues/{queue}/purge";
-/// Bring dead-lettered messages back.
+/// Redrives one batch of dead letters.
 pub const REDRIVE: &str = "/v1/queues/{queue}/redrive";
-/// Bring them back little by little, as tasks.
+/// Starts or lists background redrive tasks.
 pub const REDRIVES: &str = "/v1/queues/{queue}/redrives";
-/// One of these tasks.
+/// One redrive task.
 pub const REDRIVE_TASK: &str = "/v1/queues/{queue}/redrives/{id}";
 
-/// Longest name of a topic, subscription or queue, in bytes.
+/// Maximum length of a topic, subscription or queue name, in bytes.
 pub const MAX_NAME_BYTES: usize = 64;
-/// Longest long poll, in seconds.
+/// Maximum duration of a long poll, in seconds.
 pub const MAX_WAIT_SECONDS: f64 = 60.0;
-/// Most messages one pull or receive answers.
+/// Maximum number of messages that one pull or receive returns.
 pub const MAX_RECEIVE: u32 = 1_000;
-/// Messages one pull or receive answers when it names no `max`.
+/// Default `max` of a pull or receive.
 pub const DEFAULT_RECEIVE: u32 = 10;
-/// Most messages one read of a topic answers.
+/// Maximum number of messages that one topic read returns.
 pub const MAX_READ: u32 = 10_000;
-/// Messages one read of a topic answers when it names no `limit`.
+/// Default `limit` of a topic read.
 pub const DEFAULT_READ: u32 = 100;
-/// Longest reason of a nack, in bytes.
+/// Maximum length of a nack reason, in bytes.
 pub const MAX_REASON_BYTES: usize = 256;
-/// Most ack ids in one request.
+/// Maximum number of ack IDs in one request.
 pub const MAX_ACK_IDS: usize = 10_000;
-/// Most partitions of a topic.
+/// Maximum number of partitions of a topic.
 pub const MAX_PARTITIONS: u32 = 64;
 
-/// A field that is there, also when it is `null`: a payload may be just that.
+/// Deserializes a payload field so that `null` becomes `Some`: it is a valid JSON payload.
 fn present<'de, D>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error>
 where
     D: serde::Deserializer<'de>,

@@ -1,4 +1,4 @@
-//! Queues as configured and as they are.
+//! Queue settings and statistics.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use utoipa::ToSchema;
 
 use super::{DeadLetter, GroupView, Retry};
 
-/// Highest priority of a queue that names none: levels 0 to 9.
+/// Default `max_priority` of a queue.
 pub const DEFAULT_MAX_PRIORITY: u8 = 9;
-/// Highest priority a queue may have: levels 0 to 31.
+/// Upper limit for the `max_priority` of a queue.
 pub const MAX_PRIORITY: u8 = 31;
 
 /// Queue settings. With `PUT`, omitted fields take their defaults. With `PATCH`, omitted fields
@@ -100,7 +100,7 @@ pub struct Capacity {
 }
 
 impl Capacity {
-    /// Whether both are left to their defaults.
+    /// Returns true if both limits have their defaults.
     pub fn is_unset(&self) -> bool {
         *self == Self::default()
     }
@@ -173,8 +173,8 @@ pub struct QueueStats {
 }
 
 impl QueueStats {
-    /// The number of messages that the broker gave up without a client's request and without a
-    /// dead letter: the sum of `expired`, `discarded` and `dropped`.
+    /// Returns the number of messages that the broker deleted on its own without dead-lettering
+    /// them: the sum of `expired`, `discarded` and `dropped`.
     #[must_use]
     pub const fn lost(&self) -> u64 {
         self.expired + self.discarded + self.dropped

@@ -1,4 +1,4 @@
-//! Messages on their way back from a dead-letter queue, as tasks that go on by themselves.
+//! Background redrive tasks, which move messages out of a dead-letter queue.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

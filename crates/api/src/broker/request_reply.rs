@@ -1,4 +1,4 @@
-//! Questions that go through a queue, and their answers.
+//! Request-reply over a queue.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,15 @@ use utoipa::ToSchema;
 
 use super::{AckOutcome, PeekedMessage};
 
-/// The queue of answers: made when it is first needed.
+/// Name of the queue that stores replies. It is created on first use.
 pub const REPLY_QUEUE: &str = "quartet.replies";
-/// The attribute that names the queue for the answer.
+/// Attribute of a request that names the queue for its reply.
 pub const REPLY_TO: &str = "reply-to";
-/// The attribute that an answer has from its question.
+/// Attribute that links a reply to its request.
 pub const CORRELATION_ID: &str = "correlation-id";
-/// How long a request waits for its answer when it does not say so.
+/// Default time for which a request waits for its reply, in seconds.
 pub const DEFAULT_REPLY_SECONDS: f64 = 30.0;
-/// How long an answer is kept for who asks late.
+/// Retention time of a reply, in seconds, so that a client can fetch it later.
 pub const REPLY_SECONDS: u64 = 3_600;
 
 /// The result of a request sent through a queue.

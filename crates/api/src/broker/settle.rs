@@ -1,4 +1,4 @@
-//! Taking, settling and holding messages: the same for subscriptions and queues.
+//! Receive, ack, nack and extend messages, which subscriptions and queues share.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

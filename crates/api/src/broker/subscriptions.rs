@@ -1,4 +1,4 @@
-//! Subscriptions as configured and as they are.
+//! Subscription settings and statistics.
 
 use std::collections::BTreeMap;
 
@@ -162,8 +162,8 @@ pub struct SubscriptionStats {
 }
 
 impl SubscriptionStats {
-    /// The number of messages that the broker gave up without a client's request and without a
-    /// dead letter: `discarded` plus `dropped`.
+    /// Returns the number of messages that the broker deleted on its own without dead-lettering
+    /// them: the sum of `discarded` and `dropped`.
     #[must_use]
     pub const fn lost(&self) -> u64 {
         self.discarded + self.dropped

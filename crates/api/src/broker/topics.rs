@@ -1,4 +1,4 @@
-//! Topics as configured and as they are.
+//! Topic settings and statistics.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -46,7 +46,7 @@ pub struct Retention {
 }
 
 impl Retention {
-    /// Whether everything is kept.
+    /// Returns true if neither limit is set.
     pub fn is_unlimited(&self) -> bool {
         *self == Self::default()
     }

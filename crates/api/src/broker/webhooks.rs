@@ -1,4 +1,4 @@
-//! Push: a subscription that calls its consumer.
+//! Webhooks: subscriptions that push messages to an HTTP endpoint.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

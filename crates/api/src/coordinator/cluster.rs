@@ -1,4 +1,4 @@
-//! `/v1/cluster` and `/v1/compact`.
+//! `/v1/cluster` and `/v1/compact`: membership, leadership transfer and history compaction.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! `/v1/kv`: replies.
+//! `/v1/kv`: responses to key reads and writes.
 
 use serde::{Deserialize, Serialize};
 

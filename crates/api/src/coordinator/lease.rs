@@ -1,4 +1,4 @@
-//! `/v1/leases`.
+//! `/v1/leases`: leases, which delete their keys on expiry.
 
 use std::{fmt, num::ParseIntError, str::FromStr};
 

@@ -1,10 +1,11 @@
-//! `/v1/locks` and `/v1/elections`: one line of waiters per name, and whoever is first has its
-//! turn.
+//! `/v1/locks` and `/v1/elections`: each name has a FIFO wait queue, whose first entry holds the
+//! lock or leads.
 //!
-//! A place in line is the key `<name>/<lease in hex>`, also for those that come through `/v3`. It
-//! ends with its lease. The **fencing token** of a turn is higher than those of all turns before:
-//! hand it to what the lock protects, which refuses lower ones than it has seen. A lease alone
-//! excludes nobody: its owner may have been paused and not know that it has ended.
+//! A waiter is the key `<name>/<lease in hex>`, as in the `/v3` API, and is removed when its lease
+//! ends. Each holder gets a **fencing token** that is higher than all earlier ones. Pass it to the
+//! protected resource, which should reject tokens lower than the highest it has seen. A lease alone
+//! does not guarantee mutual exclusion: its holder may have been paused and not know that it has
+//! expired.
 
 use serde::{Deserialize, Serialize};
 

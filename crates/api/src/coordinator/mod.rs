@@ -1,14 +1,15 @@
-//! The native API of the coordinator: keys, transactions, watches, leases, locks, elections,
-//! services, cluster.
+//! Wire types of the coordinator's native API: keys, transactions, watches, leases, locks,
+//! elections, service discovery and cluster membership.
 //!
-//! Keys and values are bytes. In JSON they are a plain string where they are UTF-8, else
+//! Keys and values are bytes. In JSON they are a plain string if they are UTF-8, and otherwise
 //! `{"base64": "…"}`; both forms are accepted everywhere ([`Text`]). In paths and query strings
-//! they are percent-encoded, any byte allowed; in bodies they travel raw.
+//! they are percent-encoded and may contain any byte. A value in a request or response body is sent
+//! raw.
 //!
-//! Revisions are one global counter: every change of any key gets the next one. Lease ids are
-//! decimal strings, because they do not fit a JavaScript number.
+//! The revision is one global counter that every change increments. Lease IDs are decimal strings,
+//! because they do not fit in a JavaScript number.
 //!
-//! **Invariant:** requests refuse unknown fields; replies may gain fields.
+//! **Invariant:** requests with unknown fields are rejected. Responses may gain fields.
 
 mod cluster;
 mod json_bytes;
@@ -42,7 +43,7 @@ pub use watch::{BookmarkEvent, CompactedEvent, WatchEvent};
 
 /// One key: `GET`, `PUT`, `DELETE`. The key is everything after `/v1/kv/`, slashes included.
 pub const KEY: &str = "/v1/kv/{*key}";
-/// Keys by prefix, in pages: `GET`.
+/// Lists keys by prefix, in pages: `GET`.
 pub const KEYS: &str = "/v1/kv";
 pub const TXN: &str = "/v1/txn";
 pub const WATCH: &str = "/v1/watch";
@@ -59,27 +60,27 @@ pub const SERVICE: &str = "/v1/services/{service}";
 pub const SERVICE_WATCH: &str = "/v1/services/{service}/watch";
 pub const INSTANCE: &str = "/v1/services/{service}/{instance}";
 pub const INSTANCE_HEARTBEAT: &str = "/v1/services/{service}/{instance}/heartbeat";
-/// What Prometheus can discover: `GET`.
+/// Prometheus HTTP service discovery: `GET`.
 pub const TARGETS: &str = "/v1/targets";
 pub const CLUSTER: &str = "/v1/cluster";
 pub const MEMBERS: &str = "/v1/cluster/members";
-/// By id or by name.
+/// One member, identified by its ID or name.
 pub const MEMBER: &str = "/v1/cluster/members/{id}";
 pub const MEMBER_PROMOTE: &str = "/v1/cluster/members/{id}/promote";
 pub const TRANSFER: &str = "/v1/cluster/transfer";
 pub const COMPACT: &str = "/v1/compact";
 pub const SNAPSHOT: &str = "/v1/snapshot";
 
-/// Response header: the store's revision the reply is about, as a decimal number.
+/// Response header: the store revision that the response reflects, as a decimal number.
 pub const REVISION_HEADER: &str = "x-revision";
 
-/// Where service instances live in the key space: `quartet/services/<service>/<instance>`.
+/// Key prefix of service instances: `quartet/services/<service>/<instance>`.
 pub const SERVICE_PREFIX: &str = "quartet/services/";
-/// Longest key the native face accepts, in bytes.
+/// Maximum length of a key in the native API, in bytes.
 pub const MAX_KEY_BYTES: usize = 4096;
-/// Longest `Idempotency-Key`, in bytes.
+/// Maximum length of an `Idempotency-Key`, in bytes.
 pub const MAX_IDEMPOTENCY_KEY_BYTES: usize = 255;
-/// How long the answer to a request with an `Idempotency-Key` is remembered, in seconds.
+/// Time for which the result of a request with an `Idempotency-Key` is stored, in seconds.
 pub const IDEMPOTENCY_WINDOW_SECONDS: u64 = 300;
-/// Longest service or instance name, in bytes.
+/// Maximum length of a service or instance name, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;

@@ -1,4 +1,5 @@
-//! `/v1/services`: instances are keys under [`super::SERVICE_PREFIX`], usually with a lease.
+//! `/v1/services`: service discovery. An instance is a key under [`super::SERVICE_PREFIX`], usually
+//! with a lease.
 
 use std::collections::BTreeMap;
 
@@ -65,8 +66,8 @@ pub enum InstanceStatus {
     Unknown,
 }
 
-/// What is stored under an instance's key, also when a service registers itself through `/v3`.
-/// Unknown fields are ignored: the key belongs to whoever wrote it.
+/// The value stored under an instance's key. Services that register through `/v3` write it
+/// directly, so unknown fields are ignored.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InstanceValue {
     pub address: String,
@@ -118,7 +119,8 @@ pub struct Instance {
     pub check: Option<Check>,
     /// Current health.
     pub status: InstanceStatus,
-    /// Why the HTTP check fails, such as `HTTP status 500`. Present only with the status `failing`.
+    /// Reason for the failed HTTP check, such as `HTTP status 500`. Present only with the status
+    /// `failing`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// Lease that the registration is attached to, if any.

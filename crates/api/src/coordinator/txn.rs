@@ -1,4 +1,5 @@
-//! `POST /v1/txn`: if all comparisons hold then one list of operations, else the other.
+//! `POST /v1/txn`: transactions. One list of operations runs if all comparisons are true, and
+//! another list otherwise.
 //!
 //! ```json
 //! {"if":   [{"key": "leader", "exists": false}],
@@ -6,7 +7,7 @@
 //!  "else": [{"get": {"key": "leader"}}]}
 //! ```
 //!
-//! All writes of one transaction share one revision, and nobody sees half of it.
+//! All writes of a transaction share one revision and become visible atomically.
 
 use serde::{Deserialize, Serialize};
 
@@ -203,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_documented_example_parses() {
+    fn documented_example_parses() {
         let request: TxnRequest = serde_json::from_str(
             r#"{"if":   [{"key": "leader", "exists": false}],
                 "then": [{"put": {"key": "leader", "value": "a", "lease": "17"}}],
@@ -215,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_field_is_refused() {
+    fn unknown_field_is_rejected() {
         let error = serde_json::from_str::<TxnRequest>(r#"{"than":[]}"#).unwrap_err();
         assert!(error.to_string().contains("unknown field `than`"), "{error}");
     }

@@ -1,8 +1,8 @@
 //! `GET /v1/watch`: the data of its server-sent events.
 //!
-//! Event names: `put`, `delete`, `bookmark`, `compacted`. The last event of a revision carries
-//! `id: <revision>`, so that a client which reconnects with `Last-Event-ID` continues behind the
-//! last revision it saw completely.
+//! The event names are `put`, `delete`, `bookmark` and `compacted`. Only the last event of a
+//! revision carries `id: <revision>`, so a client that reconnects with `Last-Event-ID` resumes
+//! after the last revision that it received completely.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! What can be called, and where it is.
+//! RPC method definitions, which map a name to an HTTP request to a service.
 
 use std::collections::BTreeMap;
 
@@ -14,25 +14,25 @@ use super::Name;
 )]
 #[serde(rename_all = "UPPERCASE")]
 pub enum HttpMethod {
-    /// Read; `data` becomes the query.
+    /// `GET`: `data` becomes the query.
     Get,
-    /// Read without the body; `data` becomes the query.
+    /// `HEAD`: `data` becomes the query.
     Head,
-    /// The default; `data` becomes the body.
+    /// `POST`, the default: `data` becomes the body.
     #[default]
     Post,
-    /// Replace; `data` becomes the body.
+    /// `PUT`: `data` becomes the body.
     Put,
-    /// Change; `data` becomes the body.
+    /// `PATCH`: `data` becomes the body.
     Patch,
-    /// Remove; `data` becomes the query.
+    /// `DELETE`: `data` becomes the query.
     Delete,
-    /// Ask what is possible; `data` becomes the query.
+    /// `OPTIONS`: `data` becomes the query.
     Options,
 }
 
 impl HttpMethod {
-    /// As HTTP spells it.
+    /// Returns the HTTP method name.
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Get => "GET",
@@ -45,7 +45,7 @@ impl HttpMethod {
         }
     }
 
-    /// Whether `data` travels in the body rather than in the query.
+    /// Returns true if `data` is sent in the body instead of the query.
     pub const fn has_body(self) -> bool {
         matches!(self, Self::Post | Self::Put | Self::Patch)
     }
@@ -69,7 +69,7 @@ pub struct MethodSpec {
     /// Timeout of a call in milliseconds, including retries: 1 to 120,000. Default: 15,000.
     #[serde(default = "default_timeout_ms")]
     pub timeout_ms: u64,
-    /// Whether the gateway may retry a call whose response was lost. By default this follows from
+    /// If true, the gateway may retry a call whose response was lost. By default this follows from
     /// `http_method`. Calls with an `Idempotency-Key` header are always retryable.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idempotent: Option<bool>,
@@ -80,7 +80,7 @@ pub struct MethodSpec {
     pub data_schema: Option<serde_json::Value>,
 }
 
-/// Total timeout of methods and user routes that name none: 15 s.
+/// Returns the default total timeout of methods and user routes.
 pub const fn default_timeout_ms() -> u64 {
     15_000
 }
@@ -94,7 +94,7 @@ pub const fn default_timeout_ms() -> u64 {
 pub struct MethodView {
     /// Name that calls use in `method`.
     pub name: String,
-    /// Whether the method is built into the gateway. Built-in methods are read-only.
+    /// True if the method is built into the gateway. Built-in methods are read-only.
     pub built_in: bool,
     /// Description and input fields of a built-in method.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -121,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_method_needs_only_a_service_and_a_path() {
+    fn method_spec_requires_only_service_and_path() {
         let spec: MethodSpec = serde_json::from_str(r#"{"service":"s","path":"/p"}"#).unwrap();
         assert_eq!(
             (spec.http_method, spec.timeout_ms, spec.idempotent),
@@ -132,14 +132,14 @@ mod tests {
     }
 
     #[test]
-    fn a_listed_built_in_method_has_no_target() {
+    fn built_in_method_view_has_no_target() {
         let view = MethodView {
             name: "echo".into(),
             built_in: true,
-            summary: Some("answers what it is given".into()),
+            summary: Some("returns its input".into()),
             spec: None,
         };
         let json = serde_json::to_string(&view).unwrap();
-        assert_eq!(json, r#"{"name":"echo","built_in":true,"summary":"answers what it is given"}"#);
+        assert_eq!(json, r#"{"name":"echo","built_in":true,"summary":"returns its input"}"#);
     }
 }

@@ -1,7 +1,6 @@
-//! Wire types of the gateway: calls, methods, routes and what it knows of its upstreams.
+//! Wire types of the gateway: RPC calls and methods, routes, and upstream status.
 //!
-//! Paths are axum patterns. A name that fails its check is a 400 before anything else is looked
-//! at.
+//! Paths are axum route patterns. An invalid name is rejected with 400 before any other validation.
 
 mod methods;
 mod name;
@@ -27,9 +26,9 @@ pub use upstreams::{
 
 /// Calls one method.
 pub const RPC: &str = "/v1/rpc";
-/// The answer of an asynchronous call.
+/// Fetches the result of an asynchronous call.
 pub const RPC_CALL: &str = "/v1/rpc/{id}";
-/// All methods, built-in ones too.
+/// All methods, including built-in ones.
 pub const METHODS: &str = "/v1/methods";
 /// One registered method.
 pub const METHOD: &str = "/v1/methods/{name}";
@@ -37,50 +36,49 @@ pub const METHOD: &str = "/v1/methods/{name}";
 pub const ROUTES: &str = "/v1/routes";
 /// One user route.
 pub const ROUTE: &str = "/v1/routes/{name}";
-/// Every endpoint the gateway may call, with what it thinks of it.
+/// Lists all upstream endpoints with their health.
 pub const UPSTREAMS: &str = "/v1/upstreams";
-/// How reliable services were.
+/// Reports the availability of each service.
 pub const AVAILABILITY: &str = "/v1/availability";
-/// What is registered in the coordinator.
+/// Lists the services that are registered in the coordinator.
 pub const SERVICES: &str = "/v1/services";
 
-/// Where registered methods are kept in the coordinator.
+/// Coordinator key prefix of registered methods.
 pub const METHOD_KEYS: &str = "quartet/methods/";
-/// Where user routes are kept in the coordinator.
+/// Coordinator key prefix of user routes.
 pub const ROUTE_KEYS: &str = "quartet/routes/";
-/// Where gateways say in the coordinator how much of shared rate limits their clients ask for.
+/// Coordinator key prefix under which each gateway publishes its demand for shared rate limits.
 pub const WANT_KEYS: &str = "quartet/wants/";
-/// Where service instances are kept in the coordinator: `<service>/<instance>` follows.
+/// Coordinator key prefix of service instances. `<service>/<instance>` follows it.
 pub const SERVICE_KEYS: &str = "quartet/services/";
 
-/// The key in `meta` of a registered instance under which it says at which path it tells whether it is
-/// well. Gateways ask there every five seconds.
+/// Instance metadata key: the health check path, which gateways poll every 5 seconds.
 pub const HEALTH_PATH: &str = "health_path";
 
-/// The key in `meta` of a registered instance under which it says that it speaks `http2`.
+/// Instance metadata key: `http2` if the instance uses HTTP/2.
 pub const PROTOCOL: &str = "protocol";
 
-/// The key in `meta` of a registered instance under which it says that it speaks TLS: `https`.
+/// Instance metadata key: `https` if the instance uses TLS.
 pub const SCHEME: &str = "scheme";
 
-/// The key in `meta` of a registered instance under which it says where it is. Gateways prefer instances of
-/// their own zone, and those that are in none.
+/// Instance metadata key: the instance's zone. A gateway prefers instances in its own zone and
+/// instances without a zone.
 pub const ZONE: &str = "zone";
 
-/// Longest name of a method, route or service, in bytes.
+/// Maximum length of a method, route or service name, in bytes.
 pub const MAX_NAME_BYTES: usize = 128;
-/// Longest path of a method, path prefix of a route or URL of an endpoint, in bytes.
+/// Maximum length of a method path, route path prefix or endpoint URL, in bytes.
 pub const MAX_PATH_BYTES: usize = 2048;
-/// Longest timeout a method or route may ask for: by default no request takes longer than this
-/// (`limits.request_timeout_seconds`).
+/// Maximum timeout of a method or route. It equals the default of `limits.request_timeout_seconds`,
+/// which applies to every request.
 pub const MAX_TIMEOUT_MS: u64 = 120_000;
-/// Most repeats a route may ask for.
+/// Maximum number of retries that a route may configure.
 pub const MAX_RETRIES: u32 = 5;
-/// Most endpoints one route may name.
+/// Maximum number of endpoints of a route.
 pub const MAX_ENDPOINTS: usize = 64;
-/// Most header fields that one route may ask for, set or remove, each.
+/// Maximum number of headers that a route matches, sets or removes, each.
 pub const MAX_FIELDS: usize = 16;
-/// Most services that share a route's requests beside its own.
+/// Maximum number of additional services in a route's traffic split.
 pub const MAX_SHARES: usize = 16;
-/// The most that such a service may weigh.
+/// Maximum weight of a service in a traffic split.
 pub const MAX_WEIGHT: u32 = 1_000_000;

@@ -1,4 +1,4 @@
-//! What methods, routes and services are called.
+//! Validated names of methods, routes and services.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -12,7 +12,7 @@ use super::MAX_NAME_BYTES;
 #[schema(value_type = String, example = "orders.price")]
 pub struct Name(String);
 
-/// A name with a character, or of a length, that names may not have.
+/// Error for a name with an invalid character or length.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid name `{shown}`: use 1 to {MAX_NAME_BYTES} letters, digits, dots, underscores and dashes"
@@ -28,12 +28,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_is_checked_where_it_enters() {
-        for good in ["a", "orders.price", "A_b-9", &"x".repeat(MAX_NAME_BYTES)] {
-            assert!(good.parse::<Name>().is_ok(), "{good}");
+    fn name_is_validated_on_parse() {
+        for valid in ["a", "orders.price", "A_b-9", &"x".repeat(MAX_NAME_BYTES)] {
+            assert!(valid.parse::<Name>().is_ok(), "{valid}");
         }
-        for bad in ["", ".", "..", "a/b", "a b", "ä", "a%2f", &"x".repeat(MAX_NAME_BYTES + 1)] {
-            assert!(bad.parse::<Name>().is_err(), "{bad}");
+        for invalid in ["", ".", "..", "a/b", "a b", "ä", "a%2f", &"x".repeat(MAX_NAME_BYTES + 1)]
+        {
+            assert!(invalid.parse::<Name>().is_err(), "{invalid}");
         }
     }
 }

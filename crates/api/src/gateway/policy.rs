@@ -1,4 +1,4 @@
-//! How a route treats its service.
+//! Route policies: timeouts, retries, load balancing, circuit breaking and limits.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -51,8 +51,8 @@ pub struct RateLimitSpec {
     /// Scope of the limit. Default: `client`.
     #[serde(default)]
     pub by: RateKey,
-    /// Whether the limit applies to the total over all gateways registered in the coordinator. Each
-    /// gateway's share adapts to its demand within about 10 seconds. Default: false.
+    /// If true, the limit applies to the total over all gateways registered in the coordinator.
+    /// Each gateway's share adapts to its demand within about 10 seconds. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shared: bool,
 }
@@ -114,7 +114,7 @@ pub struct RoutePolicy {
     /// Request header to hash for `consistent_hash`. Default: the client's IP address is hashed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hash_header: Option<String>,
-    /// Whether to send a hedged request to a second endpoint when the first attempt exceeds the p95
+    /// If true, sends a hedged request to a second endpoint when the first attempt exceeds the p95
     /// latency. Applies only to idempotent requests and uses the retry budget. Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub hedge: bool,
@@ -125,7 +125,7 @@ pub struct RoutePolicy {
     /// Rate limit. Excess requests receive 429 with `Retry-After`. Default: unlimited.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub rate_limit: Option<RateLimitSpec>,
-    /// Whether to enable client-side throttling: while the upstream accepts less than half of the
+    /// If true, enables client-side throttling: while the upstream accepts less than half of the
     /// requests, the gateway rejects some with 503 without forwarding them. Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub throttle: bool,
@@ -133,7 +133,7 @@ pub struct RoutePolicy {
     /// receive 503. Default: no per-route limit.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub max_in_flight: Option<u32>,
-    /// Whether to derive a concurrency limit from the observed latency. Excess requests receive
+    /// If true, derives a concurrency limit from the observed latency. Excess requests receive
     /// 503, low-priority requests first (`Priority: u=5` to `u=7`, RFC 9218). Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub adaptive_limit: bool,

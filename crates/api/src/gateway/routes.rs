@@ -1,4 +1,4 @@
-//! Which requests go where, and what is changed on the way.
+//! Route definitions: match conditions, targets and rewrites.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +66,7 @@ pub struct HeaderChanges {
 }
 
 impl HeaderChanges {
-    /// Whether nothing is changed.
+    /// Returns true if no header is removed or set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.remove.is_empty() && self.set.is_empty()
@@ -124,7 +124,7 @@ pub struct Cors {
     /// Response headers that scripts may read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub expose: Vec<String>,
-    /// Whether browsers may send cookies and other credentials. Default: false.
+    /// If true, browsers may send cookies and other credentials. Default: false.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub credentials: bool,
     /// Time in seconds for which a browser may cache a preflight response. Default: 600.
@@ -187,7 +187,7 @@ pub struct RouteSpec {
     /// Redirect to return instead of proxying the request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub redirect: Option<Redirect>,
-    /// Whether to remove the matched path prefix before forwarding. Default: false.
+    /// If true, removes the matched path prefix before forwarding. Default: false.
     #[serde(default)]
     pub strip_prefix: bool,
     /// Path, host and header rewrites.
@@ -196,7 +196,7 @@ pub struct RouteSpec {
     /// CORS policy. If omitted, CORS requests and headers pass through unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cors: Option<Cors>,
-    /// Whether to gzip uncompressed responses over 1 KiB for clients that accept gzip. Images and
+    /// If true, gzips uncompressed responses over 1 KiB for clients that accept gzip. Images and
     /// event streams are not compressed. Default: false.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub compress: bool,
@@ -210,10 +210,10 @@ pub struct RouteSpec {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum RouteSource {
-    /// In the coordinator: every gateway has it, and this API changes it.
+    /// Stored in the coordinator, shared by all gateways and managed through this API.
     #[default]
     Coordinator,
-    /// In the routes file of this gateway: only that changes it.
+    /// Defined in this gateway's routes file, and read-only in this API.
     File,
 }
 
@@ -226,7 +226,7 @@ pub enum RouteSource {
 pub struct RouteView {
     /// Name of the route.
     pub name: String,
-    /// Where the route is defined.
+    /// Origin of the route.
     #[serde(default)]
     pub source: RouteSource,
     /// Definition of the route: the fields of `RouteSpec`.

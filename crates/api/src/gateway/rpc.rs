@@ -1,4 +1,4 @@
-//! Calls of registered methods.
+//! RPC calls and their results.
 
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -32,7 +32,7 @@ pub struct RpcRequest {
     pub callback_secret: Option<String>,
 }
 
-/// Most calls of one batch.
+/// Maximum number of calls in one batch.
 pub const MAX_CALLS: usize = 100;
 
 /// A client-chosen correlation ID.
@@ -65,7 +65,7 @@ pub struct RpcResponse {
     /// The `id` of the request, or `null` if the request had none.
     #[schema(value_type = Option<String>)]
     pub id: Option<RpcId>,
-    /// Whether the call succeeded.
+    /// Outcome of the call.
     pub status: RpcStatus,
     /// The service's response body, also on errors: JSON unchanged, other text as a string, binary
     /// data as `{"base64": "..."}`, and an empty body as `null`.
@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_keeps_the_callers_bytes() {
+    fn data_is_preserved_byte_for_byte() {
         let call: RpcRequest =
             serde_json::from_str(r#"{"id":1,"method":"m","data":{"n": 1.0000000000000000000001}}"#)
                 .unwrap();
@@ -109,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn an_id_is_text_or_a_number() {
+    fn id_parses_only_from_string_or_number() {
         let id = |json: &str| serde_json::from_str::<RpcId>(json);
         assert_eq!(
             serde_json::to_string(&id("18446744073709551615").unwrap()).unwrap(),

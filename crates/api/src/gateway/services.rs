@@ -1,4 +1,4 @@
-//! What the coordinator knows of services.
+//! The gateway's view of the coordinator's service registry.
 
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub struct ServiceView {
 /// The gateway's view of the service registry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct ServiceList {
-    /// Whether the gateway is connected to the coordinator. If false, `services` is the last known
+    /// True if the gateway is connected to the coordinator. If false, `services` is the last known
     /// state.
     pub connected: bool,
     /// Services sorted by name.

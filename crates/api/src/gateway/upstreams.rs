@@ -1,4 +1,4 @@
-//! What the gateway knows of its endpoints.
+//! Status of upstream endpoints: health, circuit breakers, connection pools and availability.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -65,9 +65,9 @@ pub struct EndpointView {
     /// Name of the registered instance. Absent for static endpoints.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub instance: Option<String>,
-    /// How the gateway learned of the endpoint.
+    /// Origin of the endpoint.
     pub source: EndpointSource,
-    /// Whether the endpoint is healthy or ejected.
+    /// Health of the endpoint.
     pub health: EndpointHealth,
     /// State of the endpoint's circuit breaker.
     pub breaker: BreakerState,
@@ -111,7 +111,7 @@ pub struct UpstreamView {
 pub struct AvailabilityView {
     /// Name of the service, or `route:<name>` for a route with `endpoints` or `dns`.
     pub service: String,
-    /// Whether the service is currently available.
+    /// True if the service is currently available.
     pub available: bool,
     /// Fraction of the observed time in which the service was available, from 0 to 1: MTBF / (MTBF
     /// + MTTR).

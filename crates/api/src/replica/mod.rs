@@ -1,7 +1,7 @@
 //! Wire types of the replica service: keys, batches, positions, replication status and digests.
 //!
-//! Values travel as raw bodies under `/v1/kv/{key}`. Where a value stands inside JSON it is a
-//! string if it is UTF-8, else base64 in the field ending in `_base64`; keys likewise.
+//! Under `/v1/kv/{key}`, a value is the raw request or response body. In JSON, a value is a string
+//! if it is UTF-8, and is otherwise in `value_base64`. Keys in JSON are percent-encoded.
 
 mod replication;
 mod slots;
@@ -23,57 +23,58 @@ pub use slots::{
     MOVE_SLOTS, MoveSlots, MovingSlots, SLOTS, SlotGroup, SlotMove, SlotRange, SlotTable,
 };
 
-/// All keys, in pages.
+/// Lists keys, in pages.
 pub const KEYS: &str = "/v1/kv";
-/// One key. A slash belongs to the key; other bytes are percent-encoded.
+/// One key. Slashes are part of the key; other special bytes are percent-encoded.
 pub const KEY: &str = "/v1/kv/{*key}";
-/// Puts, deletes and compares that happen all or not at all.
+/// Applies conditional puts and deletes atomically.
 pub const BATCH: &str = "/v1/batch";
-/// The change stream.
+/// The change feed (SSE).
 pub const CHANGES: &str = "/v1/changes";
-/// Role, position and lag.
+/// Reports the role, position and lag of a node.
 pub const REPLICATION: &str = "/v1/replication";
 /// Makes a replica the primary.
 pub const PROMOTE: &str = "/v1/replication/promote";
-/// Makes another node the primary.
+/// Makes the primary step down in favor of another member (switchover).
 pub const DEMOTE: &str = "/v1/replication/demote";
-/// Writes of an old primary that were not carried over.
+/// Lists the writes that a former primary discarded after a failover.
 pub const DISCARDED: &str = "/v1/replication/discarded";
-/// The digests of all members at one position.
+/// Compares the digests of all members at one position.
 pub const VERIFY: &str = "/v1/replication/verify";
 /// The state digest.
 pub const DIGEST: &str = "/v1/digest";
-/// The whole state as NDJSON.
+/// Downloads the whole state as NDJSON.
 pub const SNAPSHOT: &str = "/v1/snapshot";
 
-/// Longest key: 1 KiB.
+/// Maximum length of a key, in bytes.
 pub const MAX_KEY_BYTES: usize = 1024;
-/// Most operations of one batch.
+/// Maximum number of operations in one batch.
 pub const MAX_BATCH_OPERATIONS: usize = 1024;
-/// Largest sum of keys and values in one batch: 4 MiB. It is one entry of the log, which members take whole.
+/// Maximum total size of the keys and values in one batch. A batch is one log entry, and entries
+/// are replicated whole.
 pub const MAX_BATCH_BYTES: usize = 4 * 1024 * 1024;
-/// Largest value: what a batch may have.
+/// Maximum size of a value, which equals that of a batch.
 pub const MAX_VALUE_BYTES: usize = MAX_BATCH_BYTES;
-/// Longest `Content-Type` and `Idempotency-Key`.
+/// Maximum length of a `Content-Type` or an `Idempotency-Key`, in bytes.
 pub const MAX_NAME_BYTES: usize = 255;
-/// Longest time to live: ten years.
+/// Maximum time to live: 10 years.
 pub const MAX_TTL_SECONDS: u64 = 10 * 366 * 24 * 3600;
-/// Most keys on one page.
+/// Maximum number of keys on one page.
 pub const MAX_PAGE: usize = 1000;
-/// Keys on one page if `limit` is absent.
+/// Default `limit` of a page.
 pub const DEFAULT_PAGE: usize = 100;
 
-/// A place in a history, written `<epoch>:<index>`. Also the version of a key, hence its ETag,
-/// and the session token.
+/// A log position, written as `<epoch>:<index>`. It also serves as the version and ETag of a key,
+/// and as a session token.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
-    /// Who wrote: at most one primary has an epoch.
+    /// Epoch of the primary that wrote the entry. An epoch has at most one primary.
     pub epoch: u64,
-    /// Where in the log. The first entry is 1.
+    /// Log index, starting at 1.
     pub index: u64,
 }
 
-/// Not `<epoch>:<index>`.
+/// Error for text that is not of the form `<epoch>:<index>`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("a position must have the form <epoch>:<index>, such as 7:18342")]
 pub struct InvalidPosition;
@@ -85,7 +86,8 @@ impl fmt::Display for Position {
 }
 
 impl Position {
-    /// What is displayed, without the machinery of formatting: every answer has a few.
+    /// Returns `<epoch>:<index>`. It bypasses `std::fmt`, because every response contains several
+    /// positions.
     #[must_use]
     pub fn text(self) -> String {
         let (mut epoch, mut index) = (itoa::Buffer::new(), itoa::Buffer::new());
@@ -97,7 +99,7 @@ impl FromStr for Position {
     type Err = InvalidPosition;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        // `u64::from_str` takes a leading `+`, which no position has.
+        // `u64::from_str` accepts a leading `+`, which is invalid here.
         let number = |part: &str| match part.bytes().all(|c| c.is_ascii_digit()) {
             true => part.parse().map_err(|_| InvalidPosition),
             false => Err(InvalidPosition),
@@ -152,7 +154,7 @@ pub enum AckLevel {
 }
 
 impl AckLevel {
-    /// As the wire spells it.
+    /// Returns the name that is used on the wire.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -181,7 +183,7 @@ pub enum Consistency {
 }
 
 impl Consistency {
-    /// As the wire spells it.
+    /// Returns the name that is used on the wire.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -205,7 +207,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// As the wire spells it.
+    /// Returns the name that is used on the wire.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -289,7 +291,7 @@ pub struct BatchRequest {
 
 /// A condition on one key. Set exactly one of `version` and `exists`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(try_from = "GivenCompare")]
+#[serde(try_from = "FlatCompare")]
 pub struct Compare {
     /// The key, percent-encoded as in a URL.
     pub key: String,
@@ -298,21 +300,22 @@ pub struct Compare {
     pub is: Condition,
 }
 
-/// A condition as it comes. A flattened enum would take the first that it finds and pass over the rest.
+/// Deserialization form of [`Compare`]. A flattened enum would accept the first condition and
+/// silently ignore other fields.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct GivenCompare {
+struct FlatCompare {
     key: String,
     #[serde(default, deserialize_with = "version_or_etag")]
     version: Option<Position>,
     exists: Option<bool>,
 }
 
-impl TryFrom<GivenCompare> for Compare {
+impl TryFrom<FlatCompare> for Compare {
     type Error = &'static str;
 
-    fn try_from(given: GivenCompare) -> Result<Self, Self::Error> {
-        let is = match (given.version, given.exists) {
+    fn try_from(flat: FlatCompare) -> Result<Self, Self::Error> {
+        let is = match (flat.version, flat.exists) {
             (Some(version), None) => Condition::Version(version),
             (None, Some(exists)) => Condition::Exists(exists),
             (Some(_), Some(_)) => {
@@ -323,7 +326,7 @@ impl TryFrom<GivenCompare> for Compare {
             }
             (None, None) => return Err("a condition must have `version` or `exists`"),
         };
-        Ok(Self { key: given.key, is })
+        Ok(Self { key: flat.key, is })
     }
 }
 
@@ -462,7 +465,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_position_reads_what_it_writes_and_nothing_else() {
+    fn position_round_trips_and_rejects_other_text() {
         let position = Position { epoch: 7, index: 18342 };
         assert_eq!(position.to_string().parse(), Ok(position));
         for bad in ["", ":", "7", "7:", ":7", "+7:1", "7:1:1", " 7:1", "7:-1", "7:1e3"] {
@@ -471,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_reads_as_documented() {
+    fn documented_batch_parses() {
         let text = r#"{"if":[{"key":"a","version":"1:4"},{"key":"b","exists":false},{"key":"c","version":"\"1:4\""}],
             "operations":[{"op":"put","key":"a","value":"1","ttl_seconds":5},{"op":"delete","key":"b"}]}"#;
         let batch: BatchRequest = serde_json::from_str(text).unwrap();
@@ -481,12 +484,12 @@ mod tests {
         assert_eq!(batch.operations.len(), 2);
         let typo = r#"{"operations":[{"op":"put","key":"a","valeu":"1"}]}"#;
         assert!(serde_json::from_str::<BatchRequest>(typo).is_err());
-        let again = serde_json::to_string(&batch).unwrap();
-        assert_eq!(serde_json::from_str::<BatchRequest>(&again).unwrap(), batch);
+        let serialized = serde_json::to_string(&batch).unwrap();
+        assert_eq!(serde_json::from_str::<BatchRequest>(&serialized).unwrap(), batch);
     }
 
     #[test]
-    fn a_condition_says_one_thing_and_nothing_that_is_passed_over() {
+    fn condition_with_missing_extra_or_unknown_field_is_rejected() {
         for condition in [
             r#"{"key":"a"}"#,
             r#"{"key":"a","exists":true,"version":"1:2"}"#,

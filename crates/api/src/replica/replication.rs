@@ -1,4 +1,4 @@
-//! How a group is doing: its status, changes of the primary, and whether its nodes are equal.
+//! Replication status, promotion and switchover, and divergence checks.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;

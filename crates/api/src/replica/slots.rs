@@ -1,9 +1,9 @@
-//! Hash slots over several replication groups.
+//! Sharding: the assignment of hash slots to replication groups.
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// Which group has which slots.
+/// Reads the slot table.
 pub const SLOTS: &str = "/v1/slots";
 /// Moves slots to another group.
 pub const MOVE_SLOTS: &str = "/v1/slots/move";
