@@ -1,21 +1,22 @@
-//! Why a call failed, and what is known about its effect.
+//! The client's error type, which also states whether a failed request may have been applied.
 
 use std::collections::BTreeMap;
 use std::error::Error as StdError;
 use std::fmt;
 use std::time::Duration;
 
+use api::etcd::ErrorStatus;
 use api::problem::{Code, ProblemDetails};
 use bytes::Bytes;
 use http::{HeaderMap, StatusCode};
 use serde_json::Value;
 
-/// What is known about the effect of a failed call.
+/// The effect of a failed call on the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
-    /// It certainly had none.
+    /// The request was certainly not applied.
     NotDone,
-    /// It may have had its effect, wholly or not at all. Look, or repeat with the same
+    /// The request may or may not have been applied. Read the current state, or retry with the same
     /// `Idempotency-Key`.
     Unknown,
 }
@@ -23,26 +24,26 @@ pub enum Outcome {
 /// A failed call.
 #[derive(Debug)]
 pub struct Error {
-    /// The answer's status; `None` when no answer came.
+    /// HTTP status, or `None` if no response arrived.
     pub status: Option<StatusCode>,
-    /// Stable and made for programs: what the service said, or the [`Code`] that fits where it
-    /// said nothing. From an etcd: `etcd-` and its numeric code.
+    /// Stable, machine-readable code: the service's problem code, or the closest [`Code`] if it
+    /// sent none. For the etcd API, it is `etcd-` followed by the gRPC status code.
     pub code: Box<str>,
-    /// What happened and what to do about it.
+    /// Human-readable description of the failure and its remedy.
     pub detail: Box<str>,
-    /// Where to look it up.
+    /// Trace ID of the request, for searching logs and traces.
     pub trace_id: Option<Box<str>>,
-    /// How long the service asked to be left alone.
+    /// Time to wait before a retry, from `Retry-After` or an open circuit breaker.
     pub retry_after: Option<Duration>,
     pub outcome: Outcome,
-    /// Further members of the problem document, such as `oldest_revision`.
+    /// Additional fields of the problem details, such as `oldest_revision`.
     pub extensions: Option<Box<BTreeMap<String, Value>>>,
-    answer: Option<Box<(HeaderMap, Bytes)>>,
+    response: Option<Box<(HeaderMap, Bytes)>>,
     source: Option<Box<dyn StdError + Send + Sync>>,
 }
 
 impl Error {
-    /// A failure that was found on this side.
+    /// Creates an error that the client detected itself.
     #[must_use]
     pub fn local(code: Code, outcome: Outcome, detail: impl Into<String>) -> Self {
         Self {
@@ -53,52 +54,52 @@ impl Error {
             retry_after: None,
             outcome,
             extensions: None,
-            answer: None,
+            response: None,
             source: None,
         }
     }
 
-    /// A request that cannot be sent as it is.
+    /// Creates the error for a request that is invalid and was not sent.
     #[must_use]
     pub fn invalid(detail: impl Into<String>) -> Self {
         Self::local(Code::InvalidRequest, Outcome::NotDone, detail)
     }
 
-    /// An answer that is not what the service promises.
+    /// Creates the error for a response that violates the API. The outcome is unknown.
     #[must_use]
-    pub fn bad_answer(detail: impl Into<String>) -> Self {
+    pub fn invalid_response(detail: impl Into<String>) -> Self {
         Self::local(Code::BadGateway, Outcome::Unknown, detail)
     }
 
-    /// Adds the cause.
+    /// Sets the error's source.
     #[must_use]
     pub fn because(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {
         self.source = Some(source.into());
         self
     }
 
-    /// The body of the answer, as it came.
+    /// Returns the raw body of the error response, if one arrived.
     #[must_use]
-    pub fn answer(&self) -> Option<&Bytes> {
-        self.answer.as_deref().map(|(_, body)| body)
+    pub fn body(&self) -> Option<&Bytes> {
+        self.response.as_deref().map(|(_, body)| body)
     }
 
-    /// The headers of the answer, if one came.
+    /// Returns the headers of the error response, if one arrived.
     #[must_use]
     pub fn headers(&self) -> Option<&HeaderMap> {
-        self.answer.as_deref().map(|(headers, _)| headers)
+        self.response.as_deref().map(|(headers, _)| headers)
     }
 
-    pub(crate) fn keep_answer(&mut self, headers: HeaderMap, body: Bytes) {
-        self.answer = Some(Box::new((headers, body)));
+    pub(crate) fn set_response(&mut self, headers: HeaderMap, body: Bytes) {
+        self.response = Some(Box::new((headers, body)));
     }
 
-    /// Reads an answer that is no success.
+    /// Parses an error response of a native API.
     #[must_use]
-    pub(crate) fn from_answer(status: StatusCode, body: &[u8]) -> Self {
+    pub(crate) fn from_response(status: StatusCode, body: &[u8]) -> Self {
         let problem = serde_json::from_slice::<ProblemDetails>(body).ok();
         let Some(problem) = problem.filter(|problem| !problem.code.is_empty()) else {
-            return Self::foreign(status, body);
+            return Self::from_unstructured(status, body);
         };
         let outcome = outcome(status, problem.known_code());
         let detail = if problem.detail.is_empty() { problem.title } else { problem.detail };
@@ -110,11 +111,32 @@ impl Error {
         error
     }
 
-    /// An answer without a problem document: from something else than our services.
-    fn foreign(status: StatusCode, body: &[u8]) -> Self {
-        const SHOWN_CHARS_MAX: usize = 200;
+    /// Parses an error response of the etcd API.
+    pub(crate) fn from_etcd_response(status: StatusCode, body: &[u8]) -> Self {
+        let mut error = match serde_json::from_slice::<ErrorStatus>(body) {
+            Ok(grpc_status) if grpc_status.code() != 0 => Self::from_etcd_status(&grpc_status),
+            _ => Self::from_response(status, body),
+        };
+        error.status = Some(status);
+        error
+    }
+
+    /// Converts a gRPC error of the etcd API.
+    pub(crate) fn from_etcd_status(status: &ErrorStatus) -> Self {
+        let mut error = Self::invalid_response(status.message());
+        error.code = format!("etcd-{}", status.code()).into_boxed_str();
+        // With these codes, the server has validated the request and not executed it.
+        if matches!(status.code(), 3 | 5..=9 | 11 | 12 | 16) {
+            error.outcome = Outcome::NotDone;
+        }
+        error
+    }
+
+    /// Builds the error for a response without problem details, for example from a proxy.
+    fn from_unstructured(status: StatusCode, body: &[u8]) -> Self {
+        const EXCERPT_CHARS_MAX: usize = 200;
         let text = String::from_utf8_lossy(body);
-        let shown: String = text.trim().chars().take(SHOWN_CHARS_MAX).collect();
+        let excerpt: String = text.trim().chars().take(EXCERPT_CHARS_MAX).collect();
         let code = match status.as_u16() {
             404 => Code::NotFound,
             405 => Code::MethodNotAllowed,
@@ -131,26 +153,26 @@ impl Error {
         let mut error = Self::local(
             code,
             outcome(status, None),
-            format!("the server responded with {status}: {shown}"),
+            format!("the server responded with {status}: {excerpt}"),
         );
         error.status = Some(status);
         error
     }
 
-    /// The code, if this version knows it.
+    /// Returns the problem code, or `None` if this version does not know it.
     #[must_use]
     pub fn known_code(&self) -> Option<Code> {
         Code::parse(&self.code)
     }
 
-    /// The numeric code of an etcd error.
+    /// Returns the gRPC status code of an etcd error.
     #[must_use]
     pub fn etcd_code(&self) -> Option<u32> {
         self.code.strip_prefix("etcd-")?.parse().ok()
     }
 
-    /// Whether the same request may work a little later, as far as the failure goes. Whether it
-    /// may be sent again is another question: see [`Outcome`].
+    /// Returns true if the same request may succeed later. That does not make a retry safe: see
+    /// [`Outcome`].
     #[must_use]
     pub fn is_transient(&self) -> bool {
         match self.status {
@@ -163,11 +185,11 @@ impl Error {
     }
 }
 
-/// What an error status says about the effect.
+/// Derives the outcome from an error response.
 fn outcome(status: StatusCode, code: Option<Code>) -> Outcome {
     match (status.as_u16(), code) {
-        // Not 499: somebody on the way gave up waiting. Of 503s, late deadlines and endpoints that
-        // were not reached, our services promise that nothing was done.
+        // 499 is excluded, because it means that a proxy stopped waiting. For the listed 5xx codes,
+        // Quartet's services guarantee that the request was not applied.
         (400..=498 | 501 | 505 | 507, _)
         | (502, Some(Code::Unreachable))
         | (503, Some(_))
@@ -193,10 +215,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_problem_document_is_read_with_its_extensions() {
+    fn problem_details_are_parsed_with_extensions() {
         let body =
             br#"{"code":"compacted","detail":"start at 7","trace_id":"ab","oldest_revision":7}"#;
-        let error = Error::from_answer(StatusCode::GONE, body);
+        let error = Error::from_response(StatusCode::GONE, body);
         assert_eq!((&*error.code, &*error.detail), ("compacted", "start at 7"));
         assert_eq!(error.trace_id.as_deref(), Some("ab"));
         assert_eq!(error.extensions.unwrap()["oldest_revision"], 7);
@@ -204,19 +226,19 @@ mod tests {
     }
 
     #[test]
-    fn any_other_text_is_shown_and_not_trusted() {
-        let error = Error::from_answer(StatusCode::SERVICE_UNAVAILABLE, b"<h1>busy</h1>");
+    fn non_problem_body_is_quoted_and_has_unknown_outcome() {
+        let error = Error::from_response(StatusCode::SERVICE_UNAVAILABLE, b"<h1>busy</h1>");
         assert_eq!((&*error.code, error.outcome), ("unavailable", Outcome::Unknown));
         assert!(error.detail.contains("<h1>busy</h1>"), "{error}");
-        let error = Error::from_answer(StatusCode::BAD_GATEWAY, &[0xff, 0xfe]);
+        let error = Error::from_response(StatusCode::BAD_GATEWAY, &[0xff, 0xfe]);
         assert_eq!(&*error.code, "bad-gateway");
     }
 
     #[test]
-    fn a_503_of_ours_promises_that_nothing_was_done_and_a_504_does_not() {
+    fn outcome_depends_on_status_and_known_code() {
         let check = |status: u16, code: &str| {
             let body = format!(r#"{{"code":"{code}"}}"#);
-            Error::from_answer(StatusCode::from_u16(status).unwrap(), body.as_bytes()).outcome
+            Error::from_response(StatusCode::from_u16(status).unwrap(), body.as_bytes()).outcome
         };
         assert_eq!(check(503, "no-leader"), Outcome::NotDone);
         assert_eq!(check(503, "from-the-future"), Outcome::Unknown);
@@ -224,5 +246,31 @@ mod tests {
         assert_eq!(check(504, "deadline-exceeded"), Outcome::NotDone);
         assert_eq!(check(500, "internal"), Outcome::Unknown);
         assert_eq!(check(507, "disk-full"), Outcome::NotDone);
+    }
+
+    #[test]
+    fn etcd_errors_of_all_versions_are_classified_by_code() {
+        for (status, body) in [
+            (
+                404,
+                r#"{"error":"etcdserver: requested lease not found","message":"etcdserver: requested lease not found","code":5}"#,
+            ),
+            (404, r#"{"code":5,"message":"etcdserver: requested lease not found"}"#),
+        ] {
+            let error =
+                Error::from_etcd_response(StatusCode::from_u16(status).unwrap(), body.as_bytes());
+            assert_eq!(error.etcd_code(), Some(5));
+            assert_eq!(error.outcome, Outcome::NotDone);
+            assert_eq!(error.to_string(), "etcdserver: requested lease not found");
+        }
+        let stream = r#"{"grpc_code":14,"http_code":503,"message":"error reading from server: EOF","http_status":"Service Unavailable"}"#;
+        let error = Error::from_etcd_status(&serde_json::from_str(stream).unwrap());
+        assert_eq!((error.etcd_code(), error.outcome), (Some(14), Outcome::Unknown));
+    }
+
+    #[test]
+    fn non_etcd_body_is_classified_by_http_status() {
+        let error = Error::from_etcd_response(StatusCode::BAD_GATEWAY, b"<html>");
+        assert_eq!((error.etcd_code(), &*error.code), (None, "bad-gateway"));
     }
 }

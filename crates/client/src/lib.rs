@@ -1,23 +1,58 @@
-//! Typed client of the four services: how the command line, the demo and the services themselves
-//! call a service.
+//! Typed HTTP client of the four services. The CLI, the demo and the services themselves use it.
 //!
-//! Every call goes through [`http::Client`], which sends it with reqwest under the concurrency
-//! limit, retry policy, load balancer and circuit breakers of `resilience`. [`broker`], [`replica`],
-//! [`coordinator`] and [`gateway`] put the wire types of `api` around it; they work directly and
-//! through the gateway's prefix (`http://host:8080/broker`). Their operations are also available
-//! as [prepared requests](request), which the command line and the demo use. [`etcd`] is what
-//! services ask of a coordinator: a real etcd can take its place.
+//! ```
+//! use client::coordinator::{Coordinator, GetOptions};
+//! use client::http::{Client, Config};
 //!
-//! Contract: a failed call is an [`Error`] that says whether it was certainly not done or whether
-//! nobody knows ([`Outcome`]), with the service's `code`, the text that says what to do, and the
-//! trace id.
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+//! # let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
+//! # let url = format!("http://{}", listener.local_addr()?).parse()?;
+//! # tokio::spawn(async move {
+//! #     let (mut socket, _) = listener.accept().await?;
+//! #     socket.read(&mut [0; 4096]).await?;
+//! #     socket.write_all(b"HTTP/1.1 200 OK\r\netag: \"7\"\r\ncontent-length: 2\r\n\r\non").await
+//! # });
+//! // Pass the URLs of all nodes: the client balances and retries across them.
+//! let coordinator = Coordinator::new(Client::new(Config::default(), [url])?);
 //!
-//! **Invariant:** nothing is sent twice unless twice is the same as once, or the first sending
-//! certainly had no effect.
-//! **Invariant:** every reply that is read into memory has a bound, and so has every wait.
-//! **Invariant:** no service is named in any other crate's code but by its URL.
-//! **Invariant:** nothing is sent over `https` before the other side has proved who it is.
+//! let flag = coordinator.get(b"features/search", GetOptions::default()).await?;
+//! let flag = flag.ok_or("the key does not exist")?;
+//! assert_eq!(flag.value, "on");
+//! assert_eq!(flag.mod_revision, 7);
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! # Modules
+//!
+//! - [`broker`], [`coordinator`], [`gateway`], [`replica`]: typed clients of the native APIs. They
+//!   work directly and through the gateway's prefix (`http://host:8080/broker`).
+//! - [`request`]: the same operations as prepared requests, with more options.
+//! - [`etcd`]: the etcd v3 JSON client and service discovery, for the coordinator or a real etcd.
+//! - [`http`]: the client under all of these, with a concurrency limit, retries, load balancing and
+//!   circuit breakers.
+//! - [`webhook`]: signed requests to user-supplied URLs.
+//! - [`peer`]: raw HTTP/1.1 connections between the nodes of a cluster.
+//! - Private: `transport` (connection pools), `tls`, `ssrf` (address filter), `span` (tracing),
+//!   `error` and `compat` (deprecated names).
+//!
+//! # Contract
+//!
+//! A failed call returns an [`Error`] with the service's problem code, a message and the trace ID.
+//! Its [`Outcome`] states whether the request was certainly not applied or may have been.
+//!
+//! **Invariant:** a request is retried only if it is idempotent or the earlier attempt certainly
+//! had no effect.
+//!
+//! **Invariant:** every buffered response has a size limit, and every wait has a timeout.
+//!
+//! **Invariant:** other crates refer to a service only by its URL.
+//!
+//! **Invariant:** nothing is sent over `https` before the server's certificate has been verified.
 
+mod compat;
 mod error;
 mod span;
 mod ssrf;
@@ -36,15 +71,17 @@ pub mod gateway;
 pub mod replica;
 pub mod request;
 
+#[allow(deprecated)]
+pub use compat::{Mutual, Trust};
 pub use error::{Error, Outcome};
-pub use tls::{Mutual, Trust};
+pub use tls::{ClientIdentity, TlsConfig};
 pub use tokio_rustls::client::TlsStream;
 
-/// A new random name for a request, for the header `Idempotency-Key`: 32 hex digits.
+/// Generates a random `Idempotency-Key` of 32 hex digits.
 #[must_use]
 pub fn idempotency_key() -> String {
     format!("{:016x}{:016x}", resilience::system_random(), resilience::system_random())
 }
 
-/// Re-exported, because clients are built from URLs.
+/// Re-exported because clients are created from URLs.
 pub use url::Url;

@@ -1,7 +1,7 @@
 //! Dials a peer node: TCP, TLS for an `https` URL, and the HTTP/1.1 handshake.
 //!
-//! Peer protocols use hyper directly instead of [`crate::http::Client`], because they stream in both
-//! directions and must distinguish a refused connection from a timeout.
+//! Peer protocols use hyper directly instead of [`crate::http::Client`], because they stream in
+//! both directions and must distinguish a refused connection from a timeout.
 
 use std::error::Error;
 use std::io;
@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use tokio_util::either::Either;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
-use crate::Trust;
+use crate::TlsConfig;
 
 /// Failure to connect to a peer. No request was sent.
 #[derive(Debug, thiserror::Error)]
@@ -27,8 +27,8 @@ pub enum DialError {
         /// The rejected URL.
         url: String,
     },
-    /// Every address of the host refused the connection. This indicates that the process has exited:
-    /// a paused or partitioned peer times out instead.
+    /// Every address of the host refused the connection. This indicates that the process has
+    /// exited: a paused or partitioned peer times out instead.
     #[error("connection refused")]
     Refused,
     /// Name resolution or the TCP connection failed for another reason.
@@ -94,7 +94,7 @@ impl PeerAddress {
     /// Returns the step that failed.
     pub async fn dial<B>(
         &self,
-        tls: &Trust,
+        tls: &TlsConfig,
         limit: Duration,
         tasks: &TaskTracker,
     ) -> Result<PeerConnection<B>, DialError>

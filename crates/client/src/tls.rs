@@ -1,4 +1,4 @@
-//! Whose word counts for who the other side is, and who we are to it.
+//! Client-side TLS configuration: trusted CAs and, for mTLS, the client certificate.
 
 use std::io;
 use std::path::Path;
@@ -16,91 +16,97 @@ use tokio_rustls::client::TlsStream;
 
 use crate::Error;
 
-/// The certificate authorities of the system, and perhaps some more; or only some, to whom we prove who we are.
+/// TLS settings of a client. By default it trusts the system's CAs, and [`TlsConfig::with_file`]
+/// adds more. With [`TlsConfig::mutual`], it trusts only the given CAs and presents a client
+/// certificate.
 #[derive(Debug, Default)]
-pub struct Trust {
-    more: Vec<CertificateDer<'static>>,
-    own: Option<Arc<Own>>,
-    /// Made when `https` is called first: who never calls it reads nothing.
+pub struct TlsConfig {
+    ca_certificates: Vec<CertificateDer<'static>>,
+    client_certificate: Option<Arc<ClientCertificate>>,
+    /// Built on first use, so that a process that never uses `https` does not load the system's
+    /// CAs.
     config: OnceCell<Arc<ClientConfig>>,
 }
 
-/// Files in PEM: a certificate with those between it and its authority, its key, and the authorities of others.
+/// The PEM files for mTLS.
 #[derive(Clone, Copy, Debug)]
-pub struct Mutual<'a> {
+pub struct ClientIdentity<'a> {
+    /// The client certificate, followed by its intermediate certificates.
     pub certificate: &'a Path,
+    /// The private key of the client certificate.
     pub key: &'a Path,
+    /// The CA certificates that servers are verified against.
     pub authorities: &'a Path,
 }
 
-impl Trust {
-    /// Those of the system, and all in this file, in PEM.
+impl TlsConfig {
+    /// Trusts the system's CAs and all certificates in the PEM file at `path`.
     ///
     /// # Errors
     ///
-    /// When the file cannot be read, or holds none, or something else.
+    /// Fails if the file cannot be read, contains no certificate, or contains an invalid one.
     pub fn with_file(path: &Path) -> Result<Self, Error> {
-        Ok(Self { more: authorities(path)?, ..Self::default() })
+        Ok(Self { ca_certificates: read_ca_certificates(path)?, ..Self::default() })
     }
 
-    /// Only those in a file; and this is how we prove to the other side who we are.
+    /// Configures mTLS: presents the given certificate and trusts only the given CAs.
     ///
     /// # Errors
     ///
-    /// When a file cannot be read, or certificate and key do not belong together.
-    pub fn mutual(files: Mutual<'_>) -> Result<Self, Error> {
-        let own = Own(Mutex::new(certified(files)?));
+    /// Fails if a file cannot be read or parsed, or the certificate does not match the key.
+    pub fn mutual(files: ClientIdentity<'_>) -> Result<Self, Error> {
+        let client_certificate = ClientCertificate(Mutex::new(read_certified_key(files)?));
         Ok(Self {
-            more: authorities(files.authorities)?,
-            own: Some(Arc::new(own)),
+            ca_certificates: read_ca_certificates(files.authorities)?,
+            client_certificate: Some(Arc::new(client_certificate)),
             config: OnceCell::new(),
         })
     }
 
-    /// Takes a renewed certificate over: connections from now on show it.
+    /// Reloads the client certificate and its key. New connections present the new certificate.
     ///
     /// # Errors
     ///
-    /// As [`Trust::mutual`]; the old one stays.
-    pub fn renew(&self, files: Mutual<'_>) -> Result<(), Error> {
-        let renewed = certified(files)?;
-        if let Some(own) = &self.own {
-            *own.0.lock().unwrap_or_else(PoisonError::into_inner) = renewed;
+    /// Fails like [`TlsConfig::mutual`]. The previous certificate then stays in use.
+    pub fn renew(&self, files: ClientIdentity<'_>) -> Result<(), Error> {
+        let renewed = read_certified_key(files)?;
+        if let Some(client_certificate) = &self.client_certificate {
+            *client_certificate.0.lock().unwrap_or_else(PoisonError::into_inner) = renewed;
         }
         Ok(())
     }
 
-    /// What connections begin with.
+    /// Returns the rustls configuration, and builds it on the first call.
     pub async fn config(&self) -> Arc<ClientConfig> {
-        self.config.get_or_init(|| self.make()).await.clone()
+        self.config.get_or_init(|| self.build()).await.clone()
     }
 
-    /// Agrees on TLS with whoever is at the other end, who has to prove to be `host`; and on `protocol`, if one
-    /// is named and the other side knows of such names (ALPN, RFC 7301).
+    /// Performs the TLS handshake on `stream` and verifies the server's certificate for `host`.
+    /// `protocol` is offered through ALPN (RFC 7301).
     ///
     /// # Errors
     ///
-    /// When the connection breaks, or the proof is missing or wrong.
+    /// Fails if the connection breaks or the certificate is invalid.
     pub async fn secure(
         &self,
         host: &str,
         protocol: Option<&[u8]>,
         stream: TcpStream,
     ) -> io::Result<TlsStream<TcpStream>> {
-        // An IPv6 address stands in brackets within a URL.
+        // In a URL, an IPv6 address is enclosed in brackets.
         let host = host.trim_matches(['[', ']']).to_owned();
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
         let mut config = self.config().await;
         if let Some(protocol) = protocol {
-            // Cheap: what is big in it is shared, also what shortens the next agreement.
+            // The clone is cheap: it shares the root certificates and the session cache.
             Arc::make_mut(&mut config).alpn_protocols = vec![protocol.to_vec()];
         }
         TlsConnector::from(config).connect(name, stream).await
     }
 
-    async fn make(&self) -> Arc<ClientConfig> {
+    async fn build(&self) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
-        if self.own.is_none()
+        if self.client_certificate.is_none()
             && let Ok(system) =
                 tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await
         {
@@ -110,11 +116,13 @@ impl Trust {
             }
             roots.add_parsable_certificates(system.certs);
         }
-        roots.add_parsable_certificates(self.more.iter().cloned());
+        roots.add_parsable_certificates(self.ca_certificates.iter().cloned());
         let config = builder(roots);
-        Arc::new(match &self.own {
+        Arc::new(match &self.client_certificate {
             None => config.with_no_client_auth(),
-            Some(own) => config.with_client_cert_resolver(own.clone()),
+            Some(client_certificate) => {
+                config.with_client_cert_resolver(client_certificate.clone())
+            }
         })
     }
 }
@@ -126,18 +134,18 @@ fn builder(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert>
         .with_root_certificates(roots)
 }
 
-/// A configuration that trusts no server, for a client that only sends plain HTTP.
+/// Returns a configuration that trusts no server, for a client that only sends plain HTTP.
 pub(crate) fn without_roots() -> ClientConfig {
     let mut config = builder(RootCertStore::empty()).with_no_client_auth();
     config.resumption = Resumption::disabled();
     config
 }
 
-/// Who we are, as of now.
+/// The current client certificate, which can be replaced at run time.
 #[derive(Debug)]
-struct Own(Mutex<Arc<CertifiedKey>>);
+struct ClientCertificate(Mutex<Arc<CertifiedKey>>);
 
-impl ResolvesClientCert for Own {
+impl ResolvesClientCert for ClientCertificate {
     fn resolve(&self, _: &[&[u8]], _: &[SignatureScheme]) -> Option<Arc<CertifiedKey>> {
         Some(Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner)))
     }
@@ -147,48 +155,49 @@ impl ResolvesClientCert for Own {
     }
 }
 
-fn wrong(path: &Path, what: &str) -> Error {
-    Error::invalid(format!("{}: {what}", path.display()))
+fn file_error(path: &Path, problem: &str) -> Error {
+    Error::invalid(format!("{}: {problem}", path.display()))
 }
 
 /// Reads a PEM file. The parser accepts CRLF, but would skip a block behind a byte order mark.
 /// Concatenated files can have one in front of every block.
 fn read_pem(path: &Path) -> Result<Vec<u8>, Error> {
-    let bytes =
-        std::fs::read(path).map_err(|error| wrong(path, "cannot read the file").because(error))?;
+    let bytes = std::fs::read(path)
+        .map_err(|error| file_error(path, "cannot read the file").because(error))?;
     Ok(String::from_utf8_lossy(&bytes).replace('\u{feff}', "").into_bytes())
 }
 
-fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let read: Result<_, _> = CertificateDer::pem_slice_iter(&read_pem(path)?).collect();
-    let read: Vec<_> =
-        read.map_err(|error| wrong(path, "cannot parse the certificates").because(error))?;
-    if read.is_empty() {
-        return Err(wrong(path, "the file contains no PEM certificate"));
+fn read_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let certificates: Result<_, _> = CertificateDer::pem_slice_iter(&read_pem(path)?).collect();
+    let certificates: Vec<_> = certificates
+        .map_err(|error| file_error(path, "cannot parse the certificates").because(error))?;
+    if certificates.is_empty() {
+        return Err(file_error(path, "the file contains no PEM certificate"));
     }
-    Ok(read)
+    Ok(certificates)
 }
 
-fn authorities(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let read = certificates(path)?;
-    for one in &read {
-        let added = RootCertStore::empty().add(one.clone());
-        added.map_err(|error| wrong(path, "invalid CA certificate").because(error))?;
+fn read_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
+    let certificates = read_certificates(path)?;
+    for certificate in &certificates {
+        let added = RootCertStore::empty().add(certificate.clone());
+        added.map_err(|error| file_error(path, "invalid CA certificate").because(error))?;
     }
-    Ok(read)
+    Ok(certificates)
 }
 
-fn certified(files: Mutual<'_>) -> Result<Arc<CertifiedKey>, Error> {
-    let chain = certificates(files.certificate)?;
+fn read_certified_key(files: ClientIdentity<'_>) -> Result<Arc<CertifiedKey>, Error> {
+    let chain = read_certificates(files.certificate)?;
     let key = PrivateKeyDer::from_pem_slice(&read_pem(files.key)?).map_err(|error| {
-        wrong(files.key, "the file contains no valid PEM private key").because(error)
+        file_error(files.key, "the file contains no valid PEM private key").because(error)
     })?;
     let provider = rustls::crypto::ring::default_provider();
-    let certified = CertifiedKey::from_der(chain, key, &provider).map_err(|error| {
-        let what = "the certificate does not match the private key, or the key type is unsupported";
-        wrong(files.certificate, what).because(error)
+    let certified_key = CertifiedKey::from_der(chain, key, &provider).map_err(|error| {
+        let problem =
+            "the certificate does not match the private key, or the key type is unsupported";
+        file_error(files.certificate, problem).because(error)
     })?;
-    Ok(Arc::new(certified))
+    Ok(Arc::new(certified_key))
 }
 
 #[cfg(test)]
@@ -205,24 +214,24 @@ mod tests {
             std::fs::write(&path, block.repeat(blocks)).unwrap();
             path
         };
-        let trust = Trust::mutual(Mutual {
+        let config = TlsConfig::mutual(ClientIdentity {
             certificate: &write("node.pem", issued.cert.pem(), 1),
             key: &write("node.key", issued.signing_key.serialize_pem(), 1),
             authorities: &write("ca.pem", issued.cert.pem(), 2),
         });
-        assert_eq!(trust.unwrap().more, vec![issued.cert.der().clone(); 2]);
+        assert_eq!(config.unwrap().ca_certificates, vec![issued.cert.der().clone(); 2]);
     }
 
     #[test]
-    fn a_file_without_a_certificate_is_refused_by_name() {
+    fn file_without_valid_certificate_is_rejected_with_its_path() {
         let dir = tempfile::tempdir().unwrap();
         let file = dir.path().join("ca.pem");
-        let refused = || Trust::with_file(&file).unwrap_err().to_string();
-        assert!(refused().contains("ca.pem"), "{}", refused());
+        let error_message = || TlsConfig::with_file(&file).unwrap_err().to_string();
+        assert!(error_message().contains("ca.pem"), "{}", error_message());
         let bad = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         for text in ["", "no certificate", bad] {
             std::fs::write(&file, text).unwrap();
-            assert!(refused().contains("ca.pem"), "{text:?}: {}", refused());
+            assert!(error_message().contains("ca.pem"), "{text:?}: {}", error_message());
         }
     }
 }

@@ -15,19 +15,19 @@ use rustls::ClientConfig;
 use tower::timeout::TimeoutLayer;
 use url::Url;
 
-use crate::ssrf::{Reach, Resolver};
-use crate::tls::{self, Trust};
+use crate::ssrf::{AddressPolicy, Resolver};
+use crate::tls::{self, TlsConfig};
 
 /// Connection settings of a [`Transport`].
 #[derive(Debug)]
 pub(crate) struct TransportConfig {
     /// The addresses that a host name may resolve to.
-    pub(crate) reach: Reach,
-    pub(crate) trust: Arc<Trust>,
+    pub(crate) address_policy: AddressPolicy,
+    pub(crate) tls_config: Arc<TlsConfig>,
     /// Covers name resolution, the TCP handshake and the TLS handshake.
     pub(crate) connect_timeout: Duration,
     pub(crate) idle_timeout: Duration,
-    /// Per host.
+    /// Maximum number of idle connections per host.
     pub(crate) max_idle_connections: usize,
 }
 
@@ -61,8 +61,9 @@ impl Transport {
         } else if let Some(client) = self.https.get() {
             client
         } else {
-            // The clone shares the client certificate resolver, so `Trust::renew` still applies.
-            let tls = self.config.trust.config().await;
+            // The clone shares the client certificate resolver, so `TlsConfig::renew` still
+            // applies.
+            let tls = self.config.tls_config.config().await;
             self.https.get_or_init(|| self.build(ClientConfig::clone(&tls)))
         };
         // A `RequestBuilder` would turn credentials in the URL into an `Authorization` header.
@@ -76,7 +77,7 @@ impl Transport {
         let builder = Client::builder()
             .use_preconfigured_tls(tls)
             .http1_only()
-            .dns_resolver(Arc::new(Resolver(self.config.reach)))
+            .dns_resolver(Arc::new(Resolver(self.config.address_policy)))
             // `connect_timeout` would divide the time among the addresses of a host.
             .connector_layer(TimeoutLayer::new(self.config.connect_timeout))
             .pool_idle_timeout(self.config.idle_timeout)
@@ -101,7 +102,7 @@ impl Transport {
     }
 }
 
-/// An error and its causes, outermost first.
+/// Iterates over an error and its causes, outermost first.
 fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
     std::iter::successors(Some(error), |&error| {
         // `io::Error::source` skips the error that it wraps.
@@ -112,17 +113,17 @@ fn causes<'a>(error: &'a (dyn Error + 'static)) -> impl Iterator<Item = &'a (dyn
     })
 }
 
-/// The outermost cause of type `E`.
+/// Returns the outermost cause of type `E`.
 pub(crate) fn find_cause<E: Error + 'static>(error: &reqwest::Error) -> Option<&E> {
     causes(error).find_map(|cause| cause.downcast_ref())
 }
 
-/// The message of the innermost cause, such as `Connection refused`.
+/// Returns the message of the innermost cause, such as `Connection refused`.
 pub(crate) fn root_cause(error: &reqwest::Error) -> String {
     causes(error).last().map(ToString::to_string).unwrap_or_default()
 }
 
-/// The `error.type` of a request that received no response.
+/// Returns the `error.type` of a request that received no response.
 pub(crate) fn error_type(error: &reqwest::Error) -> &'static str {
     if error.is_connect() { "connect_failed" } else { "connection_lost" }
 }

@@ -1,8 +1,8 @@
-//! The broker: topics, subscriptions, queues.
+//! Client of the broker: topics, subscriptions and queues.
 //!
-//! A publish or a send with an idempotency key may be repeated and stores its messages once; one
-//! without is never repeated after it may have arrived. Settling is repeated freely: an ack id
-//! names one delivery, so a second ack of it changes nothing (and answers `unknown`).
+//! A publish or send with an idempotency key is retried, and the broker deduplicates it. Without a
+//! key, it is never retried once it may have arrived. Acks are always retried: an ack ID names one
+//! delivery, so a second ack changes nothing and returns `unknown`.
 
 mod queues;
 mod requests;
@@ -24,7 +24,7 @@ pub use requests::BrokerRequests;
 pub use settle::Source;
 pub use topics::{MessageStream, Read};
 
-/// Calls a broker, directly or through the gateway (`http://host:8080/broker`). Clones share
+/// Client of a broker, directly or through the gateway (`http://host:8080/broker`). Clones share
 /// connections.
 #[derive(Clone, Debug)]
 pub struct Broker {
@@ -45,29 +45,29 @@ impl Broker {
     }
 }
 
-/// One message on its way in: the payload and what travels in headers.
+/// A message to publish or send: its body, and the metadata that is sent in headers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Payload {
     pub data: Bytes,
-    /// `application/octet-stream` if absent.
+    /// Media type. Default: `application/octet-stream`.
     pub content_type: Option<String>,
     pub attributes: BTreeMap<String, String>,
-    /// Makes the request repeatable: see [`crate::idempotency_key`].
+    /// Makes the request safe to retry: see [`crate::idempotency_key`].
     pub idempotency_key: Option<String>,
 }
 
 impl Payload {
-    /// Bytes of no particular type.
+    /// Creates a payload without a content type.
     #[must_use]
     pub fn bytes(data: impl Into<Bytes>) -> Self {
         Self { data: data.into(), ..Self::default() }
     }
 
-    /// A JSON document.
+    /// Creates a JSON payload.
     ///
     /// # Errors
     ///
-    /// When the value cannot be written as JSON.
+    /// Fails if the value cannot be serialized.
     pub fn json(value: &impl Serialize) -> Result<Self, Error> {
         let data = serde_json::to_vec(value).map_err(|error| {
             Error::invalid("cannot serialize the message as JSON").because(error)
@@ -75,18 +75,21 @@ impl Payload {
         Ok(Self::bytes(data).content_type("application/json"))
     }
 
+    /// Sets the media type.
     #[must_use]
     pub fn content_type(mut self, content_type: impl Into<String>) -> Self {
         self.content_type = Some(content_type.into());
         self
     }
 
+    /// Adds an attribute.
     #[must_use]
     pub fn attribute(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
         self.attributes.insert(name.into(), value.into());
         self
     }
 
+    /// Sets the idempotency key.
     #[must_use]
     pub fn idempotency_key(mut self, key: impl Into<String>) -> Self {
         self.idempotency_key = Some(key.into());

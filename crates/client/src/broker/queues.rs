@@ -1,4 +1,4 @@
-//! Queues.
+//! Queue operations of the broker client.
 
 use api::broker::{
     Peeked, Purged, QueueList, QueueSpec, QueueView, RedriveRequest, Redriven, SendLine, Sent,
@@ -9,7 +9,7 @@ use super::{Broker, Payload};
 use crate::Error;
 use crate::request::Request;
 
-/// What a queue needs to know about one message.
+/// Per-message options of a send. See [`SendLine`] for their meaning and defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SendOptions {
     pub priority: Option<u8>,
@@ -31,11 +31,7 @@ impl SendOptions {
 }
 
 impl Broker {
-    /// Creates or changes a queue.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Creates a queue or replaces its settings.
     pub async fn put_queue(&self, queue: &str, spec: &QueueSpec) -> Result<QueueView, Error> {
         self.requests().queue(queue).put(spec).fetch().await
     }
@@ -44,7 +40,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// `queue-not-found`, or as for every call.
+    /// Returns `queue-not-found` if the queue does not exist.
     pub async fn patch_queue(
         &self,
         queue: &str,
@@ -53,18 +49,16 @@ impl Broker {
         self.requests().queue(queue).patch(patch).fetch().await
     }
 
-    /// A queue: its settings, depths and counters.
+    /// Returns the settings, depths and counters of a queue.
     ///
     /// # Errors
     ///
-    /// `queue-not-found`, or as for every call.
+    /// Returns `queue-not-found` if the queue does not exist.
     pub async fn queue(&self, queue: &str) -> Result<QueueView, Error> {
         self.requests().queue(queue).get().fetch().await
     }
 
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Lists the queues.
     pub async fn queues(&self) -> Result<QueueList, Error> {
         self.requests().queues().fetch().await
     }
@@ -73,7 +67,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// `queue-not-found`, or as for every call.
+    /// Returns `queue-not-found` if the queue does not exist.
     pub async fn delete_queue(&self, queue: &str) -> Result<(), Error> {
         self.requests().queue(queue).delete().send().await.map(drop)
     }
@@ -82,7 +76,8 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// `queue-full` when there is no room; with [`crate::Outcome::Unknown`] it may be there or not.
+    /// Returns `queue-full` if the queue is at its capacity. With [`crate::Outcome::Unknown`], the
+    /// message may have been stored.
     pub async fn send(
         &self,
         queue: &str,
@@ -92,11 +87,11 @@ impl Broker {
         self.requests().send(queue, payload, options).fetch().await
     }
 
-    /// Sends a batch: all of it or nothing.
+    /// Sends a batch atomically.
     ///
     /// # Errors
     ///
-    /// As [`Broker::send`].
+    /// See [`Broker::send`].
     pub async fn send_batch(
         &self,
         queue: &str,
@@ -106,29 +101,17 @@ impl Broker {
         self.requests().send_batch(queue, lines).idempotency_key(idempotency_key).fetch().await
     }
 
-    /// Looks at the next messages without taking them.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Returns the next messages without receiving them.
     pub async fn peek(&self, queue: &str, limit: Option<u32>) -> Result<Peeked, Error> {
         self.requests().peek(queue, limit, None).fetch().await
     }
 
-    /// Removes every message.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Deletes all messages of a queue.
     pub async fn purge(&self, queue: &str) -> Result<Purged, Error> {
         self.requests().purge(queue).fetch().await
     }
 
-    /// Brings dead-lettered messages back.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Moves one batch of messages out of a dead-letter queue.
     pub async fn redrive(&self, queue: &str, request: &RedriveRequest) -> Result<Redriven, Error> {
         self.requests().redrive(queue, request).fetch().await
     }

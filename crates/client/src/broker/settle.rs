@@ -1,4 +1,4 @@
-//! Taking messages and settling them: the same for subscriptions and queues.
+//! Receive, ack, nack and extend operations, which subscriptions and queues share.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use api::broker::{Deliveries, ExtendRequest, NackRequest, PullRequest, Settled};
 use super::Broker;
 use crate::Error;
 
-/// Where a consumer takes its messages from.
+/// The subscription or queue that a consumer receives from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source<'a> {
     Subscription { topic: &'a str, name: &'a str },
@@ -15,12 +15,8 @@ pub enum Source<'a> {
 }
 
 impl Broker {
-    /// Takes messages, after a wait for the first one if the request says so. Not repeated when
-    /// its answer is lost: what that held comes again after its ack deadline.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Receives messages, as a long poll if the request has `wait_seconds`. If the response is
+    /// lost, the call is not retried, and its messages are redelivered after their ack deadline.
     pub async fn pull(
         &self,
         source: Source<'_>,
@@ -29,20 +25,12 @@ impl Broker {
         self.requests().pull(source, request).fetch().await
     }
 
-    /// Settles messages: they are done.
-    ///
-    /// # Errors
-    ///
-    /// As for every call. What became of each id is in the answer.
+    /// Acknowledges messages. The response has a result for each ID.
     pub async fn ack(&self, source: Source<'_>, ack_ids: Vec<String>) -> Result<Settled, Error> {
         self.requests().ack(source, ack_ids).fetch().await
     }
 
-    /// Gives messages back, for `delay` or as long as their backoff says.
-    ///
-    /// # Errors
-    ///
-    /// As [`Broker::ack`].
+    /// Releases messages for redelivery after `delay`, or by default after the retry backoff.
     pub async fn nack(
         &self,
         source: Source<'_>,
@@ -54,11 +42,8 @@ impl Broker {
         self.requests().nack(source, &request).fetch().await
     }
 
-    /// Holds messages longer: until `deadline` from now, or as long as the source says.
-    ///
-    /// # Errors
-    ///
-    /// As [`Broker::ack`].
+    /// Sets the ack deadline of messages to `deadline` from now. The default is the setting of the
+    /// source.
     pub async fn extend(
         &self,
         source: Source<'_>,

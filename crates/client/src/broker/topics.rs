@@ -1,4 +1,4 @@
-//! Topics and their subscriptions.
+//! Topic and subscription operations of the broker client.
 
 use api::broker::{
     Appended, Message, Messages, PublishLine, Sought, SubscriptionList, SubscriptionSpec,
@@ -10,26 +10,26 @@ use crate::Error;
 use crate::http::{Event, Events};
 use crate::request::Request;
 
-/// What to read of a topic.
+/// Options of a topic read.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Read {
-    /// Absent: all of them.
+    /// The partition to read. Default: all partitions.
     pub partition: Option<u32>,
-    /// `earliest`, `latest`, an offset, the `next` of a page, or an RFC 3339 time.
+    /// Start position: `earliest`, `latest`, an offset, the `next` of a page, or an RFC 3339 time.
     pub from: Option<String>,
     pub limit: Option<u32>,
-    /// How long to wait for the first message.
+    /// Maximum time to wait for the first message (long poll).
     pub wait_seconds: Option<f64>,
 }
 
 impl Read {
-    /// All partitions from the first message that is still there.
+    /// Reads all partitions from their oldest retained message.
     #[must_use]
     pub fn earliest() -> Self {
         Self::from("earliest")
     }
 
-    /// All partitions from a position.
+    /// Reads all partitions from a position.
     #[must_use]
     pub fn from(from: impl Into<String>) -> Self {
         Self { from: Some(from.into()), ..Self::default() }
@@ -45,11 +45,7 @@ impl Read {
 }
 
 impl Broker {
-    /// Creates or changes a topic.
-    ///
-    /// # Errors
-    ///
-    /// When the broker refuses, or its answer is lost.
+    /// Creates a topic or replaces its settings.
     pub async fn put_topic(&self, topic: &str, spec: &TopicSpec) -> Result<TopicView, Error> {
         self.requests().topic(topic).put(spec).fetch().await
     }
@@ -58,7 +54,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// `topic-not-found`, or as for every call.
+    /// Returns `topic-not-found` if the topic does not exist.
     pub async fn patch_topic(
         &self,
         topic: &str,
@@ -67,16 +63,16 @@ impl Broker {
         self.requests().topic(topic).patch(patch).fetch().await
     }
 
+    /// Returns the settings and statistics of a topic.
+    ///
     /// # Errors
     ///
-    /// `topic-not-found`, or as for every call.
+    /// Returns `topic-not-found` if the topic does not exist.
     pub async fn topic(&self, topic: &str) -> Result<TopicView, Error> {
         self.requests().topic(topic).get().fetch().await
     }
 
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Lists the topics.
     pub async fn topics(&self) -> Result<TopicList, Error> {
         self.requests().topics().fetch().await
     }
@@ -85,16 +81,16 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// `topic-not-found`, or as for every call.
+    /// Returns `topic-not-found` if the topic does not exist.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
         self.requests().topic(topic).delete().send().await.map(drop)
     }
 
-    /// Publishes one message; `key` chooses its partition.
+    /// Publishes one message. `key` selects its partition.
     ///
     /// # Errors
     ///
-    /// With [`crate::Outcome::Unknown`] it may be there or not.
+    /// With [`crate::Outcome::Unknown`], the message may have been stored.
     pub async fn publish(
         &self,
         topic: &str,
@@ -104,11 +100,11 @@ impl Broker {
         self.requests().publish(topic, key, payload).fetch().await
     }
 
-    /// Publishes a batch. What went into each partition is all there or not at all.
+    /// Publishes a batch, which is atomic within each partition.
     ///
     /// # Errors
     ///
-    /// As [`Broker::publish`].
+    /// See [`Broker::publish`].
     pub async fn publish_batch(
         &self,
         topic: &str,
@@ -119,37 +115,22 @@ impl Broker {
     }
 
     /// Reads a page of a topic.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
     pub async fn read(&self, topic: &str, read: &Read) -> Result<Messages, Error> {
         self.requests().read(topic, read).fetch().await
     }
 
-    /// Follows a topic live. Goes on where it was when the connection breaks.
-    ///
-    /// # Errors
-    ///
-    /// When it cannot be opened.
+    /// Streams the messages of a topic. The stream resumes at its position after a disconnect.
     pub async fn stream(&self, topic: &str, read: &Read) -> Result<MessageStream, Error> {
         self.requests().stream(topic, read).open().await.map(MessageStream)
     }
 
-    /// Follows every topic that matches a pattern (`*` one token, `>` the rest).
-    ///
-    /// # Errors
-    ///
-    /// When it cannot be opened.
+    /// Streams all topics that match a pattern, in which `*` matches one token and `>` all
+    /// remaining ones.
     pub async fn stream_matching(&self, pattern: &str, from: &str) -> Result<Events, Error> {
         self.requests().stream_matching(pattern, from).open().await
     }
 
-    /// Creates or changes a subscription.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Creates a subscription or replaces its settings.
     pub async fn put_subscription(
         &self,
         topic: &str,
@@ -163,7 +144,7 @@ impl Broker {
     ///
     /// # Errors
     ///
-    /// `subscription-not-found`, or as for every call.
+    /// Returns `subscription-not-found` if the subscription does not exist.
     pub async fn patch_subscription(
         &self,
         topic: &str,
@@ -173,58 +154,54 @@ impl Broker {
         self.requests().subscription(topic, name).patch(patch).fetch().await
     }
 
-    /// A subscription: its settings, lag and counters.
+    /// Returns the settings, lag and counters of a subscription.
     ///
     /// # Errors
     ///
-    /// `subscription-not-found`, or as for every call.
+    /// Returns `subscription-not-found` if the subscription does not exist.
     pub async fn subscription(&self, topic: &str, name: &str) -> Result<SubscriptionView, Error> {
         self.requests().subscription(topic, name).get().fetch().await
     }
 
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Lists the subscriptions of a topic.
     pub async fn subscriptions(&self, topic: &str) -> Result<SubscriptionList, Error> {
         self.requests().subscriptions(topic).fetch().await
     }
 
+    /// Deletes a subscription.
+    ///
     /// # Errors
     ///
-    /// `subscription-not-found`, or as for every call.
+    /// Returns `subscription-not-found` if the subscription does not exist.
     pub async fn delete_subscription(&self, topic: &str, name: &str) -> Result<(), Error> {
         self.requests().subscription(topic, name).delete().send().await.map(drop)
     }
 
-    /// Moves a subscription: see [`api::broker::SeekRequest::to`].
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Moves a subscription to the position `to`: see [`api::broker::SeekRequest::to`].
     pub async fn seek(&self, topic: &str, name: &str, to: &str) -> Result<Sought, Error> {
         self.requests().seek(topic, name, to).fetch().await
     }
 }
 
-/// The messages of a topic as they come.
+/// An SSE stream of the messages of a topic.
 #[derive(Debug)]
 pub struct MessageStream(Events);
 
 impl MessageStream {
-    /// The next message. Waits through broken connections.
+    /// Waits for the next message, and reconnects if necessary.
     ///
     /// # Errors
     ///
-    /// When the stream cannot be resumed.
+    /// Fails if the stream cannot be resumed or an event is not a valid message.
     pub async fn next(&mut self) -> Result<Message, Error> {
         let Event { data, .. } = self.0.next().await?;
         serde_json::from_str(&data).map_err(|error| {
-            Error::bad_answer("the SSE stream sent an event that is not a valid message")
+            Error::invalid_response("the SSE stream sent an event that is not a valid message")
                 .because(error)
         })
     }
 
-    /// The events below, for their ids and settings.
+    /// Returns the underlying SSE stream, for example to read its last event ID.
     pub const fn events(&mut self) -> &mut Events {
         &mut self.0
     }

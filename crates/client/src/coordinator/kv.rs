@@ -1,4 +1,4 @@
-//! Keys and transactions.
+//! Key-value and transaction operations of the coordinator client.
 
 use api::coordinator::{DeleteReply, KeyPage, KeyValue, LeaseId, PutReply, TxnReply, TxnRequest};
 use bytes::Bytes;
@@ -8,12 +8,12 @@ use super::Coordinator;
 use crate::Error;
 use crate::request::{KeyRead, KeyWrite, Request};
 
-/// What a write is conditional on.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
     #[default]
     None,
-    /// The key's last change was at this revision.
+    /// The key was last modified at this revision.
     Revision(u64),
     /// The key does not exist.
     Absent,
@@ -36,12 +36,12 @@ pub struct Value {
     pub mod_revision: u64,
 }
 
-/// How to read a key.
+/// Options of a key read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GetOptions {
-    /// From the asked node's own state, however old.
+    /// Reads the local state of the responding node, which may be stale.
     pub serializable: bool,
-    /// As of this revision.
+    /// Reads the state as of this revision.
     pub revision: Option<u64>,
 }
 
@@ -51,23 +51,23 @@ impl GetOptions {
     }
 }
 
-/// How to list keys.
+/// Options of a key listing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ListOptions {
-    /// The `next` of the page before.
+    /// The `next` cursor of the previous page.
     pub start: Option<String>,
     pub limit: Option<u64>,
     pub keys_only: bool,
-    /// The `revision` of the first page, to read all at one point in time.
+    /// The `revision` of the first page, so that all pages form a consistent snapshot.
     pub revision: Option<u64>,
 }
 
 impl Coordinator {
-    /// Writes a key; with a lease it goes when that ends.
+    /// Writes a key. With a lease, the key is deleted when the lease ends.
     ///
     /// # Errors
     ///
-    /// `precondition-failed`, `lease-not-found`, or as for every call.
+    /// Returns `precondition-failed` if the condition is false, or `lease-not-found`.
     pub async fn put(
         &self,
         key: &[u8],
@@ -78,11 +78,7 @@ impl Coordinator {
         condition.add_to(self.requests().put(key, value).lease(lease)).fetch().await
     }
 
-    /// Reads a key; `None` if it does not exist.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Reads the value of a key. Returns `None` if the key does not exist.
     pub async fn get(&self, key: &[u8], options: GetOptions) -> Result<Option<Value>, Error> {
         let response = match options.add_to(self.requests().get(key)).send().await {
             Err(error) if &*error.code == "key-not-found" => return Ok(None),
@@ -91,17 +87,13 @@ impl Coordinator {
         let reply = response.reply();
         let etag = reply.header(ETAG.as_str()).unwrap_or_default().trim_matches('"');
         let mod_revision = etag.parse::<u64>().map_err(|error| {
-            Error::bad_answer("the response has no valid revision in its ETag header")
+            Error::invalid_response("the response has no valid revision in its ETag header")
                 .because(error)
         })?;
         Ok(Some(Value { value: reply.body.clone(), mod_revision }))
     }
 
-    /// Reads a key with everything known about it.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Reads a key with its revisions and lease. Returns `None` if the key does not exist.
     pub async fn get_meta(
         &self,
         key: &[u8],
@@ -113,39 +105,30 @@ impl Coordinator {
         }
     }
 
-    /// Deletes a key. Deleting what is not there is no error.
+    /// Deletes a key. Deleting a missing key succeeds.
     ///
     /// # Errors
     ///
-    /// `precondition-failed`, or as for every call.
+    /// Returns `precondition-failed` if the condition is false.
     pub async fn delete(&self, key: &[u8], condition: Condition) -> Result<DeleteReply, Error> {
         condition.add_to(self.requests().delete(key)).fetch().await
     }
 
-    /// Deletes all keys that begin with `prefix`.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Deletes all keys that start with `prefix`.
     pub async fn delete_prefix(&self, prefix: &[u8]) -> Result<DeleteReply, Error> {
         self.requests().delete_prefix(prefix).fetch().await
     }
 
-    /// A page of the keys that begin with `prefix`.
+    /// Lists a page of the keys that start with `prefix`.
     ///
     /// # Errors
     ///
-    /// `compacted` when the revision asked for is gone.
+    /// Returns `compacted` if the requested revision has been compacted.
     pub async fn list(&self, prefix: &[u8], options: &ListOptions) -> Result<KeyPage, Error> {
         self.requests().list(prefix, options).fetch().await
     }
 
-    /// If all comparisons hold, one list of operations, else the other. Never sent again once it
-    /// may have been carried out.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Runs a transaction. It is never retried once it may have been applied.
     pub async fn txn(&self, request: &TxnRequest) -> Result<TxnReply, Error> {
         self.requests().txn(request).fetch().await
     }

@@ -1,4 +1,4 @@
-//! Leases.
+//! Lease operations of the coordinator client.
 
 use api::coordinator::{Lease, LeaseId, LeaseList, LeaseRevoked};
 
@@ -6,45 +6,40 @@ use super::Coordinator;
 use crate::Error;
 
 impl Coordinator {
-    /// Makes a lease. If the answer is lost, the lease that may exist ends by itself.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Grants a lease. If a response is lost, the orphaned lease expires by itself.
     pub async fn grant(&self, ttl_seconds: u64) -> Result<Lease, Error> {
         self.requests().grant(ttl_seconds).fetch().await
     }
 
-    /// Starts its time anew.
+    /// Renews a lease for its full TTL.
     ///
     /// # Errors
     ///
-    /// `lease-not-found`: stop acting as its owner.
+    /// Returns `lease-not-found` if the lease has ended. The caller must then stop acting as its
+    /// holder.
     pub async fn keepalive(&self, id: LeaseId) -> Result<Lease, Error> {
         self.requests().keepalive(id).fetch().await
     }
 
-    /// A lease with its keys.
+    /// Returns a lease with its keys.
     ///
     /// # Errors
     ///
-    /// `lease-not-found`, or as for every call.
+    /// Returns `lease-not-found` if the lease has ended.
     pub async fn lease(&self, id: LeaseId) -> Result<Lease, Error> {
         self.requests().lease(id).fetch().await
     }
 
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Lists the leases.
     pub async fn leases(&self) -> Result<LeaseList, Error> {
         self.requests().leases().fetch().await
     }
 
-    /// Ends a lease and deletes its keys.
+    /// Revokes a lease and deletes its keys.
     ///
     /// # Errors
     ///
-    /// `lease-not-found`, or as for every call.
+    /// Returns `lease-not-found` if the lease has ended.
     pub async fn revoke(&self, id: LeaseId) -> Result<LeaseRevoked, Error> {
         self.requests().revoke(id).fetch().await
     }

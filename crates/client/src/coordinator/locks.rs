@@ -1,4 +1,4 @@
-//! Locks and elections.
+//! Lock and election operations of the coordinator client.
 
 use api::coordinator::{
     CampaignRequest, Candidate, Election, LeaseId, Lock, LockRequest, LockState, OBSERVE, Released,
@@ -10,39 +10,35 @@ use crate::http::{Events, Path};
 use crate::{Error, idempotency_key};
 
 impl Coordinator {
-    /// Takes a lock. Hand its fencing token to what it protects. A lost answer is asked for again:
-    /// the call has a name, so that it never stands in line twice.
+    /// Acquires a lock. Pass its fencing token to the protected resource. The call has an
+    /// idempotency key, so a retry does not enter the wait queue twice.
     ///
     /// # Errors
     ///
-    /// `held` when it is not free in time, or as for every call.
+    /// Returns `held` if the lock does not become free within the wait time.
     pub async fn lock(&self, name: &str, request: &LockRequest) -> Result<Lock, Error> {
         self.requests().lock(name, request).idempotency_key(Some(&idempotency_key())).fetch().await
     }
 
-    /// Gives a lock up.
+    /// Releases a lock.
     ///
     /// # Errors
     ///
-    /// `lock-not-found` when the lease did not have it (any more).
+    /// Returns `lock-not-found` if the lease neither holds nor waits for the lock.
     pub async fn unlock(&self, name: &str, lease: LeaseId) -> Result<Released, Error> {
         self.requests().unlock(name, lease).idempotency_key(Some(&idempotency_key())).fetch().await
     }
 
-    /// Who holds a lock, and who waits for it.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Returns the holder and the waiters of a lock.
     pub async fn lock_state(&self, name: &str) -> Result<LockState, Error> {
         self.requests().lock_state(name).fetch().await
     }
 
-    /// Becomes the leader. Repeatable as [`Coordinator::lock`] is.
+    /// Campaigns for leadership. Like [`Coordinator::lock`], the call is safe to retry.
     ///
     /// # Errors
     ///
-    /// `held` when somebody else leads for all that time, or as for every call.
+    /// Returns `held` if another candidate remains the leader for the whole wait time.
     pub async fn campaign(
         &self,
         name: &str,
@@ -55,29 +51,22 @@ impl Coordinator {
             .await
     }
 
-    /// Gives leadership up, or a candidacy.
+    /// Gives up leadership or withdraws a candidacy.
     ///
     /// # Errors
     ///
-    /// `lock-not-found` when the lease did not have it (any more).
+    /// Returns `lock-not-found` if the lease is neither the leader nor a candidate.
     pub async fn resign(&self, name: &str, lease: LeaseId) -> Result<Released, Error> {
         self.requests().resign(name, lease).idempotency_key(Some(&idempotency_key())).fetch().await
     }
 
-    /// Who leads, and who waits to.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Returns the leader and the candidates of an election.
     pub async fn election(&self, name: &str) -> Result<Election, Error> {
         self.requests().election(name).fetch().await
     }
 
-    /// Who leads now, then every change: events `leader` (a [`Candidate`]) and `vacant`.
-    ///
-    /// # Errors
-    ///
-    /// When it cannot be opened.
+    /// Streams the current leader and every change, as the events `leader` (a [`Candidate`]) and
+    /// `vacant`.
     pub async fn observe(&self, name: &str) -> Result<Events, Error> {
         Events::open(self.http.call(Method::GET, Path::fill(OBSERVE, &[name])?))
             .await

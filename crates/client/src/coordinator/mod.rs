@@ -1,6 +1,7 @@
-//! The coordinator's native face: for people, the command line and tests.
+//! Client of the coordinator's native API, for applications, the CLI and tests.
 //!
-//! Our own services use [`crate::etcd`] instead, so that a real etcd can replace the coordinator.
+//! Quartet's own services use [`crate::etcd`] instead, so that a real etcd can replace the
+//! coordinator.
 
 mod kv;
 mod leases;
@@ -22,8 +23,8 @@ pub use kv::{Condition, GetOptions, ListOptions, Value};
 pub use requests::CoordinatorRequests;
 pub use watch::{Watch, WatchItem};
 
-/// Calls a coordinator, directly or through the gateway (`http://host:8080/coordinator`). Clones
-/// share connections.
+/// Client of a coordinator, directly or through the gateway (`http://host:8080/coordinator`).
+/// Clones share connections.
 #[derive(Clone, Debug)]
 pub struct Coordinator {
     http: Client,
@@ -43,10 +44,6 @@ impl Coordinator {
     }
 
     /// Registers an instance of a service.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
     pub async fn register(
         &self,
         service: &str,
@@ -56,36 +53,30 @@ impl Coordinator {
         self.requests().instance(service, instance).put(request).fetch().await
     }
 
-    /// Says that an instance with a TTL check is well.
+    /// Sends a heartbeat for an instance with a TTL check.
     ///
     /// # Errors
     ///
-    /// `service-not-found` when it came too late.
+    /// Returns `service-not-found` if the registration has expired.
     pub async fn heartbeat(&self, service: &str, instance: &str) -> Result<Registered, Error> {
         self.requests().heartbeat(service, instance).fetch().await
     }
 
+    /// Deregisters an instance.
+    ///
     /// # Errors
     ///
-    /// `service-not-found`, or as for every call.
+    /// Returns `service-not-found` if the instance is not registered.
     pub async fn deregister(&self, service: &str, instance: &str) -> Result<(), Error> {
         self.requests().instance(service, instance).delete().send().await.map(drop)
     }
 
-    /// All services.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Lists the services.
     pub async fn services(&self) -> Result<ServiceList, Error> {
         self.requests().services().fetch().await
     }
 
-    /// The instances of one service, or only its healthy ones.
-    ///
-    /// # Errors
-    ///
-    /// `service-not-found`, or as for every call.
+    /// Lists the instances of a service, optionally filtered by health.
     pub async fn service(
         &self,
         service: &str,
@@ -94,29 +85,17 @@ impl Coordinator {
         self.requests().service(service, healthy).fetch().await
     }
 
-    /// Follows the instances of one service.
-    ///
-    /// # Errors
-    ///
-    /// When it cannot be opened.
+    /// Watches the instances of a service.
     pub async fn watch_service(&self, service: &str) -> Result<Events, Error> {
         self.watch_service_tagged(service, &[]).await
     }
 
     /// Lists the services, counting only the instances that have all of `tags`.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
     pub async fn services_tagged(&self, tags: &[String]) -> Result<ServiceList, Error> {
         self.requests().services_tagged(tags).fetch().await
     }
 
-    /// Lists the instances of a service that have all of `tags`, or only the healthy ones of them.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Lists the instances of a service that have all of `tags`, optionally filtered by health.
     pub async fn service_tagged(
         &self,
         service: &str,
@@ -142,20 +121,16 @@ impl Coordinator {
         Events::open(self.http.call(Method::GET, path).query(query)).await.map(Events::failing_over)
     }
 
-    /// Members, leader, positions and sizes.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Returns the cluster status: leader, members, log positions and sizes.
     pub async fn cluster(&self) -> Result<Cluster, Error> {
         self.requests().cluster().fetch().await
     }
 
-    /// Drops history before a revision.
+    /// Discards the key history before a revision.
     ///
     /// # Errors
     ///
-    /// When that is compacted already, or lies in the future.
+    /// Fails if the revision is already compacted or in the future.
     pub async fn compact(&self, revision: u64) -> Result<CompactReply, Error> {
         self.requests().compact(revision).fetch().await
     }

@@ -229,7 +229,7 @@ impl CoordinatorRequests {
 
 /// Sets the timeout to the requested wait plus a margin for the response.
 fn long_poll<T>(request: Request<T>, wait_seconds: Option<u64>) -> Request<T> {
-    const MARGIN: Duration = Duration::from_secs(10);
+    const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
     let wait = Duration::from_secs(wait_seconds.unwrap_or(0));
-    request.timeout(MARGIN.saturating_add(wait)).map(Call::waits)
+    request.timeout(RESPONSE_TIMEOUT.saturating_add(wait)).map(Call::long_poll)
 }

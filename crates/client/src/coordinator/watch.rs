@@ -1,4 +1,4 @@
-//! Watches: changes as they happen, and those since a revision.
+//! Watches: streams of key changes, optionally starting at a past revision.
 
 use api::coordinator::{BookmarkEvent, CompactedEvent, WATCH, WatchEvent};
 use api::problem::Code;
@@ -9,59 +9,59 @@ use super::Coordinator;
 use crate::http::{Event, Events, Query};
 use crate::{Error, Outcome};
 
-/// One thing a watch says.
+/// One item of a watch stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WatchItem {
     Put(WatchEvent),
     Delete(WatchEvent),
-    /// Everything up to this revision has been said.
+    /// All changes up to this revision have been delivered.
     Bookmark {
         revision: u64,
     },
 }
 
-/// A watch that goes on behind the last revision it saw when its connection breaks.
+/// A watch that resumes after its last revision when the connection breaks.
 #[derive(Debug)]
 pub struct Watch(Events);
 
 impl Watch {
-    /// The next change. Waits through broken connections.
+    /// Waits for the next item, and reconnects if necessary.
     ///
     /// # Errors
     ///
-    /// `compacted` when the watch fell so far behind that its revisions are gone: read the keys
-    /// again, then watch from the revision of that read. `no-leader` or a connection error when the
-    /// node has lost the quorum and no endpoint can resume the watch; the next call tries again.
+    /// Returns `compacted` if the watch has fallen behind compaction: read the keys again, then
+    /// watch from the revision of that read. Returns `no-leader` or a connection error if the node
+    /// has lost the quorum and no endpoint can resume the watch; the next call tries again.
     pub async fn next(&mut self) -> Result<WatchItem, Error> {
         loop {
             let event = self.0.next().await?;
             match &*event.event {
-                "put" => return Ok(WatchItem::Put(read(&event)?)),
-                "delete" => return Ok(WatchItem::Delete(read(&event)?)),
+                "put" => return Ok(WatchItem::Put(parse_event(&event)?)),
+                "delete" => return Ok(WatchItem::Delete(parse_event(&event)?)),
                 "bookmark" => {
-                    let BookmarkEvent { revision } = read(&event)?;
+                    let BookmarkEvent { revision } = parse_event(&event)?;
                     return Ok(WatchItem::Bookmark { revision });
                 }
-                "compacted" => return Err(compacted(&read(&event)?)),
-                // A newer coordinator may say more.
+                "compacted" => return Err(compacted_error(&parse_event(&event)?)),
+                // Ignore the event types of newer coordinators.
                 _ => (),
             }
         }
     }
 
-    /// The events below, for their ids and settings.
+    /// Returns the underlying SSE stream, for example to read its last event ID.
     pub const fn events(&mut self) -> &mut Events {
         &mut self.0
     }
 }
 
-fn read<T: DeserializeOwned>(event: &Event) -> Result<T, Error> {
+fn parse_event<T: DeserializeOwned>(event: &Event) -> Result<T, Error> {
     serde_json::from_str(&event.data)
-        .map_err(|error| Error::bad_answer("cannot parse a watch event").because(error))
+        .map_err(|error| Error::invalid_response("cannot parse a watch event").because(error))
 }
 
-/// The same error as for a watch that is refused from the start.
-fn compacted(event: &CompactedEvent) -> Error {
+/// Builds the same error that the server returns for a watch that starts at a compacted revision.
+fn compacted_error(event: &CompactedEvent) -> Error {
     let oldest = event.oldest_revision;
     let detail = format!(
         "the requested revision has been compacted (the oldest available is {oldest}); read the \
@@ -74,29 +74,29 @@ fn compacted(event: &CompactedEvent) -> Error {
 }
 
 impl Coordinator {
-    /// Follows the changes of one key.
+    /// Watches one key.
     ///
     /// # Errors
     ///
-    /// `compacted` when that revision is gone.
+    /// Returns `compacted` if `from_revision` has been compacted.
     pub async fn watch(&self, key: &[u8], from_revision: Option<u64>) -> Result<Watch, Error> {
-        self.watch_by(Query::new().bytes("key", key), from_revision).await
+        self.open_watch(Query::new().bytes("key", key), from_revision).await
     }
 
-    /// Follows the changes of all keys that begin with `prefix`.
+    /// Watches all keys that start with `prefix`.
     ///
     /// # Errors
     ///
-    /// As [`Coordinator::watch`].
+    /// See [`Coordinator::watch`].
     pub async fn watch_prefix(
         &self,
         prefix: &[u8],
         from_revision: Option<u64>,
     ) -> Result<Watch, Error> {
-        self.watch_by(Query::new().bytes("prefix", prefix), from_revision).await
+        self.open_watch(Query::new().bytes("prefix", prefix), from_revision).await
     }
 
-    async fn watch_by(&self, query: Query, from_revision: Option<u64>) -> Result<Watch, Error> {
+    async fn open_watch(&self, query: Query, from_revision: Option<u64>) -> Result<Watch, Error> {
         let query = query.maybe("from_revision", from_revision);
         let events = Events::open(self.http.call(Method::GET, WATCH).query(query)).await?;
         Ok(Watch(events.failing_over()))

@@ -1,36 +1,45 @@
-//! Who a client is, where the coordinator asks: name and password become a token, and a new one
-//! when the token is refused.
+//! etcd authentication: exchanges a user name and password for a token, and logs in again when the
+//! token is rejected.
 //!
-//! Tokens end when they are not used for some minutes, when a user's password or roles change, and
-//! with an etcd that restarts. So nobody counts their time: the answer says when one is over.
+//! A token expires after some minutes without use, when the user's password or roles change, and
+//! when etcd restarts. The client therefore does not track expiry and relies on the server's
+//! rejection.
 //!
-//! **Invariant:** however many calls find their token refused, one of them logs in.
-//! **Invariant:** neither password nor token is in any `Debug` or error text.
+//! **Invariant:** concurrent calls whose token is rejected share one login.
+//!
+//! **Invariant:** neither the password nor the token appears in `Debug` output or error messages.
 
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use api::etcd::{AuthenticateResponse, PasswordRequest};
 use futures_util::FutureExt as _;
 use futures_util::future::{BoxFuture, Shared};
 use http::HeaderValue;
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
-use super::client::decode;
-use super::failover::{Failover, Request, Resend};
+use super::failover::{Failover, Request, Resend, decode};
 use crate::Error;
 
-/// Name and password of a user.
+/// The name and password of an etcd user.
 #[derive(Clone, PartialEq, Eq, Serialize)]
+#[serde(into = "PasswordRequest")]
 pub struct Credentials {
     name: String,
     password: String,
 }
 
 impl Credentials {
-    /// As the coordinator knows them.
+    /// Creates credentials.
     #[must_use]
     pub fn new(name: impl Into<String>, password: impl Into<String>) -> Self {
         Self { name: name.into(), password: password.into() }
+    }
+}
+
+impl From<Credentials> for PasswordRequest {
+    fn from(Credentials { name, password }: Credentials) -> Self {
+        Self { name, password, ..Self::default() }
     }
 }
 
@@ -40,7 +49,8 @@ impl fmt::Debug for Credentials {
     }
 }
 
-/// What calls carry. There is no value where nobody asks.
+/// An authentication token with the number of the login that produced it. It has no value while the
+/// cluster has authentication disabled.
 #[derive(Clone, Debug)]
 pub(super) struct Token {
     login: u64,
@@ -49,21 +59,21 @@ pub(super) struct Token {
 
 impl Token {
     /// Adds the token to a request.
-    pub(super) fn put_on(&self, request: &mut Request) {
+    pub(super) fn add_to(&self, request: &mut Request) {
         request.authorization.clone_from(&self.value);
     }
 }
 
-/// One login, for all who wait for it.
+/// A login request whose result all concurrent calls share.
 type Login = Shared<BoxFuture<'static, Result<Token, Arc<Error>>>>;
 
-/// A user's way in. Clones share their token.
+/// The login state of one user. Clones share the token.
 #[derive(Clone)]
 pub(super) struct Session {
     failover: Arc<Failover>,
     credentials: Arc<Credentials>,
-    /// The number of logins, and the last one. Held for a look only.
-    last: Arc<Mutex<(u64, Option<Login>)>>,
+    /// The number of logins and the latest one. The lock is never held across an await.
+    latest: Arc<Mutex<(u64, Option<Login>)>>,
 }
 
 impl fmt::Debug for Session {
@@ -74,25 +84,25 @@ impl fmt::Debug for Session {
 
 impl Session {
     pub(super) fn new(failover: Arc<Failover>, credentials: Credentials) -> Self {
-        Self { failover, credentials: Arc::new(credentials), last: Arc::default() }
+        Self { failover, credentials: Arc::new(credentials), latest: Arc::default() }
     }
 
-    /// A token, but not the one that was refused.
-    pub(super) async fn token(&self, refused: Option<&Token>) -> Result<Token, Error> {
-        let login = self.login(refused.map(|token| token.login));
-        login.await.map_err(|error| not_let_in(&error))
+    /// Returns a token other than `rejected`, and logs in if necessary.
+    pub(super) async fn token(&self, rejected: Option<&Token>) -> Result<Token, Error> {
+        let login = self.login(rejected.map(|token| token.login));
+        login.await.map_err(|error| login_error(&error))
     }
 
-    /// The last login if it is of use, or a new one.
-    fn login(&self, refused: Option<u64>) -> Login {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
-        let (count, login) = &mut *last;
-        let is_of_use = |login: &&Login| match login.peek() {
-            Some(Ok(token)) => Some(token.login) != refused,
+    /// Returns the latest login if it is pending or usable, and otherwise starts a new one.
+    fn login(&self, rejected: Option<u64>) -> Login {
+        let mut latest = self.latest.lock().unwrap_or_else(PoisonError::into_inner);
+        let (count, login) = &mut *latest;
+        let is_usable = |login: &&Login| match login.peek() {
+            Some(Ok(token)) => Some(token.login) != rejected,
             Some(Err(_)) => false,
             None => true,
         };
-        if let Some(login) = login.as_ref().filter(is_of_use) {
+        if let Some(login) = login.as_ref().filter(is_usable) {
             return login.clone();
         }
         *count += 1;
@@ -103,48 +113,43 @@ impl Session {
     }
 }
 
-#[derive(Default, Deserialize)]
-#[serde(default)]
-struct Reply {
-    token: String,
-}
-
 async fn log_in(
     failover: Arc<Failover>,
     credentials: Arc<Credentials>,
     login: u64,
 ) -> Result<Token, Arc<Error>> {
     let request = Request::new("/v3/auth/authenticate", &*credentials, Resend::Hedged)?;
-    let reply = match failover.send(&request, decode::<Reply>).await {
-        Ok(served) => Ok(served.response),
-        // Nobody asks yet. Once somebody does, the next call is refused.
+    let response = match failover.send(&request, decode::<AuthenticateResponse>).await {
+        Ok(served) => served.response,
+        // Code 9: authentication is disabled. Once it is enabled, the next call is rejected and
+        // triggers a new login.
         Err(error) if error.etcd_code() == Some(9) => return Ok(Token { login, value: None }),
-        Err(error) => Err(error),
+        Err(error) => return Err(error.into()),
     };
-    let mut value = HeaderValue::try_from(reply?.token).map_err(|_| {
-        Error::bad_answer("the coordinator returned a token that is not a valid header value")
+    let mut value = HeaderValue::try_from(response.token).map_err(|_| {
+        Error::invalid_response("the coordinator returned a token that is not a valid header value")
     })?;
     value.set_sensitive(true);
     Ok(Token { login, value: Some(value) })
 }
 
-/// What each of those is told who waited for a login in vain: what they wanted was not even asked.
-fn not_let_in(error: &Error) -> Error {
+/// Builds the error for a call whose login failed. The call itself was never sent.
+fn login_error(error: &Error) -> Error {
     let detail = match error.etcd_code() {
         Some(3) => format!("the coordinator rejected the user name or password: {}", error.detail),
         _ => error.detail.to_string(),
     };
-    let mut told = Error::invalid(detail);
-    told.status = error.status;
-    told.code.clone_from(&error.code);
-    told.trace_id.clone_from(&error.trace_id);
-    told.retry_after = error.retry_after;
-    told
+    let mut copy = Error::invalid(detail);
+    copy.status = error.status;
+    copy.code.clone_from(&error.code);
+    copy.trace_id.clone_from(&error.trace_id);
+    copy.retry_after = error.retry_after;
+    copy
 }
 
-/// Whether the caller was not known, so that nothing was done. Servers of every era say so by the
-/// code, but two of their reasons share one with mistakes in the request.
-pub(super) fn is_refused(error: &Error) -> bool {
+/// Returns true if a request was rejected, without being executed, because its token is missing or
+/// invalid. Two such errors share code 3 with invalid requests and differ only in their message.
+pub(super) fn is_auth_failure(error: &Error) -> bool {
     const REASONS: [&str; 2] = ["user name is empty", "revision of auth store is old"];
     match error.etcd_code() {
         Some(16) => true,
@@ -158,26 +163,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_never_shown() {
-        let shown = format!("{:?}", Credentials::new("gateway", "hunter2"));
-        assert!(shown.contains("gateway") && !shown.contains("hunter2"), "{shown}");
+    fn debug_output_omits_password_and_token() {
+        let debug = format!("{:?}", Credentials::new("gateway", "hunter2"));
+        assert!(debug.contains("gateway") && !debug.contains("hunter2"), "{debug}");
         let mut value = HeaderValue::from_static("secret.1");
         value.set_sensitive(true);
-        let shown = format!("{:?}", Token { login: 1, value: Some(value) });
-        assert!(!shown.contains("secret.1"), "{shown}");
+        let debug = format!("{:?}", Token { login: 1, value: Some(value) });
+        assert!(!debug.contains("secret.1"), "{debug}");
     }
 
     #[test]
-    fn only_an_unknown_caller_asks_again() {
+    fn only_authentication_errors_trigger_new_login() {
         let error = |code: u32, detail: &str| {
-            let mut error = Error::bad_answer(detail);
+            let mut error = Error::invalid_response(detail);
             error.code = format!("etcd-{code}").into();
             error
         };
-        assert!(is_refused(&error(16, "etcdserver: invalid auth token")));
-        assert!(is_refused(&error(3, "etcdserver: user name is empty")));
-        assert!(is_refused(&error(3, "etcdserver: revision of auth store is old")));
-        assert!(!is_refused(&error(3, "etcdserver: key is not provided")));
-        assert!(!is_refused(&error(7, "etcdserver: permission denied")));
+        assert!(is_auth_failure(&error(16, "etcdserver: invalid auth token")));
+        assert!(is_auth_failure(&error(3, "etcdserver: user name is empty")));
+        assert!(is_auth_failure(&error(3, "etcdserver: revision of auth store is old")));
+        assert!(!is_auth_failure(&error(3, "etcdserver: key is not provided")));
+        assert!(!is_auth_failure(&error(7, "etcdserver: permission denied")));
     }
 }

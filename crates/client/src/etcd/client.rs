@@ -1,28 +1,29 @@
-//! The client: one method per path that our services use.
+//! [`Etcd`]: one method for each etcd call that Quartet's services use.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::BoxFuture;
+use api::etcd::{self as wire, Int};
 use http::HeaderValue;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use url::Url;
 
 use super::auth::{self, Credentials, Session};
-use super::failover::{Exchange, Failover, Request, Resend, Served};
+use super::failover::{Exchange, Failover, Request, Resend, Served, decode};
 use super::kv::{
-    DeleteRequest, DeleteResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    TxnRequest, TxnResponse,
+    DeleteRequest, DeleteResponse, PutRequest, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use super::lease::{GrantReply, KeepaliveReply, Lease, LeaseId, LeaseRequest};
+use super::lease::{self, Lease, LeaseId};
 use super::watch::{WatchRequest, WatchStream};
 use super::watchdog::{Baseline, Watchdog};
 use super::{Header, kv};
-use crate::http::{Call, Config};
-use crate::{Error, Trust};
+use crate::http::Config;
+use crate::{Error, TlsConfig};
 
-/// Calls the nodes of one coordinator, or of one etcd. Clones share connections.
+/// Client of one coordinator or etcd cluster. Clones share connections.
+///
+/// A call fails if no endpoint responds or the server rejects it: see [`Error::etcd_code`].
 #[derive(Clone, Debug)]
 pub struct Etcd {
     failover: Arc<Failover>,
@@ -30,24 +31,23 @@ pub struct Etcd {
 }
 
 impl Etcd {
-    /// A client of these nodes.
+    /// Creates a client for the given endpoints.
     ///
     /// # Errors
     ///
-    /// When there is none, or one is not `http://host[:port]`.
+    /// Fails if there is no URL, or a URL is not a valid base URL.
     pub fn new(nodes: impl IntoIterator<Item = Url>) -> Result<Self, Error> {
         Self::with(nodes, Arc::default(), None)
     }
 
-    /// The same, with a say in whose word counts for who a node on `https` is, and with an `Authorization` of
-    /// its own.
+    /// Like [`Etcd::new`], with TLS settings and an `Authorization` header for all requests.
     ///
     /// # Errors
     ///
-    /// As [`Etcd::new`].
+    /// See [`Etcd::new`].
     pub fn with(
         nodes: impl IntoIterator<Item = Url>,
-        trust: Arc<Trust>,
+        trust: Arc<TlsConfig>,
         authorization: Option<HeaderValue>,
     ) -> Result<Self, Error> {
         let config = Config {
@@ -56,7 +56,8 @@ impl Etcd {
                 ramp: Duration::from_millis(500),
                 ..Config::default().breaker
             },
-            // Registration, discovery and a few readers: the share of so little is nothing.
+            // Registration and discovery send so few requests that a 10% budget would allow almost
+            // no retries.
             budget: resilience::budget::Config { permille: 500, floor_per_second: 5 },
             trust,
             authorization,
@@ -66,108 +67,78 @@ impl Etcd {
         Ok(Self { failover: Arc::new(failover), session: None })
     }
 
-    /// The same client, acting for a user where authentication is on. Where it is off, nobody asks.
+    /// Authenticates as `user` if the cluster has authentication enabled.
     #[must_use]
-    pub fn acting_for(self, user: Credentials) -> Self {
+    pub fn with_credentials(self, user: Credentials) -> Self {
         Self { session: Some(Session::new(Arc::clone(&self.failover), user)), ..self }
     }
 
-    /// Reads keys.
-    ///
-    /// # Errors
-    ///
-    /// When no node answers, or the answer is no.
+    /// Reads a range of keys.
     pub async fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
         self.unary("/v3/kv/range", request, Resend::Hedged).await
     }
 
-    /// The newest value of one key.
-    ///
-    /// # Errors
-    ///
-    /// As [`Etcd::range`].
+    /// Reads the latest value of one key.
     pub async fn get(&self, key: &[u8]) -> Result<Option<kv::KeyValue>, Error> {
         Ok(self.range(&RangeRequest::key(key)).await?.kvs.pop())
     }
 
-    /// Writes one key. Sent again when its answer is lost: the key then has the same value, with a
-    /// higher revision.
+    /// Writes one key. The request is retried if its response is lost, which writes the same value
+    /// at a higher revision.
     ///
     /// # Errors
     ///
-    /// As [`Etcd::range`]; code 5 when the lease is gone.
+    /// Returns code 5 (`NotFound`) if the lease has ended.
     pub async fn put(&self, request: &PutRequest) -> Result<Header, Error> {
-        let reply: PutResponse = self.unary("/v3/kv/put", request, Resend::AfterFailure).await?;
-        Ok(reply.header)
+        let response: wire::PutResponse =
+            self.unary("/v3/kv/put", request, Resend::AfterFailure).await?;
+        Ok(response.header.into())
     }
 
-    /// Deletes keys. Sent again when its answer is lost: it then says that nothing was deleted.
-    ///
-    /// # Errors
-    ///
-    /// As [`Etcd::range`].
+    /// Deletes keys. The request is retried if its response is lost, and then reports 0 deleted
+    /// keys.
     pub async fn delete(&self, request: &DeleteRequest) -> Result<DeleteResponse, Error> {
         self.unary("/v3/kv/deleterange", request, Resend::AfterFailure).await
     }
 
-    /// Compares, and carries out one of two branches. Never sent again once it may have been
-    /// carried out: its own first attempt could fail the comparison.
-    ///
-    /// # Errors
-    ///
-    /// As [`Etcd::range`].
+    /// Runs a transaction. It is never retried once it may have been applied, because its own first
+    /// attempt could make the comparison fail.
     pub async fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         self.unary("/v3/kv/txn", request, Resend::IfNotExecuted).await
     }
 
-    /// Makes a lease. If the answer is lost, the lease that may exist ends by itself.
-    ///
-    /// # Errors
-    ///
-    /// As [`Etcd::range`].
+    /// Grants a lease. If a response is lost, the orphaned lease expires by itself.
     pub async fn grant(&self, ttl: Duration) -> Result<Lease, Error> {
-        let seconds = ttl.as_secs().max(1);
-        let request = LeaseRequest { id: LeaseId(0), ttl: Some(seconds.to_string()) };
-        let reply: GrantReply = self.unary("/v3/lease/grant", &request, Resend::Hedged).await?;
-        reply.into_lease()
+        let seconds = i64::try_from(ttl.as_secs()).unwrap_or(i64::MAX).max(1);
+        let request = wire::LeaseGrantRequest { ttl: Int(seconds), id: Int(0) };
+        lease::granted(self.unary("/v3/lease/grant", &request, Resend::Hedged).await?)
     }
 
-    /// Renews a lease. `None`: it is gone; stop acting as its owner.
-    ///
-    /// # Errors
-    ///
-    /// When no node answers.
+    /// Renews a lease and returns its TTL. `None` means that the lease has ended, and the caller
+    /// must stop acting as its holder.
     pub async fn keepalive(&self, id: LeaseId) -> Result<Option<Duration>, Error> {
-        let request = LeaseRequest { id, ttl: None };
+        let request = wire::LeaseRequest { id: Int(id.0) };
         let request = Request::new("/v3/lease/keepalive", &request, Resend::Hedged)?;
         // The response is a stream, so an error can arrive with status 200.
         let exchange: Exchange<Option<Duration>> =
-            |call| Box::pin(async { call.send().await?.json::<KeepaliveReply>()?.into_ttl() });
-        Ok(self.as_user(request, exchange).await?.response)
+            |call| Box::pin(async { lease::renewed_ttl(call.send().await?.json()?) });
+        Ok(self.send_authenticated(request, exchange).await?.response)
     }
 
-    /// Ends a lease and deletes its keys. A lease that is gone already is no error.
-    ///
-    /// # Errors
-    ///
-    /// When no node answers.
+    /// Revokes a lease and deletes its keys. Revoking a lease that has already ended succeeds.
     pub async fn revoke(&self, id: LeaseId) -> Result<(), Error> {
-        let request = LeaseRequest { id, ttl: None };
-        let reply: Result<serde::de::IgnoredAny, Error> =
+        let request = wire::LeaseRequest { id: Int(id.0) };
+        let response: Result<serde::de::IgnoredAny, Error> =
             self.unary("/v3/lease/revoke", &request, Resend::Hedged).await;
-        match reply {
+        match response {
             Err(error) if error.etcd_code() == Some(5) => Ok(()),
             other => other.map(|_| ()),
         }
     }
 
-    /// Opens a watch. The stream fails when its connection breaks or its endpoint is partitioned or
+    /// Opens a watch. The stream fails if its connection breaks or its endpoint is partitioned or
     /// unresponsive, and the next watch then uses another endpoint. [`super::Mirror`] reconnects
-    /// by itself.
-    ///
-    /// # Errors
-    ///
-    /// When no node answers.
+    /// automatically.
     pub async fn watch(&self, request: &WatchRequest) -> Result<WatchStream, Error> {
         let header = Header { revision: request.previous_revision(), ..Header::default() };
         self.watch_since(request, Baseline { header, count: None }).await
@@ -179,12 +150,17 @@ impl Etcd {
         request: &WatchRequest,
         baseline: Baseline,
     ) -> Result<WatchStream, Error> {
-        let mut open = Request::new("/v3/watch", &request.document(), Resend::Hedged)?;
+        let mut open = Request::new("/v3/watch", &request.to_wire(), Resend::Hedged)?;
         open.requires_leader = true;
         let Served { endpoint, response } =
-            self.as_user(open, |call| Box::pin(call.stream())).await?;
-        let (etcd, request) = (self.clone(), request.clone());
-        let watchdog = Watchdog { etcd, endpoint, request, baseline, progress: Arc::default() };
+            self.send_authenticated(open, |call| Box::pin(call.stream())).await?;
+        let watchdog = Watchdog {
+            etcd: self.clone(),
+            endpoint,
+            request: request.clone(),
+            baseline,
+            progress: Arc::default(),
+        };
         Ok(WatchStream::new(response, watchdog))
     }
 
@@ -197,7 +173,7 @@ impl Etcd {
         let mut request = Request::new("/v3/kv/range", request, Resend::Hedged)?;
         request.requires_leader = true;
         request.pinned = Some(endpoint);
-        Ok(self.as_user(request, decode).await?.response)
+        Ok(self.send_authenticated(request, decode).await?.response)
     }
 
     pub(super) fn failover(&self) -> &Failover {
@@ -211,11 +187,11 @@ impl Etcd {
         resend: Resend,
     ) -> Result<T, Error> {
         let request = Request::new(path, request, resend)?;
-        Ok(self.as_user(request, decode).await?.response)
+        Ok(self.send_authenticated(request, decode).await?.response)
     }
 
     /// Sends a request with the user's token, and once more with a new token if that is rejected.
-    async fn as_user<T>(
+    async fn send_authenticated<T>(
         &self,
         mut request: Request,
         exchange: Exchange<T>,
@@ -224,20 +200,13 @@ impl Etcd {
             return self.failover.send(&request, exchange).await;
         };
         let token = session.token(None).await?;
-        token.put_on(&mut request);
+        token.add_to(&mut request);
         match self.failover.send(&request, exchange).await {
-            Err(error) if auth::is_refused(&error) => {
-                session.token(Some(&token)).await?.put_on(&mut request);
+            Err(error) if auth::is_auth_failure(&error) => {
+                session.token(Some(&token)).await?.add_to(&mut request);
                 self.failover.send(&request, exchange).await
             }
-            outcome => outcome,
+            result => result,
         }
     }
-}
-
-/// Sends a call and decodes its JSON response.
-pub(super) fn decode<T: DeserializeOwned + 'static>(
-    call: Call,
-) -> BoxFuture<'static, Result<T, Error>> {
-    Box::pin(async { call.send().await?.json() })
 }

@@ -1,4 +1,4 @@
-//! Who serves what: the registrations of all services, as endpoint sets.
+//! Service discovery: turns the registrations in the coordinator into live endpoint lists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,42 +16,46 @@ use super::{Etcd, KeyValue, Mirror, Snapshot};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Instance {
     pub value: InstanceValue,
-    /// `http://address:port`, or `https` if it says so in its `meta`.
+    /// Base URL: `http://address:port`, or `https://…` if the `scheme` metadata is `https`.
     pub url: Url,
-    /// Since when: the revision of its registration.
+    /// Revision at which the registration last changed.
     pub revision: i64,
-    /// Why its HTTP check fails, if it does.
+    /// Reason for the failure of the HTTP health check, if it is failing.
     pub reason: Option<String>,
 }
 
-/// Every registered instance, by service and by name.
+/// All registered instances, by service name and instance name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Services {
-    /// Whether this is up to date. When not, it is the last that was known.
+    /// True while the watch is connected. Otherwise this is the last known state.
     pub connected: bool,
-    /// Zero until the coordinator answered for the first time.
+    /// Revision of the state, or 0 before the coordinator's first response.
     pub revision: i64,
     pub services: BTreeMap<String, BTreeMap<String, Instance>>,
 }
 
-/// A live list of base URLs, as [`crate::http::Client::following`] takes it.
+/// A live list of base URLs, for [`crate::http::Client::following`].
 pub type Endpoints = watch::Receiver<Arc<Vec<Url>>>;
 
 impl Services {
-    /// The instances of one service.
+    /// Iterates over the instances of a service.
     pub fn instances(&self, service: &str) -> impl Iterator<Item = (&String, &Instance)> {
         self.services.get(service).into_iter().flatten()
     }
 
-    /// The URLs of the instances of one service whose health check does not fail.
+    /// Returns the URLs of the instances of a service, except those whose health check is failing.
     #[must_use]
     pub fn urls(&self, service: &str) -> Vec<Url> {
-        let well = |instance: &Instance| instance.value.status != Some(InstanceStatus::Failing);
+        let is_healthy =
+            |instance: &Instance| instance.value.status != Some(InstanceStatus::Failing);
         let instances = self.instances(service).map(|(_, instance)| instance);
-        instances.filter(|instance| well(instance)).map(|instance| instance.url.clone()).collect()
+        instances
+            .filter(|instance| is_healthy(instance))
+            .map(|instance| instance.url.clone())
+            .collect()
     }
 
-    fn read(snapshot: &Snapshot) -> Self {
+    fn from_snapshot(snapshot: &Snapshot) -> Self {
         let mut services: BTreeMap<String, BTreeMap<String, Instance>> = BTreeMap::new();
         for kv in snapshot.entries.values() {
             match parse(kv) {
@@ -71,7 +75,7 @@ fn parse(kv: &KeyValue) -> Option<(String, String, Instance)> {
     let key = std::str::from_utf8(&kv.key).ok()?.strip_prefix(SERVICE_PREFIX)?;
     let (service, name) = key.split_once('/').filter(|(_, name)| !name.contains('/'))?;
     let value: InstanceValue = serde_json::from_slice(&kv.value).ok()?;
-    // An IPv6 address stands in brackets within a URL.
+    // In a URL, an IPv6 address is enclosed in brackets.
     let bare = value.address.trim_matches(['[', ']']);
     let host = match bare.parse() {
         Ok(address) => Host::Ipv6(address),
@@ -86,7 +90,7 @@ fn parse(kv: &KeyValue) -> Option<(String, String, Instance)> {
         .then(|| (service.to_owned(), name.to_owned(), instance))
 }
 
-/// Follows the registrations of all services, or of one.
+/// Watches the registrations of all services, or of one.
 #[derive(Clone, Debug)]
 pub struct Discovery {
     services: watch::Receiver<Arc<Services>>,
@@ -95,13 +99,13 @@ pub struct Discovery {
 }
 
 impl Discovery {
-    /// Follows all services, on tasks of `tasks` that end with `stop`.
+    /// Watches all services. The background tasks run on `tasks` until `stop` is cancelled.
     #[must_use]
     pub fn start(etcd: Etcd, tasks: &TaskTracker, stop: CancellationToken) -> Self {
         Self::prefix(etcd, SERVICE_PREFIX.to_owned(), tasks, stop)
     }
 
-    /// Follows one service.
+    /// Like [`Discovery::start`], for one service.
     #[must_use]
     pub fn of_service(
         etcd: Etcd,
@@ -116,26 +120,26 @@ impl Discovery {
         Self::of(&Mirror::start(etcd, prefix, tasks, stop.clone()), tasks, stop)
     }
 
-    /// Follows the registrations that a mirror has.
+    /// Derives the registrations from an existing mirror.
     #[must_use]
     pub fn of(mirror: &Mirror, tasks: &TaskTracker, stop: CancellationToken) -> Self {
-        let services = derive(mirror.watch(), tasks, stop.clone(), Services::read);
+        let services = derive(mirror.watch(), tasks, stop.clone(), Services::from_snapshot);
         Self { services, tasks: tasks.clone(), stop }
     }
 
-    /// The newest state, and every one after it.
+    /// Subscribes to the current state and its updates.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<Services>> {
         self.services.clone()
     }
 
-    /// The newest state.
+    /// Returns the current state.
     #[must_use]
     pub fn services(&self) -> Arc<Services> {
         self.services.borrow().clone()
     }
 
-    /// The live endpoints of one service.
+    /// Returns the live endpoint list of one service.
     #[must_use]
     pub fn endpoints(&self, service: &str) -> Endpoints {
         let service = service.to_owned();
@@ -143,13 +147,14 @@ impl Discovery {
         derive(self.services.clone(), &self.tasks, self.stop.clone(), urls)
     }
 
-    /// Waits for the first answer of the coordinator. Put a bound around it.
+    /// Waits for the coordinator's first response, without a timeout.
     pub async fn ready(&self) {
         let _ = self.services.clone().wait_for(|services| services.revision > 0).await;
     }
 }
 
-/// A watched value computed from another one, published when it changes.
+/// Spawns a task that maps `source` through `compute`, and notifies receivers only if the result
+/// changes.
 fn derive<A, B>(
     mut source: watch::Receiver<Arc<A>>,
     tasks: &TaskTracker,
@@ -161,11 +166,11 @@ where
     B: PartialEq + Send + Sync + 'static,
 {
     let first = compute(&source.borrow_and_update());
-    let (publish, derived) = watch::channel(Arc::new(first));
+    let (sender, derived) = watch::channel(Arc::new(first));
     let follow = async move {
         while source.changed().await.is_ok() {
             let next = compute(&source.borrow_and_update());
-            publish.send_if_modified(|current| {
+            sender.send_if_modified(|current| {
                 let changed = **current != next;
                 *current = Arc::new(next);
                 changed
@@ -194,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_registration_becomes_a_url() {
+    fn registration_is_converted_to_url() {
         let plain = r#"{"address":"127.0.0.1","port":7070,"tags":[],"meta":{}}"#;
         assert_eq!(url(plain).as_deref(), Some("http://127.0.0.1:7070/"));
         let named = r#"{"address":"broker.local","port":80,"more":1}"#;
@@ -217,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_registration_is_ignored() {
+    fn invalid_registration_is_ignored() {
         let good = r#"{"address":"a","port":1}"#;
         for value in ["", "{}", r#"{"address":"a b","port":1}"#, r#"{"address":"a","port":70000}"#]
         {
@@ -230,14 +235,14 @@ mod tests {
     }
 
     #[test]
-    fn an_instance_that_fails_its_check_gets_no_calls() {
+    fn failing_instance_is_excluded_from_urls() {
         let mut snapshot = Snapshot::default();
         for (name, status) in [("a", "passing"), ("b", "failing"), ("c", "unknown")] {
             let value = format!(r#"{{"address":"{name}","port":1,"status":"{status}"}}"#);
             let kv = kv(&format!("quartet/services/shop/{name}"), &value);
             snapshot.entries.insert(kv.key.clone(), kv);
         }
-        let services = Services::read(&snapshot);
+        let services = Services::from_snapshot(&snapshot);
         let hosts: Vec<_> = services.urls("shop").iter().map(|url| url.to_string()).collect();
         assert_eq!(hosts, ["http://a:1/", "http://c:1/"]);
         assert_eq!(services.instances("shop").count(), 3);

@@ -22,14 +22,15 @@ use resilience::deadline::{Deadline, of_caller};
 use resilience::retry::Repeat;
 use resilience::{Clock as _, SystemClock};
 use serde::Serialize;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use url::Url;
 
-use crate::http::{Call, Client, Config, Dialect};
+use crate::http::{Call, Client, Config, ErrorFormat};
 use crate::{Error, Outcome};
 
 /// Timeout of a request over all endpoints. It is shorter than the shortest useful lease.
-const TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longest wait for a response before a request is hedged.
 const HEDGE_DELAY: Duration = Duration::from_secs(1);
 
@@ -74,6 +75,13 @@ impl Request {
 /// Sends a call and decodes its response.
 pub(super) type Exchange<T> = fn(Call) -> BoxFuture<'static, Result<T, Error>>;
 
+/// The [`Exchange`] of a call with a JSON response.
+pub(super) fn decode<T: DeserializeOwned + 'static>(
+    call: Call,
+) -> BoxFuture<'static, Result<T, Error>> {
+    Box::pin(async { call.send().await?.json() })
+}
+
 /// A response and the index of the endpoint that returned it.
 #[derive(Debug)]
 pub(super) struct Served<T> {
@@ -109,7 +117,7 @@ impl Failover {
         let endpoint = |url: Url| {
             let (_, source) = watch::channel(Arc::new(vec![url.clone()]));
             let config = Config { retry, ..config.clone() };
-            let client = Client::with_dialect(config, source, Dialect::Etcd)?;
+            let client = Client::with_error_format(config, source, ErrorFormat::Etcd)?;
             Ok(Endpoint { url, client, failed: AtomicBool::new(false) })
         };
         let endpoints = urls.into_iter().map(endpoint).collect::<Result<_, Error>>()?;
@@ -133,8 +141,8 @@ impl Failover {
         request: &Request,
         exchange: Exchange<T>,
     ) -> Result<Served<T>, Error> {
-        let own = Deadline::after(SystemClock.now(), TIMEOUT);
-        let deadline = of_caller().map_or(own, |callers| callers.sooner(own));
+        let own_deadline = Deadline::after(SystemClock.now(), REQUEST_TIMEOUT);
+        let deadline = of_caller().map_or(own_deadline, |inherited| inherited.sooner(own_deadline));
         let time_left = || deadline.remaining(SystemClock.now()).unwrap_or_default();
         let hedge_delay = HEDGE_DELAY.min(time_left() / 3);
         let first = request.pinned.unwrap_or_else(|| self.current.load(Relaxed));

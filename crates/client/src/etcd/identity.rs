@@ -59,13 +59,13 @@ impl ClusterIdentity {
         Self { cluster_id: Some(id.unwrap_or_default()), ..self }
     }
 
-    /// The cluster id, if it is known.
+    /// Returns the cluster id, if it is known.
     #[must_use]
     pub fn id(&self) -> Option<&str> {
         self.cluster_id.as_deref().filter(|id| !id.is_empty())
     }
 
-    /// The replication group, for a replica node.
+    /// Returns the replication group of a replica node.
     #[must_use]
     pub fn group(&self) -> Option<&str> {
         self.group.as_deref()
@@ -88,7 +88,8 @@ impl ClusterIdentity {
     pub fn conflicts_with(&self, other: &Self) -> bool {
         if self.group.is_some() && other.group.is_some() && self.group != other.group {
             // While a group is being added, only its own nodes list it.
-            let shares_slots = self.store().any(|group| other.store().any(|it| it == group));
+            let shares_slots =
+                self.all_groups().any(|group| other.all_groups().any(|it| it == group));
             return !shares_slots && (self.is_published() || other.is_published());
         }
         if !self.is_published() || !other.is_published() {
@@ -100,7 +101,7 @@ impl ClusterIdentity {
         self.id().zip(other.id()).is_some_and(|(own, other)| own != other)
     }
 
-    fn store(&self) -> impl Iterator<Item = &String> {
+    fn all_groups(&self) -> impl Iterator<Item = &String> {
         self.group.iter().chain(&self.groups)
     }
 }
@@ -159,7 +160,7 @@ impl ClusterRecord {
         for cluster in self.clusters.iter_mut().filter(|it| it.identity.is_same_cluster(&identity))
         {
             cluster.identity = identity.clone();
-            cluster.nodes.retain(|_, known| *known != address);
+            cluster.nodes.retain(|_, recorded| *recorded != address);
             if cluster.nodes.len() >= RECORD_ENTRIES_MAX {
                 cluster.nodes.pop_first();
             }
@@ -193,7 +194,7 @@ pub enum RejectionKind {
 }
 
 impl RejectionKind {
-    /// The words with which every message about this kind of rejection starts.
+    /// Returns the prefix of every message about this kind of rejection.
     #[must_use]
     pub const fn title(self) -> &'static str {
         match self {
@@ -202,7 +203,7 @@ impl RejectionKind {
         }
     }
 
-    /// The action that resolves the rejection.
+    /// Returns the action that resolves the rejection.
     #[must_use]
     pub const fn remedy(self) -> &'static str {
         match self {

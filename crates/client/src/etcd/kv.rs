@@ -1,33 +1,46 @@
-//! Keys: range, put, delete, transactions.
+//! Key-value requests and responses of the etcd client: range, put, delete and transactions.
 
+use api::etcd::{self as wire, Blob, Enum, Int, Target};
 use bytes::Bytes;
-use serde::ser::SerializeMap;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Serialize};
 
+use super::header::Header;
 use super::lease::LeaseId;
-use super::wire::{Header, bytes, signed, write_bytes};
 
-/// One key with its value and its place in history.
+/// A key with its value and metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[serde(from = "wire::KeyValue")]
 pub struct KeyValue {
-    #[serde(deserialize_with = "bytes")]
     pub key: Bytes,
-    #[serde(deserialize_with = "bytes")]
     pub value: Bytes,
-    #[serde(deserialize_with = "signed")]
     pub create_revision: i64,
-    #[serde(deserialize_with = "signed")]
     pub mod_revision: i64,
-    #[serde(deserialize_with = "signed")]
     pub version: i64,
-    /// Zero: none.
-    #[serde(deserialize_with = "super::lease::id")]
+    /// The lease that the key is attached to, or 0.
     pub lease: LeaseId,
 }
 
-/// The end of the range of all keys that begin with `prefix`: the prefix with its last byte that
-/// can grow grown by one. A zero byte stands for "to the end of all keys".
+impl From<wire::KeyValue> for KeyValue {
+    fn from(kv: wire::KeyValue) -> Self {
+        Self {
+            key: kv.key.0,
+            value: kv.value.0,
+            create_revision: kv.create_revision.0,
+            mod_revision: kv.mod_revision.0,
+            version: kv.version.0,
+            lease: LeaseId(kv.lease.0),
+        }
+    }
+}
+
+/// Returns the first key of the range of `prefix`. etcd has no empty key, and uses a zero byte for
+/// the start of the key space.
+pub(super) fn prefix_start(prefix: &[u8]) -> Vec<u8> {
+    if prefix.is_empty() { vec![0] } else { prefix.to_vec() }
+}
+
+/// Returns the exclusive end of the range of `prefix`, by incrementing its last byte below `0xff`.
+/// If there is none, it returns a zero byte, which means the end of the key space.
 #[must_use]
 pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     let Some(last) = prefix.iter().rposition(|byte| *byte < 0xff) else { return vec![0] };
@@ -36,183 +49,177 @@ pub fn prefix_end(prefix: &[u8]) -> Vec<u8> {
     end
 }
 
-/// Which keys to read.
+/// Request to read a key or a range of keys.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(transparent)]
 pub struct RangeRequest {
-    #[serde(serialize_with = "write_bytes")]
-    key: Vec<u8>,
-    #[serde(serialize_with = "write_bytes", skip_serializing_if = "Vec::is_empty")]
-    range_end: Vec<u8>,
-    #[serde(skip_serializing_if = "is_zero")]
-    limit: i64,
-    #[serde(skip_serializing_if = "is_zero")]
-    revision: i64,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    serializable: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    keys_only: bool,
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    count_only: bool,
-    #[serde(skip_serializing_if = "is_zero")]
-    min_mod_revision: i64,
+    message: wire::RangeRequest,
 }
 
 impl RangeRequest {
-    /// One key.
+    /// Reads one key.
     #[must_use]
     pub fn key(key: impl Into<Vec<u8>>) -> Self {
-        Self { key: key.into(), ..Self::default() }
+        Self::between(key.into(), Vec::new())
     }
 
-    /// All keys that begin with `prefix`; with an empty one, all keys.
+    /// Reads all keys that start with `prefix`. An empty prefix selects all keys.
     #[must_use]
     pub fn prefix(prefix: &[u8]) -> Self {
-        Self { key: first_key(prefix), range_end: prefix_end(prefix), ..Self::default() }
+        Self::between(prefix_start(prefix), prefix_end(prefix))
     }
 
-    /// The keys of a prefix from `start` on, for the pages after the first.
+    /// Reads the keys of `prefix` from `start` on, for the pages after the first.
     #[must_use]
     pub fn prefix_from(prefix: &[u8], start: impl Into<Vec<u8>>) -> Self {
-        Self { key: start.into(), range_end: prefix_end(prefix), ..Self::default() }
+        Self::between(start.into(), prefix_end(prefix))
     }
 
-    /// The keys from `key` up to `range_end`, or only `key` if that is empty.
+    /// Reads the keys from `key` up to `range_end`, or only `key` if that is empty.
     pub(super) fn between(key: Vec<u8>, range_end: Vec<u8>) -> Self {
-        Self { key, range_end, ..Self::default() }
+        Self {
+            message: wire::RangeRequest {
+                key: Blob(key.into()),
+                range_end: Blob(range_end.into()),
+                ..Default::default()
+            },
+        }
     }
 
     /// Returns only keys modified after `revision`. The count still covers the whole range.
     pub(super) const fn modified_after(mut self, revision: i64) -> Self {
-        self.min_mod_revision = revision + 1;
+        self.message.min_mod_revision = Int(revision + 1);
         self
     }
 
-    /// At most so many.
+    /// Limits the number of keys that are returned.
     #[must_use]
     pub const fn limit(mut self, limit: i64) -> Self {
-        self.limit = limit;
+        self.message.limit = Int(limit);
         self
     }
 
-    /// As of this revision.
+    /// Reads the state as of `revision`.
     #[must_use]
     pub const fn revision(mut self, revision: i64) -> Self {
-        self.revision = revision;
+        self.message.revision = Int(revision);
         self
     }
 
-    /// From the asked node's own state, however old.
+    /// Reads the local state of the responding member, which may be stale.
     #[must_use]
     pub const fn serializable(mut self) -> Self {
-        self.serializable = true;
+        self.message.serializable = true;
         self
     }
 
-    /// Without values.
+    /// Omits the values.
     #[must_use]
     pub const fn keys_only(mut self) -> Self {
-        self.keys_only = true;
+        self.message.keys_only = true;
         self
     }
 
-    /// Only how many there are.
+    /// Returns only the number of keys.
     #[must_use]
     pub const fn count_only(mut self) -> Self {
-        self.count_only = true;
+        self.message.count_only = true;
         self
     }
 }
 
-/// The empty key does not exist; etcd writes "from the beginning" as a zero byte.
-fn first_key(prefix: &[u8]) -> Vec<u8> {
-    if prefix.is_empty() { vec![0] } else { prefix.to_vec() }
-}
-
-#[expect(clippy::trivially_copy_pass_by_ref, reason = "serde asks for a reference")]
-const fn is_zero(number: &i64) -> bool {
-    *number == 0
-}
-
-/// What a range read.
+/// The result of a range read.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[serde(from = "wire::RangeResponse")]
 pub struct RangeResponse {
     pub header: Header,
-    /// In key order.
+    /// The matching keys, in byte order.
     pub kvs: Vec<KeyValue>,
-    /// The limit cut it.
+    /// True if the limit truncated the result.
     pub more: bool,
-    /// Keys in the whole range.
-    #[serde(deserialize_with = "signed")]
+    /// Number of keys in the range, regardless of the limit.
     pub count: i64,
 }
 
-/// One write.
+impl From<wire::RangeResponse> for RangeResponse {
+    fn from(response: wire::RangeResponse) -> Self {
+        let kvs = response.kvs.into_iter().map(KeyValue::from).collect();
+        Self { header: response.header.into(), kvs, more: response.more, count: response.count.0 }
+    }
+}
+
+/// Request to write a key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(transparent)]
 pub struct PutRequest {
-    #[serde(serialize_with = "write_bytes")]
-    key: Vec<u8>,
-    #[serde(serialize_with = "write_bytes")]
-    value: Bytes,
-    #[serde(skip_serializing_if = "LeaseId::is_none")]
-    lease: LeaseId,
+    message: wire::PutRequest,
 }
 
 impl PutRequest {
+    /// Writes `value` to `key`, without a lease.
     #[must_use]
     pub fn new(key: impl Into<Vec<u8>>, value: impl Into<Bytes>) -> Self {
-        Self { key: key.into(), value: value.into(), lease: LeaseId(0) }
+        let key = Blob(Bytes::from(key.into()));
+        Self { message: wire::PutRequest { key, value: Blob(value.into()), ..Default::default() } }
     }
 
-    /// The key goes when this lease ends.
+    /// Attaches the key to a lease, so that it is deleted when the lease ends.
     #[must_use]
     pub const fn lease(mut self, lease: LeaseId) -> Self {
-        self.lease = lease;
+        self.message.lease = Int(lease.0);
         self
     }
 }
 
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-pub(super) struct PutResponse {
-    pub(super) header: Header,
-}
-
-/// Which keys to delete.
+/// Request to delete a key or a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(transparent)]
 pub struct DeleteRequest {
-    #[serde(serialize_with = "write_bytes")]
-    key: Vec<u8>,
-    #[serde(serialize_with = "write_bytes", skip_serializing_if = "Vec::is_empty")]
-    range_end: Vec<u8>,
+    message: wire::DeleteRangeRequest,
 }
 
 impl DeleteRequest {
-    /// One key.
+    /// Deletes one key.
     #[must_use]
     pub fn key(key: impl Into<Vec<u8>>) -> Self {
-        Self { key: key.into(), range_end: Vec::new() }
+        Self::between(key.into(), Vec::new())
     }
 
-    /// All keys that begin with `prefix`.
+    /// Deletes all keys that start with `prefix`.
     #[must_use]
     pub fn prefix(prefix: &[u8]) -> Self {
-        Self { key: first_key(prefix), range_end: prefix_end(prefix) }
+        Self::between(prefix_start(prefix), prefix_end(prefix))
+    }
+
+    fn between(key: Vec<u8>, range_end: Vec<u8>) -> Self {
+        Self {
+            message: wire::DeleteRangeRequest {
+                key: Blob(key.into()),
+                range_end: Blob(range_end.into()),
+                prev_kv: false,
+            },
+        }
     }
 }
 
-/// What was deleted.
+/// The result of a delete.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[serde(from = "wire::DeleteRangeResponse")]
 pub struct DeleteResponse {
     pub header: Header,
-    #[serde(deserialize_with = "signed")]
+    /// Number of keys deleted.
     pub deleted: i64,
 }
 
-/// How a stored field must relate to the given one.
+impl From<wire::DeleteRangeResponse> for DeleteResponse {
+    fn from(response: wire::DeleteRangeResponse) -> Self {
+        Self { header: response.header.into(), deleted: response.deleted.0 }
+    }
+}
+
+/// The required relation of the stored value to the operand.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "SCREAMING_SNAKE_CASE")]
+#[serde(into = "Enum<wire::Relation>")]
 pub enum Relation {
     #[default]
     Equal,
@@ -221,7 +228,19 @@ pub enum Relation {
     Less,
 }
 
-/// The field that is compared. A missing key has zeros, and no value.
+impl From<Relation> for Enum<wire::Relation> {
+    fn from(relation: Relation) -> Self {
+        Self(match relation {
+            Relation::Equal => wire::Relation::Equal,
+            Relation::NotEqual => wire::Relation::NotEqual,
+            Relation::Greater => wire::Relation::Greater,
+            Relation::Less => wire::Relation::Less,
+        })
+    }
+}
+
+/// The property to compare, with its operand. For a missing key, every number is 0 and there is no
+/// value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Operand {
     Version(i64),
@@ -231,7 +250,8 @@ pub enum Operand {
 }
 
 /// One comparison of a transaction.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(into = "wire::CompareRequest")]
 pub struct Compare {
     pub key: Vec<u8>,
     pub relation: Relation,
@@ -239,14 +259,13 @@ pub struct Compare {
 }
 
 impl Compare {
-    /// The key does not exist.
+    /// Requires that the key does not exist.
     #[must_use]
     pub fn absent(key: impl Into<Vec<u8>>) -> Self {
-        let operand = Operand::CreateRevision(0);
-        Self { key: key.into(), relation: Relation::Equal, operand }
+        Self { key: key.into(), relation: Relation::Equal, operand: Operand::CreateRevision(0) }
     }
 
-    /// The key has not changed since this revision.
+    /// Requires that the key was last modified at `mod_revision`.
     #[must_use]
     pub fn unchanged(key: impl Into<Vec<u8>>, mod_revision: i64) -> Self {
         let operand = Operand::ModRevision(mod_revision);
@@ -254,77 +273,105 @@ impl Compare {
     }
 }
 
-/// Bytes that serialize as base64.
-struct Base64<'a>(&'a [u8]);
-
-impl Serialize for Base64<'_> {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        write_bytes(&self.0, serializer)
-    }
-}
-
-impl Serialize for Compare {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let mut map = serializer.serialize_map(Some(4))?;
-        map.serialize_entry("key", &Base64(&self.key))?;
-        map.serialize_entry("result", &self.relation)?;
-        let (target, field, number) = match &self.operand {
-            Operand::Version(number) => ("VERSION", "version", number),
-            Operand::CreateRevision(number) => ("CREATE", "create_revision", number),
-            Operand::ModRevision(number) => ("MOD", "mod_revision", number),
-            Operand::Value(value) => {
-                map.serialize_entry("target", "VALUE")?;
-                map.serialize_entry("value", &Base64(value))?;
-                return map.end();
+impl From<Compare> for wire::CompareRequest {
+    fn from(Compare { key, relation, operand }: Compare) -> Self {
+        let base = Self { key: Blob(key.into()), result: relation.into(), ..Self::default() };
+        match operand {
+            Operand::Version(n) => Self { target: Enum(Target::Version), version: Int(n), ..base },
+            Operand::CreateRevision(n) => {
+                Self { target: Enum(Target::Create), create_revision: Int(n), ..base }
             }
-        };
-        map.serialize_entry("target", target)?;
-        map.serialize_entry(field, &number.to_string())?;
-        map.end()
+            Operand::ModRevision(n) => {
+                Self { target: Enum(Target::Mod), mod_revision: Int(n), ..base }
+            }
+            Operand::Value(value) => {
+                Self { target: Enum(Target::Value), value: Blob(value), ..base }
+            }
+        }
     }
 }
 
-/// One operation of a branch.
+/// One operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[serde(into = "wire::OpRequest")]
 pub enum TxnOp {
-    #[serde(rename = "request_range")]
     Range(RangeRequest),
-    #[serde(rename = "request_put")]
     Put(PutRequest),
-    #[serde(rename = "request_delete_range")]
     Delete(DeleteRequest),
 }
 
-/// If all comparisons hold, one branch, else the other.
+impl From<TxnOp> for wire::OpRequest {
+    fn from(op: TxnOp) -> Self {
+        match op {
+            TxnOp::Range(range) => Self { request_range: Some(range.message), ..Self::default() },
+            TxnOp::Put(put) => Self { request_put: Some(put.message), ..Self::default() },
+            TxnOp::Delete(delete) => {
+                Self { request_delete_range: Some(delete.message), ..Self::default() }
+            }
+        }
+    }
+}
+
+/// A transaction: `success` runs if all comparisons are true, and `failure` otherwise.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(into = "wire::TxnRequest")]
 pub struct TxnRequest {
     pub compare: Vec<Compare>,
     pub success: Vec<TxnOp>,
     pub failure: Vec<TxnOp>,
 }
 
-/// What one operation did.
+impl From<TxnRequest> for wire::TxnRequest {
+    fn from(txn: TxnRequest) -> Self {
+        Self {
+            compare: txn.compare.into_iter().map(Into::into).collect(),
+            success: txn.success.into_iter().map(Into::into).collect(),
+            failure: txn.failure.into_iter().map(Into::into).collect(),
+        }
+    }
+}
+
+/// The result of one operation of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "wire::OpResponse")]
 pub enum TxnResult {
-    #[serde(rename = "response_range")]
     Range(RangeResponse),
-    #[serde(rename = "response_put")]
-    Put {
-        #[serde(default)]
-        header: Header,
-    },
-    #[serde(rename = "response_delete_range")]
+    Put { header: Header },
     Delete(DeleteResponse),
 }
 
-/// Which branch ran, and what it did.
+impl TryFrom<wire::OpResponse> for TxnResult {
+    type Error = &'static str;
+
+    fn try_from(response: wire::OpResponse) -> Result<Self, Self::Error> {
+        match response {
+            wire::OpResponse::Range(range) => Ok(Self::Range(range.into())),
+            wire::OpResponse::Put(put) => Ok(Self::Put { header: put.header.into() }),
+            wire::OpResponse::DeleteRange(delete) => Ok(Self::Delete(delete.into())),
+            wire::OpResponse::Txn(_) => Err("unexpected result of a nested transaction"),
+        }
+    }
+}
+
+/// The result of a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[serde(default)]
+#[serde(try_from = "wire::TxnResponse")]
 pub struct TxnResponse {
     pub header: Header,
+    /// True if `success` ran, false if `failure` ran.
     pub succeeded: bool,
-    /// One for each operation of the branch.
+    /// One result for each operation of the branch that ran.
     pub responses: Vec<TxnResult>,
+}
+
+impl TryFrom<wire::TxnResponse> for TxnResponse {
+    type Error = &'static str;
+
+    fn try_from(txn: wire::TxnResponse) -> Result<Self, Self::Error> {
+        let responses =
+            txn.responses.into_iter().map(TxnResult::try_from).collect::<Result<_, _>>()?;
+        Ok(Self { header: txn.header.into(), succeeded: txn.succeeded, responses })
+    }
 }
 
 #[cfg(test)]
@@ -332,7 +379,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_before_the_next_one() {
+    fn prefix_end_increments_last_byte_below_0xff() {
         assert_eq!(prefix_end(b"a/"), b"a0");
         assert_eq!(prefix_end(&[b'a', 0xff, 0xff]), b"b");
         assert_eq!(prefix_end(&[0xff]), [0]);
@@ -340,14 +387,14 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_what_etcd_documents() {
+    fn requests_serialize_as_etcd_documents() {
         let check = |request: &dyn Fn() -> serde_json::Value, json: &str| {
             assert_eq!(request().to_string(), json);
         };
         let value = |request| serde_json::to_value::<TxnRequest>(request).unwrap();
         check(
             &|| serde_json::to_value(RangeRequest::prefix(b"foo").limit(5)).unwrap(),
-            r#"{"key":"Zm9v","limit":5,"range_end":"Zm9w"}"#,
+            r#"{"key":"Zm9v","limit":"5","range_end":"Zm9w"}"#,
         );
         check(
             &|| serde_json::to_value(PutRequest::new("foo", "bar").lease(LeaseId(7))).unwrap(),
@@ -365,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_field_is_zero() {
+    fn missing_response_fields_have_default_values() {
         let range: RangeResponse = serde_json::from_str(
             r#"{"header":{"revision":"3"},"kvs":[{"key":"Zm9v","mod_revision":"3"}],"count":"1"}"#,
         )

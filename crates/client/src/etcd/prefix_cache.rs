@@ -1,4 +1,4 @@
-//! A prefix of the coordinator's keys, kept in memory.
+//! In-memory cache of a key prefix, kept current by list and watch.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,28 +20,28 @@ use crate::Error;
 /// The keys of a prefix at one revision.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Snapshot {
-    /// Whether the coordinator tells us of changes now. When not, this is the last that was known.
+    /// True while the watch is connected. Otherwise this is the last known state.
     pub connected: bool,
-    /// Zero until the first answer.
+    /// Revision of the state, or 0 before the coordinator's first response.
     pub revision: i64,
     pub entries: BTreeMap<Bytes, KeyValue>,
 }
 
-/// Keeps [`Snapshot`]s of a prefix coming. Clones share it.
+/// Publishes a [`Snapshot`] of a prefix whenever its keys change. Clones share the background task.
 #[derive(Clone, Debug)]
 pub struct Mirror {
     snapshot: watch::Receiver<Arc<Snapshot>>,
 }
 
-/// Waits before asking again.
+/// Backoff between attempts to reconnect.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(50), cap: Duration::from_secs(2) };
 /// A watch that lasted this long resets the backoff.
-const STABLE_AFTER: Duration = Duration::from_secs(1);
-/// Keys read at once.
-const PAGE: i64 = 1000;
+const BACKOFF_RESET_DELAY: Duration = Duration::from_secs(1);
+/// Number of keys per page of the initial read.
+const PAGE_KEYS: i64 = 1000;
 
 impl Mirror {
-    /// Begins to mirror, on a task of `tasks` that ends with `stop`.
+    /// Starts mirroring `prefix`. The background task runs on `tasks` until `stop` is cancelled.
     #[must_use]
     pub fn start(
         etcd: Etcd,
@@ -52,8 +52,8 @@ impl Mirror {
         Self::resume(Snapshot::default(), etcd, prefix, tasks, stop)
     }
 
-    /// The same for whoever has kept the `last` snapshot of an earlier mirror: if the coordinator does not
-    /// answer at first, that counts until it does.
+    /// Like [`Mirror::start`], with the `last` snapshot of an earlier mirror. If the first attempt
+    /// to reach the coordinator fails, that snapshot is served until a later one succeeds.
     #[must_use]
     pub fn resume(
         last: Snapshot,
@@ -62,51 +62,51 @@ impl Mirror {
         tasks: &TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        let (publish, snapshot) = watch::channel(Arc::default());
-        let owner = Owner { etcd, prefix: prefix.into(), last, publish };
+        let (sender, snapshot) = watch::channel(Arc::default());
+        let task = MirrorTask { etcd, prefix: prefix.into(), fallback: last, sender };
         tasks.spawn(async move {
-            stop.run_until_cancelled(owner.run()).await;
+            stop.run_until_cancelled(task.run()).await;
         });
         Self { snapshot }
     }
 
-    /// The newest snapshot, and every one after it.
+    /// Subscribes to the current snapshot and its updates.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<Arc<Snapshot>> {
         self.snapshot.clone()
     }
 
-    /// The newest snapshot.
+    /// Returns the current snapshot.
     #[must_use]
     pub fn snapshot(&self) -> Arc<Snapshot> {
         self.snapshot.borrow().clone()
     }
 
-    /// Waits for the first answer of the coordinator. Put a bound around it.
+    /// Waits for the first snapshot, without a timeout.
     pub async fn ready(&self) {
         let mut snapshot = self.snapshot.clone();
-        // An error means that the owner ended: nothing will ever be ready.
+        // An error means that the task has stopped, so no snapshot will ever arrive.
         let _ = snapshot.wait_for(|snapshot| snapshot.revision > 0).await;
     }
 }
 
-/// The task that owns the snapshot.
-struct Owner {
+/// The background task that keeps the snapshot current.
+struct MirrorTask {
     etcd: Etcd,
     prefix: Bytes,
-    /// Of an earlier one.
-    last: Snapshot,
-    publish: watch::Sender<Arc<Snapshot>>,
+    /// Snapshot of an earlier mirror, which is served if the first read fails.
+    fallback: Snapshot,
+    sender: watch::Sender<Arc<Snapshot>>,
 }
 
-impl Owner {
+impl MirrorTask {
     async fn run(mut self) {
         let mut failures = 0;
         loop {
             let started = SystemClock.now();
-            let result = self.follow().await;
-            let was_stable =
-                self.publish.borrow().connected && SystemClock.now() - started >= STABLE_AFTER;
+            let result = self.list_and_watch().await;
+            let was_stable = self.sender.borrow().connected
+                && SystemClock.now() - started >= BACKOFF_RESET_DELAY;
             match result {
                 Ok(()) => tracing::debug!("coordinator watch ended; restarting it"),
                 Err(error) if was_stable => {
@@ -117,10 +117,10 @@ impl Owner {
                     tracing::debug!(%error, "coordinator is unreachable; keeping the last known state");
                 }
             }
-            let last = std::mem::take(&mut self.last);
+            let fallback = std::mem::take(&mut self.fallback);
             self.edit(|snapshot| {
                 if snapshot.revision == 0 {
-                    *snapshot = last;
+                    *snapshot = fallback;
                 }
                 snapshot.connected = false;
             });
@@ -133,7 +133,7 @@ impl Owner {
     ///
     /// The read is linearizable, so a lagging member cannot return older data than the last
     /// snapshot. It replaces that snapshot, so a restored coordinator needs no special case.
-    async fn follow(&self) -> Result<(), Error> {
+    async fn list_and_watch(&self) -> Result<(), Error> {
         let (header, entries) = self.read_all().await?;
         let revision = header.revision;
         let request = WatchRequest::prefix(&self.prefix, revision + 1);
@@ -143,24 +143,25 @@ impl Owner {
         self.apply_all(&mut watch).await
     }
 
-    /// All pages at one revision.
+    /// Reads all pages of the prefix at one revision.
     async fn read_all(&self) -> Result<(Header, BTreeMap<Bytes, KeyValue>), Error> {
-        let mut page = self.etcd.range(&RangeRequest::prefix(&self.prefix).limit(PAGE)).await?;
+        let mut page =
+            self.etcd.range(&RangeRequest::prefix(&self.prefix).limit(PAGE_KEYS)).await?;
         let header = page.header;
         let mut entries = BTreeMap::new();
         loop {
             let last = page.kvs.last().map(|kv| kv.key.clone());
             entries.extend(page.kvs.drain(..).map(|kv| (kv.key.clone(), kv)));
             let Some(last) = last.filter(|_| page.more) else { return Ok((header, entries)) };
-            // The first key after it is the same with a zero byte behind.
+            // The smallest key after `last` is `last` followed by a zero byte.
             let start = [&last[..], &[0]].concat();
             let next = RangeRequest::prefix_from(&self.prefix, start);
-            page = self.etcd.range(&next.limit(PAGE).revision(header.revision)).await?;
+            page = self.etcd.range(&next.limit(PAGE_KEYS).revision(header.revision)).await?;
         }
     }
 
     async fn apply_all(&self, watch: &mut WatchStream) -> Result<(), Error> {
-        // Events of one revision may come in several messages; they become visible together.
+        // The events of one revision may span several messages, but must become visible together.
         let mut fragments: Vec<WatchEvent> = Vec::new();
         while let Some(mut message) = watch.next().await? {
             if message.canceled || message.compact_revision != 0 {
@@ -179,13 +180,13 @@ impl Owner {
     }
 
     fn edit(&self, change: impl FnOnce(&mut Snapshot)) {
-        let mut snapshot = Snapshot::clone(&self.publish.borrow());
+        let mut snapshot = Snapshot::clone(&self.sender.borrow());
         change(&mut snapshot);
         self.publish(snapshot);
     }
 
     fn publish(&self, snapshot: Snapshot) {
-        self.publish.send_if_modified(|current| {
+        self.sender.send_if_modified(|current| {
             let changed = **current != snapshot;
             *current = Arc::new(snapshot);
             changed
@@ -194,7 +195,7 @@ impl Owner {
 }
 
 impl Snapshot {
-    /// Takes one change. One that is older than what is known changes nothing.
+    /// Applies one event, unless the cached key is newer.
     fn apply(&mut self, event: WatchEvent) {
         let kv = event.kv;
         self.revision = self.revision.max(kv.mod_revision);

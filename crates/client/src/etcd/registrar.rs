@@ -79,7 +79,7 @@ impl Registrar<'_> {
         Ok(Keys { clusters, decoded, registrations })
     }
 
-    /// The registrations of other processes. Those that compete with this node are probed.
+    /// Returns the registrations of other processes, and probes those that compete with this node.
     async fn others(&self, keys: &Keys) -> Vec<Registered> {
         let prefix = self.prefix();
         let mut others = Vec::new();

@@ -1,4 +1,4 @@
-//! Keeps one instance of a service registered for as long as its process lives.
+//! Service registration: keeps an instance's key alive under a lease while its process runs.
 
 use std::time::Duration;
 
@@ -14,21 +14,21 @@ use super::registrar::Registrar;
 use super::{ClusterIdentity, Etcd, Lease, LeaseId, Rejection};
 use crate::Error;
 
-/// Who registers, and under which terms.
+/// The instance to register and the TTL of its lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RegistrationConfig {
-    /// The service, such as `broker`.
+    /// Service name, such as `broker`.
     pub service: String,
-    /// The instance; unique within its service.
+    /// Instance name, unique within the service.
     pub instance: String,
-    /// Where it is reached.
+    /// Address and metadata of the instance.
     pub value: InstanceValue,
-    /// How long the registration outlives a process that is gone.
+    /// TTL of the lease: the time for which the registration outlives a crashed process.
     pub ttl: Duration,
 }
 
 impl RegistrationConfig {
-    /// With a ttl of ten seconds.
+    /// Creates a configuration with a TTL of 10 seconds.
     #[must_use]
     pub fn new(
         service: impl Into<String>,
@@ -39,34 +39,35 @@ impl RegistrationConfig {
         Self { service: service.into(), instance: instance.into(), value, ttl }
     }
 
-    /// The key that stands for this instance.
+    /// Returns the coordinator key of this instance.
     #[must_use]
     pub fn key(&self) -> String {
         format!("{SERVICE_PREFIX}{}/{}", self.service, self.instance)
     }
 }
 
-/// How the registration is.
+/// The state of a [`Registration`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RegistrationState {
-    /// Not yet registered, rejected, or the coordinator is unavailable. With the reason, if known.
+    /// The instance is not registered yet, was rejected, or cannot reach the coordinator. `error`
+    /// is the reason, if it is known.
     Pending { error: Option<String> },
-    /// The key is there, under this lease.
+    /// The instance is registered under this lease.
     Registered { lease: LeaseId },
-    /// Deregistered: the process stops.
+    /// The instance has deregistered because the process is shutting down.
     Ended,
 }
 
-/// A registration that renews itself.
+/// Handle of a registration that a background task renews.
 #[derive(Clone, Debug)]
 pub struct Registration {
     state: watch::Receiver<RegistrationState>,
     rejection: watch::Receiver<Option<Rejection>>,
 }
 
-/// Waits before trying again.
+/// Backoff between failed attempts.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(2) };
-/// How long deregistering may hold up the end of the process.
+/// Maximum time by which deregistration may delay shutdown.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl Registration {
@@ -74,8 +75,9 @@ impl Registration {
     /// It distinguishes a restart from a second process that advertises the same address.
     pub const LISTENER_KEY: &str = "listener";
 
-    /// Begins to register, on a task of `tasks`. `stop` deregisters: give it the token that is
-    /// cancelled first in a drain, so that callers leave before the listener does.
+    /// Starts registering, in a task on `tasks`. Cancelling `stop` deregisters the instance. Pass
+    /// the token that a graceful shutdown cancels first, so that clients stop sending before the
+    /// listener closes.
     #[must_use]
     pub fn start(
         etcd: Etcd,
@@ -83,7 +85,7 @@ impl Registration {
         tasks: &TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        Self::spawn(Owner::new(etcd, config, None), tasks, stop)
+        Self::spawn(RegistrationTask::new(etcd, config, None), tasks, stop)
     }
 
     /// Like [`Registration::start`], for a member of a cluster. The registration carries the
@@ -96,41 +98,41 @@ impl Registration {
         tasks: &TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        Self::spawn(Owner::new(etcd, config, Some(cluster_id)), tasks, stop)
+        Self::spawn(RegistrationTask::new(etcd, config, Some(cluster_id)), tasks, stop)
     }
 
-    fn spawn(owner: Owner, tasks: &TaskTracker, stop: CancellationToken) -> Self {
-        let (state, rejection) = (owner.publish.subscribe(), owner.rejection.subscribe());
-        tasks.spawn(owner.run(stop));
+    fn spawn(task: RegistrationTask, tasks: &TaskTracker, stop: CancellationToken) -> Self {
+        let (state, rejection) = (task.state.subscribe(), task.rejection.subscribe());
+        tasks.spawn(task.run(stop));
         Self { state, rejection }
     }
 
-    /// Follows the reason for which the registration is rejected. The node keeps retrying.
+    /// Subscribes to the reason for which the registration is rejected. The node keeps retrying.
     #[must_use]
     pub fn rejection(&self) -> watch::Receiver<Option<Rejection>> {
         self.rejection.clone()
     }
 
-    /// How it is, and every change of that.
+    /// Subscribes to the state and its changes.
     #[must_use]
     pub fn state(&self) -> watch::Receiver<RegistrationState> {
         self.state.clone()
     }
 
-    /// Waits until it is registered. Put a bound around it.
+    /// Waits until the instance is registered or the registration has ended, without a timeout.
     pub async fn registered(&self) {
         let mut state = self.state.clone();
         let done = |state: &RegistrationState| !matches!(state, RegistrationState::Pending { .. });
-        // An error means that the owner ended: there is nothing left to wait for.
+        // An error means that the task has stopped, so there is nothing to wait for.
         let _ = state.wait_for(done).await;
     }
 }
 
-/// The task that owns the lease.
-struct Owner {
+/// The background task that holds the lease.
+struct RegistrationTask {
     etcd: Etcd,
     config: RegistrationConfig,
-    publish: watch::Sender<RegistrationState>,
+    state: watch::Sender<RegistrationState>,
     rejection: watch::Sender<Option<Rejection>>,
     /// `None` for a stateless service.
     cluster_id: Option<watch::Receiver<Option<String>>>,
@@ -140,7 +142,7 @@ struct Owner {
     is_written: bool,
 }
 
-impl Owner {
+impl RegistrationTask {
     fn new(
         etcd: Etcd,
         config: RegistrationConfig,
@@ -149,7 +151,7 @@ impl Owner {
         Self {
             etcd,
             config,
-            publish: watch::Sender::new(RegistrationState::Pending { error: None }),
+            state: watch::Sender::new(RegistrationState::Pending { error: None }),
             rejection: watch::Sender::new(None),
             cluster_id,
             admission: Admission::default(),
@@ -159,7 +161,7 @@ impl Owner {
     }
 
     async fn run(mut self, stop: CancellationToken) {
-        stop.run_until_cancelled(self.keep()).await;
+        stop.run_until_cancelled(self.keep_registered()).await;
         if let Some(lease) = self.lease.take() {
             let revoked = tokio::time::timeout(REVOKE_TIMEOUT, self.etcd.revoke(lease.id)).await;
             if !matches!(revoked, Ok(Ok(()))) {
@@ -168,10 +170,10 @@ impl Owner {
                 );
             }
         }
-        self.publish.send_replace(RegistrationState::Ended);
+        self.state.send_replace(RegistrationState::Ended);
     }
 
-    async fn keep(&mut self) {
+    async fn keep_registered(&mut self) {
         let mut failures = 0;
         loop {
             self.refresh_cluster_id();
@@ -182,7 +184,7 @@ impl Owner {
                 }
                 Err(error) => {
                     tracing::debug!(%error, "service registration failed; retrying");
-                    self.set(RegistrationState::Pending { error: Some(error.to_string()) });
+                    self.set_state(RegistrationState::Pending { error: Some(error.to_string()) });
                     self.admission.handle_outage(SystemClock.now());
                     failures += 1;
                     BACKOFF.delay(failures, system_random())
@@ -212,7 +214,7 @@ impl Owner {
     /// Renews the lease and registers if necessary. Returns the time until the next renewal.
     async fn renew(&mut self) -> Result<Duration, Error> {
         let lease = self.live_lease().await?;
-        if self.is_written && !self.is_ours(lease.id).await? {
+        if self.is_written && !self.owns_key(lease.id).await? {
             tracing::info!(lease = %lease.id, "service registration was lost; registering again");
             self.is_written = false;
         }
@@ -226,7 +228,7 @@ impl Owner {
         if !self.is_written {
             return Ok(lease.ttl / 10);
         }
-        self.set(RegistrationState::Registered { lease: lease.id });
+        self.set_state(RegistrationState::Registered { lease: lease.id });
         // Two renewals may fail before the lease expires.
         Ok(lease.ttl / 3)
     }
@@ -246,7 +248,7 @@ impl Owner {
         Ok(lease)
     }
 
-    async fn is_ours(&self, lease: LeaseId) -> Result<bool, Error> {
+    async fn owns_key(&self, lease: LeaseId) -> Result<bool, Error> {
         let key = self.config.key();
         Ok(self.etcd.get(key.as_bytes()).await?.is_some_and(|kv| kv.lease == lease))
     }
@@ -259,12 +261,12 @@ impl Owner {
             }
             Verdict::AwaitExpiry => {
                 let reason = "waiting for the previous registration of this name to expire";
-                self.set(RegistrationState::Pending { error: Some(reason.to_owned()) });
+                self.set_state(RegistrationState::Pending { error: Some(reason.to_owned()) });
                 // A process that was found to be a duplicate remains one until it is admitted.
                 return;
             }
             Verdict::Reject(rejection) => {
-                self.set(RegistrationState::Pending { error: Some(rejection.to_string()) });
+                self.set_state(RegistrationState::Pending { error: Some(rejection.to_string()) });
                 Some(rejection)
             }
         };
@@ -279,8 +281,8 @@ impl Owner {
         self.rejection.send_replace(rejection);
     }
 
-    fn set(&self, state: RegistrationState) {
-        self.publish.send_if_modified(|current| {
+    fn set_state(&self, state: RegistrationState) {
+        self.state.send_if_modified(|current| {
             let changed = *current != state;
             *current = state;
             changed

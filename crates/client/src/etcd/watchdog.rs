@@ -15,7 +15,7 @@ use api::problem::Code;
 use super::{Etcd, Header, RangeRequest, RangeResponse, WatchRequest};
 use crate::{Error, Outcome};
 
-/// Pause between two probes.
+/// Time between two probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Time in which an endpoint must respond to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -76,25 +76,25 @@ impl Watchdog {
 
     /// Advances the baseline. Returns true if the watched range has changed since the last one.
     async fn probe(&mut self) -> Result<bool, String> {
-        let Baseline { header: known, count } = self.baseline;
+        let Baseline { header: previous, count } = self.baseline;
         let header = self.read(&self.request.first_key().count_only()).await?.header;
-        if known.cluster_id != 0 {
-            if header.cluster_id != known.cluster_id || header.revision < known.revision {
+        if previous.cluster_id != 0 {
+            if header.cluster_id != previous.cluster_id || header.revision < previous.revision {
                 return Err("the coordinator was restored or replaced".to_owned());
             }
-        } else if header.revision < known.revision {
+        } else if header.revision < previous.revision {
             // The watch starts at a future revision.
             return Ok(false);
         }
-        if header.revision == known.revision && count.is_some() {
+        if header.revision == previous.revision && count.is_some() {
             return Ok(false);
         }
-        let newer = self.request.range().keys_only().limit(1).modified_after(known.revision);
+        let newer = self.request.range().keys_only().limit(1).modified_after(previous.revision);
         let range = self.read(&newer).await?;
         self.baseline = Baseline { header: range.header, count: Some(range.count) };
-        let has_put = range.kvs.iter().any(|kv| kv.mod_revision > known.revision);
+        let has_put = range.kvs.iter().any(|kv| kv.mod_revision > previous.revision);
         let has_delete = count.is_some_and(|count| range.count < count);
-        Ok(known.revision > 0 && (has_put || has_delete))
+        Ok(previous.revision > 0 && (has_put || has_delete))
     }
 
     async fn read(&self, request: &RangeRequest) -> Result<RangeResponse, String> {

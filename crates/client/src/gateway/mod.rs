@@ -1,4 +1,4 @@
-//! The gateway's own API: calls by method, and what it knows of its upstreams.
+//! Client of the gateway's own API: RPC calls, methods, routes and upstream status.
 
 mod requests;
 
@@ -17,19 +17,19 @@ use crate::request::RequestFactory;
 
 pub use requests::GatewayRequests;
 
-/// Calls a gateway. Clones share connections.
+/// Client of a gateway. Clones share connections.
 #[derive(Clone, Debug)]
 pub struct Gateway {
     http: Client,
 }
 
-/// How to call a method.
+/// Options of an RPC call.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RpcOptions {
-    /// Chosen by the caller; comes back with the answer.
+    /// Client-chosen ID that the response echoes.
     pub id: Option<String>,
     pub timeout: Option<Duration>,
-    /// Makes the call repeatable: see [`crate::idempotency_key`].
+    /// Makes the call safe to retry: see [`crate::idempotency_key`].
     pub idempotency_key: Option<String>,
 }
 
@@ -46,12 +46,11 @@ impl Gateway {
         GatewayRequests(RequestFactory(self.http.clone()))
     }
 
-    /// Calls a method. A method that answers with an error is an answer: see
-    /// [`RpcResponse::status`].
+    /// Calls a method. A failed method also returns `Ok`: check [`RpcResponse::status`].
     ///
     /// # Errors
     ///
-    /// When the gateway itself gives no such answer.
+    /// Fails if the gateway does not return an RPC response.
     pub async fn rpc(
         &self,
         method: &str,
@@ -78,17 +77,13 @@ impl Gateway {
         match call.send().await {
             Ok(response) => response.parse(),
             Err(error) => {
-                let answer = error.answer().and_then(|body| serde_json::from_slice(body).ok());
-                answer.ok_or(error)
+                let response = error.body().and_then(|body| serde_json::from_slice(body).ok());
+                response.ok_or(error)
             }
         }
     }
 
     /// Registers a method.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
     pub async fn put_method(&self, name: &str, spec: &MethodSpec) -> Result<(), Error> {
         self.requests().method(name).put(spec).send().await.map(drop)
     }
@@ -106,25 +101,21 @@ impl Gateway {
         self.requests().0.patch(METHOD, &[name]).json(patch).fetch().await
     }
 
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Lists the built-in and registered methods.
     pub async fn methods(&self) -> Result<MethodList, Error> {
         self.requests().methods().fetch().await
     }
 
+    /// Deletes a method.
+    ///
     /// # Errors
     ///
-    /// `method-not-found`, or as for every call.
+    /// Returns `method-not-found` if the method is not registered.
     pub async fn delete_method(&self, name: &str) -> Result<(), Error> {
         self.requests().method(name).delete().send().await.map(drop)
     }
 
     /// Creates or replaces a route.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
     pub async fn put_route(&self, name: &str, spec: &RouteSpec) -> Result<(), Error> {
         self.requests().route(name).put(spec).send().await.map(drop)
     }
@@ -142,34 +133,26 @@ impl Gateway {
         self.requests().0.patch(ROUTE, &[name]).json(patch).fetch().await
     }
 
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Lists the routes.
     pub async fn routes(&self) -> Result<RouteList, Error> {
         self.requests().routes().fetch().await
     }
 
+    /// Deletes a route.
+    ///
     /// # Errors
     ///
-    /// `route-not-found`, or as for every call.
+    /// Returns `route-not-found` if the route does not exist.
     pub async fn delete_route(&self, name: &str) -> Result<(), Error> {
         self.requests().route(name).delete().send().await.map(drop)
     }
 
-    /// Every endpoint with its health, breaker and latency.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Lists all endpoints with their health, breaker state and latency.
     pub async fn upstreams(&self) -> Result<UpstreamList, Error> {
         self.requests().upstreams().fetch().await
     }
 
-    /// What is registered, through the coordinator.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Lists the services that are registered in the coordinator.
     pub async fn services(&self) -> Result<ServiceList, Error> {
         self.requests().services().fetch().await
     }

@@ -12,7 +12,7 @@ use crate::request::{Request, RequestFactory, Resource, Response};
 pub struct GatewayRequests(pub(super) RequestFactory);
 
 impl GatewayRequests {
-    /// Calls a method. If the method fails, the [`RpcResponse`] is in [`crate::Error::answer`].
+    /// Calls a method. If the method fails, the [`RpcResponse`] is in [`crate::Error::body`].
     pub fn rpc(&self, request: &RpcRequest) -> Request<RpcResponse> {
         self.0.post(wire::RPC, &[]).json(request)
     }
@@ -64,7 +64,8 @@ impl GatewayRequests {
 }
 
 impl Response<RpcResponse> {
-    /// Returns `true` if an asynchronous call has not finished, so that there is no result to parse.
+    /// Returns `true` if an asynchronous call has not finished, so that there is no result to
+    /// parse.
     #[must_use]
     pub fn is_pending(&self) -> bool {
         self.reply().json::<RpcPending>().is_ok_and(|call| call.status == "pending")

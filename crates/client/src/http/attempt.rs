@@ -1,5 +1,5 @@
-//! The innermost service of the client: picks an endpoint, sends one attempt with reqwest, reads the
-//! response and reports the result to the load balancer.
+//! The innermost service of the client: picks an endpoint, sends one attempt with reqwest, reads
+//! the response and reports the result to the load balancer.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -29,19 +29,19 @@ use crate::transport::error_type;
 
 /// The part of the response that an attempt reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Reading {
-    Whole,
-    Head,
+pub(super) enum ReadMode {
+    Buffered,
+    HeadersOnly,
 }
 
-pub(super) struct Answer {
+pub(super) struct AttemptResponse {
     pub(super) status: StatusCode,
     pub(super) headers: HeaderMap,
     pub(super) body: Body,
 }
 
 pub(super) enum Body {
-    Whole(Bytes),
+    Buffered(Bytes),
     Streaming(Box<Response>),
 }
 
@@ -50,9 +50,9 @@ pub(super) enum Body {
 pub(super) struct AttemptService;
 
 impl Service<BufferedAttempt<Arc<ActiveCall>>> for AttemptService {
-    type Response = Answer;
+    type Response = AttemptResponse;
     type Error = AttemptError;
-    type Future = BoxFuture<'static, Result<Answer, AttemptError>>;
+    type Future = BoxFuture<'static, Result<AttemptResponse, AttemptError>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), AttemptError>> {
         Poll::Ready(Ok(()))
@@ -72,7 +72,7 @@ impl Service<BufferedAttempt<Arc<ActiveCall>>> for AttemptService {
 /// A call in progress: the state that its attempts share.
 pub(super) struct ActiveCall {
     call: Call,
-    reading: Reading,
+    read_mode: ReadMode,
     deadline: Deadline,
     tried: Tried,
     /// An attempt has failed with an unknown outcome.
@@ -80,12 +80,12 @@ pub(super) struct ActiveCall {
 }
 
 impl ActiveCall {
-    pub(super) fn new(call: Call, reading: Reading, deadline: Deadline) -> Self {
-        Self { call, reading, deadline, tried: Tried::default(), may_be_applied: false.into() }
+    pub(super) fn new(call: Call, read_mode: ReadMode, deadline: Deadline) -> Self {
+        Self { call, read_mode, deadline, tried: Tried::default(), may_be_applied: false.into() }
     }
 
-    /// The outcome of the call after a failed attempt. An earlier attempt may have been applied,
-    /// whatever the latest one reports. A read has no effect.
+    /// Returns the outcome of the call after a failed attempt. An earlier attempt may have been
+    /// applied, whatever the latest one reports. A read has no effect.
     fn outcome_after(&self, attempt: Outcome) -> Outcome {
         let is_unknown = attempt == Outcome::Unknown;
         let was_unknown = self.may_be_applied.fetch_or(is_unknown, Relaxed);
@@ -93,7 +93,7 @@ impl ActiveCall {
         if (is_unknown || was_unknown) && !is_read { Outcome::Unknown } else { Outcome::NotDone }
     }
 
-    async fn attempt(&self, retries: u32) -> Result<Answer, AttemptError> {
+    async fn attempt(&self, retries: u32) -> Result<AttemptResponse, AttemptError> {
         let shared = &self.call.client.shared;
         let picked = shared.endpoints.pick(&self.tried);
         let picked = picked
@@ -101,14 +101,14 @@ impl ActiveCall {
         let base = &picked.endpoint.key;
         let url = request_url(base, &self.call.path, &self.call.query)
             .map_err(AttemptError::not_retryable)?;
-        let span = span::begin(&self.call, &url, retries);
+        let span = span::start(&self.call, &url, retries);
         let exchange = self.exchange(&picked, url, retries);
         let mut result = match &span {
             Some(span) => exchange.in_span(span).await,
             None => exchange.await,
         };
         let feedback = match &mut result {
-            Ok(_) if self.call.waits && self.reading == Reading::Whole => {
+            Ok(_) if self.call.is_long_poll && self.read_mode == ReadMode::Buffered => {
                 Some(Feedback::Report(Report::Waited))
             }
             Ok(_) => Some(Feedback::Report(Report::Answered)),
@@ -116,7 +116,8 @@ impl ActiveCall {
                 if let Some(span) = span.as_ref().filter(|_| error.trace_id.is_none()) {
                     error.trace_id = Some(span.context().trace_id.to_string().into());
                 }
-                // Only failures of the endpoint itself: other details describe one caller's request.
+                // Only failures of the endpoint itself: other details describe one caller's
+                // request.
                 if matches!(feedback, Some(Feedback::Report(Report::Failed { .. }))) {
                     shared.last_failure.send_replace(error.detail.clone());
                 }
@@ -133,10 +134,10 @@ impl ActiveCall {
         result
     }
 
-    /// The error for an attempt that started at `began` and reached the deadline. It is a failure of
-    /// the endpoint only if the attempt had at least half of the client's configured timeout.
-    fn timed_out(&self, base: &Url, began: Instant) -> AttemptError {
-        let allowed = self.deadline.remaining(began).unwrap_or_default();
+    /// Builds the error for an attempt that reached the deadline. It counts as a failure of the
+    /// endpoint only if the attempt had at least half of the client's configured timeout.
+    fn timed_out(&self, base: &Url, started_at: Instant) -> AttemptError {
+        let allowed = self.deadline.remaining(started_at).unwrap_or_default();
         let feedback = if of_caller() == Some(self.deadline) {
             Feedback::Abandon
         } else if allowed < self.call.client.shared.config.timeout / 2 {
@@ -152,45 +153,49 @@ impl ActiveCall {
         picked: &Picked<Url, Peer>,
         url: Url,
         retries: u32,
-    ) -> Result<Answer, AttemptError> {
+    ) -> Result<AttemptResponse, AttemptError> {
         let (call, base) = (&self.call, &picked.endpoint.key);
         let shared = &call.client.shared;
-        let began = SystemClock.now();
+        let started_at = SystemClock.now();
         let headers = self.headers(retries)?;
-        let measured = picked.endpoint.value.begin(&call.method);
+        let measurement = picked.endpoint.value.begin(&call.method);
         let sent = shared.transport.send(call.method.clone(), url, headers, call.body.clone());
         let mut response = match within(self.deadline, sent).await {
             Ok(Ok(response)) => response,
             Ok(Err(error)) => {
                 if !error.is_builder() {
-                    measured.failed(error_type(&error));
+                    measurement.failed(error_type(&error));
                 }
                 return Err(AttemptError::transport(base, error));
             }
             Err(_) => {
-                measured.failed("timeout");
-                return Err(self.timed_out(base, began));
+                measurement.failed("timeout");
+                return Err(self.timed_out(base, started_at));
             }
         };
         let (status, headers) = (response.status(), std::mem::take(response.headers_mut()));
-        measured.answered(status.as_u16());
+        measurement.answered(status.as_u16());
         let success = status.is_success() || status == StatusCode::NOT_MODIFIED;
-        if success && self.reading == Reading::Head {
-            return Ok(Answer { status, headers, body: Body::Streaming(Box::new(response)) });
+        if success && self.read_mode == ReadMode::HeadersOnly {
+            return Ok(AttemptResponse {
+                status,
+                headers,
+                body: Body::Streaming(Box::new(response)),
+            });
         }
         let body = within(self.deadline, self.read_body(base, &mut response)).await;
-        let body = body.map_err(|_| self.timed_out(base, began))??;
+        let body = body.map_err(|_| self.timed_out(base, started_at))??;
         if success {
-            return Ok(Answer { status, headers, body: Body::Whole(body) });
+            return Ok(AttemptResponse { status, headers, body: Body::Buffered(body) });
         }
-        Err(AttemptError::response(shared.dialect, status, headers, body))
+        Err(AttemptError::response(shared.error_format, status, headers, body))
     }
 
     fn headers(&self, retries: u32) -> Result<HeaderMap, AttemptError> {
         let shared = &self.call.client.shared;
         let mut headers = self.call.headers.clone();
         // A stream outlives the deadline of its response headers.
-        if self.reading == Reading::Whole {
+        if self.read_mode == ReadMode::Buffered {
             match self.deadline.left_ms(SystemClock.now()) {
                 0 => return Err(AttemptError::deadline_expired()),
                 left_ms => headers.insert(headers::DEADLINE_MS, HeaderValue::from(left_ms)),
@@ -200,7 +205,7 @@ impl ActiveCall {
             // The next hop does not retry a retry, so attempts do not multiply.
             headers.insert(headers::ATTEMPT, HeaderValue::from(retries + 1));
         }
-        span::propagate(&mut headers, shared.dialect);
+        span::propagate(&mut headers, shared.error_format);
         headers.entry(USER_AGENT).or_insert(HeaderValue::from_static(shared.config.user_agent));
         if let Some(authorization) = &shared.config.authorization {
             headers.entry(AUTHORIZATION).or_insert_with(|| authorization.clone());

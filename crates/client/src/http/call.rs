@@ -1,4 +1,4 @@
-//! A call in the making.
+//! [`Call`]: the builder for one HTTP request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,11 +16,11 @@ use resilience::{Clock, SystemClock};
 use serde::Serialize;
 use tower::ServiceExt as _;
 
-use super::attempt::{ActiveCall, Answer, Body, Reading};
+use super::attempt::{ActiveCall, AttemptResponse, Body, ReadMode};
 use super::{Client, Path, Query, Reply, Streaming};
 use crate::{Error, Outcome};
 
-/// A request that has not been sent. Mistakes in its parts surface when it is.
+/// An unsent request. An invalid header or body is reported when the request is sent.
 #[must_use = "a call does nothing until it is sent"]
 #[derive(Clone, Debug)]
 pub struct Call {
@@ -32,9 +32,9 @@ pub struct Call {
     pub(super) body: Bytes,
     timeout: Option<Duration>,
     repeat: Option<Repeat>,
-    /// See [`Call::waits`].
-    pub(super) waits: bool,
-    mistake: Option<String>,
+    /// See [`Call::long_poll`].
+    pub(super) is_long_poll: bool,
+    error: Option<String>,
 }
 
 impl Call {
@@ -48,8 +48,8 @@ impl Call {
             body: Bytes::new(),
             timeout: None,
             repeat: None,
-            waits: false,
-            mistake: None,
+            is_long_poll: false,
+            error: None,
         }
     }
 
@@ -65,9 +65,9 @@ impl Call {
             (Ok(name), Ok(value)) => {
                 self.headers.append(name, value);
             }
-            (Err(_), _) => self.mistake = Some(format!("`{name}` is not a valid header name")),
+            (Err(_), _) => self.error = Some(format!("`{name}` is not a valid header name")),
             (_, Err(_)) => {
-                self.mistake = Some(format!(
+                self.error = Some(format!(
                     "the value of header `{name}` contains characters that HTTP does not allow"
                 ));
             }
@@ -83,25 +83,26 @@ impl Call {
         }
     }
 
-    /// Says who asks. A sensitive value stays out of every text.
+    /// Sets the `Authorization` header. Mark the value as sensitive to keep it out of `Debug`
+    /// output.
     pub fn authorization(mut self, value: HeaderValue) -> Self {
         self.headers.insert(AUTHORIZATION, value);
         self
     }
 
-    /// Sets what the answer should be.
+    /// Adds an `Accept` header.
     pub fn accept(self, media_type: &str) -> Self {
         self.header(ACCEPT.as_str(), media_type)
     }
 
-    /// Sets the body, byte for byte.
+    /// Sets the body and its content type.
     pub fn body(mut self, content_type: &str, body: impl Into<Bytes>) -> Self {
         self.body = body.into();
         self.header(CONTENT_TYPE.as_str(), content_type)
     }
 
-    /// Takes over the body of another request and those of its headers that are named, byte for byte.
-    pub fn like(mut self, headers: &HeaderMap, names: &[&str], body: Bytes) -> Self {
+    /// Copies the body and the headers in `names` from another request, unchanged.
+    pub fn copy_from(mut self, headers: &HeaderMap, names: &[&str], body: Bytes) -> Self {
         for name in names {
             for value in headers.get_all(*name) {
                 let name =
@@ -118,81 +119,81 @@ impl Call {
         match serde_json::to_vec(body) {
             Ok(json) => self.body("application/json", json),
             Err(error) => {
-                let mistake = Some(format!("cannot serialize the request body as JSON: {error}"));
-                Self { mistake, ..self }
+                let detail = format!("cannot serialize the request body as JSON: {error}");
+                Self { error: Some(detail), ..self }
             }
         }
     }
 
-    /// Sets how long the call may take, retries included.
+    /// Sets the total time that the call may take, including retries.
     pub const fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
     }
 
-    /// Says that the service may take its time on purpose, as in a long poll: that is no sign of
-    /// a slow endpoint.
-    pub const fn waits(mut self) -> Self {
-        self.waits = true;
+    /// Marks the call as a long poll, so that its latency does not count against the endpoint.
+    pub const fn long_poll(mut self) -> Self {
+        self.is_long_poll = true;
         self
     }
 
-    /// Names the request, so that its repetition answers with its first result.
+    /// Sets the idempotency key, with which a retry returns the result of the first attempt.
     pub fn idempotency_key(self, key: &str) -> Self {
         self.header(headers::IDEMPOTENCY_KEY, key)
     }
 
-    /// Overrides what method and headers say about sending it twice.
+    /// Overrides the idempotency that is derived from the method and the headers.
     pub const fn repeat(mut self, repeat: Repeat) -> Self {
         self.repeat = Some(repeat);
         self
     }
 
-    /// Sends it and reads the whole answer.
+    /// Sends the request and reads the whole response.
     ///
     /// # Errors
     ///
-    /// When there is none, or it is neither a 2xx nor a 304.
+    /// Fails if no response arrives, or its status is neither 2xx nor 304.
     pub async fn send(self) -> Result<Reply, Error> {
-        let Answer { status, headers, body } = self.run(Reading::Whole).await?;
+        let AttemptResponse { status, headers, body } = self.run(ReadMode::Buffered).await?;
         match body {
-            Body::Whole(body) => Ok(Reply { status, headers, body }),
+            Body::Buffered(body) => Ok(Reply { status, headers, body }),
             Body::Streaming(_) => unreachable!("the body was requested in full"),
         }
     }
 
-    /// Sends it and hands over the answer as it comes. The timeout counts until its head.
+    /// Sends the request and returns the response as a stream. The timeout applies until the
+    /// response headers arrive.
     ///
     /// # Errors
     ///
-    /// As [`Call::send`]; later ones come out of the stream.
+    /// See [`Call::send`]. The stream returns later errors.
     pub async fn stream(self) -> Result<Streaming, Error> {
-        let idle = self.client.shared.config.stream_idle_timeout;
-        let Answer { status, headers, body } = self.run(Reading::Head).await?;
+        let idle_timeout = self.client.shared.config.stream_idle_timeout;
+        let AttemptResponse { status, headers, body } = self.run(ReadMode::HeadersOnly).await?;
         match body {
-            Body::Streaming(body) => Ok(Streaming::new(status, headers, body, idle)),
-            Body::Whole(_) => unreachable!("the body was requested as a stream"),
+            Body::Streaming(body) => Ok(Streaming::new(status, headers, body, idle_timeout)),
+            Body::Buffered(_) => unreachable!("the body was requested as a stream"),
         }
     }
 
-    /// Boxed, so that policies and transport are compiled into this crate, and not again into
-    /// every one that awaits a call.
-    fn run(self, reading: Reading) -> BoxFuture<'static, Result<Answer, Error>> {
-        Box::pin(self.dispatch(reading))
+    /// Boxes the future, so that the policies and the transport are compiled once in this crate
+    /// instead of in every caller.
+    fn run(self, read_mode: ReadMode) -> BoxFuture<'static, Result<AttemptResponse, Error>> {
+        Box::pin(self.dispatch(read_mode))
     }
 
-    async fn dispatch(mut self, reading: Reading) -> Result<Answer, Error> {
-        if let Some(mistake) = self.mistake.take() {
-            return Err(Error::invalid(mistake));
+    async fn dispatch(mut self, read_mode: ReadMode) -> Result<AttemptResponse, Error> {
+        if let Some(detail) = self.error.take() {
+            return Err(Error::invalid(detail));
         }
         self.client.refresh();
         let timeout = self.timeout.unwrap_or(self.client.shared.config.timeout);
-        let own = Deadline::after(SystemClock.now(), timeout);
-        let deadline = of_caller().map_or(own, |callers| callers.sooner(own));
+        let own_deadline = Deadline::after(SystemClock.now(), timeout);
+        let deadline = of_caller().map_or(own_deadline, |inherited| inherited.sooner(own_deadline));
         let repeat = self.repeat.unwrap_or_else(|| Repeat::of(&self.method, &self.headers));
         let plan = Plan { repeat, deadline, typical: Duration::ZERO };
         let service = self.client.shared.service.clone();
-        let request = Arc::new(ActiveCall::new(self, reading, deadline));
+        let request = Arc::new(ActiveCall::new(self, read_mode, deadline));
         service.oneshot(Buffered { request, plan }).await.map_err(|error| match error {
             LimitError::Inner(last) => *last.error,
             LimitError::Shed(shed) => {

@@ -1,4 +1,4 @@
-//! How a client behaves. The defaults suit a call between services of one site.
+//! Client settings. The defaults suit calls between services in one data center.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,36 +7,36 @@ use http::HeaderValue;
 use resilience::balance::Strategy;
 use resilience::{breaker, budget, limit, retry};
 
-use crate::Trust;
-use crate::ssrf::Reach;
+use crate::TlsConfig;
+use crate::ssrf::AddressPolicy;
 use crate::transport::{Transport, TransportConfig};
 
 /// Settings of a [`super::Client`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// How long a call may take, retries included, unless it says otherwise.
+    /// Default timeout of a call, including retries.
     pub timeout: Duration,
-    /// How long connecting may take.
+    /// Timeout for establishing a connection.
     pub connect_timeout: Duration,
-    /// Idle connections are closed after this long. Keep it below the server's own limit: a
-    /// request written into a connection that the other side closes is lost.
+    /// Time after which an idle connection is closed. Keep it below the server's idle timeout: a
+    /// request is lost if the server closes the connection while it is being written.
     pub idle_timeout: Duration,
-    /// Idle connections kept for each endpoint.
+    /// Maximum number of idle connections per endpoint.
     pub max_idle_connections: usize,
-    /// The largest answer that is read into memory, in bytes.
+    /// Maximum size of a buffered response body, in bytes.
     pub max_reply_bytes: usize,
-    /// A stream that is silent for this long is given up.
+    /// Time without data after which a response stream fails.
     pub stream_idle_timeout: Duration,
     pub strategy: Strategy,
     pub retry: retry::Policy,
     pub budget: budget::Config,
     pub breaker: breaker::Config,
     pub limit: limit::Config,
-    /// Whose word counts for who an endpoint on `https` is.
-    pub trust: Arc<Trust>,
-    /// The `Authorization` of calls that name none themselves. Mark it as sensitive.
+    /// TLS settings for `https` endpoints.
+    pub trust: Arc<TlsConfig>,
+    /// Default `Authorization` header. Mark the value as sensitive.
     pub authorization: Option<HeaderValue>,
-    /// What the `User-Agent` says.
+    /// Value of the `User-Agent` header.
     pub user_agent: &'static str,
 }
 
@@ -52,7 +52,7 @@ impl Default for Config {
             strategy: Strategy::LeastLatency,
             retry: retry::Policy::default(),
             budget: budget::Config::default(),
-            // A client often knows a single endpoint: it must notice soon that it is back.
+            // A client often has only one endpoint, so it must detect a recovery quickly.
             breaker: breaker::Config {
                 open_max: Duration::from_secs(5),
                 ramp: Duration::from_secs(2),
@@ -74,8 +74,8 @@ impl Config {
     pub(super) fn transport(&self) -> Transport {
         Transport::new(TransportConfig {
             // The endpoints come from the operator, so they need no SSRF protection.
-            reach: Reach::Everything,
-            trust: Arc::clone(&self.trust),
+            address_policy: AddressPolicy::Everything,
+            tls_config: Arc::clone(&self.trust),
             connect_timeout: self.connect_timeout,
             idle_timeout: self.idle_timeout,
             max_idle_connections: self.max_idle_connections,

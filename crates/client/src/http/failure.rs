@@ -10,7 +10,7 @@ use resilience::balance::{PickError, Report};
 use resilience::retry::{Failed, Failure, retry_after};
 use url::Url;
 
-use super::{Dialect, is_from_running_node};
+use super::{ErrorFormat, is_from_running_node};
 use crate::transport::{find_cause, root_cause};
 use crate::{Error, Outcome};
 
@@ -19,7 +19,7 @@ use crate::{Error, Outcome};
 pub(super) struct AttemptError {
     /// Boxed to keep the `Result` of a successful attempt small.
     pub(super) error: Box<Error>,
-    /// `None` if the failure says nothing about the endpoint.
+    /// `None` if the failure is unrelated to the endpoint.
     pub(super) feedback: Option<Feedback>,
     failure: Failure,
 }
@@ -107,7 +107,7 @@ impl AttemptError {
             "the response from {base} exceeds the limit of {max_bytes} bytes; request a smaller page"
         );
         Self::new(
-            Error::bad_answer(detail),
+            Error::invalid_response(detail),
             Failure::Final,
             Some(Feedback::Report(Report::Answered)),
         )
@@ -115,14 +115,14 @@ impl AttemptError {
 
     /// The endpoint returned an error response.
     pub(super) fn response(
-        dialect: Dialect,
+        error_format: ErrorFormat,
         status: StatusCode,
         headers: HeaderMap,
         body: Bytes,
     ) -> Self {
-        let mut error = match dialect {
-            Dialect::Problem => Error::from_answer(status, &body),
-            Dialect::Etcd => crate::etcd::error_from_answer(status, &body),
+        let mut error = match error_format {
+            ErrorFormat::Problem => Error::from_response(status, &body),
+            ErrorFormat::Etcd => Error::from_etcd_response(status, &body),
         };
         error.retry_after = retry_after(&headers);
         if error.trace_id.is_none() {
@@ -130,8 +130,8 @@ impl AttemptError {
             error.trace_id = trace_id.map(Into::into);
         }
         let failure = failure(status, &headers, &error);
-        let feedback = feedback(dialect, status, &headers, &error);
-        error.keep_answer(headers, body);
+        let feedback = feedback(error_format, status, &headers, &error);
+        error.set_response(headers, body);
         Self::new(error, failure, Some(feedback))
     }
 }
@@ -146,12 +146,17 @@ fn failure(status: StatusCode, headers: &HeaderMap, error: &Error) -> Failure {
 }
 
 /// Classifies an error response for the load balancer.
-fn feedback(dialect: Dialect, status: StatusCode, headers: &HeaderMap, error: &Error) -> Feedback {
+fn feedback(
+    error_format: ErrorFormat,
+    status: StatusCode,
+    headers: &HeaderMap,
+    error: &Error,
+) -> Feedback {
     let retry_after = error.retry_after;
     Feedback::Report(match status.as_u16() {
         502..=504 if may_be_endpoint_fault(error) => {
             // An etcd member serves a single Raft group, so its errors concern the whole member.
-            if matches!(dialect, Dialect::Problem) && is_from_running_node(headers) {
+            if matches!(error_format, ErrorFormat::Problem) && is_from_running_node(headers) {
                 return Feedback::Penalize { retry_after };
             }
             Report::Failed { retry_after }

@@ -1,56 +1,56 @@
-//! What streams are cut into, given anything: the same, wherever their pieces end.
+//! Fuzz tests of the stream parsers: their output must not depend on chunk boundaries.
 
 use sim::given_anything;
 
 use super::ndjson::LineBuffer;
 use super::sse::EventParser;
 use crate::Error;
-use crate::etcd::Documents;
+use crate::etcd::JsonStream;
 
 const EVENTS: &[&str] =
     &["data", "id", "event", "retry", ":", " ", "\n", "\r", "\r\n", "\n\n", "7", "\u{feff}", "\0"];
 const LINES: &[&str] = &["a", "\n", "\r", "\r\n", "\n\n", " "];
-const DOCUMENTS: &[&str] = &["{", "}", "{}", "\"", "\\", "\\\"", "a", ":", ",", " ", "\n", "["];
+const JSON: &[&str] = &["{", "}", "{}", "\"", "\\", "\\\"", "a", ":", ",", " ", "\n", "["];
 
 given_anything! {
-    events_do_not_depend_on_pieces: events, EVENTS;
-    lines_do_not_depend_on_pieces: lines, LINES;
-    documents_do_not_depend_on_pieces: documents, DOCUMENTS;
+    sse_events_do_not_depend_on_chunking: events, EVENTS;
+    lines_do_not_depend_on_chunking: lines, LINES;
+    json_objects_do_not_depend_on_chunking: json_objects, JSON;
 }
 
-/// All that a parser takes from these pieces, until it refuses.
-fn taken<'a, P: Default, T>(
-    pieces: impl Iterator<Item = &'a [u8]>,
+/// Returns all items that a parser produces from `chunks`, and true if it ended with an error.
+fn parse<'a, P: Default, T>(
+    chunks: impl Iterator<Item = &'a [u8]>,
     push: fn(&mut P, &[u8]),
     take: fn(&mut P) -> Result<Option<T>, Error>,
 ) -> (Vec<T>, bool) {
-    let (mut parser, mut all) = (P::default(), Vec::new());
-    for piece in pieces {
-        push(&mut parser, piece);
+    let (mut parser, mut items) = (P::default(), Vec::new());
+    for chunk in chunks {
+        push(&mut parser, chunk);
         loop {
             match take(&mut parser) {
-                Ok(Some(one)) => all.push(one),
+                Ok(Some(item)) => items.push(item),
                 Ok(None) => break,
-                Err(_) => return (all, true),
+                Err(_) => return (items, true),
             }
         }
     }
-    (all, false)
+    (items, false)
 }
 
 fn events(bytes: &[u8]) {
-    let taken = |len| taken(bytes.chunks(len), EventParser::push, EventParser::take);
-    assert_eq!(taken(1), taken(usize::MAX));
+    let parse = |len| parse(bytes.chunks(len), EventParser::push, EventParser::take);
+    assert_eq!(parse(1), parse(usize::MAX));
 }
 
 fn lines(bytes: &[u8]) {
-    let taken = |len| taken(bytes.chunks(len), LineBuffer::push, LineBuffer::take_line);
-    let (whole, _) = taken(usize::MAX);
-    assert_eq!(taken(1).0, whole);
-    assert!(whole.iter().all(|line| !line.is_empty() && !line.contains(&b'\n')), "{whole:?}");
+    let parse = |len| parse(bytes.chunks(len), LineBuffer::push, LineBuffer::take_line);
+    let (unsplit, _) = parse(usize::MAX);
+    assert_eq!(parse(1).0, unsplit);
+    assert!(unsplit.iter().all(|line| !line.is_empty() && !line.contains(&b'\n')), "{unsplit:?}");
 }
 
-fn documents(bytes: &[u8]) {
-    let taken = |len| taken(bytes.chunks(len), Documents::push, Documents::take);
-    assert_eq!(taken(1), taken(usize::MAX));
+fn json_objects(bytes: &[u8]) {
+    let parse = |len| parse(bytes.chunks(len), JsonStream::push, JsonStream::take);
+    assert_eq!(parse(1), parse(usize::MAX));
 }

@@ -1,9 +1,8 @@
-//! One HTTP call: endpoint, breaker, deadline, trace context, retries, and an error that says
-//! what is known.
+//! HTTP client with load balancing, circuit breakers, retries, deadlines and trace propagation.
 //!
-//! [`Client::call`] begins one, [`Call::send`] reads the whole answer, [`Call::stream`] hands it
-//! over as it comes. An answer that is read whole can still be retried when its connection breaks
-//! in the middle, because nobody has seen a byte of it; a stream cannot.
+//! [`Client::call`] creates a call. [`Call::send`] buffers the whole response, and [`Call::stream`]
+//! returns it as a stream. A buffered response can be retried if the connection breaks during the
+//! body, because the caller has seen none of it. A stream cannot.
 //!
 //! A call passes through a tower stack: `LimitLayer` bounds the calls in flight, `RetryLayer`
 //! retries within the deadline and the retry budget, and the innermost service sends one attempt
@@ -48,16 +47,16 @@ pub use path::{Path, Query, encode_key};
 pub use reply::{Reply, Streaming};
 pub use sse::{Event, EventParser, Events};
 
-/// Which error documents the other side speaks.
+/// The format of a server's error responses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Dialect {
-    /// RFC 9457, as all our native APIs.
+pub(crate) enum ErrorFormat {
+    /// RFC 9457 problem details, as in all native APIs.
     Problem,
-    /// The JSON gateway of etcd.
+    /// The gRPC errors of etcd's JSON API.
     Etcd,
 }
 
-/// Calls one service. Clones share connections, breakers and the retry budget.
+/// HTTP client of one service. Clones share connections, breakers and the retry budget.
 #[derive(Clone, Debug)]
 pub struct Client {
     shared: Arc<Shared>,
@@ -68,7 +67,7 @@ struct Shared {
     service: Limit<Retry<AttemptService>>,
     transport: Transport,
     config: Config,
-    dialect: Dialect,
+    error_format: ErrorFormat,
     endpoints: EndpointSet<Url, Peer>,
     source: watch::Receiver<Arc<Vec<Url>>>,
     /// Detail of the latest endpoint failure, reported as the cause while all breakers are open.
@@ -76,12 +75,12 @@ struct Shared {
 }
 
 impl Client {
-    /// A client of fixed base URLs: one, or all nodes of a service. A base URL may have a path,
-    /// such as the gateway's prefix of a service.
+    /// Creates a client for a fixed list of base URLs, usually the nodes of one service. A base URL
+    /// may have a path, such as the gateway's prefix for the service.
     ///
     /// # Errors
     ///
-    /// When a URL is not `http://host[:port][/path]`, or there is none.
+    /// Fails if there is no URL, or a URL is not of the form `http[s]://host[:port][/path]`.
     pub fn new(config: Config, base: impl IntoIterator<Item = Url>) -> Result<Self, Error> {
         let base: Vec<Url> = base.into_iter().collect();
         if base.is_empty() {
@@ -90,33 +89,36 @@ impl Client {
             ));
         }
         base.iter().try_for_each(check_base)?;
-        // The sender may go: what it sent stays readable.
+        // The sender can be dropped, because the receiver retains the last value.
         let (_, source) = watch::channel(Arc::new(base));
         Self::following(config, source)
     }
 
-    /// A client of an endpoint set that changes, such as discovery's.
+    /// Creates a client for a changing list of base URLs, such as one from service discovery.
     ///
     /// # Errors
     ///
-    /// When the HTTP client cannot be set up.
+    /// Fails if the HTTP client cannot be set up.
     pub fn following(
         config: Config,
         source: watch::Receiver<Arc<Vec<Url>>>,
     ) -> Result<Self, Error> {
-        Self::with_dialect(config, source, Dialect::Problem)
+        Self::with_error_format(config, source, ErrorFormat::Problem)
     }
 
-    pub(crate) fn with_dialect(
+    pub(crate) fn with_error_format(
         config: Config,
         mut source: watch::Receiver<Arc<Vec<Url>>>,
-        dialect: Dialect,
+        error_format: ErrorFormat,
     ) -> Result<Self, Error> {
         let transport = config.transport();
-        let (strategy, breaker) = (config.strategy, config.breaker);
-        let balance = balance::Config { strategy, breaker, ..balance::Config::default() };
+        let balance = balance::Config {
+            strategy: config.strategy,
+            breaker: config.breaker,
+            ..balance::Config::default()
+        };
         let endpoints = EndpointSet::new(balance);
-        endpoints.replace(source.borrow_and_update().iter().cloned(), peer);
+        endpoints.replace(source.borrow_and_update().iter().cloned(), peer_metrics);
         let budget = BudgetHandle::new(config.budget, SystemClock);
         let service = ServiceBuilder::new()
             .layer(LimitLayer::new(LimitHandle::new(config.limit)))
@@ -124,49 +126,49 @@ impl Client {
             .service(AttemptService);
         let last_failure = watch::Sender::default();
         let shared =
-            Shared { service, transport, config, dialect, endpoints, source, last_failure };
+            Shared { service, transport, config, error_format, endpoints, source, last_failure };
         Ok(Self { shared: Arc::new(shared) })
     }
 
-    /// Begins a call. The path is put behind the base URL's own.
+    /// Creates a call. `path` is appended to the path of the base URL.
     pub fn call(&self, method: Method, path: impl Into<Path>) -> Call {
         Call::new(self.clone(), method, path.into())
     }
 
-    /// The base URLs as they are known now.
+    /// Returns the current base URLs.
     #[must_use]
     pub fn endpoints(&self) -> Vec<Url> {
         self.refresh();
         self.shared.endpoints.snapshot().iter().map(|endpoint| endpoint.key.clone()).collect()
     }
 
-    /// Takes over the newest endpoint set. Cheap when nothing changed.
+    /// Updates the load balancer if the endpoint list has changed.
     fn refresh(&self) {
-        let newest = self.shared.source.borrow();
-        let known = self.shared.endpoints.snapshot();
-        let unchanged = newest.len() == known.iter().count()
-            && known.iter().all(|endpoint| newest.contains(&endpoint.key));
+        let latest = self.shared.source.borrow();
+        let current = self.shared.endpoints.snapshot();
+        let unchanged = latest.len() == current.iter().count()
+            && current.iter().all(|endpoint| latest.contains(&endpoint.key));
         if !unchanged {
-            self.shared.endpoints.replace(newest.iter().cloned(), peer);
+            self.shared.endpoints.replace(latest.iter().cloned(), peer_metrics);
         }
     }
 }
 
-/// What is measured of the calls to an endpoint.
-fn peer(endpoint: &Url) -> Peer {
+/// Creates the client metrics of an endpoint.
+fn peer_metrics(endpoint: &Url) -> Peer {
     let host = endpoint.host_str().unwrap_or_default();
     Peer::new(host, endpoint.port_or_known_default().unwrap_or_default())
 }
 
 /// Validates a base URL. The error omits the URL's credentials and query, which may be secret.
 pub(crate) fn check_base(url: &Url) -> Result<(), Error> {
-    let plain = matches!(url.scheme(), "http" | "https")
+    let is_valid = matches!(url.scheme(), "http" | "https")
         && url.has_host()
         && url.query().is_none()
         && url.fragment().is_none()
         && url.username().is_empty()
         && url.password().is_none();
-    if plain {
+    if is_valid {
         return Ok(());
     }
     // Without a scheme, `user:password@host` parses as the scheme `user` and a path.

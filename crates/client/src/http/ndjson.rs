@@ -1,4 +1,4 @@
-//! NDJSON as it comes: one document a line.
+//! Streaming NDJSON reader: one JSON value per line.
 
 use std::marker::PhantomData;
 
@@ -8,10 +8,10 @@ use serde::de::DeserializeOwned;
 use super::Streaming;
 use crate::Error;
 
-/// The longest line that is read, in bytes.
+/// Maximum length of a line, in bytes.
 pub(super) const LINE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// A body of lines.
+/// A response stream with one `T` per line.
 #[derive(Debug)]
 pub struct Lines<T> {
     body: Option<Streaming>,
@@ -24,11 +24,11 @@ impl<T: DeserializeOwned> Lines<T> {
         Self { body: Some(body), buffer: LineBuffer::default(), kind: PhantomData }
     }
 
-    /// The next document; `None` at the end of the body. After an error there is no more.
+    /// Returns the next value, or `None` at the end of the body. An error closes the connection.
     ///
     /// # Errors
     ///
-    /// When the stream breaks, or a line is not the JSON that was expected.
+    /// Fails if the connection breaks or a line is not a valid `T`.
     pub async fn next(&mut self) -> Result<Option<T>, Error> {
         let next = self.next_line().await;
         if next.is_err() {
@@ -47,7 +47,7 @@ impl<T: DeserializeOwned> Lines<T> {
                 Some(chunk) => self.buffer.push(&chunk),
                 None => {
                     self.body = None;
-                    // The last line may lack its end.
+                    // The last line may have no line terminator.
                     return self.buffer.take_rest().map(|rest| decode(&rest)).transpose();
                 }
             }
@@ -57,15 +57,15 @@ impl<T: DeserializeOwned> Lines<T> {
 
 fn decode<T: DeserializeOwned>(line: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(line).map_err(|error| {
-        Error::bad_answer("cannot parse a line of the NDJSON response").because(error)
+        Error::invalid_response("cannot parse a line of the NDJSON response").because(error)
     })
 }
 
-/// Cuts chunks into lines. Chunks end anywhere, also within a line ending.
+/// Splits chunks into lines. A chunk may end anywhere, even inside a CRLF.
 #[derive(Debug, Default)]
 pub(super) struct LineBuffer {
     buffer: BytesMut,
-    /// Up to here there is no line feed.
+    /// Length of the buffer prefix that is known to contain no line feed.
     searched: usize,
 }
 
@@ -74,7 +74,7 @@ impl LineBuffer {
         self.buffer.extend_from_slice(chunk);
     }
 
-    /// The next line that is not blank, without its end.
+    /// Returns the next non-empty line, without its terminator.
     pub(super) fn take_line(&mut self) -> Result<Option<Bytes>, Error> {
         while let Some(line) = self.take_any()? {
             if !line.is_empty() {
@@ -84,18 +84,18 @@ impl LineBuffer {
         Ok(None)
     }
 
-    /// The next line, blank or not, without its end.
+    /// Returns the next line, which may be empty, without its terminator.
     pub(super) fn take_any(&mut self) -> Result<Option<Bytes>, Error> {
-        let found = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n');
-        let Some(found) = found else {
+        let line_feed = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n');
+        let Some(line_feed) = line_feed else {
             self.searched = self.buffer.len();
             if self.searched > LINE_BYTES_MAX {
                 let detail = format!("a line of the response exceeds {LINE_BYTES_MAX} bytes");
-                return Err(Error::bad_answer(detail));
+                return Err(Error::invalid_response(detail));
             }
             return Ok(None);
         };
-        let mut line = self.buffer.split_to(self.searched + found + 1);
+        let mut line = self.buffer.split_to(self.searched + line_feed + 1);
         self.searched = 0;
         line.truncate(line.len() - 1);
         if line.last() == Some(&b'\r') {
@@ -104,7 +104,7 @@ impl LineBuffer {
         Ok(Some(line.freeze()))
     }
 
-    /// What is left at the end of the body, unless it is blank.
+    /// Returns the unterminated last line, unless it is blank.
     pub(super) fn take_rest(&mut self) -> Option<Bytes> {
         let rest = std::mem::take(&mut self.buffer).freeze();
         self.searched = 0;
@@ -117,24 +117,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lines_are_found_wherever_the_chunks_end() {
+    fn lines_are_split_at_any_chunk_boundary() {
         let text = b"one\r\n\ntwo\nlast";
-        for cut in 0..text.len() {
+        for split in 0..text.len() {
             let mut buffer = LineBuffer::default();
             let mut lines = Vec::new();
-            for chunk in [&text[..cut], &text[cut..]] {
+            for chunk in [&text[..split], &text[split..]] {
                 buffer.push(chunk);
                 while let Some(line) = buffer.take_line().unwrap() {
                     lines.push(line);
                 }
             }
-            assert_eq!(lines, [&b"one"[..], b"two"], "cut at {cut}");
+            assert_eq!(lines, [&b"one"[..], b"two"], "cut at {split}");
             assert_eq!(buffer.take_rest().unwrap(), &b"last"[..]);
         }
     }
 
     #[test]
-    fn a_line_without_end_is_refused() {
+    fn oversized_line_is_rejected() {
         let mut buffer = LineBuffer::default();
         buffer.push(&vec![b'x'; LINE_BYTES_MAX + 1]);
         assert!(buffer.take_line().is_err());

@@ -1,4 +1,4 @@
-//! Paths and queries out of names that may hold any byte.
+//! Percent-encoding of URL paths and query strings, whose names and keys may contain any byte.
 
 use std::borrow::Cow;
 use std::fmt::{Display, Write};
@@ -37,24 +37,23 @@ const ENCODED_QUERY: &AsciiSet = &ENCODED_PATH.remove(b'?');
 /// In both key-value stores, the rest of a path after this prefix is one key.
 const KEY_PREFIX: &str = "/v1/kv/";
 
-/// A path below the base URL, percent-encoded.
+/// A percent-encoded path, relative to the base URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Path {
     path: String,
-    /// The pattern it was made from: what traces show, because names of users are no names of
-    /// operations.
+    /// The route pattern. Traces use it instead of the path, which contains user-chosen names.
     template: Option<&'static str>,
 }
 
 impl From<&'static str> for Path {
-    /// A path that needs no encoding.
+    /// Uses a constant path that needs no encoding.
     fn from(path: &'static str) -> Self {
         Self { path: path.to_owned(), template: Some(path) }
     }
 }
 
 impl Path {
-    /// A path that is already percent-encoded and starts with a slash.
+    /// Uses a path that is already percent-encoded and starts with a slash.
     ///
     /// `.` and `..` segments are never resolved. Within a key under `/v1/kv/`, the client sends the
     /// slashes as `%2F`, which names the same key. Anywhere else, the call fails before it is sent.
@@ -67,11 +66,11 @@ impl Path {
     ///
     /// # Errors
     ///
-    /// When a segment is empty, `.` or `..`: no URL can carry those.
+    /// Fails if a segment is empty, `.` or `..`, which a URL cannot represent.
     ///
     /// # Panics
     ///
-    /// When the number of placeholders differs.
+    /// Panics if the numbers of placeholders and segments differ.
     pub fn fill(pattern: &'static str, segments: &[&str]) -> Result<Self, Error> {
         let mut path = String::with_capacity(pattern.len() + 32);
         let mut rest = pattern;
@@ -81,24 +80,25 @@ impl Path {
                     "invalid name `{segment}`: a name in a URL path cannot be empty, `.` or `..`"
                 )));
             }
-            let (before, after) = rest.split_once('{').expect("a placeholder for each segment");
-            let (_, after) = after.split_once('}').expect("a placeholder ends");
+            let (before, after) =
+                rest.split_once('{').expect("the pattern has a placeholder for each segment");
+            let (_, after) = after.split_once('}').expect("every placeholder has a closing brace");
             path.push_str(before);
             path.extend(utf8_percent_encode(segment, SEGMENT));
             rest = after;
         }
-        assert!(!rest.contains('{'), "a segment for each placeholder of {pattern}");
+        assert!(!rest.contains('{'), "too few segments for {pattern}");
         path.push_str(rest);
         Ok(Self { path, template: Some(pattern) })
     }
 
-    /// Fills the last placeholder of a pattern (`/v1/kv/{*key}`) with a key of any bytes. Its
-    /// slashes stay readable, unless they would form `.` or `..` segments, which every URL library
-    /// removes.
+    /// Fills the placeholder of a pattern such as `/v1/kv/{*key}` with a key of arbitrary bytes.
+    /// Slashes are encoded only if they would form `.` or `..` segments, which URL libraries
+    /// remove.
     ///
     /// # Errors
     ///
-    /// When the key is empty, or `.` or `..` as a whole.
+    /// Fails if the whole key is empty, `.` or `..`.
     pub fn key(pattern: &'static str, key: &[u8]) -> Result<Self, Error> {
         if matches!(key, b"" | b"." | b"..") {
             let key = String::from_utf8_lossy(key);
@@ -106,10 +106,10 @@ impl Path {
                 "invalid key `{key}`: a key in a URL path cannot be empty, `.` or `..`"
             )));
         }
-        let dots = key.split(|byte| *byte == b'/').any(|part| matches!(part, b"." | b".."));
-        let (before, _) = pattern.split_once('{').expect("a pattern with a placeholder");
+        let has_dots = key.split(|byte| *byte == b'/').any(|part| matches!(part, b"." | b".."));
+        let (before, _) = pattern.split_once('{').expect("the pattern has a placeholder");
         let mut path = before.to_owned();
-        path.extend(percent_encode(key, if dots { SEGMENT } else { KEY }));
+        path.extend(percent_encode(key, if has_dots { SEGMENT } else { KEY }));
         Ok(Self { path, template: Some(pattern) })
     }
 
@@ -122,7 +122,7 @@ impl Path {
     }
 }
 
-/// A query string, built parameter by parameter.
+/// A query string builder.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Query(String);
 
@@ -132,13 +132,13 @@ impl Query {
         Self::default()
     }
 
-    /// A whole query string as it came with another request, percent-encoded already.
+    /// Uses a query string that is already percent-encoded, such as that of a forwarded request.
     #[must_use]
     pub fn raw(query: impl Into<String>) -> Self {
         Self(query.into())
     }
 
-    /// Adds a parameter with a value of any bytes.
+    /// Adds a parameter whose value may contain any byte.
     #[must_use]
     pub fn bytes(mut self, name: &str, value: &[u8]) -> Self {
         if !self.0.is_empty() {
@@ -180,8 +180,9 @@ impl Query {
     }
 }
 
-/// The URL of a request. reqwest requires a [`Url`], whose parser resolves `.` and `..` segments, even
-/// percent-encoded ones. That would address a different resource, so such a path is escaped or rejected.
+/// The URL of a request. reqwest requires a [`Url`], whose parser resolves `.` and `..` segments,
+/// even percent-encoded ones. That would address a different resource, so such a path is escaped or
+/// rejected.
 pub(super) fn request_url(base: &Url, path: &Path, query: &Query) -> Result<Url, Error> {
     let mut path = Cow::from(utf8_percent_encode(path.as_str(), ENCODED_PATH));
     if has_dot_segment(&path) {
@@ -213,7 +214,7 @@ fn has_dot_segment(path: &str) -> bool {
     })
 }
 
-/// Percent-encodes a key as it stands in its URL, slashes readable.
+/// Percent-encodes a key as in its URL, leaving slashes unencoded.
 #[must_use]
 pub fn encode_key(key: &[u8]) -> String {
     percent_encode(key, KEY).to_string()
@@ -224,7 +225,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_fill_a_pattern_and_cannot_leave_their_segment() {
+    fn fill_encodes_each_name_as_one_segment() {
         let path = Path::fill("/v1/topics/{topic}/subscriptions/{name}/pull", &["a/b?", "ä"]);
         assert_eq!(path.unwrap().as_str(), "/v1/topics/a%2Fb%3F/subscriptions/%C3%A4/pull");
         for bad in ["", ".", ".."] {
@@ -233,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_keeps_its_slashes_unless_a_url_would_lose_them() {
+    fn key_keeps_slashes_unless_it_has_dot_segments() {
         let path = |key: &[u8]| Path::key("/v1/kv/{*key}", key).unwrap().path;
         assert_eq!(path(b"a/b c"), "/v1/kv/a/b%20c");
         assert_eq!(path(b"a/../b"), "/v1/kv/a%2F..%2Fb");
@@ -243,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn request_url_with_special_characters_addresses_the_literal_key() {
+    fn request_url_with_special_characters_addresses_literal_key() {
         let base = "http://host:8080/replica/".parse().unwrap();
         let url = |path: Path| request_url(&base, &path, &Query::new()).unwrap().to_string();
         for (key, sent) in [
@@ -284,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_query_takes_any_bytes() {
+    fn query_encodes_arbitrary_bytes() {
         let query = Query::new().bytes("prefix", b"a&b=/+").with("limit", 3);
         let query = query.maybe("start", None::<&str>).encoded("next", "x%20y");
         assert_eq!(query.as_str(), Some("prefix=a%26b%3D/%2B&limit=3&next=x%20y"));

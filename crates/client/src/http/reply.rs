@@ -1,4 +1,4 @@
-//! Answers.
+//! Successful HTTP responses, either buffered or streaming.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use super::Lines;
 use crate::{Error, Outcome};
 
-/// A whole answer.
+/// A response with its whole body.
 #[derive(Clone, Debug)]
 pub struct Reply {
     pub status: StatusCode,
@@ -21,35 +21,35 @@ pub struct Reply {
 }
 
 impl Reply {
-    /// A header's value, if it is there and is text.
+    /// Returns the value of a header, if it is present and is valid text.
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
     }
 
-    /// The trace this call belongs to.
+    /// Returns the trace ID of the request.
     #[must_use]
     pub fn trace_id(&self) -> Option<&str> {
         self.header(headers::TRACE_ID)
     }
 
-    /// Reads the body as JSON.
+    /// Parses the body as JSON.
     ///
     /// # Errors
     ///
-    /// When it is something else: the call was done, its answer cannot be read.
+    /// Fails if the body is not a `T`. The request itself has succeeded.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Error> {
         serde_json::from_slice(&self.body).map_err(|error| {
-            let mut unread =
-                Error::bad_answer("the response body is not the expected JSON").because(error);
-            unread.status = Some(self.status);
-            unread.trace_id = self.trace_id().map(Into::into);
-            unread
+            let mut invalid = Error::invalid_response("the response body is not the expected JSON")
+                .because(error);
+            invalid.status = Some(self.status);
+            invalid.trace_id = self.trace_id().map(Into::into);
+            invalid
         })
     }
 }
 
-/// An answer whose body is still coming.
+/// A response whose body is read as a stream.
 #[derive(Debug)]
 pub struct Streaming {
     pub status: StatusCode,
@@ -68,34 +68,35 @@ impl Streaming {
         Self { status, headers, body, idle }
     }
 
-    /// How long to wait for the next piece before the stream counts as dead.
+    /// Sets the time without data after which the stream fails.
     #[must_use]
     pub fn idle_timeout(self, idle: Duration) -> Self {
         Self { idle, ..self }
     }
 
-    /// The trace this call belongs to.
+    /// Returns the trace ID of the request.
     #[must_use]
     pub fn trace_id(&self) -> Option<&str> {
         self.headers.get(headers::TRACE_ID)?.to_str().ok()
     }
 
-    /// The next piece of the body; `None` at its end.
+    /// Returns the next chunk of the body, or `None` at its end.
     ///
     /// # Errors
     ///
-    /// When the connection broke, or was silent for too long.
+    /// Fails if the connection breaks or the idle timeout expires.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Error> {
-        let broken = |detail: &str| Error::local(Code::BadGateway, Outcome::Unknown, detail);
+        let stream_error = |detail: &str| Error::local(Code::BadGateway, Outcome::Unknown, detail);
         match tokio::time::timeout(self.idle, self.body.chunk()).await {
             Ok(chunk) => chunk.map_err(|error| {
-                broken("the connection closed in the middle of the response stream").because(error)
+                stream_error("the connection closed in the middle of the response stream")
+                    .because(error)
             }),
-            Err(_) => Err(broken("the response stream exceeded its idle timeout")),
+            Err(_) => Err(stream_error("the response stream exceeded its idle timeout")),
         }
     }
 
-    /// Reads it as one JSON document a line.
+    /// Parses the body as NDJSON.
     #[must_use]
     pub fn lines<T: DeserializeOwned>(self) -> Lines<T> {
         Lines::new(self)

@@ -5,14 +5,14 @@ use http::header::CONTENT_TYPE;
 use telemetry::trace::{ActiveSpan, current, inject, inject_untraced, records_keys, redact_path};
 use url::{Position, Url};
 
-use super::attempt::Answer;
+use super::attempt::AttemptResponse;
 use super::failure::AttemptError;
-use super::{Call, Dialect};
+use super::{Call, ErrorFormat};
 use crate::Error;
 use crate::span::client_span;
 
 /// Starts the span of an attempt, if the call is part of a trace.
-pub(super) fn begin(call: &Call, url: &Url, retries: u32) -> Option<ActiveSpan> {
+pub(super) fn start(call: &Call, url: &Url, retries: u32) -> Option<ActiveSpan> {
     let mut span = client_span(&call.method, url, || redact_path(url.path()).into_owned())?;
     if let Some(template) = call.path.template().filter(|_| span.is_recorded()) {
         span = span.subject(template).attr("url.template", template);
@@ -27,11 +27,11 @@ pub(super) fn begin(call: &Call, url: &Url, retries: u32) -> Option<ActiveSpan> 
 pub(super) fn finish(
     span: Option<ActiveSpan>,
     endpoint: &Url,
-    result: &Result<Answer, AttemptError>,
+    result: &Result<AttemptResponse, AttemptError>,
 ) {
     let Some(mut span) = span.filter(ActiveSpan::is_recorded) else { return };
     match result {
-        Ok(answer) => span.set("http.response.status_code", answer.status.as_u16()),
+        Ok(response) => span.set("http.response.status_code", response.status.as_u16()),
         Err(AttemptError { error, .. }) => {
             if let Some(status) = error.status {
                 span.set("http.response.status_code", status.as_u16());
@@ -60,10 +60,10 @@ fn status_message(error: &Error, endpoint: &Url) -> String {
 
 /// Writes the current trace context. An etcd call without one is background work, such as a lease
 /// keepalive, and is marked as untraced. For any other call, the server starts a trace.
-pub(super) fn propagate(headers: &mut HeaderMap, dialect: Dialect) {
+pub(super) fn propagate(headers: &mut HeaderMap, error_format: ErrorFormat) {
     if current().is_some() {
         inject(headers);
-    } else if dialect == Dialect::Etcd {
+    } else if error_format == ErrorFormat::Etcd {
         inject_untraced(headers);
     }
 }

@@ -1,8 +1,8 @@
-//! Server-sent events, resumed where they broke.
+//! Server-sent events (SSE) client with automatic reconnection.
 //!
-//! A stream of events ends when a server restarts or a connection breaks. [`Events`] then asks
-//! again, with the id of the last event in `Last-Event-ID`, so that its reader sees each event
-//! once. What cannot be resumed (a 4xx, such as 410 for a compacted past) ends it.
+//! A stream ends when the server restarts or the connection breaks. [`Events`] then reconnects with
+//! `Last-Event-ID`, so that the reader receives each event once. An error that is not transient,
+//! such as 410 for a compacted position, ends the stream.
 
 use std::time::Duration;
 
@@ -15,24 +15,24 @@ use super::ndjson::LineBuffer;
 use super::{Call, Streaming};
 use crate::Error;
 
-/// One event.
+/// One server-sent event.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Event {
-    /// Where to resume after it. Empty until the stream named one.
+    /// The ID after which the stream can be resumed. Empty until the server has sent one.
     pub id: String,
-    /// `message` unless the stream named it.
+    /// The event type, by default `message`.
     pub event: String,
     pub data: String,
 }
 
-/// Turns bytes into events, by the rules of the HTML standard.
+/// Incremental SSE parser, as specified by the HTML standard.
 #[derive(Debug, Default)]
 pub struct EventParser {
     lines: LineBuffer,
     last_id: String,
-    /// The same as of the last whole block, with data or without: a stream in which nothing happens
-    /// still says how far it is.
-    whole_id: String,
+    /// `last_id` as of the last complete block. A block without data counts too, because an idle
+    /// stream uses one to report its progress.
+    completed_id: String,
     event: String,
     data: String,
     has_data: bool,
@@ -41,39 +41,39 @@ pub struct EventParser {
 }
 
 impl EventParser {
-    /// Takes a piece of the body.
+    /// Appends a chunk of the response body.
     pub fn push(&mut self, chunk: &[u8]) {
         self.lines.push(chunk);
     }
 
-    /// The next complete event.
+    /// Returns the next complete event.
     ///
     /// # Errors
     ///
-    /// When a line or an event is larger than can be meant.
+    /// Fails if a line or an event exceeds 16 MiB.
     pub fn take(&mut self) -> Result<Option<Event>, Error> {
         while let Some(line) = self.lines.take_any()? {
             let line = String::from_utf8_lossy(&line);
             let line = if self.started { &*line } else { line.trim_start_matches('\u{feff}') };
             self.started = true;
             if line.is_empty() {
-                if let Some(event) = self.finish() {
+                if let Some(event) = self.end_block() {
                     return Ok(Some(event));
                 }
             } else {
-                self.field(line)?;
+                self.parse_field(line)?;
             }
         }
         Ok(None)
     }
 
-    fn field(&mut self, line: &str) -> Result<(), Error> {
+    fn parse_field(&mut self, line: &str) -> Result<(), Error> {
         let (name, value) = line.split_once(':').unwrap_or((line, ""));
         let value = value.strip_prefix(' ').unwrap_or(value);
         match name {
             "data" => {
                 if self.data.len() + value.len() > super::ndjson::LINE_BYTES_MAX {
-                    return Err(Error::bad_answer("an SSE event exceeds 16 MiB"));
+                    return Err(Error::invalid_response("an SSE event exceeds 16 MiB"));
                 }
                 if self.has_data {
                     self.data.push('\n');
@@ -86,16 +86,17 @@ impl EventParser {
             "retry" => {
                 self.retry = value.parse().ok().map(Duration::from_millis).or(self.retry);
             }
-            // Comments have an empty name; they keep the connection alive.
+            // Comments, which serve as keepalives, have an empty field name. Unknown fields are
+            // ignored too.
             _ => (),
         }
         Ok(())
     }
 
-    /// An empty line ends an event; one without data is none.
-    fn finish(&mut self) -> Option<Event> {
+    /// Ends the current block. A block without data produces no event.
+    fn end_block(&mut self) -> Option<Event> {
         let (event, data) = (std::mem::take(&mut self.event), std::mem::take(&mut self.data));
-        self.whole_id.clone_from(&self.last_id);
+        self.completed_id.clone_from(&self.last_id);
         if !std::mem::take(&mut self.has_data) {
             return None;
         }
@@ -104,7 +105,7 @@ impl EventParser {
     }
 }
 
-/// A live stream of events that survives broken connections.
+/// An SSE stream that reconnects and resumes after a disconnect.
 #[derive(Debug)]
 pub struct Events {
     call: Call,
@@ -120,19 +121,18 @@ pub struct Events {
     trace_id: Option<String>,
 }
 
-/// Waits between attempts to connect again.
+/// Backoff between attempts to reconnect.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(5) };
 
 /// Attempts per endpoint to resume after an `error` event.
 const FAILOVER_ATTEMPTS: usize = 3;
 
 impl Events {
-    /// Opens the stream that `call` asks for. Reconnects as often as it takes, unless
-    /// [`Events::give_up_after`] says otherwise.
+    /// Opens the stream. It reconnects indefinitely unless [`Events::give_up_after`] sets a limit.
     ///
     /// # Errors
     ///
-    /// When it cannot be opened at all.
+    /// Fails if the first request fails.
     pub async fn open(call: Call) -> Result<Self, Error> {
         let has_accept = call.headers.contains_key(ACCEPT);
         let call = if has_accept { call } else { call.accept(headers::EVENT_STREAM) };
@@ -151,7 +151,7 @@ impl Events {
         })
     }
 
-    /// Ends the stream after so many failed attempts in a row to connect again.
+    /// Ends the stream after this many consecutive failed attempts to reconnect.
     #[must_use]
     pub const fn give_up_after(mut self, attempts: u32) -> Self {
         self.give_up_after = attempts;
@@ -167,23 +167,23 @@ impl Events {
         self
     }
 
-    /// The id of the last event, to resume there some other time.
+    /// Returns the ID of the last event, from which a later stream can resume.
     #[must_use]
     pub fn last_id(&self) -> Option<&str> {
         self.last_id.as_deref()
     }
 
-    /// The trace of the stream's first request.
+    /// Returns the trace ID of the stream's first request.
     #[must_use]
     pub fn trace_id(&self) -> Option<&str> {
         self.trace_id.as_deref()
     }
 
-    /// The next event. Waits through broken connections.
+    /// Waits for the next event, and reconnects if necessary.
     ///
     /// # Errors
     ///
-    /// When the stream cannot be resumed. Asking on after that tries again.
+    /// Fails if the stream cannot be resumed. The next call tries again.
     pub async fn next(&mut self) -> Result<Event, Error> {
         loop {
             if let Some(event) = self.parser.take()? {
@@ -218,17 +218,17 @@ impl Events {
     }
 
     async fn reconnect(&mut self) -> Result<(), Error> {
-        let asked = self.parser.retry.unwrap_or_default().min(BACKOFF.cap);
-        tokio::time::sleep(asked + BACKOFF.delay(self.failures, system_random())).await;
+        let server_delay = self.parser.retry.unwrap_or_default().min(BACKOFF.cap);
+        tokio::time::sleep(server_delay + BACKOFF.delay(self.failures, system_random())).await;
         self.failures = self.failures.saturating_add(1);
-        // Half an event that the old connection left behind is sent again in full.
+        // Discard any partial event. The server sends it again in full.
         let retry = self.parser.retry;
-        if !self.parser.whole_id.is_empty() {
-            self.last_id = Some(std::mem::take(&mut self.parser.whole_id));
+        if !self.parser.completed_id.is_empty() {
+            self.last_id = Some(std::mem::take(&mut self.parser.completed_id));
         }
         self.parser = EventParser {
             last_id: self.last_id.clone().unwrap_or_default(),
-            whole_id: self.last_id.clone().unwrap_or_default(),
+            completed_id: self.last_id.clone().unwrap_or_default(),
             retry,
             ..EventParser::default()
         };
@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_found_wherever_the_chunks_end() {
+    fn events_are_parsed_at_any_chunk_boundary() {
         let text = "\u{feff}: hello\nid: 7\nevent: put\ndata: {\"a\":1}\n\n\
              data:two\r\ndata: lines\r\n\r\nretry: 50\n\nid\ndata\n\ndata: cut off\n"
             .as_bytes();
@@ -286,13 +286,13 @@ mod tests {
             event("7", "message", "two\nlines"),
             event("", "message", ""),
         ];
-        for cut in 0..text.len() {
-            assert_eq!(parse(&[&text[..cut], &text[cut..]]), expected, "cut at {cut}");
+        for split in 0..text.len() {
+            assert_eq!(parse(&[&text[..split], &text[split..]]), expected, "cut at {split}");
         }
     }
 
     #[test]
-    fn comments_and_unknown_fields_are_no_events() {
+    fn comments_and_unknown_fields_produce_no_events() {
         assert_eq!(parse(&[b":\n\n: ping\n\nfoo: bar\n\nevent: x\n\n"]), []);
     }
 }

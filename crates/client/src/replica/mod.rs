@@ -1,4 +1,4 @@
-//! The replica service: keys with a choice of durability and freshness.
+//! Client of the replica service: a key-value store with tunable durability and read consistency.
 
 mod requests;
 mod session;
@@ -25,15 +25,15 @@ pub fn decode_key(encoded: &str) -> Vec<u8> {
     percent_decode_str(encoded).collect()
 }
 
-/// Calls a replica service, directly or through the gateway (`http://host:8080/replica`). Clones
-/// share connections.
+/// Client of a replica service, directly or through the gateway (`http://host:8080/replica`).
+/// Clones share connections.
 #[derive(Clone, Debug)]
 pub struct Replica {
     http: Client,
     session: Option<Session>,
 }
 
-/// What a write is conditional on.
+/// The precondition of a write.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
     #[default]
@@ -44,36 +44,37 @@ pub enum Condition {
     Absent,
 }
 
-/// How to write.
+/// Options of a write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct WriteOptions {
-    /// The service's default (`quorum`) if absent.
+    /// Acknowledgement level. The service's default is `quorum`.
     pub ack: Option<AckLevel>,
     pub ttl_seconds: Option<u64>,
     pub condition: Condition,
     pub content_type: Option<String>,
-    /// Makes a conditional write repeatable: see [`crate::idempotency_key`].
+    /// Makes a conditional write safe to retry: see [`crate::idempotency_key`].
     pub idempotency_key: Option<String>,
 }
 
-/// How to read.
+/// Options of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReadOptions {
-    /// Absent: `session` in a [session](Replica::session) that has seen something, else `eventual`.
+    /// Consistency level. The default is `session` in a [session](Replica::session) that has a
+    /// token, and otherwise `eventual`.
     pub consistency: Option<Consistency>,
-    /// For `bounded`.
+    /// Maximum replication lag of a `bounded` read.
     pub max_lag_ms: Option<u64>,
 }
 
 impl ReadOptions {
-    /// The newest committed state.
+    /// Returns the options of a linearizable read.
     #[must_use]
     pub fn strong() -> Self {
         Self { consistency: Some(Consistency::Strong), ..Self::default() }
     }
 }
 
-/// A key's value and where it was read.
+/// The value of a key, with its version and the freshness of the read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Value {
     pub value: Bytes,
@@ -82,10 +83,10 @@ pub struct Value {
     pub read: Freshness,
 }
 
-/// Who answered a read, and how far behind it was.
+/// The node that served a read, and its replication lag.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Freshness {
-    /// Unknown if absent, not zero.
+    /// Replication lag in milliseconds, or `None` if it is unknown.
     pub lag_ms: Option<u64>,
     pub served_by: Option<String>,
     pub role: Option<Role>,
@@ -104,12 +105,11 @@ impl Replica {
         ReplicaRequests(RequestFactory(self.http.clone()))
     }
 
-    /// The same store for one reader and writer, who never goes back: each answer shows at least what
-    /// the answers before it have shown or written, whichever node gives it, and over all groups of
-    /// the store. Clones belong to the same session.
+    /// Returns a client with session consistency (read-your-writes and monotonic reads) across all
+    /// nodes and groups of the store. Its clones share the session.
     ///
-    /// After `history-lost`, which says that some of it is gone with a failover, the session begins
-    /// anew.
+    /// After a `history-lost` error, which means that a failover discarded writes that the session
+    /// had observed, a new session starts.
     #[must_use]
     pub fn session(&self) -> Self {
         Self { http: self.http.clone(), session: Some(Session::default()) }
@@ -119,8 +119,8 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// `precondition-failed`; [`Outcome::Unknown`] when the level asked for was not reached in
-    /// time or the answer was lost.
+    /// Returns `precondition-failed` if the condition is false. The outcome is [`Outcome::Unknown`]
+    /// if the acknowledgement level was not reached in time or the response was lost.
     pub async fn put(
         &self,
         key: &[u8],
@@ -131,14 +131,15 @@ impl Replica {
         self.send(options.add_to(self.requests().put(key, content_type, value))).await?.parse()
     }
 
-    /// Reads a key; `None` if it does not exist there.
+    /// Reads a key. Returns `None` if it does not exist on the responding node.
     ///
     /// # Errors
     ///
-    /// `history-lost` for a token of a lost history; when no node can be as fresh as asked.
+    /// Fails if no node can provide the requested consistency. Returns `history-lost` if the
+    /// session has observed writes that a failover discarded.
     pub async fn get(&self, key: &[u8], options: &ReadOptions) -> Result<Option<Value>, Error> {
         match self.send(options.add_to(self.requests().get(key))).await {
-            Ok(response) => Value::read(response.reply()).map(Some),
+            Ok(response) => Value::from_reply(response.reply()).map(Some),
             Err(error) if &*error.code == "key-not-found" => Ok(None),
             Err(error) => Err(error),
         }
@@ -148,16 +149,16 @@ impl Replica {
     ///
     /// # Errors
     ///
-    /// As [`Replica::put`].
+    /// See [`Replica::put`].
     pub async fn delete(&self, key: &[u8], options: &WriteOptions) -> Result<Written, Error> {
         self.send(options.add_to(self.requests().delete(key))).await?.parse()
     }
 
-    /// A page of keys. `start` is the `next` of the page before.
+    /// Lists a page of keys. `start` is the `next` cursor of the previous page.
     ///
     /// # Errors
     ///
-    /// As [`Replica::get`].
+    /// See [`Replica::get`].
     pub async fn list(
         &self,
         prefix: &[u8],
@@ -168,11 +169,11 @@ impl Replica {
         self.send(options.add_to(self.requests().list(prefix, start, limit))).await?.parse()
     }
 
-    /// Several changes, all or not at all.
+    /// Applies several writes atomically.
     ///
     /// # Errors
     ///
-    /// As [`Replica::put`].
+    /// See [`Replica::put`].
     pub async fn batch(
         &self,
         batch: &BatchRequest,
@@ -183,47 +184,47 @@ impl Replica {
         self.send(request.idempotency_key(idempotency_key)).await?.parse()
     }
 
-    /// Role, position and lag of the node that answers.
-    ///
-    /// # Errors
-    ///
-    /// As for every call.
+    /// Returns the role, position and lag of the responding node.
     pub async fn replication(&self) -> Result<ReplicationStatus, Error> {
         self.requests().replication().fetch().await
     }
 
-    /// The state's digest, now or at a position.
+    /// Returns the state digest at a position, by default the current one.
     ///
     /// # Errors
     ///
-    /// When that position is not there yet, or no longer.
+    /// Fails if the node has not reached the position or no longer retains it.
     pub async fn digest(&self, at: Option<Position>) -> Result<DigestResponse, Error> {
         self.requests().digest(at).fetch().await
     }
 
-    /// Follows the changes behind a position. The events' data is `api::replica::ChangeEvent`.
+    /// Streams the changes after a position. The data of each event is an
+    /// [`api::replica::ChangeEvent`].
     ///
     /// # Errors
     ///
-    /// `compacted` when the log does not reach back so far.
+    /// Returns `compacted` if the log no longer contains the position.
     pub async fn changes(&self, from: Option<Position>) -> Result<Events, Error> {
         self.requests().changes(from, None).open().await
     }
 
     async fn send<T>(&self, request: Request<T>) -> Result<Response<T>, Error> {
         let Some(session) = &self.session else { return request.send().await };
-        let answer = request.header(headers::SESSION, session.token()).send().await;
-        // That there is no such key is something to have seen, too.
-        let headers = match &answer {
+        let result = request.header(headers::SESSION, session.token()).send().await;
+        // An error such as `key-not-found` is also an observation of the state, and has a token.
+        let headers = match &result {
             Ok(response) => Some(&response.reply().headers),
             Err(error) => error.headers(),
         };
-        let seen = headers.and_then(|headers| headers.get(headers::SESSION)?.to_str().ok());
-        seen.into_iter().for_each(|token| session.note(token));
-        if answer.as_ref().is_err_and(|error| &*error.code == "history-lost") {
-            session.forget();
+        if let Some(token) =
+            headers.and_then(|headers| headers.get(headers::SESSION)?.to_str().ok())
+        {
+            session.observe(token);
         }
-        answer
+        if result.as_ref().is_err_and(|error| &*error.code == "history-lost") {
+            session.reset();
+        }
+        result
     }
 }
 
@@ -248,14 +249,14 @@ impl ReadOptions {
 }
 
 impl Value {
-    fn read(reply: &Reply) -> Result<Self, Error> {
+    fn from_reply(reply: &Reply) -> Result<Self, Error> {
         let etag = reply.header(ETAG.as_str()).unwrap_or_default();
         let version = etag.trim_start_matches("W/").trim_matches('"').parse();
         let version = version.map_err(|error| {
-            let mut unread =
-                Error::bad_answer("the response has no valid version in its ETag header");
-            unread.outcome = Outcome::NotDone;
-            unread.because(error)
+            let mut invalid =
+                Error::invalid_response("the response has no valid version in its ETag header");
+            invalid.outcome = Outcome::NotDone;
+            invalid.because(error)
         })?;
         Ok(Self {
             value: reply.body.clone(),

@@ -1,10 +1,10 @@
-//! Calls of endpoints that users name: one POST, no redirects, no second try.
+//! Webhook client: sends one POST to a user-supplied URL, without redirects or retries.
 //!
-//! When to call, and what an answer means, is the caller's; this says what came of it.
+//! The caller decides when to send and how to interpret the response.
 //!
-//! **Invariant:** an address that [`Reach`] does not allow is never connected to.
+//! **Invariant:** no connection is made to an address that the [`AddressPolicy`] forbids.
 //!
-//! **Invariant:** nothing is sent over `https` before the endpoint has proved who it is.
+//! **Invariant:** nothing is sent over `https` before the endpoint's certificate has been verified.
 
 pub mod sign;
 
@@ -18,116 +18,115 @@ use resilience::retry::retry_after;
 use telemetry::trace::{ActiveSpan, Span, records_keys};
 use url::{Host, Url};
 
-pub use crate::ssrf::{Forbidden, Reach};
+pub use crate::ssrf::{AddressPolicy, Forbidden};
 
-use crate::Trust;
+use crate::TlsConfig;
 use crate::span::client_span;
 use crate::transport::{Transport, TransportConfig, find_cause, root_cause};
 
-/// Who calls.
-const AGENT: &str = concat!("quartet-webhooks/", env!("CARGO_PKG_VERSION"));
-/// How much of an answer is read; what comes after it is of no interest.
-const MAX_ANSWER: usize = 64 * 1024;
-/// How long connecting may take, with names and certificates.
+const USER_AGENT: &str = concat!("quartet-webhooks/", env!("CARGO_PKG_VERSION"));
+/// Maximum number of response body bytes that are read. The rest is ignored.
+const MAX_RESPONSE_BYTES: usize = 64 * 1024;
+/// Covers name resolution, the TCP handshake and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Idle connections are closed after this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
-/// Idle connections kept for each endpoint.
-const MAX_IDLE: usize = 32;
+/// Maximum number of idle connections per endpoint.
+const MAX_IDLE_CONNECTIONS: usize = 32;
 
-/// Calls endpoints. Clones share their connections.
+/// Sends webhook requests. Clones share connections.
 #[derive(Clone, Debug)]
 pub struct Caller {
     transport: Arc<Transport>,
-    reach: Reach,
+    address_policy: AddressPolicy,
 }
 
-/// What is sent.
+/// A webhook request.
 #[derive(Clone, Debug)]
-pub struct Letter {
+pub struct WebhookRequest {
     pub url: Url,
     pub headers: HeaderMap,
     pub body: Bytes,
-    /// For everything: names, connecting, sending, and the answer.
+    /// Total timeout, from name resolution to the end of the response.
     pub timeout: Duration,
 }
 
-/// What was answered.
+/// The response of a webhook endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answered {
+pub struct WebhookResponse {
     pub status: u16,
-    /// How long the endpoint asks to be left alone.
+    /// The value of the `Retry-After` header, if any.
     pub retry_after: Option<Duration>,
-    /// The beginning of the body.
+    /// The first 64 KiB of the body.
     pub body: Bytes,
 }
 
-/// Why there is no answer.
+/// The reason why a webhook request received no response.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
-    /// The address must not be called. Nothing was sent.
+    /// The address is forbidden. The request was not sent.
     #[error(transparent)]
     Forbidden(#[from] Forbidden),
-    /// Nobody took the call. Nothing was sent.
+    /// The connection failed. The request was not sent.
     #[error("cannot connect to {host}: {reason}")]
     NotReached { host: String, reason: String },
-    /// Somebody took the call and did not prove to be who was called. Nothing was sent.
+    /// The endpoint's certificate is invalid. The request was not sent.
     #[error("TLS certificate verification failed for {host}: {reason}")]
     Untrusted { host: String, reason: String },
-    /// The connection broke before there was an answer.
+    /// The connection closed before a response arrived.
     #[error("the connection closed before a response arrived")]
     HungUp,
-    /// There was no answer in time.
+    /// The request timed out.
     #[error("no response within {} ms", .0.as_millis())]
     TimedOut(Duration),
 }
 
 impl Caller {
-    /// Calls these addresses, and on `https` whom these authorities know.
+    /// Creates a caller that contacts only the addresses that `address_policy` allows.
     #[must_use]
-    pub fn new(reach: Reach, trust: Trust) -> Self {
+    pub fn new(address_policy: AddressPolicy, tls_config: TlsConfig) -> Self {
         let transport = Transport::new(TransportConfig {
-            reach,
-            trust: Arc::new(trust),
+            address_policy,
+            tls_config: Arc::new(tls_config),
             connect_timeout: CONNECT_TIMEOUT,
             idle_timeout: IDLE_TIMEOUT,
-            max_idle_connections: MAX_IDLE,
+            max_idle_connections: MAX_IDLE_CONNECTIONS,
         });
-        Self { transport: Arc::new(transport), reach }
+        Self { transport: Arc::new(transport), address_policy }
     }
 
-    /// Whether an address that a URL spells out may be called. Names are only known when called.
+    /// Checks the host of a URL if it is an IP address. A host name is checked when it is resolved.
     ///
     /// # Errors
     ///
-    /// When it may not.
+    /// Fails if the address is forbidden.
     pub fn check(&self, url: &Url) -> Result<(), Forbidden> {
         let address = match url.host() {
             Some(Host::Ipv4(address)) => IpAddr::V4(address),
             Some(Host::Ipv6(address)) => IpAddr::V6(address),
             _ => return Ok(()),
         };
-        match self.reach.allows(address) {
+        match self.address_policy.allows(address) {
             true => Ok(()),
             false => Err(Forbidden { host: address.to_string(), address }),
         }
     }
 
-    /// Sends the request once. Within a trace, the call is a client span. The request carries a trace
-    /// context only if its headers contain one.
+    /// Sends the request once. Within a trace, the call is a client span. The request carries a
+    /// trace context only if its headers contain one.
     ///
     /// # Errors
     ///
-    /// When no response arrives.
-    pub async fn post(&self, letter: Letter) -> Result<Answered, CallError> {
+    /// Fails if no response arrives.
+    pub async fn post(&self, request: WebhookRequest) -> Result<WebhookResponse, CallError> {
         // The path of a webhook URL is often its credential.
-        let shown_path = || match letter.url.path() {
+        let redacted_path = || match request.url.path() {
             path if path == "/" || records_keys() => path.to_owned(),
             _ => "/REDACTED".to_owned(),
         };
-        let span = client_span(&Method::POST, &letter.url, shown_path).map(Span::start);
-        let timeout = letter.timeout;
-        let result = tokio::time::timeout(timeout, self.exchange(letter)).await;
+        let span = client_span(&Method::POST, &request.url, redacted_path).map(Span::start);
+        let timeout = request.timeout;
+        let result = tokio::time::timeout(timeout, self.exchange(request)).await;
         let result = result.unwrap_or(Err(CallError::TimedOut(timeout)));
         if let Some(span) = span.filter(ActiveSpan::is_recorded) {
             finish_span(span, &result);
@@ -135,23 +134,23 @@ impl Caller {
         result
     }
 
-    async fn exchange(&self, letter: Letter) -> Result<Answered, CallError> {
-        let Letter { url, mut headers, body, .. } = letter;
+    async fn exchange(&self, request: WebhookRequest) -> Result<WebhookResponse, CallError> {
+        let WebhookRequest { url, mut headers, body, .. } = request;
         self.check(&url)?;
         let host = url.host_str().unwrap_or_default().to_owned();
-        headers.insert(header::USER_AGENT, HeaderValue::from_static(AGENT));
+        headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
         headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
         let response = self.transport.send(Method::POST, url, headers, body).await;
         let mut response = response.map_err(|error| call_error(&error, host))?;
         let (status, retry_after) = (response.status().as_u16(), retry_after(response.headers()));
         let mut body = Vec::new();
         // The status counts even if the body is incomplete.
-        while body.len() < MAX_ANSWER
+        while body.len() < MAX_RESPONSE_BYTES
             && let Ok(Some(chunk)) = response.chunk().await
         {
-            body.extend_from_slice(&chunk[..chunk.len().min(MAX_ANSWER - body.len())]);
+            body.extend_from_slice(&chunk[..chunk.len().min(MAX_RESPONSE_BYTES - body.len())]);
         }
-        Ok(Answered { status, retry_after, body: body.into() })
+        Ok(WebhookResponse { status, retry_after, body: body.into() })
     }
 }
 
@@ -170,10 +169,11 @@ fn call_error(error: &reqwest::Error, host: String) -> CallError {
     }
 }
 
-/// Records the result of a call. Redirects are not followed, so every status but a 2xx is a failure.
-fn finish_span(mut span: ActiveSpan, result: &Result<Answered, CallError>) {
+/// Records the result of a call. Redirects are not followed, so every status but a 2xx is a
+/// failure.
+fn finish_span(mut span: ActiveSpan, result: &Result<WebhookResponse, CallError>) {
     match result {
-        Ok(Answered { status, .. }) => {
+        Ok(WebhookResponse { status, .. }) => {
             span.set("http.response.status_code", *status);
             if !(200..300).contains(status) {
                 let message = format!("the endpoint responded with {status}");
@@ -193,12 +193,19 @@ fn finish_span(mut span: ActiveSpan, result: &Result<Answered, CallError>) {
     }
 }
 
+#[deprecated(note = "use `WebhookRequest`")]
+pub type Letter = WebhookRequest;
+#[deprecated(note = "use `WebhookResponse`")]
+pub type Answered = WebhookResponse;
+#[deprecated(note = "use `AddressPolicy`")]
+pub use AddressPolicy as Reach;
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn letter(url: &str) -> Letter {
-        Letter {
+    fn request(url: &str) -> WebhookRequest {
+        WebhookRequest {
             url: url.parse().unwrap(),
             headers: HeaderMap::new(),
             body: Bytes::from_static(b"x"),
@@ -207,34 +214,34 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_address_that_is_not_allowed_is_not_called_by_number_or_by_name() {
+    async fn forbidden_address_is_not_contacted_by_ip_or_name() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
-        let caller = Caller::new(Reach::Public, Trust::default());
+        let caller = Caller::new(AddressPolicy::Public, TlsConfig::default());
         for host in ["127.0.0.1", "localhost", "[::ffff:127.0.0.1]", "2130706433", "0x7f.1"] {
             for scheme in ["http", "https"] {
-                let refused = caller.post(letter(&format!("{scheme}://{host}:{port}/"))).await;
-                assert!(matches!(refused, Err(CallError::Forbidden(_))), "{host}: {refused:?}");
+                let result = caller.post(request(&format!("{scheme}://{host}:{port}/"))).await;
+                assert!(matches!(result, Err(CallError::Forbidden(_))), "{host}: {result:?}");
             }
         }
         let accepted = listener.accept();
-        let nobody = tokio::time::timeout(Duration::from_millis(50), accepted).await;
-        assert!(nobody.is_err(), "somebody connected");
+        let connection = tokio::time::timeout(Duration::from_millis(50), accepted).await;
+        assert!(connection.is_err(), "the caller opened a connection");
     }
 
     #[tokio::test]
-    async fn nobody_there_is_told_apart_from_somebody_who_hangs_up() {
+    async fn refused_connection_is_distinguished_from_disconnect() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
-        let caller = Caller::new(Reach::Loopback, Trust::default());
+        let caller = Caller::new(AddressPolicy::Loopback, TlsConfig::default());
         let hang_up = async {
             drop(listener.accept().await.unwrap());
         };
-        let (hung_up, ()) = tokio::join!(caller.post(letter(&url)), hang_up);
+        let (hung_up, ()) = tokio::join!(caller.post(request(&url)), hang_up);
         assert!(matches!(hung_up, Err(CallError::HungUp)), "{hung_up:?}");
         drop(listener);
-        let nobody = caller.post(letter(&url)).await;
-        assert!(matches!(nobody, Err(CallError::NotReached { .. })), "{nobody:?}");
-        assert!(nobody.unwrap_err().to_string().contains("refused"));
+        let unreached = caller.post(request(&url)).await;
+        assert!(matches!(unreached, Err(CallError::NotReached { .. })), "{unreached:?}");
+        assert!(unreached.unwrap_err().to_string().contains("refused"));
     }
 }

@@ -51,7 +51,7 @@ impl Registered {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Admit,
-    /// The name is registered by a process that may have crashed. Its lease will tell.
+    /// The name is registered by a process that may have crashed. If so, its lease will expire.
     AwaitExpiry,
     Reject(Rejection),
 }
@@ -179,7 +179,7 @@ impl Attempt<'_> {
             // The record may have been deleted since the rivals registered.
             for rival in &rivals {
                 let identity = rival.identity();
-                if !self.record.identities().any(|known| known.conflicts_with(&identity)) {
+                if !self.record.identities().any(|recorded| recorded.conflicts_with(&identity)) {
                     self.record.add(&identity, &rival.name, address(&rival.value));
                 }
             }
@@ -197,7 +197,7 @@ impl Attempt<'_> {
     }
 
     fn check_name(&mut self, others: &[Registered]) -> Option<Verdict> {
-        // A key without a lease was written by hand and does not stand for a process.
+        // A key without a lease was written manually and does not represent a process.
         let name = &self.node.instance;
         let holder = others.iter().find(|other| other.name == *name && !other.lease.is_none())?;
         self.is_contested = self.is_running(holder);
@@ -215,9 +215,10 @@ impl Attempt<'_> {
         if !self.identity.is_published() || self.record.contains(&self.identity) {
             return None;
         }
-        let (conflicting, kept): (Vec<RecordedCluster>, Vec<_>) = (self.record.clusters.iter())
-            .cloned()
-            .partition(|cluster| cluster.identity.conflicts_with(&self.identity));
+        let (conflicting, remaining): (Vec<RecordedCluster>, Vec<_>) =
+            (self.record.clusters.iter())
+                .cloned()
+                .partition(|cluster| cluster.identity.conflicts_with(&self.identity));
         let recorded = &conflicting.first()?.identity;
         let nodes: BTreeMap<_, _> = conflicting.iter().flat_map(|it| it.nodes.clone()).collect();
         let is_in_place = nodes.values().filter(|it| self.occupies(it)).count() * 2 > nodes.len();
@@ -234,7 +235,7 @@ impl Attempt<'_> {
             );
             return Some(self.reject(RejectionKind::ConflictingCluster, detail));
         }
-        self.record.clusters = kept;
+        self.record.clusters = remaining;
         self.replaced = conflicting.into_iter().map(|cluster| cluster.identity).collect();
         for identity in &self.replaced {
             self.record.bar(identity);
@@ -248,13 +249,13 @@ impl Attempt<'_> {
     }
 
     /// Returns true if this node, or a rejected node of its cluster, has the address.
-    fn occupies(&self, wanted: &str) -> bool {
+    fn occupies(&self, target: &str) -> bool {
         let is_peer = |other: &Rejection| {
             other.kind == RejectionKind::ConflictingCluster
                 && other.identity.is_same_cluster(&self.identity)
-                && other.url.split_once("://").is_some_and(|(_, address)| address == wanted)
+                && other.url.split_once("://").is_some_and(|(_, address)| address == target)
         };
-        address(&self.node.value) == wanted || self.rejections.iter().any(is_peer)
+        address(&self.node.value) == target || self.rejections.iter().any(is_peer)
     }
 
     fn reject(&self, kind: RejectionKind, detail: String) -> Verdict {

@@ -1,3 +1,5 @@
+//! Tests of the admission rules against a model of the coordinator.
+
 use super::Reachability::{Accepts, Refuses, Unknown};
 use super::*;
 
