@@ -16,7 +16,7 @@ use utoipa::openapi::OpenApi;
 
 use crate::budget::Budget;
 use crate::clock::Clock;
-use crate::config::{Base, ServiceConfig};
+use crate::config::{Base, Extensions, ServiceConfig};
 use crate::error_formats::ErrorFormats;
 use crate::fast_path::FastPath;
 use crate::health::Health;
@@ -57,11 +57,21 @@ pub struct Context<C> {
     pub faces: ErrorFormats,
     /// The paths on which the service overrides a limit.
     pub bounds: LimitOverrides,
-    /// The budget for request and response bodies in memory.
-    pub budget: Budget,
 }
 
 impl<C> Context<C> {
+    /// The settings that `config` has no field for.
+    #[must_use]
+    pub fn extensions(&self) -> &Extensions {
+        &self.peers.extensions
+    }
+
+    /// The budget for request and response bodies in memory.
+    #[must_use]
+    pub fn budget(&self) -> &Budget {
+        &self.peers.budget
+    }
+
     /// The same context with another configuration type.
     pub(crate) fn with_config<D>(self, config: Arc<D>) -> Context<D> {
         Context {
@@ -81,7 +91,6 @@ impl<C> Context<C> {
             members: self.members,
             faces: self.faces,
             bounds: self.bounds,
-            budget: self.budget,
         }
     }
 }
@@ -158,19 +167,24 @@ impl fmt::Debug for Members {
 
 /// Opens the peer listener early, for a service that needs its peers in order to start.
 #[derive(Clone, Debug)]
-pub struct PeerGate(mpsc::Sender<Router>);
+pub struct PeerGate {
+    router: mpsc::Sender<Router>,
+    // These belong to `Context`, but a new field there would break programs that destructure it.
+    extensions: Arc<Extensions>,
+    budget: Budget,
+}
 
 impl PeerGate {
-    pub(crate) fn new() -> (Self, mpsc::Receiver<Router>) {
+    pub(crate) fn new(extensions: Extensions, budget: Budget) -> (Self, mpsc::Receiver<Router>) {
         let (sender, receiver) = mpsc::channel(1);
-        (Self(sender), receiver)
+        (Self { router: sender, extensions: Arc::new(extensions), budget }, receiver)
     }
 
     /// Starts serving `router` on the peer listener, in place of [`Service::peer`]. Only the first
     /// call has an effect.
     pub fn open(&self, router: Router) {
         // A full channel means that it is already open, a closed one that startup has finished.
-        let _ = self.0.try_send(router);
+        let _ = self.router.try_send(router);
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use telemetry::metrics::Registry;
 
 use crate::clock::Clock;
-use crate::config::{self, ServiceConfig, ServiceInfo};
+use crate::config::{self, Extensions, ServiceConfig, ServiceInfo};
 use crate::context::{Context, Service};
 use crate::server::{self, Server, Sockets};
 use crate::start_error::StartError;
@@ -48,8 +48,7 @@ where
     F: FnOnce(Context<C>) -> Fut,
     Fut: Future<Output = Result<Service, StartError>>,
 {
-    let free_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    start_on(config, clock, free_port, free_port, start).await
+    start_with(config, Options { clock, ..Options::of::<C>() }, start).await
 }
 
 /// Like [`start`], but takes a clock and uses the addresses in `config`, for nodes of a cluster.
@@ -63,17 +62,38 @@ where
     F: FnOnce(Context<C>) -> Fut,
     Fut: Future<Output = Result<Service, StartError>>,
 {
-    let base = config.base();
-    let (listen, peer_listen) = (base.listen, base.peer_listen);
-    let started = start_on(config, clock, listen, peer_listen, start).await;
-    started.expect("the service under test starts")
+    let options = Options { clock, use_configured_addresses: true, ..Options::of::<C>() };
+    start_with(config, options, start).await.expect("the service under test starts")
 }
 
-async fn start_on<C, F, Fut>(
+/// Options of [`start_with`].
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Options {
+    /// The service's clock.
+    pub clock: Clock,
+    /// The settings that the service's `Config` has no field for.
+    pub extensions: Extensions,
+    /// Listen on the addresses in the configuration instead of on free ports.
+    pub use_configured_addresses: bool,
+}
+
+impl Options {
+    /// Returns the options that [`start`] uses.
+    #[must_use]
+    pub fn of<C: ServiceConfig>() -> Self {
+        Self {
+            clock: Clock::system(),
+            extensions: C::default_extensions(),
+            use_configured_addresses: false,
+        }
+    }
+}
+
+/// Like [`start`], but takes options and returns a startup error.
+pub async fn start_with<C, F, Fut>(
     config: C,
-    clock: Clock,
-    listen: SocketAddr,
-    peer_listen: SocketAddr,
+    options: Options,
     start: F,
 ) -> Result<Running<C>, StartError>
 where
@@ -85,8 +105,15 @@ where
         crate::write_batching::pretend_busy();
     }
     config.validate().map_err(StartError::new)?;
-    let sockets = Sockets::bind(listen, peer_listen).await?;
-    let (info, config) = (ServiceInfo::of(&config), Arc::new(config));
+    let Options { clock, extensions, use_configured_addresses } = options;
+    config.validate_extensions(&extensions).map_err(StartError::new)?;
+    let free_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+    let sockets = if use_configured_addresses {
+        Sockets::bind(config.base().listen, config.base().peer_listen).await?
+    } else {
+        Sockets::bind(free_port, free_port).await?
+    };
+    let (info, config) = (ServiceInfo::of(&config, extensions), Arc::new(config));
     let typed = Arc::clone(&config);
     let start = move |context: Context<ServiceInfo>| start(context.with_config(typed));
     let server = server::start(info, sockets, clock, Registry::default(), start).await?;

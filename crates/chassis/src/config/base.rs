@@ -8,8 +8,6 @@ use std::time::Duration;
 use client::Mutual;
 use serde::{Deserialize, Serialize};
 
-use super::Browser;
-
 /// The shared top-level settings, which each service flattens into its own.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Base {
@@ -37,8 +35,6 @@ pub struct Base {
     pub tls: Tls,
     /// mTLS between the nodes of a service.
     pub peer_tls: PeerTls,
-    /// Host names and origins that web browsers may use.
-    pub browser: Browser,
     /// Limits on connections and requests.
     pub limits: Limits,
     /// Graceful shutdown.
@@ -177,8 +173,6 @@ impl Auth {
 pub struct Limits {
     /// Maximum size of a request body.
     pub max_body_bytes: u64,
-    /// Budget for all request and response bodies in memory; see [`crate::budget`].
-    pub max_buffered_bytes: u64,
     /// Maximum connections per listener. Further ones wait in the kernel's accept queue.
     pub max_connections: usize,
     /// The fraction of `max_connections` and of `max_waiting` that one IP address may use before it
@@ -237,13 +231,9 @@ pub enum LogFormat {
 pub struct Telemetry {
     /// The collector's URL, such as `http://localhost:4318`. If it is empty, no spans are recorded.
     pub otlp_endpoint: String,
-    /// `http/protobuf`, `http/json` or `grpc`.
-    pub otlp_protocol: String,
     /// The fraction of new traces that are sampled, from 0 to 1. A caller's decision takes
     /// precedence.
     pub sample_ratio: f64,
-    /// Include users' keys, lock names and election names in spans.
-    pub record_keys: bool,
     /// Tracing of messages.
     pub messaging: Messaging,
 }
@@ -284,7 +274,6 @@ impl Base {
             coordinator: Coordinator::default(),
             tls: Tls::default(),
             peer_tls: PeerTls::default(),
-            browser: Browser::default(),
             limits: Limits::default(),
             drain: Drain::default(),
             log: Log::default(),
@@ -297,7 +286,6 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             max_body_bytes: 8 * 1024 * 1024,
-            max_buffered_bytes: 256 * 1024 * 1024,
             max_connections: 8192,
             address_share: 0.5,
             max_in_flight: 4096,
@@ -347,12 +335,6 @@ impl Default for Log {
 
 impl Default for Telemetry {
     fn default() -> Self {
-        Self {
-            otlp_endpoint: String::new(),
-            otlp_protocol: "http/protobuf".to_owned(),
-            sample_ratio: 1.0,
-            record_keys: false,
-            messaging: Messaging::default(),
-        }
+        Self { otlp_endpoint: String::new(), sample_ratio: 1.0, messaging: Messaging::default() }
     }
 }

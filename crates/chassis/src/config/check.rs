@@ -1,7 +1,7 @@
 //! Validation of the shared settings.
 
 use super::base::Coordinator;
-use super::{Base, ConfigError, ServiceConfig};
+use super::{Base, ConfigError, Extensions, ServiceConfig};
 
 /// Node names appear in headers, metrics and paths.
 const MAX_NODE_LEN: usize = 64;
@@ -10,20 +10,26 @@ const MAX_THREADS: u64 = 4096;
 /// Larger counts and timeouts overflow semaphores and timers.
 const MAX_LIMIT: u64 = 1_000_000_000_000_000;
 
-pub(super) fn check<C: ServiceConfig>(config: &C) -> Result<(), ConfigError> {
+pub(super) fn check<C: ServiceConfig>(
+    config: &C,
+    extensions: &Extensions,
+) -> Result<(), ConfigError> {
     let base = config.base();
     let shared = check_node(base)
         .and_then(|()| check_zone(base))
         .and_then(|()| check_listeners(base, config.auth().is_on()))
-        .and_then(|()| check_limits(base))
+        .and_then(|()| check_limits(base, extensions))
         .and_then(|()| check_maximums(base))
         .and_then(|()| check_endpoints(base))
         .and_then(|()| check_user(&base.coordinator))
         .and_then(|()| base.tls.check())
         .and_then(|()| base.peer_tls.check())
-        .and_then(|()| base.browser.check())
-        .and_then(|()| check_telemetry(base));
-    shared.and_then(|()| config.validate()).map_err(|message| ConfigError::Invalid { message })
+        .and_then(|()| extensions.browser.check())
+        .and_then(|()| check_telemetry(base, extensions));
+    shared
+        .and_then(|()| config.validate())
+        .and_then(|()| config.validate_extensions(extensions))
+        .map_err(|message| ConfigError::Invalid { message })
 }
 
 fn check_node(base: &Base) -> Result<(), String> {
@@ -67,11 +73,11 @@ fn check_listeners(base: &Base, has_tokens: bool) -> Result<(), String> {
     Ok(())
 }
 
-fn check_limits(base: &Base) -> Result<(), String> {
+fn check_limits(base: &Base, extensions: &Extensions) -> Result<(), String> {
     let limits = &base.limits;
     let positive = [
         ("limits.max_body_bytes", limits.max_body_bytes),
-        ("limits.max_buffered_bytes", limits.max_buffered_bytes),
+        ("limits.max_buffered_bytes", extensions.limits.max_buffered_bytes),
         ("limits.max_connections", limits.max_connections as u64),
         ("limits.max_in_flight", limits.max_in_flight as u64),
         ("limits.header_timeout_seconds", limits.header_timeout_seconds),
@@ -137,9 +143,9 @@ fn check_user(coordinator: &Coordinator) -> Result<(), String> {
     }
 }
 
-fn check_telemetry(base: &Base) -> Result<(), String> {
+fn check_telemetry(base: &Base, extensions: &Extensions) -> Result<(), String> {
     telemetry::check_level(&base.log.level).map_err(|error| format!("log.level: {error}"))?;
-    let protocol = base.telemetry.otlp_protocol.as_str();
+    let protocol = extensions.telemetry.otlp_protocol.as_str();
     if !matches!(protocol, "http/protobuf" | "http/json" | "grpc") {
         return Err(format!(
             "telemetry.otlp_protocol = {protocol:?} must be http/protobuf, http/json or grpc"

@@ -1,13 +1,13 @@
 //! Checks a default configuration file against the defaults in the code.
 
+use super::extensions::all_defaults;
 use super::keys::Keys;
 use super::{ServiceConfig, file};
 
 /// Returns an error that describes the first differing value or missing key.
 pub(crate) fn check_default_file<C: ServiceConfig>(toml: &str) -> Result<(), String> {
-    let defaults = C::default();
-    let keys = Keys::of(&defaults);
-    let tree = serde_json::to_value(&defaults).map_err(|error| error.to_string())?;
+    let tree = all_defaults::<C>();
+    let keys = Keys::of(&tree);
     let settings = file::parse(toml, "the file", &keys).map_err(|error| error.to_string())?;
     for setting in &settings {
         let default = setting.key.split('.').try_fold(&tree, |tree, name| tree.get(name));

@@ -43,7 +43,7 @@ pub(crate) fn setting_warnings<C: ServiceConfig>(config: &C, effective: &[Settin
     if config.base().peer_tls.certificate_file.is_empty() {
         ineffective.push(IneffectiveSetting::new("peer_tls", "without peer_tls.certificate_file"));
     }
-    let defaults = serde_json::to_value(C::default()).expect("settings are plain data");
+    let defaults = super::extensions::all_defaults::<C>();
     let warning = |Setting { key, value, origin }: &Setting| {
         let reason = ineffective.iter().find(|setting| setting.covers(key))?.reason;
         let default = key.split('.').try_fold(&defaults, |tree, name| tree.get(name));

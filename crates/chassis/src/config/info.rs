@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Auth, Base, ServiceConfig};
+use super::{Auth, Base, Extensions, ServiceConfig};
 use crate::auth::Rule;
 
 /// A [`ServiceConfig`] without its type, so that the server is compiled once, in this crate,
@@ -15,13 +15,14 @@ pub(crate) struct ServiceInfo {
     pub(crate) is_stateful: bool,
     pub(crate) rules: &'static [Rule],
     pub(crate) base: Base,
+    pub(crate) extensions: Extensions,
     pub(crate) auth: Auth,
     pub(crate) browser: crate::browser::Rules,
     pub(crate) meta: BTreeMap<String, String>,
 }
 
 impl ServiceInfo {
-    pub(crate) fn of<C: ServiceConfig>(config: &C) -> Self {
+    pub(crate) fn of<C: ServiceConfig>(config: &C, extensions: Extensions) -> Self {
         Self {
             service: C::SERVICE,
             ready_message: C::READY,
@@ -29,6 +30,7 @@ impl ServiceInfo {
             is_stateful: C::STATEFUL,
             rules: C::RULES,
             base: config.base().clone(),
+            extensions,
             auth: config.auth(),
             browser: config.browser_rules(),
             meta: config.meta(),

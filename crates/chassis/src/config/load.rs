@@ -7,6 +7,7 @@ use config::builder::DefaultState;
 use config::{Config, ConfigBuilder, ConfigError as Rejected, Map, Source, Value, ValueKind};
 use serde::de::DeserializeOwned;
 
+use super::extensions::{Extensions, all_defaults, extension_defaults};
 use super::keys::{KeyLookup, Keys, Kind};
 use super::sources::{self, Override};
 use super::{ConfigError, Setting, address, check, entry, file};
@@ -31,6 +32,7 @@ pub(crate) struct Sources {
 #[derive(Clone, Debug)]
 pub(crate) struct Loaded<C> {
     pub(crate) config: C,
+    pub(crate) extensions: Extensions,
     /// Every leaf key with its value and origin, in the order of the keys.
     pub(crate) effective: Vec<Setting>,
 }
@@ -51,7 +53,7 @@ pub(super) fn from_text<C: ServiceConfig>(toml: &str) -> Result<C, ConfigError> 
 
 /// One warning for each `QUARTET_*` variable that [`load`] ignores.
 pub(crate) fn variable_warnings<C: ServiceConfig>(environment: &[(String, String)]) -> Vec<String> {
-    sources::warnings(environment, &Keys::of(&C::default()))
+    sources::warnings(environment, &Keys::of(&all_defaults::<C>()))
 }
 
 /// The defaults, followed by the given settings in ascending precedence.
@@ -65,8 +67,7 @@ struct Layers {
 
 impl Layers {
     fn of<C: ServiceConfig>() -> Self {
-        let defaults = serde_json::to_value(C::default()).expect("settings are plain data");
-        Self::new(&defaults, |settings| read::<C>(settings).err())
+        Self::new(&all_defaults::<C>(), |settings| read_all::<C>(settings).err())
     }
 
     fn new(defaults: &serde_json::Value, rejection: fn(&[Setting]) -> Option<Rejected>) -> Self {
@@ -164,9 +165,10 @@ impl Layers {
     fn finish<C: ServiceConfig>(mut self) -> Result<Loaded<C>, ConfigError> {
         self.resolve_addresses()?;
         let effective = effective(&self.settings);
-        let config: C = read(&effective).map_err(|error| self.blame(&effective, &error))?;
-        check::check(&config)?;
-        Ok(Loaded { config, effective })
+        let (config, extensions) =
+            read_all::<C>(&effective).map_err(|error| self.blame(&effective, &error))?;
+        check::check(&config, &extensions)?;
+        Ok(Loaded { config, extensions, effective })
     }
 
     /// Resolves only the addresses that take effect.
@@ -200,6 +202,14 @@ impl Layers {
         let message = readable(&innermost(&error));
         ConfigError::Rejected { key: key.clone(), origin: origin.clone(), message }
     }
+}
+
+/// Deserializes each setting into the struct that declares its key.
+fn read_all<C: ServiceConfig>(settings: &[Setting]) -> Result<(C, Extensions), Rejected> {
+    let keys = Keys::of(&extension_defaults::<C>());
+    let is_extension = |setting: &Setting| matches!(keys.find(&setting.key), KeyLookup::Leaf(_));
+    let (extensions, fields): (Vec<_>, Vec<_>) = settings.iter().cloned().partition(is_extension);
+    Ok((read(&fields)?, read(&extensions)?))
 }
 
 fn read<C: DeserializeOwned>(settings: &[Setting]) -> Result<C, Rejected> {

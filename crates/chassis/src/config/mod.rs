@@ -2,7 +2,7 @@
 //!
 //! A service's settings are one struct that flattens [`Base`] and has a default for every field, so
 //! an empty file is valid. The default value also defines the known keys, because
-//! `deny_unknown_fields` does not work with flattened structs.
+//! `deny_unknown_fields` does not work with flattened structs. New settings go into [`Extensions`].
 //!
 //! **Invariant:** an unknown key in a file or flag is an error. An unknown `QUARTET_*` variable is
 //! a warning, because other programs share the environment.
@@ -16,6 +16,7 @@ mod default_file;
 mod duration;
 mod entry;
 mod error;
+mod extensions;
 mod file;
 mod ineffective;
 mod info;
@@ -34,6 +35,7 @@ pub use base::{
 pub(crate) use default_file::check_default_file;
 pub use duration::{milliseconds, seconds};
 pub use error::ConfigError;
+pub use extensions::{Extensions, LimitExtensions, TelemetryExtensions};
 pub use ineffective::IneffectiveSetting;
 pub(crate) use ineffective::setting_warnings;
 pub(crate) use info::ServiceInfo;
@@ -102,6 +104,17 @@ pub trait ServiceConfig:
 
     /// Checks the constraints that types cannot express. The error names the key and the remedy.
     fn validate(&self) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// The defaults of the settings that this struct has no field for.
+    #[must_use]
+    fn default_extensions() -> Extensions {
+        Extensions::default()
+    }
+
+    /// Checks the service's own extensions, as [`Self::validate`] checks its fields.
+    fn validate_extensions(&self, _extensions: &Extensions) -> Result<(), String> {
         Ok(())
     }
 

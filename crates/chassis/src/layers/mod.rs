@@ -110,19 +110,24 @@ impl Middleware {
         closing: Arc<AtomicBool>,
         authenticator: Option<Arc<Authenticator>>,
     ) -> Self {
-        let ServiceInfo { service, base, browser: rules, .. } = &*context.config;
+        let ServiceInfo { service, base, extensions, browser: rules, .. } = &*context.config;
         Self {
             node: HeaderValue::try_from(&base.node).unwrap_or(HeaderValue::from_static("unnamed")),
             in_flight: Arc::new(InFlight::new(base.limits.max_in_flight)),
             long_polls: LongPollLimit::new(&base.limits),
-            bodies: BodyAdmission::new(context.budget.clone(), &base.limits),
+            bodies: BodyAdmission::new(context.budget().clone(), &base.limits),
             limits: base.limits.clone(),
             clock: context.clock.clone(),
             closing,
             error_formats: context.faces.clone(),
             limit_overrides: context.bounds.clone(),
             authenticator,
-            browser: Arc::new(browser::Guard::new(service, &base.advertise, &base.browser, rules)),
+            browser: Arc::new(browser::Guard::new(
+                service,
+                &base.advertise,
+                &extensions.browser,
+                rules,
+            )),
             access_log: AccessLogSlot::default(),
             trusted_proxies: Arc::default(),
         }

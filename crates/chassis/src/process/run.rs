@@ -86,7 +86,7 @@ where
         ControlFlow::Break(code) => return code,
     };
     let mut warnings = config::variable_warnings::<C>(&environment);
-    let Loaded { config, effective } = match config::load::<C>(sources) {
+    let Loaded { config, extensions, effective } = match config::load::<C>(sources) {
         Ok(loaded) => loaded,
         Err(error) => {
             print_warnings(C::SERVICE, &warnings);
@@ -94,7 +94,7 @@ where
         }
     };
     warnings.extend(config::setting_warnings(&config, &effective));
-    let launch = Launch { info: ServiceInfo::of(&config), environment, warnings };
+    let launch = Launch { info: ServiceInfo::of(&config, extensions), environment, warnings };
     match task {
         Task::CheckConfig(target) => launch.check_config(config.check_files(), target, &effective),
         Task::Healthcheck => run_healthcheck(&launch.info.base),
@@ -181,7 +181,7 @@ impl Launch {
     fn otel_variable(&self, name: &str) -> Option<String> {
         let is_protocol = name == "OTEL_EXPORTER_OTLP_PROTOCOL";
         let value = self.variable(name).filter(|value| !value.trim().is_empty());
-        value.or_else(|| is_protocol.then(|| self.info.base.telemetry.otlp_protocol.clone()))
+        value.or_else(|| is_protocol.then(|| self.info.extensions.telemetry.otlp_protocol.clone()))
     }
 
     fn check_config(
@@ -211,7 +211,7 @@ impl Launch {
             Ok(telemetry) => telemetry,
             Err(error) => return report_error(service, &error, USAGE),
         };
-        telemetry::trace::record_keys(self.info.base.telemetry.record_keys);
+        telemetry::trace::record_keys(self.info.extensions.telemetry.record_keys);
         for warning in &self.warnings {
             tracing::warn!(reason = %warning, "ignoring a setting");
         }

@@ -90,7 +90,8 @@ where
     Fut: Future<Output = Result<Service, StartError>>,
 {
     telemetry::register_client_metrics(&metrics);
-    let (gate, mut opened) = PeerGate::new();
+    let budget = Budget::new(config.extensions.limits.max_buffered_bytes, &metrics);
+    let (gate, mut opened) = PeerGate::new(config.extensions.clone(), budget);
     let context = context(config, &sockets, clock, metrics, gate)?;
     let started = context.health.check("started", "the service is starting");
     let accepting = context.health.check("accepting", "the service is starting");
@@ -228,7 +229,7 @@ fn context(
         peer_trust: Arc::new(peer_trust),
         members: Members::with(&peer_tls.also),
         node: config.base.node.clone(),
-        budget: Budget::new(config.base.limits.max_buffered_bytes, &metrics),
+
         listen: address(&sockets.public)?,
         peer_listen: match &sockets.peer {
             Ok(socket) => address(socket)?,

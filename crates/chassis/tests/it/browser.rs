@@ -22,9 +22,10 @@ const STORED: &str = "<script>document.title = 'ran'</script>";
 /// Serves `/fast` on the fast path and `/routed` through the router.
 async fn start(browser: Browser) -> Running<Config> {
     let mut config = Config::default();
-    config.base.browser = browser;
+    let mut options = testing::Options::of::<Config>();
+    options.extensions.browser = browser;
     config.base.advertise = "trial.internal:3100".to_owned();
-    testing::start(config, async |context| {
+    testing::start_with(config, options, async |context| {
         let stored = || async { ([(header::CONTENT_TYPE, "text/html")], STORED) };
         let routes = RouteTable::new()
             .fast(&Method::GET, "/fast", stored)
@@ -35,6 +36,7 @@ async fn start(browser: Browser) -> Running<Config> {
         Ok(chassis::Service { public, front: Some(front), peer, ..service::start(context).await? })
     })
     .await
+    .unwrap()
 }
 
 struct Fixture {

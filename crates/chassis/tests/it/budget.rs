@@ -22,9 +22,10 @@ const LARGE_BYTES: usize = 16 * MIB;
 /// A server with `/large` on the router and `/fast/echo` on the fast path.
 async fn running(budget: usize, change: impl FnOnce(&mut Limits)) -> Running<Config> {
     let mut config = Config::default();
-    config.base.limits.max_buffered_bytes = budget as u64;
+    let mut options = testing::Options::of::<Config>();
+    options.extensions.limits.max_buffered_bytes = budget as u64;
     change(&mut config.base.limits);
-    testing::start(config, async |context| {
+    testing::start_with(config, options, async |context| {
         let mut service = service::start(context).await?;
         let large = || async { vec![0_u8; LARGE_BYTES] };
         service.public = service.public.route("/large", get(large).post(large));
@@ -33,16 +34,17 @@ async fn running(budget: usize, change: impl FnOnce(&mut Limits)) -> Running<Con
         Ok(service)
     })
     .await
+    .unwrap()
 }
 
 async fn until_used(server: &Running<Config>, bytes: usize) {
     let reached = async {
-        while server.context.budget.used() != bytes as u64 {
+        while server.context.budget().used() != bytes as u64 {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
     let reached = tokio::time::timeout(TIMEOUT, reached).await;
-    assert!(reached.is_ok(), "{} bytes are charged, not {bytes}", server.context.budget.used());
+    assert!(reached.is_ok(), "{} bytes are charged, not {bytes}", server.context.budget().used());
 }
 
 /// Declares a body of `declared` bytes, and sends `sent` of them.
@@ -103,7 +105,7 @@ async fn declared_bodies_use_no_budget_and_leave_permits_for_small_requests() {
         assert_eq!(raw.response().await.status(), 100);
         idle.push(raw);
     }
-    assert_eq!(server.context.budget.used(), 0);
+    assert_eq!(server.context.budget().used(), 0);
     assert_eq!(upload(&server, 8_000_000, 0).await.response().await.status(), 503);
     assert_eq!(upload(&server, 10, 10).await.response().await.status(), 200);
 }
