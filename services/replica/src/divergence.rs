@@ -1,250 +1,249 @@
-//! Whether this node's state is that of the others, and what becomes of it if not.
+//! Divergence detection and repair: decides whether this node's state is wrong, and replaces it.
 //!
-//! The primary logs the digest of its state at intervals, and every node compares it with its own
-//! ([`crate::store::apply`]). Where two differ, the members' digests at one index say who is wrong
-//! ([`replication::comparison`]). That node serves no reads until it has the state of another member.
+//! The primary periodically logs the digest of its state, and every node compares it with its own
+//! ([`crate::store::apply`]). After a mismatch, the members' digests at one index decide which node
+//! has diverged. That node is quarantined until it has fetched a snapshot from another member.
 //! `docs/guides/replica/failover.md` describes this for operators.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use api::replica::{Verification, VerifiedNode};
+use chassis::problem::chain;
 use futures_util::future::join_all;
 use replication::comparison::{Finding, Testimony, judge};
 use replication::{Hash, MemberId, Position};
 use tokio::sync::Notify;
 use tokio::time::timeout;
-use tokio_util::sync::CancellationToken;
 
-use crate::chain;
+use crate::blocking;
 use crate::config::Role;
-use crate::driver::{Input, Installed, visible};
+use crate::driver::Input;
+use crate::encoding::{from_wire, to_wire};
 use crate::failover::promotion::Promotion;
-use crate::peer::Ways;
-use crate::peer::fetch::{Wanted, fetch};
-use crate::peer::rpc::{Asked, Members, Question, Told};
-use crate::peer::{PeerError, hash_at};
+use crate::peer::fetch::{FetchRequest, fetch};
+use crate::peer::rpc::{MemberOperation, MemberReply, MemberRequest, Members};
+use crate::peer::{PeerConnector, PeerError, hash_at};
 use crate::replica::ReplicaHandle;
-use crate::replica::digest::adds_up;
-use crate::replica::status::{from_wire, position};
 use crate::store::engine::Engine;
-use crate::store::engine::generations::Generations;
-use crate::view::Doubt;
+use crate::store::engine::generations::{Generations, InstalledSnapshot};
+use crate::store::verify::matches_digest;
+use crate::view::{Quarantine, position_at};
 
-/// Between two looks at a doubt that is not settled.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
-/// A state that is wrong again so soon has another cause: disk or memory. It is not copied over and over.
-const REBUILD_EVERY: Duration = Duration::from_secs(600);
-/// All records are read no more often than this to settle a doubt.
-const COUNT_EVERY: Duration = Duration::from_secs(600);
-/// How long another member may take to hand over, and a commit index to arrive.
-const PATIENCE: Duration = Duration::from_secs(5);
+/// Interval between checks while a suspected divergence is unresolved.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum interval between rebuilds. A state that diverges again sooner indicates a faulty disk or
+/// memory, which another snapshot would not fix.
+const REBUILD_INTERVAL: Duration = Duration::from_secs(600);
+/// Minimum interval between full scans of the records.
+const SCAN_INTERVAL: Duration = Duration::from_secs(600);
+/// Timeout for a switchover, and for the commit index to advance.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// This node's part when states are compared. Clones share it.
+/// Compares this node's state with that of the other members. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Comparison {
+pub(crate) struct DivergenceChecker {
     replica: ReplicaHandle,
     members: Members,
     promotion: Promotion,
     generations: Generations,
-    ways: Ways,
-    /// A member says that this node's state differs from its own.
-    called: Arc<Notify>,
+    connector: PeerConnector,
+    /// Notified when a member reports that this node's digest differs from its own.
+    check_requested: Arc<Notify>,
 }
 
-/// What was done last about a doubt.
+/// Times of the last rate-limited actions.
 #[derive(Default)]
-struct Past {
-    counted: Option<Instant>,
+struct LastActions {
+    scan_records: Option<Instant>,
     rebuilt: Option<Instant>,
 }
 
-/// What the members say of one state, this node's answer apart.
-struct Heard {
+/// The digests that this node and the other members report for one position.
+struct DigestReports {
     own: Testimony,
     others: Vec<(MemberId, Testimony)>,
 }
 
-impl Heard {
-    fn who(&self, says: impl Fn(&Testimony) -> bool) -> Vec<MemberId> {
-        self.others.iter().filter(|(_, it)| says(it)).map(|(member, _)| *member).collect()
+impl DigestReports {
+    fn members_where(&self, predicate: impl Fn(&Testimony) -> bool) -> Vec<MemberId> {
+        self.others.iter().filter(|(_, it)| predicate(it)).map(|(member, _)| *member).collect()
     }
 }
 
-impl Comparison {
+impl DivergenceChecker {
     pub(crate) fn new(
         replica: &ReplicaHandle,
         members: Members,
         generations: Generations,
-        ways: Ways,
+        connector: PeerConnector,
     ) -> Self {
         let promotion = replica.shared.promotion.clone();
-        let (replica, called) = (replica.clone(), Arc::default());
-        Self { replica, members, promotion, generations, ways, called }
+        let (replica, check_requested) = (replica.clone(), Arc::default());
+        Self { replica, members, promotion, generations, connector, check_requested }
     }
 
-    /// Answers another member.
-    pub(crate) async fn answer(&self, asked: Asked) -> Told {
+    /// Handles a request from another member, and passes election requests to [`Promotion`].
+    pub(crate) async fn handle_request(&self, request: MemberRequest) -> MemberReply {
         let survey = &self.replica.shared.survey;
-        if let Some(reply) = survey.screen(&asked).await {
+        if let Some(reply) = survey.screen(&request).await {
             return reply;
         }
-        let question = asked.question;
-        let (at, count) = match question {
-            Question::Digest { at, count } => (at, count),
-            Question::Compare => {
-                self.called.notify_one();
-                return Told::Done;
+        let operation = request.operation;
+        let (at, count) = match operation {
+            MemberOperation::Digest { at, count } => (at, count),
+            MemberOperation::Compare => {
+                self.check_requested.notify_one();
+                return MemberReply::Done;
             }
             _ => {
-                let history = asked.sender.as_ref().and_then(|it| it.log.committed_history());
-                return survey.discount_other_history(history, self.promotion.answer(asked).await);
+                let history = request.sender.as_ref().and_then(|it| it.log.committed_history());
+                return survey
+                    .discount_other_history(history, self.promotion.handle_request(request).await);
             }
         };
-        let until = self.replica.shared.clock.now() + question.patience() / 2;
-        match self.own(from_wire(at), count, until).await {
-            Ok((testimony, history)) => {
-                let Testimony { digest, adds_up } = testimony;
-                Told::Digest { digest, history, adds_up }
+        let deadline = self.replica.shared.clock.now() + operation.timeout() / 2;
+        match self.local_report(from_wire(at), count, deadline).await {
+            Ok((report, history)) => {
+                let Testimony { digest, adds_up } = report;
+                MemberReply::Digest { digest, history, adds_up }
             }
-            Err(detail) => Told::Failed { detail },
+            Err(detail) => MemberReply::Failed { detail },
         }
     }
 
-    /// What this node has to say of its state at `at`.
-    async fn own(
+    /// Returns this node's digest and history hash at `at`.
+    async fn local_report(
         &self,
         at: Position,
         count: bool,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(Testimony, Hash), String> {
-        let digest = self.replica.digest_at(at, until).await;
+        let digest = self.replica.digest_at(at, deadline).await;
         let (head, digest) = digest.map_err(|error| error.to_string())?;
         let adds_up = match count {
-            true => Some(self.counted().await?),
+            true => Some(self.scan_records().await?),
             false => None,
         };
         Ok((Testimony { digest, adds_up }, head.hash))
     }
 
-    /// Reads everything. Records that do not add up are wrong, whatever others have. Whoever has no others
-    /// goes on with what there is.
-    async fn counted(&self) -> Result<bool, String> {
+    /// Checks all records against the stored digest. A mismatch quarantines this node regardless of
+    /// the other digests, unless there is no other member to rebuild from.
+    async fn scan_records(&self) -> Result<bool, String> {
         let engine = Arc::clone(&self.replica.view().engine);
-        let adds_up = adds_up(Arc::clone(&engine)).await.map_err(|error| chain(&error))?;
+        let scanned = Arc::clone(&engine);
+        let adds_up = blocking::run(move || matches_digest(&*scanned))
+            .await
+            .map_err(|error| chain(&error))?;
         if !adds_up && self.members.others() != 0 {
-            self.doubt(engine).await;
+            self.quarantine_engine(engine).await;
         }
         Ok(adds_up)
     }
 
-    /// Looks into every doubt, until told to stop.
-    pub(crate) async fn run(self, stop: CancellationToken) {
-        let mut past = Past::default();
+    /// Investigates every suspected divergence.
+    pub(crate) async fn run(self) {
+        let mut last = LastActions::default();
         loop {
-            let mut urgent = self.replica.shared.urgent.clone();
+            let mut signals = self.replica.shared.signals.clone();
             tokio::select! {
-                () = stop.cancelled() => return,
-                () = self.called.notified() => (),
-                doubt = urgent.wait_for(|urgent| is_open(urgent.doubt)) => if doubt.is_err() { return },
+
+                () = self.check_requested.notified() => (),
+                quarantine = signals.wait_for(|signals| needs_check(signals.quarantine)) => if quarantine.is_err() { return },
             }
-            let settled = async {
-                self.look_into_it(&mut past).await;
-                tokio::time::sleep(LOOK_AGAIN).await;
-            };
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = settled => (),
-            }
+            self.investigate(&mut last).await;
+            tokio::time::sleep(RECHECK_INTERVAL).await;
         }
     }
 
-    async fn look_into_it(&self, past: &mut Past) {
+    async fn investigate(&self, last: &mut LastActions) {
         let now = self.replica.shared.clock.now();
         let view = self.replica.view();
-        if view.doubt == Some(Doubt::Unfinished) {
+        if view.quarantine == Some(Quarantine::Rebuilding) {
             return;
         }
-        let mut heard = self.hear(false).await;
-        let mut finding = self.judge(&heard);
-        let is_due = past.counted.is_none_or(|at| at + COUNT_EVERY <= now);
-        if finding == Finding::Open && view.doubt.is_some() && is_due {
-            past.counted = Some(now);
-            heard = self.hear(true).await;
-            finding = self.judge(&heard);
+        let mut reports = self.collect_digests(false).await;
+        let mut finding = self.evaluate(&reports);
+        let is_due = last.scan_records.is_none_or(|at| at + SCAN_INTERVAL <= now);
+        if finding == Finding::Open && view.quarantine.is_some() && is_due {
+            last.scan_records = Some(now);
+            reports = self.collect_digests(true).await;
+            finding = self.evaluate(&reports);
         }
         match finding {
             Finding::Open => tracing::warn!(
                 "cannot determine which node has diverged: too few members responded or agree"
             ),
             Finding::Right => {
-                let of = Arc::clone(&view.engine);
-                self.tell(Input::Found { of, doubt: None }).await;
-                // Each finds out for itself.
-                for member in heard.who(|it| it.digest != heard.own.digest) {
-                    let _ = self.members.ask(member, Question::Compare, PATIENCE).await;
+                let target = Arc::clone(&view.engine);
+                self.notify_driver(Input::Verdict { target, quarantine: None }).await;
+                // Each of these members verifies the finding itself.
+                for member in reports.members_where(|it| it.digest != reports.own.digest) {
+                    let _ = self.members.call(member, MemberOperation::Compare, STEP_TIMEOUT).await;
                 }
             }
             Finding::Wrong { truth } => {
-                self.doubt(Arc::clone(&view.engine)).await;
-                let sources = heard.who(|it| it.is_credible() && Some(it.digest) == truth);
-                self.repair(&sources, past).await;
+                self.quarantine_engine(Arc::clone(&view.engine)).await;
+                let sources =
+                    reports.members_where(|it| it.is_credible() && Some(it.digest) == truth);
+                self.repair(&sources, last).await;
             }
         }
     }
 
-    /// Asks all members about this node's newest state.
-    async fn hear(&self, count: bool) -> Heard {
-        let until = self.replica.shared.clock.now() + PATIENCE;
-        let (head, digest) = self.replica.newest_digest(until).await;
-        let at = position(head.position);
-        let mut answers = self.members.ask_all(Question::Digest { at, count });
-        let is_wrong = matches!(self.replica.view().doubt, Some(Doubt::Wrong(_)));
-        let adds_up = match count && !is_wrong {
-            true => self.counted().await.ok(),
-            // That does not change by itself.
-            false => is_wrong.then_some(false),
+    /// Collects every member's digest for this node's latest state.
+    async fn collect_digests(&self, count: bool) -> DigestReports {
+        let deadline = self.replica.shared.clock.now() + STEP_TIMEOUT;
+        let (head, digest) = self.replica.newest_digest(deadline).await;
+        let at = to_wire(head.position);
+        let mut replies = self.members.broadcast(MemberOperation::Digest { at, count });
+        let is_corrupt = matches!(self.replica.view().quarantine, Some(Quarantine::Corrupt(_)));
+        let adds_up = match count && !is_corrupt {
+            true => self.scan_records().await.ok(),
+            // A corrupt state stays corrupt, so skip the scan.
+            false => is_corrupt.then_some(false),
         };
         let mut others = Vec::new();
-        while let Some((member, told)) = answers.recv().await {
-            if let Told::Digest { digest, adds_up, .. } = told {
+        while let Some((member, reply)) = replies.recv().await {
+            if let MemberReply::Digest { digest, adds_up, .. } = reply {
                 others.push((member, Testimony { digest, adds_up }));
             }
         }
-        Heard { own: Testimony { digest, adds_up }, others }
+        DigestReports { own: Testimony { digest, adds_up }, others }
     }
 
-    fn judge(&self, heard: &Heard) -> Finding {
+    fn evaluate(&self, reports: &DigestReports) -> Finding {
         let is_member = !self.replica.shared.config.replication.follows();
-        let others: Vec<_> = heard.others.iter().map(|(_, testimony)| *testimony).collect();
-        judge(heard.own, is_member, &others, self.members.others() + usize::from(is_member))
+        let others: Vec<_> = reports.others.iter().map(|(_, report)| *report).collect();
+        judge(reports.own, is_member, &others, self.members.others() + usize::from(is_member))
     }
 
-    /// Nobody reads this state any more: this node needs another.
-    async fn doubt(&self, of: Arc<dyn Engine>) {
-        if !matches!(self.replica.view().doubt, Some(Doubt::Wrong(_))) {
-            let doubt = Some(Doubt::Wrong(of.applied().head.index()));
-            self.tell(Input::Found { of, doubt }).await;
+    /// Quarantines `target` until it is replaced.
+    async fn quarantine_engine(&self, target: Arc<dyn Engine>) {
+        if !matches!(self.replica.view().quarantine, Some(Quarantine::Corrupt(_))) {
+            let quarantine = Some(Quarantine::Corrupt(target.applied().head.index()));
+            self.notify_driver(Input::Verdict { target, quarantine }).await;
         }
     }
 
-    async fn tell(&self, input: Input) {
-        // Stopped: then nobody reads anything.
+    async fn notify_driver(&self, input: Input) {
+        // A stopped driver serves no reads anyway.
         let _ = self.replica.shared.inbox.send(input).await;
     }
 
-    /// Takes the state of one of these members.
-    async fn repair(&self, sources: &[MemberId], past: &mut Past) {
+    /// Replaces the local state with a snapshot from one of `sources`.
+    async fn repair(&self, sources: &[MemberId], last: &mut LastActions) {
         let now = self.replica.shared.clock.now();
-        if past.rebuilt.is_some_and(|at| now < at + REBUILD_EVERY) {
+        if last.rebuilt.is_some_and(|at| now < at + REBUILD_INTERVAL) {
             return;
         }
-        self.step_aside(sources).await;
+        self.switch_over(sources).await;
         for source in sources {
             let name = self.members.name(*source);
             match self.rebuild(*source).await {
                 Ok(()) => {
-                    past.rebuilt = Some(now);
+                    last.rebuilt = Some(now);
                     tracing::info!(
                         from = name,
                         "replaced the local state with a snapshot from another member"
@@ -263,15 +262,15 @@ impl Comparison {
         }
     }
 
-    /// A primary has somebody else lead, where members choose who does. Else its writers wait.
-    async fn step_aside(&self, successors: &[MemberId]) {
+    /// Switches over if this node is an elected primary. A static primary pauses writes instead.
+    async fn switch_over(&self, successors: &[MemberId]) {
         if !self.promotion.elects() || self.replica.view().role != Role::Primary {
             return;
         }
-        let until = self.replica.shared.clock.now() + PATIENCE;
+        let deadline = self.replica.shared.clock.now() + STEP_TIMEOUT;
         for member in successors {
             let name = self.members.name(*member);
-            match self.promotion.step_aside(Some(name), until).await {
+            match self.promotion.switch_over(Some(name), deadline).await {
                 Ok(_) => return,
                 Err(error) => {
                     tracing::warn!(to = name, %error, "switchover before the rebuild failed")
@@ -282,70 +281,74 @@ impl Comparison {
 
     async fn rebuild(&self, source: MemberId) -> Result<(), PeerError> {
         let shared = &self.replica.shared;
-        let (least, _) = shared.digests.last().ok_or(PeerError::Stopped)?;
-        // What follows that state is carried out again, from the own log.
-        let hold = shared.holds.hold(least.index());
+        let (min_head, _) = shared.digests.last().ok_or(PeerError::Stopped)?;
+        // The entries after the snapshot are replayed from the local log.
+        let log_pin = shared.pins.pin(min_head.index());
         let (group, node) = (self.members.group.clone(), shared.node.clone());
-        let wanted = Wanted { group, node, least };
+        let request = FetchRequest { group, node, min_head };
         let url = self.members.peer_url(source);
-        let installed = fetch(url, wanted, self.generations.clone(), &self.ways).await?;
-        if let Err(error) = self.is_ours(&installed).await {
-            let Installed { name, engine, .. } = installed;
-            drop(engine);
-            if let Err(error) = self.generations.remove(&name) {
-                tracing::warn!(%error, "cannot remove an unused state directory; the next start removes it");
-            }
+        let installed = fetch(url, request, self.generations.clone(), &self.connector).await?;
+        if let Err(error) = self.check_history(&installed).await {
+            self.generations.discard(installed);
             return Err(error);
         }
-        let rebuilt = Input::Rebuilt { installed: Box::new(installed), hold };
+        let rebuilt = Input::Rebuilt { installed: Box::new(installed), log_pin };
         shared.inbox.send(rebuilt).await.map_err(|_| PeerError::Stopped)
     }
 
-    /// Waits until this node has the entry that a state is of, and compares.
-    async fn is_ours(&self, installed: &Installed) -> Result<(), PeerError> {
+    /// Waits until the snapshot's last entry is committed here, and compares the history hashes.
+    async fn check_history(&self, installed: &InstalledSnapshot) -> Result<(), PeerError> {
         let (shared, at) = (&self.replica.shared, installed.applied.head);
         let mut views = shared.view.clone();
         let committed = views.wait_for(|view| at.index() <= view.commit);
-        let committed = timeout(PATIENCE, committed).await.map(|view| view.is_ok());
+        let committed = timeout(STEP_TIMEOUT, committed).await.map(|view| view.is_ok());
         if committed != Ok(true) {
-            return Err(PeerError::Foreign);
+            return Err(PeerError::ForeignHistory);
         }
         let applied = self.replica.view().engine.applied().head;
         match hash_at(&shared.log, &shared.view, at.index(), applied).await? {
             Some(hash) if hash == at.hash => Ok(()),
-            _ => Err(PeerError::Foreign),
+            _ => Err(PeerError::ForeignHistory),
         }
     }
 
-    async fn other(&self, member: MemberId, question: Question, left: Duration) -> VerifiedNode {
-        let answer = match self.members.ask(member, question, left).await {
-            Ok(Told::Digest { digest, history, adds_up }) => {
+    async fn verify_member(
+        &self,
+        member: MemberId,
+        operation: MemberOperation,
+        left: Duration,
+    ) -> VerifiedNode {
+        let result = match self.members.call(member, operation, left).await {
+            Ok(MemberReply::Digest { digest, history, adds_up }) => {
                 Ok((Testimony { digest, adds_up }, history))
             }
-            Ok(Told::Failed { detail }) => Err(detail),
+            Ok(MemberReply::Failed { detail }) => Err(detail),
             Ok(_) => Err("the node sent an unexpected reply".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        verified(self.members.name(member), answer)
+        verified(self.members.name(member), result)
     }
 
-    /// What every node says of the newest committed state. With `count`, each reads all its records.
+    /// Compares the members' digests at the commit index. With `count`, each also scans its
+    /// records.
     pub(crate) async fn verify(&self, count: bool, deadline: Option<Instant>) -> Verification {
         let view = self.replica.view();
-        let at = visible(view.commit, &view.epochs);
-        let question = Question::Digest { at: position(at), count };
+        let at = position_at(view.commit, &view.epochs);
+        let operation = MemberOperation::Digest { at: to_wire(at), count };
         let until = match deadline {
-            Some(_) => self.replica.until(deadline),
-            None => self.replica.shared.clock.now() + question.patience(),
+            Some(_) => self.replica.deadline_or_default(deadline),
+            None => self.replica.shared.clock.now() + operation.timeout(),
         };
         let own = async {
-            let answer = self.own(at, count, until).await;
-            verified(&self.replica.shared.node, answer)
+            let result = self.local_report(at, count, until).await;
+            verified(&self.replica.shared.node, result)
         };
         let left = until.saturating_duration_since(self.replica.shared.clock.now());
         let others = (0..self.members.others()).map(|id| MemberId(id as u32));
-        let (own, mut nodes) =
-            tokio::join!(own, join_all(others.map(|member| self.other(member, question, left))));
+        let (own, mut nodes) = tokio::join!(
+            own,
+            join_all(others.map(|member| self.verify_member(member, operation, left)))
+        );
         nodes.push(own);
         nodes.sort_by(|one, other| one.node.cmp(&other.node));
         let first = nodes[0].clone();
@@ -353,17 +356,17 @@ impl Comparison {
             let same = node.digest == first.digest && node.history == first.history;
             same && node.digest.is_some() && node.adds_up != Some(false)
         };
-        Verification { at: position(at), equal: nodes.iter().all(is_equal), nodes }
+        Verification { at: to_wire(at), equal: nodes.iter().all(is_equal), nodes }
     }
 }
 
-const fn is_open(doubt: Option<Doubt>) -> bool {
-    matches!(doubt, Some(Doubt::Differs(_) | Doubt::Wrong(_)))
+const fn needs_check(quarantine: Option<Quarantine>) -> bool {
+    matches!(quarantine, Some(Quarantine::Suspected(_) | Quarantine::Corrupt(_)))
 }
 
-fn verified(node: &str, answer: Result<(Testimony, Hash), String>) -> VerifiedNode {
+fn verified(node: &str, result: Result<(Testimony, Hash), String>) -> VerifiedNode {
     let node = node.to_owned();
-    match answer {
+    match result {
         Ok((Testimony { digest, adds_up }, history)) => VerifiedNode {
             node,
             digest: Some(digest.to_string()),

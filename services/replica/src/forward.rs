@@ -1,4 +1,4 @@
-//! Passing a request on to the primary: one hop, with the caller's deadline and trace.
+//! HTTP client that forwards a request by one hop, with the caller's deadline and trace context.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,7 +16,7 @@ use crate::config::{Member, Replication};
 
 /// Headers that decide what a request means. The rest belongs to this hop: with a browser's `User-Agent`,
 /// the next node would check the member's host name against `browser.hosts`.
-const PASSED_ON: [&str; 8] = [
+const FORWARDED_HEADERS: [&str; 8] = [
     "accept",
     "authorization",
     "content-type",
@@ -27,15 +27,15 @@ const PASSED_ON: [&str; 8] = [
     headers::SESSION,
 ];
 
-/// The ways to the other members.
+/// Clients for the public listeners of other nodes.
 #[derive(Clone)]
-pub(crate) struct Forward {
+pub(crate) struct Forwarder {
     node: String,
     members: BTreeMap<String, Client>,
 }
 
-/// A request as it came.
-pub(crate) struct Passing {
+/// A client's request, as received.
+pub(crate) struct ForwardedRequest {
     pub(crate) method: Method,
     pub(crate) path: Path,
     pub(crate) query: Option<String>,
@@ -43,22 +43,30 @@ pub(crate) struct Passing {
     pub(crate) body: Bytes,
 }
 
-impl Forward {
+impl ForwardedRequest {
+    pub(crate) fn new(parts: &http::request::Parts, path: Path, body: Bytes) -> Self {
+        let query = parts.uri.query().map(str::to_owned);
+        Self { method: parts.method.clone(), path, query, headers: parts.headers.clone(), body }
+    }
+}
+
+impl Forwarder {
     pub(crate) fn new(
         node: &str,
         replication: &Replication,
         trust: &Arc<Trust>,
     ) -> Result<Self, StartError> {
-        // Whoever says "no leader" says when to come back, but by then another one may lead: the
-        // handler looks anew each time.
+        // After `no-leader`, another node may become the primary, so the handler retries instead.
         let retries =
             if replication.awaits_primary() { 0 } else { Config::default().retry.retries_max };
-        Self::among((node, trust), &replication.others(node), retries)
+        Self::for_members(node, trust, &replication.others(node), retries)
     }
 
-    /// The ways from `node` to these. A request that was certainly not done is repeated so often.
-    pub(crate) fn among(
-        (node, trust): (&str, &Arc<Trust>),
+    /// Creates a forwarder from `node` to `members`. A request that was certainly not executed is
+    /// retried up to `retries` times.
+    pub(crate) fn for_members(
+        node: &str,
+        trust: &Arc<Trust>,
         members: &[Member],
         retries: u32,
     ) -> Result<Self, StartError> {
@@ -66,49 +74,49 @@ impl Forward {
         config.retry.retries_max = retries;
         let mut clients = BTreeMap::new();
         for member in members {
-            let failed = |error: String| {
-                StartError::new(format!("invalid member URL `{}`: {error}", member.url))
-            };
-            let url: Url = member.url.parse().map_err(|error| failed(format!("{error}")))?;
-            let client =
-                Client::new(config.clone(), [url]).map_err(|error| failed(error.to_string()))?;
+            let client = http_client(config.clone(), &member.url, "invalid member URL")?;
             clients.insert(member.name.clone(), client);
         }
         Ok(Self { node: node.to_owned(), members: clients })
     }
 
-    /// Any of them, if there is one.
+    /// Returns a random member.
     pub(crate) fn any(&self) -> Option<&str> {
-        let which = rand::random_range(0..self.members.len().max(1));
-        self.members.keys().nth(which).map(String::as_str)
+        let index = rand::random_range(0..self.members.len().max(1));
+        self.members.keys().nth(index).map(String::as_str)
     }
 
-    /// Whether a peer has passed this on to us: then it goes no further.
-    pub(crate) fn is_passed_on(headers: &HeaderMap) -> bool {
+    /// Returns whether a peer has forwarded this request, which rules out another hop.
+    pub(crate) fn is_forwarded(headers: &HeaderMap) -> bool {
         headers.contains_key(headers::FORWARDED_BY)
     }
 
-    /// Sends the request to `primary`. Never twice: the caller knows whether that is safe.
+    /// Sends the request to `primary`. It is not retried if its outcome is unknown.
     pub(crate) async fn send(
         &self,
         primary: &str,
-        passing: Passing,
-        left: Duration,
+        passing: ForwardedRequest,
+        timeout: Duration,
     ) -> Result<Reply, client::Error> {
-        self.call(primary, passing, left)?.send().await
+        self.call(primary, passing, timeout)?.send().await
     }
 
-    /// The same for an answer that comes piece by piece, perhaps without an end.
+    /// Like [`Self::send`], for a streaming response.
     pub(crate) async fn stream(
         &self,
         node: &str,
-        passing: Passing,
-        left: Duration,
+        passing: ForwardedRequest,
+        timeout: Duration,
     ) -> Result<Streaming, client::Error> {
-        self.call(node, passing, left)?.stream().await
+        self.call(node, passing, timeout)?.stream().await
     }
 
-    fn call(&self, primary: &str, passing: Passing, left: Duration) -> Result<Call, client::Error> {
+    fn call(
+        &self,
+        primary: &str,
+        passing: ForwardedRequest,
+        timeout: Duration,
+    ) -> Result<Call, client::Error> {
         let Some(client) = self.members.get(primary) else {
             let detail = format!(
                 "the primary `{primary}` is not in this node's member list; use the same list on every node"
@@ -120,13 +128,20 @@ impl Forward {
             .call(passing.method, passing.path)
             .query(Query::raw(passing.query.unwrap_or_default()))
             .header(headers::FORWARDED_BY, &self.node)
-            .like(&passing.headers, &PASSED_ON, passing.body)
-            .timeout(left)
+            .like(&passing.headers, &FORWARDED_HEADERS, passing.body)
+            .timeout(timeout)
             .repeat(Repeat::Unsafe))
     }
 }
 
-/// What is left of `until` at `now`.
-pub(crate) fn left(until: Instant, now: Instant) -> Duration {
-    until.saturating_duration_since(now)
+/// Returns the time from `now` to `deadline`, or zero.
+pub(crate) fn time_left(deadline: Instant, now: Instant) -> Duration {
+    deadline.saturating_duration_since(now)
+}
+
+/// Creates a client for one node. `context` starts the error message.
+pub(crate) fn http_client(config: Config, url: &str, context: &str) -> Result<Client, StartError> {
+    let failed = |error: String| StartError::new(format!("{context} `{url}`: {error}"));
+    let url: Url = url.parse().map_err(|error| failed(format!("{error}")))?;
+    Client::new(config, [url]).map_err(|error| failed(error.to_string()))
 }

@@ -1,71 +1,82 @@
-//! The replica service: a primary-replica key-value store over HTTP.
+//! The replica service: a key-value store with primary-replica replication, over HTTP.
 //!
-//! A write's way: `handlers/kv` makes a [`write::Write`] of it, `replica` hands it to the owner
-//! task ([`driver`]), the core (`replication::Primary`) gives it a position, the log makes it
-//! durable while [`peer`] streams it to the replicas, and the writer is answered when its level
-//! is reached. Committed entries then reach the [`engine`] on a thread of its own ([`apply`]).
-//! A read's way is shorter: the published [`view`] has what it needs.
+//! Modules, from the top layer down:
+//!
+//! - `handlers`: the public and peer HTTP APIs.
+//! - `stream`: both ends of the replication stream.
+//! - `divergence`: digest comparison, and repair of a diverged node.
+//! - `migration`: moves hash slots between groups.
+//! - `replica`: the handle through which requests read and write.
+//! - `failover`: elections, switchover and the primary lease.
+//! - `survey`: compares the members' configurations and logs.
+//! - `groups`: the other replication groups of a sharded store.
+//! - `open`, `data_dir`, `restore`: startup, crash recovery and restore from a backup.
+//! - `peer`, `forward`: RPC between members, and request forwarding.
+//! - `driver`: the task that runs the replication core.
+//! - `view`, `write`: the state that the driver publishes, and the writes that it accepts.
+//! - `store`, `log`: the key-value state and the replication log.
+//! - `config`, `time`, `encoding`, `blocking`: settings and helpers.
+//!
+//! A handler sends a write to the driver, whose core (`replication::Primary`) assigns it a log
+//! position. The WAL syncs it while `stream` sends it to the replicas, and the client gets a
+//! response at its ack level. The apply thread then writes committed entries to the engine. Reads
+//! use the published view and bypass the driver.
 //!
 //! **Invariant:** durable before visible. A reader sees nothing that a crash of this node could
-//! take back, and a strong reader nothing that the loss of a minority could.
-//! **Invariant:** the engine holds only committed entries; the rest is in the [`overlay`].
-//! **Invariant:** readers and slow replicas never wait for, or hold up, the owner task.
+//! undo, and a strong reader nothing that the loss of a minority could.
+//! **Invariant:** the engine holds only committed entries; the rest is in the overlay.
+//! **Invariant:** readers and slow replicas never wait for or block the driver.
 //!
-//! `docs/design/replica-testing.md` maps known failures of replicated stores to the tests that cover them;
-//! `docs/design/engine.md` says why the records are in fjall.
+//! `docs/design/replica-testing.md` maps known failures of replicated stores to the tests that
+//! cover them; `docs/design/engine.md` explains the choice of fjall.
 
+mod blocking;
 mod config;
-
-mod handlers;
-
-mod replica;
-
-mod forward;
-mod groups;
-mod survey;
-mod write;
-
-mod driver;
-
 mod data_dir;
 mod divergence;
-mod log;
-mod time;
-mod view;
-
+mod driver;
 mod encoding;
 mod failover;
+mod forward;
+mod groups;
+mod handlers;
+mod log;
 mod migration;
 mod open;
 mod peer;
+mod replica;
 mod restore;
 mod store;
 mod stream;
+mod survey;
+mod time;
+mod view;
+mod write;
 
 use std::process::ExitCode;
 use std::sync::Arc;
 
 use chassis::clock_file::ClockFile;
+use chassis::problem::chain;
 use chassis::{Context, Given, Service, StartError};
 use telemetry::trace::WithContext as _;
 use tokio::sync::{oneshot, watch};
 
 pub use config::{Config, Failover, Group, Member, Replication, Role, Store};
 
-use divergence::Comparison;
+use divergence::DivergenceChecker;
 use driver::Driver;
-use failover::lease::Keeper;
+use failover::lease::LeaseTask;
 use failover::promotion::Promotion;
-use forward::Forward;
+use forward::Forwarder;
 use groups::Groups;
-use peer::Ways;
+use peer::PeerConnector;
 use peer::rpc::Members;
 use replica::metrics::Metrics;
 use replica::{ReplicaHandle, Shared};
 use stream::follow::Follower;
-use stream::serve::Server;
 use survey::{Survey, SurveyTask};
-use view::{Side, View};
+use view::{RoleState, View};
 
 /// `main` of `quartet-replica`.
 #[must_use]
@@ -77,46 +88,46 @@ pub fn run() -> ExitCode {
     }
 }
 
-/// Opens what is on disk and starts serving it.
+/// Opens the data directory and starts the node.
 pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> {
     let (tasks, trust) = (context.tasks.clone(), Arc::clone(&context.peer_trust));
-    let ways = Ways { tasks, trust, process: peer::Process::new(&context.config) };
+    let connector = PeerConnector { tasks, trust, process: peer::Process::new(&context.config) };
     // Before `prepare` narrows the member list: old members must get through to learn of their fencing.
     let hosts = context.config.replication.hosts();
     context.members.set(move |is| hosts.iter().any(|host| is(host)));
-    let mut dir = data_dir::prepare(&mut context, &ways).await?;
+    let mut dir = data_dir::prepare(&mut context, &connector).await?;
     let (config, node) = (Arc::clone(&context.config), context.node.clone());
     let clock = context.clock.clone();
     let open = move || open::open(config, node, clock, &mut dir).map(|parts| (parts, dir));
-    let opened = tokio::task::spawn_blocking(open).await;
-    let (parts, dir) =
-        opened.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
-    let (recent, generations, led) = (parts.recent.clone(), parts.generations.clone(), parts.led);
-    let Assembled { driver, replica, members, keeper } = assemble(&context, parts, &ways)?;
+    let (parts, dir) = blocking::run(open).await?;
+    let (generations, was_primary) = (parts.generations.clone(), parts.was_primary);
+    let Components { driver, replica, members, keeper: lease_task } =
+        assemble(&context, parts, &connector)?;
     let Shared { view, inbox, survey, promotion, .. } = &*replica.shared;
-    let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, led);
+    let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, was_primary);
     record_time(&context, replica.shared.time.clone());
-    let mut failed = run_owner(driver, &context);
+    let mut failed = spawn_driver(driver, &context);
     let fenced = survey_task.spawn(&context).await;
-    begun(view.clone(), &mut failed).await?;
+    wait_until_open(view.clone(), &mut failed).await?;
     survey::publish_cluster_id(&context, view.clone());
-    look_after_the_primary(&context, keeper, promotion, led);
+    spawn_failover(&context, lease_task, promotion, was_primary);
     if context.config.replication.may_follow() {
-        let follower = Follower::new(&replica, generations.clone(), ways.clone());
-        context.tasks.spawn(follower.run(context.stop.clone()));
+        let shared = Arc::clone(&replica.shared);
+        let follower =
+            Follower { shared, generations: generations.clone(), connector: connector.clone() };
+        spawn_until_stop(&context, follower.run());
     }
-    let comparison = Comparison::new(&replica, members, generations, ways);
-    context.tasks.spawn(comparison.clone().run(context.stop.clone()));
+    let checker = DivergenceChecker::new(&replica, members, generations, connector);
+    spawn_until_stop(&context, checker.clone().run());
     if replica.shared.groups.is_some() {
-        context.tasks.spawn(groups::look_after(replica.clone(), context.stop.clone()).untraced());
+        spawn_until_stop(&context, migration::import::run(replica.clone()).untraced());
     }
-    let server = Server::new(&replica, recent, context.draining.clone());
-    let others = handlers::sharding(replica.clone(), context.tasks.clone());
-    let (public, front) = handlers::public(replica, comparison.clone(), context.draining.clone());
+    let peer = handlers::peer(&replica, checker.clone(), &context.tasks, &context.draining);
+    let (public, front) = handlers::public(replica, checker, context.draining.clone());
     Ok(Service {
         front: Some(front),
         public,
-        peer: Some(handlers::peer(server, context.tasks.clone(), comparison).merge(others)),
+        peer: Some(peer),
         openapi: handlers::openapi(),
         failed: Box::pin(async move {
             tokio::select! {
@@ -128,35 +139,40 @@ pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> 
 }
 
 /// The components of a node, before any of its tasks runs.
-struct Assembled {
+struct Components {
     driver: Driver,
     replica: ReplicaHandle,
     members: Members,
-    keeper: Option<Keeper>,
+    keeper: Option<LeaseTask>,
 }
 
 /// Connects the components, and registers their metrics and readiness checks.
 fn assemble(
     context: &Context<Config>,
-    parts: driver::Parts,
-    ways: &Ways,
-) -> Result<Assembled, StartError> {
+    parts: driver::DriverParts,
+    connector: &PeerConnector,
+) -> Result<Components, StartError> {
     let (log, digests) = (parts.log.clone(), parts.digests.clone());
-    let (marks, urgent) = (parts.marks.clone(), parts.urgent.subscribe());
-    let (room, discarded) = (parts.room.clone(), parts.discarded.clone());
-    let (time, holds) = (parts.time.clone(), parts.holds.clone());
-    let writes = parts.to_writes.clone();
+    let (lag_history, signals) = (parts.lag_history.clone(), parts.signals.subscribe());
+    let (disk_space, discarded) = (parts.disk_space.clone(), parts.discarded.clone());
+    let (time, pins) = (parts.time.clone(), parts.pins.clone());
+    let (writes, tail_cache) = (parts.proposal_sender.clone(), parts.tail_cache.clone());
     let (driver, inbox, view) = Driver::new(parts);
     let replication = &context.config.replication;
-    let forward = Forward::new(&context.node, replication, &context.trust)?;
+    let forward = Forwarder::new(&context.node, replication, &context.trust)?;
     let members =
-        Members::new(replication, &context.node, ways.clone())?.with_profile(view.clone());
+        Members::new(replication, &context.node, connector.clone())?.with_profile(view.clone());
     let survey = Survey::new(Arc::clone(&context.config), members.clone(), view.clone());
     let groups = Groups::new(context)?;
     let metrics = Metrics::new(&context.metrics);
-    let promotion =
-        Promotion::new(members.clone(), inbox.clone(), view.clone(), (context, &metrics));
-    let (keeper, lease) = Keeper::configured(context, &promotion, &view)?.unzip();
+    let promotion = Promotion::new(
+        members.clone(),
+        inbox.clone(),
+        view.clone(),
+        context.clock.clone(),
+        metrics.promotions.clone(),
+    );
+    let (lease_task, lease) = LeaseTask::configured(context, &promotion, &view)?.unzip();
     let replica = ReplicaHandle {
         shared: Arc::new(Shared {
             config: Arc::clone(&context.config),
@@ -164,18 +180,19 @@ fn assemble(
             node: context.node.clone(),
             clock: context.clock.clone(),
             time,
-            holds,
+            pins,
             inbox,
             writes,
             view,
-            urgent,
+            signals,
             log,
+            tail_cache,
             digests,
-            marks,
+            lag_history,
             forward,
             groups,
             metrics: metrics.clone(),
-            room,
+            disk_space,
             discarded,
             promotion,
             survey,
@@ -184,21 +201,21 @@ fn assemble(
     };
     metrics.watch(replica.clone(), &context.metrics);
     replica::ready::checks(&context.health, &replica);
-    Ok(Assembled { driver, replica, members, keeper })
+    Ok(Components { driver, replica, members, keeper: lease_task })
 }
 
-/// Starts what sees to it that the group has a primary, where its members choose it.
-fn look_after_the_primary(
+/// Starts the lease task, or with manual failover the task that restores a lost primary.
+fn spawn_failover(
     context: &Context<Config>,
-    keeper: Option<Keeper>,
+    lease_task: Option<LeaseTask>,
     promotion: &Promotion,
-    led: bool,
+    was_primary: bool,
 ) {
-    if let Some(keeper) = keeper {
-        context.tasks.spawn(keeper.run(context.draining.clone()).untraced());
+    if let Some(lease_task) = lease_task {
+        context.tasks.spawn(lease_task.run(context.draining.clone()).untraced());
     } else if promotion.elects() {
-        let offers = led || context.config.replication.role == Role::Primary;
-        context.tasks.spawn(promotion.clone().resume(offers, context.stop.clone()));
+        let is_responsible = was_primary || context.config.replication.role == Role::Primary;
+        spawn_until_stop(context, promotion.clone().resume(is_responsible));
     }
 }
 
@@ -208,13 +225,13 @@ fn record_time(context: &Context<Config>, time: time::GroupTime) {
     context.tasks.spawn(file.record(move || time.now_ms(), context.stop.clone()));
 }
 
-/// Runs the owner task. What it returns resolves when the process must end.
-fn run_owner(driver: Driver, context: &Context<Config>) -> oneshot::Receiver<String> {
+/// Spawns the driver. The receiver yields a fatal error.
+fn spawn_driver(driver: Driver, context: &Context<Config>) -> oneshot::Receiver<String> {
     let (failed, failure) = oneshot::channel();
     let stop = context.stop.clone();
     context.tasks.spawn(async move {
         match driver.run(stop.clone()).await {
-            // Its sender must outlive the process's orderly end.
+            // Keep the sender alive during a graceful shutdown.
             Ok(()) => stop.cancelled().await,
             Err(error) => {
                 let _ = failed.send(chain(&error));
@@ -224,25 +241,17 @@ fn run_owner(driver: Driver, context: &Context<Config>) -> oneshot::Receiver<Str
     failure
 }
 
-/// Waits until a primary's epoch has begun: then it takes writes.
-async fn begun(
+/// On a primary, waits until its epoch has started and it accepts writes.
+async fn wait_until_open(
     mut view: watch::Receiver<Arc<View>>,
     failed: &mut oneshot::Receiver<String>,
 ) -> Result<(), StartError> {
     tokio::select! {
-        _ = view.wait_for(|view| !matches!(view.side, Side::Primary { open: false, .. })) => Ok(()),
+        _ = view.wait_for(|view| !matches!(view.role_state, RoleState::Primary { open: false, .. })) => Ok(()),
         failure = failed => Err(StartError::new(failure.unwrap_or_else(|_| "stopped".to_owned()))),
     }
 }
 
-/// An error with its causes, in one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
+fn spawn_until_stop(context: &Context<Config>, task: impl Future<Output = ()> + Send + 'static) {
+    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(task));
 }

@@ -1,8 +1,9 @@
-//! `quartet-replica restore`: a new data directory from what `GET /v1/snapshot` gave.
+//! `quartet-replica restore`: creates a data directory from the output of `GET /v1/snapshot`.
 //!
-//! Keys keep their versions and expiry times, so conditional writes that clients have prepared still
-//! work. The history is a new one: see [`first_position`]. Members with data of the old history are
-//! rejected, and session tokens of writes that the snapshot lacks fail with `history-lost`.
+//! Keys keep their versions and expiry times, so conditional writes that clients have prepared
+//! still work. The history is a new one: see [`first_position`]. Members with data of the old
+//! history are rejected, and session tokens of writes that the snapshot lacks fail with
+//! `history-lost`.
 
 use std::fs::File;
 use std::io::{BufRead as _, BufReader};
@@ -16,7 +17,7 @@ use bytes::Bytes;
 use chassis::StartError;
 use chassis::clock::Clock;
 use chassis::extract::strip_bom;
-use clap::{CommandFactory as _, Parser};
+use clap::Parser as _;
 use replication::command::{Record, Space};
 use replication::slots::Mark;
 use replication::{Epoch, Epochs, Hash, Head, Index, Position};
@@ -25,34 +26,18 @@ use serde::de::IgnoredAny;
 use storage::data_dir::{DataDirError, RestoreTarget};
 use storage::{RealFileSystem, Wal};
 
+use crate::config::restore_options::RestoreOptions;
 use crate::encoding::ndjson::{decode_line, is_blank};
-use crate::handlers::decode;
-use crate::log::GROUP;
-use crate::open::nonce;
-use crate::replica::status::from_wire;
+use crate::encoding::{from_wire, percent_decode};
+use crate::log::{GROUP, nonce};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{Applied, Engine as _, EngineError};
 
-/// The command line cannot be used.
+/// Exit code for an invalid command line.
 const USAGE: u8 = 2;
-/// Records stored at once.
+/// Number of records per engine batch.
 const CHUNK: usize = 1000;
-
-/// Create a data directory from a snapshot
-///
-/// Start the restored node as the primary, and the other members with new data directories. Keys keep
-/// their versions and expiry times.
-#[derive(Debug, Parser)]
-#[command(name = "restore", bin_name = "quartet-replica restore", version = chassis::VERSION)]
-struct Options {
-    /// Snapshot file, as written by `quartet replica snapshot` or GET /v1/snapshot
-    #[arg(long, value_name = "FILE")]
-    from: PathBuf,
-    /// Data directory to create; it must be empty or not exist
-    #[arg(long, value_name = "DIR")]
-    data_dir: PathBuf,
-}
 
 #[derive(Debug, thiserror::Error)]
 enum RestoreError {
@@ -75,14 +60,14 @@ enum RestoreError {
 
 /// The first line of a snapshot.
 #[derive(Debug, Deserialize)]
-struct First {
+struct SnapshotHeader {
     group: String,
     position: api::replica::Position,
 }
 
 /// The final line of a snapshot.
 #[derive(Debug, Deserialize)]
-struct Last {
+struct SnapshotTrailer {
     count: u64,
     /// The digest of the listed records.
     records: Option<String>,
@@ -91,7 +76,7 @@ struct Last {
 /// Any line after the first.
 enum Line {
     Item(Box<Item>),
-    Last(Last),
+    SnapshotTrailer(SnapshotTrailer),
 }
 
 impl Line {
@@ -101,7 +86,7 @@ impl Line {
             Err(error) => error,
         };
         if let Ok(last) = decode_line(text, number) {
-            return Ok(Self::Last(last));
+            return Ok(Self::SnapshotTrailer(last));
         }
         match serde_json::from_slice::<IgnoredAny>(strip_bom(text)) {
             Err(syntax) if syntax.is_eof() => Err(RestoreError::Incomplete("a line is incomplete")),
@@ -110,20 +95,14 @@ impl Line {
     }
 }
 
-/// What was brought back.
 struct Restored {
     group: String,
     count: u64,
     from: Position,
 }
 
-/// The definition of `restore`, for the help, the man page and the completions.
-pub(crate) fn command() -> clap::Command {
-    Options::command()
-}
-
 pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
-    let options = match Options::try_parse_from(arguments.into_iter().skip(1)) {
+    let options = match RestoreOptions::try_parse_from(arguments.into_iter().skip(1)) {
         Ok(options) => options,
         Err(error) => {
             let _ = error.print();
@@ -132,7 +111,7 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
     };
     match restore(&options.from, &options.data_dir) {
         Ok(Restored { group, count, from }) => {
-            let is_default = group == crate::Replication::default().group;
+            let is_default = group == crate::config::Replication::default().group;
             let setting = if is_default {
                 String::new()
             } else {
@@ -154,12 +133,12 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
 
 fn restore(from: &Path, data_dir: &Path) -> Result<Restored, RestoreError> {
     let target = RestoreTarget::prepare(data_dir)?;
-    let restored = fill(from, target.path())?;
+    let restored = load_snapshot(from, target.path())?;
     target.commit()?;
     Ok(restored)
 }
 
-fn fill(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
+fn load_snapshot(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
     let file = File::open(from).map_err(failed("read", from))?;
     let lines = BufReader::new(file).split(b'\n').zip(1..);
     let mut lines = lines.filter(|(text, _)| !text.as_ref().is_ok_and(|text| is_blank(text)));
@@ -167,9 +146,9 @@ fn fill(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
     let Some((first, number)) = lines.next() else {
         return Err(RestoreError::Incomplete("the file is empty"));
     };
-    let First { group, position } =
+    let SnapshotHeader { group, position } =
         decode_line(&first.map_err(&unreadable)?, number).map_err(RestoreError::Malformed)?;
-    let (position, home) = (from_wire(position), Mark::of(&group));
+    let (position, mark) = (from_wire(position), Mark::of(&group));
     if position.index.0 > u64::MAX / 2 || position.epoch.0 > u64::MAX / 2 {
         return Err(RestoreError::Malformed(format!("line {number}: `position` is out of range")));
     }
@@ -180,18 +159,18 @@ fn fill(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
         let malformed = |cause| RestoreError::Malformed(format!("line {number}: {cause}"));
         match Line::parse(&text.map_err(&unreadable)?, number)? {
             Line::Item(item) => {
-                chunk.push(record(*item, home).map_err(malformed)?);
+                chunk.push(record(*item, mark).map_err(malformed)?);
                 count += 1;
                 if chunk.len() == CHUNK {
                     store.load(std::mem::take(&mut chunk))?;
                 }
             }
-            Line::Last(_) if lines.next().is_some() => {
+            Line::SnapshotTrailer(_) if lines.next().is_some() => {
                 return Err(malformed(
                     "data follows the final line; restore one snapshot at a time",
                 ));
             }
-            Line::Last(Last { count: all, records }) => {
+            Line::SnapshotTrailer(SnapshotTrailer { count: all, records }) => {
                 store.load(chunk)?;
                 if all != count {
                     return Err(RestoreError::Incomplete(
@@ -203,7 +182,7 @@ fn fill(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
                         "the keys do not match the digest in the final line",
                     ));
                 }
-                begin_history(&store, dir, position)?;
+                start_history(&store, dir, position)?;
                 return Ok(Restored { group, count, from: position });
             }
         }
@@ -211,8 +190,8 @@ fn fill(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
     Err(RestoreError::Incomplete("the final line is missing"))
 }
 
-/// Makes what is in the store the state after the first entry of a history, which nobody else has.
-fn begin_history(store: &Store, dir: &Path, from: Position) -> Result<(), RestoreError> {
+/// Makes the loaded records the state after the first entry of a new, unique history.
+fn start_history(store: &Store, dir: &Path, from: Position) -> Result<(), RestoreError> {
     let position = first_position(from);
     let (hash, epochs) = (Hash(nonce()), Epochs::restored(from, position));
     store.loaded(Applied { head: Head { position, hash }, birth: Some(hash), epochs })?;
@@ -241,7 +220,7 @@ fn begin_history(store: &Store, dir: &Path, from: Position) -> Result<(), Restor
 /// so this is later than any epoch of the lost history. The index skips a random distance: versions
 /// then differ from those of another restore of the same snapshot even if the wall clock is wrong.
 fn first_position(snapshot: Position) -> Position {
-    /// With several groups an epoch has 32 bits, and this one will have successors.
+    /// In a sharded store an epoch has 32 bits, and later epochs must still fit.
     const EPOCH_MAX: u64 = 0xf000_0000;
     let now_ms = Clock::system().unix_ms();
     #[expect(clippy::disallowed_methods, reason = "the next restore must see a later second")]
@@ -252,8 +231,8 @@ fn first_position(snapshot: Position) -> Position {
     }
 }
 
-/// A key with its record, from its line.
-fn record(item: Item, home: Mark) -> Result<(Bytes, Record), &'static str> {
+/// Converts a snapshot line to a key and its record.
+fn record(item: Item, mark: Mark) -> Result<(Bytes, Record), &'static str> {
     use base64::Engine as _;
     let value = match (item.value, item.value_base64) {
         (Some(text), None) => Bytes::from(text),
@@ -264,12 +243,12 @@ fn record(item: Item, home: Mark) -> Result<(Bytes, Record), &'static str> {
         _ => return Err("a key must have exactly one of `value` and `value_base64`"),
     };
     let record = Record {
-        version: home.take(from_wire(item.version)),
+        version: mark.take(from_wire(item.version)),
         expires_at_ms: item.expires_at_ms,
         content_type: item.content_type,
         value,
     };
-    let key = decode(&item.key).ok_or("`key` is not correctly percent-encoded")?;
+    let key = percent_decode(&item.key).ok_or("`key` is not correctly percent-encoded")?;
     Ok((Space::User.key(&key), record))
 }
 

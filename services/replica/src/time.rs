@@ -11,12 +11,12 @@ use std::time::Instant;
 use chassis::clock::Clock;
 use chassis::clock_file::Skew;
 
-/// A replica that is ahead of its primary by less than this goes slower until it is not.
-const SLOW_DOWN_MAX_MS: i64 = 1_000;
-/// By so much for each call of [`GroupTime::follow`].
-const SLOWER_MS: i64 = 10;
+/// A replica that is ahead of its primary by less than this slews its clock instead of stepping it.
+const SLEW_LIMIT_MS: i64 = 1_000;
+/// Slew per call of [`GroupTime::follow`].
+const SLEW_STEP_MS: i64 = 10;
 
-/// The group's time as far as this node knows. Clones share it.
+/// This node's estimate of the group time. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct GroupTime {
     clock: Clock,
@@ -59,15 +59,15 @@ impl GroupTime {
         self.local_ms().saturating_add_signed(self.start_ms.load(Relaxed))
     }
 
-    /// The primary's time is [`Self::local_ms`] less `offset_ms`. Called ten times a second, by one
-    /// task.
+    /// Adjusts to the primary's time, which is [`Self::local_ms`] minus `offset_ms`. Only the
+    /// driver calls it, every 100 ms.
     pub(crate) fn follow(&self, offset_ms: i64) {
-        let (told, ours) = (-offset_ms, self.start_ms.load(Relaxed));
-        let ahead = ours - told;
-        let next = match (1..SLOW_DOWN_MAX_MS).contains(&ahead) {
-            // A step back would bring back what has just expired.
-            true => ours - ahead.min(SLOWER_MS),
-            false => told,
+        let (theirs, ours) = (-offset_ms, self.start_ms.load(Relaxed));
+        let ahead = ours - theirs;
+        let next = match (1..SLEW_LIMIT_MS).contains(&ahead) {
+            // A step back would resurrect keys that have just expired.
+            true => ours - ahead.min(SLEW_STEP_MS),
+            false => theirs,
         };
         self.start_ms.store(next, Relaxed);
     }
@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_wall_clock_that_is_set_changes_nothing() {
+    fn wall_clock_step_does_not_affect_group_time() {
         let clock = Clock::shifted();
         let time = GroupTime::new(clock.clone(), None);
         let before = time.now_ms();
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replica_takes_its_primarys_time_and_goes_back_in_no_small_step() {
+    fn replica_adopts_primary_time_and_slews_small_corrections() {
         let clock = Clock::manual(1_000_000);
         let time = GroupTime::new(clock.clone(), None);
         time.follow(-5_000_000);
@@ -106,6 +106,6 @@ mod tests {
         }
         assert_eq!(time.now_ms(), 4_999_985 + 300);
         time.follow(-1_000);
-        assert_eq!(time.now_ms(), 1_300, "its own was wrong");
+        assert_eq!(time.now_ms(), 1_300, "a large offset is stepped");
     }
 }

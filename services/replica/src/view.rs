@@ -1,4 +1,4 @@
-//! What readers see: published by the owner task, never changed.
+//! The view: an immutable snapshot of the node's state, which the driver publishes for readers.
 
 use std::fmt;
 use std::ops::Bound;
@@ -15,119 +15,118 @@ use crate::config::Role;
 use crate::store::engine::{Engine, EngineError};
 use crate::store::overlay::Overlay;
 
-/// One consistent picture of this node.
+/// A consistent snapshot of this node's state.
 #[derive(Clone)]
 pub(crate) struct View {
     pub(crate) role: Role,
-    /// With several groups: the slots of this one, as of `visible`.
+    /// The slot table as of `visible`, in a sharded store.
     pub(crate) slots: Option<Arc<Table>>,
     pub(crate) epoch: Epoch,
-    /// Where the log ends, durable or not.
+    /// The last log entry, durable or not.
     pub(crate) head: Head,
     /// Hash of the log's first entry, until the engine has applied it. See [`View::history`].
     pub(crate) first_hash: Option<Hash>,
-    /// Where it begins.
+    /// The oldest index that has not been compacted.
     pub(crate) first: Index,
-    /// The last entry readers may see: durable here.
+    /// The last locally durable entry, up to which readers may read.
     pub(crate) visible: Position,
-    /// This member is getting entries again that it may have confirmed: it makes nobody the primary.
+    /// The log may lack entries that this member has acknowledged, so its promise counts toward no
+    /// election majority.
     pub(crate) is_filling: bool,
-    /// Committed, as far as this node knows.
+    /// The highest index that is known to be committed.
     pub(crate) commit: Index,
     pub(crate) epochs: Arc<Epochs>,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) overlay: Overlay,
-    /// Why this node takes no writes, or does not follow.
+    /// The reason why this node has stopped accepting writes or replicating.
     pub(crate) fault: Option<Arc<str>>,
-    /// Why nobody may read its state, if so. Its log is none the worse for it.
-    pub(crate) doubt: Option<Doubt>,
-    pub(crate) side: Side,
+    /// Set while the state must not be read. The log is not affected.
+    pub(crate) quarantine: Option<Quarantine>,
+    pub(crate) role_state: RoleState,
     pub(crate) resyncs: api::replica::Resyncs,
 }
 
-/// Why a node's state may be wrong.
+/// The reason why a node serves no reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Doubt {
-    /// It differs from the primary's at this index. Who is right is being found out.
-    Differs(Index),
-    /// It is not that of most members, or not what it was when it was written.
-    Wrong(Index),
-    /// Another has taken its place, and lacks what is in the log.
-    Unfinished,
+pub(crate) enum Quarantine {
+    /// Its digest differs from the primary's at this index, and the members are being compared.
+    Suspected(Index),
+    /// Its state differs from the majority's, or is corrupt.
+    Corrupt(Index),
+    /// Its state has been replaced, and the log is being replayed.
+    Rebuilding,
 }
 
-impl fmt::Display for Doubt {
+impl fmt::Display for Quarantine {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Differs(at) => write!(
+            Self::Suspected(at) => write!(
                 f,
                 "this node is quarantined: its state digest differed from the primary's at index \
                  {at}, and it serves no reads while it compares its state with the other members"
             ),
-            Self::Wrong(at) => write!(
+            Self::Corrupt(at) => write!(
                 f,
                 "this node is quarantined: its state at index {at} is corrupt or differs from \
                  the majority's, and it serves no reads until it has been rebuilt from another \
                  member"
             ),
-            Self::Unfinished => {
+            Self::Rebuilding => {
                 write!(f, "this node is quarantined: its state is being rebuilt")
             }
         }
     }
 }
 
-/// What depends on the role.
+/// The part of a view that depends on the role.
 #[derive(Clone)]
-pub(crate) enum Side {
+pub(crate) enum RoleState {
     Primary {
-        /// The first entry of this epoch is durable: writes are taken.
+        /// The first entry of this epoch is durable, so writes are accepted.
         open: bool,
         fenced_by: Option<Epoch>,
-        /// The newest question to the replicas whether they still follow.
-        question: u64,
-        /// The newest entry whose writer waits for replicas.
-        wanted: Index,
+        /// The latest round of leadership checks.
+        check_round: u64,
+        /// The newest entry whose client waits for replicas.
+        awaited_index: Index,
         replicas: Arc<Vec<(MemberId, Progress)>>,
     },
     Replica {
-        /// Who the primary is, once it has said so.
+        /// Name of the primary, once a handshake has revealed it.
         primary: Option<Arc<str>>,
         connected: bool,
         freshness: Option<Freshness>,
-        /// Where the primary's log ended when last heard of.
+        /// The primary's last index, as last reported.
         primary_last: Option<Index>,
     },
 }
 
-/// What of a view somebody waits for at all times. Views change with every batch, this seldom: who waits
-/// for it sleeps meanwhile. A change of it is told after the view that has it.
+/// The fields of a view that tasks wait on constantly. They have their own channel, because views
+/// change with every batch. A change is published after the view that contains it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Urgent {
-    /// See [`Side::Primary`].
-    pub(crate) question: u64,
-    /// See [`Side::Primary`].
-    pub(crate) wanted: Index,
-    pub(crate) doubt: Option<Doubt>,
+pub(crate) struct ViewSignals {
+    pub(crate) check_round: u64,
+    pub(crate) awaited_index: Index,
+    pub(crate) quarantine: Option<Quarantine>,
 }
 
-impl Urgent {
+impl ViewSignals {
     pub(crate) const fn of(view: &View) -> Self {
-        let (question, wanted) = match view.side {
-            Side::Primary { question, wanted, .. } => (question, wanted),
-            Side::Replica { .. } => (0, Index::ZERO),
+        let (check_round, awaited_index) = match view.role_state {
+            RoleState::Primary { check_round, awaited_index, .. } => (check_round, awaited_index),
+            RoleState::Replica { .. } => (0, Index::ZERO),
         };
-        Self { question, wanted, doubt: view.doubt }
+        Self { check_round, awaited_index, quarantine: view.quarantine }
     }
 }
 
-/// What a page of keys may have.
+/// The bounds of a page of keys.
 #[derive(Clone, Debug)]
 pub(crate) struct Range {
     pub(crate) prefix: Bytes,
     pub(crate) start: Bound<Bytes>,
     pub(crate) limit: usize,
-    /// Of keys and values. One record is there whatever its size.
+    /// Limit on keys and values. A page has at least one record, whatever its size.
     pub(crate) max_bytes: usize,
     /// Return the records with empty values.
     pub(crate) keys_only: bool,
@@ -140,7 +139,7 @@ impl Range {
     }
 }
 
-/// Records in the order of their keys, and whether there are more.
+/// Records in key order, and whether more follow.
 #[derive(Debug, Default)]
 pub(crate) struct Page {
     pub(crate) records: Vec<(Bytes, Record)>,
@@ -148,7 +147,7 @@ pub(crate) struct Page {
 }
 
 impl Page {
-    /// Takes what fits. Of what does not, one record is read.
+    /// Collects the records that fit, and reads at most one more.
     fn fill(
         found: impl Iterator<Item = Result<(Bytes, Record), EngineError>>,
         range: &Range,
@@ -173,6 +172,38 @@ impl Page {
 }
 
 impl View {
+    /// Returns a placeholder, which the driver replaces before any task reads it.
+    pub(crate) fn empty(engine: Arc<dyn Engine>) -> Self {
+        Self {
+            role: Role::Replica,
+            slots: None,
+            epoch: Epoch(0),
+            head: engine.applied().head,
+            first_hash: None,
+            first: Index::ZERO,
+            visible: Position::default(),
+            is_filling: false,
+            commit: Index::ZERO,
+            epochs: Arc::default(),
+            engine,
+            overlay: Overlay::default(),
+            fault: None,
+            quarantine: None,
+            role_state: RoleState::Replica {
+                primary: None,
+                connected: false,
+                freshness: None,
+                primary_last: None,
+            },
+            resyncs: api::replica::Resyncs::default(),
+        }
+    }
+
+    /// Returns the fault or, without one, the reason for a quarantine.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.fault.as_deref().map(str::to_owned).or_else(|| Some(self.quarantine?.to_string()))
+    }
+
     /// Identity of this node's history: the hash of its first entry. `None` while the log is empty.
     pub(crate) fn history(&self) -> Option<Hash> {
         self.engine.applied().birth.or(self.first_hash)
@@ -183,13 +214,13 @@ impl View {
         self.history().filter(|_| self.commit != Index::ZERO).map(|hash| hash.to_string())
     }
 
-    /// Whether a user's key, with its space, is this group's.
+    /// Returns whether this group owns the slot of `key`, which includes its key space.
     pub(crate) fn has(&self, key: &[u8]) -> bool {
         let Some(table) = &self.slots else { return true };
         Slot::of_stored(key, None).is_none_or(|slot| table.owns(slot))
     }
 
-    /// What `key` holds, and since which entry if that entry may be uncommitted.
+    /// Returns the record of `key` and, if it may be uncommitted, the index that wrote it.
     pub(crate) fn get(&self, key: &[u8]) -> Result<(Option<Record>, Option<Index>), EngineError> {
         match self.overlay.get(key, self.visible.index) {
             Some((index, record)) => Ok((record.cloned(), Some(index))),
@@ -197,11 +228,11 @@ impl View {
         }
     }
 
-    /// Records of `range` that are live at `now_ms`, all of one position.
+    /// Lists the records of `range` that are live at `now_ms`, consistent at the returned position.
     pub(crate) fn list(&self, range: &Range, now_ms: u64) -> Result<(Page, Position), EngineError> {
         let snapshot = self.engine.snapshot()?;
         let at = snapshot.applied().head.position;
-        // The engine may be ahead of the overlay by now: what it has, it has.
+        // The engine may have overtaken the overlay, and then takes precedence.
         let newer = self.overlay.range(&range.start, self.visible.index);
         let mut newer = newer.filter(|(_, (index, _))| at.index < *index).peekable();
         let mut older = snapshot.records(range.start.clone()).peekable();
@@ -220,30 +251,35 @@ impl View {
                 false => Some(older.next()?.map(|(key, record)| (key, Some(record)))),
             }
         });
-        let shown = |(key, record): (Bytes, Option<Record>)| {
+        let live = |(key, record): (Bytes, Option<Record>)| {
             let record = record.filter(|record| record.is_live(now_ms) && self.has(&key))?;
             Some((key, record))
         };
         let is_within = |found: &Result<(Bytes, _), _>| {
             found.as_ref().map_or(true, |(key, _)| key.starts_with(&range.prefix))
         };
-        let found = merged.take_while(is_within).filter_map(|found| found.map(shown).transpose());
+        let found = merged.take_while(is_within).filter_map(|found| found.map(live).transpose());
         Ok((Page::fill(found, range)?, at.max(self.visible)))
     }
 
-    /// How far behind its primary this node is.
+    /// Returns the replication lag, if it is known.
     pub(crate) fn lag_ms(&self, now_ms: u64) -> Option<u64> {
-        match &self.side {
-            Side::Primary { .. } => Some(0),
-            Side::Replica { freshness, .. } => freshness.map(|fresh| fresh.lag_ms(now_ms)),
+        match &self.role_state {
+            RoleState::Primary { .. } => Some(0),
+            RoleState::Replica { freshness, .. } => freshness.map(|fresh| fresh.lag_ms(now_ms)),
         }
     }
 
-    /// Up to where each replica has confirmed the log.
+    /// Returns the indexes that each replica has acknowledged.
     pub(crate) fn confirmed(&self) -> Vec<Confirmed> {
-        let Side::Primary { replicas, .. } = &self.side else { return Vec::new() };
+        let RoleState::Primary { replicas, .. } = &self.role_state else { return Vec::new() };
         replicas.iter().map(|(_, progress)| progress.confirmed.unwrap_or_default()).collect()
     }
+}
+
+/// Returns the position of `index` in a history with these epochs.
+pub(crate) fn position_at(index: Index, epochs: &Epochs) -> Position {
+    Position { epoch: epochs.at(index).unwrap_or_default(), index }
 }
 
 #[cfg(test)]
@@ -251,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_page_reads_no_more_than_one_record_that_does_not_fit() {
+    fn page_reads_at_most_one_extra_record() {
         let record = |bytes: usize| Record {
             version: Position::default(),
             expires_at_ms: None,

@@ -1,37 +1,37 @@
-//! A write: what is asked, and how it ends.
+//! A write, its path back to the client, and its outcomes.
 
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use replication::command::Change;
 use replication::slots::{self, Slot};
-use replication::{AckLevel, Epoch, Index, Position};
+use replication::{AckLevel, Epoch, Position};
 use tokio::sync::oneshot;
 
-/// Changes that happen together, if all conditions hold. Keys are with their space.
+/// Changes that are applied atomically if all conditions hold. Keys include their key space.
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
     pub(crate) compares: Vec<(Bytes, Condition)>,
     pub(crate) changes: Vec<Change>,
-    pub(crate) request: Option<Request>,
+    pub(crate) request: Option<IdempotentRequest>,
     pub(crate) ack: AckLevel,
-    /// With several groups: the slot of all its keys.
+    /// The hash slot of all its keys, in a sharded store.
     pub(crate) slot: Option<Slot>,
 }
 
-/// What must be true of a key.
+/// A precondition on a key's version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Condition {
-    /// It exists, with one of these versions.
+    /// The key exists with one of these versions.
     AnyOf(Vec<Position>),
-    /// It exists with none of these versions, or not at all.
+    /// The key is absent or has none of these versions.
     NoneOf(Vec<Position>),
     Exists,
     Absent,
 }
 
 impl Condition {
-    /// Whether it holds for a key of this version.
+    /// Evaluates the condition for a key with this version; `None` if the key is absent.
     pub(crate) fn holds(&self, version: Option<Position>) -> bool {
         match (self, version) {
             (Self::AnyOf(versions), Some(version)) => versions.contains(&version),
@@ -44,103 +44,99 @@ impl Condition {
     }
 }
 
-/// A request that may be repeated.
+/// The identity of a request that may be retried.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Request {
-    /// The `Idempotency-Key`, with its space.
+pub(crate) struct IdempotentRequest {
+    /// The `Idempotency-Key`, including its key space.
     pub(crate) key: Bytes,
-    /// A hash of what was asked, to tell a repeat from a mistake.
+    /// Hash of the request, which distinguishes a retry from a reused key.
     pub(crate) fingerprint: u128,
 }
 
-/// Accepted by the primary; now others have to confirm it.
+/// A write that the primary has evaluated and that waits for its ack level.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Accepted {
-    /// Where it stands, or what it waits for.
+pub(crate) struct AcceptedWrite {
+    /// The write's entry, or the entry on which its outcome depends.
     pub(crate) position: Position,
     pub(crate) outcome: Outcome,
 }
 
-/// The owner's way back to a writer, who is woken once: when the level is reached, or when there is
-/// nothing to wait for.
-pub(crate) struct Writer {
-    /// For a writer who gives up waiting.
-    pub(crate) accepted: Arc<OnceLock<Accepted>>,
-    pub(crate) reply: oneshot::Sender<Result<Acked, WriteError>>,
+/// The driver's end of a pending write. It wakes the request once, with the final result.
+pub(crate) struct WriteResponder {
+    /// Lets a request that times out report its position.
+    pub(crate) accepted: Arc<OnceLock<AcceptedWrite>>,
+    pub(crate) reply: oneshot::Sender<Result<AckOutcome, WriteError>>,
 }
 
-/// What a [`Writer`] tells.
-pub(crate) struct Answer {
-    pub(crate) accepted: Arc<OnceLock<Accepted>>,
-    pub(crate) acked: oneshot::Receiver<Result<Acked, WriteError>>,
+/// The request's end of a pending write.
+pub(crate) struct PendingWrite {
+    pub(crate) accepted: Arc<OnceLock<AcceptedWrite>>,
+    pub(crate) acked: oneshot::Receiver<Result<AckOutcome, WriteError>>,
 }
 
-impl Writer {
-    pub(crate) fn new() -> (Self, Answer) {
+impl WriteResponder {
+    pub(crate) fn new() -> (Self, PendingWrite) {
         let (accepted, (reply, acked)) = (Arc::default(), oneshot::channel());
-        (Self { accepted: Arc::clone(&accepted), reply }, Answer { accepted, acked })
+        (Self { accepted: Arc::clone(&accepted), reply }, PendingWrite { accepted, acked })
     }
 }
 
-/// What is answered once the level is reached.
+/// The result to report once the ack level is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     Written {
         replayed: bool,
     },
-    /// A repeat of a write that another group carried out before the key came here.
+    /// A retry of a write that another group executed before the slot moved here.
     Moved {
         first: Position,
     },
-    /// Nothing was written, because of a key that is as committed as the level asks.
+    /// A condition failed on a version that is as durable as the ack level requires.
     Failed {
         key: Bytes,
         version: Option<Position>,
     },
 }
 
-/// How the wait for others ended.
+/// The end of the wait for acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Acked {
+pub(crate) enum AckOutcome {
     By(u32),
     /// A newer primary took over.
     Lost,
-    /// The log had no room: nothing happened.
-    Refused(Refusal),
+    /// The WAL had no capacity, so nothing was written.
+    Rejected(LogRejection),
 }
 
-/// Why the log took nothing.
+/// The reason why the WAL rejected an append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum LogRejection {
     QueueFull,
     DiskFull,
 }
 
-/// A write was not carried out, or nobody knows.
+/// A write failed, or its outcome is unknown.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum WriteError {
-    /// Somebody else is.
     #[error("this node is not the primary and does not know the current primary; retry shortly")]
     NoPrimary,
-    /// The node is starting.
     #[error("the primary is starting; retry shortly")]
     NotOpen,
-    /// Nothing happened, and the next primary is about to begin.
     #[error("a switchover to another primary is in progress; retry shortly")]
-    HandingOver,
-    /// Nothing happened: conditions and repeats are judged by what is stored.
+    SwitchingOver,
+    /// Conditions and idempotency keys cannot be evaluated on a suspect state.
     #[error(
         "the primary is quarantined while its state is rebuilt; retry shortly, and see GET \
          /v1/replication"
     )]
-    Doubtful,
-    /// There is no other member, and the log does not go back to the beginning.
+    Quarantined,
+    /// There is no other member, and the log is compacted too far for a rebuild.
     #[error(
         "part of this node's stored state is corrupt, and no other node has a copy. Keep the \
          data directory, save the keys that are still readable, and restore a backup into a new \
          directory"
     )]
-    Damaged,
+    Corrupt,
     #[error("a newer primary has taken over in epoch {by}; retry on another node")]
     Fenced { by: Epoch },
     #[error("too many writes are queued on this node; reduce the request rate and retry")]
@@ -176,20 +172,10 @@ pub(crate) enum WriteError {
     Stopped,
 }
 
-/// What a caller is told of a write.
+/// The result of a successful write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Written {
+pub(crate) struct WriteReceipt {
     pub(crate) position: Position,
     pub(crate) acked_by: u32,
     pub(crate) replayed: bool,
-}
-
-/// The fingerprint of a request: its parts, each with its length in front.
-pub(crate) fn fingerprint<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u128 {
-    replication::history::fingerprint(parts)
-}
-
-/// The highest index that a write depends on.
-pub(crate) fn latest(left: Index, right: Option<Position>) -> Index {
-    right.map_or(left, |version| left.max(version.index))
 }

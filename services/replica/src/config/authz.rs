@@ -1,4 +1,5 @@
-//! What each path needs of a token. A name is that of a key.
+//! Authorization rules: the role that each route requires of a token. Grants are matched against
+//! keys.
 
 use api::auth::Role::{Admin, Read, Write};
 use api::replica::{
@@ -8,19 +9,19 @@ use api::replica::{
 use chassis::auth::Need::{All, Below, Known, Named};
 use chassis::auth::{Rule, rule};
 
-pub(crate) const RULES: &[Rule] = &[
+pub(super) const RULES: &[Rule] = &[
     rule(KEY, Named(Read), Named(Write)),
     rule(KEYS, Below(Read, "prefix"), Below(Write, "prefix")),
     // The keys are in the body.
     rule(BATCH, Known, Known),
     rule(CHANGES, Below(Read, "prefix"), Below(Read, "prefix")),
-    // Clients find the right node with it.
+    // Clients need it to route their requests.
     rule(SLOTS, Known, All(Admin)),
     rule(MOVE_SLOTS, All(Admin), All(Admin)),
     rule(REPLICATION, All(Read), All(Admin)),
     rule(PROMOTE, All(Admin), All(Admin)),
     rule(DEMOTE, All(Admin), All(Admin)),
-    // Values are in these two.
+    // These two expose values.
     rule(DISCARDED, All(Read), All(Admin)),
     rule(SNAPSHOT, All(Read), All(Admin)),
     rule(VERIFY, All(Read), All(Read)),

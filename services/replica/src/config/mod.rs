@@ -1,6 +1,7 @@
 //! Replica settings: `deploy/config/replica.toml`, then `QUARTET_*` variables, then flags.
 
-pub(crate) mod authz;
+mod authz;
+pub(crate) mod restore_options;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,85 +12,85 @@ use chassis::{Base, ServiceConfig, StartError};
 use replication::slots::Mark;
 use serde::{Deserialize, Serialize};
 
-use crate::peer::SILENCE_MAX;
-
-/// What an etcd with its usual timing grants at least, and so do coordinators.
+/// Idle timeout of a replication stream. Heartbeats and reports are far more frequent.
+pub(crate) const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+/// The shortest lease that a coordinator, or an etcd with default timing, grants.
 const LEASE_TTL_MIN_SECONDS: u64 = 2;
 
-/// Every field has a default, so an empty file is a working store of a single node.
+/// Settings of a replica node. Every field has a default, so an empty file runs a single node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// What all services share.
+    /// Settings common to all services.
     #[serde(flatten)]
     pub base: Base,
     /// Continue with this node's data as the only member, after the permanent loss of a majority.
     pub force_new_cluster: bool,
-    /// Who may do what.
+    /// Authentication and authorization.
     pub auth: Auth,
     /// The replication group of this node.
     pub replication: Replication,
-    /// What is kept, and for how long.
+    /// Storage limits and retention.
     pub store: Store,
 }
 
-/// Who replicates to whom.
+/// Membership, failover and timing of a replication group.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Replication {
     /// Name of the group. Nodes of different groups never mix, whatever their addresses.
     pub group: String,
-    /// Who says which node is the primary: `static`: `role`, in the files of the nodes; `manual`: a
-    /// majority of the members, when somebody asks for it; `lease`: the same, and they ask by themselves
-    /// when the primary's lease in the coordinator is over.
+    /// Selection of the primary.
     pub failover: Failover,
-    /// Where that lease is kept: URLs of a coordinator or an etcd, such as `http://127.0.0.1:2379`.
-    /// Empty: those of `coordinator.endpoints`. User and password are those of `[coordinator]`.
+    /// URLs of the coordinator or etcd that holds the primary lease, such as
+    /// `http://127.0.0.1:2379`. Empty: `coordinator.endpoints`. The credentials are those of
+    /// `[coordinator]`.
     pub coordinator: Vec<String>,
-    /// How long the lease outlives a primary that is paused or cut off. One whose process has ended is
-    /// replaced at once.
+    /// Time for which the lease outlives a paused or partitioned primary. A primary whose process
+    /// has exited is replaced immediately.
     pub lease_ttl_seconds: u64,
-    /// What this node is. With `failover = "manual"`, `primary` only means that it offers itself when
-    /// it starts and finds no primary, as in a new group; with `lease` it means nothing.
+    /// Role of this node. With `failover = "manual"`, `primary` only makes the node campaign if it
+    /// finds no primary at startup, as in a new group. With `lease` it has no effect.
     pub role: Role,
     /// Every node of the group, this one included. Empty: this node alone.
     pub members: Vec<Member>,
-    /// Take the log from this node instead of the primary, and be no member: what this node has counts
-    /// for no acknowledgement, and the others need not know it. `members` then lists the group without it.
+    /// Replicate from this member as a non-member follower, which counts toward no ack level and
+    /// which the members need not list. `members` then lists the group without this node.
     pub follow: String,
-    /// With several groups: all of them, this one included, in the same order on every node. Each has some
-    /// of the 1,024 hash slots, and so some of the keys; the first begins with all. Empty: this group has
+    /// All groups of a sharded store, this one included, in the same order on every node. Each owns
+    /// some of the 1,024 hash slots; the first starts with all of them. Empty: this group owns
     /// every key. See `docs/guides/replica/sharding.md`.
     pub groups: Vec<Group>,
-    /// Silence on the log stream is filled with heartbeats; they also carry the clock for `lag`.
+    /// Heartbeat interval on an idle replication stream. Heartbeats carry the clock that measures
+    /// lag.
     pub heartbeat_ms: u64,
     /// A replica that is further behind than this is not ready.
     pub ready_max_lag_ms: u64,
-    /// How long a write or a waiting read may take if the caller sets no deadline.
+    /// Timeout of a write or a waiting read if the client sets no deadline.
     pub wait_timeout_ms: u64,
-    /// How fast a replica that needs everything gets it from this node while others write, in MiB per second.
-    /// Without writers it is as fast as it can be.
+    /// Bandwidth limit of a full resync from this node during concurrent writes, in MiB per second.
+    /// Without writes, the transfer is not throttled.
     pub copy_mib_per_second: u64,
 }
 
-/// Who says which node is the primary.
+/// The way in which a group selects its primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Failover {
-    /// `role`, in the files of the nodes. There is no promotion.
+    /// Each node's `role` setting decides. There is no promotion.
     #[default]
     Static,
-    /// A majority of the members, when somebody asks for it: `POST /v1/replication/promote`.
+    /// A majority of the members elects it on request: `POST /v1/replication/promote`.
     Manual,
-    /// The same, and the members ask by themselves when the primary's lease is over.
+    /// Like `Manual`, and the members also start an election when the primary's lease expires.
     Lease,
 }
 
-/// What a node is in its group.
+/// The role of a node in its group.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Takes the writes.
+    /// Accepts writes.
     #[default]
     Primary,
     /// Follows the primary and serves reads.
@@ -102,13 +103,13 @@ pub enum Role {
 pub struct Member {
     /// Its `node` setting.
     pub name: String,
-    /// Where users reach it: `http://host:6300`.
+    /// URL for clients: `http://host:6300`.
     pub url: String,
-    /// Where the other members reach it: `http://host:6301`.
+    /// URL for the other members: `http://host:6301`.
     pub peer_url: String,
 }
 
-/// One of several groups.
+/// A replication group of a sharded store.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Group {
@@ -119,27 +120,28 @@ pub struct Group {
     pub members: Vec<Member>,
 }
 
-/// Bounds of what is stored.
+/// Storage limits and retention.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Store {
-    /// Log kept for replicas that were away and for readers of changes, in bytes. A replica that needs
-    /// more gets a snapshot.
+    /// Log retained for disconnected replicas and change feed readers, in bytes. A replica that
+    /// needs older entries gets a snapshot.
     pub log_retention_bytes: u64,
-    /// How long it is kept at most, in seconds.
+    /// Maximum age of the retained log, in seconds.
     pub log_retention_seconds: u64,
-    /// What replicas that are connected, and readers of changes and snapshots, may hold back of the log
-    /// beyond that, in bytes all told. Whoever is slower than this gets a snapshot.
+    /// Total size, in bytes, to which connected replicas and readers of changes and snapshots may
+    /// pin the log. A slower reader needs a snapshot.
     pub log_pinned_bytes: u64,
-    /// Writes that no quorum has confirmed yet, in bytes of log. Beyond it the primary refuses.
+    /// Limit on writes that no quorum has acknowledged yet, in bytes of log. Beyond it the primary
+    /// rejects writes.
     pub max_tail_bytes: usize,
-    /// What stays in memory of the keys on disk, in bytes. More of it makes reads of many keys
-    /// faster; what the store needs besides hardly grows with their number.
+    /// Size of the engine's block cache, in bytes. A larger cache speeds up reads of many keys;
+    /// other memory use hardly grows with the number of keys.
     pub cache_bytes: u64,
-    /// With less space than this, in bytes, new values are refused: the engine needs it to store
-    /// what was accepted, and to carry out deletes.
+    /// Free disk space, in bytes, below which puts are rejected. The engine needs it to apply
+    /// accepted writes and deletes.
     pub min_free_bytes: u64,
-    /// How long a repeat with the same `Idempotency-Key` is answered with the first result.
+    /// Time for which a retry with the same `Idempotency-Key` returns the first result.
     pub idempotency_window_seconds: u64,
 }
 
@@ -189,7 +191,7 @@ impl Default for Store {
 }
 
 impl Replication {
-    /// Where peers come from, this node's group and others.
+    /// Returns the peer hosts of this group and of all other groups.
     pub(crate) fn hosts(&self) -> Vec<String> {
         let others = self.groups.iter().flat_map(|group| &group.members);
         let urls = self.members.iter().chain(others).map(|member| &member.peer_url);
@@ -205,43 +207,48 @@ impl Replication {
         Duration::from_millis(self.wait_timeout_ms)
     }
 
+    /// Returns the coordinator key that names this group's primary.
+    pub(crate) fn lease_key(&self) -> String {
+        format!("quartet/replication/{}/primary", self.group)
+    }
+
     pub(crate) fn lease_ttl(&self) -> Duration {
         Duration::from_secs(self.lease_ttl_seconds)
     }
 
-    /// How long a primary may say nothing before its replicas leave it.
-    pub(crate) fn silence_max(&self) -> Duration {
+    /// Returns the idle timeout after which a replica disconnects from its primary.
+    pub(crate) fn idle_timeout(&self) -> Duration {
         match self.failover {
-            // When its lease is over, they are free to choose another.
-            Failover::Lease => self.lease_ttl().min(SILENCE_MAX),
-            Failover::Static | Failover::Manual => SILENCE_MAX,
+            // Once the lease has expired, the replicas may elect another primary.
+            Failover::Lease => self.lease_ttl().min(STREAM_IDLE_TIMEOUT),
+            Failover::Static | Failover::Manual => STREAM_IDLE_TIMEOUT,
         }
     }
 
-    /// Whether this node waits for a primary where there is none just now: another one may take over, or have
-    /// the slot. One that is named in the configuration comes back, or not.
+    /// Returns whether requests wait out a missing primary, because another node may take over or
+    /// own the slot. A static primary has no successor.
     pub(crate) fn awaits_primary(&self) -> bool {
         self.elects() || self.follows() || !self.groups.is_empty()
     }
 
-    /// Whether this node is a member of a group that chooses its primary.
+    /// Returns whether this node is a member of a group that elects its primary.
     pub(crate) fn elects(&self) -> bool {
         self.failover != Failover::Static && !self.follows()
     }
 
-    /// Whether this node is no member and only follows one.
+    /// Returns whether this node is a non-member follower.
     pub(crate) fn follows(&self) -> bool {
         !self.follow.is_empty()
     }
 
-    /// From whom `node` may take the log.
+    /// Returns the members from which `node` may replicate.
     pub(crate) fn sources(&self, node: &str) -> Vec<Member> {
         let mut others = self.others(node);
         others.retain(|member| !self.follows() || member.name == self.follow);
         others
     }
 
-    /// Whether this node may come to follow another one.
+    /// Returns whether this node can ever replicate from another one.
     pub(crate) fn may_follow(&self) -> bool {
         self.elects() || self.role == Role::Replica
     }
@@ -253,7 +260,7 @@ impl Replication {
 }
 
 impl Config {
-    /// Where the lease of the primary is kept.
+    /// Returns the settings of the coordinator that holds the primary lease.
     pub(crate) fn lease_coordinator(&self) -> Coordinator {
         let mut coordinator = self.base.coordinator.clone();
         if !self.replication.coordinator.is_empty() {
@@ -262,17 +269,6 @@ impl Config {
         coordinator
     }
 
-    /// Builds the lease client as startup does, including the files that it reads.
-    fn validate_lease_urls(&self) -> Result<(), String> {
-        if let Some(url) = self.replication.coordinator.iter().find(|url| !is_base_url(url)) {
-            return Err(format!(
-                "replication.coordinator: `{url}` is invalid; use http://host:port or https://host:port"
-            ));
-        }
-        Ok(())
-    }
-
-    /// What `failover = "lease"` takes.
     fn validate_lease(&self) -> Result<(), String> {
         let Replication { members, lease_ttl_seconds, heartbeat_ms, .. } = &self.replication;
         let endpoints = self.lease_coordinator().endpoints;
@@ -296,11 +292,16 @@ impl Config {
              replication.lease_ttl_seconds; otherwise replicas treat an idle primary as failed"
                 .to_owned());
         }
+        if let Some(url) = self.replication.coordinator.iter().find(|url| !is_base_url(url)) {
+            return Err(format!(
+                "replication.coordinator: `{url}` is invalid; use http://host:port or https://host:port"
+            ));
+        }
         Ok(())
     }
 }
 
-/// Whether both the HTTP client and the peer connector, which parse URLs differently, accept `url`.
+/// Returns whether both the HTTP client and the peer connector, which parse URLs differently, accept `url`.
 fn is_base_url(url: &str) -> bool {
     let client = |url| client::http::Client::new(client::http::Config::default(), [url]);
     url.parse::<http::Uri>().is_ok_and(|uri| uri.scheme().is_some())
@@ -310,10 +311,10 @@ fn is_base_url(url: &str) -> bool {
 impl ServiceConfig for Config {
     const SERVICE: &'static str = "replica";
     const FORCE_NEW_CLUSTER: bool = true;
-    const RULES: &'static [Rule] = crate::handlers::RULES;
+    const RULES: &'static [Rule] = authz::RULES;
 
     fn subcommands() -> Vec<clap::Command> {
-        vec![crate::restore::command()]
+        vec![<restore_options::RestoreOptions as clap::CommandFactory>::command()]
     }
 
     fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {
@@ -346,7 +347,7 @@ impl ServiceConfig for Config {
         rules
     }
 
-    /// So that whoever looks for the primary finds it without asking every node.
+    /// Service discovery metadata, so that clients find the primary without querying every node.
     fn meta(&self) -> BTreeMap<String, String> {
         let entry = |key: &str, value: &str| (key.to_owned(), value.to_owned());
         let mut meta = BTreeMap::from([entry("group", &self.replication.group)]);
@@ -354,7 +355,7 @@ impl ServiceConfig for Config {
             let names: Vec<_> = self.replication.groups.iter().map(|it| it.name.as_str()).collect();
             meta.extend([entry(client::etcd::ClusterIdentity::GROUPS_KEY, &names.join(","))]);
         }
-        // What members choose changes, and this does not: any of them passes writes on.
+        // An elected role changes, but this metadata does not. Any member forwards writes.
         if !self.replication.elects() {
             let role = match self.replication.role {
                 Role::Primary => "primary",
@@ -363,8 +364,7 @@ impl ServiceConfig for Config {
             meta.extend([entry("role", role)]);
         }
         if self.replication.failover == Failover::Lease {
-            let key = crate::failover::lease::key_name(&self.replication.group);
-            meta.extend([entry("primary_key", &key)]);
+            meta.extend([entry("primary_key", &self.replication.lease_key())]);
         }
         meta
     }
@@ -416,13 +416,12 @@ impl ServiceConfig for Config {
         }
         if self.replication.failover == Failover::Lease {
             self.validate_lease()?;
-            self.validate_lease_urls()?;
         }
         validate_members("replication.members", members)
     }
 }
 
-/// Every node asks every group now and then.
+/// Every node polls every group periodically, which limits their number.
 const GROUPS_MAX: usize = 64;
 
 impl Replication {
@@ -505,7 +504,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_deployed_file_says_what_the_defaults_are() {
+    fn deployed_file_matches_defaults() {
         let file = include_str!("../../../../deploy/config/replica.toml");
         chassis::testing::assert_default_file::<Config>(file);
     }
@@ -522,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_may_get_another_primary_waits_for_it() {
+    fn node_awaits_primary_unless_static_and_unsharded() {
         let awaits = |change: fn(&mut Replication)| {
             let mut replication = Replication::default();
             change(&mut replication);
@@ -535,35 +534,35 @@ mod tests {
     }
 
     #[test]
-    fn the_default_is_a_primary_alone() {
+    fn default_config_is_valid() {
         assert_eq!(Config::default().validate(), Ok(()));
         assert_eq!(with(&["replica-1", "replica-2"]).validate(), Ok(()));
     }
 
     #[test]
-    fn members_that_cannot_be_right_say_what_to_write() {
-        let says = |config: Config, text: &str| {
+    fn invalid_member_list_error_names_remedy() {
+        let assert_error = |config: Config, text: &str| {
             let error = config.validate().unwrap_err();
             assert!(error.contains(text), "{error}");
         };
-        says(with(&["replica-2"]), "name = \"replica-1\"");
-        says(with(&["replica-1", "replica-1"]), "not a unique name");
+        assert_error(with(&["replica-2"]), "name = \"replica-1\"");
+        assert_error(with(&["replica-1", "replica-1"]), "not a unique name");
         let mut config = with(&["replica-2"]);
         config.replication.follow = "replica-2".to_owned();
-        says(config.clone(), "role = \"replica\"");
+        assert_error(config.clone(), "role = \"replica\"");
         config.replication.role = Role::Replica;
         assert_eq!(config.validate(), Ok(()));
         config.replication.follow = "replica-3".to_owned();
-        says(config, "does not list");
+        assert_error(config, "does not list");
         let mut config = with(&["replica-1", "replica-2"]);
         (config.replication.follow, config.replication.role) = ("replica-2".into(), Role::Replica);
-        says(config, "remove it");
+        assert_error(config, "remove it");
         let mut config = with(&["replica-1"]);
         config.replication.members[0].url = "localhost:6300".to_owned();
-        says(config, "http://host:port");
+        assert_error(config, "http://host:port");
         let mut config = Config::default();
         config.replication.role = Role::Replica;
-        says(config, "[[replication.members]]");
+        assert_error(config, "[[replication.members]]");
     }
 
     #[test]
@@ -590,11 +589,13 @@ mod tests {
 
         let dir = tempfile::tempdir().unwrap();
         config.base.coordinator.ca_file = dir.path().join("missing.pem").display().to_string();
-        assert!(crate::chain(&config.check_files().unwrap_err()).contains("missing.pem"));
+        assert!(
+            chassis::problem::chain(&config.check_files().unwrap_err()).contains("missing.pem")
+        );
     }
 
     #[test]
-    fn several_groups_know_each_other() {
+    fn sharded_config_must_list_every_group_once() {
         let with = |names: &[&str]| {
             let member = with(&["replica-1"]).replication.members;
             let group = |name: &&str| Group {
@@ -606,19 +607,19 @@ mod tests {
             config
         };
         assert_eq!(with(&["main", "b"]).validate(), Ok(()));
-        let says = |config: Config, text: &str| {
+        let assert_error = |config: Config, text: &str| {
             let error = config.validate().unwrap_err();
             assert!(error.contains(text), "{error}");
         };
-        says(with(&["a", "b"]), "name = \"main\"");
-        says(with(&["main", "b", "b"]), "twice");
+        assert_error(with(&["a", "b"]), "name = \"main\"");
+        assert_error(with(&["main", "b", "b"]), "twice");
         let mut config = with(&["main", "b"]);
         config.replication.groups[1].members.clear();
-        says(config, "needs members");
+        assert_error(config, "needs members");
     }
 
     #[test]
-    fn a_lease_without_what_it_takes_says_what_to_write() {
+    fn invalid_lease_config_error_names_remedy() {
         let lease = || {
             let mut config = with(&["replica-1", "replica-2", "replica-3"]);
             config.replication.failover = Failover::Lease;
@@ -626,19 +627,22 @@ mod tests {
             config
         };
         assert_eq!(lease().validate(), Ok(()));
-        let says = |change: fn(&mut Config), text: &str| {
+        let assert_error = |change: fn(&mut Config), text: &str| {
             let mut config = lease();
             change(&mut config);
             let error = config.validate().unwrap_err();
             assert!(error.contains(text), "{error}");
         };
-        says(|config| config.base.coordinator.endpoints.clear(), "replication.coordinator");
-        says(
+        assert_error(|config| config.base.coordinator.endpoints.clear(), "replication.coordinator");
+        assert_error(
             |config| config.replication.coordinator = vec!["127.0.0.1:2379".into()],
             "http://host",
         );
-        says(|config| config.replication.members.truncate(2), "three [[replication.members]]");
-        says(|config| config.replication.lease_ttl_seconds = 1, "between 2");
-        says(|config| config.replication.heartbeat_ms = 600, "a quarter");
+        assert_error(
+            |config| config.replication.members.truncate(2),
+            "three [[replication.members]]",
+        );
+        assert_error(|config| config.replication.lease_ttl_seconds = 1, "between 2");
+        assert_error(|config| config.replication.heartbeat_ms = 600, "a quarter");
     }
 }

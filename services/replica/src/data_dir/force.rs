@@ -13,17 +13,18 @@ use std::sync::Arc;
 use chassis::{Context, StartError};
 use replication::{Epoch, Hash, Head, Index, Position};
 
+use super::recovery::{Survivor, open_survivor};
 use super::{
     DataDir, DirectoryError, FENCED_BY, FORCED, PEER_URLS, PREVIOUS_MEMBERS, list, membership,
 };
+use crate::blocking;
 use crate::config::{Config, Failover, Member, Replication, Role};
 use crate::log::{self, Log};
-use crate::open::{self, Survivor};
-use crate::peer::Ways;
+use crate::peer::PeerConnector;
+use crate::peer::report::{Reply, query_all};
 use crate::peer::rpc::Members;
 use crate::store::apply::BATCH_MAX;
 use crate::store::engine::{Applied, Engine as _};
-use crate::survey::{Reply, query_all};
 
 /// Lower bound on the distance to the highest epoch that the survivor knows. The lost members may
 /// have started later epochs.
@@ -36,7 +37,7 @@ const CLOCK_EPOCH_MAX: u64 = 0xf000_0000;
 /// While the flag is in effect, this replaces `context.config` with that of a single node.
 pub(crate) async fn prepare(
     context: &mut Context<Config>,
-    ways: &Ways,
+    connector: &PeerConnector,
 ) -> Result<DataDir, StartError> {
     let config = Arc::clone(&context.config);
     let mut dir = DataDir::load(&config)?;
@@ -50,11 +51,10 @@ pub(crate) async fn prepare(
             context.config = Arc::new(single_node(&config));
         }
     } else {
-        check_group_is_lost(&dir, &config, ways).await?;
+        check_group_is_lost(&dir, &config, connector).await?;
         context.config = Arc::new(single_node(&config));
         let now_seconds = context.clock.unix_ms() / 1000;
-        let forcing = tokio::task::spawn_blocking(move || force(dir, &config, now_seconds)).await;
-        dir = forcing.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?;
+        dir = blocking::run(move || force(dir, &config, now_seconds)).await?;
     }
     dir.check(&context.config)?;
     Ok(dir)
@@ -74,12 +74,12 @@ fn single_node(config: &Config) -> Config {
 async fn check_group_is_lost(
     dir: &DataDir,
     config: &Config,
-    ways: &Ways,
+    connector: &PeerConnector,
 ) -> Result<(), StartError> {
     let node = &config.base.node;
     let replication =
         Replication { members: old_members(dir, config), ..config.replication.clone() };
-    let members = Members::new(&replication, node, ways.clone())?;
+    let members = Members::new(&replication, node, connector.clone())?;
     let history = dir.manifest.cluster.as_ref();
     let (mut available, mut has_quorum) = (Vec::new(), false);
     let mut replies = query_all(&members);
@@ -127,7 +127,7 @@ fn force(mut dir: DataDir, config: &Config, now_seconds: u64) -> Result<DataDir,
     if !dir.path.join("log").exists() && !dir.path.join("state").exists() {
         return Err(nothing.into());
     }
-    let Survivor { log, engine, tail, epoch } = open::open_survivor(config)?;
+    let Survivor { log, engine, tail, epoch } = open_survivor(config)?;
     let failed = |error| StartError::with_source("cannot start the new history", error);
     for steps in tail.between(Index::ZERO, Index(u64::MAX), usize::MAX).chunks(BATCH_MAX) {
         engine.apply(steps).map_err(failed)?;
@@ -141,7 +141,7 @@ fn force(mut dir: DataDir, config: &Config, now_seconds: u64) -> Result<DataDir,
     let known = epoch.max(last.position.epoch);
     let epoch = Epoch((known.0 + EPOCH_MARGIN).max(now_seconds.min(CLOCK_EPOCH_MAX)));
     let position = Position { epoch, index: last.index().next() };
-    let history = Hash(open::nonce());
+    let history = Hash(log::nonce());
     epochs.push(position);
     let head = Head { position, hash: history };
     engine.loaded(Applied { head, birth: Some(history), epochs }).map_err(failed)?;
@@ -167,7 +167,7 @@ fn force(mut dir: DataDir, config: &Config, now_seconds: u64) -> Result<DataDir,
 fn restart_log(log: &Log, position: Position) -> Result<(), StartError> {
     const FAILED: &str = "cannot reset the WAL for the new history";
     let writes = vec![
-        log::begin_after(position.index, consensus::Term(position.epoch.0), false),
+        log::reset_after(position.index, consensus::Term(position.epoch.0), false),
         log::hard_state(position.epoch, position.index, true),
     ];
     let token = log.wal().submit(writes).map_err(|error| StartError::with_source(FAILED, error))?;

@@ -106,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn member_list_changes_by_one_confirmed_step_at_a_time() {
+    fn member_list_changes_by_one_confirmed_step() {
         for (previous, recorded, configured, expected) in [
             (None, "a", "", "accepted"),
             (None, "a", "abc", "accepted"),

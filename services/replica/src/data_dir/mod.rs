@@ -11,17 +11,19 @@ mod contents;
 mod error;
 mod force;
 mod membership;
+pub(crate) mod recovery;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 use chassis::ServiceConfig as _;
+use chassis::problem::chain;
 use storage::data_dir::{DataDirError, Manifest};
 
 use crate::config::Config;
 
-pub(crate) use contents::{Contents, check_group};
+pub(crate) use contents::Contents;
 use error::DirectoryError;
 pub(crate) use force::prepare;
 
@@ -127,7 +129,7 @@ impl DataDir {
         match self.store() {
             // The node must start on a full disk. The survey task retries.
             Err(error) if !is_membership_change => {
-                tracing::warn!(error = crate::chain(&error), "cannot update the manifest");
+                tracing::warn!(error = chain(&error), "cannot update the manifest");
             }
             stored => stored?,
         }

@@ -1,7 +1,8 @@
-//! Refusal to follow a primary whose log contradicts this node's committed entries.
+//! Rejects a primary whose log contradicts this node's committed entries.
 //!
-//! The replica cannot tell which side has the wrong data directory. It keeps its log, reports the
-//! conflict and keeps looking for a primary, so it recovers by itself if the other side was wrong.
+//! The replica cannot determine which side has the wrong data directory. It keeps its log, reports
+//! the conflict and keeps searching for a primary, so it recovers by itself if the other side was
+//! wrong.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,7 +12,7 @@ use replication::Fault;
 use super::Driver;
 
 /// Time after which a conflict is forgotten unless a handshake finds it again.
-const EXPIRY: Duration = Duration::from_secs(20);
+const CONFLICT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The latest conflict with a primary.
 pub(super) struct Conflict {
@@ -24,12 +25,12 @@ impl Driver {
     /// Ends the connection to `member` and reports `fault`.
     pub(super) fn reject_primary(&mut self, member: Arc<str>, fault: &Fault) {
         let reason: Arc<str> = format!("cannot follow `{member}`: {fault}").into();
-        if self.conflict.as_ref().is_none_or(|known| known.reason != reason) {
+        if self.conflict.as_ref().is_none_or(|current| current.reason != reason) {
             tracing::error!(%reason, "replication stopped; operator action required");
         }
         self.conflict = Some(Conflict { member, reason, found_at: self.clock.now() });
-        self.following.forget();
-        self.following.leave();
+        self.as_replica.forget();
+        self.as_replica.leave();
     }
 
     /// Forgets the conflict with `member`, which is not a primary any more.
@@ -39,7 +40,7 @@ impl Driver {
 
     pub(super) fn expire_conflict(&mut self) {
         let now = self.clock.now();
-        self.conflict.take_if(|conflict| now > conflict.found_at + EXPIRY);
+        self.conflict.take_if(|conflict| now > conflict.found_at + CONFLICT_TIMEOUT);
     }
 
     pub(super) fn conflict_reason(&self) -> Option<Arc<str>> {

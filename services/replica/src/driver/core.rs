@@ -1,8 +1,8 @@
-//! The primary's or the replica's state machine, whichever this node is.
+//! The replication core in either role, behind one interface.
 
 use replication::{Effect, Epoch, Epochs, Head, Index, IoToken, Primary, Recovered, Replica};
 
-/// Which of the two this node runs.
+/// The state machine of the primary or of a replica.
 pub(crate) enum Core {
     Primary(Primary),
     Replica(Replica),
@@ -36,23 +36,22 @@ impl Core {
         }
     }
 
-    /// Whether its disk has lost entries that it may have confirmed.
+    /// Returns whether the log may lack entries that this member has acknowledged.
     pub(crate) fn is_filling(&self) -> bool {
         matches!(self, Self::Replica(replica) if replica.word().is_filling)
     }
 
-    /// Becomes what `change` makes of it.
+    /// Replaces the core with the result of `change`.
     pub(super) fn change(&mut self, change: impl FnOnce(Self) -> Self) {
-        let nothing = Recovered {
+        let empty = Recovered {
             epoch: Epoch(0),
             head: Head::genesis(""),
             commit: Index::ZERO,
             epochs: Epochs::default(),
             is_filling: false,
         };
-        // Holds the place for the length of this call.
-        let nobody = Replica::new(<(String, String)>::default(), nothing, None, Index::ZERO);
-        *self = change(std::mem::replace(self, Self::Replica(nobody)));
+        let placeholder = Replica::new(<(String, String)>::default(), empty, None, Index::ZERO);
+        *self = change(std::mem::replace(self, Self::Replica(placeholder)));
     }
 
     pub(crate) fn take_effects(&mut self) -> Vec<Effect> {

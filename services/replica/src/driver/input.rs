@@ -1,4 +1,4 @@
-//! What others tell the owner, and what they are told.
+//! Messages to the driver, and its replies.
 
 use std::sync::Arc;
 
@@ -10,24 +10,25 @@ use replication::{Head, Index, MemberId};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::CancellationToken;
 
-use super::{Order, RoleChange};
-use crate::log::pins::Hold;
-use crate::store::engine::{Applied, Engine};
-use crate::view::Doubt;
-use crate::write::{Write, Writer};
+use super::{RoleChange, SlotCommand};
+use crate::log::pins::LogPin;
+use crate::store::engine::Engine;
+use crate::store::engine::generations::InstalledSnapshot;
+use crate::view::Quarantine;
+use crate::write::{Write, WriteResponder};
 
-/// What others ask of the owner.
+/// A message to the driver.
 pub(crate) enum Input {
-    /// A replica said hello.
+    /// A replica has started a handshake.
     Join {
         hello: Hello,
-        reply: oneshot::Sender<Result<Joined, Refusal>>,
+        reply: oneshot::Sender<Result<JoinContext, Refusal>>,
     },
-    /// The handshake is done, entries from `from` on will be streamed: keep them.
+    /// The handshake is complete. Retain the entries from `from` on for the stream.
     Stream {
         member: MemberId,
         from: Index,
-        reply: oneshot::Sender<Session>,
+        reply: oneshot::Sender<StreamSession>,
     },
     Report {
         member: MemberId,
@@ -35,7 +36,7 @@ pub(crate) enum Input {
         confirmed: Confirmed,
         applied: Index,
     },
-    /// A replica followed this node when that question came.
+    /// A replica has confirmed this round of leadership checks.
     Followed {
         member: MemberId,
         session: u64,
@@ -45,10 +46,10 @@ pub(crate) enum Input {
         member: MemberId,
         session: u64,
     },
-    /// Somebody is about to read what only a primary may say. Answered once it is certain that this
-    /// node led after the question; dropped if it does not.
-    Leads(oneshot::Sender<()>),
-    /// A connection to a member that may be the primary: what is there to say?
+    /// Requests a leadership check for a strong read. The driver replies once a majority has
+    /// confirmed it, and drops the sender if this node is not the primary.
+    CheckLeadership(oneshot::Sender<()>),
+    /// A connection to a possible primary has opened. The reply is the hello to send.
     Connect {
         connection: Connection,
         reply: oneshot::Sender<Option<Hello>>,
@@ -59,66 +60,59 @@ pub(crate) enum Input {
     },
     Installed {
         connection: u64,
-        installed: Box<Installed>,
+        installed: Box<InstalledSnapshot>,
     },
     Disconnected {
         connection: u64,
     },
-    /// What has been found out about a state of this node, which may be another by now. None: it is
-    /// right.
-    Found {
-        of: Arc<dyn Engine>,
-        doubt: Option<Doubt>,
+    /// The result of a divergence check of `target`, which may have been replaced since. `None`
+    /// means that its state is correct.
+    Verdict {
+        target: Arc<dyn Engine>,
+        quarantine: Option<Quarantine>,
     },
-    /// Somebody could not read part of a state of this node.
-    Damaged {
-        of: Arc<dyn Engine>,
+    /// A reader has found corruption in `target`.
+    Corrupt {
+        target: Arc<dyn Engine>,
     },
-    /// A state of another member, to take the place of this node's.
+    /// Another member's snapshot, to replace the local state.
     Rebuilt {
-        installed: Box<Installed>,
-        /// On the log that the state lacks.
-        hold: Hold,
+        installed: Box<InstalledSnapshot>,
+        /// Retains the entries that the snapshot lacks.
+        log_pin: LogPin,
     },
     Role(RoleChange),
 }
 
-/// What gets a place in the log. All that comes while the disk writes waits, and goes together: one
-/// write to the log, one frame to each replica, one view.
-pub(crate) enum Placing {
-    Write(Write, Writer),
-    /// Something about hash slots. The answer waits for a quorum.
-    Slots(Box<Order>, Writer),
+/// A request for a log entry. Proposals that arrive during a WAL write form one batch, with one WAL
+/// write, one frame per replica and one view.
+pub(crate) enum Proposal {
+    Write(Write, WriteResponder),
+    /// Acknowledged at the `quorum` level.
+    Slots(Box<SlotCommand>, WriteResponder),
 }
 
-/// What a primary tells the task that serves a replica.
-pub(crate) struct Joined {
+/// The primary's state, for the task that handshakes with a replica.
+pub(crate) struct JoinContext {
     pub(crate) member: MemberId,
     pub(crate) local: Local,
     pub(crate) applied: Head,
     pub(crate) engine: Arc<dyn Engine>,
 }
 
-/// A replica's stream, by its number. It ends when `end` is cancelled.
-pub(crate) struct Session {
+/// A numbered replication stream. Cancelling `end` closes it.
+pub(crate) struct StreamSession {
     pub(crate) number: u64,
     pub(crate) end: CancellationToken,
 }
 
-/// A connection to the primary, as its task hands it to the owner.
+/// The driver's end of a connection to the primary.
 pub(crate) struct Connection {
     pub(crate) number: u64,
     pub(crate) member: Arc<str>,
     /// Frames for the primary.
     pub(crate) outbound: mpsc::Sender<Bytes>,
-    /// Tells the connection's task that the snapshot that follows is wanted.
+    /// Permits the connection task to install the snapshot that follows.
     pub(crate) install: mpsc::Sender<Head>,
     pub(crate) end: CancellationToken,
-}
-
-/// A complete, durable state next to the present one.
-pub(crate) struct Installed {
-    pub(crate) name: String,
-    pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) applied: Applied,
 }

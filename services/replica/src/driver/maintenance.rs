@@ -1,4 +1,4 @@
-//! What the owner does now and then: expiry, digests, checkpoints, compaction.
+//! Periodic maintenance: key expiry, digests, checkpoints and log compaction.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,49 +7,48 @@ use bytes::Bytes;
 use replication::command::Command;
 use replication::{Index, Position};
 
-use super::retention::Growth;
-use super::{Driver, Failure};
+use super::retention::LogGrowth;
+use super::{Driver, DriverError};
 use crate::config::Store;
-use crate::log::lag_history::{Mark, Marks};
+use crate::log::lag_history::{LagHistory, LagSample};
 use crate::log::{self, GROUP, Log};
-use crate::store::apply::Task;
+use crate::store::apply::ApplyTask;
 use crate::store::engine::Engine;
 use crate::store::engine::generations::Generations;
 
-pub(super) const TICK: Duration = Duration::from_millis(100);
-/// Expired keys logged in one entry: no more than a user's batch may remove.
+pub(super) const TICK_INTERVAL: Duration = Duration::from_millis(100);
+/// Maximum number of expired keys in one entry: the limit of a client's batch.
 const EXPIRED_MAX: usize = api::replica::MAX_BATCH_OPERATIONS;
 /// Entries after which the primary logs a digest.
 const DIGEST_ENTRIES: u64 = 1000;
-/// Bytes of log after which the engine is made to survive a power cut: what a restart after one
-/// has to carry out again.
+/// Bytes of log between engine checkpoints. This limits the replay after a power loss.
 const CHECKPOINT_BYTES: u64 = 64 * 1024 * 1024;
 
-/// Ticks between two of something.
+/// Intervals in ticks.
 const EVERY_SECOND: u64 = 10;
 const EVERY_TEN_SECONDS: u64 = 100;
 
-pub(super) struct Upkeep {
+pub(super) struct Maintenance {
     ticks: u64,
-    /// The oldest entry of the log, as far as this task knows.
+    /// The oldest index that has not been compacted.
     pub(super) first: Index,
-    /// The engine survives a power cut up to here.
+    /// The engine is synced to disk up to this index.
     pub(super) persisted: Index,
     /// A checkpoint is in progress.
     pub(super) is_persisting: bool,
-    looking_for_expired: bool,
-    /// There may be more expired keys than those that go with this entry.
+    is_scanning_expired: bool,
+    /// Index of a full expiry entry, after which more keys may have expired.
     expiring: Option<Index>,
     digest_at: Index,
     hinted: Index,
-    pub(super) growth: Growth,
+    pub(super) growth: LogGrowth,
     checkpoint_bytes: u64,
-    marks: Marks,
+    lag_history: LagHistory,
     replaced: Vec<(String, Arc<dyn Engine>)>,
 }
 
-impl Upkeep {
-    pub(super) fn new(head: Index, log: &Log, marks: Marks) -> Self {
+impl Maintenance {
+    pub(super) fn new(head: Index, log: &Log, lag_history: LagHistory) -> Self {
         let bytes = log.wal().stats().live_bytes;
         let first = log.wal().group(GROUP).map_or(Index(1), |state| state.first);
         Self {
@@ -57,86 +56,70 @@ impl Upkeep {
             first,
             persisted: Index::ZERO,
             is_persisting: false,
-            looking_for_expired: false,
+            is_scanning_expired: false,
             expiring: None,
             digest_at: head,
             hinted: Index::ZERO,
-            growth: Growth::new(head, bytes, 0),
+            growth: LogGrowth::new(head, bytes, 0),
             checkpoint_bytes: bytes,
-            marks,
+            lag_history,
             replaced: Vec::new(),
         }
     }
 
-    /// Takes note of appended entries, up to `index`.
     pub(super) fn appended(&mut self, index: Index, bytes: usize, now_ms: u64, store: &Store) {
         self.growth.appended(index, bytes as u64, now_ms, store);
-        self.marks.add(Mark { index, at_ms: now_ms, bytes: self.growth.bytes });
+        self.lag_history.add(LagSample { index, at_ms: now_ms, bytes: self.growth.bytes });
     }
 
-    /// An engine was replaced by one that is durable at `at`: its directory goes when its last reader has.
-    pub(super) fn set_aside(&mut self, name: String, former: Arc<dyn Engine>, at: Index) {
+    /// Records a switch to an engine that is durable at `at`. The old engine's directory is removed
+    /// after its last reader.
+    pub(super) fn retire_engine(&mut self, name: String, former: Arc<dyn Engine>, at: Index) {
         self.replaced.push((name, former));
         self.persisted = at;
     }
 
-    /// The log begins anew.
-    pub(super) fn begins_after(&mut self, at: Index, now_ms: u64) {
-        self.growth = Growth::new(at, self.growth.bytes, now_ms);
+    /// Records that the log restarts after `at`.
+    pub(super) fn restart_after(&mut self, at: Index, now_ms: u64) {
+        self.growth = LogGrowth::new(at, self.growth.bytes, now_ms);
         self.first = at.next();
     }
 
-    /// An install came too late.
-    pub(super) fn discard(&self, generations: &Generations, name: &str, engine: Arc<dyn Engine>) {
-        drop(engine);
-        if let Err(error) = generations.remove(name) {
-            tracing::warn!(%error, "cannot remove an unused state directory; the next start removes it");
-        }
-    }
-
     fn drop_replaced(&mut self, generations: &Generations) {
-        self.replaced.retain_mut(|(name, engine)| {
-            if Arc::strong_count(engine) > 1 {
-                return true;
-            }
-            if let Err(error) = generations.remove(name) {
-                tracing::warn!(%error, "cannot remove a replaced state directory; the next start removes it");
-            }
-            false
-        });
+        for (name, _engine) in
+            self.replaced.extract_if(.., |(_, engine)| Arc::strong_count(engine) == 1)
+        {
+            generations.remove(&name);
+        }
     }
 }
 
 impl Driver {
-    pub(super) fn tick(&mut self) -> Result<(), Failure> {
-        self.upkeep.ticks += 1;
+    pub(super) fn tick(&mut self) -> Result<(), DriverError> {
+        self.maintenance.ticks += 1;
         self.manage_disk_space()?;
         self.expire_fences();
         self.expire_conflict();
-        if let Some(offset_ms) = self.following.offset_ms() {
+        if let Some(offset_ms) = self.as_replica.offset_ms() {
             self.time.follow(offset_ms);
         }
-        self.send_report_again();
-        if self.upkeep.ticks.is_multiple_of(EVERY_SECOND) {
-            self.look_for_expired();
+        // A replica reports a new applied index on the next tick, and sends a heartbeat every second.
+        self.as_replica.report_due |= self.as_replica.reported != self.applied
+            || self.maintenance.ticks.is_multiple_of(EVERY_SECOND);
+        if self.maintenance.ticks.is_multiple_of(EVERY_SECOND) {
+            self.scan_expired();
             self.hint_commit()?;
             self.compact()?;
-            self.upkeep.drop_replaced(&self.generations);
+            self.maintenance.drop_replaced(&self.generations);
         }
-        self.log_digest(self.upkeep.ticks.is_multiple_of(EVERY_TEN_SECONDS));
-        self.checkpoint(self.upkeep.ticks.is_multiple_of(EVERY_TEN_SECONDS));
+        self.log_digest(self.maintenance.ticks.is_multiple_of(EVERY_TEN_SECONDS));
+        self.checkpoint(self.maintenance.ticks.is_multiple_of(EVERY_TEN_SECONDS));
         Ok(())
     }
 
-    /// A replica also reports into a silence, so that its primary knows it is there.
-    fn send_report_again(&mut self) {
-        self.following.report_due |= self.upkeep.ticks.is_multiple_of(EVERY_SECOND);
-        self.report_engine();
-    }
-
-    /// Logs the end of keys whose time was over when the engine looked, unless they changed since.
+    /// Logs the expiry of the keys that the engine found, unless they have changed since.
     pub(super) fn expire(&mut self, expired: Vec<(Bytes, Position)>) {
-        self.upkeep.looking_for_expired = false;
+        self.maintenance.is_scanning_expired = false;
         let may_be_more = expired.len() == EXPIRED_MAX;
         let tail = &mut self.tail;
         let unchanged = |(key, version): &(Bytes, Position)| match tail.newest(key) {
@@ -145,37 +128,37 @@ impl Driver {
         };
         let keys: Vec<_> = expired.into_iter().filter(unchanged).map(|(key, _)| key).collect();
         if !keys.is_empty() && self.may_write().is_ok() {
-            // Refused: they are still there at the next look.
+            // If the append fails, the next scan finds the keys again.
             let logged = self.append_command(Command::Expire { keys });
-            self.upkeep.expiring = logged.ok().filter(|_| may_be_more).map(|at| at.index);
+            self.maintenance.expiring = logged.ok().filter(|_| may_be_more).map(|at| at.index);
         }
     }
 
-    /// Looks again at once where one look did not find all. One entry is on its way at a time, so that writers
-    /// have their turns.
-    pub(super) fn go_on_expiring(&mut self) {
-        if self.upkeep.expiring.take_if(|at| *at <= self.applied).is_some() {
-            self.look_for_expired();
+    /// Scans again as soon as a full expiry entry is applied. Only one is in flight, so that expiry
+    /// does not starve writes.
+    pub(super) fn continue_expiry(&mut self) {
+        if self.maintenance.expiring.take_if(|at| *at <= self.applied).is_some() {
+            self.scan_expired();
         }
     }
 
-    fn look_for_expired(&mut self) {
-        if self.core.is_primary() && !self.upkeep.looking_for_expired {
+    fn scan_expired(&mut self) {
+        if self.core.is_primary() && !self.maintenance.is_scanning_expired {
             let now_ms = self.time.now_ms();
-            let task = Task::Expired { now_ms, limit: EXPIRED_MAX };
-            self.upkeep.looking_for_expired = self.apply.try_send(task).is_ok();
+            let task = ApplyTask::Expired { now_ms, limit: EXPIRED_MAX };
+            self.maintenance.is_scanning_expired = self.apply.try_send(task).is_ok();
         }
     }
 
-    /// Lets a restart know what was committed, without an fsync of its own for every entry.
-    fn hint_commit(&mut self) -> Result<(), Failure> {
+    /// Stores the commit index for the next start, without an fsync per entry.
+    fn hint_commit(&mut self) -> Result<(), DriverError> {
         let commit = self.core.commit();
         // A static primary that is waiting to start keeps the record that it was the primary.
         let is_waiting = !self.core.is_primary() && !self.config.replication.may_follow();
-        if self.upkeep.hinted < commit && !is_waiting {
+        if self.maintenance.hinted < commit && !is_waiting {
             let hint = log::hard_state(self.core.epoch(), commit, self.core.is_primary());
             match self.log.wal().submit(vec![hint]) {
-                Ok(_) => self.upkeep.hinted = commit,
+                Ok(_) => self.maintenance.hinted = commit,
                 Err(storage::SubmitError::QueueFull | storage::SubmitError::DiskFull) => (),
                 Err(error) => return Err(error.into()),
             }
@@ -183,40 +166,41 @@ impl Driver {
         Ok(())
     }
 
-    /// States what the digest was at the newest applied entry, for replicas to compare.
+    /// Logs the digest of the applied state, for the replicas to compare.
     fn log_digest(&mut self, due: bool) {
-        // Not the newest: of that the engine may not have said yet that it is damaged.
+        // Not the newest digest: the apply thread may not have reported its corruption yet.
         let Some((head, root)) = self.digests.at(self.applied) else { return };
-        let since = head.index().0.saturating_sub(self.upkeep.digest_at.0);
-        // Its own entry is one of them: alone it is no reason for another.
+        let since = head.index().0.saturating_sub(self.maintenance.digest_at.0);
+        // The previous digest entry alone does not justify another.
         let enough = since >= DIGEST_ENTRIES || (due && since > 1);
-        if enough && self.may_lead() {
+        if enough && self.may_log_digest() {
             let digest = Command::Digest { at: head.index(), root };
             if let Ok(position) = self.append_command(digest) {
-                self.upkeep.digest_at = position.index;
+                self.maintenance.digest_at = position.index;
             }
         }
     }
 
-    fn may_lead(&mut self) -> bool {
-        // The next primary has to have all there is, so nothing may be added now.
-        let handing_over = self.roles.is_handing_over();
-        let is_well = self.doubt.is_none() && !self.is_stuck;
-        let primary = self.core.primary().filter(|_| !handing_over && is_well);
+    fn may_log_digest(&mut self) -> bool {
+        // A switchover waits for the successor to have every entry, so append nothing.
+        let switchover = self.roles.is_switching_over();
+        let is_healthy = self.quarantine.is_none() && !self.is_unrecoverable;
+        let primary = self.core.primary().filter(|_| !switchover && is_healthy);
         primary.is_some_and(|primary| primary.is_open() && primary.fenced_by().is_none())
     }
 
     pub(super) fn checkpoint(&mut self, due: bool) {
-        let bytes = if self.room.is_tight() { CHECKPOINT_BYTES / 8 } else { CHECKPOINT_BYTES };
-        let since = self.upkeep.growth.bytes - self.upkeep.checkpoint_bytes;
-        let behind = self.upkeep.persisted < self.applied;
+        let bytes =
+            if self.disk_space.is_tight() { CHECKPOINT_BYTES / 8 } else { CHECKPOINT_BYTES };
+        let since = self.maintenance.growth.bytes - self.maintenance.checkpoint_bytes;
+        let behind = self.maintenance.persisted < self.applied;
         if behind
             && (due || since >= bytes)
-            && !self.upkeep.is_persisting
-            && self.apply.try_send(Task::Persist).is_ok()
+            && !self.maintenance.is_persisting
+            && self.apply.try_send(ApplyTask::Persist).is_ok()
         {
-            self.upkeep.is_persisting = true;
-            self.upkeep.checkpoint_bytes = self.upkeep.growth.bytes;
+            self.maintenance.is_persisting = true;
+            self.maintenance.checkpoint_bytes = self.maintenance.growth.bytes;
         }
     }
 }

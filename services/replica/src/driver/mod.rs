@@ -1,8 +1,9 @@
-//! The owner task: the one place where the replication core meets log, engine, peers and writers.
+//! The driver: the event loop that connects the replication core to the log, the engine, peers and
+//! clients.
 //!
-//! **Invariant:** everything here is owned by one task; others send [`Input`]s and read the
-//! [`View`] that it publishes.
-//! **Invariant:** what is visible in a view is durable in the log.
+//! **Invariant:** one task owns all state here; other tasks send [`Input`]s and read the [`View`]
+//! that it publishes.
+//! **Invariant:** everything that is visible in a view is durable in the log.
 
 mod conflict;
 mod core;
@@ -21,9 +22,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::clock::Clock;
-use replication::command::{Command, UnknownCommand};
+use chassis::problem::chain;
+use replication::command::UnknownCommand;
 use replication::wire::FromReplica;
-use replication::{Effect, Entry, Epochs, Head, Index, IoToken, Position};
+use replication::{Effect, Entry, Epochs, Head, Index, IoToken};
 use storage::{Durable, SubmitError, WriteError as LogWriteError};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
@@ -31,39 +33,40 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, Role};
 use crate::log::discarded::Discarded;
-use crate::log::lag_history::Marks;
-use crate::log::pins::{Hold, Holds};
-use crate::log::tail_cache::Recent;
+use crate::log::lag_history::LagHistory;
+use crate::log::pins::{LogPin, LogPins};
+use crate::log::tail_cache::TailCache;
 use crate::log::{self, GROUP, Log};
-use crate::store::apply::{Apply, BATCH_MAX, Digests, Done, Task};
-use crate::store::disk_space::Room;
+use crate::store::apply::{ApplyResult, ApplyTask, ApplyThread, BATCH_MAX, DigestHistory};
+use crate::store::disk_space::DiskSpace;
 use crate::store::engine::generations::Generations;
-use crate::store::engine::{Engine, EngineError, Step};
+use crate::store::engine::{DecodedEntry, Engine, EngineError};
 use crate::store::overlay::Tail;
 use crate::time::GroupTime;
-use crate::view::{Doubt, Side, Urgent, View};
+use crate::view::{Quarantine, View, ViewSignals, position_at};
+use crate::write::AckOutcome;
 
 pub(crate) use self::core::Core;
 use self::disk_space::Reclamation;
-pub(crate) use self::input::{Connection, Input, Installed, Joined, Placing, Session};
-use self::maintenance::Upkeep;
-use self::primary::{Leading, refusal};
-use self::replica::Following;
-pub(crate) use self::roles::{HandOver, RoleChange};
-pub(crate) use self::slots::{Order, Slots, owned_slots, table_key};
+pub(crate) use self::input::{Connection, Input, JoinContext, Proposal, StreamSession};
+use self::maintenance::Maintenance;
+use self::primary::PrimaryState;
+use self::replica::ReplicaState;
+pub(crate) use self::roles::{RoleChange, Switchover};
+pub(crate) use self::slots::{SlotCommand, SlotTables, owned_slots, table_key};
 
-/// Inputs that may wait for the owner before callers are told to back off.
+/// Capacity of the input and proposal queues. A full proposal queue rejects writes.
 pub(crate) const INBOX_MAX: usize = 4096;
-/// Inputs taken at once: their entries become one write to the log.
+/// Maximum number of inputs per iteration. Their entries share one WAL write (group commit).
 const BURST_MAX: usize = 512;
-/// Bytes of entries after which a burst goes to the log. Well below what the log queues.
+/// Size at which a burst is submitted early. Well below the capacity of the WAL's queue.
 const BURST_BYTES: usize = 2 * 1024 * 1024;
-/// The shortest time between two batches for the engine, unless one is full.
-const FEED_PAUSE: Duration = Duration::from_millis(10);
+/// Minimum interval between apply batches, unless a batch is full.
+const APPLY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Why the process must end. A restart recovers everything acknowledged.
+/// A fatal error. A restart recovers every acknowledged write.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
+pub(crate) enum DriverError {
     #[error("cannot write to the WAL")]
     Log(#[source] Arc<LogWriteError>),
     #[error("the WAL rejected an entry")]
@@ -78,96 +81,97 @@ pub(crate) enum Failure {
     Discarded(#[source] std::io::Error),
 }
 
-/// What the owner begins with.
-pub(crate) struct Parts {
+/// The driver's initial state and components.
+pub(crate) struct DriverParts {
     pub(crate) config: Arc<Config>,
     pub(crate) node: String,
     pub(crate) clock: Clock,
     pub(crate) time: GroupTime,
-    pub(crate) holds: Holds,
+    pub(crate) pins: LogPins,
     pub(crate) core: Core,
     pub(crate) log: Log,
-    pub(crate) to_writes: mpsc::Sender<Placing>,
-    pub(crate) writes: mpsc::Receiver<Placing>,
+    pub(crate) proposal_sender: mpsc::Sender<Proposal>,
+    pub(crate) writes: mpsc::Receiver<Proposal>,
     pub(crate) tail: Tail,
-    /// With several groups.
-    pub(crate) slots: Option<Slots>,
-    pub(crate) recent: Recent,
+    /// Present in a sharded store.
+    pub(crate) slots: Option<SlotTables>,
+    pub(crate) tail_cache: TailCache,
     pub(crate) engine: Arc<dyn Engine>,
     pub(crate) generations: Generations,
-    pub(crate) done: mpsc::Receiver<Done>,
-    pub(crate) apply: Apply,
-    pub(crate) digests: Digests,
-    pub(crate) marks: Marks,
-    pub(crate) room: Room,
+    pub(crate) apply_results: mpsc::Receiver<ApplyResult>,
+    pub(crate) apply: ApplyThread,
+    pub(crate) digests: DigestHistory,
+    pub(crate) lag_history: LagHistory,
+    pub(crate) disk_space: DiskSpace,
     pub(crate) discarded: Discarded,
-    /// Whether this node was the primary when it was last heard of.
-    pub(crate) led: bool,
-    /// It was not known to have the right state when it ended.
-    pub(crate) doubt: Option<Doubt>,
-    pub(crate) urgent: watch::Sender<Urgent>,
+    /// This node was the primary when its previous process stopped.
+    pub(crate) was_primary: bool,
+    /// Set if the node was quarantined when its previous process stopped.
+    pub(crate) quarantine: Option<Quarantine>,
+    pub(crate) signals: watch::Sender<ViewSignals>,
 }
 
-/// The owner.
+/// State of the driver task.
 pub(crate) struct Driver {
     config: Arc<Config>,
     node: String,
     clock: Clock,
     time: GroupTime,
-    holds: Holds,
+    pins: LogPins,
     core: Core,
     log: Log,
     durable: watch::Receiver<Durable>,
     inbox: mpsc::Receiver<Input>,
-    writes: mpsc::Receiver<Placing>,
+    writes: mpsc::Receiver<Proposal>,
     tail: Tail,
-    slots: Option<Slots>,
-    recent: Recent,
+    slots: Option<SlotTables>,
+    tail_cache: TailCache,
     engine: Arc<dyn Engine>,
     generations: Generations,
-    /// Before `apply`, whose end waits for a thread that may wait for this one's.
-    done: mpsc::Receiver<Done>,
-    apply: Apply,
-    digests: Digests,
-    room: Room,
+    /// Must be dropped before `apply`, which joins a thread that may be blocked on this channel.
+    apply_results: mpsc::Receiver<ApplyResult>,
+    apply: ApplyThread,
+    digests: DigestHistory,
+    disk_space: DiskSpace,
     discarded: Discarded,
-    /// Writes to the log on their way: its token, the core's.
+    /// WAL writes in flight: the WAL's token and the core's.
     tokens: VecDeque<(storage::IoToken, IoToken)>,
-    /// The last entry the log has taken.
+    /// The last entry that the WAL has accepted.
     logged: Head,
-    /// Handed to the engine; carried out by it.
+    /// The last index that was sent to the apply thread.
     sent: Index,
     applied: Index,
-    /// When the engine got its last batch.
-    fed: Instant,
-    /// There is more for it, after a pause.
-    feeds_later: bool,
-    leading: Leading,
-    following: Following,
-    roles: roles::Roles,
-    upkeep: Upkeep,
+    /// Time of the last apply batch.
+    last_batch_at: Instant,
+    /// Committed entries are waiting for [`APPLY_INTERVAL`] to pass.
+    is_batch_delayed: bool,
+    as_primary: PrimaryState,
+    as_replica: ReplicaState,
+    roles: roles::RoleTransitions,
+    maintenance: Maintenance,
     reclamation: Reclamation,
     epochs: Arc<Epochs>,
     fault: Option<Arc<str>>,
     conflict: Option<conflict::Conflict>,
-    doubt: Option<Doubt>,
-    /// The engine is damaged and nobody has what it lacks: it is read as it is, and takes nothing more.
-    is_stuck: bool,
-    /// Another state is being brought up from the log, which is kept for it.
-    rebuilding: Option<Hold>,
+    quarantine: Option<Quarantine>,
+    /// The engine is corrupt and cannot be rebuilt. It still serves reads but applies nothing.
+    is_unrecoverable: bool,
+    /// Retains the log while a rebuilt engine replays it.
+    rebuilding: Option<LogPin>,
     resyncs: api::replica::Resyncs,
     published: watch::Sender<Arc<View>>,
-    urgent: watch::Sender<Urgent>,
+    signals: watch::Sender<ViewSignals>,
 }
 
 impl Driver {
-    /// An owner, the way to it and what it publishes.
-    pub(crate) fn new(mut parts: Parts) -> (Self, mpsc::Sender<Input>, watch::Receiver<Arc<View>>) {
+    /// Returns the driver, its inbox and the channel of its views.
+    pub(crate) fn new(
+        parts: DriverParts,
+    ) -> (Self, mpsc::Sender<Input>, watch::Receiver<Arc<View>>) {
         let (to_inbox, inbox) = mpsc::channel(INBOX_MAX);
         let applied = parts.engine.applied().head.index();
         let epochs = Arc::new(parts.core.epochs().clone());
-        let view = first_view(&mut parts, Arc::clone(&epochs));
-        let (published, view) = watch::channel(Arc::new(view));
+        let (published, view) = watch::channel(Arc::new(View::empty(Arc::clone(&parts.engine))));
         let mut driver = Self {
             durable: parts.log.wal().durable(),
             inbox,
@@ -175,68 +179,68 @@ impl Driver {
             logged: parts.core.head(),
             sent: applied,
             applied,
-            fed: Instant::now(),
-            feeds_later: false,
-            leading: Leading::new(&parts.config, &parts.node),
-            following: Following::default(),
-            roles: roles::Roles::default(),
-            upkeep: Upkeep::new(parts.core.head().index(), &parts.log, parts.marks),
+            last_batch_at: Instant::now(),
+            is_batch_delayed: false,
+            as_primary: PrimaryState::new(&parts.config, &parts.node),
+            as_replica: ReplicaState::default(),
+            roles: roles::RoleTransitions::default(),
+            maintenance: Maintenance::new(parts.core.head().index(), &parts.log, parts.lag_history),
             reclamation: Reclamation::default(),
             epochs,
             fault: None,
             conflict: None,
-            doubt: parts.doubt,
-            is_stuck: false,
+            quarantine: parts.quarantine,
+            is_unrecoverable: false,
             rebuilding: None,
             resyncs: api::replica::Resyncs::default(),
             published,
-            urgent: parts.urgent,
+            signals: parts.signals,
             config: parts.config,
             node: parts.node,
             clock: parts.clock,
             time: parts.time,
-            holds: parts.holds,
+            pins: parts.pins,
             core: parts.core,
             log: parts.log,
             writes: parts.writes,
             tail: parts.tail,
             slots: parts.slots,
-            recent: parts.recent,
+            tail_cache: parts.tail_cache,
             engine: parts.engine,
             generations: parts.generations,
             apply: parts.apply,
-            done: parts.done,
+            apply_results: parts.apply_results,
             digests: parts.digests,
-            room: parts.room,
+            disk_space: parts.disk_space,
             discarded: parts.discarded,
         };
         // Opening the engine has synced it.
-        driver.upkeep.persisted = applied;
+        driver.maintenance.persisted = applied;
         driver.publish();
         (driver, to_inbox, view)
     }
 
-    /// Runs until told to stop, or until the log or the engine fails.
-    pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), Failure> {
-        let mut ticks = tokio::time::interval(maintenance::TICK);
+    /// Runs until `stop` is cancelled, or until the log or the engine fails.
+    pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), DriverError> {
+        let mut ticks = tokio::time::interval(maintenance::TICK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut burst = Vec::with_capacity(BURST_MAX);
-        let mut placing = Vec::with_capacity(BURST_MAX);
-        // A primary begins its epoch before anything else.
-        self.carry_out(&stop).await?;
+        let mut proposals = Vec::with_capacity(BURST_MAX);
+        // A primary starts its epoch first.
+        self.execute_effects(&stop).await?;
         loop {
-            let is_free = self.is_disk_free();
+            let is_free = self.accepts_proposals();
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 _ = self.durable.changed() => (),
-                received = self.writes.recv_many(&mut placing, BURST_MAX), if is_free => {
+                received = self.writes.recv_many(&mut proposals, BURST_MAX), if is_free => {
                     if received == 0 {
                         return Ok(());
                     }
-                    // Requests that are there already come along.
+                    // Let requests that are already runnable join this batch.
                     tokio::task::yield_now().await;
-                    while placing.len() < BURST_MAX && let Ok(next) = self.writes.try_recv() {
-                        placing.push(next);
+                    while proposals.len() < BURST_MAX && let Ok(next) = self.writes.try_recv() {
+                        proposals.push(next);
                     }
                 }
                 received = self.inbox.recv_many(&mut burst, BURST_MAX) => {
@@ -244,37 +248,38 @@ impl Driver {
                         return Ok(());
                     }
                 }
-                done = self.done.recv() => self.on_done(done.ok_or(Failure::EngineGone)?)?,
-                () = sleep_until(self.fed + FEED_PAUSE), if self.feeds_later => (),
+                result = self.apply_results.recv() => self.on_apply_result(result.ok_or(DriverError::EngineGone)?)?,
+                () = sleep_until(self.last_batch_at + APPLY_INTERVAL), if self.is_batch_delayed => (),
                 _ = ticks.tick() => self.tick()?,
             }
-            self.take_the_rest(&mut burst)?;
+            self.drain_ready_events(&mut burst)?;
             for input in burst.drain(..) {
                 self.handle(input)?;
             }
-            self.ask_replicas();
+            self.start_leadership_check();
             let now_ms = self.time.now_ms();
-            for next in placing.drain(..) {
-                self.place(next, now_ms)?;
-                if self.leading.unlogged_bytes >= BURST_BYTES {
-                    self.carry_out(&stop).await?;
+            for next in proposals.drain(..) {
+                self.propose(next, now_ms)?;
+                if self.as_primary.unlogged_bytes >= BURST_BYTES {
+                    self.execute_effects(&stop).await?;
                 }
             }
-            self.carry_out(&stop).await?;
+            self.execute_effects(&stop).await?;
             self.change_roles(&stop).await?;
-            // Readers may look into the engine: what it has must be in the view that they came with.
+            // Publish before applying: the engine must not get ahead of the latest view.
             self.publish();
-            self.leading.send_answers();
-            self.feed_engine();
+            self.as_primary.send_replies();
+            self.send_apply_batch();
             self.send_report();
         }
     }
 
-    /// What else has come by now belongs to the same turn: each ends with a view, which wakes others.
-    fn take_the_rest(&mut self, burst: &mut Vec<Input>) -> Result<(), Failure> {
+    /// Adds all other ready events to this iteration, because each published view wakes other
+    /// tasks.
+    fn drain_ready_events(&mut self, burst: &mut Vec<Input>) -> Result<(), DriverError> {
         self.on_durable()?;
-        while let Ok(done) = self.done.try_recv() {
-            self.on_done(done)?;
+        while let Ok(result) = self.apply_results.try_recv() {
+            self.on_apply_result(result)?;
         }
         while burst.len() < BURST_MAX
             && let Ok(input) = self.inbox.try_recv()
@@ -284,14 +289,15 @@ impl Driver {
         Ok(())
     }
 
-    /// Whether writes may go to the log now. A replica only refuses them.
-    fn is_disk_free(&self) -> bool {
+    /// Returns whether to receive proposals. A primary batches them while a WAL write is in flight;
+    /// a replica only rejects them.
+    fn accepts_proposals(&self) -> bool {
         self.tokens.is_empty() || !self.core.is_primary()
     }
 
-    fn handle(&mut self, input: Input) -> Result<(), Failure> {
+    fn handle(&mut self, input: Input) -> Result<(), DriverError> {
         match input {
-            Input::Join { hello, reply } => self.handle_join(&hello, reply),
+            Input::Join { hello, reply } => drop(reply.send(self.join(&hello))),
             Input::Stream { member, from, reply } => self.handle_stream(member, from, reply),
             Input::Report { member, session, confirmed, applied } => {
                 self.handle_report(member, session, confirmed, applied);
@@ -301,7 +307,7 @@ impl Driver {
                     primary.followed(member, session, round);
                 }
             }
-            Input::Leads(reader) => self.leading.asking.push(reader),
+            Input::CheckLeadership(reader) => self.as_primary.pending_checks.push(reader),
             Input::StreamEnded { member, session } => self.handle_stream_ended(member, session),
             Input::Connect { connection, reply } => self.handle_connect(connection, reply),
             Input::FromPrimary { connection, message } => {
@@ -310,33 +316,37 @@ impl Driver {
             Input::Installed { connection, installed } => {
                 return self.handle_installed(connection, *installed);
             }
-            Input::Disconnected { connection } => self.following.disconnected(connection),
-            Input::Found { of, doubt } => self.handle_found(&of, doubt),
-            Input::Damaged { of } => return self.replace_damaged(&of).map(drop),
-            Input::Rebuilt { installed, hold } => return self.handle_rebuilt(*installed, hold),
+            Input::Disconnected { connection } => self.as_replica.disconnected(connection),
+            Input::Verdict { target, quarantine } => self.handle_verdict(&target, quarantine),
+            Input::Corrupt { target } => return self.replace_corrupt(&target).map(drop),
+            Input::Rebuilt { installed, log_pin } => {
+                return self.handle_rebuilt(*installed, log_pin);
+            }
             Input::Role(change) => self.roles.changes.push(change),
         }
         Ok(())
     }
 
-    fn on_durable(&mut self) -> Result<(), Failure> {
+    fn on_durable(&mut self) -> Result<(), DriverError> {
         let Durable { token, failed } = self.durable.borrow_and_update().clone();
         if let Some(error) = failed {
-            return Err(Failure::Log(error));
+            return Err(DriverError::Log(error));
         }
-        while let Some((_, ours)) = self.tokens.pop_front_if(|(theirs, _)| *theirs <= token) {
-            self.core.persisted(ours);
+        while let Some((_, core_token)) =
+            self.tokens.pop_front_if(|(wal_token, _)| *wal_token <= token)
+        {
+            self.core.persisted(core_token);
         }
         Ok(())
     }
 
-    /// Carries out what the core asks for, until it asks for nothing.
-    async fn carry_out(&mut self, stop: &CancellationToken) -> Result<(), Failure> {
+    /// Executes the core's effects until there are none left.
+    async fn execute_effects(&mut self, stop: &CancellationToken) -> Result<(), DriverError> {
         loop {
             let effects = self.core.take_effects();
             if effects.is_empty() {
-                self.leading.unlogged_bytes = 0;
-                self.leading.barrier = None;
+                self.as_primary.unlogged_bytes = 0;
+                self.as_primary.barrier = None;
                 return Ok(());
             }
             for effect in effects {
@@ -345,52 +355,57 @@ impl Driver {
         }
     }
 
-    async fn perform(&mut self, effect: Effect, stop: &CancellationToken) -> Result<(), Failure> {
+    async fn perform(
+        &mut self,
+        effect: Effect,
+        stop: &CancellationToken,
+    ) -> Result<(), DriverError> {
         match effect {
             Effect::KeepEpoch { token, epoch } => {
                 let write = log::hard_state(epoch, self.core.commit(), self.core.is_primary());
-                let theirs = self.submit_patiently(vec![write], stop).await?;
-                self.tokens.push_back((theirs, token));
+                let wal_token = self.submit_when_ready(vec![write], stop).await?;
+                self.tokens.push_back((wal_token, token));
             }
-            Effect::Append { token, entries } if self.core.is_primary() => {
-                match self.core.primary().is_some_and(|primary| primary.is_open()) {
-                    true => self.append(token, &entries)?,
-                    false => self.begin(token, &entries, stop).await?,
-                }
+            Effect::Append { token, entries }
+                if self.core.primary().is_some_and(|it| it.is_open()) =>
+            {
+                self.append(token, &entries)?
             }
+            // Neither a replica's entries nor the first entry of an epoch may be rejected.
             Effect::Append { token, entries } => {
-                let theirs = self.submit_patiently(vec![log::append(&entries)], stop).await?;
-                self.tokens.push_back((theirs, token));
-                for entry in &entries {
-                    self.push_entry(entry)?;
+                let wal_token = self.submit_when_ready(vec![log::append(&entries)], stop).await?;
+                if !self.core.is_primary() {
+                    entries.iter().try_for_each(|entry| self.push_entry(entry))?;
                 }
-                self.note(&entries);
+                self.on_appended(wal_token, token, &entries);
             }
             Effect::Truncate { token, last } => {
-                self.keep_discarded(last.index(), |_| true)?;
+                self.save_discarded(last.index(), |_| true)?;
                 let write = storage::Write::Truncate { group: GROUP, from: last.index().next() };
-                let theirs = self.submit_patiently(vec![write], stop).await?;
-                self.tokens.push_back((theirs, token));
+                let wal_token = self.submit_when_ready(vec![write], stop).await?;
+                self.tokens.push_back((wal_token, token));
                 self.logged = last;
-                self.forget_after(last.index());
+                self.truncate_tail(last.index());
             }
-            // The engine is fed from the core's commit index after every turn.
+            // `send_apply_batch` reads the commit index after every iteration.
             Effect::Commit { .. } => (),
-            Effect::Acked { ticket, acked_by } => self.leading.answer(ticket, acked_by),
-            Effect::Lost { ticket } => self.leading.lost(ticket),
-            Effect::Leads { ticket } => self.leading.leads(ticket),
-            Effect::Follows { round } => {
-                self.following.tell(&FromReplica::Follows { round });
+            Effect::Acked { ticket, acked_by } => {
+                self.as_primary.send(ticket, AckOutcome::By(acked_by))
             }
-            Effect::Promised { epoch, word } => self.roles.promised(epoch, word),
+            Effect::Lost { ticket } => self.as_primary.lost(ticket),
+            Effect::Leads { ticket } => self.as_primary.leads(ticket),
+            Effect::Follows { round } => {
+                self.as_replica.send(&FromReplica::Follows { round });
+            }
+            Effect::Promised { epoch, word: promise } => self.roles.promised(epoch, promise),
             Effect::Filled => {
                 tracing::info!("member has caught up and counts toward election majorities");
                 let filled = storage::Write::Filled { group: GROUP };
-                self.submit_patiently(vec![filled], stop).await?;
+                self.submit_when_ready(vec![filled], stop).await?;
             }
-            Effect::Report => self.following.report_due = true,
-            Effect::Install { at } => self.following.install(at),
-            Effect::Leave => self.following.leave(),
+            Effect::Report => self.as_replica.report_due = true,
+            Effect::Install { at } => self.as_replica.install(at),
+            Effect::Leave => self.as_replica.leave(),
             Effect::Halt(fault) => self.on_halt(&fault),
         }
         Ok(())
@@ -399,84 +414,85 @@ impl Driver {
     fn on_halt(&mut self, fault: &replication::Fault) {
         tracing::error!(%fault, "replication halted; operator action required");
         self.fault = Some(fault.to_string().into());
-        self.following.leave();
+        self.as_replica.leave();
     }
 
-    /// Everything after `last` never happened.
-    fn forget_after(&mut self, last: Index) {
+    /// Drops the in-memory state of the entries after `last`.
+    fn truncate_tail(&mut self, last: Index) {
         self.tail.truncate(last);
         if let Some(slots) = &mut self.slots {
             slots.truncate(last);
         }
     }
 
-    /// Decodes a logged entry and keeps its effect until the engine has it.
-    fn push_entry(&mut self, entry: &Entry) -> Result<(), Failure> {
-        let step = decode(entry)?;
+    /// Decodes a logged entry and adds it to the tail.
+    fn push_entry(&mut self, entry: &Entry) -> Result<(), DriverError> {
+        let step = DecodedEntry::decode(entry)?;
         if let Some(slots) = &mut self.slots {
-            slots.note(&step);
+            slots.record(&step);
         }
         self.tail.push(step, entry.command.len());
         Ok(())
     }
 
-    /// The log has taken these.
-    fn note(&mut self, entries: &[Entry]) {
+    /// Records that the WAL has accepted `entries`.
+    fn on_appended(&mut self, wal_token: storage::IoToken, token: IoToken, entries: &[Entry]) {
+        self.tokens.push_back((wal_token, token));
+        if self.core.is_primary() {
+            self.tail_cache.push(entries);
+        }
         let Some(last) = entries.last() else { return };
         self.logged = last.head();
         let bytes = entries.iter().map(|entry| entry.command.len()).sum();
         let now_ms = self.time.local_ms();
-        self.upkeep.appended(last.position.index, bytes, now_ms, &self.config.store);
+        self.maintenance.appended(last.position.index, bytes, now_ms, &self.config.store);
     }
 
-    /// One batch at a time, and not too often: what is committed meanwhile makes the next one larger, and
-    /// so cheaper. Readers have it from the overlay.
-    fn feed_engine(&mut self) {
-        self.feeds_later = false;
+    /// Sends committed entries to the apply thread. One batch at a time and a minimum interval make
+    /// batches larger and so cheaper. Meanwhile, readers find the entries in the overlay.
+    fn send_apply_batch(&mut self) {
+        self.is_batch_delayed = false;
         let through = self.core.commit().min(self.core.durable());
         if self.applied < self.sent || through <= self.sent {
             return;
         }
         let now = Instant::now();
         let is_full = through.0 - self.sent.0 >= BATCH_MAX as u64;
-        self.feeds_later = !is_full && now < self.fed + FEED_PAUSE;
-        if self.feeds_later {
+        self.is_batch_delayed = !is_full && now < self.last_batch_at + APPLY_INTERVAL;
+        if self.is_batch_delayed {
             return;
         }
         let steps = self.tail.between(self.sent, through, BATCH_MAX);
         let Some(last) = steps.last().map(|step| step.head.index()) else { return };
-        // Full: go on when the engine has answered.
-        if self.apply.try_send(Task::Apply(steps)).is_ok() {
-            (self.sent, self.fed) = (last, now);
+        // If the queue is full, the next result triggers another attempt.
+        if self.apply.try_send(ApplyTask::Apply(steps)).is_ok() {
+            (self.sent, self.last_batch_at) = (last, now);
         }
     }
 
-    fn on_done(&mut self, done: Done) -> Result<(), Failure> {
-        match done {
-            // Readers have what it lacks from the overlay.
-            Done::Applied { .. } if self.is_stuck => (),
-            Done::Applied { through, mismatch } => {
+    fn on_apply_result(&mut self, result: ApplyResult) -> Result<(), DriverError> {
+        match result {
+            // Keep the skipped entries in the overlay for readers.
+            ApplyResult::Applied { .. } if self.is_unrecoverable => (),
+            ApplyResult::Applied { through, mismatch } => {
                 self.on_applied(through);
-                if let Some(at) = mismatch.filter(|_| self.doubt.is_none()) {
-                    self.begin_to_doubt(Doubt::Differs(at));
+                if let Some(at) = mismatch.filter(|_| self.quarantine.is_none()) {
+                    self.start_quarantine(Quarantine::Suspected(at));
                 }
             }
-            Done::Rebuilt { through } => self.on_rebuilt(through),
-            Done::Persisted { through } => {
-                (self.upkeep.persisted, self.upkeep.is_persisting) = (through, false);
+            ApplyResult::Rebuilt { through } => self.on_rebuilt(through),
+            ApplyResult::Persisted { through } => {
+                (self.maintenance.persisted, self.maintenance.is_persisting) = (through, false);
             }
-            Done::Expired(keys) => self.expire(keys),
-            Done::Reclaimed => self.reclamation.finished(),
-            Done::Damaged { of, error } => {
-                tracing::error!(
-                    error = crate::chain(&error),
-                    "part of the stored state is unreadable"
-                );
-                if !self.replace_damaged(&of)? {
-                    self.get_stuck();
+            ApplyResult::Expired(keys) => self.expire(keys),
+            ApplyResult::Reclaimed => self.reclamation.finished(),
+            ApplyResult::Corrupt { target, error } => {
+                tracing::error!(error = chain(&error), "part of the stored state is unreadable");
+                if !self.replace_corrupt(&target)? {
+                    self.mark_unrecoverable();
                 }
             }
-            Done::Failed(error) => return Err(error.into()),
+            ApplyResult::Failed(error) => return Err(error.into()),
         }
         Ok(())
     }
@@ -484,46 +500,46 @@ impl Driver {
     fn on_applied(&mut self, through: Index) {
         self.applied = self.applied.max(through);
         self.tail.applied(through);
-        self.go_on_expiring();
+        self.continue_expiry();
     }
 
     fn publish(&mut self) {
-        self.following.visible(self.core.durable());
+        self.as_replica.visible(self.core.durable());
         if *self.epochs != *self.core.epochs() {
             self.epochs = Arc::new(self.core.epochs().clone());
         }
         let (durable, commit) = (self.core.durable(), self.core.commit());
         let is_filling = self.core.is_filling();
         let view = View {
-            role: role(&self.core),
+            role: if self.core.is_primary() { Role::Primary } else { Role::Replica },
             slots: self.slots.as_mut().map(|slots| slots.visible(durable, commit)),
             epoch: self.core.epoch(),
             head: self.core.head(),
             first_hash: self.tail.head_at(Index(1)).map(|head| head.hash),
-            first: self.upkeep.first,
-            visible: visible(self.core.durable(), &self.epochs),
+            first: self.maintenance.first,
+            visible: position_at(self.core.durable(), &self.epochs),
             is_filling,
             commit: self.core.commit(),
             epochs: Arc::clone(&self.epochs),
             engine: Arc::clone(&self.engine),
             overlay: self.tail.overlay(),
             fault: self.fault.clone().or_else(|| self.conflict_reason()),
-            doubt: self.doubt,
-            side: self.side(),
+            quarantine: self.quarantine,
+            role_state: self.role_state(),
             resyncs: self.resyncs,
         };
-        let urgent = Urgent::of(&view);
+        let signals = ViewSignals::of(&view);
         self.published.send_replace(Arc::new(view));
-        self.urgent.send_if_modified(|known| std::mem::replace(known, urgent) != urgent);
+        self.signals.send_if_modified(|current| std::mem::replace(current, signals) != signals);
     }
 
     /// Waits for WAL capacity. On a full disk a follower uses the WAL's reserve: it must append what
     /// its primary has accepted to reach the deletes that follow.
-    async fn submit_patiently(
+    async fn submit_when_ready(
         &mut self,
         writes: Vec<storage::Write>,
         stop: &CancellationToken,
-    ) -> Result<storage::IoToken, Failure> {
+    ) -> Result<storage::IoToken, DriverError> {
         loop {
             match self.log.wal().submit_freeing(writes.clone()) {
                 Err(SubmitError::QueueFull | SubmitError::DiskFull) if !stop.is_cancelled() => {
@@ -534,64 +550,17 @@ impl Driver {
         }
     }
 
-    async fn wait_for_log(&mut self) -> Result<(), Failure> {
-        /// Nobody tells when a disk has room again.
-        const LOOK_AGAIN: Duration = Duration::from_millis(200);
-        let _ = tokio::time::timeout(LOOK_AGAIN, self.durable.changed()).await;
+    async fn wait_for_log(&mut self) -> Result<(), DriverError> {
+        const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(200);
+        let _ = tokio::time::timeout(CAPACITY_POLL_INTERVAL, self.durable.changed()).await;
         self.on_durable()?;
         if !self.log.wal().stats().disk_full {
             return Ok(());
         }
         // No tick runs during this wait, and only a compaction of the log can end it.
-        while let Ok(done) = self.done.try_recv() {
-            self.on_done(done)?;
+        while let Ok(result) = self.apply_results.try_recv() {
+            self.on_apply_result(result)?;
         }
         self.manage_disk_space()
-    }
-}
-
-/// What an entry does, decoded.
-pub(crate) fn decode(entry: &Entry) -> Result<Step, UnknownCommand> {
-    let command = Command::decode(entry.position, &entry.command)?;
-    let check = match command {
-        Command::Digest { at, root } => Some((at, root)),
-        _ => None,
-    };
-    Ok(Step { head: entry.head(), mutations: command.mutations(entry.position), check })
-}
-
-/// The position of `index` in a history with these epochs.
-pub(crate) fn visible(index: Index, epochs: &Epochs) -> Position {
-    Position { epoch: epochs.at(index).unwrap_or_default(), index }
-}
-
-const fn role(core: &Core) -> Role {
-    if core.is_primary() { Role::Primary } else { Role::Replica }
-}
-
-/// What is published before the owner's first turn.
-fn first_view(parts: &mut Parts, epochs: Arc<Epochs>) -> View {
-    View {
-        role: role(&parts.core),
-        slots: parts.slots.as_mut().map(|slots| slots.visible(Index::ZERO, Index::ZERO)),
-        epoch: parts.core.epoch(),
-        head: parts.core.head(),
-        first_hash: None,
-        first: Index::ZERO,
-        visible: visible(parts.core.durable(), &epochs),
-        is_filling: parts.core.is_filling(),
-        commit: parts.core.commit(),
-        epochs,
-        engine: Arc::clone(&parts.engine),
-        overlay: parts.tail.overlay(),
-        fault: None,
-        doubt: parts.doubt,
-        side: Side::Replica {
-            primary: None,
-            connected: false,
-            freshness: None,
-            primary_last: None,
-        },
-        resyncs: api::replica::Resyncs::default(),
     }
 }

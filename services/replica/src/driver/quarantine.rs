@@ -1,100 +1,112 @@
-//! The owner's part when this node's state may be wrong: nobody reads it, and another takes its place.
+//! Quarantine: stops reads while the state may be wrong, and swaps in a rebuilt engine.
 //!
-//! The log has nothing to do with it. It is chained by hashes, so this node goes on confirming writes;
-//! and the new state is brought up from it.
+//! The log is protected by its hash chain and stays valid. The node therefore keeps acknowledging
+//! writes, and replays the log into the new engine.
 
 use std::sync::Arc;
 
 use replication::Index;
 
-use super::{Driver, Failure, Installed};
-use crate::log::pins::Hold;
-use crate::store::apply::Task;
+use super::{Driver, DriverError};
+use crate::log::pins::LogPin;
+use crate::store::apply::ApplyTask;
 use crate::store::engine::Engine;
-use crate::view::Doubt;
+use crate::store::engine::generations::InstalledSnapshot;
+use crate::view::Quarantine;
 use crate::write::WriteError;
 
 impl Driver {
-    /// Nobody reads this node's state from now on, also after a restart.
-    pub(super) fn begin_to_doubt(&mut self, doubt: Doubt) {
-        tracing::error!(%doubt, "node quarantined; rejecting reads");
-        self.generations.distrust(true);
-        self.doubt = Some(doubt);
+    /// Stops serving reads, also after a restart.
+    pub(super) fn start_quarantine(&mut self, quarantine: Quarantine) {
+        tracing::error!(%quarantine, "node quarantined; rejecting reads");
+        self.generations.set_quarantined(true);
+        self.quarantine = Some(quarantine);
     }
 
-    /// Takes what was found out about `of`.
-    pub(super) fn handle_found(&mut self, of: &Arc<dyn Engine>, doubt: Option<Doubt>) {
-        match doubt {
-            // It was replaced meanwhile, and the new one is complete when the log says so.
-            _ if !Arc::ptr_eq(of, &self.engine) || self.doubt == Some(Doubt::Unfinished) => (),
-            Some(doubt) => self.begin_to_doubt(doubt),
-            None => self.end_doubt(),
+    /// Applies the result of a divergence check of `target`.
+    pub(super) fn handle_verdict(
+        &mut self,
+        target: &Arc<dyn Engine>,
+        quarantine: Option<Quarantine>,
+    ) {
+        // Ignore a verdict about a replaced engine. A rebuild ends when its replay finishes.
+        if !Arc::ptr_eq(target, &self.engine) || self.quarantine == Some(Quarantine::Rebuilding) {
+            return;
+        }
+        match quarantine {
+            Some(quarantine) => self.start_quarantine(quarantine),
+            None => self.end_quarantine(),
         }
     }
 
-    /// It is right by now.
-    pub(super) fn end_doubt(&mut self) {
-        if self.doubt.take().is_some() {
+    pub(super) fn end_quarantine(&mut self) {
+        if self.quarantine.take().is_some() {
             tracing::info!("quarantine lifted; serving reads again");
-            self.generations.distrust(false);
+            self.generations.set_quarantined(false);
         }
     }
 
-    /// A state of which part cannot be read gives way: to that of another member, or to what a node alone
-    /// makes of its log. False if there is neither.
-    pub(super) fn replace_damaged(&mut self, of: &Arc<dyn Engine>) -> Result<bool, Failure> {
-        if !Arc::ptr_eq(of, &self.engine) || matches!(self.doubt, Some(Doubt::Wrong(_))) {
+    /// Replaces a corrupt engine with another member's snapshot or, on a single node, by replaying
+    /// the whole log. Returns false if neither is possible.
+    pub(super) fn replace_corrupt(
+        &mut self,
+        target: &Arc<dyn Engine>,
+    ) -> Result<bool, DriverError> {
+        if !Arc::ptr_eq(target, &self.engine)
+            || matches!(self.quarantine, Some(Quarantine::Corrupt(_)))
+        {
             return Ok(true);
         }
         let is_alone = self.config.replication.others(&self.node).is_empty();
-        if is_alone && self.upkeep.first > Index(1) {
+        if is_alone && self.maintenance.first > Index(1) {
             return Ok(false);
         }
-        self.begin_to_doubt(Doubt::Wrong(self.applied));
+        self.start_quarantine(Quarantine::Corrupt(self.applied));
         if is_alone {
             let (name, empty) = self.generations.create(&self.config.replication.group)?;
-            let (applied, hold) = (empty.applied(), self.holds.hold(Index::ZERO));
-            self.handle_rebuilt(Installed { name, engine: Arc::new(empty), applied }, hold)?;
+            let (applied, log_pin) = (empty.applied(), self.pins.pin(Index::ZERO));
+            self.handle_rebuilt(
+                InstalledSnapshot { name, engine: Arc::new(empty), applied },
+                log_pin,
+            )?;
         }
         Ok(true)
     }
 
-    /// Goes on serving what can be read.
-    pub(super) fn get_stuck(&mut self) {
-        self.is_stuck = true;
-        self.fault = Some(WriteError::Damaged.to_string().into());
+    /// Rejects writes but keeps serving the keys that are readable.
+    pub(super) fn mark_unrecoverable(&mut self) {
+        self.is_unrecoverable = true;
+        self.fault = Some(WriteError::Corrupt.to_string().into());
     }
 
-    /// Takes a state of another member in place of the own one. What the log has beyond is carried out
-    /// again; until then nobody reads.
+    /// Switches to a rebuilt engine. The quarantine lasts until the log has been replayed into it.
     pub(super) fn handle_rebuilt(
         &mut self,
-        installed: Installed,
-        hold: Hold,
-    ) -> Result<(), Failure> {
-        let Installed { name, engine, applied } = installed;
+        installed: InstalledSnapshot,
+        log_pin: LogPin,
+    ) -> Result<(), DriverError> {
+        let InstalledSnapshot { name, engine, applied } = installed;
         let at = applied.head.index();
-        let has_the_rest = self.upkeep.first <= at.next() && at <= self.core.commit();
-        if self.doubt.is_none() || !has_the_rest {
-            self.upkeep.discard(&self.generations, &name, engine);
+        let can_replay = self.maintenance.first <= at.next() && at <= self.core.commit();
+        if self.quarantine.is_none() || !can_replay {
+            self.generations.discard(InstalledSnapshot { name, engine, applied });
             return Ok(());
         }
         let former_name = self.generations.current()?;
-        self.generations.choose(&name)?;
+        self.generations.make_current(&name)?;
         let former = std::mem::replace(&mut self.engine, Arc::clone(&engine));
-        self.upkeep.set_aside(former_name, former, at);
-        self.hand_over_engine(Task::Rebuilt(engine))?;
+        self.maintenance.retire_engine(former_name, former, at);
+        self.switch_engine(ApplyTask::Rebuilt(engine))?;
         self.sent = self.sent.max(at);
         self.resyncs.rebuild += 1;
-        self.doubt = Some(Doubt::Unfinished);
-        self.rebuilding = Some(hold);
+        self.quarantine = Some(Quarantine::Rebuilding);
+        self.rebuilding = Some(log_pin);
         Ok(())
     }
 
-    /// The new state is as far as the former one was.
     pub(super) fn on_rebuilt(&mut self, through: Index) {
         self.on_applied(through);
         self.rebuilding = None;
-        self.end_doubt();
+        self.end_quarantine();
     }
 }

@@ -1,4 +1,5 @@
-//! The owner's part as a replica: the connection to the primary.
+//! The driver in the replica role: messages from the primary, snapshot installs and progress
+//! reports.
 
 use std::sync::Arc;
 
@@ -8,25 +9,26 @@ use replication::wire::{self, FromPrimary, FromReplica, Stamp};
 use replication::{Head, Index, Replica};
 use tokio::sync::oneshot;
 
-use super::{Connection, Driver, Failure, Installed};
+use super::{Connection, Driver, DriverError};
 use crate::log;
-use crate::store::apply::Task;
-use crate::view::Side;
+use crate::store::apply::ApplyTask;
+use crate::store::engine::generations::InstalledSnapshot;
+use crate::view::RoleState;
 
-/// What a replica keeps besides its core.
+/// The driver's state as a replica.
 #[derive(Default)]
-pub(super) struct Following {
+pub(super) struct ReplicaState {
     connection: Option<Connection>,
-    /// The last member that welcomed us. Kept while it is away: writes still belong there.
+    /// The last member that accepted a handshake. It is kept across disconnects, to forward writes.
     primary: Option<Arc<str>>,
     lag: LagClock,
     primary_last: Option<Index>,
     pub(super) report_due: bool,
-    /// What the last report said of the engine.
-    reported: Index,
+    /// The applied index in the last report.
+    pub(super) reported: Index,
 }
 
-impl Following {
+impl ReplicaState {
     fn is(&self, connection: u64) -> bool {
         self.connection.as_ref().is_some_and(|it| it.number == connection)
     }
@@ -36,14 +38,14 @@ impl Following {
         self.connection.as_ref().map(|connection| Arc::clone(&connection.member))
     }
 
-    /// Ends the connection; its task looks for the primary anew.
+    /// Closes the connection. Its task then searches for the primary again.
     pub(super) fn leave(&mut self) {
         if let Some(connection) = self.connection.take() {
             connection.end.cancel();
         }
     }
 
-    /// The primary that was known has no say any more.
+    /// Forgets a primary whose epoch has ended.
     pub(super) fn forget(&mut self) {
         self.primary = None;
         self.primary_last = None;
@@ -56,7 +58,7 @@ impl Following {
         }
     }
 
-    /// Takes the stamp of a message. One that was relayed speaks of the past: it tells no clock.
+    /// Records a message's stamp. A relayed stamp is old, so it cannot synchronize the clock.
     fn stamped(&mut self, stamp: Stamp, relayed: bool, local_ms: u64) {
         match relayed {
             true => self.lag.ended(stamp.last, stamp.now_ms),
@@ -65,33 +67,34 @@ impl Following {
         self.primary_last = Some(stamp.last);
     }
 
-    /// How far this node's clock is ahead of the primary's.
+    /// Returns how far this node's clock is ahead of the primary's.
     pub(super) fn offset_ms(&self) -> Option<i64> {
         self.lag.offset_ms()
     }
 
-    /// This node shows everything up to here by now.
+    /// Records that readers can see the entries up to `index`.
     pub(super) fn visible(&mut self, index: Index) {
         self.lag.visible(index);
     }
 
-    pub(super) fn tell(&mut self, message: &FromReplica) {
+    pub(super) fn send(&mut self, message: &FromReplica) {
         let Some(connection) = &self.connection else { return };
         if connection.outbound.try_send(wire::encode(message)).is_err() {
-            // It takes one message a turn; one that does not is stuck.
+            // The driver sends one message per iteration, so a full channel means a stalled
+            // connection.
             self.leave();
         }
     }
 
-    /// The snapshot that follows is wanted.
+    /// Permits the connection task to install the snapshot that follows.
     pub(super) fn install(&mut self, at: Head) {
         if self.connection.as_ref().is_some_and(|it| it.install.try_send(at).is_err()) {
             self.leave();
         }
     }
 
-    pub(super) fn side(&self, replica: &Replica) -> Side {
-        Side::Replica {
+    pub(super) fn role_state(&self, replica: &Replica) -> RoleState {
+        RoleState::Replica {
             primary: self.primary.clone(),
             connected: self.connection.is_some() && replica.confirmed().is_some(),
             freshness: self.lag.freshness(),
@@ -106,7 +109,7 @@ impl Driver {
         connection: Connection,
         reply: oneshot::Sender<Option<Hello>>,
     ) {
-        self.following.leave();
+        self.as_replica.leave();
         let base = self.log.base(self.engine.applied().head);
         if let Some(replica) = self.core.replica() {
             replica.knows_from(base);
@@ -114,31 +117,31 @@ impl Driver {
         let hello = self.core.replica().filter(|replica| replica.halted().is_none());
         let hello = hello.map(Replica::hello);
         if hello.is_some() {
-            self.following.connection = Some(connection);
-            self.following.report_due = false;
+            self.as_replica.connection = Some(connection);
+            self.as_replica.report_due = false;
         }
         let _ = reply.send(hello);
     }
 
     pub(super) fn handle_from_primary(&mut self, connection: u64, message: FromPrimary) {
-        if !self.following.is(connection) || self.is_conflict(&message) {
+        if !self.as_replica.is(connection) || self.is_conflict(&message) {
             return;
         }
         let Some(replica) = self.core.replica() else { return };
         let (relayed, local_ms) = (self.config.replication.follows(), self.time.local_ms());
         if let FromPrimary::Entries { stamp, .. } | FromPrimary::Heartbeat { stamp, .. } = &message
         {
-            self.following.stamped(*stamp, relayed, local_ms);
+            self.as_replica.stamped(*stamp, relayed, local_ms);
         }
         if let FromPrimary::Relayed { primary, now_ms } = &message {
-            self.following.primary = Some(primary.as_str().into());
-            self.following.lag.told(*now_ms, local_ms);
+            self.as_replica.primary = Some(primary.as_str().into());
+            self.as_replica.lag.told(*now_ms, local_ms);
         }
         if let FromPrimary::Welcome { plan, epoch, .. } = &message {
-            let member = self.following.member();
+            let member = self.as_replica.member();
             tracing::info!(member = member.as_deref(), %epoch, ?plan, "connected to the log source");
             if !relayed {
-                self.following.primary = member;
+                self.as_replica.primary = member;
             }
             match plan {
                 Plan::Log => self.resyncs.log += 1,
@@ -146,9 +149,9 @@ impl Driver {
                 Plan::Snapshot => self.resyncs.snapshot += 1,
             }
             if replica.epoch() < *epoch {
-                // Another clock stamps from now on.
-                self.following.lag = LagClock::default();
-                self.following.primary_last = None;
+                // The new primary stamps with a different clock.
+                self.as_replica.lag = LagClock::default();
+                self.as_replica.primary_last = None;
             }
         }
         replica.handle(message);
@@ -159,60 +162,61 @@ impl Driver {
         let fault = self.core.replica().and_then(|replica| replica.conflict(message));
         match (fault, message) {
             (Some(fault), _) => {
-                self.reject_primary(self.following.member().unwrap_or_default(), &fault);
+                self.reject_primary(self.as_replica.member().unwrap_or_default(), &fault);
                 return true;
             }
             (None, FromPrimary::Entries { .. } | FromPrimary::Heartbeat { .. }) => {
                 self.conflict = None;
             }
             (None, FromPrimary::Refused(Refusal::NotPrimary)) => {
-                self.clear_conflict_with(&self.following.member().unwrap_or_default());
+                self.clear_conflict_with(&self.as_replica.member().unwrap_or_default());
             }
             (None, _) => (),
         }
         false
     }
 
-    /// Switches to a snapshot: first the engine, then the log. A crash in between leaves a log
-    /// that does not reach the engine's state, which `open` repairs in the same way.
+    /// Switches to a snapshot: first the engine, then the log. A crash in between leaves a log that
+    /// does not reach the engine's state, which startup resets in the same way.
     pub(super) fn handle_installed(
         &mut self,
         connection: u64,
-        installed: Installed,
-    ) -> Result<(), Failure> {
-        let Installed { name, engine, applied } = installed;
+        installed: InstalledSnapshot,
+    ) -> Result<(), DriverError> {
+        let InstalledSnapshot { name, engine, applied } = installed;
         let fault = self.core.replica().and_then(|it| it.snapshot_conflict(&applied.epochs));
-        if let Some(fault) = fault.filter(|_| self.following.is(connection)) {
-            self.reject_primary(self.following.member().unwrap_or_default(), &fault);
+        if let Some(fault) = fault.filter(|_| self.as_replica.is(connection)) {
+            self.reject_primary(self.as_replica.member().unwrap_or_default(), &fault);
         }
-        // A promise that is not durable yet (the epoch) must not be overtaken by a report.
+        // A progress report must not overtake a promised epoch that is not durable yet.
         let settled = self.tokens.is_empty();
-        if !self.following.is(connection) || !settled {
-            self.following.disconnected(connection);
-            self.upkeep.discard(&self.generations, &name, engine);
+        if !self.as_replica.is(connection) || !settled {
+            self.as_replica.disconnected(connection);
+            self.generations.discard(InstalledSnapshot { name, engine, applied });
             return Ok(());
         }
         let at = applied.head;
-        let lacks =
+        let is_incomplete =
             |position| replication::discarded::given_up(position, &applied.epochs, at.index());
-        self.keep_discarded(self.core.commit(), lacks)?;
+        self.save_discarded(self.core.commit(), is_incomplete)?;
         let former_name = self.generations.current()?;
-        self.generations.choose(&name)?;
+        self.generations.make_current(&name)?;
         let epoch = consensus::Term(at.position.epoch.0);
-        let lacks = self.core.replica().is_some_and(|replica| replica.would_lack(at.index()));
-        let reset = log::begin_after(at.index(), epoch, lacks);
+        let is_incomplete =
+            self.core.replica().is_some_and(|replica| replica.would_lack(at.index()));
+        let reset = log::reset_after(at.index(), epoch, is_incomplete);
         let _ = self.log.wal().submit(vec![reset])?;
         self.tokens.clear();
         self.tail.truncate(Index::ZERO);
         let former = std::mem::replace(&mut self.engine, Arc::clone(&engine));
-        self.upkeep.set_aside(former_name, former, at.index());
-        self.upkeep.begins_after(at.index(), self.time.local_ms());
+        self.maintenance.retire_engine(former_name, former, at.index());
+        self.maintenance.restart_after(at.index(), self.time.local_ms());
         if let Some(slots) = &mut self.slots {
-            slots.begin(&*engine)?;
+            slots.reload(&*engine)?;
         }
-        self.hand_over_engine(Task::Switch(engine))?;
+        self.switch_engine(ApplyTask::Switch(engine))?;
         self.rebuilding = None;
-        self.end_doubt();
+        self.end_quarantine();
         (self.logged, self.sent, self.applied) = (at, at.index(), at.index());
         if let Some(replica) = self.core.replica() {
             replica.installed(at, applied.birth, applied.epochs);
@@ -220,35 +224,30 @@ impl Driver {
         Ok(())
     }
 
-    /// Has the engine's thread go on with another one.
-    pub(super) fn hand_over_engine(&self, mut task: Task) -> Result<(), Failure> {
-        // Its queue is bounded and it works on it: this waits for one batch at most.
+    /// Sends the apply thread a task that switches engines.
+    pub(super) fn switch_engine(&self, mut task: ApplyTask) -> Result<(), DriverError> {
+        // The thread is draining its queue, so this waits for at most one batch.
         for _ in 0..10_000 {
             let Err(back) = self.apply.try_send(task) else { return Ok(()) };
             task = back;
             std::thread::yield_now();
         }
-        Err(Failure::EngineGone)
+        Err(DriverError::EngineGone)
     }
 
-    /// Tells the primary how far we are, once a turn and only if that changed.
+    /// Reports progress to the primary if a report is due.
     pub(super) fn send_report(&mut self) {
-        if !std::mem::take(&mut self.following.report_due) {
+        if !std::mem::take(&mut self.as_replica.report_due) {
             return;
         }
         let applied = self.applied;
         let Some(confirmed) = self.core.replica().and_then(|replica| replica.confirmed()) else {
             return;
         };
-        let Some(connection) = &self.following.connection else { return };
+        let Some(connection) = &self.as_replica.connection else { return };
         let report = wire::encode(&FromReplica::report(confirmed, applied));
-        // A full channel holds reports that say less; the next turn says more.
-        self.following.report_due = connection.outbound.try_send(report).is_err();
-        self.following.reported = applied;
-    }
-
-    /// Nobody waits for the engine: how far it is goes along with other news, or now and then.
-    pub(super) fn report_engine(&mut self) {
-        self.following.report_due |= self.following.reported != self.applied;
+        // If the channel is full, retry in the next iteration.
+        self.as_replica.report_due = connection.outbound.try_send(report).is_err();
+        self.as_replica.reported = applied;
     }
 }

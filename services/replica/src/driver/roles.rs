@@ -1,32 +1,33 @@
-//! The owner's part when the primary changes: promises, taking over, letting go.
+//! Role changes: promises, promotion, demotion and switchover.
 //!
-//! A role changes between two turns, when everything appended is with the log.
+//! A role changes only between iterations, when the WAL has accepted every appended entry.
 
 use std::time::Instant;
 
+use chassis::problem::chain;
 use replication::promotion::{Mandate, Word};
 use replication::{Epoch, Index, MemberId, Position};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::{Core, Driver, Failure};
-use crate::open::nonce;
-use crate::store::engine::Step;
+use super::{Core, Driver, DriverError};
+use crate::log::{READ_BYTES, nonce};
+use crate::store::engine::DecodedEntry;
 
-/// What others ask of this node's role.
+/// A request to change this node's role.
 pub(crate) enum RoleChange {
-    /// Follow no epoch before this one. Answered with what the log was then, once that is certain to
-    /// be remembered; or with the newer epoch that is in the way.
+    /// Promise to follow no epoch before this one, as in Paxos phase 1. The reply is the end of the
+    /// log once the promise is durable, or the newer epoch that prevents it.
     Promise {
         epoch: Epoch,
         reply: oneshot::Sender<Result<Word, Epoch>>,
     },
-    /// Be the primary that a majority has promised to follow. Answered with whether it still counts.
+    /// Become the primary with a majority's promises. The reply is false if they are outdated.
     Lead {
         mandate: Mandate,
         reply: oneshot::Sender<bool>,
     },
-    HandOver(HandOver),
+    Switchover(Switchover),
     /// Become the static primary in an epoch after this one. The reply is false if the caller must retry.
     Appoint {
         after: Epoch,
@@ -34,38 +35,37 @@ pub(crate) enum RoleChange {
     },
     /// Stop being the static primary.
     StepDown,
-    /// A member has promised this epoch. If it is newer than that of a primary, its time is over.
+    /// A member has promised this epoch. A primary of an older epoch steps down.
     Observe(Epoch),
 }
 
-/// Take no writes until this member has all there are. Answered then; writes go on at `until`
-/// unless another primary has begun.
-pub(crate) struct HandOver {
+/// Pauses writes and replies once member `to` has all of them. Writes resume at the deadline unless
+/// another primary has taken over.
+pub(crate) struct Switchover {
     pub(crate) to: String,
-    pub(crate) until: Instant,
+    pub(crate) deadline: Instant,
     pub(crate) reply: oneshot::Sender<()>,
 }
 
-/// What is going on with this node's role.
+/// Role changes in progress.
 #[derive(Default)]
-pub(super) struct Roles {
+pub(super) struct RoleTransitions {
     pub(super) changes: Vec<RoleChange>,
-    /// Promises on their way to the disk.
+    /// Promises that are not durable yet.
     promises: Vec<(Epoch, oneshot::Sender<Result<Word, Epoch>>)>,
-    handing_over: Option<(MemberId, Instant, Option<oneshot::Sender<()>>)>,
+    switchover: Option<(MemberId, Instant, Option<oneshot::Sender<()>>)>,
 }
 
-impl Roles {
-    /// Whether writes have to wait for the next primary.
-    pub(super) const fn is_handing_over(&self) -> bool {
-        self.handing_over.is_some()
+impl RoleTransitions {
+    pub(super) const fn is_switching_over(&self) -> bool {
+        self.switchover.is_some()
     }
 
-    /// A promise is durable. Those before it are worth nothing any more, and stay unanswered.
-    pub(super) fn promised(&mut self, epoch: Epoch, word: Word) {
+    /// Replies to a durable promise, and drops the older ones, which it supersedes.
+    pub(super) fn promised(&mut self, epoch: Epoch, promise: Word) {
         for (promised, reply) in std::mem::take(&mut self.promises) {
             if promised == epoch {
-                let _ = reply.send(Ok(word));
+                let _ = reply.send(Ok(promise));
             } else if epoch < promised {
                 self.promises.push((promised, reply));
             }
@@ -74,12 +74,15 @@ impl Roles {
 }
 
 impl Driver {
-    /// Carries out what was asked since the last turn.
-    pub(super) async fn change_roles(&mut self, stop: &CancellationToken) -> Result<(), Failure> {
+    /// Executes the role changes that were requested in this iteration.
+    pub(super) async fn change_roles(
+        &mut self,
+        stop: &CancellationToken,
+    ) -> Result<(), DriverError> {
         let elects = self.config.replication.elects();
         if elects && self.core.primary().is_some_and(|primary| primary.fenced_by().is_some()) {
             self.demote();
-            self.carry_out(stop).await?;
+            self.execute_effects(stop).await?;
         }
         for change in std::mem::take(&mut self.roles.changes) {
             match change {
@@ -87,7 +90,7 @@ impl Driver {
                 RoleChange::Lead { mandate, reply } => {
                     let _ = reply.send(self.lead(&mandate));
                 }
-                RoleChange::HandOver(hand_over) => self.begin_hand_over(hand_over),
+                RoleChange::Switchover(switchover) => self.start_switchover(switchover),
                 RoleChange::Appoint { after, reply } => {
                     let _ = reply.send(self.appoint(after));
                 }
@@ -98,9 +101,9 @@ impl Driver {
                     }
                 }
             }
-            self.carry_out(stop).await?;
+            self.execute_effects(stop).await?;
         }
-        self.go_on_handing_over();
+        self.poll_switchover();
         Ok(())
     }
 
@@ -115,7 +118,7 @@ impl Driver {
         match promised {
             Ok(()) => {
                 tracing::info!(%epoch, "promised a new epoch to a candidate");
-                self.following.forget();
+                self.as_replica.forget();
                 self.roles.promises.push((epoch, reply));
             }
             Err(newer) => {
@@ -124,8 +127,7 @@ impl Driver {
         }
     }
 
-    /// Ends this node's time as the primary. Whoever waits for a confirmation is told that the
-    /// outcome is unknown.
+    /// Steps down. Pending writes end with an unknown outcome.
     fn demote(&mut self) {
         let applied = self.engine.applied();
         let first = self.tail.head_at(Index(1)).map(|head| head.hash);
@@ -135,11 +137,11 @@ impl Driver {
             Core::Primary(primary) => Core::Replica(primary.demote(me, birth, base)),
             replica @ Core::Replica(_) => replica,
         });
-        for (_, stream) in std::mem::take(&mut self.leading.streams) {
+        for (_, stream) in std::mem::take(&mut self.as_primary.streams) {
             stream.end.cancel();
         }
-        self.roles.handing_over = None;
-        self.recent.clear();
+        self.roles.switchover = None;
+        self.tail_cache.clear();
         tracing::info!(epoch = %self.core.epoch(), "stepped down as primary");
     }
 
@@ -147,12 +149,12 @@ impl Driver {
         if !self.core.replica().is_some_and(|replica| replica.may_lead(mandate)) {
             return false;
         }
-        let replicas = (0..self.leading.replicas.len()).map(|id| MemberId(id as u32));
+        let replicas = (0..self.as_primary.replicas.len()).map(|id| MemberId(id as u32));
         self.core.change(|core| match core {
             Core::Replica(replica) => Core::Primary(replica.promote(mandate, replicas, nonce())),
             primary @ Core::Primary(_) => primary,
         });
-        self.begin_epoch();
+        self.start_epoch();
         true
     }
 
@@ -165,40 +167,40 @@ impl Driver {
             self.demote();
         }
         let after = after.max(fenced_by.unwrap_or_default());
-        let replicas = (0..self.leading.replicas.len()).map(|id| MemberId(id as u32));
+        let replicas = (0..self.as_primary.replicas.len()).map(|id| MemberId(id as u32));
         self.core.change(|core| match core {
             Core::Replica(replica) => Core::Primary(replica.appoint(after, replicas, nonce())),
             primary @ Core::Primary(_) => primary,
         });
-        self.begin_epoch();
+        self.start_epoch();
         true
     }
 
     /// Resets the driver's state after the core has become the primary.
-    fn begin_epoch(&mut self) {
+    fn start_epoch(&mut self) {
         self.conflict = None;
-        self.following.forget();
-        self.following.leave();
-        self.recent.clear();
-        // The epoch's first entry changes nothing, but has to be passed on its way to the engine.
-        let step = Step { head: self.core.head(), mutations: Vec::new(), check: None };
+        self.as_replica.forget();
+        self.as_replica.leave();
+        self.tail_cache.clear();
+        // The epoch's first entry is a no-op, but the engine must apply it.
+        let step = DecodedEntry { head: self.core.head(), mutations: Vec::new(), check: None };
         self.tail.push(step, 0);
         tracing::info!(epoch = %self.core.epoch(), "promoted to primary");
     }
 
-    fn begin_hand_over(&mut self, HandOver { to, until, reply }: HandOver) {
-        let member = self.leading.replicas.iter().position(|name| **name == *to);
+    fn start_switchover(&mut self, Switchover { to, deadline, reply }: Switchover) {
+        let member = self.as_primary.replicas.iter().position(|name| **name == *to);
         if let Some(member) = member.filter(|_| self.core.is_primary()) {
             tracing::info!(to, "switchover started; pausing writes");
-            self.roles.handing_over = Some((MemberId(member as u32), until, Some(reply)));
+            self.roles.switchover = Some((MemberId(member as u32), deadline, Some(reply)));
         }
     }
 
-    fn go_on_handing_over(&mut self) {
-        let Some((member, until, reply)) = &mut self.roles.handing_over else { return };
-        if *until <= self.clock.now() {
+    fn poll_switchover(&mut self) {
+        let Some((member, deadline, reply)) = &mut self.roles.switchover else { return };
+        if *deadline <= self.clock.now() {
             tracing::warn!("switchover timed out; resuming writes");
-            self.roles.handing_over = None;
+            self.roles.switchover = None;
             return;
         }
         let Some(primary) = self.core.primary() else { return };
@@ -209,22 +211,20 @@ impl Driver {
         }
     }
 
-    /// Keeps the entries after `common` that are about to go, deletes included. What is not
-    /// durable yet was answered to nobody.
-    pub(super) fn keep_discarded(
+    /// Archives the entries after `common` that `is_dropped` selects, deletes included. Entries
+    /// that are not durable yet were never acknowledged.
+    pub(super) fn save_discarded(
         &self,
         common: Index,
-        goes: impl Fn(Position) -> bool,
-    ) -> Result<(), Failure> {
-        /// Entries read at once.
-        const READ_BYTES: usize = 4 * 1024 * 1024;
+        is_dropped: impl Fn(Position) -> bool,
+    ) -> Result<(), DriverError> {
         let mut next = common.next();
         loop {
             let entries = match self.log.read(next, READ_BYTES) {
                 Ok(entries) => entries,
                 Err(error) => {
                     tracing::error!(
-                        error = crate::chain(&error),
+                        error = chain(&error),
                         "cannot read the writes that the new primary does not have; they are dropped \
                      without being saved"
                     );
@@ -233,8 +233,8 @@ impl Driver {
             };
             let Some(last) = entries.last() else { return Ok(()) };
             next = last.position.index.next();
-            let goes = entries.iter().filter(|entry| goes(entry.position));
-            self.discarded.keep(goes).map_err(Failure::Discarded)?;
+            let is_dropped = entries.iter().filter(|entry| is_dropped(entry.position));
+            self.discarded.keep(is_dropped).map_err(DriverError::Discarded)?;
         }
     }
 }

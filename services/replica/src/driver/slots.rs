@@ -1,6 +1,6 @@
-//! The owner's part in hash slots: which writes are this group's, and every change of its table.
+//! Hash slots in the driver: admits writes by slot ownership, and logs changes of the slot table.
 //!
-//! With a single group there is no table, and nothing here costs anything.
+//! An unsharded store has no table and pays nothing for this.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -10,43 +10,45 @@ use replication::command::{Change, Command, Mutation, Space};
 use replication::slots::{Arrival, Fence, Fences, Refused, Slot, SlotSet, Table};
 use replication::{Index, Position};
 
-use super::{Driver, refusal};
+use super::Driver;
+use super::primary::write_error;
 use crate::config::Replication;
-use crate::store::engine::{Engine, EngineError, Step};
+use crate::store::engine::{DecodedEntry, Engine, EngineError};
 use crate::store::overlay::Tail;
-use crate::write::{Accepted, Outcome, WriteError};
+use crate::write::{AcceptedWrite, Outcome, WriteError};
 
-/// How long writes may wait for a slot to change hands. Then it stays, and the move tries again.
-const FENCE_MS: u64 = 2_000;
+/// Maximum time for which a fence pauses writes. After that the slots stay, and the move is
+/// retried.
+const FENCE_TIMEOUT_MS: u64 = 2_000;
 
-/// What is asked of the owner. It is answered once a quorum has the outcome.
+/// A change to the group's slots. The reply waits for a quorum.
 #[derive(Debug)]
-pub(crate) enum Order {
-    /// Begin with the slots of this table, if there never was one.
-    Found(Box<Table>),
-    /// Begin anew with slots that no group has any more. These are the tables of all.
+pub(crate) enum SlotCommand {
+    /// Installs the group's first slot table.
+    Bootstrap(Box<Table>),
+    /// Takes over the slots that no group owns, given the tables of all groups.
     Adopt(Vec<Table>),
-    /// Expect slots of other groups.
+    /// Schedules imports from other groups.
     Expect(Vec<Arrival>),
-    /// Have the slots stay that are on their way.
-    Refuse,
-    /// Give nothing more to this group until it asks anew.
+    /// Cancels the scheduled imports.
+    Cancel,
+    /// Lifts the fence of group `to`, which gets no more slots until it raises a new one.
     Settle { to: String },
-    /// Have writes of these slots wait: they are about to be given.
+    /// Pauses writes to these slots before their transfer.
     Fence { token: u64, to: String, slots: SlotSet },
-    /// Give what is behind this fence.
+    /// Transfers the fenced slots.
     Give { token: u64 },
-    /// Take what another group, which has this table, has given.
+    /// Takes ownership of the slots that the source group's `table` shows as transferred.
     Claim { id: u64, table: Box<Table>, at: Position },
-    /// The move came to nothing.
+    /// Ends a failed import.
     Abandon { id: u64 },
-    /// Store records of this move; or, of none, remove such as nobody needs here.
+    /// Stores records of an import or, without `arrival`, deletes records of slots that have moved.
     Records { arrival: Option<u64>, records: Vec<Mutation> },
-    /// Nothing is left of these.
+    /// Records that all keys of these moved slots are deleted.
     Swept(SlotSet),
 }
 
-/// Where the table is among the records.
+/// Returns the key under which the slot table is stored.
 pub(crate) fn table_key() -> Bytes {
     Space::Slots.key(b"table")
 }
@@ -57,16 +59,16 @@ pub(crate) fn owned_slots(engine: &dyn Engine) -> Option<u32> {
     Table::decode(&record.value).ok().map(|table| table.mine().len())
 }
 
-/// The tables of this group's newest entries.
-pub(crate) struct Slots {
-    /// With the entries that brought them, oldest first. Never empty.
+/// The recent versions of this group's slot table, and its write fences.
+pub(crate) struct SlotTables {
+    /// Each table with the index that wrote it, oldest first. Never empty.
     tables: VecDeque<(Index, Arc<Table>)>,
     fences: Fences,
     key: Bytes,
 }
 
-impl Slots {
-    /// What log and engine say; nothing if there is only one group.
+impl SlotTables {
+    /// Loads the tables from the engine and the tail. Returns `None` in an unsharded store.
     pub(crate) fn open(
         replication: &Replication,
         engine: &dyn Engine,
@@ -77,30 +79,29 @@ impl Slots {
         }
         let mut slots =
             Self { tables: VecDeque::new(), fences: Fences::default(), key: table_key() };
-        slots.begin(engine)?;
+        slots.reload(engine)?;
         for step in tail.between(Index::ZERO, Index(u64::MAX), usize::MAX) {
-            slots.note(&step);
+            slots.record(&step);
         }
         Ok(Some(slots))
     }
 
-    /// Takes over the state of another engine.
-    pub(super) fn begin(&mut self, engine: &dyn Engine) -> Result<(), EngineError> {
+    pub(super) fn reload(&mut self, engine: &dyn Engine) -> Result<(), EngineError> {
         let record = engine.get(&self.key)?;
         let table = record.map_or_else(Arc::default, |record| read(&record.value));
         self.tables = VecDeque::from([(Index::ZERO, table)]);
         Ok(())
     }
 
-    /// Takes the next entry.
-    pub(super) fn note(&mut self, step: &Step) {
+    /// Records the table that an entry writes, if any.
+    pub(super) fn record(&mut self, step: &DecodedEntry) {
         let tables = step.mutations.iter().filter(|(key, _)| *key == self.key);
         if let Some((_, Some(record))) = tables.last() {
             self.tables.push_back((step.head.index(), read(&record.value)));
         }
     }
 
-    /// Everything after `last` never happened.
+    /// Drops the tables written after `last`.
     pub(super) fn truncate(&mut self, last: Index) {
         while self.tables.len() > 1 && self.tables.back().is_some_and(|(index, _)| last < *index) {
             self.tables.pop_back();
@@ -111,17 +112,17 @@ impl Slots {
         &self.tables.back().expect("there is always a slot table").1
     }
 
-    /// What readers may know. Older tables than that of the commit index are forgotten.
+    /// Returns the table as of `visible`, and drops those that a committed table supersedes.
     pub(super) fn visible(&mut self, visible: Index, commit: Index) -> Arc<Table> {
         while self.tables.get(1).is_some_and(|(index, _)| *index <= commit.min(visible)) {
             self.tables.pop_front();
         }
-        let known = self.tables.iter().rev().find(|(index, _)| *index <= visible);
-        Arc::clone(&known.or(self.tables.front()).expect("there is always a slot table").1)
+        let current = self.tables.iter().rev().find(|(index, _)| *index <= visible);
+        Arc::clone(&current.or(self.tables.front()).expect("there is always a slot table").1)
     }
 }
 
-/// A table that cannot be read is one of a newer version: this node then has nothing.
+/// Decodes a table. One from a newer release is unreadable, and this node then owns no slots.
 fn read(bytes: &[u8]) -> Arc<Table> {
     match Table::decode(bytes) {
         Ok(table) => Arc::new(table),
@@ -133,7 +134,7 @@ fn read(bytes: &[u8]) -> Arc<Table> {
 }
 
 impl Driver {
-    /// Whether a write of `slot` belongs here, and now.
+    /// Rejects a write to a slot that this group does not own or has fenced.
     pub(super) fn admit(&self, slot: Option<Slot>) -> Result<(), WriteError> {
         let (Some(slots), Some(slot)) = (&self.slots, slot) else { return Ok(()) };
         let waits = slots.fences.holds(slot, self.core.epoch(), self.time.local_ms());
@@ -143,7 +144,6 @@ impl Driver {
         }
     }
 
-    /// Lets writes go on behind fences whose time is over.
     pub(super) fn expire_fences(&mut self) {
         let (epoch, now_ms) = (self.core.epoch(), self.time.local_ms());
         if let Some(slots) = &mut self.slots
@@ -155,42 +155,45 @@ impl Driver {
         }
     }
 
-    pub(super) fn order(&mut self, order: Order) -> Result<Accepted, WriteError> {
+    pub(super) fn slot_command(
+        &mut self,
+        slot_command: SlotCommand,
+    ) -> Result<AcceptedWrite, WriteError> {
         self.may_write()?;
         let (epoch, now_ms) = (self.core.epoch(), self.time.local_ms());
         let head = self.core.head().position;
         let Some(slots) = &mut self.slots else { return Err(Refused::NotMine.into()) };
         let table = Arc::clone(slots.newest());
-        let next = match order {
-            Order::Settle { to } => {
+        let next = match slot_command {
+            SlotCommand::Settle { to } => {
                 slots.fences.lift(&to);
-                // One of this turn may stand before what is given in it.
-                self.leading.barrier = None;
+                // An earlier barrier of this iteration may precede a transfer.
+                self.as_primary.barrier = None;
                 return self.barrier();
             }
-            Order::Fence { token, to, slots: fenced } => {
+            SlotCommand::Fence { token, to, slots: fenced } => {
                 if !table.mine().has_all(&fenced) {
                     return Err(Refused::NotMine.into());
                 }
-                let until_ms = now_ms + FENCE_MS;
+                let until_ms = now_ms + FENCE_TIMEOUT_MS;
                 slots.fences.raise(Fence { token, to, slots: fenced, until_ms, epoch }, now_ms)?;
-                return Ok(Accepted { position: head, outcome: WRITTEN });
+                return Ok(AcceptedWrite { position: head, outcome: WRITTEN });
             }
-            Order::Records { arrival, records } => {
+            SlotCommand::Records { arrival, records } => {
                 return self.move_records(&table, arrival, records);
             }
-            Order::Found(first) if table.is_new() => *first,
-            Order::Found(_) => return Err(Refused::Mine.into()),
-            Order::Adopt(all) => table.adopt(&all)?,
-            Order::Expect(arrivals) => table.expect(arrivals)?,
-            Order::Refuse => table.refuse(),
-            Order::Give { token } => {
+            SlotCommand::Bootstrap(first) if table.is_new() => *first,
+            SlotCommand::Bootstrap(_) => return Err(Refused::Mine.into()),
+            SlotCommand::Adopt(all) => table.adopt(&all)?,
+            SlotCommand::Expect(arrivals) => table.expect(arrivals)?,
+            SlotCommand::Cancel => table.refuse(),
+            SlotCommand::Give { token } => {
                 let fence = slots.fences.take(token, epoch, now_ms)?;
                 table.give(&fence.to, &fence.slots)?
             }
-            Order::Claim { id, table: theirs, at } => table.claim(id, &theirs, at)?,
-            Order::Abandon { id } => table.abandon(id)?,
-            Order::Swept(swept) => table.swept(&swept),
+            SlotCommand::Claim { id, table: theirs, at } => table.claim(id, &theirs, at)?,
+            SlotCommand::Abandon { id } => table.abandon(id)?,
+            SlotCommand::Swept(swept) => table.swept(&swept),
         };
         let change = Change::Put {
             key: table_key(),
@@ -206,28 +209,28 @@ impl Driver {
         table: &Table,
         arrival: Option<u64>,
         records: Vec<Mutation>,
-    ) -> Result<Accepted, WriteError> {
-        let litter = table.litter();
-        let is_litter = |(key, _): &Mutation| {
-            Slot::of_stored(key, None).is_none_or(|slot| litter.contains(slot))
+    ) -> Result<AcceptedWrite, WriteError> {
+        let moved = table.litter();
+        let has_moved = |(key, _): &Mutation| {
+            Slot::of_stored(key, None).is_none_or(|slot| moved.contains(slot))
         };
         let is_due = match arrival {
             Some(id) => table.arrivals().first().is_some_and(|first| first.id == id),
-            None => records.iter().all(is_litter),
+            None => records.iter().all(has_moved),
         };
         if !is_due {
             return Err(Refused::NoMove.into());
         }
         let command = Command::Move { records };
-        if self.room.is_low() && !command.is_freeing() {
+        if self.disk_space.is_low() && !command.is_freeing() {
             return Err(WriteError::DiskFull);
         }
         self.log_order(command)
     }
 
-    fn log_order(&mut self, command: Command) -> Result<Accepted, WriteError> {
-        let position = self.append_command(command).map_err(refusal)?;
-        Ok(Accepted { position, outcome: WRITTEN })
+    fn log_order(&mut self, command: Command) -> Result<AcceptedWrite, WriteError> {
+        let position = self.append_command(command).map_err(write_error)?;
+        Ok(AcceptedWrite { position, outcome: WRITTEN })
     }
 }
 
@@ -240,25 +243,25 @@ mod tests {
     use super::*;
     use crate::store::engine::memory::Memory;
 
-    fn step(index: u64, table: &Table) -> Step {
+    fn step(index: u64, table: &Table) -> DecodedEntry {
         let position = Position { epoch: Epoch(1), index: Index(index) };
         let (value, content_type, expires_at_ms) = (table.encode().into(), None, None);
         let change = Change::Put { key: table_key(), value, content_type, expires_at_ms };
         let mutations = Command::Write { changes: vec![change] }.mutations(position);
-        Step { head: Head { position, ..Head::genesis("g") }, mutations, check: None }
+        DecodedEntry { head: Head { position, ..Head::genesis("g") }, mutations, check: None }
     }
 
     #[test]
-    fn readers_know_the_table_of_what_they_see() {
+    fn visible_table_follows_visible_index() {
         let (mut replication, engine) = (Replication::default(), Memory::new("g"));
-        assert!(Slots::open(&replication, &engine, &Tail::default()).unwrap().is_none());
+        assert!(SlotTables::open(&replication, &engine, &Tail::default()).unwrap().is_none());
         replication.groups = vec![crate::config::Group::default(); 2];
         let mut tail = Tail::default();
         let first = Table::found("a", &[]);
         tail.push(step(1, &first), 1);
-        let mut slots = Slots::open(&replication, &engine, &tail).unwrap().unwrap();
+        let mut slots = SlotTables::open(&replication, &engine, &tail).unwrap().unwrap();
         let second = first.give("b", &"0-9".parse().unwrap()).unwrap();
-        slots.note(&step(5, &second));
+        slots.record(&step(5, &second));
         assert_eq!(*slots.visible(Index(0), Index(0)), Table::default());
         assert_eq!(*slots.visible(Index(4), Index(0)), first);
         assert_eq!(*slots.visible(Index(5), Index(4)), second);

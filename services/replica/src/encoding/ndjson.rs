@@ -3,7 +3,7 @@
 use chassis::extract::{decode_json, strip_bom};
 use serde::de::DeserializeOwned;
 
-/// Whether a line holds nothing but whitespace and a byte order mark.
+/// Returns whether a line holds nothing but whitespace and a byte order mark.
 pub(crate) fn is_blank(line: &[u8]) -> bool {
     strip_bom(line).trim_ascii().is_empty()
 }

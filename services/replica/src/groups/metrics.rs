@@ -1,13 +1,13 @@
-//! What is measured of slots.
+//! Metrics of slot ownership and migration.
 
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, Registry, SECONDS};
 
-/// Handles to the metrics. They are there only with several groups.
-pub(super) struct Metrics {
-    pub(super) owned: Gauge,
-    pub(super) moves: Family<Counter>,
-    pub(super) records: Counter,
-    pub(super) pause: Histogram,
+/// Registered only in a sharded store.
+pub(crate) struct Metrics {
+    pub(crate) owned: Gauge,
+    pub(crate) moves: Family<Counter>,
+    pub(crate) records: Counter,
+    pub(crate) pause: Histogram,
 }
 
 impl Metrics {

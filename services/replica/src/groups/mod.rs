@@ -1,12 +1,12 @@
-//! Hash slots over several groups: who has which, how this node asks the other groups, and the work on
-//! slots that change hands. The rules are those of [`replication::slots`].
-//! The user guide is `docs/guides/replica/sharding.md`.
+//! The replication groups of a sharded store: clients for them, and a cache of their slot tables.
 //!
-//! **Invariant:** what is known here of other groups only says whom to ask. What a group may answer is
-//! decided by its own log.
+//! [`replication::slots`] has the rules, and `docs/guides/replica/sharding.md` is the user guide.
+//!
+//! **Invariant:** the cache is used only for routing. A group's own log decides which keys it
+//! serves.
 
 mod metrics;
-mod rpc;
+pub(crate) mod rpc;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -21,17 +21,14 @@ use replication::Position;
 use replication::slots::{Mark, Slot, Table};
 
 use crate::config::{Config, Member};
-use crate::forward::Forward;
+use crate::forward::{Forwarder, http_client};
 
-pub(crate) use crate::migration::export::{EXPORT, Wanted, export};
-pub(crate) use crate::migration::import::look_after;
 use metrics::Metrics;
-pub(crate) use rpc::{ASK, AskError, Asked, Question, Told};
 
-/// No group is asked more often than this, however many requests wait for an answer.
-const LOOK_PAUSE: Duration = Duration::from_millis(10);
-/// Whoever does not answer by then is asked again later.
-const LOOK_MAX: Duration = Duration::from_millis(300);
+/// Minimum interval between refreshes, however many requests are waiting.
+const REFRESH_INTERVAL: Duration = Duration::from_millis(10);
+/// Timeout for refreshing one group.
+const REFRESH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// All groups, as this node knows them. Clones share it.
 #[derive(Clone)]
@@ -44,46 +41,46 @@ struct Shared {
     clock: Clock,
     /// In the order of the configuration.
     all: Vec<Group>,
-    known: Mutex<BTreeMap<String, Known>>,
-    /// When the others were asked last. Held while they are.
-    looked: tokio::sync::Mutex<Option<Instant>>,
+    cached: Mutex<BTreeMap<String, CachedGroup>>,
+    /// Time of the last refresh. The lock is held during a refresh.
+    refreshed_at: tokio::sync::Mutex<Option<Instant>>,
     progress: Mutex<Option<Progress>>,
     metrics: Metrics,
 }
 
-/// One group and the ways to it.
+/// A group and the clients for its nodes.
 pub(crate) struct Group {
     pub(crate) name: String,
-    /// To the public listeners of its nodes.
-    pub(crate) forward: Forward,
-    /// To their peer listeners.
+    /// For the public listeners.
+    pub(crate) forward: Forwarder,
+    /// For the peer listeners, with the node names.
     peers: Vec<(String, Client)>,
 }
 
-/// What a group said last.
+/// The state that a group last reported.
 #[derive(Clone, Debug)]
-pub(crate) struct Known {
+pub(crate) struct CachedGroup {
     pub(crate) table: Arc<Table>,
     at: Position,
-    /// A primary says so.
+    /// The report came from its primary.
     leads: bool,
     pub(crate) primary: Option<String>,
     pub(crate) progress: Option<Progress>,
 }
 
-/// The move that a group's primary works on.
+/// Progress of the import that a group's primary is running.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) struct Progress {
-    /// Which.
+    /// ID of the move.
     pub(crate) id: u64,
-    /// Records that it has copied.
+    /// Number of records copied.
     pub(crate) records: u64,
-    /// Why it does not go on, if so.
+    /// The error that is blocking the import, if any.
     pub(crate) problem: Option<String>,
 }
 
 impl Groups {
-    /// Nothing if there is only one group.
+    /// Returns `None` in an unsharded store.
     pub(crate) fn new(context: &Context<Config>) -> Result<Option<Self>, StartError> {
         let replication = &context.config.replication;
         if replication.groups.is_empty() {
@@ -97,7 +94,7 @@ impl Groups {
                 false => group.members.clone(),
             };
             members.retain(|member| group.name != me || member.name != context.node);
-            let forward = Forward::among((&context.node, &context.trust), &members, 0)?;
+            let forward = Forwarder::for_members(&context.node, &context.trust, &members, 0)?;
             let peers = members.iter().map(|member| peer(member, &context.peer_trust));
             let peers = peers.collect::<Result<_, _>>()?;
             all.push(Group { name: group.name.clone(), forward, peers });
@@ -107,30 +104,39 @@ impl Groups {
             me,
             clock: context.clock.clone(),
             all,
-            known: Mutex::default(),
-            looked: tokio::sync::Mutex::default(),
+            cached: Mutex::default(),
+            refreshed_at: tokio::sync::Mutex::default(),
             progress: Mutex::default(),
             metrics: Metrics::new(&context.metrics),
         }))))
     }
 
-    /// This node's group.
+    /// Returns the name of this node's group.
     pub(crate) fn me(&self) -> &str {
         &self.0.me
     }
 
-    /// What its versions are marked with.
+    /// Returns the tag that marks this group's versions.
     pub(crate) fn mark(&self) -> Mark {
         self.0.mark
     }
 
-    /// Whether this node's group begins with all slots.
-    fn is_first(&self) -> bool {
+    /// Returns whether this node's group initially owns all slots.
+    pub(crate) fn is_first(&self) -> bool {
         self.first() == self.0.me
     }
 
-    fn first(&self) -> &str {
+    pub(crate) fn first(&self) -> &str {
         &self.0.all[0].name
+    }
+
+    pub(crate) fn metrics(&self) -> &Metrics {
+        &self.0.metrics
+    }
+
+    /// Returns the last known primary of `group`.
+    pub(crate) fn primary(&self, group: &str) -> Option<String> {
+        self.lock().get(group)?.primary.clone()
     }
 
     pub(crate) fn all(&self) -> &[Group] {
@@ -141,63 +147,63 @@ impl Groups {
         self.0.all.iter().find(|group| group.name == name)
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, Known>> {
-        self.0.known.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, CachedGroup>> {
+        self.0.cached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub(crate) fn known(&self, group: &str) -> Option<Known> {
+    pub(crate) fn cached(&self, group: &str) -> Option<CachedGroup> {
         self.lock().get(group).cloned()
     }
 
-    /// Who has the slot, as far as anybody has told. `own` is the table of this node's group.
+    /// Returns the last known owner of `slot`. `own` is the table of this node's group.
     pub(crate) fn holder(&self, slot: Slot, own: &Table) -> Option<String> {
-        let known = self.lock();
-        let others = known.iter().filter_map(|(name, known)| known.table.holder(name, slot));
+        let cached = self.lock();
+        let others = cached.iter().filter_map(|(name, cached)| cached.table.holder(name, slot));
         newest(own.holder(&self.0.me, slot).into_iter().chain(others)).map(|(holder, _)| holder)
     }
 
-    /// Who has each slot, in order, and since which epoch. Nobody has what is changing hands, or was lost.
+    /// Returns the owner and ownership epoch of each slot. A slot in transfer, or a lost one, has
+    /// none.
     pub(crate) fn holders(&self, own: &Table) -> Vec<(Slot, Option<(String, u64)>)> {
-        let known = self.lock();
+        let cached = self.lock();
         let holder = |slot| {
-            let others = known.iter().filter(|(name, _)| **name != self.0.me);
-            let others = others.map(|(name, known)| (&**name, &*known.table));
+            let others = cached.iter().filter(|(name, _)| **name != self.0.me);
+            let others = others.map(|(name, cached)| (&**name, &*cached.table));
             let all = others.chain([(&*self.0.me, own)]).filter(|(_, table)| table.owns(slot));
             (slot, newest(all.map(|(name, table)| (name, table.epoch(slot)))))
         };
         Slot::all().map(holder).collect()
     }
 
-    /// Takes what a group says of itself. A replica may know less than was known.
-    fn learn(&self, group: &str, told: Known) {
-        let mut known = self.lock();
-        match known.get_mut(group) {
-            // A primary that is behind has lost its log.
-            Some(former) if told.at < former.at && !told.leads => former.primary = told.primary,
-            Some(former) => *former = told,
-            None => drop(known.insert(group.to_owned(), told)),
+    /// Caches a group's report. A lagging replica's report updates only the primary's name.
+    fn update_cache(&self, group: &str, reply: CachedGroup) {
+        let mut cached = self.lock();
+        match cached.get_mut(group) {
+            // A primary that is behind the cache has lost its log, and is authoritative.
+            Some(former) if reply.at < former.at && !reply.leads => former.primary = reply.primary,
+            Some(former) => *former = reply,
+            None => drop(cached.insert(group.to_owned(), reply)),
         }
     }
 
-    /// The primary of a group is not where it was.
     pub(crate) fn forget_primary(&self, group: &str) {
-        if let Some(known) = self.lock().get_mut(group) {
-            known.primary = None;
+        if let Some(cached) = self.lock().get_mut(group) {
+            cached.primary = None;
         }
     }
 
-    /// Asks every group what it has. Whoever comes while others wait for the answers shares them.
-    pub(crate) async fn look(&self) {
-        let mut looked = self.0.looked.lock().await;
+    /// Refreshes the cache from every group. Concurrent callers share one refresh.
+    pub(crate) async fn refresh(&self) {
+        let mut refreshed_at = self.0.refreshed_at.lock().await;
         let now = self.0.clock.now();
-        if looked.is_some_and(|looked| now < looked + LOOK_PAUSE) {
+        if refreshed_at.is_some_and(|refreshed_at| now < refreshed_at + REFRESH_INTERVAL) {
             return;
         }
-        join_all(self.0.all.iter().map(|group| self.look_at(group))).await;
-        *looked = Some(self.0.clock.now());
+        join_all(self.0.all.iter().map(|group| self.refresh_group(group))).await;
+        *refreshed_at = Some(self.0.clock.now());
     }
 
-    fn set_progress(&self, progress: Option<Progress>) {
+    pub(crate) fn set_progress(&self, progress: Option<Progress>) {
         *self.0.progress.lock().unwrap_or_else(PoisonError::into_inner) = progress;
     }
 
@@ -206,23 +212,16 @@ impl Groups {
     }
 }
 
-/// Who says so with the highest epoch is right.
+/// Returns the owner with the highest epoch.
 fn newest<'a>(holders: impl Iterator<Item = (&'a str, u64)>) -> Option<(String, u64)> {
     let newest = holders.filter(|(_, epoch)| *epoch > 0).max_by_key(|(_, epoch)| *epoch);
     newest.map(|(holder, epoch)| (holder.to_owned(), epoch))
 }
 
 fn peer(member: &Member, trust: &Arc<Trust>) -> Result<(String, Client), StartError> {
-    let failed = |error: String| {
-        StartError::new(format!(
-            "replication.groups: invalid peer_url `{}`: {error}",
-            member.peer_url
-        ))
-    };
-    let url: client::Url = member.peer_url.parse().map_err(|error| failed(format!("{error}")))?;
     let mut config = client::http::Config { trust: Arc::clone(trust), ..Default::default() };
-    // Whoever asks decides whether to ask again, and whom.
+    // The caller decides whether to retry, and on which node.
     config.retry.retries_max = 0;
-    let client = Client::new(config, [url]).map_err(|error| failed(error.to_string()))?;
+    let client = http_client(config, &member.peer_url, "replication.groups: invalid peer_url")?;
     Ok((member.name.clone(), client))
 }

@@ -1,4 +1,4 @@
-//! `GET /v1/changes`: committed entries as they come.
+//! `GET /v1/changes`: the change feed, an SSE stream of committed entries.
 
 use std::collections::VecDeque;
 use std::str::FromStr;
@@ -24,28 +24,28 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 use tokio_util::sync::CancellationToken;
 
-use super::kv::{give_up_at, parameter, text_or_base64};
+use super::input::{self, parameter, request_deadline};
+use super::item::text_or_base64;
 use super::openapi::GroupParameter;
-use super::problem::not_read;
-use super::{input, sharding};
-use crate::driver::visible;
+use super::problem::read_problem;
+use super::sharding;
+use crate::encoding::to_wire;
 use crate::log::Log;
-use crate::log::pins::Hold;
+use crate::log::pins::LogPin;
 use crate::replica::ReplicaHandle;
 use crate::replica::read::ReadError;
-use crate::replica::status::position;
 use crate::time::GroupTime;
-use crate::view::View;
+use crate::view::{View, position_at};
 
-/// Bytes of log read at once.
+/// Size of one read from the log.
 const READ_BYTES: usize = 256 * 1024;
-/// The client is told how far it is after so many entries, so many bytes or so much time without an event:
-/// at another node nobody keeps the log for it.
-const SILENT_ENTRIES: u64 = 1000;
-const SILENT_BYTES: usize = 1024 * 1024;
-const SILENT_FOR: Duration = Duration::from_secs(5);
-/// The log is kept for a client whose connection broke.
-const RETURNS_WITHIN: Duration = Duration::from_secs(60);
+/// The client gets a checkpoint after this many entries or bytes, or this long, without an event.
+/// It may resume on another node, where nothing pins the log for it.
+const CHECKPOINT_ENTRIES: u64 = 1000;
+const CHECKPOINT_BYTES: usize = 1024 * 1024;
+const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
+/// Time for which the log stays pinned after the client disconnects.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn router() -> Router<(ReplicaHandle, CancellationToken)> {
     Router::new().route(CHANGES, get(changes))
@@ -99,44 +99,45 @@ pub(super) async fn changes(
     let last = sse::last_event_id(&parts.headers).map(WirePosition::from_str).transpose();
     let last = last.map_err(|error| input::invalid(&format!("invalid Last-Event-ID: {error}")))?;
     let prefix = parameter(parts.uri.query().unwrap_or_default(), "prefix")?;
-    let from = last.or(query.from).map(|from| sharding::place(&replica, from)).transpose()?;
-    let until = give_up_at(&replica, &parts);
-    let begun = from.unwrap_or_else(|| {
+    let from =
+        last.or(query.from).map(|from| sharding::local_position(&replica, from)).transpose()?;
+    let deadline = request_deadline(&replica, &parts);
+    let start = from.unwrap_or_else(|| {
         let view = replica.view();
-        visible(view.commit, &view.epochs)
+        position_at(view.commit, &view.epochs)
     });
-    // Before looking whether it is still there.
-    let hold = replica.shared.holds.hold(begun.index).lingering(RETURNS_WITHIN);
+    // Pin the log before checking that it still has the position.
+    let log_pin = replica.shared.pins.pin(start.index).lingering(RECONNECT_TIMEOUT);
     if let Some(from) = from {
-        begin(&replica, from, until).await?;
+        check_start(&replica, from, deadline).await?;
     }
-    let follow = Follow {
+    let feed = ChangeFeed {
         log: replica.shared.log.clone(),
         view: replica.shared.view.clone(),
         time: replica.shared.time.clone(),
-        hold,
+        log_pin,
         prefix: prefix.unwrap_or_default(),
-        read: begun,
-        told: begun.index,
-        told_at: Instant::now(),
-        silent_bytes: 0,
-        ready: VecDeque::from([place(begun)]),
+        read: start,
+        sent: start.index,
+        sent_at: Instant::now(),
+        skipped_bytes: 0,
+        ready: VecDeque::from([checkpoint(start)]),
     };
-    Ok(sse::response(follow.pieces(), &draining))
+    Ok(sse::response(feed.chunks(), &draining))
 }
 
-/// Whether the stream can begin behind `from`, which has to be committed: what is not could still be
-/// another entry by then.
-async fn begin(
+/// Checks that the stream can start after `from`. The position must be committed, because a
+/// failover could otherwise replace its entry.
+async fn check_start(
     replica: &ReplicaHandle,
     from: Position,
-    until: std::time::Instant,
+    deadline: std::time::Instant,
 ) -> Result<(), Problem> {
     let snapshot = |problem: Problem| problem.with("snapshot", sharding::snapshot(replica));
-    let view = match replica.reached_for_good(from, until).await {
+    let view = match replica.wait_committed_token(from, deadline).await {
         Ok(view) => view,
         Err(error @ ReadError::HistoryLost { .. }) => {
-            return Err(snapshot(not_read(
+            return Err(snapshot(read_problem(
                 error,
                 "Load the snapshot and resume from its position",
             )));
@@ -155,56 +156,56 @@ async fn begin(
     Err(snapshot(problem))
 }
 
-/// A reader of the log behind the commit index.
-struct Follow {
+/// Reads the log up to the commit index.
+struct ChangeFeed {
     log: Log,
     view: watch::Receiver<Arc<View>>,
     time: GroupTime,
-    hold: Hold,
+    log_pin: LogPin,
     prefix: Vec<u8>,
     /// The last entry that was read.
     read: Position,
-    /// The last whose position the client knows, and since when.
-    told: Index,
-    told_at: Instant,
-    /// Bytes of log that were read since.
-    silent_bytes: usize,
+    /// The last index that the client has received.
+    sent: Index,
+    sent_at: Instant,
+    /// Bytes of log read since then.
+    skipped_bytes: usize,
     ready: VecDeque<Piece>,
 }
 
-impl Follow {
-    fn pieces(self) -> impl Stream<Item = Piece> + Send {
-        stream::unfold(self, |mut follow| async move {
-            let piece = follow.next().await?;
-            Some((piece, follow))
+impl ChangeFeed {
+    fn chunks(self) -> impl Stream<Item = Piece> + Send {
+        stream::unfold(self, |mut feed| async move {
+            let chunk = feed.next().await?;
+            Some((chunk, feed))
         })
     }
 
-    /// The next piece; nothing if the log was compacted under it: the client comes again and is
-    /// told so.
+    /// Returns the next event or checkpoint, or `None` if the log was compacted. The client then
+    /// reconnects and gets `compacted`.
     async fn next(&mut self) -> Option<Piece> {
         loop {
-            if let Some(piece) = self.ready.pop_front() {
-                return Some(piece);
+            if let Some(chunk) = self.ready.pop_front() {
+                return Some(chunk);
             }
-            // All before it was handed on.
-            self.hold.advance(self.read.index);
+            // All earlier entries have been sent.
+            self.log_pin.advance(self.read.index);
             let next = self.read.index.next();
-            let is_silent = self.told < self.read.index;
+            let has_skipped = self.sent < self.read.index;
             let committed = async {
                 let view = self.view.wait_for(|view| next <= view.commit).await.ok()?;
                 (view.first <= next).then_some(view.commit)
             };
             tokio::select! {
                 commit = committed => self.read(next, commit?).await?,
-                () = sleep_until(self.told_at + SILENT_FOR), if is_silent => (),
+                () = sleep_until(self.sent_at + CHECKPOINT_INTERVAL), if has_skipped => (),
             }
-            let is_long = self.read.index.0 - self.told.0 >= SILENT_ENTRIES
-                || self.silent_bytes >= SILENT_BYTES
-                || self.told_at + SILENT_FOR <= Instant::now();
-            if self.ready.is_empty() && is_long {
-                self.ready.push_back(place(self.read));
-                self.tells(self.read.index);
+            let is_due = self.read.index.0 - self.sent.0 >= CHECKPOINT_ENTRIES
+                || self.skipped_bytes >= CHECKPOINT_BYTES
+                || self.sent_at + CHECKPOINT_INTERVAL <= Instant::now();
+            if self.ready.is_empty() && is_due {
+                self.ready.push_back(checkpoint(self.read));
+                self.mark_sent(self.read.index);
             }
         }
     }
@@ -215,23 +216,23 @@ impl Follow {
         self.read = entries.first()?.position;
         for entry in entries.iter().take_while(|entry| entry.position.index <= commit) {
             self.read = entry.position;
-            self.silent_bytes += entry.command.len();
+            self.skipped_bytes += entry.command.len();
             if let Some(event) = event(entry, &self.prefix, self.time.skew()) {
                 self.ready.push_back(event.into());
-                self.tells(entry.position.index);
+                self.mark_sent(entry.position.index);
             }
         }
         Some(())
     }
 
-    fn tells(&mut self, index: Index) {
-        (self.told, self.told_at, self.silent_bytes) = (index, Instant::now(), 0);
+    fn mark_sent(&mut self, index: Index) {
+        (self.sent, self.sent_at, self.skipped_bytes) = (index, Instant::now(), 0);
     }
 }
 
-/// An id without data: no event, but where the client resumes.
-fn place(at: Position) -> Piece {
-    Piece::Written(format!("id: {}\n\n", position(at)).into())
+/// Builds a checkpoint: an SSE `id` without data.
+fn checkpoint(at: Position) -> Piece {
+    Piece::Written(format!("id: {}\n\n", to_wire(at)).into())
 }
 
 fn event(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<Event> {
@@ -239,14 +240,14 @@ fn event(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<Event> {
     Some(Event::json(&changed).ok()?.named("change").id(changed.position))
 }
 
-/// What an entry changed of users' keys, if anything.
+/// Returns an entry's changes to user keys, if there are any.
 pub(super) fn change_event(entry: &Entry, skew: Skew) -> Option<ChangeEvent> {
     changes_under(entry, b"", skew)
 }
 
-/// The same of those that begin with `prefix`.
+/// Returns an entry's changes to user keys with `prefix`, if there are any.
 fn changes_under(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<ChangeEvent> {
-    let at = position(entry.position);
+    let at = to_wire(entry.position);
     let under = Space::User.key(prefix);
     let user = |key: &[u8]| key.starts_with(&under);
     let name = |key: &[u8]| input::encode(key.get(1..).unwrap_or_default());

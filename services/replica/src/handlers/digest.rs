@@ -8,14 +8,13 @@ use axum::routing::get;
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Query};
 use chassis::problem::Problem;
-use replication::Head;
-use replication::digest::{ALGORITHM, Sum};
+use replication::digest::ALGORITHM;
 use serde::Deserialize;
 
 use super::openapi::GroupParameter;
 use super::sharding;
+use crate::encoding::to_wire;
 use crate::replica::ReplicaHandle;
-use crate::replica::status::position;
 
 pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new().route(DIGEST, get(digest))
@@ -52,20 +51,16 @@ pub(super) async fn digest(
     Query(query): Query<DigestQuery>,
     deadline: Option<Deadline>,
 ) -> Result<Json<DigestResponse>, Problem> {
-    let until = replica.until(deadline.map(|deadline| deadline.0));
-    let at = query.at.map(|at| sharding::place(&replica, at)).transpose()?;
-    let found = match at {
+    let until = replica.deadline_or_default(deadline.map(|deadline| deadline.0));
+    let at = query.at.map(|at| sharding::local_position(&replica, at)).transpose()?;
+    let (head, root) = match at {
         Some(at) => replica.digest_at(at, until).await?,
         None => replica.newest_digest(until).await,
     };
-    Ok(Json(response(found)))
-}
-
-fn response((head, root): (Head, Sum)) -> DigestResponse {
-    DigestResponse {
-        at: position(head.position),
+    Ok(Json(DigestResponse {
+        at: to_wire(head.position),
         digest: root.to_string(),
         algorithm: ALGORITHM,
         history: head.hash.to_string(),
-    }
+    }))
 }

@@ -1,4 +1,4 @@
-//! Requests that only the primary can answer, on a node that is not.
+//! Forwards requests from a replica to the primary, and retries them during a failover.
 
 use std::time::{Duration, Instant};
 
@@ -14,14 +14,14 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use super::input::{Key, invalid};
-use super::problem::passed_on;
+use super::problem::forwarded_problem;
 use crate::config::{Failover, Role};
-use crate::forward::{Forward, Passing, left};
+use crate::forward::{ForwardedRequest, Forwarder, time_left};
 use crate::replica::ReplicaHandle;
-use crate::view::Side;
+use crate::view::RoleState;
 
-/// Headers of the primary's answer that the caller gets.
-const ANSWERED: [&str; 10] = [
+/// Response headers that are passed back to the client.
+const RESPONSE_HEADERS: [&str; 10] = [
     "content-type",
     "etag",
     "retry-after",
@@ -34,55 +34,70 @@ const ANSWERED: [&str; 10] = [
     headers::NODE,
 ];
 
-/// Whether this node has to ask the primary.
-pub(super) fn is_elsewhere(replica: &ReplicaHandle) -> bool {
+pub(super) fn is_replica(replica: &ReplicaHandle) -> bool {
     replica.view().role == Role::Replica
 }
 
-/// Between two looks whether there is a primary.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Delay between attempts while there is no primary.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Whether to try again after [`pause`]: where members choose their primary, a change of it is worth
-/// waiting for. An answer that there is none means that nothing was done.
-pub(super) fn is_worth_waiting<T>(
+/// Runs `attempt`, and repeats it during a failover or a slot move.
+pub(super) async fn with_retries<T, F: Future<Output = Result<T, Problem>>>(
     replica: &ReplicaHandle,
     headers: &HeaderMap,
-    answer: &Result<T, Problem>,
-    until: Instant,
+    deadline: Instant,
+    attempt: impl Fn() -> F,
+) -> Result<T, Problem> {
+    loop {
+        let result = attempt().await;
+        if !should_retry(replica, headers, &result, deadline) {
+            return result;
+        }
+        wait_before_retry(replica).await;
+    }
+}
+
+/// Returns whether to retry after [`wait_before_retry`]. Both retryable codes mean that nothing was
+/// executed.
+pub(super) fn should_retry<T>(
+    replica: &ReplicaHandle,
+    headers: &HeaderMap,
+    result: &Result<T, Problem>,
+    deadline: Instant,
 ) -> bool {
-    let passes = |code| matches!(code, Code::NoLeader | Code::SlotMoving);
-    if !answer.as_ref().is_err_and(|problem| passes(problem.code())) {
+    let is_retryable = |code| matches!(code, Code::NoLeader | Code::SlotMoving);
+    if !result.as_ref().is_err_and(|problem| is_retryable(problem.code())) {
         return false;
     }
-    // Of two nodes that both wait, only the first knows the caller's patience.
+    // Only the first hop retries, because it knows the client's deadline.
     replica.shared.config.replication.awaits_primary()
-        && !Forward::is_passed_on(headers)
-        && replica.shared.clock.now() + PAUSE < until
+        && !Forwarder::is_forwarded(headers)
+        && replica.shared.clock.now() + RETRY_DELAY < deadline
 }
 
-pub(super) async fn pause(replica: &ReplicaHandle) {
+pub(super) async fn wait_before_retry(replica: &ReplicaHandle) {
     if let Some(groups) = &replica.shared.groups {
-        // A large future, and rarely needed.
-        Box::pin(groups.look()).await;
+        // Boxed: a large future that is rarely needed.
+        Box::pin(groups.refresh()).await;
     }
-    tokio::time::sleep(PAUSE).await;
+    tokio::time::sleep(RETRY_DELAY).await;
 }
 
-/// Passes a request on, once, and answers what the primary answers.
-pub(super) async fn pass_on(
+/// Forwards a request to the primary, unless it was already forwarded.
+pub(super) async fn forward_to_primary(
     replica: &ReplicaHandle,
     parts: &Parts,
     body: Bytes,
-    until: Instant,
+    deadline: Instant,
 ) -> Result<Response, Problem> {
-    let primary = match &replica.view().side {
-        Side::Replica { primary, .. } => primary.clone(),
-        Side::Primary { .. } => None,
+    let primary = match &replica.view().role_state {
+        RoleState::Replica { primary, .. } => primary.clone(),
+        RoleState::Primary { .. } => None,
     };
-    let Some(primary) = primary.filter(|_| !Forward::is_passed_on(&parts.headers)) else {
+    let Some(primary) = primary.filter(|_| !Forwarder::is_forwarded(&parts.headers)) else {
         return Err(Problem::new(Code::NoLeader, without_primary(replica)));
     };
-    pass_to(replica, (&replica.shared.forward, &primary), (parts, body), until).await
+    forward_to(replica, &replica.shared.forward, &primary, parts, body, deadline).await
 }
 
 fn without_primary(replica: &ReplicaHandle) -> String {
@@ -97,7 +112,7 @@ fn without_primary(replica: &ReplicaHandle) -> String {
     })
 }
 
-/// What to do where there is no primary.
+/// Returns the remedy for a missing primary.
 pub(super) fn advice(replica: &ReplicaHandle) -> &'static str {
     match replica.shared.config.replication.failover {
         Failover::Manual => {
@@ -107,41 +122,42 @@ pub(super) fn advice(replica: &ReplicaHandle) -> &'static str {
     }
 }
 
-/// Passes a request on to a node, and answers what it answers.
-pub(super) async fn pass_to(
+/// Forwards a request to `node` and converts its reply to a response.
+pub(super) async fn forward_to(
     replica: &ReplicaHandle,
-    (forward, node): (&Forward, &str),
-    (parts, body): (&Parts, Bytes),
-    until: Instant,
+    forward: &Forwarder,
+    node: &str,
+    parts: &Parts,
+    body: Bytes,
+    deadline: Instant,
 ) -> Result<Response, Problem> {
-    let reply = ask(replica, (forward, node), (parts, body), until).await?;
+    let reply = send(replica, forward, node, parts, body, deadline).await?;
     let mut response = Response::new(Body::from(reply.body));
     *response.status_mut() = reply.status;
-    for (name, value) in answered(&reply.headers) {
+    for (name, value) in response_headers(&reply.headers) {
         response.headers_mut().insert(name, value.clone());
     }
     Ok(response)
 }
 
-/// Passes a request on to a node.
-pub(super) async fn ask(
+/// Forwards a request to `node`.
+pub(super) async fn send(
     replica: &ReplicaHandle,
-    (forward, node): (&Forward, &str),
-    (parts, body): (&Parts, Bytes),
-    until: Instant,
+    forward: &Forwarder,
+    node: &str,
+    parts: &Parts,
+    body: Bytes,
+    deadline: Instant,
 ) -> Result<Reply, Problem> {
-    let passing = Passing {
-        method: parts.method.clone(),
-        path: path(parts.uri.path())?,
-        query: parts.uri.query().map(str::to_owned),
-        headers: parts.headers.clone(),
-        body,
-    };
-    let left = left(until, replica.shared.clock.now());
-    forward.send(node, passing, left).await.map_err(|error| refused(error, advice(replica)))
+    let request = ForwardedRequest::new(parts, path(parts.uri.path())?, body);
+    let left = time_left(deadline, replica.shared.clock.now());
+    forward
+        .send(node, request, left)
+        .await
+        .map_err(|error| forwarding_problem(error, advice(replica)))
 }
 
-/// A path for the next hop. URLs lose `.` and `..` on their way: they would name another key.
+/// Builds the path for the next hop. URL normalization would drop `.` and `..` from a key.
 fn path(path: &str) -> Result<Path, Problem> {
     let Some(key) = path.strip_prefix(KEYS).and_then(|key| key.strip_prefix('/')) else {
         return Ok(Path::encoded(path));
@@ -149,16 +165,16 @@ fn path(path: &str) -> Result<Path, Problem> {
     Path::key(KEY, &Key::parse(key)?.0).map_err(|error| invalid(&error.detail))
 }
 
-fn answered(headers: &HeaderMap) -> impl Iterator<Item = (HeaderName, &HeaderValue)> {
+fn response_headers(headers: &HeaderMap) -> impl Iterator<Item = (HeaderName, &HeaderValue)> {
     let found = |name| Some((HeaderName::from_static(name), headers.get(name)?));
-    ANSWERED.into_iter().filter_map(found)
+    RESPONSE_HEADERS.into_iter().filter_map(found)
 }
 
-/// Also who refuses, and in what state, is the primary's answer.
-fn refused(error: client::Error, advice: &str) -> Problem {
+/// Converts a forwarding error, keeping the headers that describe the rejecting node.
+fn forwarding_problem(error: client::Error, advice: &str) -> Problem {
     let headers = error.headers().cloned().unwrap_or_default();
-    let others = answered(&headers).filter(|(name, _)| *name != header::CONTENT_TYPE);
-    others.fold(passed_on(error, advice), |problem, (name, value)| {
+    let others = response_headers(&headers).filter(|(name, _)| *name != header::CONTENT_TYPE);
+    others.fold(forwarded_problem(error, advice), |problem, (name, value)| {
         problem.with_header(name, value.to_str().unwrap_or_default())
     })
 }

@@ -1,4 +1,4 @@
-//! `?group=`: what is about one group, asked of a node of any other.
+//! Middleware for `?group=`: proxies a request to another replication group.
 
 use axum::body::Body;
 use axum::extract::{FromRequest as _, Request, State};
@@ -13,15 +13,16 @@ use http::request::Parts;
 use http::{HeaderName, Uri, header};
 use tokio_util::sync::CancellationToken;
 
-use super::forward::{advice, is_worth_waiting, pause};
-use super::kv::{give_up_at, parameter};
-use super::problem::passed_on;
-use crate::forward::{Forward, Passing, left};
-use crate::groups::{AskError, Group, Groups};
+use super::forward::{advice, with_retries};
+use super::input::{parameter, request_deadline};
+use super::problem::forwarded_problem;
+use crate::forward::{ForwardedRequest, Forwarder, time_left};
+use crate::groups::rpc::GroupError;
+use crate::groups::{Group, Groups};
 use crate::replica::ReplicaHandle;
 
-/// Has a node of the group answer that is asked for, this one if it is of it.
-pub(super) async fn of_group(
+/// Serves the request locally, or proxies it to a node of the group that it names.
+pub(super) async fn route_to_group(
     State((replica, draining)): State<(ReplicaHandle, CancellationToken)>,
     mut request: Request,
     next: Next,
@@ -32,65 +33,57 @@ pub(super) async fn of_group(
     if name == replica.shared.config.replication.group.as_bytes() {
         return Ok(next.run(request).await);
     }
-    let none = || AskError::NoGroup(String::from_utf8_lossy(&name).into_owned());
+    let none = || GroupError::NoGroup(String::from_utf8_lossy(&name).into_owned());
     let groups = replica.shared.groups.as_ref().ok_or_else(none)?;
     let group = groups.all().iter().find(|group| group.name.as_bytes() == name);
-    let group = group.filter(|_| !Forward::is_passed_on(request.headers())).ok_or_else(none)?;
+    let group = group.filter(|_| !Forwarder::is_forwarded(request.headers())).ok_or_else(none)?;
     let (parts, body) = request.into_parts();
     let extract::Body(body) = extract::Body::from_request(Request::new(body), &()).await?;
-    let answer = ask(&replica, (groups, group), &parts, body).await?;
+    let result = send(&replica, groups, group, &parts, body).await?;
     let mut response = Response::new(Body::empty());
-    *response.status_mut() = answer.status;
+    *response.status_mut() = result.status;
     for name in [header::CONTENT_TYPE, header::CACHE_CONTROL, UNBUFFERED, NODE] {
-        if let Some(value) = answer.headers.get(&name) {
+        if let Some(value) = result.headers.get(&name) {
             response.headers_mut().insert(name, value.clone());
         }
     }
-    *response.body_mut() = Body::from_stream(pieces(answer).take_until(draining.cancelled_owned()));
+    *response.body_mut() = Body::from_stream(chunks(result).take_until(draining.cancelled_owned()));
     Ok(response)
 }
 
-/// Asks the group's primary if it is known. Waits for one where it is just being replaced.
-async fn ask(
+/// Sends the request to the group's primary, or to any member if that is unknown.
+async fn send(
     replica: &ReplicaHandle,
-    (groups, group): (&Groups, &Group),
+    groups: &Groups,
+    group: &Group,
     parts: &Parts,
     body: Bytes,
 ) -> Result<Streaming, Problem> {
-    let until = give_up_at(replica, parts);
-    loop {
-        let primary = groups.known(&group.name).and_then(|known| known.primary);
-        let nobody = || AskError::NoPrimary(group.name.clone());
-        let node = primary.as_deref().or_else(|| group.forward.any()).ok_or_else(nobody)?;
-        let passing = Passing {
-            method: parts.method.clone(),
-            path: Path::encoded(parts.uri.path()),
-            query: parts.uri.query().map(str::to_owned),
-            headers: parts.headers.clone(),
-            body: body.clone(),
-        };
-        let left = left(until, replica.shared.clock.now());
-        let answer = group.forward.stream(node, passing, left).await;
-        let answer = answer.inspect_err(|_| groups.forget_primary(&group.name));
-        let answer = answer.map_err(|error| passed_on(error, advice(replica)));
-        if !is_worth_waiting(replica, &parts.headers, &answer, until) {
-            return answer;
-        }
-        pause(replica).await;
-    }
+    let deadline = request_deadline(replica, parts);
+    let attempt = || async {
+        let primary = groups.primary(&group.name);
+        let no_primary = || GroupError::NoPrimary(group.name.clone());
+        let node = primary.as_deref().or_else(|| group.forward.any()).ok_or_else(no_primary)?;
+        let request = ForwardedRequest::new(parts, Path::encoded(parts.uri.path()), body.clone());
+        let left = time_left(deadline, replica.shared.clock.now());
+        let result = group.forward.stream(node, request, left).await;
+        let result = result.inspect_err(|_| groups.forget_primary(&group.name));
+        result.map_err(|error| forwarded_problem(error, advice(replica)))
+    };
+    with_retries(replica, &parts.headers, deadline, attempt).await
 }
 
-/// Asks proxies not to hold back a stream.
+/// Disables response buffering in proxies.
 const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 const NODE: HeaderName = HeaderName::from_static(api::headers::NODE);
 
-fn pieces(answer: Streaming) -> impl Stream<Item = Result<Bytes, client::Error>> + Send {
-    stream::try_unfold(answer, |mut answer| async move {
-        Ok(answer.chunk().await?.map(|chunk| (chunk, answer)))
+fn chunks(result: Streaming) -> impl Stream<Item = Result<Bytes, client::Error>> + Send {
+    stream::try_unfold(result, |mut result| async move {
+        Ok(result.chunk().await?.map(|chunk| (chunk, result)))
     })
 }
 
-/// The same without the parameter, which the handlers do not know.
+/// Removes the `group` parameter, which the handlers would reject.
 fn without_group(uri: &Uri) -> Uri {
     let others = uri.query().unwrap_or_default().split('&');
     let others: Vec<_> = others.filter(|pair| !pair.starts_with("group=")).collect();
@@ -106,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_group_is_taken_out_of_a_query() {
+    fn only_group_parameter_is_removed() {
         let cut = |uri: &str| without_group(&uri.parse().unwrap()).to_string();
         assert_eq!(cut("/v1/digest?group=b"), "/v1/digest");
         assert_eq!(

@@ -1,8 +1,8 @@
-//! Parameters and headers of requests, checked once, where they enter.
+//! Parsing and validation of request parameters and headers.
 
-use std::borrow::Cow;
 use std::convert::Infallible;
 use std::str::FromStr;
+use std::time::Instant;
 
 use api::headers;
 use api::problem::Code;
@@ -12,18 +12,20 @@ use api::replica::{
 };
 use axum::extract::FromRequestParts;
 use bytes::Bytes;
+use chassis::deadline::Deadline;
 use chassis::extract::Query;
 use chassis::field;
 use chassis::problem::Problem;
 use http::request::Parts;
 use http::{HeaderMap, header};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use replication::slots::Mark;
 use replication::{AckLevel, Position};
 use serde::Deserialize;
 
+use crate::encoding::{from_wire, percent_decode};
+use crate::replica::ReplicaHandle;
 use crate::replica::read::Freshness;
-use crate::replica::status::from_wire;
 use crate::write::Condition;
 
 /// A key: 1 to 1,024 bytes of any value, percent-encoded in the path.
@@ -32,7 +34,7 @@ pub(super) struct Key(pub(super) Bytes);
 
 impl Key {
     pub(super) fn parse(encoded: &str) -> Result<Self, Problem> {
-        let key = decode(encoded).ok_or_else(|| {
+        let key = percent_decode(encoded).ok_or_else(|| {
             invalid(
                 "a `%` in a key must be followed by two hex digits; write %25 for a literal percent sign",
             )
@@ -53,18 +55,18 @@ impl<S: Sync> FromRequestParts<S> for Key {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Problem> {
-        // Not axum's path parameter: that is text, and a key is bytes.
-        // One slash ends the prefix; a key may begin with more of them.
+        // axum's path parameters are text, but a key is bytes. Strip only one slash, because a key
+        // may start with more.
         let path = parts.uri.path().strip_prefix(api::replica::KEYS).unwrap_or_default();
         Self::parse(path.strip_prefix('/').unwrap_or_default())
     }
 }
 
-/// The head of a request, taken out of it. Comes last of what reads the head: to extract `Parts`
-/// copies every header.
-pub(super) struct Head(pub(super) Parts);
+/// Moves the `Parts` out of a request, whereas axum's extractor clones every header. It must follow
+/// all other extractors that read them.
+pub(super) struct OwnedParts(pub(super) Parts);
 
-impl<S: Sync> FromRequestParts<S> for Head {
+impl<S: Sync> FromRequestParts<S> for OwnedParts {
     type Rejection = Infallible;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Infallible> {
@@ -73,40 +75,32 @@ impl<S: Sync> FromRequestParts<S> for Head {
     }
 }
 
-/// Percent-decodes; nothing if a `%` is not followed by two hex digits.
-pub(crate) fn decode(text: &str) -> Option<Vec<u8>> {
-    // `percent_decode_str` would keep a malformed escape as literal text.
-    let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
-    let is_valid = text.split('%').skip(1).all(is_escape);
-    is_valid.then(|| Cow::from(percent_decode_str(text)).into_owned())
-}
-
 /// Everything but the unreserved characters of RFC 3986.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 const ESCAPED_EXCEPT_SLASH: &AsciiSet = &ESCAPED.remove(b'/');
 const ESCAPED_IN_CURSOR: &AsciiSet = &ESCAPED_EXCEPT_SLASH.add(b'~');
 
-/// Percent-encodes what a path segment cannot hold; slashes stay, unless a URL would lose them with the
-/// `.` or `..` between them.
+/// Percent-encodes a key for a URL path. Slashes are kept, unless URL normalization would remove a
+/// `.` or `..` segment between them.
 pub(super) fn encode(key: &[u8]) -> String {
     let dots = key.split(|byte| *byte == b'/').any(|part| matches!(part, b"." | b".."));
     percent_encode(key, if dots { ESCAPED } else { ESCAPED_EXCEPT_SLASH }).to_string()
 }
 
-/// The sign in front of two hex digits in a cursor. A URL holds it as it is: clients that encode what they
-/// put into a query and clients that do not mean the same.
+/// The escape character of cursors. It is unreserved in URLs, so a cursor means the same whether or
+/// not a client encodes it.
 const CURSOR_ESCAPE: &str = "~";
 
-/// Where a page ended, for `start`.
+/// Encodes the last key of a page as the cursor for `start`.
 pub(super) fn cursor(key: &[u8]) -> String {
     percent_encode(key, ESCAPED_IN_CURSOR).to_string().replace('%', CURSOR_ESCAPE)
 }
 
-/// The key that a `start` names.
+/// Decodes the key in a `start` cursor.
 pub(super) fn from_cursor(cursor: &[u8]) -> Result<Vec<u8>, Problem> {
     // Encoding first keeps a `%` in the cursor literal.
     let encoded = percent_encode(cursor, ESCAPED).to_string().replace(CURSOR_ESCAPE, "%");
-    let key = decode(&encoded).ok_or_else(|| {
+    let key = percent_decode(&encoded).ok_or_else(|| {
         invalid(
             "a `~` in `start` must be followed by two hex digits; write ~7E for a literal tilde",
         )
@@ -133,7 +127,7 @@ impl<S: Send + Sync> FromRequestParts<S> for WriteQuery {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
-        // Most say the level and nothing else, which is told without taking a query apart.
+        // Fast path: most queries contain only `ack`.
         let level = parts.uri.query().and_then(|query| query.strip_prefix("ack="));
         let levels = [WireAck::Async, WireAck::Semi, WireAck::Quorum, WireAck::All];
         match levels.into_iter().find(|ack| Some(ack.as_str()) == level) {
@@ -177,7 +171,7 @@ pub(super) struct ReadQuery {
 }
 
 impl ReadQuery {
-    /// With what the headers say.
+    /// Determines the consistency from the query and the `x-session` header.
     pub(super) fn freshness(
         self,
         headers: &HeaderMap,
@@ -206,15 +200,15 @@ impl ReadQuery {
     }
 }
 
-/// The token of a session, if one is sent. With several groups: the part that is about this one, whose
-/// `mark` it has; a session that has seen nothing of it asks for nothing.
+/// Returns the session token, if one is sent. In a sharded store, this is the part tagged with
+/// `mark`, or the zero position if the session has not visited this group.
 pub(super) fn session(
     headers: &HeaderMap,
     mark: Option<Mark>,
 ) -> Result<Option<Position>, Problem> {
     let tokens = tokens(headers)?;
     match mark {
-        None if tokens.len() > 1 => Err(not_a_session()),
+        None if tokens.len() > 1 => Err(invalid_session()),
         None => Ok(tokens.first().copied()),
         Some(_) if tokens.is_empty() => Ok(None),
         Some(mark) => {
@@ -224,15 +218,15 @@ pub(super) fn session(
     }
 }
 
-/// The parts of a session's token: one for each group that it has seen something of.
+/// Parses the session token: one position for each group that the session has visited.
 pub(super) fn tokens(headers: &HeaderMap) -> Result<Vec<Position>, Problem> {
     let Some(value) = field(headers, headers::SESSION) else { return Ok(Vec::new()) };
-    let text = value.to_str().map_err(|_| not_a_session())?;
+    let text = value.to_str().map_err(|_| invalid_session())?;
     let token = |text: &str| WirePosition::from_str(text.trim()).map(from_wire);
-    text.split(',').map(token).collect::<Result<_, _>>().map_err(|_| not_a_session())
+    text.split(',').map(token).collect::<Result<_, _>>().map_err(|_| invalid_session())
 }
 
-fn not_a_session() -> Problem {
+fn invalid_session() -> Problem {
     invalid("x-session must be the unmodified token from an earlier response, such as 7:18342")
 }
 
@@ -248,8 +242,8 @@ pub(super) fn conditions(headers: &HeaderMap) -> Result<Vec<Condition>, Problem>
     Ok(conditions)
 }
 
-/// The versions in a header of entity tags; `Some(None)` is `*`. Tags that are no version of ours
-/// match nothing.
+/// Parses the versions in a list of entity tags; `Some(None)` is `*`. A tag that is not a version
+/// matches nothing.
 pub(super) fn tags(
     headers: &HeaderMap,
     name: &header::HeaderName,
@@ -257,18 +251,19 @@ pub(super) fn tags(
     let mut tags = Vec::new();
     let mut found = false;
     for value in headers.get_all(name) {
-        let text = value.to_str().map_err(|_| not_a_tag(name))?;
+        let text = value.to_str().map_err(|_| invalid_etag(name))?;
         if text.trim() == "*" {
             return Ok(Some(None));
         }
         for tag in text.split(',').map(str::trim) {
-            // People forget the quotes; a version is recognised without them.
+            // Accept a version without quotes, a common mistake.
             let weak = tag.strip_prefix("W/").filter(|tag| tag.starts_with('"'));
-            // RFC 9110, 13.1: only If-None-Match compares weakly. A proxy that compresses has changed the tag.
+            // RFC 9110, 13.1: only If-None-Match compares weakly. A compressing proxy weakens the
+            // tag.
             let tag = weak.filter(|_| *name == header::IF_NONE_MATCH).unwrap_or(tag);
             let inner = tag.strip_prefix('"').and_then(|tag| tag.strip_suffix('"'));
             if inner.is_none() && weak.is_none() && WirePosition::from_str(tag).is_err() {
-                return Err(not_a_tag(name));
+                return Err(invalid_etag(name));
             }
             tags.extend(WirePosition::from_str(inner.unwrap_or(tag)).ok().map(from_wire));
         }
@@ -277,7 +272,7 @@ pub(super) fn tags(
     Ok(found.then_some(Some(tags)))
 }
 
-fn not_a_tag(name: &header::HeaderName) -> Problem {
+fn invalid_etag(name: &header::HeaderName) -> Problem {
     invalid(&format!(
         "{name} must be `*` or the ETag from an earlier response, such as \"7:18342\""
     ))
@@ -294,18 +289,18 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, Prob
     Ok(Some(Bytes::copy_from_slice(key)))
 }
 
-/// The type a value is stored with.
+/// Returns the content type to store with a value.
 pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Problem> {
     let Some(value) = headers.get(header::CONTENT_TYPE) else { return Ok(None) };
     let text = value.to_str().ok().filter(|text| text.len() <= MAX_NAME_BYTES);
     let text = text.ok_or_else(|| {
         invalid(&format!("Content-Type must be ASCII text of at most {MAX_NAME_BYTES} bytes"))
     })?;
-    // What `curl -d` says about everything says nothing.
+    // Ignore the default of `curl -d`, which does not describe the value.
     Ok((text != "application/x-www-form-urlencoded").then(|| text.to_owned()))
 }
 
-/// When a key with this time to live goes, in milliseconds since 1970.
+/// Converts a TTL in seconds to an expiry time in milliseconds since 1970.
 pub(super) fn expires_at_ms(ttl: Option<u64>, now_ms: u64) -> Result<Option<u64>, Problem> {
     match ttl {
         None => Ok(None),
@@ -317,7 +312,7 @@ pub(super) fn expires_at_ms(ttl: Option<u64>, now_ms: u64) -> Result<Option<u64>
     }
 }
 
-/// Refuses a value beyond the limit.
+/// Rejects a value that exceeds the size limit.
 pub(super) fn check_value(value: &[u8]) -> Result<(), Problem> {
     if value.len() <= MAX_VALUE_BYTES {
         return Ok(());
@@ -342,12 +337,36 @@ pub(super) fn invalid(detail: &str) -> Problem {
     Problem::new(Code::InvalidRequest, detail)
 }
 
+/// Returns the client's deadline, or the default one.
+pub(super) fn request_deadline(replica: &ReplicaHandle, parts: &Parts) -> Instant {
+    replica.deadline_or_default(parts.extensions.get::<Deadline>().map(|deadline| deadline.0))
+}
+
+/// Returns a query parameter that is a key or a key prefix.
+pub(super) fn parameter(raw: &str, name: &str) -> Result<Option<Vec<u8>>, Problem> {
+    let value = raw_parameter(raw, name)?;
+    if value.as_ref().is_some_and(|value| value.len() > MAX_KEY_BYTES) {
+        return Err(invalid(&format!("`{name}` exceeds the key limit of 1024 bytes")));
+    }
+    Ok(value)
+}
+
+/// Returns a query parameter as bytes. A form decoder would require UTF-8.
+pub(super) fn raw_parameter(raw: &str, name: &str) -> Result<Option<Vec<u8>>, Problem> {
+    let pairs = raw.split('&').filter_map(|pair| pair.split_once('='));
+    let Some((_, value)) = pairs.rev().find(|(key, _)| *key == name) else { return Ok(None) };
+    let value = percent_decode(&value.replace('+', " "));
+    let value = value
+        .ok_or_else(|| invalid(&format!("a `%` in `{name}` must be followed by two hex digits")))?;
+    Ok(Some(value))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_bytes_and_comes_back_as_it_was() {
+    fn binary_key_round_trips() {
         for key in [&b"a"[..], b"a/b", b"\xff\x00%", b"//a//", "ключ".as_bytes(), b"a b?#"] {
             assert_eq!(Key::parse(&encode(key)).unwrap().0, key);
         }
@@ -359,10 +378,14 @@ mod tests {
     }
 
     #[test]
-    fn a_cursor_is_the_same_key_however_a_client_encodes_it() {
+    fn cursor_round_trips_with_or_without_url_encoding() {
         for key in [&b"a"[..], b"100%", b"a%20b", b"~/x~41", b"\xff\x00 +&", b"a/../b"] {
             let cursor = cursor(key);
-            assert_eq!(decode(&cursor).unwrap(), cursor.as_bytes(), "a URL leaves it alone");
+            assert_eq!(
+                percent_decode(&cursor).unwrap(),
+                cursor.as_bytes(),
+                "a URL leaves it alone"
+            );
             assert_eq!(from_cursor(cursor.as_bytes()).unwrap(), key);
         }
         assert_eq!(cursor(b"%41~/"), "~2541~7E/");
@@ -394,7 +417,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_says_how_current_it_must_be_without_contradiction() {
+    fn read_query_selects_consistency_or_is_rejected() {
         let read = |consistency, max_lag_ms, token: Option<&str>| {
             let mut headers = HeaderMap::new();
             if let Some(token) = token {

@@ -1,10 +1,11 @@
-//! HTTP in and out. The only place of this service that names axum.
+//! The public and peer HTTP APIs. No other module depends on axum.
 
 mod changes;
 mod digest;
 mod forward;
 mod group_param;
 mod input;
+mod item;
 mod kv;
 mod openapi;
 mod peer;
@@ -15,63 +16,58 @@ mod slots;
 mod snapshot;
 mod verify;
 
-pub(crate) use crate::config::authz::RULES;
-pub(crate) use input::decode;
-
 use api::problem::ProblemDetails;
 use api::replica::{AckLevel, ChangeEvent, Consistency, Item, Page, Written};
 use axum::Router;
 use chassis::Front;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
 use utoipa::OpenApi;
 
-use crate::divergence::Comparison;
+use crate::divergence::DivergenceChecker;
 use crate::replica::ReplicaHandle;
-use crate::stream::serve::Server;
 
 /// The router and the fast path of the public listener.
 pub(crate) fn public(
     replica: ReplicaHandle,
-    comparison: Comparison,
+    checker: DivergenceChecker,
     draining: CancellationToken,
 ) -> (Router, Front) {
-    let routes = kv::routes().merge(kv::batch::routes()).merge(slots::router());
+    let routes = kv::routes().merge(slots::router());
     let (router, front) = routes.with_state(replica.clone());
-    (router.merge(of_one_group(replica, comparison, draining)), front)
+    (router.merge(group_routes(replica, checker, draining)), front)
 }
 
-/// What takes `?group=`.
-fn of_one_group(
+/// The routes that accept `?group=`.
+fn group_routes(
     replica: ReplicaHandle,
-    comparison: Comparison,
+    checker: DivergenceChecker,
     draining: CancellationToken,
 ) -> Router {
-    let asked = (replica.clone(), draining);
-    let of_group = axum::middleware::from_fn_with_state(asked.clone(), group_param::of_group);
+    let state = (replica.clone(), draining);
+    let route_to_group =
+        axum::middleware::from_fn_with_state(state.clone(), group_param::route_to_group);
     Router::new()
         .merge(replication::router())
         .merge(digest::router())
         .merge(snapshot::router())
         .with_state(replica)
-        .merge(verify::router().with_state(comparison))
-        .merge(changes::router().with_state(asked))
-        .route_layer(of_group)
+        .merge(verify::router().with_state(checker))
+        .merge(changes::router().with_state(state))
+        .route_layer(route_to_group)
 }
 
-/// What peers reach.
+/// The router of the peer listener.
 pub(crate) fn peer(
-    server: Server,
-    tasks: tokio_util::task::TaskTracker,
-    comparison: Comparison,
+    replica: &ReplicaHandle,
+    checker: DivergenceChecker,
+    tasks: &TaskTracker,
+    draining: &CancellationToken,
 ) -> Router {
-    peer::router(server, tasks, comparison)
-}
-
-/// What other groups reach, if there are any.
-pub(crate) fn groups(replica: ReplicaHandle, tasks: tokio_util::task::TaskTracker) -> Router {
-    match replica.shared.groups.is_some() {
-        true => slots::peer_router(replica, tasks),
-        false => Router::new(),
+    let router = peer::router((replica.clone(), tasks.clone(), draining.clone()), checker);
+    match replica.shared.groups {
+        Some(_) => router.merge(slots::peer_router(replica.clone(), tasks.clone())),
+        None => router,
     }
 }
 
@@ -100,10 +96,10 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
             description = "Sharding: the assignment of hash slots to replication groups.")
     ),
     paths(
-        kv::put,
-        kv::get,
-        kv::delete,
-        kv::list,
+        kv::write::put,
+        kv::get::get,
+        kv::write::delete,
+        kv::list::list,
         kv::delete_prefix::by_query,
         kv::batch::batch,
         changes::changes,

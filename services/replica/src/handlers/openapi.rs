@@ -1,5 +1,5 @@
-//! Parameters and responses, for the description of the API only: the code reads and writes them by name.
-#![expect(dead_code, reason = "nobody makes these; their description is derived")]
+//! Types that exist only to generate the OpenAPI document. Handlers access these headers by name.
+#![expect(dead_code, reason = "these types are described but never constructed")]
 
 use api::problem::ProblemDetails;
 use api::replica::{Page, Written};
@@ -35,7 +35,7 @@ pub(super) struct GroupParameter {
     group: Option<String>,
 }
 
-/// What a write may say.
+/// Request headers of a write.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(super) struct WriteHeaders {
@@ -53,7 +53,7 @@ pub(super) struct WriteHeaders {
     idempotency_key: Option<String>,
 }
 
-/// What a read may say.
+/// Request headers of a read.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 pub(super) struct ReadHeaders {
@@ -73,9 +73,9 @@ pub(super) struct ReadHeaders {
     ("x-served-by" = String, description = "Name of the primary."),
     ("x-role" = String, description = "Always `primary`.")
 ))]
-pub(super) struct WrittenAnswer(Written);
+pub(super) struct WrittenResponse(Written);
 
-/// What every write may be answered besides.
+/// Error responses common to all writes.
 #[derive(utoipa::IntoResponses)]
 pub(super) enum WriteProblems {
     /// A parameter, header or field is invalid; `detail` names it.
@@ -93,7 +93,7 @@ pub(super) enum WriteProblems {
     Mismatch(ProblemDetails),
     /// There is no primary, or it is overloaded. Nothing was written; retry after `Retry-After`.
     #[response(status = 503)]
-    NotNow(ProblemDetails),
+    Unavailable(ProblemDetails),
     /// `indeterminate`: the acknowledgement level was not reached in time, and the write may still
     /// take effect. `applied` is true if it is on the primary's disk, and `acked` counts the
     /// members that have it. Retry with the same `Idempotency-Key`.
@@ -104,7 +104,7 @@ pub(super) enum WriteProblems {
     DiskFull(ProblemDetails),
 }
 
-/// What every read may be answered besides.
+/// Error responses common to all reads.
 #[derive(utoipa::IntoResponses)]
 pub(super) enum ReadProblems {
     /// A parameter or header is invalid; `detail` names it.
@@ -134,4 +134,4 @@ pub(super) enum ReadProblems {
     ("x-served-by" = String, description = "Name of the node that served the read."),
     ("x-role" = String, description = "Role of that node: `primary` or `replica`.")
 ))]
-pub(super) struct PageAnswer(Page);
+pub(super) struct PageResponse(Page);

@@ -1,4 +1,4 @@
-//! Where replicas connect.
+//! Peer endpoints within a group: the replication stream and member RPC.
 
 use std::convert::Infallible;
 
@@ -9,36 +9,43 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use bytes::Bytes;
 use chassis::extract::Json;
-use futures_util::StreamExt as _;
+use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{HeaderValue, header};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::divergence::Comparison;
-use crate::peer::rpc::{ASK, Asked, Told};
-use crate::peer::{OUTBOUND_MAX, Process, STREAM};
-use crate::stream::serve::Server;
+use crate::divergence::DivergenceChecker;
+use crate::peer::rpc::{MemberReply, MemberRequest, RPC_PATH};
+use crate::peer::{OUTBOUND_MAX, PeerError, Process, STREAM};
+use crate::replica::ReplicaHandle;
+use crate::stream::serve::serve;
 
-pub(super) fn router(server: Server, tasks: TaskTracker, comparison: Comparison) -> Router {
-    let ask = Router::new().route(ASK, post(ask)).with_state(comparison);
-    Router::new().route(STREAM, post(stream)).with_state((server, tasks)).merge(ask)
+type StreamState = (ReplicaHandle, TaskTracker, CancellationToken);
+
+pub(super) fn router(state: StreamState, checker: DivergenceChecker) -> Router {
+    let send = Router::new().route(RPC_PATH, post(send)).with_state(checker);
+    Router::new().route(STREAM, post(stream)).with_state(state).merge(send)
 }
 
-/// A question of another member.
-async fn ask(State(comparison): State<Comparison>, Json(asked): Json<Asked>) -> Json<Told> {
-    Json(comparison.answer(asked).await)
+async fn send(
+    State(checker): State<DivergenceChecker>,
+    Json(request): Json<MemberRequest>,
+) -> Json<MemberReply> {
+    Json(checker.handle_request(request).await)
 }
 
-/// One replica: reports come in, entries go out, for as long as the connection lasts.
+/// Serves one replica: the request body carries its reports, and the response body the entries.
 async fn stream(
-    State((server, tasks)): State<(Server, TaskTracker)>,
+    State((replica, tasks, draining)): State<StreamState>,
     request: Request,
 ) -> Response {
     let (outbound, body) = mpsc::channel(OUTBOUND_MAX);
     let process = Process::from_headers(request.headers());
     let inbound = request.into_body().into_data_stream();
-    tasks.spawn(server.serve(inbound, outbound, process));
+    let inbound = inbound.map_err(|error| PeerError::Broken(error.into()));
+    tasks.spawn(serve(replica.shared, inbound, outbound, process, draining));
     let frames = ReceiverStream::new(body).map(Ok::<Bytes, Infallible>);
     let binary = HeaderValue::from_static("application/octet-stream");
     let no_transform = HeaderValue::from_static("no-store");

@@ -1,14 +1,14 @@
-//! From what went wrong to what the caller is told: one exhaustive match per operation.
+//! Maps errors to problem documents, with one exhaustive match per operation.
 
 use api::problem::{Code, ProblemDetails};
 use chassis::problem::Problem;
 
 use super::input::encode;
+use crate::encoding::to_wire;
 use crate::failover::promotion::PromotionError;
-use crate::groups::AskError;
+use crate::groups::rpc::GroupError;
 use crate::replica::digest::DigestError;
 use crate::replica::read::ReadError;
-use crate::replica::status::position as wire;
 use crate::store::engine::EngineError;
 use crate::write::WriteError;
 
@@ -17,8 +17,8 @@ impl From<WriteError> for Problem {
         let code = match &error {
             WriteError::NoPrimary
             | WriteError::NotOpen
-            | WriteError::HandingOver
-            | WriteError::Doubtful => Code::NoLeader,
+            | WriteError::SwitchingOver
+            | WriteError::Quarantined => Code::NoLeader,
             WriteError::Fenced { .. } => Code::Fenced,
             WriteError::Overloaded | WriteError::TailFull { .. } => Code::Overloaded,
             WriteError::DiskFull => Code::DiskFull,
@@ -28,7 +28,7 @@ impl From<WriteError> for Problem {
             WriteError::IdempotencyMismatch => Code::IdempotencyMismatch,
             WriteError::Indeterminate { .. } => Code::Indeterminate,
             WriteError::Engine(EngineError::Reopening)
-            | WriteError::Damaged
+            | WriteError::Corrupt
             | WriteError::Stopped => Code::Unavailable,
             WriteError::Engine(_) => Code::Internal,
         };
@@ -37,14 +37,14 @@ impl From<WriteError> for Problem {
             WriteError::Precondition { key, version } => {
                 // The first byte of a stored key is its space.
                 let key = encode(key.get(1..).unwrap_or_default());
-                let version = version.map(|version| wire(version).to_string());
+                let version = version.map(|version| to_wire(version).to_string());
                 problem.with("key", key).with("version", version)
             }
             WriteError::Indeterminate { position, applied, acked } => problem
                 .with("state", "indeterminate")
                 .with("applied", applied)
                 .with("acked", acked)
-                .with("position", position.map(|position| wire(position).to_string())),
+                .with("position", position.map(|position| to_wire(position).to_string())),
             _ => problem,
         }
     }
@@ -54,18 +54,18 @@ impl From<ReadError> for Problem {
     fn from(error: ReadError) -> Self {
         let advice =
             "Discard the session token, read again, and check which of your writes survived";
-        not_read(error, advice)
+        read_problem(error, advice)
     }
 }
 
-/// Why something cannot be read. `advice` is for whoever named a place in a history that is lost.
-pub(super) fn not_read(error: ReadError, advice: &str) -> Problem {
+/// Converts a read error. `advice` is the remedy for `history-lost`.
+pub(super) fn read_problem(error: ReadError, advice: &str) -> Problem {
     let code = match &error {
         ReadError::TooStale { .. } | ReadError::Behind { .. } => Code::TooStale,
         ReadError::HistoryLost { .. } => Code::HistoryLost,
         ReadError::Unconfirmed { .. }
-        | ReadError::Doubtful(_)
-        | ReadError::Damaged
+        | ReadError::Quarantined(_)
+        | ReadError::Corrupt
         | ReadError::Engine(EngineError::Reopening) => Code::Unavailable,
         ReadError::Fenced { .. } => Code::Fenced,
         ReadError::NoPrimary => Code::NoLeader,
@@ -79,14 +79,16 @@ pub(super) fn not_read(error: ReadError, advice: &str) -> Problem {
     };
     match error {
         ReadError::TooStale { lag_ms, position, .. } => {
-            problem.with("lag_ms", lag_ms).with("position", wire(position).to_string())
+            problem.with("lag_ms", lag_ms).with("position", to_wire(position).to_string())
         }
-        ReadError::Behind { position, .. } => problem.with("position", wire(position).to_string()),
+        ReadError::Behind { position, .. } => {
+            problem.with("position", to_wire(position).to_string())
+        }
         ReadError::HistoryLost { position, common, .. } => problem
-            .with("position", wire(position).to_string())
-            .with("last_common", wire(common).to_string()),
+            .with("position", to_wire(position).to_string())
+            .with("last_common", to_wire(common).to_string()),
         ReadError::Unconfirmed { position, commit } => {
-            problem.with("position", wire(position).to_string()).with("commit_index", commit.0)
+            problem.with("position", to_wire(position).to_string()).with("commit_index", commit.0)
         }
         _ => problem,
     }
@@ -96,22 +98,22 @@ impl From<DigestError> for Problem {
     fn from(error: DigestError) -> Self {
         let code = match error {
             DigestError::Read(error) => {
-                return not_read(error, "Omit `at` to get the digest of the latest state");
+                return read_problem(error, "Omit `at` to get the digest of the latest state");
             }
-            DigestError::Late(_) => Code::TooStale,
-            DigestError::Another { .. } => Code::HistoryLost,
-            DigestError::Forgotten => Code::Compacted,
+            DigestError::NotApplied(_) => Code::TooStale,
+            DigestError::OtherEpoch { .. } => Code::HistoryLost,
+            DigestError::Evicted => Code::Compacted,
         };
         Self::from_error(code, &error)
     }
 }
 
-impl From<AskError> for Problem {
-    fn from(error: AskError) -> Self {
+impl From<GroupError> for Problem {
+    fn from(error: GroupError) -> Self {
         let code = match &error {
-            AskError::NoGroup(_) => Code::InvalidRequest,
-            AskError::NoPrimary(_) | AskError::Unreachable { .. } => Code::NoLeader,
-            AskError::Failed { .. } | AskError::StillMoving => Code::Conflict,
+            GroupError::NoGroup(_) => Code::InvalidRequest,
+            GroupError::NoPrimary(_) | GroupError::Unreachable { .. } => Code::NoLeader,
+            GroupError::Failed { .. } | GroupError::StillMoving => Code::Conflict,
         };
         Self::from_error(code, &error)
     }
@@ -122,7 +124,7 @@ impl From<PromotionError> for Problem {
         let code = match &error {
             PromotionError::Configured
             | PromotionError::Behind { .. }
-            | PromotionError::NotHandedOver(_)
+            | PromotionError::SwitchoverFailed(_)
             | PromotionError::Contested
             | PromotionError::Leads(_)
             | PromotionError::NoSuccessor(_) => Code::Conflict,
@@ -134,17 +136,17 @@ impl From<PromotionError> for Problem {
         let problem = Self::from_error(code, &error);
         match error {
             PromotionError::Behind { member, position } => {
-                problem.with("ahead", member).with("position", wire(position).to_string())
+                problem.with("ahead", member).with("position", to_wire(position).to_string())
             }
             _ => problem,
         }
     }
 }
 
-/// What the primary answered to a request that was passed on, or why it did not, with what to do then.
-pub(super) fn passed_on(error: client::Error, advice: &str) -> Problem {
+/// Converts the error of a forwarded request. `advice` is the remedy for an unreachable primary.
+pub(super) fn forwarded_problem(error: client::Error, advice: &str) -> Problem {
     let known = Code::parse(&error.code).unwrap_or(Code::BadGateway);
-    // Our side's failures speak of endpoints and breakers; the caller asked for a key.
+    // The client's own codes describe endpoints and breakers, which mean nothing to the caller.
     let code = match (error.status, error.outcome) {
         (Some(_), _) => known,
         (None, client::Outcome::NotDone) => Code::NoLeader,

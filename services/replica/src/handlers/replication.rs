@@ -1,4 +1,4 @@
-//! `/v1/replication`: who leads, how far everybody is, and how that is changed.
+//! `/v1/replication`: status, promotion, demotion and discarded writes.
 
 use api::problem::ProblemDetails;
 use api::replica::{
@@ -17,11 +17,12 @@ use http::{HeaderValue, header};
 use serde::Deserialize;
 
 use super::changes::change_event;
-use super::forward::{is_elsewhere, is_worth_waiting, pass_on, pause};
-use super::kv::give_up_at;
+use super::forward::{forward_to_primary, is_replica, should_retry, wait_before_retry};
+use super::input::request_deadline;
 use super::openapi::GroupParameter;
+use crate::encoding::{from_wire, to_wire};
 use crate::replica::ReplicaHandle;
-use crate::replica::status::{ReplicationStatusResponse, from_wire, position};
+use crate::replica::status::ReplicationStatusResponse;
 
 /// Entries on one page of discarded writes.
 const PAGE: usize = 1000;
@@ -78,8 +79,8 @@ pub(super) async fn promote(
     request: Option<Json<PromoteRequest>>,
 ) -> Result<Json<Promoted>, Problem> {
     let PromoteRequest { node } = request.map(|Json(request)| request).unwrap_or_default();
-    let until = give_up_at(&replica, &parts);
-    let node = replica.shared.promotion.promote_any(node, until).await?;
+    let deadline = request_deadline(&replica, &parts);
+    let node = replica.shared.promotion.promote_any(node, deadline).await?;
     Ok(Json(Promoted { node }))
 }
 
@@ -110,18 +111,19 @@ pub(super) async fn demote(
     request: Option<Json<DemoteRequest>>,
 ) -> Result<Response, Problem> {
     let request = request.map(|Json(request)| request).unwrap_or_default();
-    let until = give_up_at(&replica, &parts);
+    let deadline = request_deadline(&replica, &parts);
     let body = serde_json::to_vec(&request).map_err(|error| Problem::internal(&error))?;
-    // It may have come without a body.
+    // The original request may have had no body.
     parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    while is_elsewhere(&replica) {
-        let answer = pass_on(&replica, &parts, Bytes::from(body.clone()), until).await;
-        if !is_worth_waiting(&replica, &parts.headers, &answer, until) {
-            return answer;
+    while is_replica(&replica) {
+        let result =
+            forward_to_primary(&replica, &parts, Bytes::from(body.clone()), deadline).await;
+        if !should_retry(&replica, &parts.headers, &result, deadline) {
+            return result;
         }
-        pause(&replica).await;
+        wait_before_retry(&replica).await;
     }
-    let node = replica.shared.promotion.step_aside(request.to.as_deref(), until).await?;
+    let node = replica.shared.promotion.switch_over(request.to.as_deref(), deadline).await?;
     Ok(Json(Promoted { node }).into_response())
 }
 
@@ -156,6 +158,6 @@ pub(super) async fn discarded(
     let page = read.map_err(|error| Problem::internal(&error))?;
     let skew = replica.shared.time.skew();
     let items = page.entries.iter().filter_map(|entry| change_event(entry, skew)).collect();
-    let next = page.next.map(position);
+    let next = page.next.map(to_wire);
     Ok(Json(DiscardedWrites { items, next }))
 }

@@ -1,5 +1,5 @@
-//! With several groups: which one answers, and what versions and sessions mean there. With one, all of this
-//! is nothing.
+//! Request routing by hash slot, and the group tags on versions and session tokens. In an unsharded
+//! store these functions change nothing.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -15,26 +15,26 @@ use replication::Position;
 use replication::command::Change;
 use replication::slots::{Mark, Slot, SlotSet, Table, is_foreign};
 
-use super::forward::pass_to;
+use super::forward::forward_to;
 use super::input::{self, encode};
-use crate::forward::Forward;
+use crate::encoding::{from_wire, to_wire};
+use crate::forward::Forwarder;
 use crate::replica::ReplicaHandle;
-use crate::replica::status::{from_wire, position};
 use crate::write::{Condition, Write};
 
-/// The slot of a key, if that matters.
+/// Returns the slot of a key in a sharded store.
 pub(super) fn slot(replica: &ReplicaHandle, key: &[u8]) -> Option<Slot> {
     replica.shared.groups.as_ref().map(|_| Slot::of(key))
 }
 
-/// Finds the one slot of a write, and reads its versions as this group keeps them.
+/// Sets the single slot of a write, and converts its conditions to stored versions.
 pub(super) fn prepare(replica: &ReplicaHandle, mut write: Write) -> Result<Write, Problem> {
     let Some(mark) = replica.mark() else { return Ok(write) };
     let changed = write.changes.iter().map(|change| match change {
         Change::Put { key, .. } | Change::Delete { key } => key,
     });
     let mut keys = changed.chain(write.compares.iter().map(|(key, _)| key));
-    // Without the byte for its space.
+    // Skip the key space byte.
     let slot_of = |key: &Bytes| Slot::of(key.get(1..).unwrap_or_default());
     let first = keys.next();
     write.slot = first.map(slot_of);
@@ -45,7 +45,7 @@ pub(super) fn prepare(replica: &ReplicaHandle, mut write: Write) -> Result<Write
     }
     for (_, condition) in &mut write.compares {
         if let Condition::AnyOf(versions) | Condition::NoneOf(versions) = condition {
-            keep(Some(mark), versions);
+            to_stored_versions(Some(mark), versions);
         }
     }
     Ok(write)
@@ -63,29 +63,31 @@ fn cross_slot(first: &[u8], other: &[u8]) -> Problem {
     Problem::new(Code::CrossSlot, detail).with("slots", slots)
 }
 
-/// Versions as users send them. One without a mark is from the time before there were several groups, and
-/// could be anybody's: it matches nothing.
-pub(super) fn keep(mark: Option<Mark>, versions: &mut Vec<Position>) {
+/// Converts clients' versions to stored ones. An untagged version predates sharding and could
+/// belong to any group, so it matches nothing.
+pub(super) fn to_stored_versions(mark: Option<Mark>, versions: &mut Vec<Position>) {
     let Some(mark) = mark else { return };
     versions.retain(|version| is_foreign(*version));
     versions.iter_mut().for_each(|version| *version = mark.take(*version));
 }
 
-/// A place in this group's history, written with the mark of the group, as in the version of a write,
-/// or without.
-pub(super) fn place(replica: &ReplicaHandle, at: WirePosition) -> Result<Position, Problem> {
+/// Converts a position in this group's history, with or without the group's tag.
+pub(super) fn local_position(
+    replica: &ReplicaHandle,
+    at: WirePosition,
+) -> Result<Position, Problem> {
     let Some(mark) = replica.mark() else { return Ok(from_wire(at)) };
-    let place = mark.take(from_wire(at));
-    if is_foreign(place) {
+    let local = mark.take(from_wire(at));
+    if is_foreign(local) {
         let detail = format!(
             "position {at} belongs to another replication group; select that group with ?group="
         );
         return Err(input::invalid(&detail));
     }
-    Ok(place)
+    Ok(local)
 }
 
-/// Where this group's snapshot is, whichever node is asked.
+/// Returns the path of this group's snapshot, valid on any node.
 pub(super) fn snapshot(replica: &ReplicaHandle) -> String {
     match &replica.shared.groups {
         Some(groups) => format!("{SNAPSHOT}?group={}", encode(groups.me().as_bytes())),
@@ -93,14 +95,19 @@ pub(super) fn snapshot(replica: &ReplicaHandle) -> String {
     }
 }
 
-/// The session's token after an answer of this group that showed it up to `own`.
-pub(super) fn session(replica: &ReplicaHandle, asked: &HeaderMap, own: Position) -> String {
-    let Some(groups) = &replica.shared.groups else { return position(own).text() };
+/// Returns the session token for a response that showed this group's state up to `own`.
+pub(super) fn session(
+    replica: &ReplicaHandle,
+    request_headers: &HeaderMap,
+    own: Position,
+) -> String {
+    let Some(groups) = &replica.shared.groups else { return to_wire(own).text() };
     let view = replica.view();
-    // A write that another group had carried out before.
+    // This is the replayed result of a write in another group.
     let own = if is_foreign(own) { view.visible } else { own };
-    let mut tokens = input::tokens(asked).unwrap_or_default();
-    // Who goes on to a node that has not heard of it must not be shown what was there before the move.
+    let mut tokens = input::tokens(request_headers).unwrap_or_default();
+    // Include the source groups' positions, so that a node that has not seen the slot move cannot
+    // serve the session older data.
     let seen = view.slots.iter().flat_map(|table| table.seen());
     tokens.extend(seen.map(|(group, at)| Mark::of(group).put(at)));
     tokens.retain(|token| Mark::on(*token) != Some(groups.mark()));
@@ -108,7 +115,7 @@ pub(super) fn session(replica: &ReplicaHandle, asked: &HeaderMap, own: Position)
     join(groups.all().iter().map(|group| Mark::of(&group.name)), tokens)
 }
 
-/// The newest token of each of these groups.
+/// Builds a session token from the newest position of each of `groups`.
 pub(super) fn join(groups: impl Iterator<Item = Mark>, tokens: Vec<Position>) -> String {
     let mut newest: BTreeMap<Mark, Position> =
         groups.map(|mark| (mark, Position::default())).collect();
@@ -118,11 +125,11 @@ pub(super) fn join(groups: impl Iterator<Item = Mark>, tokens: Vec<Position>) ->
         }
     }
     let known = newest.into_values().filter(|token| is_foreign(*token));
-    let tokens: Vec<_> = known.map(|token| position(token).to_string()).collect();
+    let tokens: Vec<_> = known.map(|token| to_wire(token).to_string()).collect();
     tokens.join(",")
 }
 
-/// The slots that were this group's from when its table was `before` until now.
+/// Returns the slots that this group has owned continuously since its table was `before`.
 pub(super) fn covered(replica: &ReplicaHandle, before: &Table) -> SlotSet {
     let view = replica.view();
     let Some(now) = &view.slots else { return SlotSet::default() };
@@ -130,12 +137,13 @@ pub(super) fn covered(replica: &ReplicaHandle, before: &Table) -> SlotSet {
     both.iter().filter(|slot| before.epoch(*slot) == now.epoch(*slot)).collect()
 }
 
-/// Has another group answer, if that has the slot. Nothing if this node's group has it, as far as it knows.
-pub(super) async fn elsewhere(
+/// Forwards the request to the group that owns `slot`. Returns `None` if that is this group.
+pub(super) async fn forward_to_owner(
     replica: &ReplicaHandle,
     slot: Option<Slot>,
-    (parts, body): (&Parts, &(dyn Fn() -> Bytes + Sync)),
-    until: Instant,
+    parts: &Parts,
+    body: &(dyn Fn() -> Bytes + Sync),
+    deadline: Instant,
 ) -> Option<Result<Response, Problem>> {
     let (groups, slot) = (replica.shared.groups.as_ref()?, slot?);
     let table = replica.view().slots.clone()?;
@@ -145,7 +153,7 @@ pub(super) async fn elsewhere(
     let moving = |detail: String| {
         Some(Err(Problem::new(Code::SlotMoving, detail).with("slot", slot.number())))
     };
-    if Forward::is_passed_on(&parts.headers) {
+    if Forwarder::is_forwarded(&parts.headers) {
         let (number, me) = (slot.number(), groups.me());
         return moving(format!("group `{me}` does not currently own slot {number}; retry shortly"));
     }
@@ -155,16 +163,16 @@ pub(super) async fn elsewhere(
             "no group is known to own slot {number}; check GET /v1/slots and retry"
         ));
     };
-    // Of this one: the primary knows more than this node.
+    // If the owner is this group, this node's table is only stale.
     let group = groups.get(&holder).filter(|group| group.name != groups.me())?;
-    let primary = groups.known(&holder).and_then(|known| known.primary);
+    let primary = groups.primary(&holder);
     let node = primary.as_deref().or_else(|| group.forward.any())?;
-    let passing = Box::pin(pass_to(replica, (&group.forward, node), (parts, body()), until));
-    let answer = passing.await;
-    if matches!(&answer, Err(problem) if problem.code() == Code::NoLeader) {
+    let request = Box::pin(forward_to(replica, &group.forward, node, parts, body(), deadline));
+    let result = request.await;
+    if matches!(&result, Err(problem) if problem.code() == Code::NoLeader) {
         groups.forget_primary(&holder);
     }
-    Some(answer)
+    Some(result)
 }
 
 #[cfg(test)]
@@ -178,24 +186,24 @@ mod tests {
     }
 
     #[test]
-    fn a_session_keeps_the_newest_of_each_group_and_nothing_else() {
+    fn session_keeps_newest_token_of_each_known_group() {
         let (a, b, gone) = (Mark::of("a"), Mark::of("b"), Mark::of("gone"));
         let tokens = vec![a.put(at(1, 5)), b.put(at(1, 7)), a.put(at(2, 3)), gone.put(at(9, 9))];
         let joined = join([a, b].into_iter(), tokens);
         let mut parts: Vec<_> = joined.split(',').map(str::to_owned).collect();
-        let mut wanted = [a.put(at(2, 3)), b.put(at(1, 7))].map(|it| position(it).to_string());
+        let mut expected = [a.put(at(2, 3)), b.put(at(1, 7))].map(|it| to_wire(it).to_string());
         parts.sort();
-        wanted.sort();
-        assert_eq!(parts, wanted);
+        expected.sort();
+        assert_eq!(parts, expected);
     }
 
     #[test]
-    fn a_version_of_before_there_were_groups_matches_nothing() {
+    fn untagged_version_matches_nothing() {
         let (a, b) = (Mark::of("a"), Mark::of("b"));
         let mut versions = vec![at(1, 5), a.put(at(1, 6)), b.put(at(1, 7))];
-        keep(None, &mut versions);
+        to_stored_versions(None, &mut versions);
         assert_eq!(versions.len(), 3);
-        keep(Some(a), &mut versions);
+        to_stored_versions(Some(a), &mut versions);
         assert_eq!(versions, [at(1, 6), b.put(at(1, 7))]);
     }
 }

@@ -1,4 +1,4 @@
-//! `/v1/slots`: which group has which keys, and how that is changed. Also what groups ask each other.
+//! `/v1/slots`: the slot table and slot moves, and the peer endpoints between groups.
 
 use std::convert::Infallible;
 
@@ -13,7 +13,7 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::{get, post};
 use bytes::Bytes;
 use chassis::extract::{Json, Query};
-use chassis::problem::Problem;
+use chassis::problem::{Problem, chain};
 use futures_util::StreamExt as _;
 use http::request::Parts;
 use http::{HeaderValue, header};
@@ -23,10 +23,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::TaskTracker;
 
-use super::input;
-use super::kv::parameter;
-use crate::groups::{ASK, Asked, EXPORT, Groups, Question, Told, Wanted};
-use crate::migration::export;
+use super::input::{self, parameter};
+use crate::groups::Groups;
+use crate::groups::rpc::{GroupError, GroupOperation, GroupReply, GroupRequest, RPC_PATH};
+use crate::migration::export::{EXPORT, ExportRequest, export};
 use crate::peer::OUTBOUND_MAX;
 use crate::replica::ReplicaHandle;
 
@@ -60,10 +60,10 @@ pub(super) async fn slots(
     let slot = key.map(|key| Slot::of(&key));
     let mut table = match &replica.shared.groups {
         Some(groups) => {
-            groups.look().await;
+            groups.refresh().await;
             table(&replica, groups)
         }
-        None => alone(&replica),
+        None => unsharded_table(&replica),
     };
     table.slot = slot.map(Slot::number);
     let range = table
@@ -74,8 +74,8 @@ pub(super) async fn slots(
     Ok(Json(table))
 }
 
-/// One group has everything.
-fn alone(replica: &ReplicaHandle) -> SlotTable {
+/// Returns the table of an unsharded store.
+fn unsharded_table(replica: &ReplicaHandle) -> SlotTable {
     let group = replica.shared.config.replication.group.clone();
     let primary = replica.primary_name();
     SlotTable {
@@ -109,22 +109,22 @@ fn table(replica: &ReplicaHandle, groups: &Groups) -> SlotTable {
     }
     let (mut all, mut moves) = (Vec::new(), Vec::new());
     for group in groups.all() {
-        let known = groups.known(&group.name);
+        let cached = groups.cached(&group.name);
         let is_own = group.name == groups.me();
-        let table = match &known {
+        let table = match &cached {
             _ if is_own => own.clone(),
-            Some(known) => known.table.clone(),
+            Some(cached) => cached.table.clone(),
             None => Default::default(),
         };
-        let mut progress = known.as_ref().and_then(|known| known.progress.clone());
+        let mut progress = cached.as_ref().and_then(|cached| cached.progress.clone());
         progress = if is_own { groups.progress().or(progress) } else { progress };
-        let of_group = ranges.iter().filter(|range| range.group == group.name);
+        let owned = ranges.iter().filter(|range| range.group == group.name);
         all.push(SlotGroup {
             name: group.name.clone(),
-            count: of_group.map(|range| u32::from(range.last - range.first) + 1).sum(),
+            count: owned.map(|range| u32::from(range.last - range.first) + 1).sum(),
             primary: match is_own {
                 true => replica.primary_name(),
-                false => known.and_then(|known| known.primary),
+                false => cached.and_then(|cached| cached.primary),
             },
             clearing: table.litter().len(),
             problem: progress.as_ref().and_then(|progress| progress.problem.clone()),
@@ -177,11 +177,11 @@ pub(super) async fn move_slots(
          replication.groups on every node";
         return Err(Problem::new(Code::Conflict, detail));
     };
-    groups.look().await;
+    groups.refresh().await;
     let moves = match request {
         MoveSlots { cancel: true, slots: None, to: None, rebalance: false, adopt: false } => {
             for group in groups.all() {
-                replica.ask_group(&group.name, Question::Refuse).await?;
+                replica.request_group(&group.name, GroupOperation::Cancel).await?;
             }
             Vec::new()
         }
@@ -201,8 +201,8 @@ pub(super) async fn move_slots(
             let slots: SlotSet =
                 slots.parse().map_err(|error| input::invalid(&format!("{error}")))?;
             let theirs = holdings(&replica, groups).into_iter().filter(|it| it.group != to);
-            let wanted = theirs.map(|it| (it.group, to.clone(), it.slots.common(&slots)));
-            wanted.filter(|(.., slots)| !slots.is_empty()).collect()
+            let moves = theirs.map(|it| (it.group, to.clone(), it.slots.common(&slots)));
+            moves.filter(|(.., slots)| !slots.is_empty()).collect()
         }
         _ => {
             return Err(input::invalid(
@@ -211,21 +211,21 @@ pub(super) async fn move_slots(
             ));
         }
     };
-    begin(&replica, groups, moves).await
+    schedule_moves(&replica, groups, moves).await
 }
 
-/// Has the first group begin anew with what no group has.
+/// Makes the first group take over the slots that no group owns.
 async fn adopt(replica: &ReplicaHandle, groups: &Groups) -> Result<Json<MovingSlots>, Problem> {
-    let all = replica.survey().await?.into_iter().map(|(_, answer)| answer.table);
+    let all = replica.collect_tables().await?.into_iter().map(|(_, state)| state.table);
     let all: Vec<_> = all.collect();
     let lost = Table::lost(&all);
     if !lost.is_empty() {
-        replica.ask_group(&groups.all()[0].name, Question::Adopt { all }).await?;
+        replica.request_group(&groups.all()[0].name, GroupOperation::Adopt { all }).await?;
     }
     Ok(Json(MovingSlots { moves: Vec::new(), adopted: lost.to_string() }))
 }
 
-/// What each group has.
+/// Returns the slots of each group.
 fn holdings(replica: &ReplicaHandle, groups: &Groups) -> Vec<Holding> {
     let own = replica.view().slots.clone().unwrap_or_default();
     let holders = groups.holders(&own);
@@ -239,12 +239,12 @@ fn holdings(replica: &ReplicaHandle, groups: &Groups) -> Vec<Holding> {
     groups.all().iter().map(holding).collect()
 }
 
-async fn begin(
+async fn schedule_moves(
     replica: &ReplicaHandle,
     groups: &Groups,
     moves: Vec<(String, String, SlotSet)>,
 ) -> Result<Json<MovingSlots>, Problem> {
-    let mut begun = Vec::new();
+    let mut scheduled = Vec::new();
     for group in groups.all() {
         let to_group = moves.iter().filter(|(_, to, _)| *to == group.name);
         let arrival = |(from, _, slots): &(String, String, SlotSet)| Arrival {
@@ -254,39 +254,39 @@ async fn begin(
             unwanted: false,
         };
         let arrivals: Vec<_> = to_group.map(arrival).collect();
-        begun.extend(arrivals.iter().map(|arrival| planned(arrival, &group.name)));
+        scheduled.extend(arrivals.iter().map(|arrival| planned(arrival, &group.name)));
         if !arrivals.is_empty() {
-            replica.ask_group(&group.name, Question::Expect { arrivals }).await?;
+            replica.request_group(&group.name, GroupOperation::Expect { arrivals }).await?;
         }
     }
     match moves.iter().find(|(_, to, _)| groups.get(to).is_none()) {
-        Some((_, to, _)) => Err(crate::groups::AskError::NoGroup(to.clone()).into()),
-        None => Ok(Json(MovingSlots { moves: begun, ..MovingSlots::default() })),
+        Some((_, to, _)) => Err(GroupError::NoGroup(to.clone()).into()),
+        None => Ok(Json(MovingSlots { moves: scheduled, ..MovingSlots::default() })),
     }
 }
 
-/// What other groups reach.
+/// The peer routes that other groups call.
 pub(super) fn peer_router(replica: ReplicaHandle, tasks: TaskTracker) -> Router {
-    let ask = Router::new().route(ASK, post(answer)).with_state(replica.clone());
-    Router::new().route(EXPORT, post(records)).with_state((replica, tasks)).merge(ask)
+    let send = Router::new().route(RPC_PATH, post(rpc)).with_state(replica.clone());
+    Router::new().route(EXPORT, post(records)).with_state((replica, tasks)).merge(send)
 }
 
-async fn answer(State(replica): State<ReplicaHandle>, Json(asked): Json<Asked>) -> Json<Told> {
-    Json(replica.answer_group(asked).await)
+async fn rpc(
+    State(replica): State<ReplicaHandle>,
+    Json(request): Json<GroupRequest>,
+) -> Json<GroupReply> {
+    Json(replica.handle_group_request(request).await)
 }
 
-/// Records of slots that are on their way to the group that asks.
+/// Streams the records of slots that are moving to the calling group.
 async fn records(
     State((replica, tasks)): State<(ReplicaHandle, TaskTracker)>,
-    Json(wanted): Json<Wanted>,
+    Json(request): Json<ExportRequest>,
 ) -> Response {
     let (frames, body) = mpsc::channel(OUTBOUND_MAX);
     tasks.spawn(async move {
-        if let Err(error) = export(replica, wanted, frames).await {
-            tracing::info!(
-                error = crate::chain(&error),
-                "slot export to another group was interrupted"
-            );
+        if let Err(error) = export(replica, request, frames).await {
+            tracing::info!(error = chain(&error), "slot export to another group was interrupted");
         }
     });
     let body = Body::from_stream(ReceiverStream::new(body).map(Ok::<Bytes, Infallible>));

@@ -27,19 +27,21 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-use super::kv::{give_up_at, in_wall_time, item};
+use super::input::request_deadline;
+use super::item::{in_wall_time, item};
 use super::openapi::GroupParameter;
+use crate::blocking;
 use crate::driver::table_key;
+use crate::encoding::to_wire;
 use crate::replica::ReplicaHandle;
 use crate::replica::backup::LocalState;
-use crate::replica::status::position;
 use crate::store::engine::{EngineError, Snapshot};
 
-/// Chunks that wait for the network.
+/// Capacity of the queue between the reader thread and the response body.
 const CHUNKS_MAX: usize = 2;
 const CHUNK_BYTES: usize = 256 * 1024;
-/// How long the log is kept for whoever has loaded a snapshot, to follow from there.
-const RETURNS_WITHIN: Duration = Duration::from_secs(60);
+/// Time for which the log stays pinned after a download, so that the client can follow the changes.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new().route(SNAPSHOT, get(snapshot))
@@ -85,7 +87,7 @@ pub(super) async fn snapshot(
 ) -> Result<Response, Problem> {
     let is_stale = query.stale || query.consistency == Some(Consistency::Eventual);
     if !is_stale {
-        let caught_up = replica.catch_up(&parts.headers, give_up_at(&replica, &parts)).await;
+        let caught_up = replica.catch_up(&parts.headers, request_deadline(&replica, &parts)).await;
         caught_up.map_err(|reason| not_caught_up(&replica, &reason))?;
     }
     let permit = replica.shared.read_limits.snapshot()?;
@@ -93,15 +95,13 @@ pub(super) async fn snapshot(
     let engine = Arc::clone(&view.engine);
     // The client may continue with the changes after the snapshot.
     let applied = engine.applied().head.index();
-    let hold = replica.shared.holds.hold(applied).lingering(RETURNS_WITHIN);
+    let log_pin = replica.shared.pins.pin(applied).lingering(RECONNECT_TIMEOUT);
     let pin = move || match is_stale {
         true => LocalState::pin(&view).map(|state| Arc::new(state) as Arc<dyn Snapshot>),
         false => view.engine.snapshot(),
     };
-    let pin = tokio::task::spawn_blocking(pin).await;
-    let pinned = pin.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()));
-    let pinned = pinned.map_err(|error| replica.unread(&engine, error))?;
-    if is_stale && has_no_data(&*pinned).map_err(|error| replica.unread(&engine, error))? {
+    let pinned = blocking::run(pin).await.map_err(|error| replica.read_error(&engine, error))?;
+    if is_stale && has_no_data(&*pinned).map_err(|error| replica.read_error(&engine, error))? {
         let detail = format!(
             "node `{}` has no data to back up; take the snapshot from another node",
             replica.shared.node
@@ -113,13 +113,13 @@ pub(super) async fn snapshot(
     let (group, mark) = (replica.shared.config.replication.group.clone(), replica.mark());
     tokio::task::spawn_blocking(move || {
         if let Err(error) = write(&*pinned, &Origin { group, mark, skew }, &chunks) {
-            let error = replica.unread(&engine, error);
+            let error = replica.read_error(&engine, error);
             tracing::error!(%error, "snapshot download aborted by a read error");
         }
     });
     let body = ReceiverStream::new(body).map(move |chunk| {
-        // Ends with the body.
-        let _held = (&hold, &permit);
+        // The body owns the pin and the permit.
+        let _guards = (&log_pin, &permit);
         Ok::<Bytes, std::convert::Infallible>(chunk)
     });
     let ndjson = HeaderValue::from_static(headers::NDJSON);
@@ -135,7 +135,7 @@ fn not_caught_up(replica: &ReplicaHandle, reason: &str) -> Problem {
     Problem::new(Code::TooStale, detail)
 }
 
-/// Whether the node has never stored a write: it has no entries, or only those that start an epoch.
+/// Returns whether the node has never stored a write: it has no entries, or only those that start an epoch.
 fn has_no_data(snapshot: &dyn Snapshot) -> Result<bool, EngineError> {
     let at = snapshot.applied().head.position;
     let has_only_epoch_starts = at.index.0 <= at.epoch.0;
@@ -160,7 +160,7 @@ fn write(
     let digest = snapshot.root().to_string();
     let first = json!({
         "group": group,
-        "position": position(applied.head.position),
+        "position": to_wire(applied.head.position),
         "digest": digest,
         "algorithm": replication::digest::ALGORITHM,
     });
@@ -180,7 +180,7 @@ fn write(
         if chunk.len() >= CHUNK_BYTES
             && chunks.blocking_send(std::mem::take(&mut chunk).into()).is_err()
         {
-            // The caller has gone.
+            // The client has disconnected.
             return Ok(());
         }
     }
@@ -189,15 +189,12 @@ fn write(
     Ok(())
 }
 
-/// The slots whose keys are this group's in that state.
+/// Returns the slots that this group owns in `snapshot`.
 fn slots(snapshot: &dyn Snapshot, mark: Option<Mark>) -> Result<SlotSet, EngineError> {
     if mark.is_none() {
         return Ok(SlotSet::ALL);
     }
-    let key = table_key();
-    let first = snapshot.records(Bound::Included(key.clone())).next().transpose()?;
-    let table = first.filter(|(found, _)| *found == key);
-    let table = table.and_then(|(_, record)| Table::decode(&record.value).ok());
+    let table = snapshot.get(&table_key())?.and_then(|record| Table::decode(&record.value).ok());
     Ok(table.map(|table| *table.mine()).unwrap_or_default())
 }
 

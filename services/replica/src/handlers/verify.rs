@@ -9,9 +9,9 @@ use chassis::extract::{Json, Query};
 use serde::Deserialize;
 
 use super::openapi::GroupParameter;
-use crate::divergence::Comparison;
+use crate::divergence::DivergenceChecker;
 
-pub(super) fn router() -> Router<Comparison> {
+pub(super) fn router() -> Router<DivergenceChecker> {
     Router::new().route(VERIFY, get(verify))
 }
 
@@ -33,9 +33,9 @@ pub(super) struct VerifyQuery {
     responses((status = 200, body = Verification, description = "The result for each node."))
 )]
 pub(super) async fn verify(
-    State(comparison): State<Comparison>,
+    State(checker): State<DivergenceChecker>,
     Query(query): Query<VerifyQuery>,
     deadline: Option<Deadline>,
 ) -> Json<Verification> {
-    Json(comparison.verify(query.count, deadline.map(|deadline| deadline.0)).await)
+    Json(checker.verify(query.count, deadline.map(|deadline| deadline.0)).await)
 }

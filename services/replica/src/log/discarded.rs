@@ -1,9 +1,8 @@
-//! Writes that this node had as a primary and its successor did not: kept in a file, for a person
-//! to look at.
+//! Archive of the writes that a failover discarded from this node's log, for manual recovery.
 //!
-//! `discarded/entries` in the data directory holds the entries as they stood in the log, framed as
-//! peers send them. When it is full, it is renamed to `discarded/older`, or to `older-2`, `older-3` and
-//! so on. The service never removes these files, because they may be the only copy of the writes.
+//! `discarded/entries` in the data directory holds the log entries as peer protocol frames. When it
+//! is full, it is renamed to `discarded/older`, or to `older-2`, `older-3` and so on. The service
+//! never removes these files, because they may be the only copy of the writes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{File, OpenOptions};
@@ -27,7 +26,7 @@ pub(crate) struct Page {
     pub(crate) next: Option<Position>,
 }
 
-/// The files. Clones share them; only the owner task writes.
+/// The archive files. Clones share them; only the driver writes.
 #[derive(Clone, Debug)]
 pub(crate) struct Discarded {
     dir: PathBuf,
@@ -43,25 +42,24 @@ impl Discarded {
         }
         let path = discarded.dir.join("entries");
         if path.exists() {
-            // A crash may have cut the last one short: it is still in the log, and comes again.
-            let (_, whole) = load(&path)?;
-            OpenOptions::new().write(true).open(&path)?.set_len(whole)?;
+            // Truncate an entry that a crash tore. It is still in the log and will be saved again.
+            let (_, intact_bytes) = load(&path)?;
+            OpenOptions::new().write(true).open(&path)?.set_len(intact_bytes)?;
         }
         Ok(discarded)
     }
 
-    /// How many entries there are.
     pub(crate) fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Keeps those of the entries that changed users' keys. They are on the disk when this returns.
+    /// Durably saves those of `entries` that changed user keys.
     pub(crate) fn keep<'a>(&self, entries: impl Iterator<Item = &'a Entry>) -> io::Result<()> {
-        // One that cannot be read is kept as well: a later version may know it.
-        let counts =
+        // Also save an undecodable entry: a later release may understand it.
+        let has_changes =
             |entry: &&Entry| discarded::changes(entry).map_or(true, |changes| !changes.is_empty());
-        let kept: Vec<_> = entries.filter(counts).collect();
-        if kept.is_empty() {
+        let changed: Vec<_> = entries.filter(has_changes).collect();
+        if changed.is_empty() {
             return Ok(());
         }
         std::fs::create_dir_all(&self.dir)?;
@@ -70,14 +68,14 @@ impl Discarded {
             std::fs::rename(&path, self.unused_archive_name())?;
         }
         let mut file = OpenOptions::new().create(true).append(true).open(&path)?;
-        for entry in &kept {
+        for entry in &changed {
             file.write_all(&wire::encode(*entry))?;
         }
         file.sync_all()?;
         File::open(&self.dir)?.sync_all()?;
-        self.count.fetch_add(kept.len() as u64, Ordering::Relaxed);
+        self.count.fetch_add(changed.len() as u64, Ordering::Relaxed);
         tracing::warn!(
-            entries = kept.len(),
+            entries = changed.len(),
             "saved writes that the new primary does not have; list them with GET \
              /v1/replication/discarded"
         );
@@ -134,16 +132,16 @@ impl Discarded {
     }
 }
 
-/// The entries of a file, and how many bytes of it they take.
+/// Returns the complete entries of a file and their size in bytes.
 fn load(path: &Path) -> io::Result<(Vec<Entry>, u64)> {
     let bytes = std::fs::read(path)?;
     let mut buffer = BytesMut::from(&bytes[..]);
-    let (mut entries, mut whole) = (Vec::new(), 0);
+    let (mut entries, mut intact_bytes) = (Vec::new(), 0);
     while let Ok(Some(entry)) = wire::decode::<Entry>(&mut buffer) {
         entries.push(entry);
-        whole = bytes.len() - buffer.len();
+        intact_bytes = bytes.len() - buffer.len();
     }
-    Ok((entries, whole as u64))
+    Ok((entries, intact_bytes as u64))
 }
 
 #[cfg(test)]
@@ -154,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_kept_is_there_after_a_restart_once() {
+    fn saved_entry_survives_torn_tail_and_is_listed_once() {
         let dir = tempfile::tempdir().unwrap();
         let delete = Change::Delete { key: Space::User.key(b"a") };
         let delete = Command::Write { changes: vec![delete] }.encode();
@@ -164,15 +162,15 @@ mod tests {
         for _ in 0..2 {
             discarded.keep([&begin, &entry].into_iter()).unwrap();
         }
-        // The power went while a third was written.
+        // Simulate a power loss during a third write.
         let path = dir.path().join("discarded/entries");
         let mut bytes = std::fs::read(&path).unwrap();
         bytes.extend([9, 0, 0, 0, 1]);
         std::fs::write(&path, bytes).unwrap();
-        let again = Discarded::open(dir.path()).unwrap();
-        again.keep([&entry].into_iter()).unwrap();
+        let reopened = Discarded::open(dir.path()).unwrap();
+        reopened.keep([&entry].into_iter()).unwrap();
         assert_eq!(load(&path).unwrap().0.len(), 3);
-        assert_eq!(again.page(None, 10).unwrap().entries, [entry]);
+        assert_eq!(reopened.page(None, 10).unwrap().entries, [entry]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! The history in the write-ahead log: its entries, and their hashes.
+//! The replication log: hash-chained entries stored in the WAL.
 
 pub(crate) mod discarded;
 pub(crate) mod lag_history;
@@ -6,26 +6,27 @@ pub(crate) mod pins;
 pub(crate) mod tail_cache;
 
 use replication::{Entry, Epoch, Hash, Head, Index, Position};
-use storage::{Wal, Write};
+use storage::{FileSystem as _, RealFileSystem, Wal, Write};
 
-/// The one history of a process.
+use crate::blocking;
+
+/// The WAL group of this process's only log.
 pub(crate) const GROUP: consensus::GroupId = consensus::GroupId(1);
+/// Size of one read when the log is scanned.
+pub(crate) const READ_BYTES: usize = 4 * 1024 * 1024;
 
-/// Entries could not be read back.
+/// A failure to read log entries.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LogError {
-    /// The log's own error.
     #[error("cannot read the WAL")]
     Read(#[from] storage::ReadError),
-    /// An entry that is none of ours.
     #[error("the WAL contains a record that is not a replication entry")]
     Payload(#[from] replication::history::InvalidPayload),
-    /// Its hash is not the one that follows from the entries before it.
     #[error("the hash chain is broken at index {0}")]
     Chain(Index),
 }
 
-/// Reads the history. Clones share the log.
+/// Read access to the log. Clones share the WAL.
 #[derive(Clone)]
 pub(crate) struct Log {
     wal: Wal,
@@ -41,8 +42,8 @@ impl Log {
         &self.wal
     }
 
-    /// Consecutive entries from `from` on, at least one if there is one. Empty if the log ends
-    /// before `from` or begins after it. Blocks on the disk for what is not in memory.
+    /// Reads consecutive entries starting at `from`: at least one, or none if `from` is outside the
+    /// log. Blocks on the disk unless the entries are cached.
     pub(crate) fn read(&self, from: Index, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
         match self.wal.read(GROUP, from, max_bytes) {
             Ok(records) => decode(from, records),
@@ -51,12 +52,12 @@ impl Log {
         }
     }
 
-    /// The same if it is in memory.
+    /// Like [`Self::read`], but only from the cache.
     pub(crate) fn cached(&self, from: Index, max_bytes: usize) -> Option<Vec<Entry>> {
         decode(from, self.wal.cached(GROUP, from, max_bytes)?).ok()
     }
 
-    /// The same, off the runtime's threads where the disk is needed.
+    /// Like [`Self::read`], but on a blocking thread if the disk is needed.
     pub(crate) async fn fetch(
         &self,
         from: Index,
@@ -66,11 +67,11 @@ impl Log {
             return Ok(entries);
         }
         let log = self.clone();
-        let read = tokio::task::spawn_blocking(move || log.read(from, max_bytes));
-        read.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))
+        blocking::run(move || log.read(from, max_bytes)).await
     }
 
-    /// The hash of the history up to `index`. `applied` is the engine's: its entry may be gone.
+    /// Returns the history hash at `index`. `applied` is the engine's head, whose entry may have
+    /// been compacted.
     pub(crate) async fn hash_at(
         &self,
         index: Index,
@@ -86,12 +87,12 @@ impl Log {
         Ok(entries.first().map(|entry| entry.hash))
     }
 
-    /// The oldest index whose hash is still known, when the engine is at `applied`.
+    /// Returns the oldest index whose hash is still known, given the engine's head.
     pub(crate) fn base(&self, applied: Head) -> Index {
         let Some(state) = self.wal.group(GROUP) else { return applied.index() };
         match Index(state.first.0.saturating_sub(1)) {
             before if before == Index::ZERO || before == applied.index() => before,
-            // Its own entry is gone, and with it its hash.
+            // The preceding entry is compacted, and its hash with it.
             _ => state.first.min(applied.index()),
         }
     }
@@ -99,7 +100,7 @@ impl Log {
 
 fn decode(from: Index, records: Vec<storage::Entry>) -> Result<Vec<Entry>, LogError> {
     if records.first().is_some_and(|first| first.index != from) {
-        // Compacted away: what follows does not continue what the caller has.
+        // `from` is compacted, so these records would leave a gap.
         return Ok(Vec::new());
     }
     let entry = |record: storage::Entry| {
@@ -109,7 +110,7 @@ fn decode(from: Index, records: Vec<storage::Entry>) -> Result<Vec<Entry>, LogEr
     records.into_iter().map(entry).collect()
 }
 
-/// What the log is asked to append.
+/// Builds the WAL write that appends `entries`.
 pub(crate) fn append(entries: &[Entry]) -> Write {
     let record = |entry: &Entry| {
         let epoch = consensus::Term(entry.position.epoch.0);
@@ -118,15 +119,15 @@ pub(crate) fn append(entries: &[Entry]) -> Write {
     Write::Append { group: GROUP, entries: entries.iter().map(record).collect() }
 }
 
-/// A log that goes on behind `last`, without any entry. `lacks`: what this member may have confirmed is
-/// missing; it says so after every start until that is there again.
-pub(crate) const fn begin_after(last: Index, epoch: consensus::Term, lacks: bool) -> Write {
+/// Builds the WAL write that empties the log and continues it after `last`. `is_incomplete` durably
+/// records that entries are missing which this member may have acknowledged.
+pub(crate) const fn reset_after(last: Index, epoch: consensus::Term, is_incomplete: bool) -> Write {
     let (group, next) = (GROUP, last.next());
-    Write::Reset { group, next, term: epoch, keep: Vec::new(), filling: lacks }
+    Write::Reset { group, next, term: epoch, keep: Vec::new(), filling: is_incomplete }
 }
 
-/// The epoch and the commit index as the log keeps them, and whether this node is the epoch's
-/// primary: then it has, in the log's words, voted for itself.
+/// Builds the WAL write that stores the epoch and the commit index. The WAL's format is Raft's, so
+/// a primary is recorded as having voted for itself.
 pub(crate) fn hard_state(epoch: Epoch, commit: Index, leads: bool) -> Write {
     let term = consensus::Term(epoch.0);
     let voted_for = leads.then_some(MYSELF);
@@ -135,5 +136,11 @@ pub(crate) fn hard_state(epoch: Epoch, commit: Index, leads: bool) -> Write {
     Write::HardState { group: GROUP, hard_state }
 }
 
-/// The only node that this log ever speaks of.
+/// The only node ID that occurs in this WAL.
 const MYSELF: consensus::NodeId = consensus::NodeId(1);
+
+/// Returns a random identity for a new history.
+pub(crate) fn nonce() -> u128 {
+    let half = || u128::from(RealFileSystem.nonce());
+    half() << 64 | half()
+}

@@ -1,4 +1,5 @@
-//! Who besides the members still reads the log, and from where: it is not compacted under them.
+//! Log pins, similar to PostgreSQL's replication slots: they stop compaction from removing entries
+//! that a reader other than a member still needs.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,103 +8,103 @@ use std::time::{Duration, Instant};
 use chassis::clock::Clock;
 use replication::Index;
 
-/// Readers that are remembered; the log is not kept for more.
+/// Maximum number of pins. Further pins have no effect.
 const READERS_MAX: usize = 10_000;
 
-/// All readers. Clones share them.
+/// The set of all pins. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Holds {
-    readers: Arc<Mutex<Readers>>,
+pub(crate) struct LogPins {
+    readers: Arc<Mutex<PinTable>>,
     clock: Clock,
 }
 
 #[derive(Default)]
-struct Readers {
-    last: u64,
-    held: BTreeMap<u64, Held>,
+struct PinTable {
+    last_id: u64,
+    pins: BTreeMap<u64, PinState>,
 }
 
-struct Held {
+struct PinState {
     after: Index,
-    /// A node that follows this one.
+    /// Name of the reader, if it is a non-member follower.
     follower: Option<Arc<str>>,
     until: Option<Instant>,
 }
 
-/// Entries behind some index stay. Dropped, it lets them go.
-pub(crate) struct Hold {
-    holds: Holds,
+/// Retains the entries after an index until it is dropped.
+pub(crate) struct LogPin {
+    owner: LogPins,
     id: u64,
-    lingers: Duration,
+    linger: Duration,
 }
 
-impl Holds {
+impl LogPins {
     pub(crate) fn new(clock: Clock) -> Self {
         Self { readers: Arc::default(), clock }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Readers> {
+    fn lock(&self) -> MutexGuard<'_, PinTable> {
         self.readers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Keeps what follows `after`, for a reader that is here.
-    pub(crate) fn hold(&self, after: Index) -> Hold {
+    /// Pins the entries after `after`.
+    pub(crate) fn pin(&self, after: Index) -> LogPin {
         self.add(after, None)
     }
 
-    /// The same for a node that follows this one.
-    pub(crate) fn hold_for(&self, follower: &str, after: Index) -> Hold {
+    /// Pins the entries after `after` for a non-member follower.
+    pub(crate) fn pin_for_follower(&self, follower: &str, after: Index) -> LogPin {
         self.add(after, Some(follower.into()))
     }
 
-    fn add(&self, after: Index, follower: Option<Arc<str>>) -> Hold {
+    fn add(&self, after: Index, follower: Option<Arc<str>>) -> LogPin {
         let mut readers = self.lock();
-        readers.last += 1;
-        let id = readers.last;
-        if readers.held.len() < READERS_MAX {
-            readers.held.insert(id, Held { after, follower, until: None });
+        readers.last_id += 1;
+        let id = readers.last_id;
+        if readers.pins.len() < READERS_MAX {
+            readers.pins.insert(id, PinState { after, follower, until: None });
         }
-        Hold { holds: self.clone(), id, lingers: Duration::ZERO }
+        LogPin { owner: self.clone(), id, linger: Duration::ZERO }
     }
 
-    /// The last entry that the slowest reader has, if there is a reader.
+    /// Returns the last index that the slowest reader has read.
     pub(crate) fn slowest(&self) -> Option<Index> {
         let now = self.clock.now();
         let mut readers = self.lock();
-        readers.held.retain(|_, held| held.until.is_none_or(|until| now < until));
-        readers.held.values().map(|held| held.after).min()
+        readers.pins.retain(|_, pins| pins.until.is_none_or(|until| now < until));
+        readers.pins.values().map(|pins| pins.after).min()
     }
 
-    /// The nodes that follow this one, and what they have.
+    /// Returns the non-member followers and the last index of each.
     pub(crate) fn followers(&self) -> Vec<(Arc<str>, Index)> {
         let readers = self.lock();
-        let follower = |held: &Held| Some((held.follower.clone()?, held.after));
-        readers.held.values().filter_map(follower).collect()
+        let follower = |pins: &PinState| Some((pins.follower.clone()?, pins.after));
+        readers.pins.values().filter_map(follower).collect()
     }
 }
 
-impl Hold {
-    /// The reader has everything up to `after` by now.
+impl LogPin {
+    /// Releases the entries up to and including `after`.
     pub(crate) fn advance(&self, after: Index) {
-        if let Some(held) = self.holds.lock().held.get_mut(&self.id) {
-            held.after = held.after.max(after);
+        if let Some(pins) = self.owner.lock().pins.get_mut(&self.id) {
+            pins.after = pins.after.max(after);
         }
     }
 
-    /// Lets go only a while after it was dropped: the reader may come back for the rest.
-    pub(crate) const fn lingering(mut self, lingers: Duration) -> Self {
-        self.lingers = lingers;
+    /// Keeps the pin for `linger` after it is dropped, so that the reader can reconnect.
+    pub(crate) const fn lingering(mut self, linger: Duration) -> Self {
+        self.linger = linger;
         self
     }
 }
 
-impl Drop for Hold {
+impl Drop for LogPin {
     fn drop(&mut self) {
-        let until = self.holds.clock.now() + self.lingers;
-        let mut readers = self.holds.lock();
-        match readers.held.get_mut(&self.id) {
-            Some(held) if !self.lingers.is_zero() => held.until = Some(until),
-            _ => drop(readers.held.remove(&self.id)),
+        let until = self.owner.clock.now() + self.linger;
+        let mut readers = self.owner.lock();
+        match readers.pins.get_mut(&self.id) {
+            Some(pins) if !self.linger.is_zero() => pins.until = Some(until),
+            _ => drop(readers.pins.remove(&self.id)),
         }
     }
 }
@@ -113,20 +114,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_log_is_kept_for_the_slowest_reader_and_for_one_that_comes_back() {
+    fn slowest_or_lingering_pin_retains_log() {
         let clock = Clock::manual(0);
-        let holds = Holds::new(clock.clone());
-        assert_eq!(holds.slowest(), None);
-        let (slow, fast) = (holds.hold_for("replica-4", Index(3)), holds.hold(Index(7)));
+        let owner = LogPins::new(clock.clone());
+        assert_eq!(owner.slowest(), None);
+        let (slow, fast) = (owner.pin_for_follower("replica-4", Index(3)), owner.pin(Index(7)));
         slow.advance(Index(5));
-        assert_eq!(holds.slowest(), Some(Index(5)));
-        assert_eq!(holds.followers(), [("replica-4".into(), Index(5))]);
+        assert_eq!(owner.slowest(), Some(Index(5)));
+        assert_eq!(owner.followers(), [("replica-4".into(), Index(5))]);
         drop(slow);
-        assert_eq!(holds.slowest(), Some(Index(7)));
+        assert_eq!(owner.slowest(), Some(Index(7)));
         drop(fast.lingering(Duration::from_secs(60)));
         clock.advance(Duration::from_secs(59));
-        assert_eq!(holds.slowest(), Some(Index(7)));
+        assert_eq!(owner.slowest(), Some(Index(7)));
         clock.advance(Duration::from_secs(1));
-        assert_eq!(holds.slowest(), None);
+        assert_eq!(owner.slowest(), None);
     }
 }

@@ -1,19 +1,19 @@
-//! The newest entries, in memory: what replicas are sent while our own disk still writes.
+//! Cache of the newest entries, from which the primary streams while its own WAL is still syncing.
 //!
-//! The log hands out only what is durable. Waiting for that would put two disks in a row behind
-//! every quorum write instead of side by side.
+//! The WAL returns only durable entries. Without the cache, a quorum write would wait for two
+//! fsyncs in sequence instead of in parallel.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use replication::{Entry, Index};
 
-/// Bytes of entries kept. A replica that is further behind reads the log.
+/// Capacity. A replica that is further behind is served from the WAL.
 const BYTES_MAX: usize = 8 * 1024 * 1024;
 
-/// Written by the owner, read by the streams.
+/// Written by the driver and read by the replication streams.
 #[derive(Clone, Default)]
-pub(crate) struct Recent(Arc<Mutex<Window>>);
+pub(crate) struct TailCache(Arc<Mutex<Window>>);
 
 #[derive(Default)]
 struct Window {
@@ -21,12 +21,12 @@ struct Window {
     bytes: usize,
 }
 
-impl Recent {
+impl TailCache {
     fn lock(&self) -> std::sync::MutexGuard<'_, Window> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes entries that the log has accepted.
+    /// Adds entries that the WAL has accepted.
     pub(crate) fn push(&self, entries: &[Entry]) {
         let mut window = self.lock();
         for entry in entries {
@@ -40,17 +40,18 @@ impl Recent {
         }
     }
 
-    /// Forgets everything: another primary may have other entries.
+    /// Empties the cache on a role change, because another primary may have different entries.
     pub(crate) fn clear(&self) {
         *self.lock() = Window::default();
     }
 
-    /// Entries from `from` on, up to `max_bytes` but at least one, if `from` is among them.
+    /// Returns the entries from `from` on, up to `max_bytes` but at least one; none on a cache
+    /// miss.
     pub(crate) fn read(&self, from: Index, max_bytes: usize) -> Vec<Entry> {
         let window = self.lock();
         let first = window.entries.partition_point(|entry| entry.position.index < from);
-        let begins_there = |entry: &Entry| entry.position.index == from;
-        if !window.entries.get(first).is_some_and(begins_there) {
+        let is_first = |entry: &Entry| entry.position.index == from;
+        if !window.entries.get(first).is_some_and(is_first) {
             return Vec::new();
         }
         let mut bytes = 0;
@@ -81,21 +82,21 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_gets_what_follows_or_nothing() {
-        let recent = Recent::default();
-        assert!(recent.read(Index(1), 100).is_empty());
+    fn read_returns_consecutive_entries_or_none() {
+        let tail_cache = TailCache::default();
+        assert!(tail_cache.read(Index(1), 100).is_empty());
         let entries = entries(5, 10);
-        recent.push(&entries);
-        assert_eq!(recent.read(Index(2), 25), entries[1..3]);
-        assert_eq!(recent.read(Index(5), 1), entries[4..], "at least one");
-        assert!(recent.read(Index(6), 100).is_empty());
+        tail_cache.push(&entries);
+        assert_eq!(tail_cache.read(Index(2), 25), entries[1..3]);
+        assert_eq!(tail_cache.read(Index(5), 1), entries[4..], "at least one");
+        assert!(tail_cache.read(Index(6), 100).is_empty());
     }
 
     #[test]
-    fn the_oldest_give_way() {
-        let recent = Recent::default();
-        recent.push(&entries(20, BYTES_MAX / 10));
-        assert!(recent.read(Index(1), 1).is_empty());
-        assert_eq!(recent.read(Index(20), 1).len(), 1);
+    fn oldest_entries_are_evicted() {
+        let tail_cache = TailCache::default();
+        tail_cache.push(&entries(20, BYTES_MAX / 10));
+        assert!(tail_cache.read(Index(1), 1).is_empty());
+        assert_eq!(tail_cache.read(Index(20), 1).len(), 1);
     }
 }

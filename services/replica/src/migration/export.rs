@@ -1,4 +1,4 @@
-//! The source's part in copying: records of some slots, and what has become of them since.
+//! The source's side of slot migration: exports the records of some slots, then their changes.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -13,46 +13,47 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::timeout_at;
 
+use crate::blocking;
 use crate::driver::table_key;
 use crate::peer::PeerError;
 use crate::replica::ReplicaHandle;
 use crate::store::engine::{EngineError, Snapshot};
 
-/// Where it is asked for, on the peer listener.
+/// Path on the peer listener.
 pub(crate) const EXPORT: &str = "/peer/v1/slots/records";
 
-/// Bytes of records in one frame. One entry is never cut.
+/// Bytes of records per frame. An entry is never split.
 const FRAME_BYTES: usize = 512 * 1024;
-/// Bytes of log read for one answer, whatever of it is wanted.
+/// Maximum bytes of log scanned for one response.
 const SCAN_BYTES: usize = 16 * 1024 * 1024;
-/// How long an answer waits for something to say.
-const NEWS_MAX: Duration = Duration::from_millis(50);
-/// How long an answer waits until this node is where the asker has been.
-const BEHIND_MAX: Duration = Duration::from_secs(2);
-/// The log is kept for whoever has all records, to go on from there.
-const FOLLOWS_WITHIN: Duration = Duration::from_secs(60);
-/// The same for whoever follows changes and asks again at once.
-const RETURNS_WITHIN: Duration = Duration::from_secs(5);
+/// Long-poll timeout for new changes.
+const POLL_TIMEOUT: Duration = Duration::from_millis(50);
+/// Time to wait for this node to reach the requested position.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time for which the log stays pinned after a full export.
+const FULL_EXPORT_PIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time for which the log stays pinned between requests for changes.
+const CHANGES_PIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What another group wants.
+/// A request from the destination group.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-pub(crate) struct Wanted {
+pub(crate) struct ExportRequest {
     pub(crate) slots: SlotSet,
-    /// What has changed since; all if absent.
+    /// Export the changes after this position; `None` exports all records.
     pub(crate) after: Option<Position>,
 }
 
-/// What it gets: all records in pieces, or the next changes; then how far they go.
+/// A frame of the response.
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) enum Exported {
+pub(crate) enum ExportFrame {
     Records(Vec<Mutation>),
-    /// Changes in order, up to an entry behind which there are more.
+    /// The final frame: records up to position `at`, after which `left` entries remain.
     Through {
         records: Vec<Mutation>,
         at: Position,
         left: u64,
     },
-    /// The slots were not this group's all the time, or the log does not go back that far.
+    /// This group has not owned the slots throughout, or the log is compacted.
     Broken,
 }
 
@@ -63,19 +64,19 @@ struct Origin {
     skew: Skew,
 }
 
-/// Sends it all to `frames`.
+/// Sends the requested records to `frames`.
 pub(crate) async fn export(
     replica: ReplicaHandle,
-    wanted: Wanted,
+    request: ExportRequest,
     frames: mpsc::Sender<Bytes>,
 ) -> Result<(), PeerError> {
     let Some(mark) = replica.shared.groups.as_ref().map(|groups| groups.mark()) else {
         return Ok(());
     };
     let origin = Origin { mark, skew: replica.shared.time.skew() };
-    let last = match wanted.after {
-        Some(after) => changes(&replica, (&wanted.slots, origin), after).await?,
-        None => records(&replica, (wanted.slots, origin), &frames).await?,
+    let last = match request.after {
+        Some(after) => changes(&replica, &request.slots, origin, after).await?,
+        None => records(&replica, request.slots, origin, &frames).await?,
     };
     let _ = frames.send(wire::encode(&last)).await;
     Ok(())
@@ -83,30 +84,31 @@ pub(crate) async fn export(
 
 async fn changes(
     replica: &ReplicaHandle,
-    (slots, origin): (&SlotSet, Origin),
+    slots: &SlotSet,
+    origin: Origin,
     after: Position,
-) -> Result<Exported, PeerError> {
-    let _hold = replica.shared.holds.hold(after.index).lingering(RETURNS_WITHIN);
+) -> Result<ExportFrame, PeerError> {
+    let _hold = replica.shared.pins.pin(after.index).lingering(CHANGES_PIN_TIMEOUT);
     let now = replica.shared.clock.now();
-    if replica.reached_for_good(after, now + BEHIND_MAX).await.is_err() {
-        return Ok(Exported::Broken);
+    if replica.wait_committed_token(after, now + CATCH_UP_TIMEOUT).await.is_err() {
+        return Ok(ExportFrame::Broken);
     }
     let mut next = after.index.next();
     let mut views = replica.shared.view.clone();
-    let news = views.wait_for(|view| next <= view.commit);
-    let _ = timeout_at((now + NEWS_MAX).into(), news).await;
+    let new_commit = views.wait_for(|view| next <= view.commit);
+    let _ = timeout_at((now + POLL_TIMEOUT).into(), new_commit).await;
     let commit = replica.view().commit;
     let (mut records, mut at, mut bytes, mut scanned) = (Vec::new(), after, 0, 0);
     while next <= commit && bytes < FRAME_BYTES && scanned < SCAN_BYTES {
         let entries = replica.shared.log.fetch(next, FRAME_BYTES).await?;
         if entries.is_empty() {
-            return Ok(Exported::Broken);
+            return Ok(ExportFrame::Broken);
         }
         for entry in entries.iter().take_while(|entry| entry.position.index <= commit) {
             let Some(found) =
                 changed(entry, slots, origin).map_err(|error| PeerError::Broken(error.into()))?
             else {
-                return Ok(Exported::Broken);
+                return Ok(ExportFrame::Broken);
             };
             scanned += entry.command.len() + 1;
             bytes += if found.is_empty() { 0 } else { entry.command.len() };
@@ -117,10 +119,10 @@ async fn changes(
             }
         }
     }
-    Ok(Exported::Through { records, at, left: commit.0.saturating_sub(at.index.0) })
+    Ok(ExportFrame::Through { records, at, left: commit.0.saturating_sub(at.index.0) })
 }
 
-/// What an entry changed in `slots`; nothing if they are not all this group's with it.
+/// Returns an entry's changes to `slots`, or `None` if the group no longer owns them all.
 fn changed(
     entry: &Entry,
     slots: &SlotSet,
@@ -128,7 +130,7 @@ fn changed(
 ) -> Result<Option<Vec<Mutation>>, UnknownCommand> {
     let command = Command::decode(entry.position, &entry.command)?;
     if matches!(command, Command::Move { .. }) {
-        // Of slots that are not this group's yet, or no longer.
+        // These records belong to slots that this group does not own.
         return Ok(Some(Vec::new()));
     }
     let (mut found, table) = (Vec::new(), table_key());
@@ -157,33 +159,30 @@ fn exported((key, record): Mutation, origin: Origin) -> Mutation {
 
 async fn records(
     replica: &ReplicaHandle,
-    (slots, origin): (SlotSet, Origin),
+    slots: SlotSet,
+    origin: Origin,
     frames: &mpsc::Sender<Bytes>,
-) -> Result<Exported, PeerError> {
+) -> Result<ExportFrame, PeerError> {
     let commit = replica.view().commit;
-    let _hold = replica.shared.holds.hold(commit).lingering(FOLLOWS_WITHIN);
-    if !replica.carried_out(commit, replica.until(None)).await {
+    let _hold = replica.shared.pins.pin(commit).lingering(FULL_EXPORT_PIN_TIMEOUT);
+    if !replica.wait_applied(commit, replica.deadline_or_default(None)).await {
         return Err(PeerError::SlowDisk);
     }
     let (engine, frames) = (Arc::clone(&replica.view().engine), frames.clone());
-    let read = tokio::task::spawn_blocking(move || {
-        let snapshot = engine.snapshot()?;
-        read(&*snapshot, (&slots, origin), &frames)
-    });
-    Ok(read.await.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?)
+    Ok(blocking::run(move || read(&*engine.snapshot()?, &slots, origin, &frames)).await?)
 }
 
 fn read(
     snapshot: &dyn Snapshot,
-    (slots, origin): (&SlotSet, Origin),
+    slots: &SlotSet,
+    origin: Origin,
     frames: &mpsc::Sender<Bytes>,
-) -> Result<Exported, EngineError> {
+) -> Result<ExportFrame, EngineError> {
     let key = table_key();
-    let table = snapshot.records(Bound::Included(key.clone())).next().transpose()?;
-    let table = table.filter(|(found, _)| *found == key);
+    let table = snapshot.get(&key)?;
     let is_ours = |table: Table| table.mine().has_all(slots);
-    if !table.is_some_and(|(_, record)| Table::decode(&record.value).is_ok_and(is_ours)) {
-        return Ok(Exported::Broken);
+    if !table.is_some_and(|record| Table::decode(&record.value).is_ok_and(is_ours)) {
+        return Ok(ExportFrame::Broken);
     }
     let (mut chunk, mut bytes) = (Vec::new(), 0);
     for record in snapshot.records(Bound::Excluded(key)) {
@@ -195,14 +194,14 @@ fn read(
         bytes += key.len() + record.value.len();
         chunk.push(exported((key, Some(record)), origin));
         if bytes >= FRAME_BYTES {
-            let frame = wire::encode(&Exported::Records(std::mem::take(&mut chunk)));
+            let frame = wire::encode(&ExportFrame::Records(std::mem::take(&mut chunk)));
             bytes = 0;
             if frames.blocking_send(frame).is_err() {
-                // Nobody reads any more.
-                return Ok(Exported::Broken);
+                // The destination has disconnected.
+                return Ok(ExportFrame::Broken);
             }
         }
     }
     let at = snapshot.applied().head.position;
-    Ok(Exported::Through { records: chunk, at, left: u64::MAX })
+    Ok(ExportFrame::Through { records: chunk, at, left: u64::MAX })
 }

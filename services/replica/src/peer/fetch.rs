@@ -1,6 +1,6 @@
-//! Takes the whole state of another member, whatever this node has itself.
+//! Fetches a full snapshot from another member, to rebuild a diverged state.
 //!
-//! The other side sees a node that follows it and knows nothing: it answers with a snapshot.
+//! This node poses as a non-member follower without any known hash, which forces a full resync.
 
 use bytes::Bytes;
 use replication::handshake::{Hello, Plan};
@@ -8,47 +8,46 @@ use replication::wire::{self, FromPrimary, FromReplica};
 use replication::{Epoch, Head, Index};
 use tokio::sync::mpsc;
 
-use super::install::{Install, alive_during};
-use super::{Frames, OUTBOUND_MAX, PeerError, SILENCE_MAX, Ways, connect};
-use crate::driver::Installed;
-use crate::store::engine::generations::Generations;
+use super::install::{SnapshotInstall, with_keepalives};
+use super::{Frames, OUTBOUND_MAX, PeerConnector, PeerError, connect};
+use crate::config::STREAM_IDLE_TIMEOUT;
+use crate::store::engine::generations::{Generations, InstalledSnapshot};
 
-/// Who asks, and for what.
-pub(crate) struct Wanted {
+pub(crate) struct FetchRequest {
     pub(crate) group: String,
     pub(crate) node: String,
-    /// The state must be at least of this.
-    pub(crate) least: Head,
+    /// The snapshot must be at least this recent.
+    pub(crate) min_head: Head,
 }
 
-/// Takes the state of the member at `peer_url` into a directory of its own.
+/// Installs the state of the member at `peer_url` into a new generation.
 pub(crate) async fn fetch(
     peer_url: &str,
-    wanted: Wanted,
+    request: FetchRequest,
     generations: Generations,
-    ways: &Ways,
-) -> Result<Installed, PeerError> {
-    let Wanted { group, node, least } = wanted;
+    connector: &PeerConnector,
+) -> Result<InstalledSnapshot, PeerError> {
+    let FetchRequest { group, node, min_head } = request;
     let (outbound, body) = mpsc::channel::<Bytes>(OUTBOUND_MAX);
-    let body = connect::open(peer_url, body, ways).await?;
+    let body = connect::open(peer_url, body, connector).await?;
     let hello = Hello {
         group: group.clone(),
         member: node,
         epoch: Epoch::default(),
         birth: None,
-        head: least,
-        // No hash is known, so there is nothing to go on from.
+        head: min_head,
+        // Without a known hash, the handshake finds no common entry.
         base: Index(u64::MAX),
         commit: Index::ZERO,
     };
     let hello = wire::encode(&FromReplica::Follow(hello));
-    outbound.send(hello).await.map_err(|_| PeerError::Ended)?;
-    let mut frames = Frames::new(body, SILENCE_MAX);
+    outbound.send(hello).await.map_err(|_| PeerError::Closed)?;
+    let mut frames = Frames::new(body, STREAM_IDLE_TIMEOUT);
     let at = match frames.next().await? {
         FromPrimary::Welcome { plan: Plan::Snapshot, at, .. } => at,
         FromPrimary::Refused(refusal) => return Err(PeerError::Refused(refusal)),
         _ => return Err(PeerError::Unexpected),
     };
-    let install = Install::begin(generations, group);
-    alive_during(&outbound, install.receive(&mut frames, at)).await
+    let install = SnapshotInstall::start(generations, group);
+    with_keepalives(&outbound, install.receive(&mut frames, at)).await
 }

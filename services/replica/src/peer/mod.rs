@@ -1,13 +1,9 @@
-//! Primary and replica, connected: one long HTTP exchange, entries one way, reports the other.
-//!
-//! The replica connects. Its request body carries its hello and its reports, the response body
-//! the primary's entries; both are frames of [`replication::wire`]. The primary reads the log at
-//! the replica's pace, so a slow replica costs it nothing but a place in the log.
+//! Peer transport: connections, frames, member RPC and snapshot transfer.
 
-mod connect;
+pub(crate) mod connect;
 pub(crate) mod fetch;
-mod install;
-mod pace;
+pub(crate) mod install;
+
 mod process;
 pub(crate) mod report;
 pub(crate) mod rpc;
@@ -27,26 +23,22 @@ use tokio::time::{Sleep, sleep};
 use crate::log::Log;
 use crate::view::View;
 
-pub(crate) use connect::{Ways, refuses};
+pub(crate) use connect::{PeerConnector, refuses_connections};
 pub(crate) use process::Process;
 
-/// Where a replica connects, on the peer listener.
+/// Path of the replication stream on the peer listener.
 pub(crate) const STREAM: &str = "/peer/v1/stream";
 
-/// Frames that wait for the network.
+/// Capacity of a connection's outbound queue, in frames.
 pub(crate) const OUTBOUND_MAX: usize = 8;
-/// A peer that says nothing for this long is gone. Heartbeats and reports come far more often.
-pub(crate) const SILENCE_MAX: Duration = Duration::from_secs(5);
-/// How long connecting and each step of a handshake may take.
-const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout for connecting and for each step of a handshake.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A connection ended.
+/// The reason why a peer connection ended.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PeerError {
     #[error("cannot connect to the peer")]
-    Connect(#[source] std::io::Error),
-    #[error("the TLS handshake with the peer failed; compare the peer_tls settings of both nodes")]
-    Tls(#[source] std::io::Error),
+    Connect(#[from] client::peer::DialError),
     #[error("the HTTP exchange with the peer failed")]
     Http(#[from] hyper::Error),
     #[error("the peer connection was interrupted")]
@@ -58,9 +50,9 @@ pub(crate) enum PeerError {
     #[error("the peer sent an unexpected message")]
     Unexpected,
     #[error("the peer connection timed out")]
-    Silent,
+    Timeout,
     #[error("the peer closed the connection")]
-    Ended,
+    Closed,
     #[error("timed out waiting for the local disk")]
     SlowDisk,
     #[error("cannot read the local log")]
@@ -75,20 +67,20 @@ pub(crate) enum PeerError {
     #[error("the peer rejected the snapshot request: {0}")]
     Refused(replication::handshake::Refusal),
     #[error("this node is quarantined and does not send snapshots")]
-    Doubtful,
+    Quarantined,
     #[error("the peer's snapshot does not belong to this node's history")]
-    Foreign,
+    ForeignHistory,
     #[error("this node cannot follow a primary yet")]
-    Forgotten(#[from] crate::failover::promotion::PromotionError),
+    NotReady(#[source] Box<dyn std::error::Error + Send + Sync>),
     #[error("replication has stopped on this node")]
     Stopped,
 }
 
-/// The hash of this node's history up to `index`, which is not beyond its head; none if it is
-/// compacted away.
+/// Returns the history hash at `index`, which must not be beyond the head; `None` if it is
+/// compacted.
 ///
-/// The log hands out only what is durable, so this waits for that. To take what is still on its
-/// way for gone would have the replica throw away what it has confirmed.
+/// The WAL returns only durable entries, so this waits for the fsync. Mistaking an in-flight entry
+/// for a compacted one would make the replica drop entries that it has acknowledged.
 pub(crate) async fn hash_at(
     log: &Log,
     view: &watch::Receiver<Arc<View>>,
@@ -102,102 +94,77 @@ pub(crate) async fn hash_at(
     Ok(log.hash_at(index, applied).await?)
 }
 
-/// Messages out of a body.
-struct Frames<S> {
+/// An HTTP request or response body.
+pub(crate) trait ByteStream: Stream<Item = Result<Bytes, PeerError>> + Unpin + Send {}
+
+impl<S: Stream<Item = Result<Bytes, PeerError>> + Unpin + Send> ByteStream for S {}
+
+/// Decodes messages from an HTTP body.
+pub(crate) struct Frames<S> {
     body: S,
     buffer: BytesMut,
-    silence_max: Duration,
-    /// Ends when the peer has said nothing for that long, however often somebody has begun to listen.
-    silence: Pin<Box<Sleep>>,
+    idle_timeout: Duration,
+    /// The idle timer. It persists across cancelled calls of [`Self::next`].
+    idle_timer: Pin<Box<Sleep>>,
 }
 
-impl<S, E> Frames<S>
-where
-    S: Stream<Item = Result<Bytes, E>> + Unpin,
-    E: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
-    fn new(body: S, silence_max: Duration) -> Self {
-        let silence = Box::pin(sleep(silence_max));
-        Self { body, buffer: BytesMut::new(), silence_max, silence }
+impl<S: ByteStream> Frames<S> {
+    pub(crate) fn new(body: S, idle_timeout: Duration) -> Self {
+        let idle_timer = Box::pin(sleep(idle_timeout));
+        Self { body, buffer: BytesMut::new(), idle_timeout, idle_timer }
     }
 
-    /// The next message. Dropping the future loses nothing.
-    async fn next<M: DeserializeOwned>(&mut self) -> Result<M, PeerError> {
+    /// Returns the next message. Cancel-safe.
+    pub(crate) async fn next<M: DeserializeOwned>(&mut self) -> Result<M, PeerError> {
         loop {
             if let Some(message) = wire::decode(&mut self.buffer)? {
                 return Ok(message);
             }
-            let heard = tokio::select! {
-                // What is there counts, also if this node was too busy to listen.
+            let received = tokio::select! {
+                // Prefer received data to the timer, in case this node was too busy to poll.
                 biased;
-                heard = self.body.next() => heard,
-                () = &mut self.silence => return Err(PeerError::Silent),
+                received = self.body.next() => received,
+                () = &mut self.idle_timer => return Err(PeerError::Timeout),
             };
-            self.silence.set(sleep(self.silence_max));
-            match heard {
-                Some(Ok(data)) => self.buffer.extend_from_slice(&data),
-                Some(Err(error)) => return Err(PeerError::Broken(error.into())),
-                None => return Err(PeerError::Ended),
-            }
+            self.idle_timer.set(sleep(self.idle_timeout));
+            self.buffer.extend_from_slice(&received.ok_or(PeerError::Closed)??);
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use replication::{Epoch, Epochs, Position};
+    use replication::{Epoch, Position};
 
     use super::*;
-    use crate::config::Role;
     use crate::log;
     use crate::store::engine::memory::Memory;
-    use crate::store::overlay::Overlay;
-    use crate::view::Side;
 
     fn view(head: Head, durable: Index) -> Arc<View> {
-        Arc::new(View {
-            role: Role::Primary,
-            slots: None,
-            epoch: Epoch(1),
-            head,
-            first_hash: None,
-            first: Index(1),
-            visible: Position { epoch: Epoch(1), index: durable },
-            is_filling: false,
-            commit: Index::ZERO,
-            epochs: Arc::new(Epochs::default()),
-            engine: Arc::new(Memory::new("g")),
-            overlay: Overlay::default(),
-            fault: None,
-            doubt: None,
-            side: Side::Replica {
-                primary: None,
-                connected: false,
-                freshness: None,
-                primary_last: None,
-            },
-            resyncs: api::replica::Resyncs::default(),
-        })
+        let visible = Position { epoch: Epoch(1), index: durable };
+        Arc::new(View { head, visible, ..View::empty(Arc::new(Memory::new("g"))) })
     }
 
     #[tokio::test]
-    async fn silence_lasts_however_often_somebody_begins_to_listen() {
-        let nothing = futures_util::stream::pending::<Result<Bytes, std::io::Error>>();
+    async fn idle_timeout_survives_cancelled_reads() {
+        let nothing = futures_util::stream::pending::<Result<Bytes, PeerError>>();
         let mut frames = Frames::new(nothing, Duration::from_millis(50));
         let listen = async {
             loop {
-                let heard = frames.next::<wire::FromPrimary>();
-                if let Ok(heard) = tokio::time::timeout(Duration::from_millis(10), heard).await {
-                    return heard;
+                let received = frames.next::<wire::FromPrimary>();
+                if let Ok(received) =
+                    tokio::time::timeout(Duration::from_millis(10), received).await
+                {
+                    return received;
                 }
             }
         };
-        let heard = tokio::time::timeout(Duration::from_secs(20), listen).await;
-        assert!(matches!(heard, Ok(Err(PeerError::Silent))), "{heard:?}");
+        let received = tokio::time::timeout(Duration::from_secs(20), listen).await;
+        assert!(matches!(received, Ok(Err(PeerError::Timeout))), "{received:?}");
     }
 
     #[tokio::test]
-    async fn what_is_on_its_way_to_the_disk_is_not_taken_for_compacted() {
+    async fn in_flight_entry_is_not_mistaken_for_compacted() {
         let dir = tempfile::tempdir().unwrap();
         let config = storage::Config::default();
         let system = Arc::new(storage::RealFileSystem);
@@ -205,10 +172,10 @@ mod tests {
         let log = Log::new(wal.clone(), "g");
         let genesis = Head::genesis("g");
         let entry = genesis.extend(Epoch(1), Bytes::from_static(b"x"));
-        let (published, seen) = watch::channel(view(entry.head(), Index::ZERO));
+        let (published, views) = watch::channel(view(entry.head(), Index::ZERO));
 
-        // The log has accepted it and not written it yet.
-        let hash = hash_at(&log, &seen, Index(1), genesis);
+        // The WAL has not written the entry yet.
+        let hash = hash_at(&log, &views, Index(1), genesis);
         tokio::pin!(hash);
         assert!(futures_util::poll!(&mut hash).is_pending());
         assert_eq!(log.hash_at(Index(1), genesis).await.unwrap(), None);

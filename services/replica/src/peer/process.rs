@@ -1,4 +1,4 @@
-//! Identity of a running process, which tells a member from a second process with its name.
+//! Identity of a running process, which distinguishes a member from a second process with its name.
 
 use http::HeaderMap;
 use serde::{Deserialize, Serialize};

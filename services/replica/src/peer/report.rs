@@ -7,11 +7,10 @@ use futures_util::stream::FuturesUnordered;
 use replication::{Epoch, Epochs, Hash, Index, MemberId, Position};
 use serde::{Deserialize, Serialize};
 
+use super::Process;
+use super::rpc::{MemberReply, Members};
 use crate::config::{Replication, Role};
-use crate::driver::visible;
-use crate::peer::Process;
-use crate::peer::rpc::{Members, Told};
-use crate::view::View;
+use crate::view::{View, position_at};
 
 /// Number of epochs in a [`LogSummary`]. Older positions are assumed to match.
 const EPOCHS_MAX: usize = 32;
@@ -30,7 +29,7 @@ impl LogSummary {
     pub(crate) fn of(view: &View) -> Self {
         Self {
             history: view.history(),
-            commit: visible(view.commit, &view.epochs),
+            commit: position_at(view.commit, &view.epochs),
             last: view.head.position,
             epochs: view.epochs.newest(EPOCHS_MAX),
         }
@@ -139,14 +138,14 @@ impl Reply {
 /// Requests the report of one member.
 pub(crate) async fn query(members: &Members, member: MemberId) -> Reply {
     match members.request_report(member).await {
-        Ok(Told::Report(report)) => {
+        Ok(MemberReply::Report(report)) => {
             if report.node == members.name(member) && report.group == members.group {
                 Reply::Report(report)
             } else {
                 Reply::OtherNode { node: report.node, group: report.group }
             }
         }
-        Ok(told) => Reply::OlderRelease { elects: matches!(told, Told::Standing { .. }) },
+        Ok(reply) => Reply::OlderRelease { elects: matches!(reply, MemberReply::Status { .. }) },
         Err(error) => Reply::Unreachable(error.detail.to_string()),
     }
 }

@@ -1,4 +1,4 @@
-//! What members ask each other besides the log: short questions about who leads, and whose state is right.
+//! JSON RPC between the members of a group, for elections, digests and survey reports.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use api::replica::Position;
 use chassis::StartError;
-use client::Url;
 use client::http::{Client, Config, Path};
 use http::Method;
 use replication::digest::Sum;
@@ -17,101 +16,110 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::task::TaskTracker;
 
 use super::Process;
-use super::connect::Ways;
+use super::connect::PeerConnector;
+use super::report::{LogSummary, Profile, Report};
 use crate::config::{Member, Replication};
-use crate::survey::{LogSummary, Profile, Report};
+use crate::forward::http_client;
 use crate::view::View;
 
-/// Where they are asked, on the peer listener.
-pub(crate) const ASK: &str = "/peer/v1/ask";
-/// Nobody needs longer to answer what takes one write to a disk.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// Reading every record may take this long; by default no service works longer on a request.
-const COUNT_MAX: Duration = Duration::from_secs(120);
+/// Path on the peer listener.
+pub(crate) const RPC_PATH: &str = "/peer/v1/ask";
+/// Timeout of a request that needs at most one disk write.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of a full scan. It equals the services' default request timeout.
+const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// A question with who asks. Variants and fields are only ever added.
+/// A request to a member. Variants and fields may only be added.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct Asked {
+pub(crate) struct MemberRequest {
     pub(crate) group: String,
     pub(crate) from: String,
-    pub(crate) question: Question,
+    #[serde(rename = "question")]
+    pub(crate) operation: MemberOperation,
     /// The member that the sender expects at this address.
     #[serde(default)]
     pub(crate) to: Option<String>,
     /// Omitted by older releases and in requests that must not trigger a call back.
     #[serde(default)]
     pub(crate) sender: Option<Profile>,
-    /// Requests [`Told::Report`] instead of the reply to `question`. Older releases ignore it.
+    /// Requests [`MemberReply::Report`] instead of the reply to `question`. Older releases ignore it.
     #[serde(default)]
     pub(crate) wants_report: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Question {
-    /// Where do you stand?
-    Standing,
-    /// Will you follow no epoch before this one?
+pub(crate) enum MemberOperation {
+    /// Returns the member's epoch, log position and role.
+    #[serde(rename = "standing")]
+    Status,
+    /// Promises to follow no epoch before this one.
     Promise { epoch: u64 },
-    /// Will you take no more writes, and tell me when I have all of them?
-    HandOver { wait_ms: u64 },
-    /// Will you become the primary?
+    /// Pauses writes, and replies once the sender has all of them.
+    #[serde(rename = "hand-over")]
+    Switchover { wait_ms: u64 },
+    /// Makes the member run for primary.
     Lead { wait_ms: u64 },
-    /// I lead: will you follow me?
+    /// Announces that the sender is the primary.
     Follow,
-    /// What is the digest of your state at this position? With `count`, read all records as well, and
-    /// say whether they add up to it.
+    /// Returns the digest at a position. With `count`, also checks all records against it.
     Digest { at: Position, count: bool },
-    /// Your state differs from mine, and most others have mine: will you look into it?
+    /// Starts a divergence check, because the member's digest differs from the majority's.
     Compare,
 }
 
-impl Question {
-    /// How long an answer may take.
-    pub(crate) const fn patience(self) -> Duration {
+impl MemberOperation {
+    pub(crate) const fn timeout(self) -> Duration {
         match self {
-            Self::Digest { count: true, .. } => COUNT_MAX,
-            _ => ANSWER_MAX,
+            Self::Digest { count: true, .. } => SCAN_TIMEOUT,
+            _ => REQUEST_TIMEOUT,
         }
     }
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum Told {
-    /// The newest epoch it knows, where its log ends, whether it is the primary, and whether it has one.
-    Standing {
+pub(crate) enum MemberReply {
+    /// The member's latest epoch and log position, and whether it is or follows a primary.
+    #[serde(rename = "standing")]
+    Status {
         epoch: u64,
         last: Position,
         leads: bool,
         #[serde(default)]
         follows: bool,
-        /// It is asking for promises.
+        /// The member is collecting promises.
         #[serde(default)]
         runs: bool,
-        /// It lacks entries that it may have confirmed.
+        /// Its log may lack entries that it has acknowledged.
         #[serde(default)]
         filling: bool,
     },
-    /// It will, and this is where its log ends.
+    /// The member has promised, and its log ends at `last`.
     Promised {
         last: Position,
         #[serde(default)]
         filling: bool,
     },
-    /// It has promised this epoch to somebody.
-    Refused { epoch: u64 },
-    /// It is done.
+    /// The member has already promised this epoch.
+    Refused {
+        epoch: u64,
+    },
     Done,
-    /// It could not.
-    Failed { detail: String },
-    /// The digest, the hash of the history that led to it, and whether the records add up to it.
-    Digest { digest: Sum, history: Hash, adds_up: Option<bool> },
+    Failed {
+        detail: String,
+    },
+    /// The digest, the history hash, and the result of the full scan if one was requested.
+    Digest {
+        digest: Sum,
+        history: Hash,
+        adds_up: Option<bool>,
+    },
     /// The reply to a request with `wants_report`.
     Report(Box<Report>),
 }
 
-/// The ways to the other members, in the order in which a primary numbers its replicas.
+/// RPC clients for the other members, indexed by `MemberId`.
 #[derive(Clone)]
 pub(crate) struct Members {
     pub(crate) group: String,
@@ -129,31 +137,26 @@ impl Members {
     pub(crate) fn new(
         replication: &Replication,
         node: &str,
-        ways: Ways,
+        connector: PeerConnector,
     ) -> Result<Self, StartError> {
         let mut others = Vec::new();
         for member in replication.others(node) {
-            let failed = |error: String| {
-                StartError::new(format!(
-                    "replication.members: invalid peer_url `{}`: {error}",
-                    member.peer_url
-                ))
-            };
-            let url: Url = member.peer_url.parse().map_err(|error| failed(format!("{error}")))?;
-            let mut config = Config { trust: Arc::clone(&ways.trust), ..Config::default() };
-            // No breaker: nobody can answer for a member, and one that is back may be needed at once.
+            let mut config = Config { trust: Arc::clone(&connector.trust), ..Config::default() };
+            // Disable the breaker: a member has no substitute, and may be needed as soon as it is
+            // back.
             (config.breaker.consecutive_failures, config.breaker.min_volume) = (u32::MAX, u32::MAX);
-            let client = Client::new(config, [url]).map_err(|error| failed(error.to_string()))?;
+            let client =
+                http_client(config, &member.peer_url, "replication.members: invalid peer_url")?;
             others.push((member, client));
         }
         Ok(Self {
             group: replication.group.clone(),
             node: node.to_owned(),
             others: others.into(),
-            tasks: ways.tasks,
+            tasks: connector.tasks,
             elects: replication.elects(),
             is_member: !replication.follows(),
-            process: ways.process,
+            process: connector.process,
             view: None,
         })
     }
@@ -176,17 +179,16 @@ impl Members {
         Profile { process: self.process.clone(), members, log: LogSummary::of(view) }
     }
 
-    /// Whether the members choose their primary.
+    /// Returns whether the group elects its primary.
     pub(crate) const fn elects(&self) -> bool {
         self.elects
     }
 
-    /// How many others there are.
+    /// Returns the number of other members.
     pub(crate) fn others(&self) -> usize {
         self.others.len()
     }
 
-    /// Each of the others.
     pub(crate) fn all(&self) -> impl Iterator<Item = MemberId> {
         (0..self.others.len()).map(|id| MemberId(id as u32))
     }
@@ -199,38 +201,41 @@ impl Members {
         self.others.get(member.0 as usize).map_or("unknown", |(member, _)| &member.name)
     }
 
-    /// Where its peers reach it.
     pub(crate) fn peer_url(&self, member: MemberId) -> &str {
         &self.others[member.0 as usize].0.peer_url
     }
 
-    /// Asks one member.
-    pub(crate) async fn ask(
+    /// Sends a request to one member.
+    pub(crate) async fn call(
         &self,
         member: MemberId,
-        question: Question,
-        patience: Duration,
-    ) -> Result<Told, client::Error> {
-        self.send(member, &self.request(member, question), patience).await
+        operation: MemberOperation,
+        timeout: Duration,
+    ) -> Result<MemberReply, client::Error> {
+        self.send(member, &self.request(member, operation), timeout).await
     }
 
-    /// Requests a member's report. An older release replies as it does to [`Question::Standing`].
-    pub(crate) async fn request_report(&self, member: MemberId) -> Result<Told, client::Error> {
-        let request = Asked { wants_report: true, ..self.request(member, Question::Standing) };
-        self.send(member, &request, ANSWER_MAX).await
+    /// Requests a member's report. An older release replies as it does to [`MemberOperation::Status`].
+    pub(crate) async fn request_report(
+        &self,
+        member: MemberId,
+    ) -> Result<MemberReply, client::Error> {
+        let request =
+            MemberRequest { wants_report: true, ..self.request(member, MemberOperation::Status) };
+        self.send(member, &request, REQUEST_TIMEOUT).await
     }
 
     /// Notifies all members that this node has become the primary.
     pub(crate) fn announce_primary(&self) {
-        drop(self.ask_all(Question::Follow));
+        drop(self.broadcast(MemberOperation::Follow));
     }
 
-    fn request(&self, member: MemberId, question: Question) -> Asked {
+    fn request(&self, member: MemberId, operation: MemberOperation) -> MemberRequest {
         let view = self.view.as_ref().map(|view| Arc::clone(&view.borrow()));
-        Asked {
+        MemberRequest {
             group: self.group.clone(),
             from: self.node.clone(),
-            question,
+            operation,
             to: Some(self.name(member).to_owned()),
             sender: view.map(|view| self.profile(&view)),
             wants_report: false,
@@ -240,24 +245,28 @@ impl Members {
     async fn send(
         &self,
         member: MemberId,
-        request: &Asked,
+        request: &MemberRequest,
         timeout: Duration,
-    ) -> Result<Told, client::Error> {
+    ) -> Result<MemberReply, client::Error> {
         let (_, client) = &self.others[member.0 as usize];
-        let call = client.call(Method::POST, Path::encoded(ASK)).json(request).timeout(timeout);
+        let call =
+            client.call(Method::POST, Path::encoded(RPC_PATH)).json(request).timeout(timeout);
         call.repeat(Repeat::Unsafe).send().await?.json()
     }
 
-    /// Asks all of them at once. The answers come as they are given; whoever is not reached gives
-    /// none. Everybody is asked to the end, also if nobody listens any more.
-    pub(crate) fn ask_all(&self, question: Question) -> mpsc::Receiver<(MemberId, Told)> {
-        let (answers, receiver) = mpsc::channel(self.others.len().max(1));
+    /// Sends a request to all members concurrently, and yields the replies as they arrive.
+    /// Unreachable members yield none. The requests continue if the receiver is dropped.
+    pub(crate) fn broadcast(
+        &self,
+        operation: MemberOperation,
+    ) -> mpsc::Receiver<(MemberId, MemberReply)> {
+        let (replies, receiver) = mpsc::channel(self.others.len().max(1));
         for member in self.all() {
-            let (members, answers) = (self.clone(), answers.clone());
+            let (members, replies) = (self.clone(), replies.clone());
             self.tasks.spawn(async move {
-                match members.ask(member, question, question.patience()).await {
-                    Ok(told) => {
-                        let _ = answers.send((member, told)).await;
+                match members.call(member, operation, operation.timeout()).await {
+                    Ok(reply) => {
+                        let _ = replies.send((member, reply)).await;
                     }
                     Err(error) => {
                         let member = members.name(member);

@@ -17,12 +17,12 @@ use replication::Position;
 use replication::command::{Record, Space};
 use replication::digest::{Digest, Sum};
 
-use crate::forward::{Passing, left};
-use crate::replica::ReplicaHandle;
-use crate::replica::read::Freshness;
-use crate::replica::status::from_wire;
+use super::ReplicaHandle;
+use super::read::Freshness;
+use crate::encoding::from_wire;
+use crate::forward::{ForwardedRequest, time_left};
 use crate::store::engine::{Applied, EngineError, Records, Snapshot};
-use crate::view::{Range, Side, View};
+use crate::view::{Range, RoleState, View};
 
 /// The strong read lists this prefix. Only the position of the result is used.
 const PROBE_PREFIX: &str = "zzzz-snapshot-probe";
@@ -30,38 +30,37 @@ const PROBE_PREFIX: &str = "zzzz-snapshot-probe";
 impl ReplicaHandle {
     /// Waits until the engine has every write that was acknowledged before the call. `headers` carry
     /// the client's credentials. The error is the reason why this node is not caught up.
-    pub(crate) async fn catch_up(&self, headers: &HeaderMap, until: Instant) -> Result<(), String> {
+    pub(crate) async fn catch_up(
+        &self,
+        headers: &HeaderMap,
+        deadline: Instant,
+    ) -> Result<(), String> {
         let view = self.view();
-        if let Some(fault) = &view.fault {
-            return Err(fault.to_string());
-        }
-        if let Some(doubt) = view.doubt {
-            return Err(doubt.to_string());
-        }
-        let position = match &view.side {
-            Side::Primary { .. } => self.confirm_leadership(until).await?,
-            Side::Replica { primary: Some(primary), .. } => {
-                self.primary_position(primary, headers, until).await?
+        view.failure().map_or(Ok(()), Err)?;
+        let position = match &view.role_state {
+            RoleState::Primary { .. } => self.confirm_leadership(deadline).await?,
+            RoleState::Replica { primary: Some(primary), .. } => {
+                self.primary_position(primary, headers, deadline).await?
             }
-            Side::Replica { primary: None, .. } => {
+            RoleState::Replica { primary: None, .. } => {
                 return Err("it is not connected to a primary".to_owned());
             }
         };
-        if self.reached_for_good(position, until).await.is_err() {
+        if self.wait_committed_token(position, deadline).await.is_err() {
             let own = self.view().visible;
             return Err(format!("it is at position {own} and the primary at {position}"));
         }
-        if !self.carried_out(position.index, until).await {
+        if !self.wait_applied(position.index, deadline).await {
             return Err("its storage engine is still applying the log".to_owned());
         }
-        self.view().doubt.map_or(Ok(()), |doubt| Err(doubt.to_string()))
+        self.view().quarantine.map_or(Ok(()), |quarantine| Err(quarantine.to_string()))
     }
 
-    async fn confirm_leadership(&self, until: Instant) -> Result<Position, String> {
+    async fn confirm_leadership(&self, deadline: Instant) -> Result<Position, String> {
         let prefix = Space::User.key(PROBE_PREFIX.as_bytes());
         let start = Bound::Included(prefix.clone());
         let range = Range { prefix, start, limit: 1, max_bytes: 0, keys_only: true };
-        let found = self.list(range, Freshness::Strong { session: None }, until).await;
+        let found = self.list(range, Freshness::Strong { session: None }, deadline).await;
         found.map(|found| found.position).map_err(|error| error.to_string())
     }
 
@@ -69,10 +68,10 @@ impl ReplicaHandle {
         &self,
         primary: &str,
         headers: &HeaderMap,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Position, String> {
         let credentials = headers.get(header::AUTHORIZATION).cloned();
-        let request = Passing {
+        let request = ForwardedRequest {
             method: Method::GET,
             path: Path::encoded(KEYS),
             query: Some(format!("consistency=strong&limit=1&prefix={PROBE_PREFIX}")),
@@ -80,7 +79,7 @@ impl ReplicaHandle {
             body: Bytes::new(),
         };
         let failed = |error: String| format!("the primary `{primary}` did not confirm it: {error}");
-        let timeout = left(until, self.shared.clock.now());
+        let timeout = time_left(deadline, self.shared.clock.now());
         let reply = self.shared.forward.send(primary, request, timeout).await;
         let reply = reply.map_err(|error| failed(error.to_string()))?;
         let page = serde_json::from_slice::<Page>(&reply.body);
@@ -89,7 +88,7 @@ impl ReplicaHandle {
 }
 
 /// The engine's state plus the entries that are only in the log. A node that has lost its group may
-/// never learn that those entries were committed, although clients were told so.
+/// never learn that those entries were committed, although they were acknowledged.
 pub(crate) struct LocalState {
     base: Arc<dyn Snapshot>,
     /// Only the position is advanced beyond `base`.
@@ -106,9 +105,7 @@ impl LocalState {
         let mut changes = BTreeMap::new();
         for (key, (index, record)) in view.overlay.range(&Bound::Unbounded, view.visible.index) {
             if index > applied.head.index() {
-                let next = base.records(Bound::Included(key.clone())).next().transpose()?;
-                let old = next.filter(|(found, _)| found == key).map(|(_, old)| old);
-                digest.replace(key, old.as_ref(), record);
+                digest.replace(key, base.get(key)?.as_ref(), record);
                 changes.insert(key.clone(), record.cloned());
             }
         }

@@ -11,16 +11,16 @@ use replication::ack::count;
 use replication::{AckLevel, Index, MemberId, Position};
 use telemetry::trace::{self, ActiveSpan, Span};
 
-use crate::replica::ReplicaHandle;
-use crate::view::Side;
-use crate::write::{Accepted, WriteError, Written};
+use super::ReplicaHandle;
+use crate::view::RoleState;
+use crate::write::{AcceptedWrite, WriteError, WriteReceipt};
 
 /// The spans of one write. If it is dropped before [`Self::finish`], the write was cancelled.
 pub(crate) struct FollowerSpans<'a> {
     replica: &'a ReplicaHandle,
     level: AckLevel,
     /// Set by the driver once the write has a log position.
-    accepted: &'a OnceLock<Accepted>,
+    accepted: &'a OnceLock<AcceptedWrite>,
     /// `None` until the spans have started.
     position: Option<Position>,
     acknowledged: Vec<&'a str>,
@@ -37,7 +37,7 @@ impl<'a> FollowerSpans<'a> {
     pub(crate) fn new(
         replica: &'a ReplicaHandle,
         level: AckLevel,
-        accepted: &'a OnceLock<Accepted>,
+        accepted: &'a OnceLock<AcceptedWrite>,
     ) -> Self {
         Self {
             replica,
@@ -63,7 +63,7 @@ impl<'a> FollowerSpans<'a> {
     fn update(&mut self) {
         let Some(position) = self.position.or_else(|| self.start()) else { return };
         let view = self.replica.view();
-        let Side::Primary { replicas, .. } = &view.side else { return };
+        let RoleState::Primary { replicas, .. } = &view.role_state else { return };
         // After a change of primary, the index may belong to another write.
         if view.epochs.at(position.index).is_some_and(|epoch| epoch != position.epoch) {
             return;
@@ -100,7 +100,7 @@ impl<'a> FollowerSpans<'a> {
 
     /// Ends the remaining spans and lists the members on the current span. A follower fails only if
     /// the write timed out; being slower than the ack level requires is not an error.
-    pub(crate) fn finish(mut self, result: &Result<Written, WriteError>) {
+    pub(crate) fn finish(mut self, result: &Result<WriteReceipt, WriteError>) {
         self.update();
         let Some(position) = self.position else { return };
         if self.replica.view().visible.index >= position.index {

@@ -1,17 +1,16 @@
-//! What this service measures about itself.
+//! Metrics of the replica service.
 
 use api::replica::{AckLevel, Consistency};
 use telemetry::metrics::{Counter, Family, Gauge, Histogram, Overflow, Registry, SECONDS};
 use telemetry::trace::TraceContext;
 
-use crate::replica::ReplicaHandle;
-use crate::view::Side;
+use super::ReplicaHandle;
+use crate::view::RoleState;
 
-/// What good outcomes are called. Their series are kept at hand: to look one up takes a lock and
-/// allocates.
+/// Outcome label of a success. Its series are cached, because a lookup locks and allocates.
 const OK: &str = "ok";
 
-/// Reads by consistency and how they ended.
+/// Reads by consistency level and outcome.
 #[derive(Clone)]
 pub(crate) struct Reads {
     all: Family<Counter>,
@@ -33,7 +32,7 @@ impl Reads {
         Self { all, ok }
     }
 
-    /// `error`: the code of a read that failed.
+    /// `error` is the problem code of a failed read.
     pub(crate) fn count(&self, consistency: Consistency, error: Option<&str>) {
         match error {
             None => self.ok[consistency as usize].inc(),
@@ -42,7 +41,7 @@ impl Reads {
     }
 }
 
-/// Writes by the level that was asked for, how they ended, and how long that took.
+/// Writes by ack level and outcome, and their latency.
 #[derive(Clone)]
 pub(crate) struct Writes {
     all: Family<Counter>,
@@ -68,7 +67,7 @@ impl Writes {
         Self { all, ok, seconds: levels.map(|level| seconds.with(&[level.as_str()])) }
     }
 
-    /// `error`: the code of a write that failed.
+    /// `error` is the problem code of a failed write.
     pub(crate) fn count(&self, ack: AckLevel, error: Option<&str>) {
         match error {
             None => self.ok[ack as usize].inc(),
@@ -81,12 +80,10 @@ impl Writes {
     }
 }
 
-/// Handles to the metrics.
 #[derive(Clone)]
 pub(crate) struct Metrics {
     pub(crate) writes: Writes,
     pub(crate) reads: Reads,
-    /// How often this node became the primary by the word of the others.
     pub(crate) promotions: Counter,
     lease_seconds: Gauge,
     resyncs: Family<Counter>,
@@ -146,7 +143,7 @@ impl Metrics {
         }
     }
 
-    /// Reads what the node knows whenever somebody looks.
+    /// Refreshes the gauges before every scrape.
     pub(crate) fn watch(&self, replica: ReplicaHandle, registry: &Registry) {
         let metrics = self.clone();
         registry.before_encoding(move || metrics.refresh(&replica));
@@ -171,21 +168,21 @@ impl Metrics {
             self.resyncs.with(&[how]).catch_up(count);
         }
         let lease = replica.shared.lease.as_ref();
-        let lease = lease.and_then(|lease| lease.certain_for(replica.shared.clock.now()));
+        let lease = lease.and_then(|lease| lease.valid_for(replica.shared.clock.now()));
         self.lease_seconds.set(lease.unwrap_or_default().as_secs_f64());
         let stats = replica.shared.log.wal().stats();
         self.fsyncs.catch_up(stats.fsyncs);
         self.log_bytes.set_count(stats.disk_bytes);
         self.discarded.set_count(replica.shared.discarded.count());
-        // Unknown is not a number, least of all 0: a dashboard would show all is well.
-        let known = |value: Option<u64>| value.map_or(f64::NAN, |value| value as f64);
+        // An unknown lag is NaN, because 0 would look healthy on a dashboard.
+        let or_nan = |value: Option<u64>| value.map_or(f64::NAN, |value| value as f64);
         let now_ms = replica.local_ms();
-        let is_replica = matches!(view.side, Side::Replica { .. });
-        let own = is_replica.then(|| ([&*replica.shared.node], known(view.lag_ms(now_ms))));
+        let is_replica = matches!(view.role_state, RoleState::Replica { .. });
+        let own = is_replica.then(|| ([&*replica.shared.node], or_nan(view.lag_ms(now_ms))));
         let followers = replica.replicas(&view, now_ms);
-        let lag_ms = followers.iter().map(|it| ([it.node.as_str()], known(it.lag_ms)));
+        let lag_ms = followers.iter().map(|it| ([it.node.as_str()], or_nan(it.lag_ms)));
         self.lag_ms.set_all(lag_ms.chain(own), Overflow::Max);
-        let lag_entries = followers.iter().map(|it| ([it.node.as_str()], known(it.lag_entries)));
+        let lag_entries = followers.iter().map(|it| ([it.node.as_str()], or_nan(it.lag_entries)));
         self.lag_entries.set_all(lag_entries, Overflow::Max);
     }
 }

@@ -1,12 +1,13 @@
-//! The handle: what handlers call. Reads go to the published view, writes to the owner task.
+//! The handle to a running node. Reads use the published view, and writes go to the driver.
 
 pub(crate) mod backup;
 pub(crate) mod digest;
-pub(crate) mod follower_spans;
+mod follower_spans;
 pub(crate) mod metrics;
 pub(crate) mod read;
 pub(crate) mod read_limits;
 pub(crate) mod ready;
+mod slots;
 pub(crate) mod status;
 
 use std::sync::Arc;
@@ -20,14 +21,28 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::timeout_at;
 
 use crate::config::Config;
-use crate::driver::{Input, Placing};
-use crate::forward::Forward;
+use crate::driver::{Input, Proposal};
+use crate::failover::lease::Lease;
+use crate::failover::promotion::Promotion;
+use crate::forward::Forwarder;
+use crate::groups::Groups;
 use crate::log::Log;
-use crate::log::lag_history::Marks;
+use crate::log::discarded::Discarded;
+use crate::log::lag_history::LagHistory;
+use crate::log::pins::LogPins;
+use crate::log::tail_cache::TailCache;
 use crate::replica::follower_spans::FollowerSpans;
-use crate::store::apply::Digests;
-use crate::view::{Urgent, View};
-use crate::write::{Acked, Answer, Outcome, Refusal, Write, WriteError, Writer, Written};
+use crate::replica::metrics::Metrics;
+use crate::replica::read_limits::ReadLimits;
+use crate::store::apply::DigestHistory;
+use crate::store::disk_space::DiskSpace;
+use crate::survey::Survey;
+use crate::time::GroupTime;
+use crate::view::{View, ViewSignals};
+use crate::write::{
+    AckOutcome, LogRejection, Outcome, PendingWrite, Write, WriteError, WriteReceipt,
+    WriteResponder,
+};
 
 /// A running node of the store. Clones share it.
 #[derive(Clone)]
@@ -35,72 +50,78 @@ pub(crate) struct ReplicaHandle {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// What all clones share.
+/// The components of a node.
 pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
     pub(crate) node: String,
     pub(crate) clock: Clock,
-    pub(crate) time: crate::time::GroupTime,
-    pub(crate) holds: crate::log::pins::Holds,
+    pub(crate) time: GroupTime,
+    pub(crate) pins: LogPins,
     pub(crate) inbox: mpsc::Sender<Input>,
-    pub(crate) writes: mpsc::Sender<Placing>,
+    pub(crate) writes: mpsc::Sender<Proposal>,
     pub(crate) view: watch::Receiver<Arc<View>>,
-    pub(crate) urgent: watch::Receiver<Urgent>,
+    pub(crate) signals: watch::Receiver<ViewSignals>,
     pub(crate) log: Log,
-    pub(crate) read_limits: crate::replica::read_limits::ReadLimits,
-    pub(crate) digests: Digests,
-    pub(crate) marks: Marks,
-    pub(crate) forward: Forward,
-    /// With several groups.
-    pub(crate) groups: Option<crate::groups::Groups>,
-    pub(crate) metrics: crate::replica::metrics::Metrics,
-    pub(crate) room: crate::store::disk_space::Room,
-    pub(crate) discarded: crate::log::discarded::Discarded,
-    pub(crate) promotion: crate::failover::promotion::Promotion,
-    pub(crate) survey: crate::survey::Survey,
-    /// With `failover = "lease"`.
-    pub(crate) lease: Option<crate::failover::lease::Lease>,
+    pub(crate) tail_cache: TailCache,
+    pub(crate) read_limits: ReadLimits,
+    pub(crate) digests: DigestHistory,
+    pub(crate) lag_history: LagHistory,
+    pub(crate) forward: Forwarder,
+    /// Present in a sharded store.
+    pub(crate) groups: Option<Groups>,
+    pub(crate) metrics: Metrics,
+    pub(crate) disk_space: DiskSpace,
+    pub(crate) discarded: Discarded,
+    pub(crate) promotion: Promotion,
+    pub(crate) survey: Survey,
+    /// Present with `failover = "lease"`.
+    pub(crate) lease: Option<Lease>,
 }
 
 impl ReplicaHandle {
-    /// The newest picture of this node.
+    /// Returns the latest published view.
     pub(crate) fn view(&self) -> Arc<View> {
         Arc::clone(&self.shared.view.borrow())
     }
 
-    /// With several groups: what the versions of this one are marked with.
+    /// Returns the tag that marks this group's versions in a sharded store.
     pub(crate) fn mark(&self) -> Option<Mark> {
-        self.shared.groups.as_ref().map(crate::groups::Groups::mark)
+        self.shared.groups.as_ref().map(Groups::mark)
     }
 
-    /// A stored version as users are told it.
-    pub(crate) fn told(&self, version: Position) -> Position {
+    /// Converts a stored version to the form that clients see.
+    pub(crate) fn client_version(&self, version: Position) -> Position {
         self.mark().map_or(version, |mark| mark.put(version))
     }
 
-    /// By this keys live and expire: milliseconds since 1970, the same on every node.
+    /// Returns the group time, in which keys expire, in milliseconds since 1970.
     pub(crate) fn now_ms(&self) -> u64 {
         self.shared.time.now_ms()
     }
 
-    /// By this lag is measured: milliseconds since this node started.
+    /// Returns the milliseconds since this node started, in which lag is measured.
     pub(crate) fn local_ms(&self) -> u64 {
         self.shared.time.local_ms()
     }
 
-    /// When a request gives up if the caller set no deadline.
-    pub(crate) fn until(&self, deadline: Option<Instant>) -> Instant {
-        /// So that our answer is there before the caller's patience ends.
+    /// Returns the deadline of a request: the client's, or else `replication.wait_timeout_ms` from
+    /// now.
+    pub(crate) fn deadline_or_default(&self, deadline: Option<Instant>) -> Instant {
+        /// Time for the response to reach the client before its deadline.
         const MARGIN: Duration = Duration::from_millis(20);
         let ours = self.shared.clock.now() + self.shared.config.replication.wait_timeout();
         deadline.map_or(ours, |deadline| deadline.checked_sub(MARGIN).unwrap_or(deadline))
     }
 
-    /// Carries out a write here, where the primary is, and waits for what its level asks.
-    pub(crate) async fn write(&self, write: Write, until: Instant) -> Result<Written, WriteError> {
+    /// Executes a write on this primary and waits for its ack level.
+    pub(crate) async fn write(
+        &self,
+        write: Write,
+        deadline: Instant,
+    ) -> Result<WriteReceipt, WriteError> {
         let ack = write.ack;
-        let (writer, answer) = Writer::new();
-        self.shared.writes.try_send(Placing::Write(write, writer)).map_err(
+        let (writer, pending) = WriteResponder::new();
+        self.shared.writes.try_send(Proposal::Write(write, writer)).map_err(
             |error| match error {
                 mpsc::error::TrySendError::Full(_) => WriteError::Overloaded,
                 mpsc::error::TrySendError::Closed(_) => WriteError::Stopped,
@@ -108,22 +129,22 @@ impl ReplicaHandle {
         )?;
         if telemetry::trace::is_recorded() && self.shared.config.replication.members.len() > 1 {
             // Boxed, to keep the future of an unrecorded write small.
-            return Box::pin(self.traced_outcome(answer, ack, until)).await;
+            return Box::pin(self.traced_outcome(pending, ack, deadline)).await;
         }
-        self.outcome(answer, ack, until).await
+        self.outcome(pending, ack, deadline).await
     }
 
     /// Like [`Self::outcome`], with a span for each follower.
     async fn traced_outcome(
         &self,
-        answer: Answer,
+        pending: PendingWrite,
         ack: AckLevel,
-        until: Instant,
-    ) -> Result<Written, WriteError> {
-        let accepted = Arc::clone(&answer.accepted);
+        deadline: Instant,
+    ) -> Result<WriteReceipt, WriteError> {
+        let accepted = Arc::clone(&pending.accepted);
         let mut followers = FollowerSpans::new(self, ack, &accepted);
         let result = tokio::select! {
-            result = self.outcome(answer, ack, until) => result,
+            result = self.outcome(pending, ack, deadline) => result,
             never = followers.watch() => match never {},
         };
         followers.finish(&result);
@@ -133,62 +154,68 @@ impl ReplicaHandle {
     /// Waits until a submitted write reaches its ack level.
     async fn outcome(
         &self,
-        answer: Answer,
+        pending: PendingWrite,
         ack: AckLevel,
-        until: Instant,
-    ) -> Result<Written, WriteError> {
-        let acked = timeout_at(until.into(), answer.acked).await.map(Result::ok).ok().flatten();
+        deadline: Instant,
+    ) -> Result<WriteReceipt, WriteError> {
+        let acked = timeout_at(deadline.into(), pending.acked).await.map(Result::ok).ok().flatten();
         let acked = acked.transpose()?;
-        let Some(accepted) = answer.accepted.get() else {
+        let Some(accepted) = pending.accepted.get() else {
             return Err(WriteError::Indeterminate { position: None, applied: false, acked: 0 });
         };
         let position = accepted.position;
         let acked_by = match acked {
-            Some(Acked::By(count)) => self.assured(ack, position, count, until).await?,
-            Some(Acked::Refused(Refusal::QueueFull)) => return Err(WriteError::Overloaded),
-            Some(Acked::Refused(Refusal::DiskFull)) => return Err(WriteError::DiskFull),
-            Some(Acked::Lost) | None => {
+            Some(AckOutcome::By(count)) => {
+                self.ensure_no_successor(ack, position, count, deadline).await?
+            }
+            Some(AckOutcome::Rejected(LogRejection::QueueFull)) => {
+                return Err(WriteError::Overloaded);
+            }
+            Some(AckOutcome::Rejected(LogRejection::DiskFull)) => return Err(WriteError::DiskFull),
+            Some(AckOutcome::Lost) | None => {
                 let (applied, acked) = self.confirmed(ack, position.index);
                 let position = Some(position);
                 return Err(WriteError::Indeterminate { position, applied, acked });
             }
         };
         match accepted.outcome.clone() {
-            Outcome::Written { replayed } => Ok(Written { position, acked_by, replayed }),
-            Outcome::Moved { first } => Ok(Written { position: first, acked_by, replayed: true }),
+            Outcome::Written { replayed } => Ok(WriteReceipt { position, acked_by, replayed }),
+            Outcome::Moved { first } => {
+                Ok(WriteReceipt { position: first, acked_by, replayed: true })
+            }
             Outcome::Failed { key, version } => {
-                self.still_true(ack, until).await?;
-                let version = version.map(|version| self.told(version));
+                self.confirm_failed_condition(ack, deadline).await?;
+                let version = version.map(|version| self.client_version(version));
                 Err(WriteError::Precondition { key, version })
             }
         }
     }
 
-    /// Another primary may have begun of which this one has not heard, and it would have no part in
-    /// what waits for no quorum. So that is answered while this node's lease is certain, looked at as
-    /// late as can be: the process may have been paused since. Else a quorum has to confirm it.
-    async fn assured(
+    /// Guards an `async` or `semi` write against a newer primary, which would never receive it. The
+    /// write is acknowledged only while the lease is valid, and otherwise needs a quorum. The lease
+    /// is checked as late as possible, because the process may have been paused.
+    async fn ensure_no_successor(
         &self,
         ack: AckLevel,
         position: Position,
         acked_by: u32,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<u32, WriteError> {
-        if ack >= AckLevel::Quorum || self.may_answer_alone() {
+        if ack >= AckLevel::Quorum || self.may_ack_without_quorum() {
             return Ok(acked_by);
         }
-        // Epochs that are not remembered any more were committed long ago.
-        let is_there = |view: &View| {
+        // An epoch that is no longer listed was committed long ago.
+        let is_in_history = |view: &View| {
             view.epochs.at(position.index).is_none_or(|epoch| epoch == position.epoch)
         };
         let mut views = self.shared.view.clone();
-        let decided = views.wait_for(|view| position.index <= view.commit || !is_there(view));
-        let kept = match timeout_at(until.into(), decided).await {
-            Ok(Ok(view)) => is_there(&view),
+        let decided = views.wait_for(|view| position.index <= view.commit || !is_in_history(view));
+        let survived = match timeout_at(deadline.into(), decided).await {
+            Ok(Ok(view)) => is_in_history(&view),
             Ok(Err(_)) | Err(_) => false,
         };
         let (applied, acked) = self.confirmed(AckLevel::Quorum, position.index);
-        match kept {
+        match survived {
             true => Ok(acked.max(acked_by)),
             false => Err(WriteError::Indeterminate {
                 position: Some(position),
@@ -198,35 +225,38 @@ impl ReplicaHandle {
         }
     }
 
-    /// A condition was judged by what this node has. Another primary may have written since, of which
-    /// this one has not heard: what does not hold here could hold there. Nothing was written, so whoever
-    /// is not sure sends the request on.
-    async fn still_true(&self, ack: AckLevel, until: Instant) -> Result<(), WriteError> {
-        let is_sure = match ack {
-            AckLevel::Async | AckLevel::Semi => self.leads_for_certain(),
+    /// Confirms the leadership after a failed condition, which might hold on a newer primary.
+    /// Nothing was written, so on `NoPrimary` the handler can forward the request.
+    async fn confirm_failed_condition(
+        &self,
+        ack: AckLevel,
+        deadline: Instant,
+    ) -> Result<(), WriteError> {
+        let is_leader = match ack {
+            AckLevel::Async | AckLevel::Semi => self.has_no_successor(),
             AckLevel::Quorum | AckLevel::All => !self.shared.promotion.elects(),
         };
-        if is_sure {
+        if is_leader {
             return Ok(());
         }
-        self.still_leading(until).await.map(drop).map_err(|_| WriteError::NoPrimary)
+        self.check_leadership(deadline).await.map(drop).map_err(|_| WriteError::NoPrimary)
     }
 
-    /// Whether no other primary can take writes now that wait for no quorum.
-    pub(crate) fn may_answer_alone(&self) -> bool {
+    /// Returns whether this node may acknowledge a write without a quorum.
+    pub(crate) fn may_ack_without_quorum(&self) -> bool {
         let lease = self.shared.lease.as_ref();
-        lease.is_none_or(|lease| lease.certain_for(self.shared.clock.now()).is_some())
+        lease.is_none_or(|lease| lease.valid_for(self.shared.clock.now()).is_some())
     }
 
-    /// Whether this node, as a primary, cannot have a successor of which it has not heard.
-    pub(crate) fn leads_for_certain(&self) -> bool {
+    /// Returns whether this primary can rule out a successor without contacting the members.
+    pub(crate) fn has_no_successor(&self) -> bool {
         match &self.shared.lease {
-            Some(_) => self.may_answer_alone(),
+            Some(_) => self.may_ack_without_quorum(),
             None => !self.shared.promotion.elects(),
         }
     }
 
-    /// Whether an entry is on this node's disk, and how many members have it.
+    /// Returns whether an entry is durable here, and the number of members that have it.
     fn confirmed(&self, ack: AckLevel, index: Index) -> (bool, u32) {
         let view = self.view();
         let own = view.visible.index;

@@ -1,31 +1,32 @@
-//! Reads: how current each has to be, and the wait until it is.
+//! Reads at the four consistency levels: eventual, bounded staleness, session and strong.
 
 use std::sync::Arc;
 use std::time::Instant;
 
+use chassis::problem::chain;
 use replication::command::Record;
 use replication::consistency::{Session, session};
 use replication::{Epoch, Index, Position};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 
+use super::ReplicaHandle;
 use crate::config::Role;
-use crate::driver::{Input, visible};
-use crate::replica::ReplicaHandle;
+use crate::driver::Input;
 use crate::store::engine::{Engine, EngineError};
-use crate::view::{Doubt, Page, Range, Side, View};
+use crate::view::{Page, Quarantine, Range, RoleState, View, position_at};
 
-/// How current a read has to be.
+/// The consistency that a read requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
     Eventual,
-    /// Also what the session has seen, if a token is sent.
+    /// Bounded staleness, plus session consistency if a token is sent.
     Bounded {
         max_lag_ms: u64,
         session: Option<Position>,
     },
     Session(Position),
-    /// A session whose history is lost is told so here as well.
+    /// Linearizable. The token serves to detect a lost history.
     Strong {
         session: Option<Position>,
     },
@@ -37,7 +38,7 @@ impl Freshness {
     }
 }
 
-/// This node cannot serve the read now, or nobody ever can.
+/// The reason why a read failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error(
@@ -66,12 +67,12 @@ pub(crate) enum ReadError {
     #[error("this node is not the primary and does not know the current primary; retry shortly")]
     NoPrimary,
     #[error("{0}; retry on another node")]
-    Doubtful(Doubt),
+    Quarantined(Quarantine),
     #[error(
         "the requested data is corrupt on this node; retry on another node, or restore a backup \
          into a new data directory if there is none"
     )]
-    Damaged,
+    Corrupt,
     #[error("the key's hash slot is moving to another group; retry shortly")]
     SlotMoving,
     #[error(
@@ -83,13 +84,13 @@ pub(crate) enum ReadError {
     Engine(#[from] EngineError),
 }
 
-/// What a read found, and in what state.
-pub(crate) struct Found<T> {
+/// A value, and the state of the node that read it.
+pub(crate) struct ReadResult<T> {
     pub(crate) value: T,
     pub(crate) position: Position,
     pub(crate) lag_ms: Option<u64>,
     pub(crate) role: Role,
-    /// Whether a quorum has it. What it has not may still be given up.
+    /// False if no quorum has the value yet, so that a failover may discard it.
     pub(crate) committed: bool,
 }
 
@@ -99,91 +100,97 @@ impl ReplicaHandle {
         &self,
         key: &[u8],
         freshness: Freshness,
-        until: Instant,
-    ) -> Result<Found<Option<Record>>, ReadError> {
-        let view = self.fresh(freshness, until).await?;
-        let elsewhere = || ReadError::SlotMoving;
-        view.has(key).then_some(()).ok_or_else(elsewhere)?;
-        let (record, since) = view.get(key).map_err(|error| self.unread(&view.engine, error))?;
+        deadline: Instant,
+    ) -> Result<ReadResult<Option<Record>>, ReadError> {
+        let view = self.wait_for_freshness(freshness, deadline).await?;
+        let moved = || ReadError::SlotMoving;
+        view.has(key).then_some(()).ok_or_else(moved)?;
+        let (record, since) =
+            view.get(key).map_err(|error| self.read_error(&view.engine, error))?;
         if freshness.is_strong() {
-            self.committed(&view, since.unwrap_or(Index::ZERO), until).await?;
+            self.committed(&view, since.unwrap_or(Index::ZERO), deadline).await?;
         }
         let now_ms = self.now_ms();
         let mut found =
-            self.found(&view, freshness, record.filter(|record| record.is_live(now_ms)));
+            self.read_result(&view, freshness, record.filter(|record| record.is_live(now_ms)));
         let newest = self.shared.view.borrow();
-        // The engine may have let go of it meanwhile because another group has it.
-        newest.has(key).then_some(()).ok_or_else(elsewhere)?;
+        // The slot may have moved to another group, and its keys been deleted, during the read.
+        newest.has(key).then_some(()).ok_or_else(moved)?;
         match since {
             Some(since) => found.committed = since <= newest.commit,
-            // The engine may be ahead of the view by now. The session has seen that.
+            // The engine may be ahead of `view`, and the session token must cover what was read.
             None => found.position = newest.visible,
         }
         drop(newest);
         Ok(found)
     }
 
-    /// Reads a page of keys, all of one position.
+    /// Reads a page of keys, consistent at one position.
     pub(crate) async fn list(
         &self,
         range: Range,
         freshness: Freshness,
-        until: Instant,
-    ) -> Result<Found<Page>, ReadError> {
-        let view = self.fresh(freshness, until).await?;
+        deadline: Instant,
+    ) -> Result<ReadResult<Page>, ReadError> {
+        let view = self.wait_for_freshness(freshness, deadline).await?;
         let (pinned, now_ms) = (Arc::clone(&view), self.now_ms());
         let listed = self.shared.read_limits.page(move || pinned.list(&range, now_ms)).await;
-        let (page, position) = listed.map_err(|error| self.unread(&view.engine, error))?;
+        let (page, position) = listed.map_err(|error| self.read_error(&view.engine, error))?;
         if freshness.is_strong() {
             // The values stay in memory for as long as the quorum takes.
             let bytes = page.records.iter().map(|(_, record)| record.value.len() as u64).sum();
             let mut charge = chassis::budget::Charge::current();
             charge.resize(bytes).map_err(|_| ReadError::Overloaded)?;
-            self.committed(&view, position.index, until).await?;
+            self.committed(&view, position.index, deadline).await?;
         }
         let committed = position.index <= self.view().commit;
-        Ok(Found { position, committed, ..self.found(&view, freshness, page) })
+        Ok(ReadResult { position, committed, ..self.read_result(&view, freshness, page) })
     }
 
-    /// Why something could not be read. A state that is damaged is replaced.
-    pub(crate) fn unread(&self, of: &Arc<dyn Engine>, error: EngineError) -> ReadError {
-        if !error.is_damage() {
+    /// Converts an engine error, and reports corruption to the driver, which replaces the engine.
+    pub(crate) fn read_error(&self, target: &Arc<dyn Engine>, error: EngineError) -> ReadError {
+        if !error.is_corruption() {
             return error.into();
         }
-        tracing::error!(error = crate::chain(&error), "part of the stored state is unreadable");
-        // If there is no room, whoever reads it next says so again.
-        let _ = self.shared.inbox.try_send(Input::Damaged { of: Arc::clone(of) });
-        ReadError::Damaged
+        tracing::error!(error = chain(&error), "part of the stored state is unreadable");
+        // If the inbox is full, the next failed read reports it again.
+        let _ = self.shared.inbox.try_send(Input::Corrupt { target: Arc::clone(target) });
+        ReadError::Corrupt
     }
 
-    fn found<T>(&self, view: &View, freshness: Freshness, value: T) -> Found<T> {
-        // Those have been looked into: see `fresh`.
-        let is_sure = matches!(freshness, Freshness::Strong { .. } | Freshness::Bounded { .. });
+    fn read_result<T>(&self, view: &View, freshness: Freshness, value: T) -> ReadResult<T> {
+        // For these levels, `wait_for_freshness` has confirmed the leadership.
+        let is_confirmed =
+            matches!(freshness, Freshness::Strong { .. } | Freshness::Bounded { .. });
         let lag_ms = match view.role {
-            Role::Primary if !is_sure && !self.leads_for_certain() => None,
+            Role::Primary if !is_confirmed && !self.has_no_successor() => None,
             Role::Primary | Role::Replica => view.lag_ms(self.local_ms()),
         };
-        Found { value, position: view.visible, lag_ms, role: view.role, committed: true }
+        ReadResult { value, position: view.visible, lag_ms, role: view.role, committed: true }
     }
 
-    /// Waits until this node is as current as asked.
-    async fn fresh(&self, freshness: Freshness, until: Instant) -> Result<Arc<View>, ReadError> {
+    /// Waits for a view that satisfies `freshness`.
+    async fn wait_for_freshness(
+        &self,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<Arc<View>, ReadError> {
         let view = self.view();
-        if let Some(doubt) = view.doubt {
-            return Err(ReadError::Doubtful(doubt));
+        if let Some(quarantine) = view.quarantine {
+            return Err(ReadError::Quarantined(quarantine));
         }
         match freshness {
             Freshness::Eventual => Ok(view),
             Freshness::Bounded { max_lag_ms, session } => {
                 let view = match session {
-                    Some(token) => self.reached(token, until).await?,
+                    Some(token) => self.wait_visible_token(token, deadline).await?,
                     None => view,
                 };
-                let view = self.measured(view, until).await;
-                // A primary that may have a successor does not know how far it is behind. Nor does its
-                // lease tell: members choose another one without, if they lose the coordinator.
+                let view = self.wait_for_known_lag(view, deadline).await;
+                // A primary that may have been replaced does not know its lag. The lease does not
+                // help, because members that lose the coordinator elect a primary without it.
                 if view.role == Role::Primary && self.shared.promotion.elects() {
-                    return self.leading(&view, until).await;
+                    return self.wait_for_strong_read(&view, deadline).await;
                 }
                 let lag_ms = view.lag_ms(self.local_ms());
                 if lag_ms.is_some_and(|lag| lag <= max_lag_ms) {
@@ -191,63 +198,63 @@ impl ReplicaHandle {
                 }
                 Err(ReadError::TooStale { lag_ms, max_lag_ms, position: view.visible })
             }
-            Freshness::Session(token) => self.reached(token, until).await,
+            Freshness::Session(token) => self.wait_visible_token(token, deadline).await,
             Freshness::Strong { session } => {
-                let view = self.leading(&view, until).await?;
+                let view = self.wait_for_strong_read(&view, deadline).await?;
                 match session {
-                    Some(token) => self.reached(token, until).await,
+                    Some(token) => self.wait_visible_token(token, deadline).await,
                     None => Ok(view),
                 }
             }
         }
     }
 
-    /// Waits until it is known how far behind this node is: for a moment after each change of the primary it
-    /// has not heard from the next one.
-    async fn measured(&self, view: Arc<View>, until: Instant) -> Arc<View> {
+    /// Waits until the lag is known, which it briefly is not after a change of primary.
+    async fn wait_for_known_lag(&self, view: Arc<View>, deadline: Instant) -> Arc<View> {
         let is_measured = |view: &View| view.lag_ms(self.local_ms()).is_some();
         if is_measured(&view) {
             return view;
         }
         let mut views = self.shared.view.clone();
-        let _ = timeout_at(until.into(), views.wait_for(|view| is_measured(view))).await;
+        let _ = timeout_at(deadline.into(), views.wait_for(|view| is_measured(view))).await;
         self.view()
     }
 
-    /// Waits until `token` is visible here, or certainly never will be.
-    pub(crate) async fn reached(
+    /// Waits until `token` is visible here, or is known to be lost.
+    pub(crate) async fn wait_visible_token(
         &self,
         token: Position,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Arc<View>, ReadError> {
-        self.satisfied(token, until, |view| view.visible).await
+        self.wait_for_token(token, deadline, |view| view.visible).await
     }
 
-    /// The same for a reader of what is committed.
-    pub(crate) async fn reached_for_good(
+    /// Waits until `token` is committed here, or is known to be lost.
+    pub(crate) async fn wait_committed_token(
         &self,
         token: Position,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Arc<View>, ReadError> {
-        self.satisfied(token, until, |view| visible(view.commit, &view.epochs)).await
+        self.wait_for_token(token, deadline, |view| position_at(view.commit, &view.epochs)).await
     }
 
-    async fn satisfied(
+    async fn wait_for_token(
         &self,
         token: Position,
-        until: Instant,
-        reached: fn(&View) -> Position,
+        deadline: Instant,
+        wait_visible_token: fn(&View) -> Position,
     ) -> Result<Arc<View>, ReadError> {
-        let judge = |view: &View| session(&view.epochs, reached(view), view.commit, token);
+        let check =
+            |view: &View| session(&view.epochs, wait_visible_token(view), view.commit, token);
         let mut views = self.shared.view.clone();
-        let decided = views.wait_for(|view| judge(view) != Session::Wait);
-        let decided = timeout_at(until.into(), decided).await;
+        let decided = views.wait_for(|view| check(view) != Session::Wait);
+        let decided = timeout_at(deadline.into(), decided).await;
         let view = match decided {
             Ok(Ok(view)) => Arc::clone(&view),
             Ok(Err(_)) | Err(_) => self.view(),
         };
-        let position = reached(&view);
-        match judge(&view) {
+        let position = wait_visible_token(&view);
+        match check(&view) {
             Session::Satisfied => Ok(view),
             Session::Wait => Err(ReadError::Behind { token, position }),
             Session::Lost => {
@@ -257,32 +264,38 @@ impl ReplicaHandle {
         }
     }
 
-    /// Waits until the engine has carried out the entry at `index`. Whether it has in time.
-    pub(crate) async fn carried_out(&self, index: Index, until: Instant) -> bool {
+    /// Waits until the engine has applied `index`. Returns false on timeout.
+    pub(crate) async fn wait_applied(&self, index: Index, deadline: Instant) -> bool {
         let digests = &self.shared.digests;
         let mut views = self.shared.view.clone();
-        // The owner publishes whenever the engine has answered.
+        // The driver publishes a view after every result of the apply thread.
         let done =
             views.wait_for(|_| digests.last().is_some_and(|(head, _)| index <= head.index()));
-        timeout_at(until.into(), done).await.is_ok_and(|done| done.is_ok())
+        timeout_at(deadline.into(), done).await.is_ok_and(|done| done.is_ok())
     }
 
-    /// A primary may read strongly once an entry of its own epoch is committed: only then does it
-    /// know that everything before it is.
-    async fn leading(&self, view: &Arc<View>, until: Instant) -> Result<Arc<View>, ReadError> {
-        let Side::Primary { fenced_by, .. } = view.side else { return Err(ReadError::NoPrimary) };
+    /// Waits until this primary may serve strong reads. It must have committed an entry of its own
+    /// epoch, which proves that all earlier entries are committed.
+    async fn wait_for_strong_read(
+        &self,
+        view: &Arc<View>,
+        deadline: Instant,
+    ) -> Result<Arc<View>, ReadError> {
+        let RoleState::Primary { fenced_by, .. } = view.role_state else {
+            return Err(ReadError::NoPrimary);
+        };
         if let Some(by) = fenced_by {
             return Err(ReadError::Fenced { by });
         }
         if self.shared.promotion.elects() {
-            return self.still_leading(until).await;
+            return self.check_leadership(deadline).await;
         }
         if view.epochs.at(view.commit) != Some(view.epoch) {
             let epoch = view.epoch;
             let mut views = self.shared.view.clone();
-            let begun = views.wait_for(|view| view.epochs.at(view.commit) == Some(epoch));
-            let begun = timeout_at(until.into(), begun).await;
-            return match begun {
+            let committed = views.wait_for(|view| view.epochs.at(view.commit) == Some(epoch));
+            let committed = timeout_at(deadline.into(), committed).await;
+            return match committed {
                 Ok(Ok(view)) => Ok(Arc::clone(&view)),
                 Ok(Err(_)) | Err(_) => Err(self.unconfirmed()),
             };
@@ -290,18 +303,21 @@ impl ReplicaHandle {
         Ok(Arc::clone(view))
     }
 
-    /// Where members choose their primary, they may have chosen another one of which this node has not
-    /// heard. So a majority has to follow this one after the question. That costs a message to each
-    /// replica, which all who ask meanwhile share, and no write.
-    pub(crate) async fn still_leading(&self, until: Instant) -> Result<Arc<View>, ReadError> {
+    /// Confirms with a majority that no newer primary has been elected, as in Raft's ReadIndex.
+    /// This costs one message per replica, shared by concurrent readers, and no write.
+    pub(crate) async fn check_leadership(&self, deadline: Instant) -> Result<Arc<View>, ReadError> {
         let (reader, leads) = oneshot::channel();
-        let asked = async {
-            self.shared.inbox.send(Input::Leads(reader)).await.map_err(|_| ReadError::NoPrimary)?;
+        let check = async {
+            self.shared
+                .inbox
+                .send(Input::CheckLeadership(reader))
+                .await
+                .map_err(|_| ReadError::NoPrimary)?;
             leads.await.map_err(|_| ReadError::NoPrimary)
         };
-        timeout_at(until.into(), asked).await.map_err(|_elapsed| self.unconfirmed())??;
-        // What a quorum had acknowledged before the question is in the view by now; what else is
-        // there is waited for by whoever finds it.
+        timeout_at(deadline.into(), check).await.map_err(|_elapsed| self.unconfirmed())??;
+        // The view now has every write that a quorum acknowledged before the check. A reader that
+        // finds a newer write waits for its commit.
         Ok(self.view())
     }
 
@@ -310,13 +326,14 @@ impl ReplicaHandle {
         &self,
         view: &View,
         index: Index,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<(), ReadError> {
         let epoch = view.epochs.at(index);
         let mut views = self.shared.view.clone();
-        let is_fenced = |view: &View| matches!(view.side, Side::Primary { fenced_by: Some(_), .. });
+        let is_fenced =
+            |view: &View| matches!(view.role_state, RoleState::Primary { fenced_by: Some(_), .. });
         let done = views.wait_for(|view| index <= view.commit || is_fenced(view));
-        match timeout_at(until.into(), done).await {
+        match timeout_at(deadline.into(), done).await {
             Ok(Ok(view)) if index <= view.commit && view.epochs.at(index) == epoch => Ok(()),
             _ => Err(self.unconfirmed()),
         }

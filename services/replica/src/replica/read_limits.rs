@@ -7,6 +7,8 @@ use api::problem::Code;
 use chassis::problem::Problem;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::blocking;
+
 /// List pages that are read concurrently. Further requests wait.
 const MAX_PAGE_READS: usize = 8;
 /// Concurrent snapshot downloads. Each occupies a thread for as long as its client takes.
@@ -65,8 +67,7 @@ async fn run_blocking<T: Send + 'static>(
 ) -> T {
     let permit = Arc::clone(permits).acquire_owned().await.expect("the semaphore is never closed");
     // The permit travels with the result: the thread continues if the request is cancelled.
-    let joined = tokio::task::spawn_blocking(move || (read(), permit)).await;
-    joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic())).0
+    blocking::run(move || (read(), permit)).await.0
 }
 
 #[cfg(test)]
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn snapshot_beyond_the_limit_is_rejected_until_one_ends() {
+    fn snapshot_beyond_limit_is_rejected_until_one_ends() {
         let limits = ReadLimits::default();
         let mut downloads: Vec<_> =
             (0..MAX_SNAPSHOT_DOWNLOADS).map(|_| limits.snapshot().unwrap()).collect();

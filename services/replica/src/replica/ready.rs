@@ -1,25 +1,24 @@
-//! What has to hold before this node is ready.
+//! Readiness checks for `/readyz`.
 
 use chassis::health::Health;
 
+use super::ReplicaHandle;
 use crate::config::Role;
-use crate::replica::ReplicaHandle;
-use crate::view::Side;
+use crate::view::RoleState;
 
-/// Registers the checks.
 pub(crate) fn checks(health: &Health, replica: &ReplicaHandle) {
     let disk = replica.clone();
     health.probe("disk", move || match disk.shared.log.wal().stats().disk_full {
         true => Err("the disk is full: writes are rejected, reads are still served".to_owned()),
-        false => disk.shared.room.check(),
+        false => disk.shared.disk_space.check(),
     });
     if replica.shared.lease.is_some() {
         let lease = replica.clone();
-        health.notice("lease", move || leased(&lease));
+        health.notice("lease", move || check_lease(&lease));
     }
     if replica.shared.groups.is_some() {
         let slots = replica.clone();
-        health.notice("slots", move || in_order(&slots));
+        health.notice("slots", move || check_migration(&slots));
     }
     if !replica.names().is_empty() {
         let survey = replica.shared.survey.clone();
@@ -30,24 +29,24 @@ pub(crate) fn checks(health: &Health, replica: &ReplicaHandle) {
     }
     let replica = replica.clone();
     health.probe("replication", move || {
-        replicating(&replica).map_err(|symptom| match replica.shared.survey.fault() {
+        check_replication(&replica).map_err(|symptom| match replica.shared.survey.fault() {
             Some(cause) if replica.view().fault.is_none() => cause,
             Some(_) | None => symptom,
         })
     });
 }
 
-/// The group goes on without a lease, but somebody should know.
-fn leased(replica: &ReplicaHandle) -> Result<(), String> {
+/// Only a notice, because the group keeps working without the lease.
+fn check_lease(replica: &ReplicaHandle) -> Result<(), String> {
     let Some(lease) = &replica.shared.lease else { return Ok(()) };
-    if let Some(problem) = lease.known().problem {
+    if let Some(problem) = lease.state().problem {
         return Err(format!(
             "cannot reach the primary lease in the coordinator, so a failover would take longer \
              than usual: {problem}"
         ));
     }
     match replica.view().role {
-        Role::Primary if !replica.may_answer_alone() => {
+        Role::Primary if !replica.may_ack_without_quorum() => {
             Err("this primary does not hold the lease, so async and semi writes wait for a quorum"
                 .to_owned())
         }
@@ -55,33 +54,29 @@ fn leased(replica: &ReplicaHandle) -> Result<(), String> {
     }
 }
 
-/// This group goes on with the slots it has.
-fn in_order(replica: &ReplicaHandle) -> Result<(), String> {
+/// Only a notice, because the group keeps serving the slots that it owns.
+fn check_migration(replica: &ReplicaHandle) -> Result<(), String> {
     let progress = replica.shared.groups.as_ref().and_then(crate::groups::Groups::progress);
     progress.and_then(|progress| progress.problem).map_or(Ok(()), Err)
 }
 
-/// A primary has begun its epoch; a replica is caught up, which is more than having heard of its
-/// primary.
-fn replicating(replica: &ReplicaHandle) -> Result<(), String> {
+/// A primary must have started its epoch. A replica must be caught up, not merely connected.
+fn check_replication(replica: &ReplicaHandle) -> Result<(), String> {
     let view = replica.view();
-    if let Some(fault) = &view.fault {
-        return Err(fault.to_string());
-    }
-    if let Some(doubt) = &view.doubt {
-        return Err(doubt.to_string());
-    }
-    replica.shared.promotion.remembers().map_err(|error| error.to_string())?;
-    match &view.side {
-        Side::Primary { fenced_by: Some(by), .. } => {
+    view.failure().map_or(Ok(()), Err)?;
+    replica.shared.promotion.check_epoch_recovered().map_err(|error| error.to_string())?;
+    match &view.role_state {
+        RoleState::Primary { fenced_by: Some(by), .. } => {
             Err(format!("fenced: a newer primary has taken over in epoch {by}"))
         }
-        Side::Primary { open: false, .. } => Err("the primary is starting its epoch".to_owned()),
-        Side::Primary { .. } => Ok(()),
-        Side::Replica { connected: false, primary: None, .. } => {
+        RoleState::Primary { open: false, .. } => {
+            Err("the primary is starting its epoch".to_owned())
+        }
+        RoleState::Primary { .. } => Ok(()),
+        RoleState::Replica { connected: false, primary: None, .. } => {
             Err("no primary has been found among the members yet".to_owned())
         }
-        Side::Replica { .. } => {
+        RoleState::Replica { .. } => {
             let max = replica.shared.config.replication.ready_max_lag_ms;
             match view.lag_ms(replica.local_ms()) {
                 None => Err("the replication lag is not known yet".to_owned()),

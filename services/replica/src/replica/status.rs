@@ -1,4 +1,4 @@
-//! `GET /v1/replication`, worked out from a view.
+//! Builds the response of `GET /v1/replication` from a view.
 
 use api::replica::{
     FollowerStatus, LeaseStatus, PrimaryStatus, ReplicaStatus, ReplicationStatus, Role,
@@ -6,10 +6,11 @@ use api::replica::{
 use replication::Index;
 use serde::Serialize;
 
+use super::ReplicaHandle;
 use crate::config;
+use crate::encoding::to_wire;
 use crate::log::lag_history::Lag;
-use crate::replica::ReplicaHandle;
-use crate::view::{Side, View};
+use crate::view::{RoleState, View};
 
 /// Replication status of one node, with the identity of its group.
 #[derive(Debug, Serialize, utoipa::ToSchema)]
@@ -33,7 +34,7 @@ impl ReplicaHandle {
         ReplicationStatusResponse { status: self.status(), cluster_id, warnings }
     }
 
-    /// The names of the configured replicas, as the primary numbers them.
+    /// Returns the names of the other members, indexed by `MemberId`.
     pub(crate) fn names(&self) -> Vec<String> {
         let Self { shared } = self;
         let others = shared.config.replication.others(&shared.node);
@@ -42,16 +43,15 @@ impl ReplicaHandle {
 
     fn lease_status(&self) -> Option<LeaseStatus> {
         let lease = self.shared.lease.as_ref()?;
-        let known = lease.known();
-        let certain_for = lease.certain_for(self.shared.clock.now());
+        let state = lease.state();
+        let valid_for = lease.valid_for(self.shared.clock.now());
         Some(LeaseStatus {
-            holder: known.holder.as_deref().map(str::to_owned),
-            certain_ms: certain_for.map(|left| left.as_millis() as u64),
-            problem: known.problem.as_deref().map(str::to_owned),
+            holder: state.holder.as_deref().map(str::to_owned),
+            certain_ms: valid_for.map(|left| left.as_millis() as u64),
+            problem: state.problem.as_deref().map(str::to_owned),
         })
     }
 
-    /// Role, position and lag.
     pub(crate) fn status(&self) -> ReplicationStatus {
         let view = self.view();
         let now_ms = self.local_ms();
@@ -62,7 +62,7 @@ impl ReplicaHandle {
             node: self.shared.node.clone(),
             role: role(view.role),
             epoch: view.epoch.0,
-            last: position(view.head.position),
+            last: to_wire(view.head.position),
             first_index: view.first.0,
             durable_index: view.visible.index.0,
             commit_index: view.commit.0,
@@ -78,7 +78,7 @@ impl ReplicaHandle {
     }
 
     fn followers(&self) -> Vec<FollowerStatus> {
-        let followers = self.shared.holds.followers().into_iter();
+        let followers = self.shared.pins.followers().into_iter();
         let status = |(node, index): (std::sync::Arc<str>, Index)| FollowerStatus {
             node: node.to_string(),
             durable_index: index.0,
@@ -86,9 +86,9 @@ impl ReplicaHandle {
         followers.map(status).collect()
     }
 
-    /// Each configured replica, as this primary sees it. On a replica: none.
+    /// Returns the progress of each configured replica; empty unless this node is the primary.
     pub(crate) fn replicas(&self, view: &View, now_ms: u64) -> Vec<ReplicaStatus> {
-        let Side::Primary { replicas, .. } = &view.side else { return Vec::new() };
+        let RoleState::Primary { replicas, .. } = &view.role_state else { return Vec::new() };
         let (names, head) = (self.names(), view.head.index());
         let status = |(member, progress): &(replication::MemberId, replication::Progress)| {
             let confirmed = progress.confirmed;
@@ -96,14 +96,14 @@ impl ReplicaHandle {
             // A disconnected replica may have lost what it acknowledged, so its lag is never 0.
             let lag_from = durable.filter(|durable| progress.connected || *durable < head);
             let lag = lag_from.and_then(|durable| match durable < head {
-                true => self.shared.marks.lag(durable, now_ms),
-                // There may be more by now than in this view.
+                true => self.shared.lag_history.lag(durable, now_ms),
+                // The lag history may be newer than this view.
                 false => Some(Lag::default()),
             });
             ReplicaStatus {
                 node: names.get(member.0 as usize).cloned().unwrap_or_default(),
                 connected: progress.connected,
-                // Only what is on this epoch's history is reported at all.
+                // A replica acknowledges entries only in the current epoch.
                 epoch: confirmed.map(|_| view.epoch.0),
                 received_index: confirmed.map(|confirmed| confirmed.received.0),
                 durable_index: durable.map(|index| index.0),
@@ -117,7 +117,7 @@ impl ReplicaHandle {
     }
 
     fn primary(&self, view: &View, now_ms: u64) -> Option<PrimaryStatus> {
-        let Side::Replica { primary, connected, primary_last, .. } = &view.side else {
+        let RoleState::Replica { primary, connected, primary_last, .. } = &view.role_state else {
             return None;
         };
         let lag = |last: Index| last.0.saturating_sub(view.visible.index.0);
@@ -125,7 +125,7 @@ impl ReplicaHandle {
             node: primary.as_deref().map(str::to_owned),
             connected: *connected,
             lag_ms: view.lag_ms(now_ms),
-            // Of a primary that is gone, what it has by now is not known.
+            // The last index of a disconnected primary is unknown.
             lag_entries: primary_last.filter(|_| *connected).map(lag),
             follow: Some(self.shared.config.replication.follow.clone())
                 .filter(|node| !node.is_empty()),
@@ -134,37 +134,16 @@ impl ReplicaHandle {
 }
 
 fn fault(view: &View) -> Option<String> {
-    if let Some(fault) = &view.fault {
-        return Some(fault.to_string());
-    }
-    if let Some(doubt) = &view.doubt {
-        return Some(doubt.to_string());
-    }
-    match view.side {
-        Side::Primary { fenced_by: Some(by), .. } => {
-            Some(format!("fenced: a newer primary has taken over in epoch {by}"))
-        }
-        Side::Primary { .. } | Side::Replica { .. } => None,
-    }
+    let RoleState::Primary { fenced_by: Some(by), .. } = view.role_state else {
+        return view.failure();
+    };
+    view.failure().or_else(|| Some(format!("fenced: a newer primary has taken over in epoch {by}")))
 }
 
-/// On the wire.
+/// Converts a role to its API type.
 pub(crate) const fn role(role: config::Role) -> Role {
     match role {
         config::Role::Primary => Role::Primary,
         config::Role::Replica => Role::Replica,
-    }
-}
-
-/// On the wire.
-pub(crate) const fn position(position: replication::Position) -> api::replica::Position {
-    api::replica::Position { epoch: position.epoch.0, index: position.index.0 }
-}
-
-/// From the wire.
-pub(crate) const fn from_wire(position: api::replica::Position) -> replication::Position {
-    replication::Position {
-        epoch: replication::Epoch(position.epoch),
-        index: Index(position.index),
     }
 }

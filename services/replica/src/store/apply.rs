@@ -1,5 +1,5 @@
-//! The engine's thread: carries out committed entries, so that a stall of the engine costs lag
-//! and not acknowledgements.
+//! The apply thread: writes committed entries to the engine, so that an engine stall increases
+//! apply lag but does not delay acknowledgements.
 
 use std::collections::VecDeque;
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
@@ -7,72 +7,71 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use chassis::problem::chain;
 use replication::digest::Sum;
 use replication::{Head, Index, Position};
 use tokio::sync::mpsc;
 
-use crate::replica::digest::is_whole;
-use crate::store::disk_space::Room;
-use crate::store::engine::{Engine, EngineError, Step};
+use super::disk_space::DiskSpace;
+use super::engine::{DecodedEntry, Engine, EngineError};
+use super::verify::matches_digest;
 
-/// Batches that may wait for the engine.
+/// Capacity of the task and result queues.
 const QUEUE_MAX: usize = 64;
-/// Entries of one batch.
+/// Maximum number of entries in a batch.
 pub(crate) const BATCH_MAX: usize = 512;
-/// Digests kept for `GET /v1/digest?at=`: the newest entries.
+/// Number of recent digests kept for `GET /v1/digest?at=`.
 const DIGESTS_MAX: usize = 16_384;
 
-/// What the engine's thread is asked to do.
-pub(crate) enum Task {
+/// A task for the apply thread.
+pub(crate) enum ApplyTask {
     /// Consecutive, committed entries.
-    Apply(Vec<Arc<Step>>),
-    /// Make what is applied survive a power cut.
+    Apply(Vec<Arc<DecodedEntry>>),
+    /// Syncs the applied state to disk.
     Persist,
-    /// Free disk space if it is low, or else resume normal operation.
+    /// Frees disk space if it is low, and otherwise resumes normal operation.
     Reclaim,
-    /// Look for keys whose time is over.
+    /// Finds expired keys.
     Expired { now_ms: u64, limit: usize },
-    /// Go on with another engine: a snapshot was installed.
+    /// Switches to the engine of an installed snapshot.
     Switch(Arc<dyn Engine>),
-    /// The same, and bring it to where this one is.
+    /// Switches to a rebuilt engine and replays the log up to the applied index.
     Rebuilt(Arc<dyn Engine>),
 }
 
-/// What it answers, in order.
-pub(crate) enum Done {
+/// The result of a task. Results arrive in task order.
+pub(crate) enum ApplyResult {
     Applied {
         through: Index,
-        /// A digest of the primary that ours differs from.
+        /// The index at which the local digest differs from the primary's.
         mismatch: Option<Index>,
     },
     Persisted {
         through: Index,
     },
-    /// The other engine is as far as the former one was.
+    /// The rebuilt engine has caught up with the one that it replaced.
     Rebuilt {
         through: Index,
     },
     Expired(Vec<(Bytes, Position)>),
     Reclaimed,
-    /// Part of this engine's state cannot be read. It is left as it is, and what comes for it is passed
-    /// over, until another one takes its place.
-    Damaged {
-        of: Arc<dyn Engine>,
+    /// Part of the engine's state is unreadable. Its tasks are skipped until it is replaced.
+    Corrupt {
+        target: Arc<dyn Engine>,
         error: EngineError,
     },
     Failed(EngineError),
 }
 
-/// Digests of the newest states. Shared by the engine's thread and readers.
+/// Digests of the most recent states, shared by the apply thread and readers.
 #[derive(Clone, Default)]
-pub(crate) struct Digests(Arc<Mutex<VecDeque<(Head, Sum)>>>);
+pub(crate) struct DigestHistory(Arc<Mutex<VecDeque<(Head, Sum)>>>);
 
-impl Digests {
+impl DigestHistory {
     fn lock(&self) -> std::sync::MutexGuard<'_, VecDeque<(Head, Sum)>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Takes the digest of the next state.
     pub(crate) fn push(&self, head: Head, root: Sum) {
         let mut digests = self.lock();
         if digests.len() == DIGESTS_MAX {
@@ -81,19 +80,18 @@ impl Digests {
         digests.push_back((head, root));
     }
 
-    /// The digest of the state after the entry at `index`.
+    /// Returns the digest of the state after the entry at `index`.
     pub(crate) fn at(&self, index: Index) -> Option<(Head, Sum)> {
         let digests = self.lock();
         let position = digests.partition_point(|(head, _)| head.index() < index);
         digests.get(position).filter(|(head, _)| head.index() == index).copied()
     }
 
-    /// The newest.
     pub(crate) fn last(&self) -> Option<(Head, Sum)> {
         self.lock().back().copied()
     }
 
-    /// Begins anew with another engine's state.
+    /// Restarts the history at the state of `engine`.
     pub(crate) fn reset(&self, engine: &dyn Engine) {
         let mut digests = self.lock();
         digests.clear();
@@ -101,14 +99,14 @@ impl Digests {
     }
 }
 
-/// A handle to the engine's thread. Dropping it waits for the thread to end, so that afterwards
-/// nobody here uses the engine. Drop the answers' receiver first: the thread may wait for it.
-pub(crate) struct Apply {
-    tasks: Option<SyncSender<Task>>,
+/// Handle to the apply thread. Dropping it joins the thread, which releases the engine. Drop the
+/// result receiver first, because the thread may be blocked on it.
+pub(crate) struct ApplyThread {
+    tasks: Option<SyncSender<ApplyTask>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
 
-impl Drop for Apply {
+impl Drop for ApplyThread {
     fn drop(&mut self) {
         self.tasks = None;
         if self.thread.take().is_some_and(|thread| thread.join().is_err()) {
@@ -117,30 +115,36 @@ impl Drop for Apply {
     }
 }
 
-impl Apply {
-    /// Starts the thread. Answers arrive at the returned receiver.
-    ///
-    /// `replay` reads entries back: for an engine that lost some because the disk was full.
+impl ApplyThread {
+    /// Starts the thread. `replay` re-reads entries that the engine lost on a full disk.
     pub(crate) fn start(
         engine: Arc<dyn Engine>,
-        digests: Digests,
-        room: Room,
+        digests: DigestHistory,
+        disk_space: DiskSpace,
         replay: Replay,
-    ) -> std::io::Result<(Self, mpsc::Receiver<Done>)> {
+    ) -> std::io::Result<(Self, mpsc::Receiver<ApplyResult>)> {
         let (tasks, inbox) = sync_channel(QUEUE_MAX);
-        let (answers, done) = mpsc::channel(QUEUE_MAX);
+        let (results, result) = mpsc::channel(QUEUE_MAX);
         digests.reset(&*engine);
         let through = engine.applied().head.index();
-        let (persisted, is_damaged) = (Index::ZERO, false);
-        let worker =
-            Worker { engine, digests, answers, room, replay, through, persisted, is_damaged };
+        let (persisted, is_corrupt) = (Index::ZERO, false);
+        let worker = ApplyWorker {
+            engine,
+            digests,
+            results,
+            disk_space,
+            replay,
+            through,
+            persisted,
+            is_corrupt,
+        };
         let thread =
             std::thread::Builder::new().name("apply".into()).spawn(move || worker.run(&inbox))?;
-        Ok((Self { tasks: Some(tasks), thread: Some(thread) }, done))
+        Ok((Self { tasks: Some(tasks), thread: Some(thread) }, result))
     }
 
-    /// Hands over a task. Gives it back if too many wait.
-    pub(crate) fn try_send(&self, task: Task) -> Result<(), Task> {
+    /// Queues a task, or returns it if the queue is full.
+    pub(crate) fn try_send(&self, task: ApplyTask) -> Result<(), ApplyTask> {
         let Some(tasks) = &self.tasks else { return Err(task) };
         tasks.try_send(task).map_err(|error| match error {
             TrySendError::Full(task) | TrySendError::Disconnected(task) => task,
@@ -148,127 +152,129 @@ impl Apply {
     }
 }
 
-/// The entries behind an index, up to another, as far as one read goes.
+/// Reads one chunk of the entries after the first index, up to and including the second.
 pub(crate) type Replay =
-    Box<dyn Fn(Index, Index) -> Result<Vec<Arc<Step>>, Box<dyn std::error::Error>> + Send>;
+    Box<dyn Fn(Index, Index) -> Result<Vec<Arc<DecodedEntry>>, Box<dyn std::error::Error>> + Send>;
 
-struct Worker {
+struct ApplyWorker {
     engine: Arc<dyn Engine>,
-    digests: Digests,
-    answers: mpsc::Sender<Done>,
-    room: Room,
+    digests: DigestHistory,
+    results: mpsc::Sender<ApplyResult>,
+    disk_space: DiskSpace,
     replay: Replay,
-    /// Carried out so far, whatever the engine has lost of it.
+    /// The last applied index, even if the engine has since lost entries.
     through: Index,
-    /// What of it survives a power cut.
+    /// The last applied index that is synced to disk.
     persisted: Index,
-    is_damaged: bool,
+    is_corrupt: bool,
 }
 
-impl Worker {
-    fn run(mut self, inbox: &Receiver<Task>) {
+impl ApplyWorker {
+    fn run(mut self, inbox: &Receiver<ApplyTask>) {
         while let Ok(task) = inbox.recv() {
-            if let Task::Switch(engine) | Task::Rebuilt(engine) = &task {
+            if let ApplyTask::Switch(engine) | ApplyTask::Rebuilt(engine) = &task {
                 self.digests.reset(&**engine);
                 self.engine = Arc::clone(engine);
-                self.is_damaged = false;
+                self.is_corrupt = false;
                 let at = engine.applied().head.index();
-                let is_behind = matches!(task, Task::Rebuilt(_)) && at < self.through;
+                let is_behind = matches!(task, ApplyTask::Rebuilt(_)) && at < self.through;
                 self.through = if is_behind { self.through } else { at };
                 self.persisted = at;
             }
-            let Some(done) = self.perform(&task) else { return };
-            let failed = matches!(done, Done::Failed(_));
-            if self.answers.blocking_send(done).is_err() || failed {
+            let Some(result) = self.perform(&task) else { return };
+            let failed = matches!(result, ApplyResult::Failed(_));
+            if self.results.blocking_send(result).is_err() || failed {
                 return;
             }
         }
     }
 
-    /// `None` if nobody waits for it any more.
-    fn perform(&mut self, task: &Task) -> Option<Done> {
-        while !self.is_damaged {
-            let done = match task {
-                Task::Apply(steps) => self.apply(steps),
-                Task::Persist | Task::Switch(_) => self.persist(),
-                Task::Rebuilt(_) => self.rebuild(),
-                Task::Reclaim => self.reclaim(),
-                Task::Expired { now_ms, limit } => {
-                    self.engine.expired(*now_ms, *limit).map(Done::Expired)
+    /// Returns `None` if the driver has stopped.
+    fn perform(&mut self, task: &ApplyTask) -> Option<ApplyResult> {
+        while !self.is_corrupt {
+            let result = match task {
+                ApplyTask::Apply(entries) => self.apply(entries),
+                ApplyTask::Persist | ApplyTask::Switch(_) => self.persist(),
+                ApplyTask::Rebuilt(_) => self.rebuild(),
+                ApplyTask::Reclaim => self.reclaim(),
+                ApplyTask::Expired { now_ms, limit } => {
+                    self.engine.expired(*now_ms, *limit).map(ApplyResult::Expired)
                 }
             };
-            match done {
-                Ok(Done::Applied { through, mismatch }) => {
+            match result {
+                Ok(ApplyResult::Applied { through, mismatch }) => {
                     self.through = through;
-                    return Some(Done::Applied { through, mismatch });
+                    return Some(ApplyResult::Applied { through, mismatch });
                 }
-                Ok(Done::Persisted { through }) => {
+                Ok(ApplyResult::Persisted { through }) => {
                     self.persisted = through;
-                    return Some(Done::Persisted { through });
+                    return Some(ApplyResult::Persisted { through });
                 }
-                Ok(done) => return Some(done),
-                Err(error) if self.is_for_want_of_space(&error) => {
+                Ok(result) => return Some(result),
+                Err(error) if self.is_out_of_space(&error) => {
                     if !self.wait_for_space(error) {
                         return None;
                     }
                 }
-                Err(error) if self.is_damage(&error) => {
-                    self.is_damaged = true;
-                    let of = Arc::clone(&self.engine);
-                    self.answers.blocking_send(Done::Damaged { of, error }).ok()?;
+                Err(error) if self.is_corruption(&error) => {
+                    self.is_corrupt = true;
+                    let target = Arc::clone(&self.engine);
+                    self.results.blocking_send(ApplyResult::Corrupt { target, error }).ok()?;
                 }
-                Err(error) => return Some(Done::Failed(error)),
+                Err(error) => return Some(ApplyResult::Failed(error)),
             }
         }
-        Some(self.pass_over(task))
+        Some(self.skip(task))
     }
 
-    /// A thread of the engine's own may have met the damage, and says nothing but that it failed.
-    fn is_damage(&self, error: &EngineError) -> bool {
-        error.is_damage() || (error.is_aftermath() && matches!(is_whole(&*self.engine), Ok(false)))
+    /// If fjall's worker hits corruption, fjall reports only that it is poisoned, so scan the
+    /// state.
+    fn is_corruption(&self, error: &EngineError) -> bool {
+        error.is_corruption()
+            || (error.is_poisoned() && matches!(matches_digest(&*self.engine), Ok(false)))
     }
 
-    /// The log has what a damaged engine lacks. Its digest stays what it was, so nobody takes it for right.
-    fn pass_over(&mut self, task: &Task) -> Done {
+    /// Skips a task for a corrupt engine; the log keeps the entries. The digest stays frozen, so
+    /// the state cannot pass a comparison.
+    fn skip(&mut self, task: &ApplyTask) -> ApplyResult {
         match task {
-            Task::Apply(steps) => {
+            ApplyTask::Apply(entries) => {
                 let root = self.digests.last().map_or_else(Sum::default, |(_, root)| root);
-                for step in steps {
-                    self.digests.push(step.head, root);
-                    self.through = step.head.index();
+                for entry in entries {
+                    self.digests.push(entry.head, root);
+                    self.through = entry.head.index();
                 }
-                Done::Applied { through: self.through, mismatch: None }
+                ApplyResult::Applied { through: self.through, mismatch: None }
             }
-            Task::Expired { .. } => Done::Expired(Vec::new()),
-            Task::Reclaim => Done::Reclaimed,
-            Task::Persist | Task::Switch(_) | Task::Rebuilt(_) => {
-                Done::Persisted { through: self.persisted }
+            ApplyTask::Expired { .. } => ApplyResult::Expired(Vec::new()),
+            ApplyTask::Reclaim => ApplyResult::Reclaimed,
+            ApplyTask::Persist | ApplyTask::Switch(_) | ApplyTask::Rebuilt(_) => {
+                ApplyResult::Persisted { through: self.persisted }
             }
         }
     }
 
-    fn is_for_want_of_space(&self, error: &EngineError) -> bool {
-        self.room.look();
+    fn is_out_of_space(&self, error: &EngineError) -> bool {
+        self.disk_space.refresh();
         // The worker does not report why it failed, and space may have been freed since.
-        error.is_disk_full() || (error.is_aftermath() && self.room.was_low())
+        error.is_disk_full() || (error.is_poisoned() && self.disk_space.was_low())
     }
 
-    /// Waits until there is space, and brings the engine to where it was. False if the owner has
-    /// gone meanwhile.
+    /// Waits for free space, then restores the entries that the engine lost. Returns false if the
+    /// driver has stopped.
     fn wait_for_space(&self, error: EngineError) -> bool {
-        /// Nobody tells when a disk has room again; and the owner may end.
-        const LOOK_AGAIN: Duration = Duration::from_millis(200);
-        tracing::error!(error = %crate::chain(&error), "storage engine is out of disk space; waiting for free space");
-        self.room.stall(&crate::chain(&error));
-        while !self.answers.is_closed() {
-            std::thread::park_timeout(LOOK_AGAIN);
-            if !self.room.is_enough_to_reopen() {
+        const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(200);
+        tracing::error!(error = %chain(&error), "storage engine is out of disk space; waiting for free space");
+        self.disk_space.stall(&chain(&error));
+        while !self.results.is_closed() {
+            std::thread::park_timeout(SPACE_POLL_INTERVAL);
+            if !self.disk_space.is_enough_to_reopen() {
                 continue;
             }
             match self.catch_up() {
                 Ok(true) => {
                     self.engine.resume();
-                    self.room.resume();
+                    self.disk_space.resume();
                     tracing::info!("storage engine resumed");
                     return true;
                 }
@@ -279,10 +285,9 @@ impl Worker {
         false
     }
 
-    /// Opens the engine again and carries out what it has lost. `Ok(false)`: somebody still reads
-    /// from it.
+    /// Reopens the engine and replays the lost entries. Returns false while a reader still uses it.
     fn catch_up(&self) -> Result<bool, String> {
-        if !self.engine.reopen().map_err(|error| crate::chain(&error))? {
+        if !self.engine.reopen().map_err(|error| chain(&error))? {
             return Ok(false);
         }
         loop {
@@ -290,62 +295,63 @@ impl Worker {
             if self.through <= applied {
                 return Ok(true);
             }
-            for batch in self.replayed(applied)?.chunks(BATCH_MAX) {
-                self.engine.apply(batch).map_err(|error| crate::chain(&error))?;
+            for batch in self.read_applied(applied)?.chunks(BATCH_MAX) {
+                self.engine.apply(batch).map_err(|error| chain(&error))?;
             }
         }
     }
 
-    /// What was carried out after `applied`, as far as one read goes.
-    fn replayed(&self, applied: Index) -> Result<Vec<Arc<Step>>, String> {
-        let steps = (self.replay)(applied, self.through).map_err(|error| crate::chain(&*error))?;
-        match steps.is_empty() {
+    /// Reads one chunk of the previously applied entries after `applied`.
+    fn read_applied(&self, applied: Index) -> Result<Vec<Arc<DecodedEntry>>, String> {
+        let entries = (self.replay)(applied, self.through).map_err(|error| chain(&*error))?;
+        match entries.is_empty() {
             true => Err(format!("log entry {} has been compacted", applied.next())),
-            false => Ok(steps),
+            false => Ok(entries),
         }
     }
 
-    /// Carries out what a state lacks that has taken the place of another.
-    fn rebuild(&self) -> Result<Done, EngineError> {
+    /// Replays the entries that a rebuilt engine lacks.
+    fn rebuild(&self) -> Result<ApplyResult, EngineError> {
         loop {
             let applied = self.engine.applied().head.index();
             if self.through <= applied {
                 self.engine.persist()?;
-                return Ok(Done::Rebuilt { through: applied });
+                return Ok(ApplyResult::Rebuilt { through: applied });
             }
-            for batch in self.replayed(applied).map_err(EngineError::Replay)?.chunks(BATCH_MAX) {
+            for batch in self.read_applied(applied).map_err(EngineError::Replay)?.chunks(BATCH_MAX)
+            {
                 self.apply(batch)?;
             }
         }
     }
 
-    fn apply(&self, steps: &[Arc<Step>]) -> Result<Done, EngineError> {
-        let roots = self.engine.apply(steps)?;
+    fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<ApplyResult, EngineError> {
+        let roots = self.engine.apply(entries)?;
         let mut mismatch = None;
-        for (step, root) in steps.iter().zip(roots) {
-            if let Some((at, expected)) = step.check
+        for (entry, root) in entries.iter().zip(roots) {
+            if let Some((at, expected)) = entry.check
                 && self.digests.at(at).is_some_and(|(_, ours)| ours != expected)
             {
                 mismatch = mismatch.or(Some(at));
             }
-            self.digests.push(step.head, root);
+            self.digests.push(entry.head, root);
         }
-        let through = steps.last().map_or(Index::ZERO, |step| step.head.index());
-        Ok(Done::Applied { through, mismatch })
+        let through = entries.last().map_or(Index::ZERO, |entry| entry.head.index());
+        Ok(ApplyResult::Applied { through, mismatch })
     }
 
-    fn reclaim(&self) -> Result<Done, EngineError> {
-        match self.room.is_low() {
+    fn reclaim(&self) -> Result<ApplyResult, EngineError> {
+        match self.disk_space.is_low() {
             true => self.engine.reclaim()?,
             false => self.engine.resume_compaction()?,
         }
-        Ok(Done::Reclaimed)
+        Ok(ApplyResult::Reclaimed)
     }
 
-    fn persist(&self) -> Result<Done, EngineError> {
+    fn persist(&self) -> Result<ApplyResult, EngineError> {
         let through = self.engine.applied().head.index();
         self.engine.persist()?;
-        Ok(Done::Persisted { through })
+        Ok(ApplyResult::Persisted { through })
     }
 }
 
@@ -357,8 +363,8 @@ mod tests {
     use super::*;
     use crate::store::engine::memory::Memory;
 
-    /// Entries of one write each, the last of which claims that the digest at 1 was `claimed`.
-    fn steps(claimed: Sum) -> Vec<Arc<Step>> {
+    /// Two writes. The second claims that the digest at index 1 was `claimed`.
+    fn entries(claimed: Sum) -> Vec<Arc<DecodedEntry>> {
         let mut head = Head::genesis("g");
         let mut step = |check| {
             let key = Space::User.key(b"a");
@@ -367,28 +373,33 @@ mod tests {
             let command = Command::Write { changes: vec![change] };
             let entry = head.extend(Epoch(1), command.encode());
             head = entry.head();
-            Arc::new(Step { head, mutations: command.mutations(entry.position), check })
+            Arc::new(DecodedEntry { head, mutations: command.mutations(entry.position), check })
         };
         vec![step(None), step(Some((Index(1), claimed)))]
     }
 
     fn applied(claimed: Sum) -> Option<Index> {
-        let room = Room::new(std::env::temp_dir(), 0);
+        let disk_space = DiskSpace::new(std::env::temp_dir(), 0);
         let replay: Replay = Box::new(|_, _| Ok(Vec::new()));
-        let (apply, mut done) =
-            Apply::start(Arc::new(Memory::new("g")), Digests::default(), room, replay).unwrap();
-        assert!(apply.try_send(Task::Apply(steps(claimed))).is_ok());
-        match done.blocking_recv() {
-            Some(Done::Applied { through: Index(2), mismatch }) => mismatch,
+        let (apply, mut result) = ApplyThread::start(
+            Arc::new(Memory::new("g")),
+            DigestHistory::default(),
+            disk_space,
+            replay,
+        )
+        .unwrap();
+        assert!(apply.try_send(ApplyTask::Apply(entries(claimed))).is_ok());
+        match result.blocking_recv() {
+            Some(ApplyResult::Applied { through: Index(2), mismatch }) => mismatch,
             _ => panic!("both entries are applied"),
         }
     }
 
     #[test]
-    fn a_state_that_is_not_the_primarys_is_noticed() {
+    fn digest_mismatch_with_primary_is_reported() {
         let other = Memory::new("g");
-        let truth = other.apply(&steps(Sum(0))[..1]).unwrap()[0];
-        assert_eq!(applied(truth), None);
-        assert_eq!(applied(truth.plus(Sum(1))), Some(Index(1)));
+        let expected = other.apply(&entries(Sum(0))[..1]).unwrap()[0];
+        assert_eq!(applied(expected), None);
+        assert_eq!(applied(expected.plus(Sum(1))), Some(Index(1)));
     }
 }

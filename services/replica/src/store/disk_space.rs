@@ -1,7 +1,7 @@
 //! Admission of writes by free disk space.
 //!
 //! An LSM tree frees the space of deleted keys by rewriting its tables, so the node rejects puts
-//! while it still has room for that: `store.min_free_bytes` plus the size of the tables, up to
+//! while it still has space for that: `store.min_free_bytes` plus the size of the tables, up to
 //! [`HEADROOM_MAX`]. Part of `min_free_bytes` is held as a [`SpaceReserve`], because the WAL or
 //! another program may take the rest.
 
@@ -11,7 +11,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use storage::SpaceReserve;
 
-use crate::store::engine::Engine;
+use super::engine::Engine;
 
 const MIB: u64 = 1 << 20;
 /// Space that the engine needs to reopen and to apply its next batches.
@@ -25,7 +25,7 @@ const TIGHT_BYTES: u64 = 128 * MIB;
 
 /// Free space of the data directory's file system. Clones share the state.
 #[derive(Clone, Debug)]
-pub(crate) struct Room {
+pub(crate) struct DiskSpace {
     shared: Arc<Shared>,
 }
 
@@ -61,16 +61,16 @@ impl Usage {
     }
 }
 
-impl Room {
+impl DiskSpace {
     /// Watches the file system that holds `dir`.
     pub(crate) fn new(dir: PathBuf, min_free_bytes: u64) -> Self {
         let reserve = SpaceReserve::new(&dir, RESERVE_BYTES.min(min_free_bytes / 4 * 3));
         let (reserved, required) = (reserve.held_bytes(), min_free_bytes);
         let usage = Mutex::new(Usage { free: u64::MAX, reserved, required, ..Usage::default() });
         let shared = Shared { dir, min_free_bytes, reserve, is_low: AtomicBool::new(false), usage };
-        let room = Self { shared: Arc::new(shared) };
-        room.look();
-        room
+        let disk_space = Self { shared: Arc::new(shared) };
+        disk_space.refresh();
+        disk_space
     }
 
     /// Measures the engine and the file system. The driver calls it on every tick, with the size of
@@ -84,11 +84,11 @@ impl Room {
         let mut usage = self.lock();
         (usage.required, usage.transient, usage.is_log_full) = (required, transient, is_log_full);
         drop(usage);
-        self.look();
+        self.refresh();
     }
 
     /// Measures the file system, and releases the reserve if it is needed.
-    pub(crate) fn look(&self) {
+    pub(crate) fn refresh(&self) {
         let Shared { dir, min_free_bytes, reserve, is_low, .. } = &*self.shared;
         let mut usage = self.lock();
         let Ok(free) = storage::free_bytes(dir) else { return };
@@ -110,7 +110,7 @@ impl Room {
         }
     }
 
-    /// Allocates the reserve if it is missing and there is room for it.
+    /// Allocates the reserve if it is missing and space permits.
     pub(crate) fn restore_reserve(&self) {
         let mut usage = self.lock();
         if usage.reserved == 0 && !self.is_low() {
@@ -120,7 +120,7 @@ impl Room {
         }
     }
 
-    /// Whether puts are rejected.
+    /// Returns whether puts are rejected.
     pub(crate) fn is_low(&self) -> bool {
         self.shared.is_low.load(Relaxed)
     }
@@ -130,34 +130,34 @@ impl Room {
         self.shared.min_free_bytes.max(REOPEN_BYTES).saturating_sub(self.lock().reserved)
     }
 
-    /// Whether the engine has stopped and lacks the space to resume.
+    /// Returns whether the engine has stopped and lacks the space to resume.
     pub(crate) fn is_starved(&self) -> bool {
         let usage = self.lock();
         usage.stalled.is_some() && usage.available() < self.shared.min_free_bytes.max(REOPEN_BYTES)
     }
 
-    /// Whether a lack of space can explain a failure of the engine's worker.
+    /// Returns whether a lack of space can explain a failure of the engine's worker.
     pub(crate) fn was_low(&self) -> bool {
         self.lock().was_low
     }
 
-    /// Whether puts are rejected or soon will be.
+    /// Returns whether puts are rejected or soon will be.
     pub(crate) fn is_tight(&self) -> bool {
         let usage = self.lock();
         self.is_low() || usage.available() < usage.required.saturating_add(TIGHT_BYTES)
     }
 
-    /// Whether the engine can resume after a [`stall`](Self::stall). Reopening it removes the
+    /// Returns whether the engine can resume after a [`stall`](Self::stall). Reopening it removes the
     /// output of a failed compaction.
     pub(crate) fn is_enough_to_reopen(&self) -> bool {
-        self.look();
+        self.refresh();
         self.lock().available() >= REOPEN_BYTES
     }
 
     /// Records that the engine has run out of space.
     pub(crate) fn stall(&self, reason: &str) {
         self.lock().stalled = Some(reason.to_owned());
-        self.look();
+        self.refresh();
     }
 
     /// Records that the engine applies entries again.
@@ -165,7 +165,7 @@ impl Room {
         let mut usage = self.lock();
         (usage.stalled, usage.was_low) = (None, false);
         drop(usage);
-        self.look();
+        self.refresh();
     }
 
     /// The `disk` check of `/readyz`.

@@ -1,8 +1,9 @@
-//! What is kept of a request with an `Idempotency-Key`, so that a repeat is answered like the first.
+//! Idempotency records: the stored outcome of a request with an `Idempotency-Key`.
 //!
-//! Of one that was carried out: its fingerprint, then its slot if there are several groups. The record's
-//! version is the result. Of one that was refused by a condition: the same with the fingerprint inverted, then
-//! what decided. Versions that know no refusals take it for another request's and write nothing either.
+//! For an executed write, the value is its fingerprint, followed by its slot in a sharded store,
+//! and the record's version is the result. For a failed condition, it is the inverted fingerprint,
+//! the slot and a [`FailedCondition`]. Older releases take the latter for a different request, and
+//! so write nothing either.
 
 use bytes::Bytes;
 use replication::Position;
@@ -12,44 +13,48 @@ use serde::{Deserialize, Serialize};
 
 /// A condition that did not hold.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Refusal {
-    /// Which of the request's.
+pub(crate) struct FailedCondition {
+    /// Index into the request's conditions.
     pub(crate) condition: usize,
-    /// What its key had, as users are told it.
+    /// The key's version, as reported to the client.
     pub(crate) version: Option<Position>,
 }
 
-/// What a request came to that has the same key.
+/// The outcome of an earlier request with the same idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum First {
+pub(crate) enum RecordedOutcome {
     Written,
-    Refused(Refusal),
-    /// It asked for something else.
-    Other,
+    Rejected(FailedCondition),
+    /// The earlier request had a different fingerprint.
+    Mismatch,
 }
 
-impl First {
+impl RecordedOutcome {
     pub(crate) fn read(record: &Record, fingerprint: u128) -> Self {
         if slots::is_request(record, fingerprint) {
             return Self::Written;
         }
-        let refusal = record.value.get(REFUSED_BYTES..);
-        let refusal = refusal.filter(|_| slots::is_request(record, !fingerprint));
-        refusal.and_then(|it| postcard::from_bytes(it).ok()).map_or(Self::Other, Self::Refused)
+        let failure = record.value.get(HEADER_BYTES..);
+        let failure = failure.filter(|_| slots::is_request(record, !fingerprint));
+        failure.and_then(|it| postcard::from_bytes(it).ok()).map_or(Self::Mismatch, Self::Rejected)
     }
 }
 
-/// The fingerprint and the number of the slot.
-const REFUSED_BYTES: usize = size_of::<u128>() + size_of::<u16>();
+/// Size of the fingerprint and the slot number.
+const HEADER_BYTES: usize = size_of::<u128>() + size_of::<u16>();
 /// No slot has this number.
 const NO_SLOT: u16 = u16::MAX;
 
-/// What to keep of a request that was refused.
-pub(crate) fn refused(fingerprint: u128, slot: Option<Slot>, refusal: Refusal) -> Bytes {
-    let mut value = Vec::with_capacity(2 * REFUSED_BYTES);
+/// Encodes the record of a request whose condition failed.
+pub(crate) fn encode_failure(
+    fingerprint: u128,
+    slot: Option<Slot>,
+    failure: FailedCondition,
+) -> Bytes {
+    let mut value = Vec::with_capacity(2 * HEADER_BYTES);
     value.extend((!fingerprint).to_le_bytes());
     value.extend(slot.map_or(NO_SLOT, Slot::number).to_le_bytes());
-    postcard::to_extend(&refusal, value).expect("a failed condition is always serializable").into()
+    postcard::to_extend(&failure, value).expect("a failed condition is always serializable").into()
 }
 
 #[cfg(test)]
@@ -64,25 +69,28 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_no_write_and_moves_with_its_slot() {
+    fn failed_condition_round_trips_and_keeps_its_slot() {
         let key = Space::Request.key(b"k");
         for slot in [None, Slot::new(0), Slot::new(1023)] {
             for version in [None, Some(Position { epoch: Epoch(u64::MAX), index: Index(7) })] {
-                let refusal = Refusal { condition: 3, version };
-                let value = refused(5, slot, refusal);
+                let failure = FailedCondition { condition: 3, version };
+                let value = encode_failure(5, slot, failure);
                 assert_eq!(Slot::of_stored(&key, Some(&value)), slot);
                 let record = record(value);
-                assert!(!slots::is_request(&record, 5), "as versions before this one judge");
-                assert_eq!(First::read(&record, 5), First::Refused(refusal));
-                assert_eq!(First::read(&record, 6), First::Other);
+                assert!(!slots::is_request(&record, 5), "older releases see a different request");
+                assert_eq!(RecordedOutcome::read(&record, 5), RecordedOutcome::Rejected(failure));
+                assert_eq!(RecordedOutcome::read(&record, 6), RecordedOutcome::Mismatch);
             }
         }
     }
 
     #[test]
-    fn what_was_written_is_told_from_another_request() {
+    fn different_fingerprint_is_mismatch() {
         let record = record(slots::request(5, None));
-        assert_eq!(First::read(&record, 5), First::Written);
-        assert_eq!([!5, 6].map(|it| First::read(&record, it)), [First::Other; 2]);
+        assert_eq!(RecordedOutcome::read(&record, 5), RecordedOutcome::Written);
+        assert_eq!(
+            [!5, 6].map(|it| RecordedOutcome::read(&record, it)),
+            [RecordedOutcome::Mismatch; 2]
+        );
     }
 }

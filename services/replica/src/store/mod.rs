@@ -1,7 +1,9 @@
-//! TODO
+//! The key-value state. Logged entries wait in the [`overlay`] until they are committed, and the
+//! [`apply`] thread then writes them to the [`engine`].
 
 pub(crate) mod apply;
 pub(crate) mod disk_space;
 pub(crate) mod engine;
 pub(crate) mod idempotency;
 pub(crate) mod overlay;
+pub(crate) mod verify;

@@ -1,9 +1,9 @@
-//! Records that are logged but not yet in the engine: readers look here first.
+//! In-memory overlay of the records that are logged but not yet applied. Reads check it before the
+//! engine.
 //!
-//! Entries lie in layers, each with an order by key that the first reader makes: most are in the engine
-//! before anybody looks. What the owner adds is another layer, so readers keep what was published to
-//! them and nobody copies it. Neighbours are merged when there are many, as when the engine waits for a
-//! quorum.
+//! Entries are grouped into immutable layers, so a published overlay needs no copy when the driver
+//! adds a layer. A layer's key index is built by its first reader, because most layers are applied
+//! before any read. Adjacent layers are merged when there are many, as during the loss of a quorum.
 
 use std::collections::VecDeque;
 use std::ops::Bound;
@@ -13,74 +13,77 @@ use bytes::Bytes;
 use replication::command::{Mutation, Record};
 use replication::{Head, Index};
 
-use crate::store::engine::Step;
+use super::engine::DecodedEntry;
 
-/// More layers than this are merged. The engine is rarely as far behind.
+/// Number of layers above which they are merged. The engine rarely lags that far.
 const LAYERS_MAX: usize = 8;
 
-/// What a key held after some entry; none if it was removed.
+/// An entry's index and the key's record after that entry; `None` if it was deleted.
 pub(crate) type Version<'a> = (Index, Option<&'a Record>);
 
-/// Consecutive entries, and where their changes are.
+/// The index of an entry in its layer, and of a mutation in that entry.
+type Offset = (u32, u32);
+
+/// Consecutive entries with a lazily built key index.
 #[derive(Debug)]
 struct Layer {
-    steps: Vec<Arc<Step>>,
+    entries: Vec<Arc<DecodedEntry>>,
     changes: usize,
-    places: OnceLock<Vec<(u32, u32)>>,
+    offsets: OnceLock<Vec<Offset>>,
 }
 
 impl Layer {
-    fn new(steps: Vec<Arc<Step>>) -> Self {
-        let changes = steps.iter().map(|step| step.mutations.len()).sum();
-        Self { steps, changes, places: OnceLock::new() }
+    fn new(entries: Vec<Arc<DecodedEntry>>) -> Self {
+        let changes = entries.iter().map(|entry| entry.mutations.len()).sum();
+        Self { entries, changes, offsets: OnceLock::new() }
     }
 
-    /// Entry and change in it, by key; those of one key in the order of the log.
-    fn places(&self) -> &[(u32, u32)] {
-        self.places.get_or_init(|| {
-            let of_step = |(at, step): (usize, &Arc<Step>)| {
-                (0..step.mutations.len()).map(move |change| (at as u32, change as u32))
+    /// Returns the (entry, mutation) offsets, sorted by key and then in log order.
+    fn offsets(&self) -> &[Offset] {
+        self.offsets.get_or_init(|| {
+            let of_step = |(at, entry): (usize, &Arc<DecodedEntry>)| {
+                (0..entry.mutations.len()).map(move |change| (at as u32, change as u32))
             };
-            let mut places: Vec<_> = self.steps.iter().enumerate().flat_map(of_step).collect();
-            places.sort_by(|left, right| self.key(*left).cmp(self.key(*right)));
-            places
+            let mut offsets: Vec<_> = self.entries.iter().enumerate().flat_map(of_step).collect();
+            offsets.sort_by(|left, right| self.key(*left).cmp(self.key(*right)));
+            offsets
         })
     }
 
-    fn key(&self, place: (u32, u32)) -> &Bytes {
-        &change(&self.steps, place).0
+    fn key(&self, offset: Offset) -> &Bytes {
+        &change(&self.entries, offset).0
     }
 
-    fn version(&self, place: (u32, u32)) -> Version<'_> {
-        let index = self.steps[place.0 as usize].head.index();
-        (index, change(&self.steps, place).1.as_ref())
+    fn version(&self, offset: Offset) -> Version<'_> {
+        let index = self.entries[offset.0 as usize].head.index();
+        (index, change(&self.entries, offset).1.as_ref())
     }
 
-    /// Where keys from `start` on are.
-    fn from(&self, start: &Bound<Bytes>) -> &[(u32, u32)] {
-        let is_before = |place: &(u32, u32)| match start {
-            Bound::Included(start) => self.key(*place) < start,
-            Bound::Excluded(start) => self.key(*place) <= start,
+    /// Returns the offsets of the keys from `start` on.
+    fn from(&self, start: &Bound<Bytes>) -> &[Offset] {
+        let is_before = |offset: &Offset| match start {
+            Bound::Included(start) => self.key(*offset) < start,
+            Bound::Excluded(start) => self.key(*offset) <= start,
             Bound::Unbounded => false,
         };
-        let places = self.places();
-        &places[places.partition_point(is_before)..]
+        let offsets = self.offsets();
+        &offsets[offsets.partition_point(is_before)..]
     }
 
     fn get(&self, key: &[u8], visible: Index) -> Option<Version<'_>> {
-        let places = self.places();
-        let after = places.partition_point(|place| **self.key(*place) <= *key);
-        let versions = places[..after].iter().rev();
-        let versions = versions.take_while(|place| **self.key(**place) == *key);
-        versions.map(|place| self.version(*place)).find(|(index, _)| *index <= visible)
+        let offsets = self.offsets();
+        let after = offsets.partition_point(|offset| **self.key(*offset) <= *key);
+        let versions = offsets[..after].iter().rev();
+        let versions = versions.take_while(|offset| **self.key(**offset) == *key);
+        versions.map(|offset| self.version(*offset)).find(|(index, _)| *index <= visible)
     }
 }
 
-fn change(steps: &[Arc<Step>], (step, change): (u32, u32)) -> &Mutation {
-    &steps[step as usize].mutations[change as usize]
+fn change(entries: &[Arc<DecodedEntry>], (entry, change): Offset) -> &Mutation {
+    &entries[entry as usize].mutations[change as usize]
 }
 
-/// The entries since the engine's, and perhaps some before.
+/// The entries that the engine has not applied, and possibly some that it has.
 #[derive(Clone, Default)]
 pub(crate) struct Overlay {
     /// Oldest first.
@@ -88,30 +91,31 @@ pub(crate) struct Overlay {
 }
 
 impl Overlay {
-    /// The newest version up to `visible`, if there is one here.
+    /// Returns the newest version of `key` up to index `visible`.
     pub(crate) fn get(&self, key: &[u8], visible: Index) -> Option<Version<'_>> {
         self.layers.iter().rev().find_map(|layer| layer.get(key, visible))
     }
 
-    /// The newest version of every key from `start` on, as of `visible`.
+    /// Returns the newest version of every key from `start` on, up to index `visible`.
     pub(crate) fn range(
         &self,
         start: &Bound<Bytes>,
         visible: Index,
     ) -> impl Iterator<Item = (&Bytes, Version<'_>)> {
-        let mut rest: Vec<(&Layer, &[(u32, u32)])> =
+        let mut rest: Vec<(&Layer, &[Offset])> =
             self.layers.iter().map(|layer| (&**layer, layer.from(start))).collect();
         std::iter::from_fn(move || {
             loop {
                 let firsts = rest.iter().filter_map(|(layer, it)| Some(layer.key(*it.first()?)));
                 let key = firsts.min()?;
                 let mut newest = None;
-                for (layer, places) in &mut rest {
-                    let same = places.iter().take_while(|place| layer.key(**place) == key).count();
-                    let (versions, others) = places.split_at(same);
-                    let versions = versions.iter().rev().map(|place| layer.version(*place));
+                for (layer, offsets) in &mut rest {
+                    let same =
+                        offsets.iter().take_while(|offset| layer.key(**offset) == key).count();
+                    let (versions, others) = offsets.split_at(same);
+                    let versions = versions.iter().rev().map(|offset| layer.version(*offset));
                     newest = { versions }.find(|(index, _)| *index <= visible).or(newest);
-                    *places = others;
+                    *offsets = others;
                 }
                 if let Some(version) = newest {
                     return Some((key, version));
@@ -121,81 +125,91 @@ impl Overlay {
     }
 }
 
-/// The owner's side: the entries behind the overlay, oldest first.
+/// The driver's queue of unapplied entries, oldest first, and their overlay.
 #[derive(Default)]
 pub(crate) struct Tail {
     overlay: Overlay,
-    entries: VecDeque<(Arc<Step>, usize)>,
-    /// The newest of them that are in no layer yet.
-    loose: usize,
+    entries: VecDeque<(Arc<DecodedEntry>, usize)>,
+    /// Number of entries at the back that are in no layer yet.
+    unlayered: usize,
     bytes: usize,
 }
 
 impl Tail {
-    /// Takes the next entry. `bytes` is its size in the log.
-    pub(crate) fn push(&mut self, step: Step, bytes: usize) {
+    /// Appends an entry. `bytes` is its size in the log.
+    pub(crate) fn push(&mut self, entry: DecodedEntry, bytes: usize) {
         self.bytes += bytes;
-        self.loose += 1;
-        self.entries.push_back((Arc::new(step), bytes));
+        self.unlayered += 1;
+        self.entries.push_back((Arc::new(entry), bytes));
     }
 
-    /// Makes a layer of what was pushed since the last one.
-    fn settle(&mut self) {
-        if self.loose == 0 {
+    /// Moves the unlayered entries into a new layer.
+    fn seal_layer(&mut self) {
+        if self.unlayered == 0 {
             return;
         }
-        let loose = self.entries.range(self.entries.len() - self.loose..);
-        let steps = loose.map(|(step, _)| Arc::clone(step)).collect();
-        self.loose = 0;
+        let unlayered = self.entries.range(self.entries.len() - self.unlayered..);
+        let entries = unlayered.map(|(entry, _)| Arc::clone(entry)).collect();
+        self.unlayered = 0;
         let layers = Arc::make_mut(&mut self.overlay.layers);
-        layers.push(Arc::new(Layer::new(steps)));
+        layers.push(Arc::new(Layer::new(entries)));
         if layers.len() > LAYERS_MAX {
-            merge(layers, self.entries.front().map_or(Index::ZERO, |(step, _)| step.head.index()));
+            merge(
+                layers,
+                self.entries.front().map_or(Index::ZERO, |(entry, _)| entry.head.index()),
+            );
         }
     }
 
-    /// What `key` holds after every entry so far, if the engine's record is not it.
+    /// Returns the newest version of `key`, durable or not.
     pub(crate) fn newest(&mut self, key: &[u8]) -> Option<Version<'_>> {
-        self.settle();
+        self.seal_layer();
         self.overlay.get(key, Index(u64::MAX))
     }
 
-    /// The entries after `from`, up to `through`, at most `limit`.
-    pub(crate) fn between(&self, from: Index, through: Index, limit: usize) -> Vec<Arc<Step>> {
-        let first = self.entries.partition_point(|(step, _)| step.head.index() <= from);
-        let after = self.entries.partition_point(|(step, _)| step.head.index() <= through);
+    /// Returns at most `limit` entries after `from`, up to and including `through`.
+    pub(crate) fn between(
+        &self,
+        from: Index,
+        through: Index,
+        limit: usize,
+    ) -> Vec<Arc<DecodedEntry>> {
+        let first = self.entries.partition_point(|(entry, _)| entry.head.index() <= from);
+        let after = self.entries.partition_point(|(entry, _)| entry.head.index() <= through);
         let range = self.entries.range(first..after.max(first));
-        range.take(limit).map(|(step, _)| Arc::clone(step)).collect()
+        range.take(limit).map(|(entry, _)| Arc::clone(entry)).collect()
     }
 
-    /// The engine has everything up to `through` now.
+    /// Drops the entries that the engine has applied.
     pub(crate) fn applied(&mut self, through: Index) {
-        self.settle();
+        self.seal_layer();
         while let Some((_, bytes)) =
-            self.entries.pop_front_if(|(step, _)| step.head.index() <= through)
+            self.entries.pop_front_if(|(entry, _)| entry.head.index() <= through)
         {
             self.bytes -= bytes;
         }
-        let is_over =
-            |layer: &Arc<Layer>| layer.steps.last().is_none_or(|step| step.head.index() <= through);
+        let is_over = |layer: &Arc<Layer>| {
+            layer.entries.last().is_none_or(|entry| entry.head.index() <= through)
+        };
         let over = self.overlay.layers.iter().take_while(|layer| is_over(layer)).count();
         if over > 0 {
             Arc::make_mut(&mut self.overlay.layers).drain(..over);
         }
     }
 
-    /// Everything after `last` never happened.
+    /// Drops the entries after `last`.
     pub(crate) fn truncate(&mut self, last: Index) {
-        self.settle();
-        while let Some((_, bytes)) = self.entries.pop_back_if(|(step, _)| last < step.head.index())
+        self.seal_layer();
+        while let Some((_, bytes)) =
+            self.entries.pop_back_if(|(entry, _)| last < entry.head.index())
         {
             self.bytes -= bytes;
         }
         let layers = Arc::make_mut(&mut self.overlay.layers);
         while let Some(layer) =
-            layers.pop_if(|it| it.steps.last().is_some_and(|step| last < step.head.index()))
+            layers.pop_if(|it| it.entries.last().is_some_and(|entry| last < entry.head.index()))
         {
-            let kept = layer.steps.iter().filter(|step| step.head.index() <= last);
+            let kept = layer.entries.iter().filter(|entry| entry.head.index() <= last);
             let kept: Vec<_> = kept.cloned().collect();
             if !kept.is_empty() {
                 layers.push(Arc::new(Layer::new(kept)));
@@ -203,27 +217,26 @@ impl Tail {
         }
     }
 
-    /// The history with the entry at `index`, if it is here.
     pub(crate) fn head_at(&self, index: Index) -> Option<Head> {
-        let position = self.entries.partition_point(|(step, _)| step.head.index() < index);
-        let (step, _) = self.entries.get(position)?;
-        (step.head.index() == index).then_some(step.head)
+        let position = self.entries.partition_point(|(entry, _)| entry.head.index() < index);
+        let (entry, _) = self.entries.get(position)?;
+        (entry.head.index() == index).then_some(entry.head)
     }
 
-    /// Bytes of log that wait here.
+    /// Returns the total size of the entries in the log.
     pub(crate) const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// For readers.
+    /// Returns an immutable overlay for readers.
     pub(crate) fn overlay(&mut self) -> Overlay {
-        self.settle();
+        self.seal_layer();
         self.overlay.clone()
     }
 }
 
-/// Merges the newest layers until each is much smaller than the one before it, so that there are few
-/// and each entry is moved seldom. What comes before `first` is in the engine.
+/// Merges the newest layers until each is much smaller than its predecessor, which keeps layers few
+/// and copies rare. Entries before `first` are applied, and are dropped.
 fn merge(layers: &mut Vec<Arc<Layer>>, first: Index) {
     let mut from = layers.len() - 1;
     let mut changes = layers[from].changes;
@@ -231,9 +244,9 @@ fn merge(layers: &mut Vec<Arc<Layer>>, first: Index) {
         from -= 1;
         changes += layers[from].changes;
     }
-    let steps = layers.drain(from..).flat_map(|layer| layer.steps.clone());
-    let steps = steps.filter(|step| first <= step.head.index()).collect();
-    layers.push(Arc::new(Layer::new(steps)));
+    let entries = layers.drain(from..).flat_map(|layer| layer.entries.clone());
+    let entries = entries.filter(|entry| first <= entry.head.index()).collect();
+    layers.push(Arc::new(Layer::new(entries)));
 }
 
 #[cfg(test)]
@@ -243,7 +256,7 @@ mod tests {
 
     use super::*;
 
-    fn step(index: u64, writes: &[(&'static str, Option<&'static str>)]) -> Step {
+    fn entry(index: u64, writes: &[(&'static str, Option<&'static str>)]) -> DecodedEntry {
         let position = Position { epoch: Epoch(1), index: Index(index) };
         let record = |value: &'static str| Record {
             version: position,
@@ -255,7 +268,7 @@ mod tests {
             (Bytes::from_static(key.as_bytes()), value.map(record))
         };
         let mutations = writes.iter().map(mutation).collect();
-        Step { head: Head { position, hash: Hash(0) }, mutations, check: None }
+        DecodedEntry { head: Head { position, hash: Hash(0) }, mutations, check: None }
     }
 
     fn value(overlay: &Overlay, key: &str, visible: u64) -> Option<Option<String>> {
@@ -264,11 +277,11 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_sees_the_newest_version_that_is_visible() {
+    fn reader_sees_newest_visible_version() {
         let mut tail = Tail::default();
-        tail.push(step(1, &[("a", Some("1"))]), 1);
-        tail.push(step(2, &[("a", Some("2")), ("a", Some("3"))]), 1);
-        tail.push(step(3, &[("a", None)]), 1);
+        tail.push(entry(1, &[("a", Some("1"))]), 1);
+        tail.push(entry(2, &[("a", Some("2")), ("a", Some("3"))]), 1);
+        tail.push(entry(3, &[("a", None)]), 1);
         let overlay = tail.overlay();
         assert_eq!(value(&overlay, "a", 0), None);
         assert_eq!(value(&overlay, "a", 1), Some(Some("1".into())));
@@ -277,18 +290,18 @@ mod tests {
     }
 
     #[test]
-    fn applied_entries_go_to_the_engine_and_truncated_ones_nowhere() {
+    fn applied_and_truncated_entries_leave_overlay() {
         let mut tail = Tail::default();
-        tail.push(step(1, &[("a", Some("1"))]), 10);
-        tail.push(step(2, &[("a", Some("2")), ("b", Some("2"))]), 10);
-        tail.push(step(3, &[("b", Some("3"))]), 10);
+        tail.push(entry(1, &[("a", Some("1"))]), 10);
+        tail.push(entry(2, &[("a", Some("2")), ("b", Some("2"))]), 10);
+        tail.push(entry(3, &[("b", Some("3"))]), 10);
         let published = tail.overlay();
         tail.truncate(Index(2));
         assert_eq!(value(&tail.overlay(), "b", 9), Some(Some("2".into())));
         assert_eq!(
             value(&published, "b", 9),
             Some(Some("3".into())),
-            "its reader is not disturbed"
+            "a published overlay is immutable"
         );
         tail.applied(Index(1));
         assert_eq!((tail.bytes(), tail.between(Index(0), Index(9), 9).len()), (10, 1));
@@ -297,29 +310,29 @@ mod tests {
     }
 
     #[derive(Clone, Debug)]
-    enum Do {
-        /// Writes of these keys, in one entry.
+    enum Action {
+        /// One entry that puts (true) or deletes these keys.
         Push(Vec<(u8, bool)>),
         Publish,
         Apply(u64),
         Truncate(u64),
     }
 
-    fn action() -> impl Strategy<Value = Do> {
+    fn action() -> impl Strategy<Value = Action> {
         let writes = prop::collection::vec((0u8..8, any::<bool>()), 0..4);
         prop_oneof![
-            12 => writes.prop_map(Do::Push),
-            8 => Just(Do::Publish),
-            1 => (0u64..9).prop_map(Do::Apply),
-            1 => (0u64..9).prop_map(Do::Truncate),
+            12 => writes.prop_map(Action::Push),
+            8 => Just(Action::Publish),
+            1 => (0u64..9).prop_map(Action::Apply),
+            1 => (0u64..9).prop_map(Action::Truncate),
         ]
     }
 
-    /// Every change that the engine lacks, in the order of the log.
-    type Naive = Vec<(u64, u8, bool)>;
+    /// The model: every unapplied change, in log order.
+    type Model = Vec<(u64, u8, bool)>;
 
-    fn newest(naive: &Naive, key: u8, visible: u64) -> Option<(u64, bool)> {
-        let of_key = naive.iter().rev().find(|(index, it, _)| *it == key && *index <= visible);
+    fn newest(model: &Model, key: u8, visible: u64) -> Option<(u64, bool)> {
+        let of_key = model.iter().rev().find(|(index, it, _)| *it == key && *index <= visible);
         of_key.map(|(index, _, put)| (*index, *put))
     }
 
@@ -327,57 +340,57 @@ mod tests {
         Bytes::from(vec![key])
     }
 
-    fn entry(index: u64, writes: &[(u8, bool)]) -> Step {
-        let mut entry = step(index, &[("", Some(""))]);
-        let record = entry.mutations.pop().and_then(|(_, record)| record);
+    fn generated(index: u64, writes: &[(u8, bool)]) -> DecodedEntry {
+        let mut decoded = entry(index, &[("", Some(""))]);
+        let record = decoded.mutations.pop().and_then(|(_, record)| record);
         let mutation = |(it, put): &(u8, bool)| (key(*it), record.clone().filter(|_| *put));
-        entry.mutations = writes.iter().map(mutation).collect();
-        entry
+        decoded.mutations = writes.iter().map(mutation).collect();
+        decoded
     }
 
     proptest! {
         #[test]
-        fn layers_equal_a_list_of_all_changes(actions in prop::collection::vec(action(), 1..200)) {
-            let (mut tail, mut naive, mut last, mut applied) = (Tail::default(), Naive::new(), 0, 0);
+        fn layers_match_list_of_all_changes(actions in prop::collection::vec(action(), 1..200)) {
+            let (mut tail, mut model, mut last, mut applied) = (Tail::default(), Model::new(), 0, 0);
             for action in actions {
                 match action {
-                    Do::Push(writes) => {
+                    Action::Push(writes) => {
                         last += 1;
-                        tail.push(entry(last, &writes), 1);
-                        naive.extend(writes.into_iter().map(|(key, put)| (last, key, put)));
+                        tail.push(generated(last, &writes), 1);
+                        model.extend(writes.into_iter().map(|(key, put)| (last, key, put)));
                     }
-                    Do::Publish => drop(tail.overlay()),
-                    Do::Apply(count) => {
+                    Action::Publish => drop(tail.overlay()),
+                    Action::Apply(count) => {
                         applied = last.min(applied + count);
                         tail.applied(Index(applied));
-                        naive.retain(|(index, ..)| applied < *index);
+                        model.retain(|(index, ..)| applied < *index);
                     }
-                    Do::Truncate(count) => {
+                    Action::Truncate(count) => {
                         last = applied.max(last.saturating_sub(count));
                         tail.truncate(Index(last));
-                        naive.retain(|(index, ..)| *index <= last);
+                        model.retain(|(index, ..)| *index <= last);
                     }
                 }
                 let overlay = tail.overlay();
                 prop_assert!(overlay.layers.len() <= LAYERS_MAX + 8, "{}", overlay.layers.len());
                 for visible in [applied, last.midpoint(applied), last] {
-                    // What the engine has, too, may still be here.
+                    // Applied entries may still be in the overlay.
                     let lacks = |(index, record): Version<'_>| {
                         (applied < index.0).then(|| (index.0, record.is_some()))
                     };
-                    let wanted: Vec<_> =
-                        (0..8).map(|it| (key(it), newest(&naive, it, visible))).collect();
-                    for (key, wanted) in &wanted {
+                    let expected: Vec<_> =
+                        (0..8).map(|it| (key(it), newest(&model, it, visible))).collect();
+                    for (key, expected) in &expected {
                         let found = overlay.get(key, Index(visible)).and_then(lacks);
-                        prop_assert_eq!(found, *wanted);
+                        prop_assert_eq!(found, *expected);
                     }
                     let start = Bound::Excluded(key(1));
                     let range = overlay.range(&start, Index(visible));
                     let found: Vec<_> =
                         range.filter_map(|(key, it)| Some((key.clone(), lacks(it)?))).collect();
-                    let wanted = wanted.into_iter().skip(2);
-                    let wanted: Vec<_> = wanted.filter_map(|(key, it)| Some((key, it?))).collect();
-                    prop_assert_eq!(found, wanted);
+                    let expected = expected.into_iter().skip(2);
+                    let expected: Vec<_> = expected.filter_map(|(key, it)| Some((key, it?))).collect();
+                    prop_assert_eq!(found, expected);
                 }
             }
         }

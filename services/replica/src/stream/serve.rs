@@ -1,120 +1,66 @@
-//! The primary's side of one replica's connection.
+//! The primary's end of the stream: handshake, snapshot transfer and log shipping.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use chassis::problem::chain;
 use replication::ack::Confirmed;
 use replication::handshake::{Hello, Join, Local, Plan, Refusal, Step};
 use replication::wire::{self, FromPrimary, FromReplica, Stamp};
 use replication::{Entry, Hash, Head, Index, MemberId};
+use resilience::bandwidth::BandwidthThrottle;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::driver::{Input, Joined, Session};
-use crate::log::Log;
-use crate::log::pins::Holds;
-use crate::log::tail_cache::Recent;
-use crate::peer::pace::Pace;
-use crate::peer::{Frames, HANDSHAKE_TIMEOUT, PeerError, Process, SILENCE_MAX, hash_at};
-use crate::replica::{ReplicaHandle, Shared};
+use crate::blocking;
+use crate::config::STREAM_IDLE_TIMEOUT;
+use crate::driver::{Input, JoinContext, StreamSession};
+use crate::peer::{ByteStream, Frames, HANDSHAKE_TIMEOUT, PeerError, Process, hash_at};
+use crate::replica::Shared;
 use crate::store::engine::{Engine, EngineError, Snapshot};
-use crate::survey::Survey;
-use crate::time::GroupTime;
-use crate::view::{Side, Urgent, View};
+use crate::view::{RoleState, View};
 
-/// Payload bytes of one frame of entries; a larger entry travels alone.
-pub(crate) const FRAME_BYTES: usize = 512 * 1024;
-/// Records of one frame of a snapshot.
+/// Payload bytes per frame of entries. A larger entry gets a frame of its own.
+pub(super) const FRAME_BYTES: usize = 512 * 1024;
+/// Maximum number of records in a snapshot frame.
 const RECORDS_MAX: usize = 1000;
-/// The shortest time between two frames as long as no writer waits for replicas: each frame costs them
-/// a sync of their own, and on a shared disk it costs the writers, too.
-const LULL: Duration = Duration::from_millis(10);
-/// How long a drain waits for replicas to confirm what is on its way.
-const DRAIN_MAX: Duration = Duration::from_secs(2);
+/// Minimum interval between frames while no write waits for replicas. Each frame costs a replica an
+/// fsync, which on a shared disk also slows the primary.
+const BATCH_DELAY: Duration = Duration::from_millis(10);
+/// Time for which a drain waits for replicas to acknowledge in-flight entries.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// What serving takes. Clones serve other replicas.
-#[derive(Clone)]
-pub(crate) struct Server {
-    pub(crate) recent: Recent,
-    pub(crate) log: Log,
-    pub(crate) inbox: mpsc::Sender<Input>,
-    pub(crate) view: watch::Receiver<Arc<View>>,
-    pub(crate) urgent: watch::Receiver<Urgent>,
-    pub(crate) time: GroupTime,
-    pub(crate) holds: Holds,
-    survey: Survey,
-    pub(crate) group: String,
-    pub(crate) node: String,
-    pub(crate) heartbeat: Duration,
-    /// Of a snapshot, while somebody writes.
-    pub(crate) copy_bytes_per_second: u64,
-    pub(crate) draining: CancellationToken,
-}
-
-impl Server {
-    pub(crate) fn new(
-        replica: &ReplicaHandle,
-        recent: Recent,
-        draining: CancellationToken,
-    ) -> Self {
-        let Shared { config, node, log, inbox, view, urgent, time, holds, .. } = &*replica.shared;
-        Self {
-            recent,
-            log: log.clone(),
-            inbox: inbox.clone(),
-            view: view.clone(),
-            urgent: urgent.clone(),
-            time: time.clone(),
-            holds: holds.clone(),
-            survey: replica.shared.survey.clone(),
-            group: config.replication.group.clone(),
-            node: node.clone(),
-            heartbeat: config.replication.heartbeat(),
-            copy_bytes_per_second: config.replication.copy_mib_per_second << 20,
-            draining,
-        }
-    }
-
-    /// Serves one replica until the connection ends. `outbound` becomes the response's body.
-    /// `process` identifies the replica's process.
-    pub(crate) async fn serve<S, E>(
-        self,
-        inbound: S,
-        outbound: mpsc::Sender<Bytes>,
-        process: Option<Process>,
-    ) where
-        S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
-        E: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
-        let draining = self.draining.clone();
-        let mut frames = Frames::new(inbound, SILENCE_MAX);
-        let mut exchange = Exchange { server: self, outbound };
-        match exchange.run(&mut frames, process, &draining).await {
-            Ok(()) | Err(PeerError::Ended) => (),
-            Err(error) => tracing::info!(error = crate::chain(&error), "replica disconnected"),
-        }
+/// Serves one replica until the connection ends. `outbound` feeds the response body, and `process`
+/// identifies the replica's process.
+pub(crate) async fn serve(
+    shared: Arc<Shared>,
+    inbound: impl ByteStream,
+    outbound: mpsc::Sender<Bytes>,
+    process: Option<Process>,
+    draining: CancellationToken,
+) {
+    let mut frames = Frames::new(inbound, STREAM_IDLE_TIMEOUT);
+    match (StreamServer { shared, outbound }).run(&mut frames, process, &draining).await {
+        Ok(()) | Err(PeerError::Closed) => (),
+        Err(error) => tracing::info!(error = chain(&error), "replica disconnected"),
     }
 }
 
-pub(crate) struct Exchange {
-    pub(crate) server: Server,
-    pub(crate) outbound: mpsc::Sender<Bytes>,
+/// A connection from a replica or a non-member follower.
+pub(super) struct StreamServer {
+    pub(super) shared: Arc<Shared>,
+    outbound: mpsc::Sender<Bytes>,
 }
 
-impl Exchange {
-    async fn run<S, E>(
-        &mut self,
-        frames: &mut Frames<S>,
+impl StreamServer {
+    async fn run(
+        &self,
+        frames: &mut Frames<impl ByteStream>,
         process: Option<Process>,
         draining: &CancellationToken,
-    ) -> Result<(), PeerError>
-    where
-        S: Stream<Item = Result<Bytes, E>> + Unpin + Send,
-        E: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
+    ) -> Result<(), PeerError> {
         let hello = match frames.next().await? {
             FromReplica::Hello(hello) => hello,
             FromReplica::Follow(hello) => return self.relay(frames, hello, draining).await,
@@ -129,61 +75,73 @@ impl Exchange {
             Ok(joined) => joined,
             Err(refusal) => return self.send(&FromPrimary::Refused(refusal)).await,
         };
-        let started = Join::start(&hello, &joined.local);
-        let (join, step) = match started {
-            Ok(started) => started,
-            Err(refusal) => return self.send(&FromPrimary::Refused(refusal)).await,
+        let Some(plan) = self.negotiate(frames, &hello, &joined.local, joined.applied).await?
+        else {
+            return Ok(());
         };
-        let handshake = self.agree(frames, join, step, joined.applied);
-        let plan = tokio::time::timeout(4 * HANDSHAKE_TIMEOUT, handshake);
-        let plan = plan.await.map_err(|_elapsed| PeerError::Silent)??;
         tracing::info!(replica = hello.member, head = %hello.head.position, ?plan, "replica connected");
         let member = joined.member;
         let from = match plan {
             Plan::Log => hello.head.index(),
             Plan::TruncateTo(common) => common,
-            // Not where it will be of: the log is kept before it is taken.
+            // Retain the log from here: the snapshot is taken later and may be newer.
             Plan::Snapshot => joined.applied.index(),
         };
         let session = self.stream(member, from).await?;
         let result = tokio::select! {
-            result = self.bring_up(&hello, &joined, plan) => result,
-            result = read_reports(frames, self.server.inbox.clone(), member, session.number) => result,
+            result = self.resync(&hello, &joined, plan) => result,
+            result = read_reports(frames, self.shared.inbox.clone(), member, session.number) => result,
             () = session.end.cancelled() => Ok(()),
-            () = settled(draining, self.server.view.clone()) => Ok(()),
+            () = drained(draining, self.shared.view.clone()) => Ok(()),
         };
         let ended = Input::StreamEnded { member, session: session.number };
-        let _ = self.server.inbox.send(ended).await;
+        let _ = self.shared.inbox.send(ended).await;
         result
     }
 
     /// A second process with a member's name must not acknowledge writes for that member.
     async fn is_duplicate(&self, hello: &Hello, process: Option<Process>) -> bool {
-        let is_primary = matches!(self.server.view.borrow().side, Side::Primary { .. });
+        let is_primary = matches!(self.shared.view.borrow().role_state, RoleState::Primary { .. });
         match process.filter(|_| is_primary) {
-            Some(process) => self.server.survey.is_duplicate(&hello.member, &process).await,
+            Some(process) => self.shared.survey.is_duplicate(&hello.member, &process).await,
             None => false,
         }
     }
 
-    async fn join(&self, hello: Hello) -> Result<Result<Joined, Refusal>, PeerError> {
+    async fn join(&self, hello: Hello) -> Result<Result<JoinContext, Refusal>, PeerError> {
         let (reply, joined) = oneshot::channel();
         let join = Input::Join { hello, reply };
-        self.server.inbox.send(join).await.map_err(|_| PeerError::Stopped)?;
+        self.shared.inbox.send(join).await.map_err(|_| PeerError::Stopped)?;
         joined.await.map_err(|_| PeerError::Stopped)
     }
 
-    pub(crate) async fn agree<S, E>(
+    /// Chooses between a partial and a full resync. Returns `None` if the peer was rejected.
+    pub(super) async fn negotiate(
         &self,
-        frames: &mut Frames<S>,
+        frames: &mut Frames<impl ByteStream>,
+        hello: &Hello,
+        local: &Local,
+        applied: Head,
+    ) -> Result<Option<Plan>, PeerError> {
+        let (join, step) = match Join::start(hello, local) {
+            Ok(started) => started,
+            Err(refusal) => return self.send(&FromPrimary::Refused(refusal)).await.map(|()| None),
+        };
+        let plan = tokio::time::timeout(
+            4 * HANDSHAKE_TIMEOUT,
+            self.find_common_entry(frames, join, step, applied),
+        );
+        plan.await.map_err(|_elapsed| PeerError::Timeout)?.map(Some)
+    }
+
+    /// Compares history hashes with the peer to find the last common entry.
+    async fn find_common_entry(
+        &self,
+        frames: &mut Frames<impl ByteStream>,
         mut join: Join,
         mut step: Step,
         applied: Head,
-    ) -> Result<Plan, PeerError>
-    where
-        S: Stream<Item = Result<Bytes, E>> + Unpin,
-        E: Into<Box<dyn std::error::Error + Send + Sync>>,
-    {
+    ) -> Result<Plan, PeerError> {
         loop {
             let index = match step {
                 Step::Done(plan) => return Ok(plan),
@@ -191,7 +149,7 @@ impl Exchange {
             };
             let ours = match join.own(index) {
                 Some(ours) => Some(ours),
-                None => hash_at(&self.server.log, &self.server.view, index, applied).await?,
+                None => hash_at(&self.shared.log, &self.shared.view, index, applied).await?,
             };
             let theirs: Option<Hash> = match join.told(index) {
                 Some(theirs) => Some(theirs),
@@ -207,30 +165,35 @@ impl Exchange {
         }
     }
 
-    /// Brings a replica to where the primary is, and keeps it there.
-    async fn bring_up(&self, hello: &Hello, joined: &Joined, plan: Plan) -> Result<(), PeerError> {
-        let (local, applied) = (&joined.local, joined.applied);
-        let at = self.welcome(hello, (local, applied), &joined.engine, plan).await?;
-        self.pump(at.index().next()).await
-    }
-
-    /// Says how it goes on, and sends the snapshot if that is how. Returns where the replica is then.
-    pub(crate) async fn welcome(
+    /// Executes the handshake's plan, then streams the log.
+    async fn resync(
         &self,
         hello: &Hello,
-        (local, applied): (&Local, Head),
+        joined: &JoinContext,
+        plan: Plan,
+    ) -> Result<(), PeerError> {
+        let (local, applied) = (&joined.local, joined.applied);
+        let at = self.welcome(hello, local, applied, &joined.engine, plan).await?;
+        self.stream_entries(at.index().next()).await
+    }
+
+    /// Sends the plan and, for a full resync, the snapshot. Returns the replica's resulting head.
+    pub(super) async fn welcome(
+        &self,
+        hello: &Hello,
+        local: &Local,
+        applied: Head,
         engine: &Arc<dyn Engine>,
         plan: Plan,
     ) -> Result<Head, PeerError> {
         let epoch = local.epoch;
         let snapshot = match plan {
-            Plan::Snapshot if self.server.view.borrow().doubt.is_some() => {
-                return Err(PeerError::Doubtful);
+            Plan::Snapshot if self.shared.view.borrow().quarantine.is_some() => {
+                return Err(PeerError::Quarantined);
             }
             Plan::Snapshot => {
                 let engine = Arc::clone(engine);
-                let pin = tokio::task::spawn_blocking(move || engine.snapshot()).await;
-                Some(pin.unwrap_or_else(|it| std::panic::resume_unwind(it.into_panic()))?)
+                Some(blocking::run(move || engine.snapshot()).await?)
             }
             Plan::Log | Plan::TruncateTo(_) => None,
         };
@@ -242,19 +205,19 @@ impl Exchange {
         self.send(&FromPrimary::Welcome { epoch, plan, at }).await?;
         if let Some(snapshot) = snapshot {
             let sent = self.send_snapshot(snapshot).await;
-            if matches!(&sent, Err(PeerError::Engine(error)) if error.is_damage()) {
-                let damaged = Input::Damaged { of: Arc::clone(engine) };
-                self.server.inbox.send(damaged).await.map_err(|_| PeerError::Stopped)?;
+            if matches!(&sent, Err(PeerError::Engine(error)) if error.is_corruption()) {
+                let corrupt = Input::Corrupt { target: Arc::clone(engine) };
+                self.shared.inbox.send(corrupt).await.map_err(|_| PeerError::Stopped)?;
             }
             sent?;
         }
         Ok(at)
     }
 
-    async fn stream(&self, member: MemberId, from: Index) -> Result<Session, PeerError> {
+    async fn stream(&self, member: MemberId, from: Index) -> Result<StreamSession, PeerError> {
         let (reply, session) = oneshot::channel();
         let stream = Input::Stream { member, from, reply };
-        self.server.inbox.send(stream).await.map_err(|_| PeerError::Stopped)?;
+        self.shared.inbox.send(stream).await.map_err(|_| PeerError::Stopped)?;
         session.await.map_err(|_| PeerError::Stopped)
     }
 
@@ -265,115 +228,121 @@ impl Exchange {
         if index == Index::ZERO {
             return Ok(Head::genesis(&local.group));
         }
-        let entries = self.server.log.fetch(index, 1).await?;
-        // It was there when it was compared; a compaction in between is answered by a new try.
-        entries.first().map(Entry::head).ok_or(PeerError::Ended)
+        let entries = self.shared.log.fetch(index, 1).await?;
+        // If the entry was compacted since the comparison, the replica reconnects.
+        entries.first().map(Entry::head).ok_or(PeerError::Closed)
     }
 
-    /// Reads on a thread for what blocks, which ends with this future. While somebody writes, it leaves them
-    /// disk and processor.
+    /// Streams a snapshot from a blocking thread, which stops when this future is dropped.
+    /// Concurrent writes enable the throttle, to leave them disk and CPU.
     async fn send_snapshot(&self, snapshot: Arc<dyn Snapshot>) -> Result<(), PeerError> {
         let (frames, mut written) = mpsc::channel(1);
-        let reader = tokio::task::spawn_blocking(move || read_snapshot(&*snapshot, &frames));
-        let newest = || self.server.view.borrow().head.index();
-        let Server { copy_bytes_per_second, heartbeat, .. } = self.server;
-        let mut pace = Pace::new(copy_bytes_per_second, heartbeat, Instant::now());
+        let reader = blocking::run(move || read_snapshot(&*snapshot, &frames));
+        let newest = || self.shared.view.borrow().head.index();
+        let config = &self.shared.config.replication;
+        // The replica would take a longer pause for a dead connection.
+        let mut throttle = BandwidthThrottle::new(config.copy_mib_per_second << 20)
+            .with_max_delay(config.heartbeat());
         let mut head = newest();
         while let Some(frame) = written.recv().await {
             let bytes = frame.len();
-            self.outbound.send(frame).await.map_err(|_| PeerError::Ended)?;
-            if let Some(next) = pace.sent(bytes, head != newest(), Instant::now()) {
-                tokio::time::sleep_until(next).await;
+            self.outbound.send(frame).await.map_err(|_| PeerError::Closed)?;
+            if head != newest() {
+                let reserved = throttle.reserve(bytes, Instant::now().into_std());
+                tokio::time::sleep_until(reserved.end.into()).await;
             }
             head = newest();
         }
-        let read = reader.await;
-        Ok(read.unwrap_or_else(|panic| std::panic::resume_unwind(panic.into_panic()))?)
+        Ok(reader.await?)
     }
 
-    /// Streams entries from `next` on, and heartbeats into every silence. What somebody waits for goes
-    /// at once; what nobody waits for is gathered for a moment.
-    async fn pump(&self, mut next: Index) -> Result<(), PeerError> {
-        let (mut view, mut urgent) = (self.server.view.clone(), self.server.urgent.clone());
-        let (mut told, mut asked) = (None, 0);
-        let mut lull = Instant::now();
-        // Not a timeout of the wait below: views change all the time without anything to say.
-        let mut beats = tokio::time::interval(self.server.heartbeat);
+    /// Streams entries from `next` on, and heartbeats when idle. Entries that a client waits for
+    /// are sent immediately; others are batched for [`BATCH_DELAY`].
+    async fn stream_entries(&self, mut next: Index) -> Result<(), PeerError> {
+        let (mut view, mut signal_changes) =
+            (self.shared.view.clone(), self.shared.signals.clone());
+        let (mut sent_commit, mut sent_round) = (None, 0);
+        let mut batch_until = Instant::now();
+        // An interval, not a timeout, because unrelated view changes would keep resetting a
+        // timeout.
+        let mut beats = tokio::time::interval(self.shared.config.replication.heartbeat());
         beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         loop {
-            let (head, epoch, commit, first, (question, wanted)) = {
+            let (head, epoch, commit, first, (check_round, awaited_index)) = {
                 let view = view.borrow_and_update();
-                let asked = match view.side {
-                    Side::Primary { fenced_by: Some(_), .. } => return Ok(()),
-                    Side::Primary { question, wanted, .. } => (question, wanted),
-                    Side::Replica { .. } => (0, view.head.index()),
+                let signals = match view.role_state {
+                    RoleState::Primary { fenced_by: Some(_), .. } => return Ok(()),
+                    RoleState::Primary { check_round, awaited_index, .. } => {
+                        (check_round, awaited_index)
+                    }
+                    RoleState::Replica { .. } => (0, view.head.index()),
                 };
-                (view.head.index(), view.epoch, view.commit, view.first, asked)
+                (view.head.index(), view.epoch, view.commit, view.first, signals)
             };
-            if asked < question {
-                asked = question;
-                self.send(&FromPrimary::Question { epoch, round: question }).await?;
+            if sent_round < check_round {
+                sent_round = check_round;
+                self.send(&FromPrimary::Question { epoch, round: check_round }).await?;
             }
-            if wanted < next && next <= head && Instant::now() < lull {
+            if awaited_index < next && next <= head && Instant::now() < batch_until {
                 tokio::select! {
-                    changed = urgent.changed() => changed.map_err(|_closed| PeerError::Stopped)?,
-                    () = tokio::time::sleep_until(lull) => (),
+                    changed = signal_changes.changed() => changed.map_err(|_closed| PeerError::Stopped)?,
+                    () = tokio::time::sleep_until(batch_until) => (),
                 }
                 continue;
             }
-            let stamp = Stamp { last: head, now_ms: self.server.time.now_ms() };
+            let stamp = Stamp { last: head, now_ms: self.shared.time.now_ms() };
             let entries = match next <= head {
                 true => self.entries(next).await?,
                 false => Vec::new(),
             };
             if let Some(last) = entries.last() {
                 next = last.position.index.next();
-                told = Some(commit);
+                sent_commit = Some(commit);
                 self.send(&FromPrimary::Entries { epoch, entries, commit, stamp }).await?;
-                lull = Instant::now() + LULL;
+                batch_until = Instant::now() + BATCH_DELAY;
                 continue;
             }
             if next < first {
-                // Compacted under our feet: joining anew ends in a snapshot.
+                // The next entry is compacted. The replica reconnects and gets a snapshot.
                 return Ok(());
             }
-            if told != Some(commit) {
-                told = Some(commit);
+            if sent_commit != Some(commit) {
+                sent_commit = Some(commit);
                 self.send(&FromPrimary::Heartbeat { epoch, commit, stamp }).await?;
             }
             tokio::select! {
                 changed = view.changed() => changed.map_err(|_closed| PeerError::Stopped)?,
-                _ = beats.tick() => told = None,
+                _ = beats.tick() => sent_commit = None,
             }
         }
     }
 
     async fn entries(&self, from: Index) -> Result<Vec<Entry>, PeerError> {
-        let recent = self.server.recent.read(from, FRAME_BYTES);
-        if !recent.is_empty() {
-            return Ok(recent);
+        let tail_cache = self.shared.tail_cache.read(from, FRAME_BYTES);
+        if !tail_cache.is_empty() {
+            return Ok(tail_cache);
         }
-        Ok(self.server.log.fetch(from, FRAME_BYTES).await?)
+        Ok(self.shared.log.fetch(from, FRAME_BYTES).await?)
     }
 
-    pub(crate) async fn send(&self, message: &FromPrimary) -> Result<(), PeerError> {
+    pub(super) async fn send(&self, message: &FromPrimary) -> Result<(), PeerError> {
         let bytes = match message {
             FromPrimary::Entries { entries, .. } => entries.iter().map(size).sum(),
             _ => 0,
         };
         let frame = wire::encode_large(message, bytes);
-        self.outbound.send(frame).await.map_err(|_| PeerError::Ended)
+        self.outbound.send(frame).await.map_err(|_| PeerError::Closed)
     }
 }
 
-/// About what an entry takes in a frame.
+/// Estimates the size of an entry in a frame.
 fn size(entry: &Entry) -> usize {
-    /// Its position, its hash and its length.
-    const REST: usize = 48;
-    REST + entry.command.len()
+    /// Position, hash and length.
+    const OVERHEAD_BYTES: usize = 48;
+    OVERHEAD_BYTES + entry.command.len()
 }
 
-/// All records as messages, until nobody wants them any more.
+/// Encodes all records as frames, until the receiver is dropped.
 fn read_snapshot(snapshot: &dyn Snapshot, frames: &mpsc::Sender<Bytes>) -> Result<(), EngineError> {
     let mut records = snapshot.records(std::ops::Bound::Unbounded);
     loop {
@@ -402,16 +371,12 @@ fn read_snapshot(snapshot: &dyn Snapshot, frames: &mpsc::Sender<Bytes>) -> Resul
     }
 }
 
-async fn read_reports<S, E>(
-    frames: &mut Frames<S>,
+async fn read_reports(
+    frames: &mut Frames<impl ByteStream>,
     inbox: mpsc::Sender<Input>,
     member: MemberId,
     session: u64,
-) -> Result<(), PeerError>
-where
-    S: Stream<Item = Result<Bytes, E>> + Unpin,
-    E: Into<Box<dyn std::error::Error + Send + Sync>>,
-{
+) -> Result<(), PeerError> {
     loop {
         let input = match frames.next().await? {
             FromReplica::Report { received, durable, applied } => {
@@ -419,7 +384,7 @@ where
                 Input::Report { member, session, confirmed, applied }
             }
             FromReplica::Follows { round } => Input::Followed { member, session, round },
-            // A sign of life while it installs a snapshot.
+            // A keepalive during a snapshot install.
             FromReplica::Compared { .. } => continue,
             FromReplica::Hello(_) | FromReplica::Follow(_) => return Err(PeerError::Unexpected),
         };
@@ -427,9 +392,9 @@ where
     }
 }
 
-/// Resolves in a drain, once what was written is confirmed: writers still wait for that.
-async fn settled(draining: &CancellationToken, mut view: watch::Receiver<Arc<View>>) {
+/// Resolves during a drain, once the pending writes are committed.
+async fn drained(draining: &CancellationToken, mut view: watch::Receiver<Arc<View>>) {
     draining.cancelled().await;
     let confirmed = view.wait_for(|view| view.head.index() <= view.commit);
-    let _ = tokio::time::timeout(DRAIN_MAX, confirmed).await;
+    let _ = tokio::time::timeout(DRAIN_TIMEOUT, confirmed).await;
 }

@@ -7,31 +7,36 @@ use replication::Hash;
 use super::Survey;
 use crate::data_dir::list;
 use crate::peer::report::{LogSummary, Profile, query};
-use crate::peer::rpc::{Asked, Question, Told};
-use crate::peer::{Process, refuses};
+use crate::peer::rpc::{MemberOperation, MemberReply, MemberRequest};
+use crate::peer::{Process, refuses_connections};
 
 /// Time limit for finding out which process listens at a member's `peer_url`.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Survey {
     /// Returns the reply to a report request or to a rejected request, and `None` for any other.
-    pub(crate) async fn screen(&self, request: &Asked) -> Option<Told> {
+    pub(crate) async fn screen(&self, request: &MemberRequest) -> Option<MemberReply> {
         let rejection = self.rejection(request).await;
         if !request.wants_report {
-            return rejection.map(|detail| Told::Failed { detail });
+            return rejection.map(|detail| MemberReply::Failed { detail });
         }
         let mut report = self.report();
         let mut members = self.shared.config.replication.members.iter();
         let requester = members.find(|member| member.name == request.from);
         report.requester_url = requester.map(|member| member.peer_url.clone());
         report.rejection = rejection;
-        Some(Told::Report(Box::new(report)))
+        Some(MemberReply::Report(Box::new(report)))
     }
 
     /// Presents an uncommitted log of another history as empty. Its positions mean nothing to the
     /// requester, which must not take them for newer writes.
-    pub(crate) fn discount_other_history(&self, requester: Option<Hash>, mut reply: Told) -> Told {
-        if let Told::Standing { last, filling, .. } | Told::Promised { last, filling } = &mut reply
+    pub(crate) fn discount_other_history(
+        &self,
+        requester: Option<Hash>,
+        mut reply: MemberReply,
+    ) -> MemberReply {
+        if let MemberReply::Status { last, filling, .. } | MemberReply::Promised { last, filling } =
+            &mut reply
             && let (Some(theirs), Some(ours)) = (requester, self.view().history())
             && theirs != ours
         {
@@ -40,7 +45,7 @@ impl Survey {
         reply
     }
 
-    async fn rejection(&self, request: &Asked) -> Option<String> {
+    async fn rejection(&self, request: &MemberRequest) -> Option<String> {
         let members = &self.shared.members;
         let (node, from) = (&members.node, &request.from);
         if request.group != members.group {
@@ -55,7 +60,7 @@ impl Survey {
         if let Some(reason) = request
             .sender
             .as_ref()
-            .and_then(|sender| log_conflict(&own.log, &sender.log, request.question))
+            .and_then(|sender| log_conflict(&own.log, &sender.log, request.operation))
         {
             return Some(format!(
                 "`{node}` rejects `{from}`: {reason}. Find out which node has the right data with \
@@ -64,8 +69,8 @@ impl Survey {
             ));
         }
         // Non-member followers request digests and reports, too.
-        let acts_as_member = match request.question {
-            Question::Digest { .. } | Question::Compare => false,
+        let acts_as_member = match request.operation {
+            MemberOperation::Digest { .. } | MemberOperation::Compare => false,
             _ if request.wants_report => {
                 request.sender.as_ref().is_some_and(|sender| sender.members.contains(from))
             }
@@ -130,7 +135,9 @@ impl Survey {
             Some(found) => found != process.instance,
             None if was_rejected => true,
             None => {
-                members.elects() && process.peer_url == url && refuses(url, PROBE_TIMEOUT).await
+                members.elects()
+                    && process.peer_url == url
+                    && refuses_connections(url, PROBE_TIMEOUT).await
             }
         };
         let mut state = self.state();
@@ -141,10 +148,14 @@ impl Survey {
 }
 
 /// Returns why the owner of log `own` must not serve `question` from the owner of log `theirs`.
-fn log_conflict(own: &LogSummary, theirs: &LogSummary, question: Question) -> Option<String> {
+fn log_conflict(
+    own: &LogSummary,
+    theirs: &LogSummary,
+    operation: MemberOperation,
+) -> Option<String> {
     let (ours, other) = (own.committed_history()?, theirs.history?);
     // An uncommitted suffix is dropped when its node rejoins. It matters only in an election.
-    let is_candidate = matches!(question, Question::Promise { .. });
+    let is_candidate = matches!(operation, MemberOperation::Promise { .. });
     if ours != other {
         return (is_candidate || theirs.committed_history().is_some()).then(|| {
             format!("their data directories hold different histories, clusters {ours} and {other}")
@@ -167,7 +178,7 @@ mod tests {
 
     #[test]
     fn candidate_with_newer_epoch_but_without_committed_entry_is_rejected() {
-        let (voter, promise) = (log(1, &[1, 1, 1], 3), Question::Promise { epoch: 9 });
+        let (voter, promise) = (log(1, &[1, 1, 1], 3), MemberOperation::Promise { epoch: 9 });
         let ran_alone = log(1, &[1, 2], 2);
         assert!(log_conflict(&voter, &ran_alone, promise).unwrap().contains("diverge"));
         assert_eq!(log_conflict(&voter, &log(1, &[1, 1, 1, 2], 1), promise), None);
@@ -177,8 +188,8 @@ mod tests {
     #[test]
     fn uncommitted_foreign_history_may_query_but_not_campaign() {
         let (voter, leftover) = (log(1, &[1, 1], 2), log(2, &[1, 2, 3], 0));
-        assert_eq!(log_conflict(&voter, &leftover, Question::Standing), None);
-        assert!(log_conflict(&voter, &leftover, Question::Promise { epoch: 9 }).is_some());
-        assert!(log_conflict(&voter, &log(2, &[1], 1), Question::Standing).is_some());
+        assert_eq!(log_conflict(&voter, &leftover, MemberOperation::Status), None);
+        assert!(log_conflict(&voter, &leftover, MemberOperation::Promise { epoch: 9 }).is_some());
+        assert!(log_conflict(&voter, &log(2, &[1], 1), MemberOperation::Status).is_some());
     }
 }

@@ -17,11 +17,10 @@ use replication::MemberId;
 use tokio::sync::watch;
 
 use crate::config::Config;
+use crate::peer::report::{Mode, Profile, Reply, Report};
 use crate::peer::rpc::Members;
-use crate::view::{Side, View};
+use crate::view::{RoleState, View};
 
-use crate::peer::report::Mode;
-pub(crate) use crate::peer::report::{LogSummary, Profile, Reply, Report, query_all};
 pub(crate) use task::{SurveyTask, publish_cluster_id};
 
 /// Handle to the results of the survey. Clones share them.
@@ -126,10 +125,12 @@ impl Survey {
 
     /// This node if it accepts writes, or the primary that it is connected to.
     fn primary(&self, view: &View) -> Option<String> {
-        match &view.side {
-            Side::Primary { fenced_by: None, .. } => Some(self.shared.members.node.clone()),
-            Side::Replica { primary, connected: true, .. } => primary.as_deref().map(str::to_owned),
-            Side::Primary { .. } | Side::Replica { .. } => None,
+        match &view.role_state {
+            RoleState::Primary { fenced_by: None, .. } => Some(self.shared.members.node.clone()),
+            RoleState::Replica { primary, connected: true, .. } => {
+                primary.as_deref().map(str::to_owned)
+            }
+            RoleState::Primary { .. } | RoleState::Replica { .. } => None,
         }
     }
 
@@ -158,12 +159,14 @@ impl Survey {
 }
 
 fn is_in_working_group(view: &View) -> bool {
-    has_quorum(view) || matches!(view.side, Side::Replica { connected: true, .. })
+    has_quorum(view) || matches!(view.role_state, RoleState::Replica { connected: true, .. })
 }
 
 /// Returns whether `view` shows a primary with a committed epoch and a connected majority.
 fn has_quorum(view: &View) -> bool {
-    let Side::Primary { fenced_by: None, replicas, .. } = &view.side else { return false };
+    let RoleState::Primary { fenced_by: None, replicas, .. } = &view.role_state else {
+        return false;
+    };
     let connected = replicas.iter().filter(|(_, it)| it.connected && it.confirmed.is_some());
     view.epochs.at(view.commit) == Some(view.epoch)
         && connected.count() >= replicas.len().div_ceil(2)
@@ -171,13 +174,16 @@ fn has_quorum(view: &View) -> bool {
 
 /// A log of `history` whose entries have these epochs, committed up to index `commit`.
 #[cfg(test)]
-fn test_log(history: u128, entries: &[u64], commit: u64) -> LogSummary {
+fn test_log(history: u128, entries: &[u64], commit: u64) -> crate::peer::report::LogSummary {
     use replication::{Epoch, Hash, Index, Position};
+
+    use crate::peer::report::LogSummary;
+
     let mut log = LogSummary { history: Some(Hash(history)), ..LogSummary::default() };
     for (epoch, index) in entries.iter().zip(1..) {
         log.last = Position { epoch: Epoch(*epoch), index: Index(index) };
         log.epochs.push(log.last);
     }
-    log.commit = crate::driver::visible(Index(commit), &log.epochs);
+    log.commit = crate::view::position_at(Index(commit), &log.epochs);
     log
 }

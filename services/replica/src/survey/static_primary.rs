@@ -163,19 +163,20 @@ fn possibly_outdated(claimant: Claimant<'_>, peers: &[Peer]) -> Option<Objection
     if claimant.is_active() || own.last.index == Index::ZERO {
         return None;
     }
-    let silent = peers.iter().filter(|peer| peer.last_response.is_none());
-    let silent: Vec<_> = silent.map(|peer| &peer.name).collect();
+    let unresponsive = peers.iter().filter(|peer| peer.last_response.is_none());
+    let unresponsive: Vec<_> = unresponsive.map(|peer| &peer.name).collect();
     let related = reports(peers).filter(|report| report.profile.log.history == own.history);
     let furthest = related.clone().max_by_key(|report| report.profile.log.last);
     let later = related.filter(|report| report.profile.log.last.epoch > own.last.epoch).count();
     let is_suspect = !claimant.was_primary
         || claimant.report.is_filling
-        || (later > 0 && later + silent.len() >= majority(peers));
+        || (later > 0 && later + unresponsive.len() >= majority(peers));
     if let Some(report) = furthest.filter(|it| is_suspect && it.profile.log.last > own.last) {
         let (member, position) = (report.node.clone(), report.profile.log.last);
         return Some(Objection::Outdated { member, position });
     }
-    (claimant.report.is_filling && !silent.is_empty()).then(|| Objection::Unverified(list(silent)))
+    (claimant.report.is_filling && !unresponsive.is_empty())
+        .then(|| Objection::Unverified(list(unresponsive)))
 }
 
 #[cfg(test)]
@@ -193,12 +194,12 @@ mod tests {
     }
 
     fn peer(mode: Mode, log: LogSummary) -> Peer {
-        let mut peer = silent();
+        let mut peer = unresponsive();
         peer.record(Reply::Report(Box::new(report("b", mode, log))));
         peer
     }
 
-    fn silent() -> Peer {
+    fn unresponsive() -> Peer {
         Peer::new("b", "http://b:6301")
     }
 
@@ -213,7 +214,7 @@ mod tests {
     #[test]
     fn second_primary_waits_even_after_incumbent_becomes_unreachable() {
         let own = report("a", Mode::StaticPrimary, log(1, &[1, 1], 2));
-        let mut peers = [peer(Mode::StaticPrimary, log(1, &[1, 1], 2)), silent()];
+        let mut peers = [peer(Mode::StaticPrimary, log(1, &[1, 1], 2)), unresponsive()];
         assert_eq!(objection(restarted(&own), &peers), None);
         peers[0].record(Reply::Unreachable("connection refused".to_owned()));
         assert!(matches!(objection(newcomer(&own), &peers), Some(Objection::SeveralPrimaries(_))));
@@ -222,12 +223,12 @@ mod tests {
     #[test]
     fn replica_ahead_blocks_promoted_replica_but_not_restarted_primary() {
         let own = report("a", Mode::StaticPrimary, log(1, &[1, 1], 2));
-        let peers = [peer(Mode::StaticReplica, log(1, &[1, 1, 1], 2)), silent()];
+        let peers = [peer(Mode::StaticReplica, log(1, &[1, 1, 1], 2)), unresponsive()];
         assert_eq!(objection(restarted(&own), &peers), None);
         let position = Position { epoch: Epoch(1), index: Index(3) };
         let outdated = Some(Objection::Outdated { member: "b".to_owned(), position });
         assert_eq!(objection(newcomer(&own), &peers), outdated);
-        let committed = [peer(Mode::StaticReplica, log(1, &[1, 1, 1], 3)), silent()];
+        let committed = [peer(Mode::StaticReplica, log(1, &[1, 1, 1], 3)), unresponsive()];
         assert_eq!(objection(restarted(&own), &committed), outdated);
     }
 
@@ -235,7 +236,7 @@ mod tests {
     fn restored_primary_needs_majority_of_members_without_old_data() {
         let own = report("a", Mode::StaticPrimary, log(2, &[7], 1));
         let old = || peer(Mode::StaticReplica, log(1, &[1], 1));
-        let blocked = objection(newcomer(&own), &[old(), silent()]);
+        let blocked = objection(newcomer(&own), &[old(), unresponsive()]);
         assert!(matches!(blocked, Some(Objection::OtherHistory(_))));
         let empty = peer(Mode::StaticReplica, LogSummary::default());
         assert_eq!(objection(newcomer(&own), &[old(), empty]), None);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::Context;
+use chassis::problem::chain;
 use futures_util::StreamExt as _;
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -14,7 +15,7 @@ use crate::config::Config;
 use crate::data_dir::DataDir;
 use crate::driver::{Input, RoleChange};
 use crate::peer::report::{Mode, Report, query_all};
-use crate::view::{Side, View};
+use crate::view::{RoleState, View};
 
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Interval while the node has no working group or a membership change is unconfirmed.
@@ -149,8 +150,9 @@ impl SurveyTask {
             }
             return Some(objection.to_string());
         }
-        // A fenced primary has a successor unless every member says otherwise.
-        let is_fenced = matches!(self.survey.view().side, Side::Primary { fenced_by: Some(_), .. });
+        // A fenced primary has a successor unless every member reports otherwise.
+        let is_fenced =
+            matches!(self.survey.view().role_state, RoleState::Primary { fenced_by: Some(_), .. });
         let all_reported = self.peers.iter().all(|peer| peer.reply.report().is_some());
         if own.primary.is_none() && (!is_fenced || all_reported) {
             self.appoint(&own).await;
@@ -242,7 +244,7 @@ impl SurveyTask {
         match tokio::task::spawn_blocking(move || dir.store().map(|()| dir)).await {
             Ok(Ok(stored)) => self.dir = stored,
             Ok(Err(error)) => {
-                tracing::debug!(error = crate::chain(&error), "cannot update the manifest");
+                tracing::debug!(error = chain(&error), "cannot update the manifest");
             }
             Err(error) => tracing::debug!(%error, "the manifest update did not finish"),
         }

@@ -1,4 +1,4 @@
-//! The two engines behind what the replica asks of one.
+//! Adapters for fjall and redb, with the operations that the replica needs.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -9,10 +9,10 @@ use redb::{Durability, ReadableDatabase as _, TableDefinition};
 
 use crate::memtables;
 
-/// Both get the same memory: what `engine/fjall.rs` gives its engine.
+/// Memory budget of each engine, equal to the replica's default.
 const MEMORY_BYTES: usize = 32 << 20;
 
-/// New values; none where a key is removed. All or nothing of it survives.
+/// An atomic batch of puts, and of deletes (`None`).
 pub(crate) type Batch = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
 pub(crate) trait Engine: Sized + Sync {
@@ -20,17 +20,17 @@ pub(crate) trait Engine: Sized + Sync {
 
     fn get(&self, key: &[u8]) -> Option<Vec<u8>>;
 
-    /// Not synced: the replica's log has it.
+    /// Writes without an fsync, as the replica does.
     fn write(&self, batch: &Batch);
 
-    /// Syncs everything before.
+    /// Syncs all earlier writes.
     fn persist(&self);
 
-    /// Keys from `from` on, in order, all of one state, until `each` has enough.
+    /// Visits the keys of one snapshot in order, starting at `from`, until `each` breaks.
     fn scan(&self, from: &[u8], each: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>);
 }
 
-/// With the settings of `engine/fjall.rs`.
+/// fjall with the settings of the replica's `store/engine/fjall`.
 pub(crate) struct Fjall(Database, Keyspace);
 
 impl Engine for Fjall {
@@ -112,7 +112,7 @@ impl Engine for Redb {
 
     fn persist(&self) {
         let mut write = self.0.begin_write().unwrap();
-        // Else a start after a crash walks through the whole file.
+        // Otherwise crash recovery scans the whole file.
         write.set_quick_repair(true);
         write.commit().unwrap();
     }

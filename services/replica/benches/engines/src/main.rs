@@ -1,8 +1,10 @@
-//! fjall and redb, used as the replica uses its engine. The results are in `docs/benchmarks.md`.
+//! Benchmark of fjall and redb under the replica's workload. The results are in
+//! `docs/benchmarks.md`.
 //!
-//! `cargo run --release -- [KEYS] [DIRECTORY]` prints a table; a million keys take three minutes and
-//! 3 GB of disk. Each engine has processes of its own, so that memory and bytes written are its own too.
-#![allow(clippy::disallowed_methods, reason = "whoever measures reads the clock")]
+//! `cargo run --release -- [KEYS] [DIRECTORY]` prints a table; a million keys take three minutes
+//! and 3 GB of disk. Each engine runs in its own processes, to isolate its memory use and written
+//! bytes.
+#![allow(clippy::disallowed_methods, reason = "a benchmark reads the real clock")]
 
 mod engines;
 #[path = "../../../src/store/engine/memtables.rs"]
@@ -33,42 +35,42 @@ fn main() -> ExitCode {
 }
 
 fn number(keys: &str) -> u64 {
-    keys.parse().expect("the number of keys")
+    keys.parse().expect("KEYS must be a number")
 }
 
 fn run<E: Engine>(step: &str, keys: u64, dir: &Path) {
     match step {
         "use" => workload::measure::<E>(dir, keys),
         "open" => workload::reopen::<E>(dir, keys),
-        other => panic!("no step is called {other}"),
+        other => panic!("unknown step {other}"),
     }
 }
 
-/// Runs everything with each engine, one after the other, and prints what they said side by side.
+/// Runs all steps with each engine and prints the results side by side.
 fn compare(keys: &str, dir: &Path) {
     assert!(!dir.exists(), "{} exists; name a directory that does not", dir.display());
     let columns = ENGINES.map(|engine| {
         let dir = dir.join(engine);
-        std::fs::create_dir_all(&dir).expect("a directory of our own");
-        let mut lines = said(engine, "use", keys, &dir);
-        // It ended as a process does that is killed.
-        lines.extend(labelled("after a kill", said(engine, "open", keys, &dir)));
+        std::fs::create_dir_all(&dir).expect("cannot create the directory");
+        let mut lines = run_step(engine, "use", keys, &dir);
+        // The previous step exited without closing the engine.
+        lines.extend(labelled("after a kill", run_step(engine, "open", keys, &dir)));
         lines.push(("disk, closed".to_owned(), format!("{} MiB", workload::size(&dir) >> 20)));
-        lines.extend(labelled("after a stop", said(engine, "open", keys, &dir)));
+        lines.extend(labelled("after a stop", run_step(engine, "open", keys, &dir)));
         lines
     });
-    std::fs::remove_dir_all(dir).expect("it was ours");
+    std::fs::remove_dir_all(dir).expect("cannot remove the directory");
     println!("| | {} |\n|---|---|---|", ENGINES.join(" | "));
     for ((label, fjall), (_, redb)) in columns[0].iter().zip(&columns[1]) {
         println!("| {label} | {fjall} | {redb} |");
     }
 }
 
-/// What a process of ours prints: a label and a value a line.
-fn said(engine: &str, step: &str, keys: &str, dir: &PathBuf) -> Vec<(String, String)> {
+/// Runs one step in a child process and returns its (label, value) lines.
+fn run_step(engine: &str, step: &str, keys: &str, dir: &PathBuf) -> Vec<(String, String)> {
     let program = std::env::current_exe().expect("this program has a path");
     let output = Command::new(program).args([engine, step, keys]).arg(dir).output();
-    let output = output.expect("it starts");
+    let output = output.expect("cannot start the child process");
     let text = String::from_utf8_lossy(&output.stdout);
     eprint!("{engine}:\n{text}{}", String::from_utf8_lossy(&output.stderr));
     assert!(output.status.success(), "{engine} {step}: {}", output.status);

@@ -1,8 +1,8 @@
-//! What the replica does with its engine, and how long that takes.
+//! The benchmark workload, modelled on the replica's use of its engine.
 //!
-//! A batch is what `engine/fjall.rs` writes for so many entries of the log with one put each: it reads what
-//! the keys held, writes the records, for one key of ten also when it expires, and once the position with the
-//! digest. Nothing is synced but every 64 MiB of it, as the log has it all.
+//! A batch corresponds to log entries with one put each. It reads the old records, then writes the
+//! new ones, an expiry for 10% of the keys, and the position with the digest. The engine is synced
+//! every 64 MiB.
 
 use std::ops::ControlFlow;
 use std::path::Path;
@@ -11,56 +11,59 @@ use std::time::{Duration, Instant};
 
 use crate::engines::{Batch, Engine};
 
-/// A record's header (its version, when it expires, its type) and a value of 256 bytes.
+/// A record's header (version, expiry, content type) and a value of 256 bytes.
 const RECORD_BYTES: usize = 280;
 const SYNC_BYTES: usize = 64 << 20;
-/// What is written once a batch: position, epochs, digest.
+/// Size of the metadata in each batch: position, epochs and digest.
 const META_BYTES: usize = 96;
-/// Keys that are looked for and removed at once when their time is over.
+/// Number of expired keys removed per batch.
 const EXPIRED: usize = 256;
 const PHASE: Duration = Duration::from_secs(8);
 
-/// The keys of an expiry come before records (`k`), in the order of time.
+/// Prefix of the expiry index, which sorts by time and before the records (`k`).
 const EXPIRY: u8 = b'e';
 
 pub(crate) fn measure<E: Engine>(dir: &Path, keys: u64) {
     let engine = E::open(dir);
     let mut writer = Writer { engine: &engine, keys, version: 0, random: 1, unsynced: 0 };
-    let begin = Instant::now();
+    let start = Instant::now();
     for first in (0..keys).step_by(512) {
         writer.apply((first..(first + 512).min(keys)).map(|i| i * 2_654_435_761 % keys));
     }
-    say("load, batches of 512", format!("{:.0}/s", keys as f64 / begin.elapsed().as_secs_f64()));
+    report("load, batches of 512", format!("{:.0}/s", keys as f64 / start.elapsed().as_secs_f64()));
     for size in [1, 64, 512] {
         let (rate, times) = writer.overwrite(size, || false);
-        say(&format!("overwrite, batches of {size}"), format!("{rate:.0}/s, {times}"));
+        report(&format!("overwrite, batches of {size}"), format!("{rate:.0}/s, {times}"));
     }
-    say("reads", reads(&engine, keys, PHASE / 2));
+    report("reads", reads(&engine, keys, PHASE / 2));
     reads_and_writes(&mut writer);
     pages(&engine, keys);
-    whole(&engine);
+    full_scan(&engine);
     expire(&mut writer);
     let written = field("/proc/self/io", "write_bytes:");
-    let asked = writer.version * RECORD_BYTES as u64;
-    say("bytes written for each of a record", format!("{:.1}", written as f64 / asked as f64));
-    say("memory of its own", format!("{} MiB", field("/proc/self/status", "RssAnon:") >> 10));
-    // As if killed: nothing is closed.
+    let payload_bytes = writer.version * RECORD_BYTES as u64;
+    report(
+        "bytes written for each of a record",
+        format!("{:.1}", written as f64 / payload_bytes as f64),
+    );
+    report("memory of its own", format!("{} MiB", field("/proc/self/status", "RssAnon:") >> 10));
+    // Exit without closing the engine, as after a kill.
     std::process::exit(0);
 }
 
 pub(crate) fn reopen<E: Engine>(dir: &Path, keys: u64) {
-    let begin = Instant::now();
+    let start = Instant::now();
     let engine = E::open(dir);
     let found = (0..100).filter(|i| engine.get(&key(i * 7919 % keys)).is_some()).count();
     assert!(found > 50, "only {found} of 100 keys are there");
-    say("open and read 100 keys", format!("{} ms", begin.elapsed().as_millis()));
+    report("open and read 100 keys", format!("{} ms", start.elapsed().as_millis()));
 }
 
 /// The one thread that applies entries.
 struct Writer<'a, E> {
     engine: &'a E,
     keys: u64,
-    /// Of the newest record; also the time by which keys expire.
+    /// Version of the newest record, which also serves as its expiry time.
     version: u64,
     random: u64,
     unsynced: usize,
@@ -100,7 +103,7 @@ impl<E: Engine> Writer<'_, E> {
         }
     }
 
-    /// Not compressible, like most of what people store.
+    /// Returns an incompressible record.
     fn record(&mut self) -> Vec<u8> {
         let mut record = self.version.to_be_bytes().to_vec();
         while record.len() < RECORD_BYTES {
@@ -109,34 +112,35 @@ impl<E: Engine> Writer<'_, E> {
         record
     }
 
-    /// Batches of `size` random keys for [`PHASE`] or until `stop`: entries a second, and the times of batches.
-    fn overwrite(&mut self, size: u64, stop: impl Fn() -> bool) -> (f64, Times) {
-        let (begin, mut times) = (Instant::now(), Vec::new());
-        while begin.elapsed() < PHASE && !stop() {
+    /// Writes batches of `size` random keys for [`PHASE`] or until `stop`. Returns the entries per
+    /// second and the batch latencies.
+    fn overwrite(&mut self, size: u64, stop: impl Fn() -> bool) -> (f64, Latencies) {
+        let (start, mut times) = (Instant::now(), Vec::new());
+        while start.elapsed() < PHASE && !stop() {
             let before = Instant::now();
             let mut random = next(&mut self.random);
             let keys = self.keys;
             self.apply((0..size).map(|_| next(&mut random) % keys));
             times.push(before.elapsed());
         }
-        let rate = (size * times.len() as u64) as f64 / begin.elapsed().as_secs_f64();
-        (rate, Times::new(times))
+        let rate = (size * times.len() as u64) as f64 / start.elapsed().as_secs_f64();
+        (rate, Latencies::new(times))
     }
 }
 
-/// Random keys, one after the other.
+/// Measures sequential reads of random keys.
 fn reads(engine: &impl Engine, keys: u64, time: Duration) -> String {
-    let (begin, mut times, mut random) = (Instant::now(), Vec::new(), 7);
-    while begin.elapsed() < time {
+    let (start, mut times, mut random) = (Instant::now(), Vec::new(), 7);
+    while start.elapsed() < time {
         let before = Instant::now();
-        engine.get(&key(next(&mut random) % keys)).expect("every key is there");
+        engine.get(&key(next(&mut random) % keys)).expect("every key exists");
         times.push(before.elapsed());
     }
-    let rate = times.len() as f64 / begin.elapsed().as_secs_f64();
-    format!("{rate:.0}/s, {}", Times::new(times))
+    let rate = times.len() as f64 / start.elapsed().as_secs_f64();
+    format!("{rate:.0}/s, {}", Latencies::new(times))
 }
 
-/// A reader beside the writer.
+/// Measures a reader and a writer that run concurrently.
 fn reads_and_writes<E: Engine>(writer: &mut Writer<'_, E>) {
     let done = AtomicBool::new(false);
     let (keys, engine) = (writer.keys, writer.engine);
@@ -147,16 +151,16 @@ fn reads_and_writes<E: Engine>(writer: &mut Writer<'_, E>) {
             read
         });
         let written = writer.overwrite(64, || done.load(Ordering::Relaxed));
-        (reader.join().expect("every key is there"), written)
+        (reader.join().expect("every key exists"), written)
     });
-    say("reads beside a writer", read);
-    say("that writer, batches of 64", format!("{rate:.0}/s, {times}"));
+    report("reads beside a writer", read);
+    report("that writer, batches of 64", format!("{rate:.0}/s, {times}"));
 }
 
 /// `GET /v1/kv?prefix=`: a page of 100 records.
 fn pages(engine: &impl Engine, keys: u64) {
-    let (begin, mut times, mut random) = (Instant::now(), Vec::new(), 5);
-    while begin.elapsed() < PHASE / 2 {
+    let (start, mut times, mut random) = (Instant::now(), Vec::new(), 5);
+    while start.elapsed() < PHASE / 2 {
         let before = Instant::now();
         let mut left = 100;
         engine.scan(&key(next(&mut random) % keys), &mut |_, value| {
@@ -165,24 +169,24 @@ fn pages(engine: &impl Engine, keys: u64) {
         });
         times.push(before.elapsed());
     }
-    say("pages of 100 records", Times::new(times).to_string());
+    report("pages of 100 records", Latencies::new(times).to_string());
 }
 
-/// What a snapshot for another node reads.
-fn whole(engine: &impl Engine) {
-    let (begin, mut bytes) = (Instant::now(), 0);
+/// Measures a full scan, as for a snapshot transfer.
+fn full_scan(engine: &impl Engine) {
+    let (start, mut bytes) = (Instant::now(), 0);
     engine.scan(b"k", &mut |key, value| {
         bytes += key.len() + value.len();
         ControlFlow::Continue(())
     });
-    let rate = (bytes >> 20) as f64 / begin.elapsed().as_secs_f64();
-    say("everything in order", format!("{rate:.0} MiB/s"));
+    let rate = (bytes >> 20) as f64 / start.elapsed().as_secs_f64();
+    report("everything in order", format!("{rate:.0} MiB/s"));
 }
 
-/// Again and again the first keys whose time is over, as the primary looks for them each second.
+/// Repeatedly removes the oldest expired keys, as the primary does every second.
 fn expire<E: Engine>(writer: &mut Writer<'_, E>) {
-    let (begin, mut times) = (Instant::now(), Vec::new());
-    while begin.elapsed() < PHASE {
+    let (start, mut times) = (Instant::now(), Vec::new());
+    while start.elapsed() < PHASE {
         let before = Instant::now();
         let mut batch = Batch::new();
         writer.engine.scan(&[EXPIRY], &mut |expiry, _| {
@@ -199,7 +203,7 @@ fn expire<E: Engine>(writer: &mut Writer<'_, E>) {
         writer.write(batch);
         times.push(before.elapsed());
     }
-    say(&format!("expire {EXPIRED} keys"), Times::new(times).to_string());
+    report(&format!("expire {EXPIRED} keys"), Latencies::new(times).to_string());
 }
 
 fn key(i: u64) -> Vec<u8> {
@@ -210,7 +214,7 @@ fn expiry(at: &[u8], key: &[u8]) -> Vec<u8> {
     [&[EXPIRY], at, key].concat()
 }
 
-/// The same numbers for both (splitmix64).
+/// Deterministic random numbers (splitmix64), so that both engines get the same workload.
 fn next(random: &mut u64) -> u64 {
     *random = random.wrapping_add(0x9e37_79b9_7f4a_7c15);
     let mixed = (*random ^ (*random >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -218,17 +222,17 @@ fn next(random: &mut u64) -> u64 {
     mixed ^ (mixed >> 31)
 }
 
-/// Sorted.
-struct Times(Vec<Duration>);
+/// Latencies in ascending order.
+struct Latencies(Vec<Duration>);
 
-impl Times {
+impl Latencies {
     fn new(mut times: Vec<Duration>) -> Self {
         times.sort();
         Self(times)
     }
 }
 
-impl std::fmt::Display for Times {
+impl std::fmt::Display for Latencies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         let last = self.0.len() - 1;
         let [p50, p99, max] = [last / 2, last * 99 / 100, last].map(|at| self.0[at]);
@@ -236,14 +240,15 @@ impl std::fmt::Display for Times {
     }
 }
 
-fn say(label: &str, value: String) {
+fn report(label: &str, value: String) {
     println!("{label}\t{value}");
 }
 
-/// A number that the system tells of this process.
+/// Reads a numeric field from a `/proc` file.
 fn field(file: &str, name: &str) -> u64 {
     let text = std::fs::read_to_string(file).unwrap();
-    let value = text.lines().find_map(|line| line.strip_prefix(name)).expect("Linux has it");
+    let value =
+        text.lines().find_map(|line| line.strip_prefix(name)).expect("the /proc field exists");
     value.trim().trim_end_matches(" kB").parse().unwrap()
 }
 

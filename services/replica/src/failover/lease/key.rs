@@ -1,4 +1,4 @@
-//! The key in the coordinator that names the primary, and lasts as long as its lease.
+//! The coordinator key that names the primary and is attached to its lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,34 +11,29 @@ use client::etcd::{
 use resilience::deadline::{Deadline, for_caller};
 use serde::{Deserialize, Serialize};
 
-use super::{Certain, Terms};
+use super::{LeaseTiming, Validity};
 
-/// The key of a group.
-pub(crate) fn name(group: &str) -> String {
-    format!("quartet/replication/{group}/primary")
-}
-
-/// Its value: for whoever looks for the primary from outside. Fields are only ever added.
+/// The key's JSON value, which clients read to find the primary. Fields may only be added.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Holder {
     pub(super) node: Arc<str>,
     pub(super) url: String,
 }
 
-/// The key as it was read.
+/// The result of reading the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Seen {
-    /// Who has it. None if the key is not there; nobody's name if somebody else wrote it.
+pub(super) struct KeyState {
+    /// `None` if the key is absent; empty if its value is not a [`Holder`].
     pub(super) holder: Option<Arc<str>>,
     lease: LeaseId,
-    /// Since when it has been like this; 0: it is not there.
-    changed_at: i64,
-    /// When it was read.
+    /// The key's `mod_revision`; 0 if it is absent.
+    mod_revision: i64,
+    /// The store's revision at the time of the read.
     revision: i64,
 }
 
-impl Seen {
-    /// Who has it under a lease. One without would name the same primary for ever.
+impl KeyState {
+    /// Returns the holder, unless the key has no lease and so would never expire.
     pub(super) fn leased_by(&self) -> Option<&Arc<str>> {
         self.holder.as_ref().filter(|_| !self.lease.is_none())
     }
@@ -46,80 +41,91 @@ impl Seen {
 
 /// A lease of this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Held {
+pub(super) struct HeldLease {
     id: LeaseId,
-    pub(super) certain: Certain,
+    pub(super) validity: Validity,
 }
 
-/// The way to the key.
-pub(super) struct Key {
+/// Client for the key.
+pub(super) struct LeaseKey {
     pub(super) etcd: Etcd,
     pub(super) name: String,
     pub(super) holder: Holder,
-    pub(super) terms: Terms,
+    pub(super) timing: LeaseTiming,
     pub(super) clock: Clock,
 }
 
-impl Key {
-    /// Who has it now.
-    pub(super) async fn read(&self) -> Result<Seen, client::Error> {
-        self.in_time(self.look()).await
+impl LeaseKey {
+    pub(super) async fn read(&self) -> Result<KeyState, client::Error> {
+        self.with_timeout(self.fetch()).await
     }
 
-    async fn look(&self) -> Result<Seen, client::Error> {
+    async fn fetch(&self) -> Result<KeyState, client::Error> {
         let mut range = self.etcd.range(&RangeRequest::key(&*self.name)).await?;
         let kv = range.kvs.pop().unwrap_or_default();
         let holder = (kv.mod_revision != 0).then(|| {
             let holder = serde_json::from_slice(&kv.value);
             holder.map_or_else(|_| Arc::from(""), |holder: Holder| holder.node)
         });
-        let (lease, changed_at) = (kv.lease, kv.mod_revision);
-        Ok(Seen { holder, lease, changed_at, revision: range.header.revision })
+        let (lease, mod_revision) = (kv.lease, kv.mod_revision);
+        Ok(KeyState { holder, lease, mod_revision, revision: range.header.revision })
     }
 
-    /// Takes it, unless somebody was faster. What is left of its former lease ends by itself.
-    pub(super) async fn take(&self, seen: &Seen) -> Result<Option<Held>, client::Error> {
-        let asked = self.clock.now();
+    /// Acquires the key if it is unchanged since `observed`. Its previous lease expires by itself.
+    pub(super) async fn take(
+        &self,
+        observed: &KeyState,
+    ) -> Result<Option<HeldLease>, client::Error> {
+        let requested_at = self.clock.now();
         let value = serde_json::to_vec(&self.holder).map(Bytes::from).unwrap_or_default();
         let take = async {
-            let lease = self.etcd.grant(self.terms.ttl).await?;
+            let lease = self.etcd.grant(self.timing.ttl).await?;
             let put = PutRequest::new(&*self.name, value).lease(lease.id);
             let txn = TxnRequest {
-                compare: vec![Compare::unchanged(&*self.name, seen.changed_at)],
+                compare: vec![Compare::unchanged(&*self.name, observed.mod_revision)],
                 success: vec![TxnOp::Put(put)],
                 failure: Vec::new(),
             };
             let taken = self.etcd.txn(&txn).await?.succeeded;
-            let until = Terms::certain_until(asked, lease.ttl);
-            Ok(taken.then_some(Held { id: lease.id, certain: Certain { from: asked, until } }))
+            let until = LeaseTiming::valid_until(requested_at, lease.ttl);
+            Ok(taken.then_some(HeldLease {
+                id: lease.id,
+                validity: Validity { from: requested_at, until },
+            }))
         };
-        self.in_time(take).await
+        self.with_timeout(take).await
     }
 
-    /// Renews it. None: it is over, or somebody has taken the key.
-    pub(super) async fn renew(&self, held: Held) -> Result<Option<Held>, client::Error> {
-        let asked = self.clock.now();
+    /// Renews the lease. Returns `None` if it has expired or another node has taken the key.
+    pub(super) async fn renew(
+        &self,
+        held_lease: HeldLease,
+    ) -> Result<Option<HeldLease>, client::Error> {
+        let requested_at = self.clock.now();
         let renew = async {
-            let Some(ttl) = self.etcd.keepalive(held.id).await? else { return Ok(None) };
-            // A lease lives on without its key.
-            let seen = self.look().await?;
-            let certain = Certain { until: Terms::certain_until(asked, ttl), ..held.certain };
-            Ok((seen.lease == held.id).then_some(Held { certain, ..held }))
+            let Some(ttl) = self.etcd.keepalive(held_lease.id).await? else { return Ok(None) };
+            // A lease outlives its key, so check the key too.
+            let observed = self.fetch().await?;
+            let validity = Validity {
+                until: LeaseTiming::valid_until(requested_at, ttl),
+                ..held_lease.validity
+            };
+            Ok((observed.lease == held_lease.id).then_some(HeldLease { validity, ..held_lease }))
         };
-        self.in_time(renew).await
+        self.with_timeout(renew).await
     }
 
-    /// Gives it back: the next one need not wait.
-    pub(super) async fn release(&self, held: Held) {
-        if let Err(error) = self.in_time(self.etcd.revoke(held.id)).await {
+    /// Revokes the lease, so that the next primary need not wait for its expiry.
+    pub(super) async fn release(&self, held_lease: HeldLease) {
+        if let Err(error) = self.with_timeout(self.etcd.revoke(held_lease.id)).await {
             tracing::debug!(%error, "cannot revoke the primary lease; it will expire");
         }
     }
 
-    /// Resolves when somebody has changed the key since it was `seen`. Put a bound around it: a
-    /// coordinator that hangs tells of nothing.
-    pub(super) async fn changed(&self, seen: &Seen) {
-        let request = WatchRequest::key(self.name.as_bytes(), seen.revision + 1);
+    /// Resolves when the key changes after `observed`. It never resolves if the coordinator hangs,
+    /// so the caller needs a timeout.
+    pub(super) async fn changed(&self, observed: &KeyState) {
+        let request = WatchRequest::key(self.name.as_bytes(), observed.revision + 1);
         let Ok(mut watch) = self.etcd.watch(&request).await else {
             return std::future::pending().await;
         };
@@ -132,13 +138,13 @@ impl Key {
         }
     }
 
-    /// One that hangs must not take the time that a lease lasts: the next call goes to another node.
-    async fn in_time<T>(
+    /// Limits a call to a fraction of the TTL, which leaves time to try another coordinator node.
+    async fn with_timeout<T>(
         &self,
         call: impl Future<Output = Result<T, client::Error>>,
     ) -> Result<T, client::Error> {
-        let patience: Duration = self.terms.patience();
-        for_caller(Deadline::after(self.clock.now(), patience), call).await
+        let timeout: Duration = self.timing.request_timeout();
+        for_caller(Deadline::after(self.clock.now(), timeout), call).await
     }
 }
 
@@ -147,8 +153,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_group_has_a_key_that_says_where_its_primary_is() {
-        assert_eq!(name("main"), "quartet/replication/main/primary");
+    fn key_name_and_value_format_are_stable() {
+        assert_eq!(
+            crate::config::Replication::default().lease_key(),
+            "quartet/replication/main/primary"
+        );
         let holder = Holder { node: "replica-1".into(), url: "http://127.0.0.1:6300".into() };
         let text = serde_json::to_string(&holder).unwrap();
         assert_eq!(text, r#"{"node":"replica-1","url":"http://127.0.0.1:6300"}"#);

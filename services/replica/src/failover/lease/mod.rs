@@ -1,15 +1,15 @@
-//! With `failover = "lease"`: when a group gets another primary, and which member tries.
+//! The primary lease, which triggers automatic failover with `failover = "lease"`.
 //!
-//! The primary holds a lease in a coordinator, and renews it. When it is gone, one of the members
-//! that have everything takes it and asks for the others' promises ([`crate::failover::promotion`]). Those
-//! decide who may lead; the lease decides who asks for them, so that nobody is in another's way.
+//! The primary holds and renews a lease in a coordinator. When it expires, an up-to-date member
+//! acquires it and campaigns ([`super::promotion`]). The promises decide which node may lead; the
+//! lease only selects the candidate, to avoid competing elections.
 //!
-//! Besides, a lease that is certain is what lets a primary answer writes that wait for no quorum.
-//! Without one it goes on, as long as a quorum confirms what it writes: so a group outlives its
-//! coordinator. `docs/design/promotion.md` has the reasons.
+//! A valid lease also lets the primary acknowledge `async` and `semi` writes. Without one, all
+//! writes wait for a quorum, so the group survives the loss of its coordinator. See
+//! `docs/design/promotion.md`.
 //!
 //! **Invariant:** nothing that a quorum acknowledged depends on a clock or on the coordinator.
-//! **Invariant:** only `/v3` is spoken, so that an etcd does as well.
+//! **Invariant:** only the `/v3` API is used, so etcd works as the coordinator.
 
 mod key;
 mod task;
@@ -19,67 +19,63 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-pub(crate) use key::name as key_name;
-pub(crate) use task::Keeper;
+pub(crate) use task::LeaseTask;
 
-/// What this node knows of the lease. Clones share it.
+/// Read access to the state of the lease. Clones share it.
 #[derive(Clone, Debug)]
 pub(crate) struct Lease {
-    known: watch::Receiver<Known>,
+    state: watch::Receiver<LeaseState>,
 }
 
-/// What the coordinator said last.
+/// The lease, as the coordinator last reported it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Known {
-    /// Who had it.
+pub(crate) struct LeaseState {
     pub(crate) holder: Option<Arc<str>>,
-    /// When nobody but this node can have it.
-    pub(crate) certain: Option<Certain>,
-    /// Why the coordinator could not be asked, if it could not.
+    /// The period in which this node holds the lease exclusively.
+    pub(crate) validity: Option<Validity>,
+    /// The error of the last request to the coordinator, if it failed.
     pub(crate) problem: Option<Arc<str>>,
 }
 
-/// From when to when a lease is nobody else's.
+/// A period in which no other node can hold the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Certain {
+pub(crate) struct Validity {
     from: Instant,
     until: Instant,
 }
 
 impl Lease {
-    pub(crate) fn known(&self) -> Known {
-        self.known.borrow().clone()
+    pub(crate) fn state(&self) -> LeaseState {
+        self.state.borrow().clone()
     }
 
-    /// For how long nobody else can have it. None: somebody may.
-    pub(crate) fn certain_for(&self, now: Instant) -> Option<Duration> {
-        let Certain { from, until } = self.known.borrow().certain?;
+    /// Returns the time for which this node still holds the lease exclusively, if it does.
+    pub(crate) fn valid_for(&self, now: Instant) -> Option<Duration> {
+        let Validity { from, until } = self.state.borrow().validity?;
         let left = until.checked_duration_since(now)?;
         (from <= now && !left.is_zero()).then_some(left)
     }
 }
 
-/// The times that follow from how long a lease lasts: two renewals may fail before it is over.
+/// Intervals derived from the TTL, such that two renewals may fail before the lease expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Terms {
+struct LeaseTiming {
     ttl: Duration,
 }
 
-impl Terms {
-    /// Between two renewals.
-    fn renew_every(self) -> Duration {
+impl LeaseTiming {
+    fn renew_interval(self) -> Duration {
         self.ttl / 4
     }
 
-    /// How long one may take.
-    fn patience(self) -> Duration {
+    fn request_timeout(self) -> Duration {
         self.ttl / 4
     }
 
-    /// When a lease is over here that was asked for at `asked`: before it is in the coordinator, whose
-    /// clock may be faster.
-    fn certain_until(asked: Instant, granted: Duration) -> Instant {
-        asked + granted - granted / 8
+    /// Returns the local expiry of a lease. It precedes the coordinator's, whose clock may run
+    /// faster.
+    fn valid_until(requested_at: Instant, granted: Duration) -> Instant {
+        requested_at + granted - granted / 8
     }
 }
 
@@ -88,23 +84,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_renewals_may_fail_before_the_lease_is_over() {
-        let terms = Terms { ttl: Duration::from_secs(2) };
+    fn lease_survives_two_failed_renewals() {
+        let timing = LeaseTiming { ttl: Duration::from_secs(2) };
         let now = chassis::clock::Clock::manual(0).now();
-        let needed = terms.renew_every() + 2 * terms.patience();
-        assert!(now + needed < Terms::certain_until(now, terms.ttl));
+        let needed = timing.renew_interval() + 2 * timing.request_timeout();
+        assert!(now + needed < LeaseTiming::valid_until(now, timing.ttl));
     }
 
     #[test]
-    fn a_lease_that_has_run_out_is_worth_nothing() {
+    fn lease_is_valid_only_within_its_period() {
         let clock = chassis::clock::Clock::manual(0);
         let from = clock.now() + Duration::from_secs(1);
-        let certain = Some(Certain { from, until: from + Duration::from_secs(1) });
-        let lease = Lease { known: watch::channel(Known { certain, ..Known::default() }).1 };
-        assert_eq!(lease.certain_for(clock.now()), None, "another one may still count on it");
+        let validity = Some(Validity { from, until: from + Duration::from_secs(1) });
+        let lease =
+            Lease { state: watch::channel(LeaseState { validity, ..LeaseState::default() }).1 };
+        assert_eq!(lease.valid_for(clock.now()), None, "the previous holder may still rely on it");
         clock.advance(Duration::from_secs(1));
-        assert_eq!(lease.certain_for(clock.now()), Some(Duration::from_secs(1)));
+        assert_eq!(lease.valid_for(clock.now()), Some(Duration::from_secs(1)));
         clock.advance(Duration::from_secs(1));
-        assert_eq!(lease.certain_for(clock.now()), None);
+        assert_eq!(lease.valid_for(clock.now()), None);
     }
 }

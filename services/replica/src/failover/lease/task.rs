@@ -1,4 +1,4 @@
-//! The task that keeps the lease while this node leads, and seeks it when nobody does.
+//! The lease task: renews the lease on the primary, and competes for it when there is no primary.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,62 +9,64 @@ use replication::Epoch;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::key::{Held, Holder, Key, Seen, name};
-use super::{Known, Lease, Terms};
+use super::key::{HeldLease, Holder, KeyState, LeaseKey};
+use super::{Lease, LeaseState, LeaseTiming};
 use crate::config::{Config, Failover, Member};
-use crate::failover::promotion::{Promotion, Prospect};
-use crate::peer::refuses;
-use crate::view::{Side, View};
+use crate::failover::promotion::{ElectionOutlook, Promotion};
+use crate::peer::refuses_connections;
+use crate::view::{RoleState, View};
 
-/// How long a promotion may take before others try.
-const ATTEMPT: Duration = Duration::from_secs(5);
-/// Rounds in which a member that has more may come forward by itself.
-const ROUNDS_LEFT: u32 = 3;
+/// Time limit of a promotion, after which other members may try.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Rounds to wait for a more up-to-date member to campaign by itself.
+const YIELD_ROUNDS: u32 = 3;
 
-/// What this node is, as far as the lease is concerned.
+/// The state of this node, as it concerns the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Situation {
-    Leads,
-    /// The log streams from a primary.
-    Follows,
-    /// Neither.
-    Alone,
-    /// It has stopped following for good, or its state may be wrong: others should lead.
+enum NodeState {
+    Primary,
+    /// Connected to a primary.
+    Following,
+    /// A replica without a primary.
+    NoPrimary,
+    /// Replication has halted or the state is quarantined, so this node should not campaign.
     Halted,
 }
 
-impl Situation {
+impl NodeState {
     fn of(view: &View) -> Self {
-        match view.side {
+        match view.role_state {
             _ if view.fault.is_some() => Self::Halted,
-            Side::Primary { .. } => Self::Leads,
-            // It leads only if it has what the others lack, and they ask it to.
-            Side::Replica { connected: false, .. } if view.doubt.is_some() => Self::Halted,
-            Side::Replica { connected: true, .. } => Self::Follows,
-            Side::Replica { .. } => Self::Alone,
+            RoleState::Primary { .. } => Self::Primary,
+            // It becomes the primary only on request, if it has entries that the others lack.
+            RoleState::Replica { connected: false, .. } if view.quarantine.is_some() => {
+                Self::Halted
+            }
+            RoleState::Replica { connected: true, .. } => Self::Following,
+            RoleState::Replica { .. } => Self::NoPrimary,
         }
     }
 }
 
-/// The task.
-pub(crate) struct Keeper {
-    key: Key,
+/// State of the lease task.
+pub(crate) struct LeaseTask {
+    key: LeaseKey,
     others: Vec<Member>,
     promotion: Promotion,
     view: watch::Receiver<Arc<View>>,
     clock: Clock,
-    known: watch::Sender<Known>,
-    held: Option<Held>,
-    /// The newest epoch that this node knew when it last had a primary.
+    state: watch::Sender<LeaseState>,
+    held_lease: Option<HeldLease>,
+    /// The latest epoch that this task has observed.
     epoch: Epoch,
-    /// Since when it has none.
-    alone_since: Option<Instant>,
-    /// Rounds in which another member had more than this one and did not come forward.
-    behind: u32,
+    /// The time at which this node lost its primary.
+    no_primary_since: Option<Instant>,
+    /// Rounds in which a more up-to-date member did not campaign.
+    yielded_rounds: u32,
 }
 
-impl Keeper {
-    /// The task and what it lets others know, if the group's primary needs a lease.
+impl LeaseTask {
+    /// Returns the task and the handle to its state, if this node uses a lease.
     pub(crate) fn configured(
         context: &Context<Config>,
         promotion: &Promotion,
@@ -79,14 +81,14 @@ impl Keeper {
         let Some(etcd) = chassis::coordinator(&coordinator)? else { return Ok(None) };
         let own = replication.members.iter().find(|member| member.name == context.node);
         let url = own.map(|member| member.url.clone()).unwrap_or_default();
-        let key = Key {
+        let key = LeaseKey {
             etcd,
-            name: name(&replication.group),
+            name: replication.lease_key(),
             holder: Holder { node: context.node.as_str().into(), url },
-            terms: Terms { ttl: replication.lease_ttl() },
+            timing: LeaseTiming { ttl: replication.lease_ttl() },
             clock: context.clock.clone(),
         };
-        let (known, lease) = watch::channel(Known::default());
+        let (state, lease) = watch::channel(LeaseState::default());
         let epoch = view.borrow().epoch;
         let keeper = Self {
             key,
@@ -94,258 +96,265 @@ impl Keeper {
             promotion: promotion.clone(),
             view: view.clone(),
             clock: context.clock.clone(),
-            known,
-            held: None,
+            state,
+            held_lease: None,
             epoch,
-            alone_since: None,
-            behind: 0,
+            no_primary_since: None,
+            yielded_rounds: 0,
         };
-        Ok(Some((keeper, Lease { known: lease })))
+        Ok(Some((keeper, Lease { state: lease })))
     }
 
-    /// Runs until told to stop. `draining` ends this node's claim: the others take over as soon as it
-    /// serves them no more.
+    /// Runs until the node drains, then releases the lease so that another member can take over.
     pub(crate) async fn run(mut self, draining: CancellationToken) {
-        draining.run_until_cancelled(self.keep()).await;
-        self.forget();
-        if let Some(held) = self.held.take() {
-            self.key.release(held).await;
+        draining.run_until_cancelled(self.run_loop()).await;
+        self.clear_validity();
+        if let Some(held_lease) = self.held_lease.take() {
+            self.key.release(held_lease).await;
         }
     }
 
-    async fn keep(&mut self) {
+    async fn run_loop(&mut self) {
         loop {
-            let situation = Situation::of(&self.view.borrow());
-            let (seen, pause) = match situation {
-                Situation::Leads => self.lead().await,
-                Situation::Follows => self.follow().await,
-                Situation::Alone => self.seek().await,
-                Situation::Halted => (None, self.key.terms.ttl),
+            let node_state = NodeState::of(&self.view.borrow());
+            let (observed, pause) = match node_state {
+                NodeState::Primary => self.lead().await,
+                NodeState::Following => self.follow().await,
+                NodeState::NoPrimary => self.seek().await,
+                NodeState::Halted => (None, self.key.timing.ttl),
             };
-            self.wait(situation, seen, pause).await;
+            self.wait(node_state, observed, pause).await;
         }
     }
 
-    /// Waits for `pause`, or until this node's situation has changed, or the key that was `seen`.
-    async fn wait(&self, situation: Situation, seen: Option<Seen>, pause: Duration) {
+    /// Waits for `pause`, or until this node's state or the `observed` key changes.
+    async fn wait(&self, node_state: NodeState, observed: Option<KeyState>, pause: Duration) {
         let mut view = self.view.clone();
         let moved = async {
-            if view.wait_for(|view| Situation::of(view) != situation).await.is_err() {
-                // The owner has stopped, and so will this.
+            if view.wait_for(|view| NodeState::of(view) != node_state).await.is_err() {
+                // The driver has stopped, and this task is about to.
                 std::future::pending::<()>().await;
             }
         };
         let changed = async {
-            match seen {
-                Some(seen) => self.key.changed(&seen).await,
+            match observed {
+                Some(observed) => self.key.changed(&observed).await,
                 None => std::future::pending().await,
             }
         };
-        // A primary that nobody follows may have a successor that has no reason to call.
-        let ask = async {
-            if situation == Situation::Leads && self.is_left() {
-                self.promotion.ask_whether_it_is_over().await;
+        // Disconnected replicas may follow a successor that will never contact this node.
+        let check_epoch = async {
+            if node_state == NodeState::Primary && self.has_disconnected_replica() {
+                self.promotion.step_down_if_superseded().await;
             }
             std::future::pending().await
         };
         tokio::select! {
             () = moved => (),
             () = changed => (),
-            () = ask => (),
+            () = check_epoch => (),
             () = tokio::time::sleep(pause) => (),
         }
     }
 
-    fn is_left(&self) -> bool {
-        match &self.view.borrow().side {
-            Side::Primary { replicas, .. } => replicas.iter().any(|(_, it)| !it.connected),
-            Side::Replica { .. } => false,
+    fn has_disconnected_replica(&self) -> bool {
+        match &self.view.borrow().role_state {
+            RoleState::Primary { replicas, .. } => replicas.iter().any(|(_, it)| !it.connected),
+            RoleState::Replica { .. } => false,
         }
     }
 
     /// Renews the lease, or takes it once it is free.
-    async fn lead(&mut self) -> (Option<Seen>, Duration) {
-        self.met_primary();
-        match self.hold().await {
-            Ok(None) => (None, self.key.terms.renew_every()),
-            Ok(seen) => (seen, self.key.terms.patience()),
+    async fn lead(&mut self) -> (Option<KeyState>, Duration) {
+        self.reset_search();
+        match self.renew_or_acquire().await {
+            Ok(None) => (None, self.key.timing.renew_interval()),
+            Ok(observed) => (observed, self.key.timing.request_timeout()),
             Err(error) => {
-                self.not_reached(&error);
-                (None, self.key.terms.renew_every() / 2)
+                self.publish_error(&error);
+                (None, self.key.timing.renew_interval() / 2)
             }
         }
     }
 
-    /// Returns the key if somebody else has it.
-    async fn hold(&mut self) -> Result<Option<Seen>, client::Error> {
-        if let Some(held) = self.held {
-            self.held = self.key.renew(held).await?;
-            if let Some(held) = self.held {
-                self.holds(held);
+    /// Renews or acquires the lease. Returns the key's state if another node holds it.
+    async fn renew_or_acquire(&mut self) -> Result<Option<KeyState>, client::Error> {
+        if let Some(held_lease) = self.held_lease {
+            self.held_lease = self.key.renew(held_lease).await?;
+            if let Some(held_lease) = self.held_lease {
+                self.publish_held(held_lease);
                 return Ok(None);
             }
             tracing::warn!("primary lease lost; async and semi writes now wait for a quorum");
-            self.forget();
+            self.clear_validity();
         }
-        let seen = self.key.read().await?;
-        self.saw(&seen);
-        if !self.is_free(&seen).await {
-            return Ok(Some(seen));
+        let observed = self.key.read().await?;
+        self.publish_holder(&observed);
+        if !self.is_free(&observed).await {
+            return Ok(Some(observed));
         }
-        self.held = self.key.take(&seen).await?;
-        match self.held {
-            Some(held) => {
+        self.held_lease = self.key.take(&observed).await?;
+        match self.held_lease {
+            Some(held_lease) => {
                 tracing::info!(key = self.key.name, "acquired the primary lease");
-                self.holds(held);
+                self.publish_held(held_lease);
                 Ok(None)
             }
-            None => Ok(Some(seen)),
+            None => Ok(Some(observed)),
         }
     }
 
-    /// Gives back what this node had as a primary, now that there is another one.
-    async fn follow(&mut self) -> (Option<Seen>, Duration) {
-        self.met_primary();
-        if let Some(held) = self.held.take() {
-            self.forget();
-            self.key.release(held).await;
+    /// Releases any lease that this node held as the primary, and reads the current holder.
+    async fn follow(&mut self) -> (Option<KeyState>, Duration) {
+        self.reset_search();
+        if let Some(held_lease) = self.held_lease.take() {
+            self.clear_validity();
+            self.key.release(held_lease).await;
         }
         match self.key.read().await {
-            Ok(seen) => self.saw(&seen),
-            Err(error) => self.not_reached(&error),
+            Ok(observed) => self.publish_holder(&observed),
+            Err(error) => self.publish_error(&error),
         }
-        (None, self.key.terms.ttl)
+        (None, self.key.timing.ttl)
     }
 
-    fn met_primary(&mut self) {
+    fn reset_search(&mut self) {
         self.epoch = self.view.borrow().epoch;
-        self.alone_since = None;
-        self.behind = 0;
+        self.no_primary_since = None;
+        self.yielded_rounds = 0;
     }
 
-    /// Sees to it that the group gets a primary.
-    async fn seek(&mut self) -> (Option<Seen>, Duration) {
+    /// Runs one round of the search for a primary.
+    async fn seek(&mut self) -> (Option<KeyState>, Duration) {
         let now = self.clock.now();
-        let is_late = *self.alone_since.get_or_insert(now) + 2 * self.key.terms.ttl <= now;
+        let is_late = *self.no_primary_since.get_or_insert(now) + 2 * self.key.timing.ttl <= now;
         let epoch = self.view.borrow().epoch;
         if self.epoch != epoch {
-            // Whoever was promised this epoch is about to lead in it.
+            // The candidate that was promised this epoch is about to lead.
             self.epoch = epoch;
-            return (None, self.soon(self.key.terms.renew_every()));
+            return (None, self.jittered(self.key.timing.renew_interval()));
         }
         match self.seek_lease(is_late).await {
-            Ok(Some(taken)) => (Some(taken), self.key.terms.patience()),
-            Ok(None) => (None, self.soon(self.key.terms.renew_every() / 2)),
+            Ok(Some(taken)) => (Some(taken), self.key.timing.request_timeout()),
+            Ok(None) => (None, self.jittered(self.key.timing.renew_interval() / 2)),
             Err(error) => {
-                self.not_reached(&error);
+                self.publish_error(&error);
                 if is_late {
-                    // By now a lease that nobody can renew is over, too.
+                    // By now, a lease that cannot be renewed has expired.
                     self.promotion.find_primary().await;
                     self.epoch = self.view.borrow().epoch;
                 }
-                (None, self.soon(self.key.terms.ttl))
+                (None, self.jittered(self.key.timing.ttl))
             }
         }
     }
 
-    /// Takes the lease if it is free and nobody should have it rather. Returns the key if it is not.
+    /// Campaigns if the lease is free and no member is more up to date. Returns the key's state if
+    /// the lease is taken.
     ///
-    /// A primary that reaches the coordinator and no quorum would renew it for ever. So a majority that
-    /// has been without a primary for long takes it all the same.
-    async fn seek_lease(&mut self, is_late: bool) -> Result<Option<Seen>, client::Error> {
-        let seen = self.key.read().await?;
-        self.saw(&seen);
-        let is_free = self.is_free(&seen).await;
+    /// A primary that reaches the coordinator but no quorum would renew forever, so a majority that
+    /// has long been without a primary preempts its lease.
+    async fn seek_lease(&mut self, is_late: bool) -> Result<Option<KeyState>, client::Error> {
+        let observed = self.key.read().await?;
+        self.publish_holder(&observed);
+        let is_free = self.is_free(&observed).await;
         if !is_free && !is_late {
-            return Ok(Some(seen));
+            return Ok(Some(observed));
         }
-        match self.promotion.prospect().await {
-            Prospect::Open => self.run_for(&seen, is_free).await?,
-            Prospect::Behind(member) => self.yield_to(&member).await,
-            Prospect::Led | Prospect::Unknown(_) => (),
+        match self.promotion.outlook().await {
+            ElectionOutlook::Open => self.campaign(&observed, is_free).await?,
+            ElectionOutlook::Behind(member) => self.yield_to(&member).await,
+            ElectionOutlook::HasPrimary | ElectionOutlook::Unknown(_) => (),
         }
-        Ok((!is_free).then_some(seen))
+        Ok((!is_free).then_some(observed))
     }
 
-    /// Whether nobody has the key who may be a primary.
-    async fn is_free(&self, seen: &Seen) -> bool {
-        let Some(holder) = seen.leased_by() else { return true };
+    /// Returns whether the key has no holder that could still be a primary.
+    async fn is_free(&self, observed: &KeyState) -> bool {
+        let Some(holder) = observed.leased_by() else { return true };
         if *holder == self.key.holder.node {
-            // From before a restart, or an answer that was lost.
+            // Left from before a restart, or from a request whose response was lost.
             return true;
         }
         match self.others.iter().find(|member| *member.name == **holder) {
-            // A process that has ended need not be waited for.
-            Some(member) => refuses(&member.peer_url, self.key.terms.patience()).await,
+            // The lease of an exited process need not expire first.
+            Some(member) => {
+                refuses_connections(&member.peer_url, self.key.timing.request_timeout()).await
+            }
             None => false,
         }
     }
 
-    /// Takes the lease, then asks for the promises.
-    async fn run_for(&mut self, seen: &Seen, is_free: bool) -> Result<(), client::Error> {
-        let Some(mut held) = self.key.take(seen).await? else {
+    /// Acquires the lease, then runs an election.
+    async fn campaign(&mut self, observed: &KeyState, is_free: bool) -> Result<(), client::Error> {
+        let Some(mut held_lease) = self.key.take(observed).await? else {
             tracing::debug!("another member acquired the primary lease first");
             return Ok(());
         };
         if !is_free {
-            // Its former holder counts on what it last renewed.
-            held.certain.from = self.clock.now() + self.key.terms.ttl;
+            // The previous holder relies on its last renewal until that expires.
+            held_lease.validity.from = self.clock.now() + self.key.timing.ttl;
         }
-        self.held = Some(held);
-        self.holds(held);
-        let former = seen.holder.as_deref();
+        self.held_lease = Some(held_lease);
+        self.publish_held(held_lease);
+        let former = observed.holder.as_deref();
         tracing::info!(former, "group has no primary; acquired the lease and starting an election");
-        if let Err(error) = self.promotion.succeed(self.clock.now() + ATTEMPT).await {
+        if let Err(error) =
+            self.promotion.campaign_for_primary(self.clock.now() + PROMOTION_TIMEOUT).await
+        {
             tracing::info!(%error, "election failed; releasing the lease");
-            self.forget();
-            if let Some(held) = self.held.take() {
-                self.key.release(held).await;
+            self.clear_validity();
+            if let Some(held_lease) = self.held_lease.take() {
+                self.key.release(held_lease).await;
             }
         }
         self.epoch = self.view.borrow().epoch;
         Ok(())
     }
 
-    /// It sees the same and should come forward. If it cannot, as when it does not reach the
-    /// coordinator, it is asked to.
+    /// Waits for a more up-to-date member to campaign, then asks it to: it may be unable to reach
+    /// the coordinator.
     async fn yield_to(&mut self, member: &str) {
-        self.behind += 1;
-        if self.behind > ROUNDS_LEFT {
-            self.behind = 0;
-            let asked = self.promotion.step_aside(Some(member), self.clock.now() + ATTEMPT).await;
-            if let Err(error) = asked {
+        self.yielded_rounds += 1;
+        if self.yielded_rounds > YIELD_ROUNDS {
+            self.yielded_rounds = 0;
+            let result = self
+                .promotion
+                .switch_over(Some(member), self.clock.now() + PROMOTION_TIMEOUT)
+                .await;
+            if let Err(error) = result {
                 tracing::info!(member, %error, "cannot promote the most up-to-date member");
             }
         }
     }
 
-    /// A pause that differs from the others'.
-    fn soon(&self, pause: Duration) -> Duration {
+    /// Adds jitter, so that members do not act in lockstep.
+    fn jittered(&self, pause: Duration) -> Duration {
         pause.mul_f64(rand::random_range(0.5..1.0))
     }
 
-    fn holds(&self, held: Held) {
-        self.known.send_replace(Known {
+    fn publish_held(&self, held_lease: HeldLease) {
+        self.state.send_replace(LeaseState {
             holder: Some(Arc::clone(&self.key.holder.node)),
-            certain: Some(held.certain),
+            validity: Some(held_lease.validity),
             problem: None,
         });
     }
 
-    fn saw(&self, seen: &Seen) {
-        self.known.send_modify(|known| {
-            known.holder.clone_from(&seen.holder);
-            known.problem = None;
+    fn publish_holder(&self, observed: &KeyState) {
+        self.state.send_modify(|state| {
+            state.holder.clone_from(&observed.holder);
+            state.problem = None;
         });
     }
 
-    /// What was certain stays so until its time is over.
-    fn not_reached(&self, error: &client::Error) {
+    /// Records a failed request. The lease stays valid until it expires.
+    fn publish_error(&self, error: &client::Error) {
         tracing::debug!(%error, "lease request to the coordinator failed");
-        self.known.send_modify(|known| known.problem = Some(error.to_string().into()));
+        self.state.send_modify(|state| state.problem = Some(error.to_string().into()));
     }
 
-    fn forget(&self) {
-        self.known.send_modify(|known| known.certain = None);
+    fn clear_validity(&self) {
+        self.state.send_modify(|state| state.validity = None);
     }
 }

@@ -1,34 +1,34 @@
-//! Whether this node is asking for promises.
+//! Tracks whether this node is campaigning, so that other members defer to it.
 //!
-//! Each promise waits for a disk. Meanwhile the group has no primary, and members would run against
-//! the one that is about to be it. This only spares them that: who may lead is decided by promises alone.
+//! Each promise waits for an fsync. Meanwhile the group has no primary, and other members would
+//! start competing campaigns. This is only an optimization: safety rests on the promises alone.
 
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-/// How long others hold back for one candidacy: its disk may hang for good.
-const PRECEDENCE: Duration = Duration::from_secs(5);
+/// Time for which others defer to a campaign. It is limited because the candidate's disk may hang.
+const PRECEDENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Since when this node asks. Clones share it.
+/// The start time of this node's current campaign. Clones share it.
 #[derive(Clone, Default)]
-pub(super) struct Running(watch::Sender<Option<Instant>>);
+pub(super) struct CampaignState(watch::Sender<Option<Instant>>);
 
-/// One candidacy, until it is dropped.
-pub(super) struct Run<'a>(&'a Running);
+/// Ends the campaign when dropped.
+pub(super) struct CampaignGuard<'a>(&'a CampaignState);
 
-impl Running {
-    pub(super) fn begin(&self, now: Instant) -> Run<'_> {
+impl CampaignState {
+    pub(super) fn begin(&self, now: Instant) -> CampaignGuard<'_> {
         self.0.send_replace(Some(now));
-        Run(self)
+        CampaignGuard(self)
     }
 
     pub(super) fn has_precedence(&self, now: Instant) -> bool {
-        self.0.borrow().is_some_and(|since| now < since + PRECEDENCE)
+        self.0.borrow().is_some_and(|since| now < since + PRECEDENCE_TIMEOUT)
     }
 }
 
-impl Drop for Run<'_> {
+impl Drop for CampaignGuard<'_> {
     fn drop(&mut self) {
         self.0.0.send_replace(None);
     }
@@ -41,12 +41,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_candidacy_that_hangs_or_is_given_up_holds_nobody_back() {
-        let (running, now) = (Running::default(), Clock::default().now());
-        let run = running.begin(now);
-        assert!(running.has_precedence(now + PRECEDENCE / 2));
-        assert!(!running.has_precedence(now + PRECEDENCE));
+    fn stalled_or_ended_campaign_loses_precedence() {
+        let (campaign, now) = (CampaignState::default(), Clock::default().now());
+        let run = campaign.begin(now);
+        assert!(campaign.has_precedence(now + PRECEDENCE_TIMEOUT / 2));
+        assert!(!campaign.has_precedence(now + PRECEDENCE_TIMEOUT));
         drop(run);
-        assert!(!running.has_precedence(now));
+        assert!(!campaign.has_precedence(now));
     }
 }

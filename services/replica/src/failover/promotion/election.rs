@@ -1,110 +1,113 @@
-//! A group without a primary: who notices, and who becomes it.
+//! Elections in a group without a primary: detects that state and selects the candidate.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use replication::Epoch;
-use tokio_util::sync::CancellationToken;
 
-use super::{Promotion, PromotionError, Standing};
+use super::{MemberStatus, Promotion, PromotionError};
 use crate::driver::RoleChange;
-use crate::peer::rpc::{Question, Told};
-use crate::view::Side;
+use crate::peer::rpc::{MemberOperation, MemberReply};
+use crate::view::RoleState;
 
-/// How long a node that led leaves others alone before it tries again.
-const RESUME_AFTER: Duration = Duration::from_millis(700);
-/// Once a majority has answered, the others have so long.
-const STRAGGLERS: Duration = Duration::from_millis(100);
+/// Interval at which a former primary checks that the group has a primary.
+const RESUME_INTERVAL: Duration = Duration::from_millis(700);
+/// Time to wait for further replies once a majority has replied.
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// What the others say about this node's becoming the primary.
+/// This node's chances in an election, according to a poll of the members.
 #[derive(Debug)]
-pub(crate) enum Prospect {
-    /// There is a primary, for a majority at least, or one is about to begin.
-    Led,
-    /// There is none, and nobody has more than this node.
+pub(crate) enum ElectionOutlook {
+    /// A majority has a primary, or a candidate is about to become one.
+    HasPrimary,
+    /// There is no primary, and no member is more up to date than this node.
     Open,
-    /// This member has more.
+    /// This member is more up to date.
     Behind(String),
-    /// Too few answer.
+    /// Too few members replied.
     Unknown(PromotionError),
 }
 
 impl Promotion {
-    /// Looks whether this node should become the primary. Whoever is paused does not hold it up.
-    pub(crate) async fn prospect(&self) -> Prospect {
-        if self.running.has_precedence(self.clock.now()) {
-            return Prospect::Led;
+    /// Determines whether this node should campaign, without waiting for paused members.
+    pub(crate) async fn outlook(&self) -> ElectionOutlook {
+        if self.campaign.has_precedence(self.clock.now()) {
+            return ElectionOutlook::HasPrimary;
         }
         let epoch = self.view.borrow().epoch;
-        let mut standings = self.look_for(STRAGGLERS).await;
-        if self.needs_stragglers(&standings) {
-            standings = self.look().await;
+        let mut statuses = self.poll_with_grace(STRAGGLER_TIMEOUT).await;
+        if self.needs_stragglers(&statuses) {
+            statuses = self.poll_members().await;
         }
-        // Whoever was promised a newer epoch meanwhile is about to lead in it.
-        if self.is_led(&standings) || self.view.borrow().epoch != epoch {
-            return Prospect::Led;
+        // A candidate that was promised a newer epoch meanwhile is about to lead.
+        if self.has_primary(&statuses) || self.view.borrow().epoch != epoch {
+            return ElectionOutlook::HasPrimary;
         }
-        match self.may_win(&standings) {
-            Ok(()) => self.recall().await.map_or_else(Prospect::Unknown, |()| Prospect::Open),
-            Err(PromotionError::Behind { member, .. }) => Prospect::Behind(member),
-            Err(why) => Prospect::Unknown(why),
+        match self.may_win(&statuses) {
+            Ok(()) => self
+                .recover_epoch()
+                .await
+                .map_or_else(ElectionOutlook::Unknown, |()| ElectionOutlook::Open),
+            Err(PromotionError::Behind { member, .. }) => ElectionOutlook::Behind(member),
+            Err(reason) => ElectionOutlook::Unknown(reason),
         }
     }
 
-    /// Whether a majority has answered and is not enough, as in a new group.
-    fn needs_stragglers(&self, standings: &[Standing]) -> bool {
+    /// Returns whether a majority has replied but is not sufficient, as in a new group.
+    fn needs_stragglers(&self, statuses: &[MemberStatus]) -> bool {
         let others = self.members.others();
-        (others.div_ceil(2)..others).contains(&standings.len())
-            && !self.is_led(standings)
-            && matches!(self.may_win(standings), Err(PromotionError::NoMajority { .. }))
+        (others.div_ceil(2)..others).contains(&statuses.len())
+            && !self.has_primary(statuses)
+            && matches!(self.may_win(statuses), Err(PromotionError::NoMajority { .. }))
     }
 
-    /// Whether the group has a primary, or is getting one. It may be one that this node alone does not reach.
-    fn is_led(&self, standings: &[Standing]) -> bool {
-        let follow = standings.iter().filter(|standing| standing.follows).count();
+    /// Returns whether the group has or is electing a primary, even one that this node cannot
+    /// reach.
+    fn has_primary(&self, statuses: &[MemberStatus]) -> bool {
+        let follow = statuses.iter().filter(|status| status.follows).count();
         let majority = self.members.others().div_ceil(2) + 1;
-        standings.iter().any(|standing| standing.leads || standing.runs) || majority <= follow + 1
+        statuses.iter().any(|status| status.leads || status.runs) || majority <= follow + 1
     }
 
     /// Makes this node the primary of a group that has none.
-    pub(crate) async fn succeed(&self, until: Instant) -> Result<Epoch, PromotionError> {
-        let _turn = self.turn.lock().await;
-        self.recall().await?;
+    pub(crate) async fn campaign_for_primary(
+        &self,
+        deadline: Instant,
+    ) -> Result<Epoch, PromotionError> {
+        let _guard = self.campaign_lock.lock().await;
+        self.recover_epoch().await?;
         match self.leads() {
             Some(epoch) => Ok(epoch),
-            None => self.run(Epoch::default(), until).await,
+            None => self.run(Epoch::default(), deadline).await,
         }
     }
 
-    /// Sees to it that the group has a primary again when this node was the last: it restarted, or
-    /// a promotion that ended its time came to nothing. The same for a node that `offers` itself.
+    /// Restores a primary if this node was the last one: after a restart, or after a failed
+    /// promotion deposed it. `is_responsible` makes a node do so from startup.
     ///
-    /// Whoever has more than this node is asked to lead instead: the log reaches replicas while it
-    /// is still on its way to the primary's own disk.
-    pub(crate) async fn resume(self, offers: bool, stop: CancellationToken) {
-        let (mut responsible, mut missed) = (offers, true);
+    /// A more up-to-date member is promoted instead of this node. That can happen because entries
+    /// reach replicas before they are durable on the primary.
+    pub(crate) async fn resume(self, mut is_responsible: bool) {
+        let mut missed = true;
         loop {
-            let pause = RESUME_AFTER.mul_f64(rand::random_range(0.5..1.0));
-            tokio::select! {
-                () = stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => (),
-            }
+            let pause = RESUME_INTERVAL.mul_f64(rand::random_range(0.5..1.0));
+            tokio::time::sleep(pause).await;
             let view = Arc::clone(&self.view.borrow());
-            let missing = match &view.side {
-                Side::Primary { replicas, .. } => {
-                    responsible = true;
+            let missing = match &view.role_state {
+                RoleState::Primary { replicas, .. } => {
+                    is_responsible = true;
                     if replicas.iter().any(|(_, progress)| !progress.connected) {
-                        self.ask_whether_it_is_over().await;
+                        self.step_down_if_superseded().await;
                     }
                     false
                 }
-                Side::Replica { connected: true, .. } => {
-                    responsible = false;
+                RoleState::Replica { connected: true, .. } => {
+                    is_responsible = false;
                     false
                 }
-                Side::Replica { .. } => responsible,
+                RoleState::Replica { .. } => is_responsible,
             };
-            // Not at once: whoever ended this node's time is about to begin its own.
+            // Wait one round, because the candidate that deposed this node is about to lead.
             if missing && missed {
                 self.find_primary().await;
             }
@@ -112,30 +115,31 @@ impl Promotion {
         }
     }
 
-    /// A primary without its replicas may have a successor that has no reason to call.
-    pub(crate) async fn ask_whether_it_is_over(&self) {
-        let mut answers = self.members.ask_all(Question::Standing);
-        while let Some((_, told)) = answers.recv().await {
-            if let Told::Standing { epoch, .. } = told {
-                // Stopped: then it is over anyway.
+    /// Steps down if a member knows a newer epoch. A successor has no reason to contact this node.
+    pub(crate) async fn step_down_if_superseded(&self) {
+        let mut replies = self.members.broadcast(MemberOperation::Status);
+        while let Some((_, reply)) = replies.recv().await {
+            if let MemberReply::Status { epoch, .. } = reply {
+                // A stopped driver has stepped down anyway.
                 let _ = self.change(RoleChange::Observe(Epoch(epoch))).await;
             }
         }
     }
 
-    /// Promotes whoever has most, unless there is a primary.
+    /// Promotes the most up-to-date member, unless the group has a primary.
     pub(crate) async fn find_primary(&self) {
-        /// How long one attempt may take.
-        const ATTEMPT: Duration = Duration::from_secs(5);
-        let prospect = self.prospect().await;
-        let until = self.clock.now() + ATTEMPT;
-        let promoted = match prospect {
-            // The connection to it is on its way.
-            Prospect::Led => return,
-            // Not `promote`, which would take over from one that was faster.
-            Prospect::Open => self.succeed(until).await.map(|_| ()),
-            Prospect::Behind(member) => self.step_aside(Some(&member), until).await.map(|_| ()),
-            Prospect::Unknown(why) => Err(why),
+        const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
+        let outlook = self.outlook().await;
+        let deadline = self.clock.now() + PROMOTION_TIMEOUT;
+        let promoted = match outlook {
+            // The follower task is about to connect.
+            ElectionOutlook::HasPrimary => return,
+            // Not `promote`, which would depose a candidate that won first.
+            ElectionOutlook::Open => self.campaign_for_primary(deadline).await.map(|_| ()),
+            ElectionOutlook::Behind(member) => {
+                self.switch_over(Some(&member), deadline).await.map(|_| ())
+            }
+            ElectionOutlook::Unknown(reason) => Err(reason),
         };
         if let Err(error) = promoted {
             tracing::info!(%error, "group has no primary and the election did not succeed");

@@ -1,6 +1,7 @@
-//! A member whose disk is new or was damaged asks the others what it may have promised.
+//! Epoch recovery: a member with a new or corrupt log learns which epoch it may have promised.
 //!
-//! Until all of them have answered it neither follows nor leads: [`replication::promotion::recall`] says why.
+//! It neither follows nor leads until all other members have replied. [`replication::promotion`]
+//! explains why.
 
 use replication::promotion::recall;
 use tokio::sync::watch;
@@ -8,44 +9,44 @@ use tokio::sync::watch;
 use super::{Promotion, PromotionError};
 use crate::peer::rpc::Members;
 
-/// The members whose answer is missing. Once there are none, it stays so.
-pub(super) type Unheard = watch::Sender<Vec<String>>;
+/// The members that have not replied yet. Once empty, it stays empty.
+pub(super) type PendingMembers = watch::Sender<Vec<String>>;
 
-/// Whom a node has to hear when it starts.
-pub(super) fn unheard(members: &Members, is_filling: bool) -> Unheard {
-    let has_forgotten = members.elects() && is_filling;
+/// Returns the members that a node must hear from at startup.
+pub(super) fn pending(members: &Members, is_filling: bool) -> PendingMembers {
+    let has_lost_promises = members.elects() && is_filling;
     let names = members.all().map(|member| members.name(member).to_owned());
-    watch::Sender::new(if has_forgotten { names.collect() } else { Vec::new() })
+    watch::Sender::new(if has_lost_promises { names.collect() } else { Vec::new() })
 }
 
 impl Promotion {
-    /// Whether this node knows what it has promised. The error says whom it waits for.
-    pub(crate) fn remembers(&self) -> Result<(), PromotionError> {
-        match self.unheard.borrow().as_slice() {
+    /// Fails, naming the missing members, until the epoch is recovered.
+    pub(crate) fn check_epoch_recovered(&self) -> Result<(), PromotionError> {
+        match self.pending.borrow().as_slice() {
             [] => Ok(()),
-            unheard => Err(PromotionError::Forgotten { unheard: unheard.join("`, `") }),
+            pending => Err(PromotionError::Forgotten { pending: pending.join("`, `") }),
         }
     }
 
-    /// Promises again whatever this node may have promised before, unless it remembers.
-    pub(crate) async fn recall(&self) -> Result<(), PromotionError> {
-        if self.remembers().is_ok() {
+    /// Renews any promise that this node may have lost.
+    pub(crate) async fn recover_epoch(&self) -> Result<(), PromotionError> {
+        if self.check_epoch_recovered().is_ok() {
             return Ok(());
         }
-        let standings = self.look().await;
-        let epochs: Vec<_> = standings.iter().map(|standing| standing.epoch).collect();
+        let statuses = self.poll_members().await;
+        let epochs: Vec<_> = statuses.iter().map(|status| status.epoch).collect();
         if let Some(epoch) = recall(self.members.others(), &epochs) {
-            // Refused if it knows of this epoch already, which is as good.
+            // A rejection means that this node already knows the epoch, which is equally safe.
             let _ = self.promise(epoch).await?;
-            self.unheard.send_replace(Vec::new());
+            self.pending.send_replace(Vec::new());
         }
-        let is_silent = |member: &_| standings.iter().all(|standing| standing.member != *member);
-        let silent = self.members.all().filter(is_silent);
-        self.unheard.send_modify(|unheard| {
-            if !unheard.is_empty() {
-                *unheard = silent.map(|member| self.members.name(member).to_owned()).collect();
+        let is_missing = |member: &_| statuses.iter().all(|status| status.member != *member);
+        let missing = self.members.all().filter(is_missing);
+        self.pending.send_modify(|pending| {
+            if !pending.is_empty() {
+                *pending = missing.map(|member| self.members.name(member).to_owned()).collect();
             }
         });
-        self.remembers()
+        self.check_epoch_recovered()
     }
 }

@@ -1,8 +1,8 @@
-//! How the members choose their primary: this node's part, when it asks and when it is asked.
+//! Promotion of a member to primary, by Paxos-style promises from a majority.
 //!
-//! What may be promoted is decided by [`replication::promotion`]; here are the questions to the
-//! others and the orderly hand-over from a primary that is well; in [`vacancy`], what happens when
-//! there is none; in [`recall`], what a member does that has lost its promises.
+//! [`replication::promotion`] has the safety rules. This module runs the candidate's and the
+//! voter's side, and the switchover from a healthy primary. [`election`] handles a group without a
+//! primary, and [`epoch_recovery`] a member that has lost its promises.
 
 mod candidacy;
 mod election;
@@ -11,7 +11,6 @@ mod epoch_recovery;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use chassis::Context;
 use chassis::clock::Clock;
 use replication::promotion::{Candidacy, Mandate, Verdict, Word};
 use replication::{Epoch, MemberId, Position};
@@ -19,20 +18,18 @@ use telemetry::metrics::Counter;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::time::{timeout, timeout_at};
 
-use crate::config::Config;
-use crate::driver::{HandOver, Input, RoleChange};
-use crate::peer::rpc::{Asked, Members, Question, Told};
-use crate::replica::metrics::Metrics;
-use crate::replica::status::{from_wire, position};
-use crate::view::{Side, View};
+use crate::driver::{Input, RoleChange, Switchover};
+use crate::encoding::{from_wire, to_wire};
+use crate::peer::rpc::{MemberOperation, MemberReply, MemberRequest, Members};
+use crate::view::{RoleState, View};
 
-use candidacy::Running;
-pub(crate) use election::Prospect;
+use candidacy::CampaignState;
+pub(crate) use election::ElectionOutlook;
 
-/// Epochs tried in one promotion: each loss tells a newer one.
+/// Maximum number of epochs tried in one promotion. Each lost attempt reveals a newer epoch.
 const ATTEMPTS: u32 = 8;
 
-/// Why there was no promotion.
+/// The reason why a promotion failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum PromotionError {
     #[error(
@@ -47,20 +44,20 @@ pub(crate) enum PromotionError {
     )]
     Behind { member: String, position: Position },
     #[error(
-        "only {answered} of {members} members responded; a promotion requires a majority, or all \
+        "only {responded} of {members} members responded; a promotion requires a majority, or all \
          members while the group is new or a member is recovering from a lost disk. Start the \
          other members and retry; GET /v1/replication shows members that reject this node. If a \
          majority is permanently lost, see --force-new-cluster"
     )]
-    NoMajority { answered: usize, members: usize },
+    NoMajority { responded: usize, members: usize },
     #[error(
         "this node's log is new, a copy or was corrupt, so it must learn the latest epoch from \
-         every other member; it is waiting for `{unheard}`. Start the missing members (one that has \
+         every other member; it is waiting for `{pending}`. Start the missing members (one that has \
          lost its disk can start with a new data directory)"
     )]
-    Forgotten { unheard: String },
+    Forgotten { pending: String },
     #[error("the switchover did not complete: {0}; retry when this node has caught up")]
-    NotHandedOver(String),
+    SwitchoverFailed(String),
     #[error("another election is in progress; check GET /v1/replication and retry")]
     Contested,
     #[error("`{0}` is not a member of this replication group; see replication.members")]
@@ -73,35 +70,35 @@ pub(crate) enum PromotionError {
     Stopped,
 }
 
-/// Where a member stands.
+/// A member's reply to a status poll.
 #[derive(Clone, Copy, Debug)]
-struct Standing {
+struct MemberStatus {
     member: MemberId,
     epoch: Epoch,
     last: Position,
     is_filling: bool,
     leads: bool,
-    /// It is asking for promises.
+    /// It is collecting promises.
     runs: bool,
-    /// The log reaches it from a primary.
+    /// It is connected to a primary.
     follows: bool,
 }
 
-/// This node's part in promotions. Clones share it.
+/// This node's role in elections. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Promotion {
     members: Members,
     inbox: mpsc::Sender<Input>,
     view: watch::Receiver<Arc<View>>,
     clock: Clock,
-    /// One candidacy of this node at a time.
-    turn: Arc<Mutex<()>>,
-    running: Running,
-    /// The member that said last that it leads.
-    calls: watch::Sender<Option<Arc<str>>>,
-    /// How often this node became the primary.
+    /// Serializes this node's campaigns.
+    campaign_lock: Arc<Mutex<()>>,
+    campaign: CampaignState,
+    /// The member that last announced itself as the primary.
+    announcements: watch::Sender<Option<Arc<str>>>,
+    /// Counts the elections that this node has won.
     promotions: Counter,
-    unheard: epoch_recovery::Unheard,
+    pending: epoch_recovery::PendingMembers,
 }
 
 impl Promotion {
@@ -109,67 +106,77 @@ impl Promotion {
         members: Members,
         inbox: mpsc::Sender<Input>,
         view: watch::Receiver<Arc<View>>,
-        (context, metrics): (&Context<Config>, &Metrics),
+        clock: Clock,
+        promotions: Counter,
     ) -> Self {
-        let (clock, promotions) = (context.clock.clone(), metrics.promotions.clone());
-        let (calls, _) = watch::channel(None);
-        let unheard = epoch_recovery::unheard(&members, view.borrow().is_filling);
-        let (turn, running) = Default::default();
-        Self { members, inbox, view, clock, turn, running, calls, promotions, unheard }
+        let (announcements, _) = watch::channel(None);
+        let pending = epoch_recovery::pending(&members, view.borrow().is_filling);
+        let (campaign_lock, campaign) = Default::default();
+        Self {
+            members,
+            inbox,
+            view,
+            clock,
+            campaign_lock,
+            campaign,
+            announcements,
+            promotions,
+            pending,
+        }
     }
 
-    /// The names of members that say that they lead now.
-    pub(crate) fn calls(&self) -> watch::Receiver<Option<Arc<str>>> {
-        self.calls.subscribe()
+    /// Subscribes to the announcements of new primaries.
+    pub(crate) fn announcements(&self) -> watch::Receiver<Option<Arc<str>>> {
+        self.announcements.subscribe()
     }
 
-    /// Whether the members choose their primary.
+    /// Returns whether the group elects its primary.
     pub(crate) const fn elects(&self) -> bool {
         self.members.elects()
     }
 
-    /// Makes this node the primary. One that is well hands over first, so that no write fails.
-    pub(crate) async fn promote(&self, until: Instant) -> Result<Epoch, PromotionError> {
+    /// Makes this node the primary. A healthy primary switches over first, so that no write fails.
+    pub(crate) async fn promote(&self, deadline: Instant) -> Result<Epoch, PromotionError> {
         if !self.elects() {
             return Err(PromotionError::Configured);
         }
-        let _turn = self.turn.lock().await;
+        let _guard = self.campaign_lock.lock().await;
         if let Some(epoch) = self.leads() {
             return Ok(epoch);
         }
-        self.recall().await?;
-        let standings = self.look().await;
-        let leader = standings.iter().filter(|standing| standing.leads);
-        if let Some(leader) = leader.max_by_key(|standing| standing.epoch) {
-            self.take_over(leader.member, until).await?;
+        self.recover_epoch().await?;
+        let statuses = self.poll_members().await;
+        let leader = statuses.iter().filter(|status| status.leads);
+        if let Some(leader) = leader.max_by_key(|status| status.epoch) {
+            self.request_switchover(leader.member, deadline).await?;
         } else {
-            self.may_win(&standings)?;
+            self.may_win(&statuses)?;
         }
-        let newest = standings.iter().map(|standing| standing.epoch).max().unwrap_or_default();
-        self.run(newest, until).await
+        let newest = statuses.iter().map(|status| status.epoch).max().unwrap_or_default();
+        self.run(newest, deadline).await
     }
 
-    /// Makes this node or another one the primary.
+    /// Promotes `node`, or this node by default, and returns its name.
     pub(crate) async fn promote_any(
         &self,
         node: Option<String>,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<String, PromotionError> {
         if !self.elects() {
             return Err(PromotionError::Configured);
         }
         match node.filter(|node| *node != self.members.node) {
             Some(node) if !self.members.has(&node) => Err(PromotionError::UnknownMember(node)),
-            Some(node) => self.step_aside(Some(&node), until).await,
-            None => self.promote(until).await.map(|_| self.members.node.clone()),
+            Some(node) => self.switch_over(Some(&node), deadline).await,
+            None => self.promote(deadline).await.map(|_| self.members.node.clone()),
         }
     }
 
-    /// Makes another member the primary: the one that has most, unless one is named.
-    pub(crate) async fn step_aside(
+    /// Promotes `to`, or by default the most up-to-date other member, and returns its name.
+    pub(crate) async fn switch_over(
         &self,
         to: Option<&str>,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<String, PromotionError> {
         if !self.elects() {
             return Err(PromotionError::Configured);
@@ -183,94 +190,108 @@ impl Promotion {
             }
             _ => (),
         }
-        let mut standings = self.look().await;
-        standings.sort_by_key(|standing| std::cmp::Reverse(standing.last));
-        standings.retain(|standing| to.is_none_or(|to| self.members.name(standing.member) == to));
-        let mut why = "no candidate responded".to_owned();
-        for standing in standings {
-            match self.let_lead(standing.member, until).await {
-                Ok(()) => return Ok(self.members.name(standing.member).to_owned()),
-                Err(detail) => why = detail,
+        let mut statuses = self.poll_members().await;
+        statuses.sort_by_key(|status| std::cmp::Reverse(status.last));
+        statuses.retain(|status| to.is_none_or(|to| self.members.name(status.member) == to));
+        let mut reason = "no candidate responded".to_owned();
+        for status in statuses {
+            match self.request_promotion(status.member, deadline).await {
+                Ok(()) => return Ok(self.members.name(status.member).to_owned()),
+                Err(detail) => reason = detail,
             }
         }
-        Err(PromotionError::NoSuccessor(why))
+        Err(PromotionError::NoSuccessor(reason))
     }
 
-    async fn let_lead(&self, member: MemberId, until: Instant) -> Result<(), String> {
-        let left = until.saturating_duration_since(self.clock.now());
-        let question = Question::Lead { wait_ms: left.as_millis() as u64 };
-        match self.members.ask(member, question, left).await {
-            Ok(Told::Done) => Ok(()),
-            Ok(Told::Failed { detail }) => Err(detail),
-            Ok(told) => {
-                Err(format!("`{}` sent an unexpected reply: {told:?}", self.members.name(member)))
+    async fn request_promotion(&self, member: MemberId, deadline: Instant) -> Result<(), String> {
+        let left = deadline.saturating_duration_since(self.clock.now());
+        let operation = MemberOperation::Lead { wait_ms: left.as_millis() as u64 };
+        match self.members.call(member, operation, left).await {
+            Ok(MemberReply::Done) => Ok(()),
+            Ok(MemberReply::Failed { detail }) => Err(detail),
+            Ok(reply) => {
+                Err(format!("`{}` sent an unexpected reply: {reply:?}", self.members.name(member)))
             }
             Err(error) => Err(error.to_string()),
         }
     }
 
-    /// The epoch in which this node takes writes.
+    /// Returns the epoch if this node is a primary that accepts writes.
     fn leads(&self) -> Option<Epoch> {
         let view = self.view.borrow();
-        matches!(view.side, Side::Primary { open: true, .. }).then_some(view.epoch)
+        matches!(view.role_state, RoleState::Primary { open: true, .. }).then_some(view.epoch)
     }
 
-    /// Where those who answer stand.
-    async fn look(&self) -> Vec<Standing> {
-        // No answer takes longer.
-        self.look_for(Duration::MAX).await
+    /// Polls the status of the other members.
+    async fn poll_members(&self) -> Vec<MemberStatus> {
+        // Each request has its own timeout.
+        self.poll_with_grace(Duration::MAX).await
     }
 
-    /// The same; once a majority has answered, the others have no longer than this.
-    async fn look_for(&self, stragglers: Duration) -> Vec<Standing> {
-        let mut answers = self.members.ask_all(Question::Standing);
-        let mut standings = Vec::new();
+    /// Polls the other members. Once a majority has replied, each further reply may take
+    /// `stragglers`.
+    async fn poll_with_grace(&self, stragglers: Duration) -> Vec<MemberStatus> {
+        let mut replies = self.members.broadcast(MemberOperation::Status);
+        let mut statuses = Vec::new();
         let majority = self.members.others().div_ceil(2);
         loop {
-            let patience = if majority <= standings.len() { stragglers } else { Duration::MAX };
-            let Ok(Some((member, told))) = timeout(patience, answers.recv()).await else {
-                return standings;
+            let limit = if majority <= statuses.len() { stragglers } else { Duration::MAX };
+            let Ok(Some((member, reply))) = timeout(limit, replies.recv()).await else {
+                return statuses;
             };
-            if let Told::Standing { epoch, last, leads, follows, runs, filling: is_filling } = told
+            if let MemberReply::Status { epoch, last, leads, follows, runs, filling: is_filling } =
+                reply
             {
                 let (epoch, last) = (Epoch(epoch), from_wire(last));
-                standings.push(Standing { member, epoch, last, is_filling, leads, runs, follows });
+                statuses.push(MemberStatus {
+                    member,
+                    epoch,
+                    last,
+                    is_filling,
+                    leads,
+                    runs,
+                    follows,
+                });
             }
         }
     }
 
-    /// Asks the primary to take no more writes, and waits until this node has all of them.
-    async fn take_over(&self, primary: MemberId, until: Instant) -> Result<(), PromotionError> {
-        let left = until.saturating_duration_since(self.clock.now());
-        let question = Question::HandOver { wait_ms: left.as_millis() as u64 };
-        match self.members.ask(primary, question, left).await {
-            Ok(Told::Done) => Ok(()),
-            Ok(Told::Failed { detail }) => Err(PromotionError::NotHandedOver(detail)),
-            Ok(told) => Err(PromotionError::NotHandedOver(format!(
-                "the primary sent an unexpected reply: {told:?}"
+    /// Makes the primary pause writes, and waits until this node has all of them.
+    async fn request_switchover(
+        &self,
+        primary: MemberId,
+        deadline: Instant,
+    ) -> Result<(), PromotionError> {
+        let left = deadline.saturating_duration_since(self.clock.now());
+        let operation = MemberOperation::Switchover { wait_ms: left.as_millis() as u64 };
+        match self.members.call(primary, operation, left).await {
+            Ok(MemberReply::Done) => Ok(()),
+            Ok(MemberReply::Failed { detail }) => Err(PromotionError::SwitchoverFailed(detail)),
+            Ok(reply) => Err(PromotionError::SwitchoverFailed(format!(
+                "the primary sent an unexpected reply: {reply:?}"
             ))),
-            Err(error) => Err(PromotionError::NotHandedOver(error.to_string())),
+            Err(error) => Err(PromotionError::SwitchoverFailed(error.to_string())),
         }
     }
 
-    /// Counts as if everybody had promised: a candidacy that cannot win would end the present epoch
-    /// for nothing.
-    fn may_win(&self, standings: &[Standing]) -> Result<(), PromotionError> {
-        let own = word(&self.view.borrow());
+    /// Simulates the election, like Raft's pre-vote: a hopeless campaign would needlessly end the
+    /// current epoch.
+    fn may_win(&self, statuses: &[MemberStatus]) -> Result<(), PromotionError> {
+        let own = own_promise(&self.view.borrow());
         let mut trial = Candidacy::new(Epoch::default(), own, self.members.others());
-        for standing in standings {
-            let Standing { last, is_filling, .. } = *standing;
-            trial.promised(standing.member, Word { last, is_filling });
+        for status in statuses {
+            let MemberStatus { last, is_filling, .. } = *status;
+            trial.promised(status.member, Word { last, is_filling });
         }
         match trial.verdict() {
             Verdict::Won(_) => Ok(()),
             Verdict::Lost { ahead: Some((member, position)) } => Err(self.behind(member, position)),
             Verdict::Open | Verdict::Lost { ahead: None } => {
-                // Those who are silent could help this node, but need not come back.
-                let furthest = standings.iter().max_by_key(|standing| standing.last);
-                Err(match furthest.filter(|standing| own.last < standing.last) {
+                // Unresponsive members could still elect this node, but they may never return.
+                let furthest = statuses.iter().max_by_key(|status| status.last);
+                Err(match furthest.filter(|status| own.last < status.last) {
                     Some(ahead) => self.behind(ahead.member, ahead.last),
-                    None => self.no_majority(standings.len()),
+                    None => self.no_majority(statuses.len()),
                 })
             }
         }
@@ -282,12 +303,12 @@ impl Promotion {
 
     fn no_majority(&self, others: usize) -> PromotionError {
         let members = self.members.others() + 1;
-        PromotionError::NoMajority { answered: others + 1, members }
+        PromotionError::NoMajority { responded: others + 1, members }
     }
 
-    /// Asks for promises until a majority has given them for one epoch.
-    async fn run(&self, newest: Epoch, until: Instant) -> Result<Epoch, PromotionError> {
-        let _run = self.running.begin(self.clock.now());
+    /// Campaigns with increasing epochs until a majority promises one.
+    async fn run(&self, newest: Epoch, deadline: Instant) -> Result<Epoch, PromotionError> {
+        let _run = self.campaign.begin(self.clock.now());
         let mut newest = newest.max(self.view.borrow().epoch);
         for _ in 0..ATTEMPTS {
             let epoch = newest.next();
@@ -298,41 +319,45 @@ impl Promotion {
                     continue;
                 }
             };
-            match self.count(Candidacy::new(epoch, own, self.members.others()), until).await? {
-                Ok(mandate) => return self.lead(mandate, until).await,
+            match self
+                .collect_promises(Candidacy::new(epoch, own, self.members.others()), deadline)
+                .await?
+            {
+                Ok(grant) => return self.lead(grant, deadline).await,
                 Err(newer) => newest = newer.max(epoch),
             }
         }
         Err(PromotionError::Contested)
     }
 
-    /// Collects promises for one epoch. Returns the newest epoch heard of if others prevented it.
-    async fn count(
+    /// Collects promises for one epoch. If the campaign is lost, returns the newest epoch seen.
+    async fn collect_promises(
         &self,
         mut candidacy: Candidacy,
-        until: Instant,
+        deadline: Instant,
     ) -> Result<Result<Mandate, Epoch>, PromotionError> {
         let epoch = candidacy.epoch();
-        let mut answers = self.members.ask_all(Question::Promise { epoch: epoch.0 });
-        let (mut newest, mut answered) = (epoch, 0);
+        let mut replies = self.members.broadcast(MemberOperation::Promise { epoch: epoch.0 });
+        let (mut newest, mut responded) = (epoch, 0);
         loop {
             match candidacy.verdict() {
-                Verdict::Won(mandate) => return Ok(Ok(mandate)),
+                Verdict::Won(grant) => return Ok(Ok(grant)),
                 Verdict::Lost { ahead: Some((member, position)) } => {
                     return Err(self.behind(member, position));
                 }
                 Verdict::Lost { ahead: None } => return Ok(Err(newest)),
                 Verdict::Open => (),
             }
-            let Ok(Some((member, told))) = timeout_at(until.into(), answers.recv()).await else {
-                return Err(self.no_majority(answered));
+            let Ok(Some((member, reply))) = timeout_at(deadline.into(), replies.recv()).await
+            else {
+                return Err(self.no_majority(responded));
             };
-            answered += 1;
-            match told {
-                Told::Promised { last, filling: is_filling } => {
+            responded += 1;
+            match reply {
+                MemberReply::Promised { last, filling: is_filling } => {
                     candidacy.promised(member, Word { last: from_wire(last), is_filling });
                 }
-                Told::Refused { epoch } => {
+                MemberReply::Refused { epoch } => {
                     newest = newest.max(Epoch(epoch));
                     candidacy.refused(member);
                 }
@@ -341,29 +366,30 @@ impl Promotion {
         }
     }
 
-    /// This node's own promise.
+    /// Obtains this node's own promise.
     async fn promise(&self, epoch: Epoch) -> Result<Result<Word, Epoch>, PromotionError> {
         let (reply, promised) = oneshot::channel();
         self.change(RoleChange::Promise { epoch, reply }).await?;
-        // Unanswered: a newer one came in between.
+        // The driver drops the reply if a newer promise supersedes this one.
         promised.await.map_err(|_| PromotionError::Contested)
     }
 
-    async fn lead(&self, mandate: Mandate, until: Instant) -> Result<Epoch, PromotionError> {
-        let epoch = mandate.epoch();
-        let (reply, led) = oneshot::channel();
-        self.change(RoleChange::Lead { mandate, reply }).await?;
-        if !led.await.map_err(|_| PromotionError::Stopped)? {
+    async fn lead(&self, grant: Mandate, deadline: Instant) -> Result<Epoch, PromotionError> {
+        let epoch = grant.epoch();
+        let (reply, accepted) = oneshot::channel();
+        self.change(RoleChange::Lead { mandate: grant, reply }).await?;
+        if !accepted.await.map_err(|_| PromotionError::Stopped)? {
             return Err(PromotionError::Contested);
         }
         let mut view = self.view.clone();
-        let begun = view.wait_for(|view| {
-            matches!(view.side, Side::Primary { open: true, .. }) || view.epoch != epoch
+        let started = view.wait_for(|view| {
+            matches!(view.role_state, RoleState::Primary { open: true, .. }) || view.epoch != epoch
         });
-        let begun = timeout_at(until.into(), begun).await.map(|view| view.map(|view| view.epoch));
-        match begun {
-            Ok(Ok(begun)) if begun == epoch => {
-                // They would find out, one after the other.
+        let started =
+            timeout_at(deadline.into(), started).await.map(|view| view.map(|view| view.epoch));
+        match started {
+            Ok(Ok(started)) if started == epoch => {
+                // Spare the replicas from trying each member in turn.
                 self.members.announce_primary();
                 self.promotions.inc();
                 Ok(epoch)
@@ -377,61 +403,63 @@ impl Promotion {
         self.inbox.send(Input::Role(change)).await.map_err(|_| PromotionError::Stopped)
     }
 
-    /// Answers another member.
-    pub(crate) async fn answer(&self, asked: Asked) -> Told {
-        let failed = |detail: String| Told::Failed { detail };
-        if !self.elects() && !matches!(asked.question, Question::Follow) {
+    /// Handles an election request from another member.
+    pub(crate) async fn handle_request(&self, request: MemberRequest) -> MemberReply {
+        let failed = |detail: String| MemberReply::Failed { detail };
+        if !self.elects() && !matches!(request.operation, MemberOperation::Follow) {
             return failed(format!(
                 "node `{}` takes no part in elections; use the same replication.failover on every \
                  member",
                 self.members.node
             ));
         }
-        let until = |wait_ms| self.clock.now() + Duration::from_millis(wait_ms);
-        match asked.question {
-            Question::Standing => {
-                // First: one that wins in between is then seen to lead.
-                let runs = self.running.has_precedence(self.clock.now());
+        let deadline = |wait_ms| self.clock.now() + Duration::from_millis(wait_ms);
+        match request.operation {
+            MemberOperation::Status => {
+                // Read this before the view, so that a candidate that wins in between appears as
+                // primary.
+                let runs = self.campaign.has_precedence(self.clock.now());
                 let view = self.view.borrow();
-                let leads = matches!(view.side, Side::Primary { .. });
-                let follows = matches!(view.side, Side::Replica { connected: true, .. });
-                let (last, filling) = (position(view.visible), view.is_filling);
-                Told::Standing { epoch: view.epoch.0, last, leads, follows, runs, filling }
+                let leads = matches!(view.role_state, RoleState::Primary { .. });
+                let follows = matches!(view.role_state, RoleState::Replica { connected: true, .. });
+                let (last, filling) = (to_wire(view.visible), view.is_filling);
+                MemberReply::Status { epoch: view.epoch.0, last, leads, follows, runs, filling }
             }
-            Question::Promise { epoch } => match self.promise(Epoch(epoch)).await {
+            MemberOperation::Promise { epoch } => match self.promise(Epoch(epoch)).await {
                 Ok(Ok(Word { last, is_filling })) => {
-                    Told::Promised { last: position(last), filling: is_filling }
+                    MemberReply::Promised { last: to_wire(last), filling: is_filling }
                 }
-                Ok(Err(newer)) => Told::Refused { epoch: newer.0 },
+                Ok(Err(newer)) => MemberReply::Refused { epoch: newer.0 },
                 Err(error) => failed(error.to_string()),
             },
-            Question::HandOver { wait_ms } => {
+            MemberOperation::Switchover { wait_ms } => {
                 let (reply, done) = oneshot::channel();
-                let hand_over = HandOver { to: asked.from, until: until(wait_ms), reply };
-                match self.change(RoleChange::HandOver(hand_over)).await {
-                    Ok(()) if done.await.is_ok() => Told::Done,
+                let switchover =
+                    Switchover { to: request.from, deadline: deadline(wait_ms), reply };
+                match self.change(RoleChange::Switchover(switchover)).await {
+                    Ok(()) if done.await.is_ok() => MemberReply::Done,
                     Ok(()) => {
                         failed("the candidate did not catch up with the primary in time".to_owned())
                     }
                     Err(error) => failed(error.to_string()),
                 }
             }
-            Question::Lead { wait_ms } => match self.promote(until(wait_ms)).await {
-                Ok(_) => Told::Done,
+            MemberOperation::Lead { wait_ms } => match self.promote(deadline(wait_ms)).await {
+                Ok(_) => MemberReply::Done,
                 Err(error) => failed(error.to_string()),
             },
-            Question::Follow => {
-                self.calls.send_replace(Some(asked.from.into()));
-                Told::Done
+            MemberOperation::Follow => {
+                self.announcements.send_replace(Some(request.from.into()));
+                MemberReply::Done
             }
-            Question::Digest { .. } | Question::Compare => {
+            MemberOperation::Digest { .. } | MemberOperation::Compare => {
                 failed("the request is not an election request".to_owned())
             }
         }
     }
 }
 
-/// What this node would say if it were asked now.
-const fn word(view: &View) -> Word {
+/// Returns the promise reply that this node would give now.
+const fn own_promise(view: &View) -> Word {
     Word { last: view.visible, is_filling: view.is_filling }
 }

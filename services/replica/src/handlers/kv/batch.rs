@@ -1,33 +1,28 @@
-//! `POST /v1/batch`: several changes, all or none.
+//! `POST /v1/batch`: atomic batches of puts and deletes.
 
 use api::auth::Role;
 use api::headers;
 use api::problem::{Code, ProblemDetails};
 use api::replica::{
-    BATCH, BatchRequest, Compare, Condition as WireCondition, MAX_BATCH_BYTES,
-    MAX_BATCH_OPERATIONS, MAX_NAME_BYTES, Operation,
+    BatchRequest, Compare, Condition as WireCondition, MAX_BATCH_BYTES, MAX_BATCH_OPERATIONS,
+    MAX_NAME_BYTES, Operation,
 };
 use axum::extract::{FromRequest, Request, State};
 use axum::response::Response;
 use bytes::Bytes;
+use chassis::Caller;
 use chassis::extract::{Body, Json};
 use chassis::problem::Problem;
-use chassis::{Caller, RouteTable};
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, Method, header};
+use http::{HeaderMap, HeaderValue, header};
 use replication::command::{Change, Space};
 
-use super;
-use crate::encoding::ndjson;
+use super::write::{execute, idempotent_request};
+use crate::encoding::{from_wire, ndjson};
 use crate::handlers::input::{self, Key, WriteQuery};
-use crate::handlers::openapi::{WriteProblems, WrittenAnswer};
+use crate::handlers::openapi::{WriteProblems, WrittenResponse};
 use crate::replica::ReplicaHandle;
-use crate::replica::status::from_wire;
 use crate::write::{Condition, Write};
-
-pub(crate) fn routes() -> RouteTable<ReplicaHandle> {
-    RouteTable::new().fast(&Method::POST, BATCH, batch)
-}
 
 /// Apply an atomic batch
 ///
@@ -57,7 +52,7 @@ pub(crate) fn routes() -> RouteTable<ReplicaHandle> {
                            the first result.")
     ),
     responses(
-        WrittenAnswer, WriteProblems,
+        WrittenResponse, WriteProblems,
         (status = 400, body = ProblemDetails,
             description = "The request is invalid, or its keys are in different hash slots \
                            (`cross-slot`)."),
@@ -82,49 +77,49 @@ pub(crate) async fn batch(
          \"if\": [{\"key\": \"a\", \"version\": \"7:18342\"}]";
         return Err(input::invalid(detail));
     }
-    // What is passed on, and what makes a repeat equal, is what was understood. Most batches are
-    // neither, and this costs as much as reading them.
+    // Forwarding and fingerprints use the canonical JSON. It is built lazily, because most batches
+    // need neither and it costs as much as parsing.
     let body =
         || -> Bytes { serde_json::to_vec(&batch).expect("a batch is always serializable").into() };
-    if is_lines(&parts.headers) {
+    if is_ndjson(&parts.headers) {
         parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
-    let repeatable = parts.headers.contains_key(headers::IDEMPOTENCY_KEY);
-    let asked = if repeatable { body() } else { Bytes::new() };
+    let is_idempotent = parts.headers.contains_key(headers::IDEMPOTENCY_KEY);
+    let content = if is_idempotent { body() } else { Bytes::new() };
     let now_ms = replica.now_ms();
-    may_touch(&Caller::of(&parts.extensions), &batch)?;
+    authorize(&Caller::of(&parts.extensions), &batch)?;
     let write = Write {
         compares: batch.compares.iter().map(compare).collect::<Result<_, _>>()?,
         changes: changes(&batch.operations, now_ms)?,
-        request: super::request(&parts, &[b"batch", &asked])?,
+        request: idempotent_request(&parts, &[b"batch", &content])?,
         ack: input::level(query.ack),
         slot: None,
     };
-    let until = super::give_up_at(&replica, &parts);
-    super::answer(&replica, write, query, (&parts, &body), until).await
+    let deadline = input::request_deadline(&replica, &parts);
+    execute(&replica, write, query, &parts, &body, deadline).await
 }
 
-/// A batch in either form.
+/// A batch, extracted from JSON or NDJSON.
 pub(crate) struct Batch(BatchRequest);
 
 impl<S: Send + Sync> FromRequest<S> for Batch {
     type Rejection = Problem;
 
     async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
-        if !is_lines(request.headers()) {
+        if !is_ndjson(request.headers()) {
             return Json::from_request(request, state).await.map(|Json(batch)| Self(batch));
         }
         let Body(body) = Body::from_request(request, state).await?;
         let lines = body.split(|byte| *byte == b'\n').zip(1..);
         let lines = lines.filter(|(line, _)| !ndjson::is_blank(line));
         let operations = lines.map(|(line, number)| operation(line, number));
-        // One more than there may be says that there are too many.
+        // One operation beyond the limit is enough to reject the batch.
         let operations = operations.take(MAX_BATCH_OPERATIONS + 1).collect::<Result<_, _>>()?;
         Ok(Self(BatchRequest { compares: Vec::new(), operations }))
     }
 }
 
-fn is_lines(headers: &HeaderMap) -> bool {
+fn is_ndjson(headers: &HeaderMap) -> bool {
     let content_type = headers.get(header::CONTENT_TYPE).map_or(&b""[..], HeaderValue::as_bytes);
     let essence = content_type.split(|byte| *byte == b';').next().unwrap_or_default();
     essence.trim_ascii().eq_ignore_ascii_case(headers::NDJSON.as_bytes())
@@ -134,8 +129,8 @@ fn operation(line: &[u8], number: u64) -> Result<Operation, Problem> {
     ndjson::decode_line(line, number).map_err(|detail| Problem::new(Code::InvalidJson, detail))
 }
 
-/// Fails unless the caller may read what decides, and write what changes.
-fn may_touch(caller: &Caller, batch: &BatchRequest) -> Result<(), Problem> {
+/// Requires read access to the compared keys and write access to the changed ones.
+fn authorize(caller: &Caller, batch: &BatchRequest) -> Result<(), Problem> {
     if !caller.is_known() {
         return Ok(());
     }

@@ -24,12 +24,12 @@ use replication::command::{Change, Space};
 use replication::slots::{Mark, Slot, SlotSet};
 use serde::Deserialize;
 
-use super::merged_list::{self, is_served_here};
-use super::{self, set};
-use crate::forward::Forward;
+use super::merged_list::{self, is_local};
+use super::response::set;
+use crate::forward::Forwarder;
 use crate::groups::{Group, Groups};
-use crate::handlers::forward::{is_elsewhere, is_worth_waiting, pass_on, pause};
-use crate::handlers::input::{self, Head};
+use crate::handlers::forward::{forward_to_primary, is_replica, should_retry, wait_before_retry};
+use crate::handlers::input::{self, OwnedParts};
 use crate::handlers::openapi::WriteProblems;
 use crate::handlers::sharding;
 use crate::replica::ReplicaHandle;
@@ -71,9 +71,9 @@ pub(crate) struct PrefixQuery {
 pub(crate) async fn by_query(
     State(replica): State<ReplicaHandle>,
     Query(query): Query<PrefixQuery>,
-    Head(parts): Head,
+    OwnedParts(parts): OwnedParts,
 ) -> Result<Response, Problem> {
-    let prefix = super::parameter(parts.uri.query().unwrap_or_default(), "prefix")?;
+    let prefix = input::parameter(parts.uri.query().unwrap_or_default(), "prefix")?;
     let prefix = prefix.filter(|prefix| !prefix.is_empty());
     let prefix = prefix.ok_or_else(|| input::invalid("`prefix` must not be empty"))?;
     delete(&replica, &parts, &prefix, query.ack).await
@@ -97,15 +97,15 @@ pub(crate) async fn delete(
              remove it, or list the keys and delete them with POST /v1/batch"
         )));
     }
-    let (prefix, until) = (Space::User.key(prefix), super::give_up_at(replica, parts));
+    let (prefix, deadline) = (Space::User.key(prefix), input::request_deadline(replica, parts));
     let mut deletion =
-        Deletion { replica, parts, prefix, ack, until, deleted: 0, session: Vec::new() };
+        Deletion { replica, parts, prefix, ack, deadline, deleted: 0, session: Vec::new() };
     loop {
         let result = deletion.attempt().await;
-        if !is_worth_waiting(replica, &parts.headers, &result, until) {
+        if !should_retry(replica, &parts.headers, &result, deadline) {
             return result.map_err(|problem| deletion.partial(problem));
         }
-        pause(replica).await;
+        wait_before_retry(replica).await;
     }
 }
 
@@ -115,7 +115,7 @@ struct Deletion<'a> {
     /// Includes the key space.
     prefix: Bytes,
     ack: AckLevel,
-    until: Instant,
+    deadline: Instant,
     /// Keys deleted by all attempts.
     deleted: u64,
     /// Session tokens of the groups of a sharded store.
@@ -126,12 +126,12 @@ impl Deletion<'_> {
     async fn attempt(&mut self) -> Result<Response, Problem> {
         let replica = self.replica;
         if let Some(groups) = &replica.shared.groups
-            && !Forward::is_passed_on(&self.parts.headers)
+            && !Forwarder::is_forwarded(&self.parts.headers)
         {
             return self.in_all_groups(groups).await;
         }
-        if is_elsewhere(replica) {
-            return pass_on(replica, self.parts, Bytes::new(), self.until).await;
+        if is_replica(replica) {
+            return forward_to_primary(replica, self.parts, Bytes::new(), self.deadline).await;
         }
         let (covered, session) = self.on_primary().await?;
         let mut response = self.response(session);
@@ -152,8 +152,8 @@ impl Deletion<'_> {
         if covered != SlotSet::ALL {
             return Err(merged_list::unowned_slots());
         }
-        let marks = groups.all().iter().map(|group| Mark::of(&group.name));
-        Ok(self.response(sharding::join(marks, self.session.clone())))
+        let lag_history = groups.all().iter().map(|group| Mark::of(&group.name));
+        Ok(self.response(sharding::join(lag_history, self.session.clone())))
     }
 
     /// Returns the slots in which the group has deleted all keys, and the session token.
@@ -162,11 +162,11 @@ impl Deletion<'_> {
         groups: &Groups,
         group: &Group,
     ) -> Result<(Option<SlotSet>, String), Problem> {
-        if is_served_here(self.replica, groups, group, true) {
+        if is_local(self.replica, groups, group, true) {
             return self.on_primary().await;
         }
         let reply =
-            merged_list::send_to_primary(self.replica, groups, group, self.parts, self.until)
+            merged_list::send_to_primary(self.replica, groups, group, self.parts, self.deadline)
                 .await?;
         let result: PrefixDeleted = reply.json().map_err(|error| Problem::internal(&error))?;
         self.deleted += result.deleted;
@@ -186,7 +186,7 @@ impl Deletion<'_> {
         let (mut start, mut moving) = (Bound::Included(self.prefix.clone()), SlotSet::default());
         let position = loop {
             let range = Range::keys(self.prefix.clone(), start, MAX_PAGE);
-            let found = replica.list(range, freshness, self.until).await?;
+            let found = replica.list(range, freshness, self.deadline).await?;
             let keys: Vec<_> = found.value.records.into_iter().map(|(key, _)| key).collect();
             let next = keys.last().filter(|_| found.value.more).cloned();
             let written = self.delete_keys(keys, &mut moving).await?;
@@ -205,7 +205,7 @@ impl Deletion<'_> {
         keys: Vec<Bytes>,
         moving: &mut SlotSet,
     ) -> Result<Option<Position>, Problem> {
-        let (replica, ack, until) = (self.replica, self.ack, self.until);
+        let (replica, ack, deadline) = (self.replica, self.ack, self.deadline);
         let mut by_slot = BTreeMap::<Option<Slot>, Vec<Change>>::new();
         for key in keys {
             by_slot
@@ -218,7 +218,7 @@ impl Deletion<'_> {
             let count = changes.len() as u64;
             let ack = input::level(ack);
             let write = Write { compares: Vec::new(), changes, request: None, ack, slot };
-            writes.push(async move { (slot, count, replica.write(write, until).await) });
+            writes.push(async move { (slot, count, replica.write(write, deadline).await) });
         }
         let mut results = stream::iter(writes).buffer_unordered(CONCURRENCY);
         let (mut last, mut failure) = (None, None::<Problem>);

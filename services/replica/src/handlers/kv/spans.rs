@@ -13,7 +13,7 @@ use crate::replica::ReplicaHandle;
 use crate::write::Write;
 
 /// The span of a put, a delete or a batch on the primary.
-pub(crate) fn write(
+pub(super) fn write(
     replica: &ReplicaHandle,
     method: &Method,
     write: &Write,
@@ -37,12 +37,12 @@ pub(crate) fn write(
 }
 
 /// The span of a read of `key`, or of a listing with the prefix `key`.
-pub(crate) fn read(replica: &ReplicaHandle, name: &'static str, key: &[u8]) -> OperationSpan {
+pub(super) fn read(replica: &ReplicaHandle, name: &'static str, key: &[u8]) -> OperationSpan {
     OperationSpan::child(|| with_key(operation(replica, name), key))
 }
 
 /// Ends a span with the outcome of its operation.
-pub(crate) fn finish<T>(span: OperationSpan, result: &Result<T, Problem>) {
+pub(super) fn finish<T>(span: OperationSpan, result: &Result<T, Problem>) {
     match result {
         Ok(_) => span.succeed(),
         // The detail of this problem quotes the key.

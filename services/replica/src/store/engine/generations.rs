@@ -1,19 +1,29 @@
-//! Which directory holds the state.
+//! State generations: the directories that hold an engine, and the atomic switch between them.
 //!
-//! A snapshot is installed into a directory of its own while the old state still serves reads.
-//! `CURRENT` then names the new one: written beside, synced, renamed. Whatever else lies around
-//! is an install that was cut short, or a state that was replaced; both are removed at start.
+//! A snapshot is installed into a new directory while the old state still serves reads. `CURRENT`
+//! is then replaced by write, fsync and rename. Any other directory is an interrupted install or a
+//! replaced state, and is removed at startup.
 
 use std::fs;
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use super::EngineError;
+use chassis::problem::chain;
+
 use super::fjall::Store;
+use super::{Applied, Engine, EngineError};
 
 const CURRENT: &str = "CURRENT";
-/// Names the state that may be wrong, if there is one.
-const DOUBTFUL: &str = "DOUBTFUL";
+/// Marker file with the name of the quarantined generation.
+const QUARANTINE_MARKER: &str = "DOUBTFUL";
+
+/// A complete, durable state in a generation directory that is not current yet.
+pub(crate) struct InstalledSnapshot {
+    pub(crate) name: String,
+    pub(crate) engine: Arc<dyn Engine>,
+    pub(crate) applied: Applied,
+}
 
 /// The directory of all generations of one node.
 #[derive(Clone, Debug)]
@@ -23,8 +33,7 @@ pub(crate) struct Generations {
 }
 
 impl Generations {
-    /// Opens the current state, an empty one at first, and clears away the others. Each state keeps
-    /// `cache_bytes` of itself in memory.
+    /// Opens the current generation, creating it on the first start, and removes the others.
     pub(crate) fn open(
         dir: PathBuf,
         group: &str,
@@ -34,32 +43,33 @@ impl Generations {
         fs::create_dir_all(&this.dir).map_err(failed("create", &this.dir))?;
         let current = this.current()?;
         this.clear_except(&current)?;
-        // The engine does not open without its lock file, which an operator may have taken for stale.
+        // The engine does not open without its lock file, which an operator may have deleted as
+        // stale.
         let lock = this.dir.join(&current).join("lock");
         if !lock.exists() && lock.with_file_name("version").exists() {
             fs::File::create(&lock).map_err(failed("create", &lock))?;
         }
         let store = Store::with_cache(&this.dir.join(&current), group, cache_bytes)?;
-        // Only the first start: later ones may find the disk full.
+        // Write only on the first start, because a later one may find the disk full.
         if !this.dir.join(CURRENT).exists() {
-            this.choose(&current)?;
+            this.make_current(&current)?;
         }
         Ok((this, store))
     }
 
-    /// Begins with an empty state in place of one that cannot be opened. That stays until the next start.
-    pub(crate) fn open_anew(
+    /// Replaces an unopenable generation with an empty one. The old one stays until the next start.
+    pub(crate) fn open_empty(
         dir: PathBuf,
         group: &str,
         cache_bytes: u64,
     ) -> Result<(Self, Store), EngineError> {
         let this = Self { dir, cache_bytes };
         let (name, store) = this.create(group)?;
-        this.choose(&name)?;
+        this.make_current(&name)?;
         Ok((this, store))
     }
 
-    /// The name of the state that a start would open.
+    /// Returns the name of the current generation.
     pub(crate) fn current(&self) -> Result<String, EngineError> {
         let path = self.dir.join(CURRENT);
         match fs::read_to_string(&path) {
@@ -80,7 +90,7 @@ impl Generations {
         Ok(())
     }
 
-    /// An empty state next to the current one.
+    /// Creates an empty generation that is not current yet.
     pub(crate) fn create(&self, group: &str) -> Result<(String, Store), EngineError> {
         let used = |number| self.dir.join(name(number)).exists();
         let number =
@@ -89,25 +99,25 @@ impl Generations {
         Ok((name(number), store))
     }
 
-    /// Makes a complete state the current one, durably. Whatever was thought of the former ends.
-    pub(crate) fn choose(&self, name: &str) -> Result<(), EngineError> {
-        let (path, beside) = (self.dir.join(CURRENT), self.dir.join("CURRENT.new"));
+    /// Durably makes a complete generation the current one, and clears the quarantine marker.
+    pub(crate) fn make_current(&self, name: &str) -> Result<(), EngineError> {
+        let (path, temporary) = (self.dir.join(CURRENT), self.dir.join("CURRENT.new"));
         let write = || -> io::Result<()> {
-            let mut file = fs::File::create(&beside)?;
+            let mut file = fs::File::create(&temporary)?;
             file.write_all(name.as_bytes())?;
             file.sync_all()?;
-            fs::rename(&beside, &path)?;
+            fs::rename(&temporary, &path)?;
             fs::File::open(&self.dir)?.sync_all()
         };
         write().map_err(failed("write", &path))?;
-        self.distrust(false);
+        self.set_quarantined(false);
         Ok(())
     }
 
-    /// Remembers whether the current state may be wrong, as far as the disk lets it.
-    pub(crate) fn distrust(&self, distrusted: bool) {
-        let path = self.dir.join(DOUBTFUL);
-        let done = match distrusted {
+    /// Sets or clears the quarantine marker, on a best-effort basis.
+    pub(crate) fn set_quarantined(&self, is_quarantined: bool) {
+        let path = self.dir.join(QUARANTINE_MARKER);
+        let done = match is_quarantined {
             true => self
                 .current()
                 .and_then(|name| fs::write(&path, name).map_err(failed("write", &path))),
@@ -116,23 +126,30 @@ impl Generations {
         };
         if let Err(error) = done {
             tracing::warn!(
-                error = crate::chain(&error),
-                distrusted,
+                error = chain(&error),
+                is_quarantined,
                 "cannot update the quarantine marker; a restart will not see the change"
             );
         }
     }
 
-    /// Whether the current state may be wrong.
-    pub(crate) fn is_distrusted(&self) -> Result<bool, EngineError> {
-        let doubtful = fs::read_to_string(self.dir.join(DOUBTFUL)).unwrap_or_default();
-        Ok(doubtful == self.current()?)
+    pub(crate) fn is_quarantined(&self) -> Result<bool, EngineError> {
+        let marker = fs::read_to_string(self.dir.join(QUARANTINE_MARKER)).unwrap_or_default();
+        Ok(marker == self.current()?)
     }
 
-    /// Removes a state that nobody reads any more, or that was never completed.
-    pub(crate) fn remove(&self, name: &str) -> Result<(), EngineError> {
+    /// Removes an unused generation. A failure is only logged, because the next start removes it.
+    pub(crate) fn remove(&self, name: &str) {
         let path = self.dir.join(name);
-        fs::remove_dir_all(&path).map_err(failed("remove", &path))
+        if let Err(error) = fs::remove_dir_all(&path).map_err(failed("remove", &path)) {
+            tracing::warn!(%error, "cannot remove an unused state directory; the next start removes it");
+        }
+    }
+
+    /// Closes and removes an installed snapshot that will not become current.
+    pub(crate) fn discard(&self, installed: InstalledSnapshot) {
+        drop(installed.engine);
+        self.remove(&installed.name);
     }
 }
 

@@ -1,11 +1,11 @@
-//! What a power cut leaves of the engine's own journal.
+//! Repairs and measures fjall's journal files.
 //!
-//! Batches go there without an fsync of their own, so a page of the newest ones may be missing although
-//! what follows it is there. fjall drops a batch without an end, but refuses a journal in which one has an
-//! end and is not what was written. So that is cut off here, with all behind it: the log has it.
+//! Batches are journaled without an fsync, so a power loss can leave a hole before later data.
+//! fjall drops an unterminated batch, but refuses to open a journal with a corrupt terminated one.
+//! Such a journal is truncated at that batch; the log has the lost entries.
 //!
-//! A batch is a start (tag, number of items, sequence number), its items, and an end (tag, hash of the
-//! items, trailer). All numbers are little endian.
+//! A batch is a start (tag, number of items, sequence number), its items, and an end (tag, hash of
+//! the items, trailer). All numbers are little endian.
 
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -24,12 +24,12 @@ const END_BYTES: usize = 1 + 8 + 4;
 const CLEAR: u8 = 4;
 const CLEAR_BYTES: usize = 1 + 8;
 
-/// Cuts the journal that was written last behind its last whole batch. The others were synced.
-pub(super) fn cut(dir: &Path) -> io::Result<()> {
+/// Truncates the active journal after its last intact batch. Older journals were synced.
+pub(super) fn truncate(dir: &Path) -> io::Result<()> {
     let Some(path) = newest(dir)? else { return Ok(()) };
-    let whole = whole(&fs::read(&path)?);
+    let intact_len = intact_len(&fs::read(&path)?);
     let file = OpenOptions::new().write(true).open(&path)?;
-    file.set_len(whole as u64)?;
+    file.set_len(intact_len as u64)?;
     file.sync_all()
 }
 
@@ -59,8 +59,8 @@ fn newest(dir: &Path) -> io::Result<Option<PathBuf>> {
     Ok(journals.into_iter().max().map(|(_, path)| path))
 }
 
-/// So many bytes are whole batches.
-fn whole(journal: &[u8]) -> usize {
+/// Returns the length of the leading intact batches.
+fn intact_len(journal: &[u8]) -> usize {
     let mut rest = journal;
     while let Some(next) = after_batch(rest) {
         rest = next;
@@ -68,7 +68,7 @@ fn whole(journal: &[u8]) -> usize {
     journal.len() - rest.len()
 }
 
-/// What follows the batch at the beginning, if that is what was written.
+/// Returns the bytes after the first batch, if that is intact.
 fn after_batch(journal: &[u8]) -> Option<&[u8]> {
     let (start, items) = journal.split_at_checked(START_BYTES)?;
     let mut rest = items;
@@ -77,8 +77,8 @@ fn after_batch(journal: &[u8]) -> Option<&[u8]> {
     }
     let hash = xxh3_64(&items[..items.len() - rest.len()]);
     let (end, next) = rest.split_at_checked(END_BYTES)?;
-    let is_whole = start[0] == START && end[0] == END && end[1..].starts_with(&hash.to_le_bytes());
-    is_whole.then_some(next)
+    let is_intact = start[0] == START && end[0] == END && end[1..].starts_with(&hash.to_le_bytes());
+    is_intact.then_some(next)
 }
 
 fn after_item(items: &[u8]) -> Option<&[u8]> {
@@ -104,11 +104,11 @@ mod tests {
 
     use super::*;
     use crate::store::engine::fjall::Store;
-    use crate::store::engine::{Engine as _, Step};
+    use crate::store::engine::{DecodedEntry, Engine as _};
 
     const BATCHES: u64 = 20;
 
-    /// Batches of one value each. Returns the journal.
+    /// Writes batches of one value each, and returns the journal's path.
     fn written(dir: &Path) -> PathBuf {
         let store = Store::open(dir, "g").unwrap();
         let mut head = Head::genesis("g");
@@ -119,35 +119,35 @@ mod tests {
             let entry = head.extend(Epoch(1), command.encode());
             head = entry.head();
             let mutations = command.mutations(entry.position);
-            store.apply(&[Arc::new(Step { head, mutations, check: None })]).unwrap();
+            store.apply(&[Arc::new(DecodedEntry { head, mutations, check: None })]).unwrap();
         }
         newest(dir).unwrap().unwrap()
     }
 
     #[test]
-    fn a_journal_without_damage_stays_whole() {
+    fn intact_journal_is_not_truncated() {
         let dir = tempfile::tempdir().unwrap();
         written(dir.path());
-        cut(dir.path()).unwrap();
+        truncate(dir.path()).unwrap();
         let store = Store::open(dir.path(), "g").unwrap();
         assert_eq!(store.applied().head.index().0, BATCHES);
     }
 
     #[test]
-    fn what_is_before_a_hole_stays_and_nothing_behind_it() {
+    fn journal_is_truncated_at_first_hole() {
         let dir = tempfile::tempdir().unwrap();
         let path = written(dir.path());
         let journal = fs::read(&path).unwrap();
         let written = journal.iter().rposition(|byte| *byte != 0).unwrap();
         let mut last = 0;
         for hole in (0..written).step_by(501) {
-            let mut damaged = journal.clone();
-            damaged[hole..hole + 100].fill(0);
-            fs::write(&path, damaged).unwrap();
+            let mut corrupt = journal.clone();
+            corrupt[hole..hole + 100].fill(0);
+            fs::write(&path, corrupt).unwrap();
             let store = Store::open(dir.path(), "g").unwrap();
             let applied = store.applied().head.index().0;
             assert!((last..BATCHES).contains(&applied), "{applied} after {last}, hole at {hole}");
-            assert!(crate::replica::digest::is_whole(&store).unwrap(), "hole at {hole}");
+            assert!(crate::store::verify::matches_digest(&store).unwrap(), "hole at {hole}");
             last = applied;
         }
         assert!(last >= BATCHES - 2);

@@ -1,4 +1,4 @@
-//! The oracle: the same contract on an ordered map, simple enough to be right by looking at it.
+//! An in-memory engine on an ordered map: the model against which tests check the real one.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -9,7 +9,7 @@ use replication::Position;
 use replication::command::Record;
 use replication::digest::{Digest, Sum};
 
-use super::{Applied, Engine, EngineError, Records, Snapshot, Step};
+use super::{Applied, DecodedEntry, Engine, EngineError, Records, Snapshot};
 
 pub(crate) struct Memory(Mutex<State>);
 
@@ -26,7 +26,7 @@ impl Memory {
 }
 
 impl State {
-    /// From scratch every time: nothing incremental to get wrong.
+    /// Recomputed on every call, to be independent of the incremental digest.
     fn root(&self) -> Sum {
         let mut digest = Digest::default();
         for (key, record) in &self.records {
@@ -41,17 +41,17 @@ impl Engine for Memory {
         Ok(self.0.lock().unwrap().records.get(key).cloned())
     }
 
-    fn apply(&self, steps: &[Arc<Step>]) -> Result<Vec<Sum>, EngineError> {
+    fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>, EngineError> {
         let mut state = self.0.lock().unwrap();
         let mut roots = Vec::new();
-        for step in steps {
-            for (key, record) in step.mutations.iter().cloned() {
+        for entry in entries {
+            for (key, record) in entry.mutations.iter().cloned() {
                 match record {
                     Some(record) => state.records.insert(key, record),
                     None => state.records.remove(&key),
                 };
             }
-            state.applied.advance(step.head);
+            state.applied.advance(entry.head);
             roots.push(state.root());
         }
         Ok(roots)

@@ -1,38 +1,41 @@
-//! What the engine has in memory and in no table yet, and its bound.
+//! Write backpressure that bounds fjall's memtables.
 //!
-//! Left to itself, fjall 3.1 has its worker seal a full memtable, and asks for that again with every batch.
-//! While the worker compacts, nothing bounds the memtable, and a thousand batches fill the worker's queue. The
-//! worker then waits for room in its own queue, for ever: no table is written again, and memory and journal
-//! grow with every write. So the writer seals, and waits when the worker is behind, as in LevelDB
-//! (`MakeRoomForWrite`).
+//! By default, fjall 3.1 queues a request for its worker to seal a full memtable, and does so again
+//! with every batch. While the worker compacts, the memtable is unbounded, and 1,000 batches fill
+//! the worker's queue. The worker then deadlocks on its own queue: it writes no more tables, and
+//! memory and journal grow with every write. So the writer seals memtables itself and stalls when
+//! the worker is behind, as in LevelDB (`MakeRoomForWrite`).
 //!
-//! The library does not document what this calls, which is why the manifest names one version of it.
+//! The fjall functions used here are undocumented, so the manifest pins its version.
 
 use std::time::Duration;
 
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
 
-/// A memtable is full with so much. Its last batch comes on top.
+/// Size at which a memtable is sealed. The last batch may exceed it.
 pub(super) const BYTES: u64 = 16 * 1024 * 1024;
-/// Full ones that may wait for the worker. With one more the library waits itself, also for a worker that a
-/// full disk has ended.
+/// Maximum number of sealed memtables. With one more, fjall itself blocks, even if a full disk has
+/// stopped its worker.
 const SEALED_MAX: usize = 3;
-const POLL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Blocks until the memtable has room. The one writer calls it before each batch.
+/// Blocks until the memtable has capacity. The only writer calls it before each batch.
 ///
 /// # Errors
 ///
-/// If the worker has failed, so that there will be none.
+/// Fails if the worker has failed.
 pub(super) fn make_room(database: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
     while keyspace.tree.active_memtable().size() >= BYTES {
         if keyspace.sealed_memtable_count() < SEALED_MAX {
             keyspace.rotate_memtable()?;
         } else {
-            // There is nothing to write: it asks whether the worker has failed.
+            // Writes nothing, but reports a failed worker.
             database.persist(PersistMode::Buffer)?;
-            #[allow(clippy::disallowed_methods, reason = "the library tells nobody of a flush")]
-            std::thread::sleep(POLL);
+            #[allow(
+                clippy::disallowed_methods,
+                reason = "fjall does not signal the end of a flush"
+            )]
+            std::thread::sleep(POLL_INTERVAL);
         }
     }
     Ok(())

@@ -1,11 +1,11 @@
-//! Where committed records live.
+//! The storage engine for committed records.
 //!
-//! [`fjall`] is the one services run on, [`memory`] the one tests compare it with. The log is the
-//! durable truth: an engine may lose its newest batches in a power cut, never parts of a batch,
-//! and is then brought up from the log again.
+//! [`fjall`] is the production engine, and `memory` the model for tests. The log is authoritative:
+//! an engine may lose its newest batches in a power loss, but never part of one, and then recovers
+//! from the log.
 //!
 //! **Invariant:** records, applied head, epochs and digest change in one atomic batch.
-//! **Invariant:** only committed entries get here, so nothing is ever undone.
+//! **Invariant:** only committed entries are applied, so nothing is ever undone.
 
 pub(crate) mod fjall;
 pub(crate) mod generations;
@@ -22,20 +22,20 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use replication::command::{Mutation, Record};
+use replication::command::{Command, Mutation, Record, UnknownCommand};
 use replication::digest::{Digest, Sum, of_record};
 use replication::{Epochs, Hash, Head, Index, Position};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
-/// What an engine's records are the state of.
+/// The point in the history that an engine's records reflect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Applied {
-    /// The last entry whose effect is in.
+    /// The last applied entry.
     pub(crate) head: Head,
     /// The hash of the history's first entry.
     pub(crate) birth: Option<Hash>,
-    /// Where the epochs up to `head` begin.
+    /// The first index of each epoch up to `head`.
     pub(crate) epochs: Epochs,
 }
 
@@ -45,7 +45,6 @@ impl Applied {
         Self { head: Head::genesis(group), birth: None, epochs: Epochs::default() }
     }
 
-    /// Takes the next entry.
     pub(crate) fn advance(&mut self, head: Head) {
         if head.index() == Index(1) {
             self.birth = Some(head.hash);
@@ -57,45 +56,48 @@ impl Applied {
 
 /// A decoded entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Step {
-    /// The history with it.
+pub(crate) struct DecodedEntry {
+    /// Position and history hash of the entry.
     pub(crate) head: Head,
-    /// What it does, in order.
+    /// Its puts and deletes, in order.
     pub(crate) mutations: Vec<Mutation>,
-    /// A digest of the primary to compare with.
+    /// The primary's digest at an index, if this is a digest entry.
     pub(crate) check: Option<(Index, Sum)>,
 }
 
-/// The file system or the engine failed. The process ends: the log has everything.
+impl DecodedEntry {
+    pub(crate) fn decode(entry: &replication::Entry) -> Result<Self, UnknownCommand> {
+        let command = Command::decode(entry.position, &entry.command)?;
+        let check = match command {
+            Command::Digest { at, root } => Some((at, root)),
+            _ => None,
+        };
+        Ok(Self { head: entry.head(), mutations: command.mutations(entry.position), check })
+    }
+}
+
+/// A failure of the engine or the file system. The log still has every entry.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EngineError {
-    /// The storage engine's own error.
     #[error("the storage engine failed")]
     Fjall(#[from] ::fjall::Error),
-    /// What it holds is not what was written.
     #[error("the storage engine contains a malformed record")]
     Malformed(#[from] postcard::Error),
-    /// It ran out of space, has some again and is just catching up.
     #[error("the storage engine is reopening after the disk was full; retry shortly")]
     Reopening,
-    /// Entries that it lacks could not be read back.
     #[error("cannot replay the log into the storage engine: {0}")]
     Replay(String),
-    /// Around the engine: its directories.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was tried.
         action: &'static str,
-        /// On what.
         path: std::path::PathBuf,
-        /// The operating system's answer.
         #[source]
         source: std::io::Error,
     },
 }
 
 impl EngineError {
-    /// There was no space. What failed has not happened, and nothing was lost: the log has it.
+    /// Returns whether the disk was full. The failed operation had no effect.
     pub(crate) fn is_disk_full(&self) -> bool {
         use std::io::ErrorKind::{QuotaExceeded, StorageFull};
         let mut cause: Option<&(dyn std::error::Error + 'static)> = Some(self);
@@ -109,14 +111,14 @@ impl EngineError {
         false
     }
 
-    /// What it holds cannot be read, or is not what was written. That does not pass by itself.
-    pub(crate) fn is_damage(&self) -> bool {
+    /// Returns whether stored data is unreadable or corrupt, which is permanent.
+    pub(crate) fn is_corruption(&self) -> bool {
         use std::io::ErrorKind::{NotFound, UnexpectedEof};
 
         use ::fjall::{Error, LsmError};
         match self {
             Self::Malformed(_) => true,
-            // Of a table: the journal is not read while it runs.
+            // This concerns a table, because the journal is read only at startup.
             Self::Fjall(Error::Storage(LsmError::Io(error))) => {
                 let is_bad_sector = error.raw_os_error() == Some(Errno::IO.raw_os_error());
                 is_bad_sector || matches!(error.kind(), NotFound | UnexpectedEof)
@@ -134,8 +136,9 @@ impl EngineError {
         }
     }
 
-    /// An earlier failure, here or on a thread of the engine's own, made it refuse all writes.
-    pub(crate) fn is_aftermath(&self) -> bool {
+    /// Returns whether fjall rejects all writes because of an earlier failure, possibly in its
+    /// worker.
+    pub(crate) fn is_poisoned(&self) -> bool {
         matches!(self, Self::Fjall(::fjall::Error::Poisoned))
     }
 }
@@ -146,32 +149,31 @@ pub(crate) type Records<'a> =
 
 /// A store of records.
 pub(crate) trait Engine: Send + Sync + 'static {
-    /// One record, expired or not.
+    /// Returns a record, even if it has expired.
     fn get(&self, key: &[u8]) -> Result<Option<Record>, EngineError>;
 
-    /// Carries out consecutive entries in one batch. Returns the digest after each.
-    fn apply(&self, steps: &[Arc<Step>]) -> Result<Vec<Sum>, EngineError>;
+    /// Applies consecutive entries in one batch. Returns the digest after each.
+    fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>, EngineError>;
 
-    /// What the records are the state of.
     fn applied(&self) -> Applied;
 
     /// The digest of all records.
     fn root(&self) -> Sum;
 
-    /// A view that later batches do not change.
+    /// Pins the current state.
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>, EngineError>;
 
-    /// Up to `limit` keys whose time was over at `now_ms`, with their versions; oldest first.
+    /// Returns up to `limit` keys that have expired by `now_ms`, with their versions, oldest first.
     fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>, EngineError>;
 
-    /// Makes everything applied so far survive a power cut.
+    /// Syncs everything applied so far to disk.
     fn persist(&self) -> Result<(), EngineError>;
 
-    /// Opens it again after it ran out of space. It may have lost its newest batches; it refuses
-    /// readers until [`resume`](Self::resume). `Ok(false)` while somebody still reads a snapshot.
+    /// Reopens the engine after a full disk. It may lose its newest batches, and rejects reads
+    /// until [`resume`](Self::resume). Returns false while a snapshot is open.
     fn reopen(&self) -> Result<bool, EngineError>;
 
-    /// It has everything that it had before it ran out of space.
+    /// Serves reads again, once the lost batches have been replayed.
     fn resume(&self);
 
     /// Size of the tables that hold the current state, and of the memtables that will become tables.
@@ -190,77 +192,79 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Adds records of a snapshot to an engine that has applied nothing.
     fn load(&self, records: Vec<(Bytes, Record)>) -> Result<(), EngineError>;
 
-    /// The snapshot is complete: from now on this is the state of `applied`. Durable on return.
+    /// Completes a load: durably records that the records are the state at `applied`.
     fn loaded(&self, applied: Applied) -> Result<(), EngineError>;
 }
 
 /// A pinned state.
 pub(crate) trait Snapshot: Send + Sync {
-    /// What it is the state of.
     fn applied(&self) -> &Applied;
 
-    /// The digest of it.
     fn root(&self) -> Sum;
 
-    /// Its records from `start` on, within one key space and the next.
+    /// Returns the records of all key spaces from `start` on.
     fn records(&self, start: Bound<Bytes>) -> Records<'_>;
+
+    /// Returns a record, even if it has expired.
+    fn get(&self, key: &Bytes) -> Result<Option<Record>, EngineError> {
+        let next = self.records(Bound::Included(key.clone())).next().transpose()?;
+        Ok(next.filter(|(found, _)| found == key).map(|(_, record)| record))
+    }
 }
 
-/// What one batch writes, worked out against the state before it.
+/// The net changes of consecutive entries, relative to the state before them.
 pub(crate) struct Batch<'a> {
-    pub(crate) changes: BTreeMap<&'a Bytes, Net<'a>>,
+    pub(crate) changes: BTreeMap<&'a Bytes, NetChange<'a>>,
     /// The digest after each entry.
     pub(crate) roots: Vec<Sum>,
 }
 
-/// What became of one key.
-pub(crate) struct Net<'a> {
-    /// Before the batch.
-    pub(crate) old: Option<Trace>,
-    /// After it.
-    pub(crate) new: Option<(&'a Record, Trace)>,
+/// A key before and after a batch.
+pub(crate) struct NetChange<'a> {
+    pub(crate) old: Option<Footprint>,
+    pub(crate) new: Option<(&'a Record, Footprint)>,
 }
 
-/// What a record has left besides itself.
+/// A record's contributions to the digest and to the expiry index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Trace {
-    /// In the digest.
+pub(crate) struct Footprint {
     pub(crate) sum: Sum,
-    /// Among the keys that expire.
     pub(crate) expires_at_ms: Option<u64>,
 }
 
-impl Trace {
+impl Footprint {
     pub(crate) fn of(key: &[u8], record: &Record) -> Self {
         Self { sum: of_record(key, record), expires_at_ms: record.expires_at_ms }
     }
 }
 
 impl<'a> Batch<'a> {
-    /// Plays `steps` on `digest` and collects the net changes.
+    /// Updates `digest` with `entries` and collects the net changes.
     pub(crate) fn new(
-        steps: &'a [Arc<Step>],
+        entries: &'a [Arc<DecodedEntry>],
         digest: &mut Digest,
-        get: impl Fn(&[u8]) -> Result<Option<Trace>, EngineError>,
+        get: impl Fn(&[u8]) -> Result<Option<Footprint>, EngineError>,
     ) -> Result<Self, EngineError> {
         let mut changes = BTreeMap::new();
-        let mut roots = Vec::with_capacity(steps.len());
-        let sum = |trace: Option<Trace>| trace.map_or_else(Sum::default, |trace| trace.sum);
-        for step in steps {
+        let mut roots = Vec::with_capacity(entries.len());
+        let sum = |footprint: Option<Footprint>| {
+            footprint.map_or_else(Sum::default, |footprint| footprint.sum)
+        };
+        for step in entries {
             for (key, record) in &step.mutations {
-                let new = record.as_ref().map(|record| (record, Trace::of(key, record)));
+                let new = record.as_ref().map(|record| (record, Footprint::of(key, record)));
                 let before = match changes.entry(key) {
                     Entry::Occupied(mut entry) => {
-                        let net: &mut Net<'_> = entry.get_mut();
-                        std::mem::replace(&mut net.new, new).map(|(_, trace)| trace)
+                        let net: &mut NetChange<'_> = entry.get_mut();
+                        std::mem::replace(&mut net.new, new).map(|(_, footprint)| footprint)
                     }
                     Entry::Vacant(entry) => {
                         let old = get(key)?;
-                        entry.insert(Net { old, new });
+                        entry.insert(NetChange { old, new });
                         old
                     }
                 };
-                digest.change(sum(before), sum(new.map(|(_, trace)| trace)));
+                digest.change(sum(before), sum(new.map(|(_, footprint)| footprint)));
             }
             roots.push(digest.root());
         }

@@ -1,4 +1,4 @@
-//! The engine on disk against the oracle: any history, cut and reopened anywhere.
+//! Property and crash tests of the fjall engine against the in-memory model.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -15,12 +15,12 @@ use replication::{Epoch, Index};
 
 use super::fjall::Store;
 use super::memory::Memory;
-use super::{Applied, Engine, Step};
+use super::{Applied, DecodedEntry, Engine};
 
 const GROUP: &str = "model";
 
 #[derive(Clone, Debug)]
-enum Do {
+enum Action {
     /// Some entries in one batch.
     Apply(Vec<Vec<Change>>),
     Reopen,
@@ -42,19 +42,19 @@ fn change() -> impl Strategy<Value = Change> {
     prop_oneof![3 => put, 1 => key.prop_map(|key| Change::Delete { key })]
 }
 
-fn action() -> impl Strategy<Value = Do> {
+fn action() -> impl Strategy<Value = Action> {
     let entries = prop::collection::vec(prop::collection::vec(change(), 0..5), 1..4);
-    prop_oneof![8 => entries.prop_map(Do::Apply), 1 => Just(Do::Reopen), 1 => Just(Do::Ship)]
+    prop_oneof![8 => entries.prop_map(Action::Apply), 1 => Just(Action::Reopen), 1 => Just(Action::Ship)]
 }
 
-fn steps(applied: &Applied, entries: Vec<Vec<Change>>) -> Vec<Arc<Step>> {
+fn steps(applied: &Applied, entries: Vec<Vec<Change>>) -> Vec<Arc<DecodedEntry>> {
     let mut head = applied.head;
     let step = |changes| {
         let command = Command::Write { changes };
         let entry = head.extend(Epoch(1), command.encode());
         head = entry.head();
         let mutations = command.mutations(entry.position);
-        Arc::new(Step { head, mutations, check: None })
+        Arc::new(DecodedEntry { head, mutations, check: None })
     };
     entries.into_iter().map(step).collect()
 }
@@ -87,7 +87,7 @@ fn compare(store: &Store, memory: &Memory) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
     #[test]
-    fn the_store_equals_the_oracle(actions in prop::collection::vec(action(), 1..20)) {
+    fn store_matches_model(actions in prop::collection::vec(action(), 1..20)) {
         let dir = tempfile::tempdir().unwrap();
         let mut generation = 0;
         let path = |generation: u32| dir.path().join(generation.to_string());
@@ -95,15 +95,15 @@ proptest! {
         let memory = Memory::new(GROUP);
         for action in actions {
             match action {
-                Do::Apply(entries) => {
+                Action::Apply(entries) => {
                     let steps = steps(&store.applied(), entries);
                     prop_assert_eq!(store.apply(&steps).unwrap(), memory.apply(&steps).unwrap());
                 }
-                Do::Reopen => {
+                Action::Reopen => {
                     drop(store);
                     store = Store::open(&path(generation), GROUP).unwrap();
                 }
-                Do::Ship => {
+                Action::Ship => {
                     generation += 1;
                     let fresh = Store::open(&path(generation), GROUP).unwrap();
                     assert!(!fresh.is_complete().unwrap());
@@ -148,7 +148,7 @@ fn records_start_anywhere_in_either_space() {
     assert_eq!(snapshot.applied().head.index(), Index(1));
 }
 
-/// Copies a store as a crash leaves it that came when `kept` bytes of the engine's journal were written.
+/// Copies a store as if it had crashed after writing `kept` bytes of its journal.
 fn crashed(from: &Path, to: &Path, kept: usize) {
     fs::create_dir(to).unwrap();
     for entry in fs::read_dir(from).unwrap().map(Result::unwrap) {
@@ -159,7 +159,7 @@ fn crashed(from: &Path, to: &Path, kept: usize) {
             let mut journal = File::create(to).unwrap();
             let bytes = fs::read(path).unwrap();
             journal.write_all(&bytes[..kept]).unwrap();
-            // Its room is reserved beforehand.
+            // The journal is preallocated.
             journal.set_len(bytes.len() as u64).unwrap();
         } else {
             fs::copy(path, to).unwrap();
@@ -167,22 +167,22 @@ fn crashed(from: &Path, to: &Path, kept: usize) {
     }
 }
 
-/// Where what is written of the engine's journal ends.
+/// Returns the length of the written part of the journal.
 fn journal_end(dir: &Path) -> usize {
     let files = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut journals = files.filter(|path| path.extension().is_some_and(|kind| kind == "jnl"));
     let (journal, others) = (journals.next().expect("a journal"), journals.count());
-    assert_eq!(others, 0, "so little needs one");
+    assert_eq!(others, 0, "a small store has one journal");
     let bytes = fs::read(journal).unwrap();
-    bytes.iter().rposition(|byte| *byte != 0).expect("it is not empty") + 1
+    bytes.iter().rposition(|byte| *byte != 0).expect("the journal is not empty") + 1
 }
 
-/// A position that goes on without its records is how etcd 3.5 came to have members that differ.
+/// In etcd 3.5, members diverged because the applied index was persisted without its records.
 #[test]
-fn a_crash_anywhere_leaves_position_digest_and_records_of_one_moment() {
+fn crash_at_any_offset_keeps_position_digest_and_records_consistent() {
     let dir = tempfile::tempdir().unwrap();
-    let whole = dir.path().join("whole");
-    let store = Store::open(&whole, GROUP).unwrap();
+    let original = dir.path().join("whole");
+    let store = Store::open(&original, GROUP).unwrap();
     let mut roots = vec![store.root()];
     for i in 0..60_u8 {
         let put = |name: u8| Change::Put {
@@ -196,17 +196,17 @@ fn a_crash_anywhere_leaves_position_digest_and_records_of_one_moment() {
         roots.extend(store.apply(&steps(&store.applied(), vec![changes])).unwrap());
     }
     drop(store);
-    let end = journal_end(&whole);
-    let mut reached = BTreeSet::new();
-    for cut in (0..=end).step_by(end / 50) {
-        let copy = dir.path().join(cut.to_string());
-        crashed(&whole, &copy, cut);
+    let end = journal_end(&original);
+    let mut wait_visible_token = BTreeSet::new();
+    for truncate in (0..=end).step_by(end / 50) {
+        let copy = dir.path().join(truncate.to_string());
+        crashed(&original, &copy, truncate);
         let store = Store::open(&copy, GROUP).unwrap();
         let at = store.applied().head.index().0 as usize;
-        assert_eq!(store.root(), roots[at], "at {at}, cut at {cut} of {end}");
+        assert_eq!(store.root(), roots[at], "at {at}, cut at {truncate} of {end}");
         let sum = |sum: Sum, (key, record): &(Bytes, _)| sum.plus(of_record(key, record));
         assert_eq!(all(&store).iter().fold(Sum::default(), sum), roots[at], "at {at}");
-        reached.insert(at);
+        wait_visible_token.insert(at);
     }
-    assert!(reached.len() > 20, "{reached:?}");
+    assert!(wait_visible_token.len() > 20, "{wait_visible_token:?}");
 }

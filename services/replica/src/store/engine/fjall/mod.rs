@@ -1,14 +1,14 @@
-//! Records on disk, in one fjall keyspace.
+//! The production engine: records in one keyspace of the fjall LSM tree.
 //!
 //! | key | value |
 //! |---|---|
 //! | space byte, name | the record, postcard |
-//! | `m` | what the records are the state of, and their digest, postcard |
+//! | `m` | [`Applied`] and the digest, postcard |
 //! | `x`, expiry in ms (8 bytes, big endian), key | the record's version, postcard |
-//! | `d`, two bytes | part of the digest, 16 bytes, little endian: in stores that were last written when `m` did not have it |
+//! | `d`, two bytes | legacy: part of the digest, 16 bytes, little endian, if `m` has no digest |
 //!
-//! Batches go to the engine's journal without an fsync of their own: the log has them. Only
-//! [`Engine::persist`] syncs, and the log is not compacted beyond that.
+//! Batches are journaled without an fsync, because the log has them. Only [`Engine::persist`]
+//! syncs, and the log is not compacted beyond that point.
 
 mod reclaim;
 
@@ -26,94 +26,96 @@ use replication::digest::{Digest, Sum};
 
 use self::reclaim::Compaction;
 use super::{
-    Applied, Batch, Engine, EngineError, Net, Records, Snapshot, Step, Trace, journal, memtables,
+    Applied, Batch, DecodedEntry, Engine, EngineError, Footprint, NetChange, Records, Snapshot,
+    journal, memtables,
 };
 
 const META: &[u8] = b"m";
 const DIGEST_PART: u8 = b'd';
 const EXPIRY: u8 = b'x';
 
-/// What is remembered of keys that were written lately.
-const TRACES_BYTES: usize = 4 * 1024 * 1024;
-/// What the engine's own journal may take on disk.
+/// Capacity of the [`FootprintCache`].
+const FOOTPRINT_CACHE_BYTES: usize = 4 * 1024 * 1024;
+/// Maximum size of fjall's journal on disk.
 const JOURNAL_BYTES: u64 = 128 * 1024 * 1024;
 
-/// A store. There is one writer.
+/// A fjall database with a single writer.
 pub(crate) struct Store {
     dir: PathBuf,
     group: String,
     cache_bytes: u64,
     state: RwLock<State>,
-    written: Mutex<Written>,
-    traces: Mutex<Traces>,
-    /// No key expires before this, in milliseconds since 1970. Who looks from the beginning passes over
-    /// everything that was removed there, until that is compacted.
+    metadata: Mutex<Metadata>,
+    footprints: Mutex<FootprintCache>,
+    /// Lower bound on all expiry times. Scans start here, to skip the tombstones of earlier
+    /// expiries.
     expires_from_ms: AtomicU64,
     /// Free space at which a full compaction is worth trying: 0 after a record was replaced or
     /// deleted, `u64::MAX` if the tables hold no garbage.
     compact_at_free_bytes: AtomicU64,
 }
 
-/// The library refuses every write after one that failed, so a full disk means to open it anew.
+/// The replaceable database handle. fjall rejects all writes after a failed one, so recovery from a
+/// full disk reopens it.
 struct State {
-    /// `None` only while, or after, that fails.
-    opened: Option<Arc<Opened>>,
-    /// It has everything that readers have seen already.
-    serves: bool,
+    /// `None` during a reopen, or after a failed one.
+    opened: Option<Arc<OpenDatabase>>,
+    /// False until a reopened database has caught up with what readers have seen.
+    is_readable: bool,
 }
 
-/// The library's handles. Whoever reads holds them for a moment, or pins a state with them.
-struct Opened {
+/// The fjall handles. A reader holds them during a call or for the life of a snapshot.
+struct OpenDatabase {
     database: Database,
     keyspace: Keyspace,
     compaction: Compaction,
 }
 
-/// What keys held that were written lately; none where they were removed. Whoever replaces a record has
-/// to know what it left, and to look for it costs more than to write.
+/// Footprints of recently written keys; `None` if deleted. An overwrite needs the old footprint,
+/// and reading it costs more than the write.
 #[derive(Default)]
-struct Traces {
-    keys: HashMap<Bytes, Option<Trace>>,
+struct FootprintCache {
+    keys: HashMap<Bytes, Option<Footprint>>,
     bytes: usize,
 }
 
-impl Traces {
-    fn get(&self, key: &[u8]) -> Option<Option<Trace>> {
+impl FootprintCache {
+    fn get(&self, key: &[u8]) -> Option<Option<Footprint>> {
         self.keys.get(key).copied()
     }
 
-    /// Takes what a batch has written. When there are too many, all begins anew.
-    fn learn(&mut self, batch: &Batch<'_>) {
+    /// Adds the keys of a batch, and clears the cache when it is full.
+    fn update(&mut self, batch: &Batch<'_>) {
         for (key, net) in &batch.changes {
-            let trace = net.new.map(|(_, trace)| trace);
-            if let Some(known) = self.keys.get_mut(*key) {
-                *known = trace;
+            let footprint = net.new.map(|(_, footprint)| footprint);
+            if let Some(cached) = self.keys.get_mut(*key) {
+                *cached = footprint;
                 continue;
             }
-            self.keys.insert((*key).clone(), trace);
-            self.bytes += key.len() + size_of::<(Bytes, Option<Trace>)>();
+            self.keys.insert((*key).clone(), footprint);
+            self.bytes += key.len() + size_of::<(Bytes, Option<Footprint>)>();
         }
-        if self.bytes > TRACES_BYTES {
+        if self.bytes > FOOTPRINT_CACHE_BYTES {
             *self = Self::default();
         }
     }
 }
 
-/// What the writer knows of what it wrote.
+/// The value of the [`META`] key.
 #[derive(Clone)]
-struct Written {
+struct Metadata {
     applied: Applied,
     digest: Digest,
 }
 
-impl Opened {
-    /// Also what is in it.
+impl OpenDatabase {
+    /// Opens the database and reads its metadata.
     fn new(
         dir: &Path,
         group: &str,
         cache_bytes: u64,
         compaction: Compaction,
-    ) -> Result<(Self, Written), EngineError> {
+    ) -> Result<(Self, Metadata), EngineError> {
         let open = || {
             Database::builder(dir)
                 .cache_size(cache_bytes)
@@ -129,19 +131,19 @@ impl Opened {
                     path: dir.to_owned(),
                     source,
                 };
-                journal::cut(dir).map_err(failed)?;
+                journal::truncate(dir).map_err(failed)?;
                 open()?
             }
             opened => opened?,
         };
         let options = || KeyspaceCreateOptions::default().max_memtable_size(memtables::BYTES);
         let keyspace = database.keyspace("state", options)?;
-        let written = read_meta(&database.snapshot(), &keyspace)?;
-        let nothing = || Written { applied: Applied::nothing(group), digest: Digest::default() };
-        Ok((Self { database, keyspace, compaction }, written.unwrap_or_else(nothing)))
+        let metadata = read_meta(&database.snapshot(), &keyspace)?;
+        let empty = || Metadata { applied: Applied::nothing(group), digest: Digest::default() };
+        Ok((Self { database, keyspace, compaction }, metadata.unwrap_or_else(empty)))
     }
 
-    /// An empty batch, once there is room for it.
+    /// Waits for memtable capacity and returns an empty batch.
     fn batch(&self) -> Result<OwnedWriteBatch, EngineError> {
         match self.compaction {
             Compaction::Background => memtables::make_room(&self.database, &self.keyspace)?,
@@ -160,114 +162,107 @@ impl Opened {
 }
 
 impl Store {
-    /// With the memory of the default configuration.
+    /// Opens a store with the default cache size.
     #[cfg(test)]
     pub(crate) fn open(dir: &Path, group: &str) -> Result<Self, EngineError> {
         Self::with_cache(dir, group, crate::config::Store::default().cache_bytes)
     }
 
-    /// Opens or creates the store in `dir`. A new one is the empty state of `group`. So many bytes of
-    /// its tables stay in memory.
+    /// Opens or creates the store in `dir`. A new store has the empty state of `group`.
     pub(crate) fn with_cache(
         dir: &Path,
         group: &str,
         cache_bytes: u64,
     ) -> Result<Self, EngineError> {
-        let (opened, written) = Opened::new(dir, group, cache_bytes, Compaction::Background)?;
-        let state = State { opened: Some(Arc::new(opened)), serves: true };
+        let (opened, metadata) =
+            OpenDatabase::new(dir, group, cache_bytes, Compaction::Background)?;
+        let state = State { opened: Some(Arc::new(opened)), is_readable: true };
         Ok(Self {
             dir: dir.to_owned(),
             group: group.to_owned(),
             cache_bytes,
             state: RwLock::new(state),
-            written: Mutex::new(written),
-            traces: Mutex::default(),
+            metadata: Mutex::new(metadata),
+            footprints: Mutex::default(),
             expires_from_ms: AtomicU64::new(0),
             compact_at_free_bytes: AtomicU64::new(0),
         })
     }
 
-    /// For readers.
-    fn reader(&self) -> Result<Arc<Opened>, EngineError> {
+    fn reader(&self) -> Result<Arc<OpenDatabase>, EngineError> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
-        state.opened.clone().filter(|_| state.serves).ok_or(EngineError::Reopening)
+        state.opened.clone().filter(|_| state.is_readable).ok_or(EngineError::Reopening)
     }
 
-    /// For the one writer.
-    fn writer(&self) -> Result<Arc<Opened>, EngineError> {
+    fn writer(&self) -> Result<Arc<OpenDatabase>, EngineError> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         state.opened.clone().ok_or(EngineError::Reopening)
     }
 
-    /// Whether a state was ever written: an install that was cut short leaves none.
+    /// Returns whether the metadata exists. An interrupted install leaves none.
     #[cfg(test)]
     pub(crate) fn is_complete(&self) -> Result<bool, EngineError> {
         Ok(self.reader()?.keyspace.get(META)?.is_some())
     }
 
-    /// Takes the records of a snapshot, in the order of their keys, into a store that has applied nothing.
-    /// They go straight into tables: each is written once, and not first to the engine's journal.
+    /// Bulk-loads the sorted records of a snapshot into an empty store. They are written directly
+    /// to tables and bypass the journal.
     ///
     /// # Panics
     ///
-    /// If a key does not come after the one before it.
+    /// Panics if the keys are not strictly ascending.
     pub(crate) fn fill(
         &self,
         chunks: impl Iterator<Item = Vec<(Bytes, Record)>>,
     ) -> Result<(), EngineError> {
         let opened = self.writer()?;
         let mut tables = opened.keyspace.start_ingestion()?;
-        let mut digest = self.written().digest;
+        let mut digest = self.metadata().digest;
         for records in chunks {
             let mut expiries = opened.batch()?;
             for (key, record) in &records {
                 digest.replace(key, None, Some(record));
                 tables.write(&**key, encode_record(record))?;
-                put_expiry(&mut expiries, &opened.keyspace, (key, record));
+                put_expiry(&mut expiries, &opened.keyspace, key, record);
             }
             expiries.commit()?;
         }
         tables.finish()?;
-        self.written().digest = digest;
+        self.metadata().digest = digest;
         Ok(())
     }
 
-    fn written(&self) -> std::sync::MutexGuard<'_, Written> {
-        self.written.lock().unwrap_or_else(PoisonError::into_inner)
+    fn metadata(&self) -> std::sync::MutexGuard<'_, Metadata> {
+        self.metadata.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self, batch: &Batch<'_>, written: &Written) -> Result<(), EngineError> {
+    fn write(&self, batch: &Batch<'_>, metadata: &Metadata) -> Result<(), EngineError> {
         let opened = self.writer()?;
         let keyspace = &opened.keyspace;
         let mut writes = opened.batch()?;
-        for (key, Net { old, new }) in &batch.changes {
+        for (key, NetChange { old, new }) in &batch.changes {
             if let Some(at) = old.and_then(|old| old.expires_at_ms) {
                 writes.remove(keyspace, &*expiry_key(at, key));
             }
             match new {
                 None => writes.remove(keyspace, &***key),
-                Some((record, _)) => self.put(&mut writes, keyspace, (key, record)),
+                Some((record, _)) => self.put(&mut writes, keyspace, key, record),
             }
         }
-        writes.insert(keyspace, META, written.encode());
+        writes.insert(keyspace, META, metadata.encode());
         Ok(writes.commit()?)
     }
 
-    fn put(
-        &self,
-        writes: &mut OwnedWriteBatch,
-        keyspace: &Keyspace,
-        (key, record): (&Bytes, &Record),
-    ) {
+    fn put(&self, writes: &mut OwnedWriteBatch, keyspace: &Keyspace, key: &Bytes, record: &Record) {
         writes.insert(keyspace, &**key, encode_record(record));
-        put_expiry(writes, keyspace, (key, record));
+        put_expiry(writes, keyspace, key, record);
         if let Some(at) = record.expires_at_ms {
             self.expires_from_ms.fetch_min(at, Ordering::Relaxed);
         }
     }
 }
 
-fn put_expiry(writes: &mut OwnedWriteBatch, keyspace: &Keyspace, (key, record): (&Bytes, &Record)) {
+fn put_expiry(writes: &mut OwnedWriteBatch, keyspace: &Keyspace, key: &Bytes, record: &Record) {
     if let Some(at) = record.expires_at_ms {
         writes.insert(keyspace, &*expiry_key(at, key), encode(&record.version));
     }
@@ -278,18 +273,18 @@ impl Engine for Store {
         self.reader()?.get(key)
     }
 
-    fn apply(&self, steps: &[Arc<Step>]) -> Result<Vec<Sum>, EngineError> {
-        let mut next = self.written().clone();
+    fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>, EngineError> {
+        let mut next = self.metadata().clone();
         let opened = self.writer()?;
-        let mut traces = self.traces.lock().unwrap_or_else(PoisonError::into_inner);
-        let batch = Batch::new(steps, &mut next.digest, |key| match traces.get(key) {
-            Some(known) => Ok(known),
-            None => Ok(opened.get(key)?.map(|record| Trace::of(key, &record))),
+        let mut footprints = self.footprints.lock().unwrap_or_else(PoisonError::into_inner);
+        let batch = Batch::new(entries, &mut next.digest, |key| match footprints.get(key) {
+            Some(cached) => Ok(cached),
+            None => Ok(opened.get(key)?.map(|record| Footprint::of(key, &record))),
         })?;
-        steps.iter().for_each(|step| next.applied.advance(step.head));
+        entries.iter().for_each(|entry| next.applied.advance(entry.head));
         self.write(&batch, &next)?;
-        *self.written() = next;
-        traces.learn(&batch);
+        *self.metadata() = next;
+        footprints.update(&batch);
         if batch.changes.values().any(|net| net.old.is_some()) {
             self.compact_at_free_bytes.store(0, Ordering::Relaxed);
         }
@@ -297,23 +292,23 @@ impl Engine for Store {
     }
 
     fn applied(&self) -> Applied {
-        self.written().applied.clone()
+        self.metadata().applied.clone()
     }
 
     fn root(&self) -> Sum {
-        self.written().digest.root()
+        self.metadata().digest.root()
     }
 
     fn snapshot(&self) -> Result<Arc<dyn Snapshot>, EngineError> {
         let opened = self.reader()?;
         let snapshot = opened.database.snapshot();
-        let written = read_meta(&snapshot, &opened.keyspace)?;
-        let Written { applied, digest } = written.unwrap_or_else(|| self.written().clone());
-        Ok(Arc::new(Pinned { snapshot, opened, applied, root: digest.root() }))
+        let metadata = read_meta(&snapshot, &opened.keyspace)?;
+        let Metadata { applied, digest } = metadata.unwrap_or_else(|| self.metadata().clone());
+        Ok(Arc::new(StoreSnapshot { snapshot, opened, applied, root: digest.root() }))
     }
 
     fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>, EngineError> {
-        // An expiry of exactly `now_ms` is over: see `Record::is_live`.
+        // A record that expires exactly at `now_ms` has expired: see `Record::is_live`.
         let from_ms = self.expires_from_ms.load(Ordering::Relaxed).min(now_ms);
         let end = expiry_key(now_ms.saturating_add(1), &[]);
         let range = expiry_key(from_ms, &[]).to_vec()..end.to_vec();
@@ -324,7 +319,7 @@ impl Engine for Store {
             let key = Bytes::copy_from_slice(&key[1 + size_of::<u64>()..]);
             expired.push((key, postcard::from_bytes(&version)?));
         }
-        // Only the caller writes.
+        // No race: the calling thread is the only writer.
         self.expires_from_ms.store(first_ms.unwrap_or(now_ms), Ordering::Relaxed);
         Ok(expired)
     }
@@ -338,13 +333,13 @@ impl Engine for Store {
         if state.opened.as_ref().is_some_and(|opened| Arc::strong_count(opened) > 1) {
             return Ok(false);
         }
-        // The library locks the directory: the old one has to go first.
-        (state.opened, state.serves) = (None, false);
+        // fjall locks the directory, so close the old database first.
+        (state.opened, state.is_readable) = (None, false);
         drop(state);
-        let (opened, written) =
-            Opened::new(&self.dir, &self.group, self.cache_bytes, Compaction::Manual)?;
-        *self.written() = written;
-        *self.traces.lock().unwrap_or_else(PoisonError::into_inner) = Traces::default();
+        let (opened, metadata) =
+            OpenDatabase::new(&self.dir, &self.group, self.cache_bytes, Compaction::Manual)?;
+        *self.metadata() = metadata;
+        *self.footprints.lock().unwrap_or_else(PoisonError::into_inner) = FootprintCache::default();
         self.expires_from_ms.store(0, Ordering::Relaxed);
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         state.opened = Some(Arc::new(opened));
@@ -352,7 +347,7 @@ impl Engine for Store {
     }
 
     fn resume(&self) {
-        self.state.write().unwrap_or_else(PoisonError::into_inner).serves = true;
+        self.state.write().unwrap_or_else(PoisonError::into_inner).is_readable = true;
     }
 
     fn table_bytes(&self) -> u64 {
@@ -378,33 +373,33 @@ impl Engine for Store {
 
     fn load(&self, records: Vec<(Bytes, Record)>) -> Result<(), EngineError> {
         let opened = self.writer()?;
-        let mut digest = self.written().digest;
+        let mut digest = self.metadata().digest;
         let mut writes = opened.batch()?;
         for (key, record) in &records {
             digest.replace(key, None, Some(record));
-            self.put(&mut writes, &opened.keyspace, (key, record));
+            self.put(&mut writes, &opened.keyspace, key, record);
         }
         writes.commit()?;
-        self.written().digest = digest;
+        self.metadata().digest = digest;
         Ok(())
     }
 
     fn loaded(&self, applied: Applied) -> Result<(), EngineError> {
-        let written = Written { applied, digest: self.written().digest };
-        self.writer()?.keyspace.insert(META, written.encode())?;
-        *self.written() = written;
+        let metadata = Metadata { applied, digest: self.metadata().digest };
+        self.writer()?.keyspace.insert(META, metadata.encode())?;
+        *self.metadata() = metadata;
         self.persist()
     }
 }
 
-struct Pinned {
+struct StoreSnapshot {
     snapshot: fjall::Snapshot,
-    opened: Arc<Opened>,
+    opened: Arc<OpenDatabase>,
     applied: Applied,
     root: Sum,
 }
 
-impl Snapshot for Pinned {
+impl Snapshot for StoreSnapshot {
     fn applied(&self) -> &Applied {
         &self.applied
     }
@@ -423,7 +418,7 @@ impl Snapshot for Pinned {
                     Bound::Included(first)
                 }
                 Bound::Unbounded => Bound::Included(first),
-                // Past this space: an empty range, which must still be a valid one.
+                // The start is after this key space: use an empty but valid range.
                 Bound::Included(key) | Bound::Excluded(key) if end <= *key => {
                     Bound::Included(end.clone())
                 }
@@ -438,27 +433,27 @@ impl Snapshot for Pinned {
     }
 }
 
-impl Written {
+impl Metadata {
     fn encode(&self) -> Vec<u8> {
         encode(&(&self.applied, self.digest.root()))
     }
 }
 
-/// None if nothing was ever written.
+/// Returns `None` for a store that was never written.
 fn read_meta(
     snapshot: &fjall::Snapshot,
     keyspace: &Keyspace,
-) -> Result<Option<Written>, EngineError> {
+) -> Result<Option<Metadata>, EngineError> {
     let Some(bytes) = snapshot.get(keyspace, META)? else { return Ok(None) };
     let (applied, rest) = postcard::take_from_bytes(&bytes)?;
     let root = match rest {
         [] => sum_of_parts(snapshot, keyspace)?,
         rest => postcard::from_bytes(rest)?,
     };
-    Ok(Some(Written { applied, digest: Digest::from_root(root) }))
+    Ok(Some(Metadata { applied, digest: Digest::from_root(root) }))
 }
 
-/// The digest as it was kept formerly.
+/// Reads the digest in its legacy format.
 fn sum_of_parts(snapshot: &fjall::Snapshot, keyspace: &Keyspace) -> Result<Sum, EngineError> {
     let mut root = Sum::default();
     for guard in snapshot.prefix(keyspace, [DIGEST_PART]) {
@@ -470,7 +465,7 @@ fn sum_of_parts(snapshot: &fjall::Snapshot, keyspace: &Keyspace) -> Result<Sum, 
 }
 
 fn encode_record(record: &Record) -> Vec<u8> {
-    /// Version, expiry, type and lengths of most records: then the buffer need not grow.
+    /// Enough for the version, expiry, content type and lengths of most records.
     const REST: usize = 48;
     postcard::to_extend(record, Vec::with_capacity(REST + record.value.len()))
         .expect("a record is always serializable")
@@ -480,7 +475,7 @@ fn encode(value: &impl serde::Serialize) -> Vec<u8> {
     postcard::to_stdvec(value).expect("engine metadata is always serializable")
 }
 
-/// The time in the key of an expiry.
+/// Extracts the time from a key of the expiry index.
 fn expiry_ms(key: &[u8]) -> Option<u64> {
     Some(u64::from_be_bytes(*key.get(1..)?.first_chunk()?))
 }
@@ -509,7 +504,9 @@ mod tests {
         let change = Change::Put { key, value, content_type: None, expires_at_ms: None };
         let entry = store.applied().head.extend(Epoch(1), Bytes::new());
         let mutations = Command::Write { changes: vec![change] }.mutations(entry.position);
-        store.apply(&[Arc::new(Step { head: entry.head(), mutations, check: None })]).map(drop)
+        store
+            .apply(&[Arc::new(DecodedEntry { head: entry.head(), mutations, check: None })])
+            .map(drop)
     }
 
     fn fill_memtables(store: &Store, count: u64) {
@@ -517,13 +514,13 @@ mod tests {
     }
 
     #[test]
-    fn many_small_batches_while_the_worker_is_busy_neither_swell_the_memtable_nor_block_it() {
+    fn small_batches_during_busy_worker_keep_memtable_bounded() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), "g").unwrap();
         let keyspace = &store.writer().unwrap().keyspace;
         let busy = keyspace.tree.get_flush_lock();
         fill_memtables(&store, 3);
-        // More than the worker's queue has places.
+        // More batches than the worker's queue holds.
         (0..1500).for_each(|_| put(&store, 1).unwrap());
         let bytes = keyspace.tree.active_memtable().size();
         drop(busy);
@@ -533,7 +530,7 @@ mod tests {
     }
 
     #[test]
-    fn the_writer_does_not_wait_for_a_worker_that_has_failed() {
+    fn writer_does_not_wait_for_failed_worker() {
         let dir = tempfile::tempdir().unwrap();
         let store = Store::open(dir.path(), "g").unwrap();
         let keyspace = &store.writer().unwrap().keyspace;

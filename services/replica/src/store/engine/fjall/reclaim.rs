@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use fjall::{AbstractTree as _, PersistMode};
 
-use super::{Opened, Store};
+use super::{OpenDatabase, Store};
 use crate::store::engine::{EngineError, journal};
 
 /// Smaller amounts are not worth reopening the database. Also the margin of size estimates.
@@ -27,9 +27,9 @@ const MIN_BYTES: u64 = 2 * 1024 * 1024;
 const L0_RUNS_MAX: usize = 16;
 /// Index and filter bytes of one record.
 const RECORD_OVERHEAD: u64 = 8;
-/// Readers get `POLLS` times `POLL` to finish.
+/// Readers get `POLLS` times `POLL_INTERVAL` to finish.
 const POLLS: u32 = 50;
-const POLL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// The thread that flushes and compacts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,12 +105,12 @@ impl Store {
         if is_flushed {
             journal::clear(&self.dir).map_err(self.failed("empty the engine journal in"))?;
         }
-        let (opened, _) = Opened::new(&self.dir, &self.group, self.cache_bytes, compaction)?;
+        let (opened, _) = OpenDatabase::new(&self.dir, &self.group, self.cache_bytes, compaction)?;
         state.opened = Some(Arc::new(opened));
         Ok(true)
     }
 
-    /// Whether there is a moment without readers. Unlike [`restart`](Self::restart), it blocks none.
+    /// Returns whether there is a moment without readers. Unlike [`restart`](Self::restart), it blocks none.
     pub(super) fn is_unpinned(&self) -> bool {
         poll(|| self.writer().is_ok_and(|opened| Arc::strong_count(&opened) == 2))
     }
@@ -125,7 +125,7 @@ impl Store {
     }
 }
 
-impl Opened {
+impl OpenDatabase {
     pub(super) fn memtable_bytes(&self) -> u64 {
         self.keyspace.tree.active_memtable().size()
     }
@@ -133,7 +133,7 @@ impl Opened {
     pub(super) fn transient_bytes(&self) -> u64 {
         let Ok(files) = self.keyspace.path().join("tables").read_dir() else { return 0 };
         let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
-        // The library's own figure leaves out each table's index and filter.
+        // fjall's own total omits each table's index and filter.
         let tables = self.keyspace.tree.current_version();
         let current = tables.iter_tables().filter_map(|it| Some(it.path.metadata().ok()?.len()));
         sizes.sum::<u64>().saturating_sub(current.sum())
@@ -182,7 +182,7 @@ impl Opened {
         Ok(has_dropped)
     }
 
-    /// Whether a flush and a copy of all live records fit into `free` bytes.
+    /// Returns whether a flush and a copy of all live records fit into `free` bytes.
     fn compaction_fits(&self, free: u64) -> Result<bool, EngineError> {
         let Some(mut left) = free.checked_sub(self.memtable_bytes() + MIN_BYTES) else {
             return Ok(false);
@@ -205,7 +205,7 @@ fn poll(is_met: impl Fn() -> bool) -> bool {
     (0..POLLS).any(|_| {
         let is_met = is_met();
         if !is_met {
-            std::thread::sleep(POLL);
+            std::thread::sleep(POLL_INTERVAL);
         }
         is_met
     })
@@ -220,15 +220,17 @@ mod tests {
     use replication::command::{Change, Command, Space};
 
     use super::*;
-    use crate::replica::digest::is_whole;
-    use crate::store::engine::{Engine as _, Step};
+    use crate::store::engine::{DecodedEntry, Engine as _};
+    use crate::store::verify::matches_digest;
 
     const VALUE_BYTES: u64 = 100_000;
 
     fn apply(store: &Store, changes: Vec<Change>) {
         let entry = store.applied().head.extend(Epoch(1), Bytes::new());
         let mutations = Command::Write { changes }.mutations(entry.position);
-        store.apply(&[Arc::new(Step { head: entry.head(), mutations, check: None })]).unwrap();
+        store
+            .apply(&[Arc::new(DecodedEntry { head: entry.head(), mutations, check: None })])
+            .unwrap();
     }
 
     fn put(store: &Store, keys: Range<u8>) {
@@ -272,7 +274,7 @@ mod tests {
         let store = Store::open(dir.path(), "g").unwrap();
         assert_eq!(store.applied(), applied);
         assert_eq!(keys(&store), [0, 31, 32, 33, 34, 35, 36, 37, 38, 39]);
-        assert!(is_whole(&store).unwrap());
+        assert!(matches_digest(&store).unwrap());
     }
 
     #[test]
@@ -303,6 +305,6 @@ mod tests {
         assert!(opened.drop_dead_tables().unwrap());
         assert!(opened.keyspace.disk_space() < 7 * VALUE_BYTES);
         assert_eq!(keys(&store), [10, 11]);
-        assert!(is_whole(&store).unwrap());
+        assert!(matches_digest(&store).unwrap());
     }
 }

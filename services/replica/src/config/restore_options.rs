@@ -1,0 +1,20 @@
+//! Command-line options of `quartet-replica restore`.
+
+use std::path::PathBuf;
+
+use clap::Parser;
+
+/// Create a data directory from a snapshot
+///
+/// Start the restored node as the primary, and the other members with new data directories. Keys keep
+/// their versions and expiry times.
+#[derive(Debug, Parser)]
+#[command(name = "restore", bin_name = "quartet-replica restore", version = chassis::VERSION)]
+pub(crate) struct RestoreOptions {
+    /// Snapshot file, as written by `quartet replica snapshot` or GET /v1/snapshot
+    #[arg(long, value_name = "FILE")]
+    pub(crate) from: PathBuf,
+    /// Data directory to create; it must be empty or not exist
+    #[arg(long, value_name = "DIR")]
+    pub(crate) data_dir: PathBuf,
+}

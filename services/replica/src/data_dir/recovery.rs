@@ -1,0 +1,218 @@
+//! Crash recovery: opens the WAL and the engine, reconciles them, and reads the unapplied entries.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use chassis::StartError;
+use chassis::problem::chain;
+use consensus::HardState;
+use replication::{Entry, Epoch, Head, Index, Recovered};
+use storage::{FileSystem, GroupState, RealFileSystem, Wal};
+
+use super::contents::check_group;
+use crate::config::{Config, Role};
+use crate::log::{self, GROUP, Log, READ_BYTES};
+use crate::store::engine::fjall::Store;
+use crate::store::engine::generations::Generations;
+use crate::store::engine::{Applied, DecodedEntry, Engine};
+use crate::store::overlay::Tail;
+
+const CORRUPT_STATE: &str = "the stored state is corrupt, and the log has been compacted too far to rebuild it. Keep this \
+ data directory. Restore a backup into a new directory, or make another member the primary and \
+ start this node as its replica with a new directory";
+
+/// The data from which `--force-new-cluster` continues.
+pub(crate) struct Survivor {
+    pub(crate) log: Log,
+    pub(crate) engine: Store,
+    /// Log entries that the engine has not applied, committed or not.
+    pub(crate) tail: Tail,
+    /// The highest epoch that the node has recorded.
+    pub(crate) epoch: Epoch,
+}
+
+/// Opens the stores for `--force-new-cluster`. If the log is missing, the state alone is used.
+pub(crate) fn open_survivor(config: &Config) -> Result<Survivor, StartError> {
+    let (log, _, engine) = open_stores(config, false)?;
+    let applied = engine.applied();
+    let state = log.wal().group(GROUP).unwrap_or_else(empty);
+    let epoch = Epoch(state.hard_state.term.0);
+    if state.faulty.is_none() && state.last < applied.head.index() {
+        tracing::warn!("the WAL is missing or incomplete; continuing from the stored state");
+        return Ok(Survivor { log, engine, tail: Tail::default(), epoch });
+    }
+    let state = reconcile(&log, &applied, Role::Primary)?;
+    let (_, tail) = replay(&log, &applied, &state)?;
+    Ok(Survivor { log, engine, tail, epoch })
+}
+
+/// `can_resync`: this node can fetch missing data from another member.
+pub(crate) fn open_stores(
+    config: &Config,
+    can_resync: bool,
+) -> Result<(Log, Generations, Store), StartError> {
+    let dir = &config.base.data_dir;
+    let (wal, recovery) = open_log(&dir.join("log"))?;
+    if let Some(torn) = recovery.torn {
+        tracing::info!(%torn, "truncated a torn WAL tail; no acknowledged write was lost");
+    }
+    for damage in recovery.damage {
+        tracing::error!(%damage, "WAL is corrupt");
+    }
+    let group = &config.replication.group;
+    let log = Log::new(wal, group);
+    check_group(config, &log)?;
+    let cache_bytes = config.store.cache_bytes;
+    let has_all = log.wal().group(GROUP).is_none_or(|state| state.first == Index(1));
+    let (generations, store) = match Generations::open(dir.join("state"), group, cache_bytes) {
+        Err(error) if error.is_corruption() && (has_all || can_resync) => {
+            let error = chain(&error);
+            tracing::error!(
+                error,
+                "stored state is corrupt; rebuilding it from the log or from the primary"
+            );
+            Generations::open_empty(dir.join("state"), group, cache_bytes)
+        }
+        opened => opened,
+    }
+    .map_err(|error| match error.is_corruption() {
+        true => StartError::with_source(CORRUPT_STATE, error),
+        false => StartError::with_source("cannot open the storage engine", error),
+    })?;
+    Ok((log, generations, store))
+}
+
+fn open_log(dir: &Path) -> Result<(Wal, storage::Recovery), StartError> {
+    let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
+    Wal::open(file_system, dir, storage::Config::default()).map_err(StartError::from_error)
+}
+
+/// Makes the log reach the engine's state. It may not after log corruption, or after a crash
+/// between the two steps of a snapshot install.
+pub(crate) fn reconcile(
+    log: &Log,
+    applied: &Applied,
+    role: Role,
+) -> Result<GroupState, StartError> {
+    let head = applied.head;
+    let state = log.wal().group(GROUP).unwrap_or_else(empty);
+    let problem = match &state.faulty {
+        Some(fault) => Some(format!("the WAL is corrupt: {fault}")),
+        None if state.last < head.index() => Some(format!(
+            "the WAL ends at index {} but the storage engine has applied index {}",
+            state.last,
+            head.index()
+        )),
+        None if !agrees(log, &state, head)? => Some(format!(
+            "the WAL and the storage engine disagree on the entry at index {}",
+            head.index()
+        )),
+        None => None,
+    };
+    let Some(problem) = problem else { return mark_empty(log, state, role) };
+    if role == Role::Primary {
+        return Err(StartError::new(format!(
+            "{problem}; part of the data directory is missing or corrupt, so this node cannot be \
+             the primary. Keep the directory. Make another member the primary and start this node \
+             as its replica, or restore a backup into a new directory. If neither is possible and \
+             `state` is intact, move `log` aside and start with --force-new-cluster"
+        )));
+    }
+    tracing::warn!(
+        problem,
+        "resetting the WAL to the applied index; later entries will be fetched from the primary"
+    );
+    let epoch = consensus::Term(head.position.epoch.0);
+    reset(log, head.index(), epoch)?;
+    let (first, last, filling) = (head.index().next(), head.index(), true);
+    Ok(GroupState { first, last, filling, faulty: None, ..state })
+}
+
+/// Marks an empty log as incomplete: it may replace the lost disk of a member that has acknowledged
+/// writes.
+fn mark_empty(log: &Log, state: GroupState, role: Role) -> Result<GroupState, StartError> {
+    if role == Role::Primary || state.last != Index::ZERO || state.filling {
+        return Ok(state);
+    }
+    reset(log, Index::ZERO, consensus::Term(0))?;
+    Ok(GroupState { filling: true, ..state })
+}
+
+/// Empties the log, continues it after `last`, and marks it as incomplete.
+fn reset(log: &Log, last: Index, epoch: consensus::Term) -> Result<(), StartError> {
+    let reset = log::reset_after(last, epoch, true);
+    let failed = |error| StartError::with_source("cannot reset the WAL", error);
+    log.wal().submit(vec![reset]).map_err(failed)?;
+    Ok(())
+}
+
+fn empty() -> GroupState {
+    GroupState {
+        hard_state: HardState::default(),
+        first: Index(1),
+        last: Index::ZERO,
+        last_term: consensus::Term(0),
+        compacted_term: consensus::Term(0),
+        retained: Vec::new(),
+        filling: false,
+        faulty: None,
+    }
+}
+
+/// Returns whether the log's entry at the engine's head is the one that the engine applied.
+fn agrees(log: &Log, state: &GroupState, head: Head) -> Result<bool, StartError> {
+    if head.index() < state.first {
+        // The entry is compacted, so the log must at least continue without a gap.
+        return Ok(head.index().next() == state.first);
+    }
+    let entries = log.read(head.index(), 1).map_err(unreadable)?;
+    Ok(entries.first().is_some_and(|entry| entry.head() == head))
+}
+
+/// Reads the entries that the engine has not applied.
+pub(crate) fn replay(
+    log: &Log,
+    applied: &Applied,
+    state: &GroupState,
+) -> Result<(Recovered, Tail), StartError> {
+    let (mut head, mut epochs) = (applied.head, applied.epochs.clone());
+    let mut tail = Tail::default();
+    while head.index() < state.last {
+        let entries = log.read(head.index().next(), READ_BYTES).map_err(unreadable)?;
+        if entries.is_empty() {
+            return Err(StartError::new(format!(
+                "the WAL is missing entry {} although it ends at index {}",
+                head.index().next(),
+                state.last
+            )));
+        }
+        for entry in entries.iter().take_while(|entry| entry.position.index <= state.last) {
+            check(entry, &head)?;
+            let step = DecodedEntry::decode(entry)
+                .map_err(|error| StartError::with_source("cannot read a log entry", error))?;
+            tail.push(step, entry.command.len());
+            epochs.push(entry.position);
+            head = entry.head();
+        }
+    }
+    let HardState { term, commit, .. } = state.hard_state;
+    let commit = commit.max(applied.head.index()).min(head.index());
+    let (epoch, is_filling) = (Epoch(term.0), state.filling);
+    Ok((Recovered { epoch, head, commit, epochs, is_filling }, tail))
+}
+
+fn check(entry: &Entry, head: &Head) -> Result<(), StartError> {
+    if entry.follows(head) {
+        return Ok(());
+    }
+    Err(StartError::with_source(
+        "the WAL is corrupt. Keep this data directory, which may hold the only copy of \
+         acknowledged writes. Start the node with a new directory to resync from a healthy \
+         primary, or restore a backup into a new directory",
+        log::LogError::Chain(entry.position.index),
+    ))
+}
+
+fn unreadable(error: log::LogError) -> StartError {
+    StartError::with_source("cannot replay the log", error)
+}

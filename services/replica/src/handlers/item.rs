@@ -1,0 +1,36 @@
+//! The JSON form of records, shared by listings, snapshots and the change feed.
+
+use api::replica::Item;
+use chassis::clock_file::Skew;
+use replication::command::Record;
+use replication::slots::Mark;
+
+use super::input;
+use crate::encoding::to_wire;
+
+/// Converts a record to a list item.
+pub(super) fn item(key: &[u8], record: &Record, mark: Option<Mark>) -> Item {
+    let (value, value_base64) = text_or_base64(&record.value);
+    Item {
+        key: input::encode(key.get(1..).unwrap_or_default()),
+        version: to_wire(mark.map_or(record.version, |mark| mark.put(record.version))),
+        value,
+        value_base64,
+        content_type: record.content_type.clone(),
+        expires_at_ms: record.expires_at_ms,
+    }
+}
+
+/// Converts a record's expiry from group time to wall-clock time.
+pub(super) fn in_wall_time(record: Record, skew: Skew) -> Record {
+    Record { expires_at_ms: record.expires_at_ms.map(|at| skew.to_wall(at)), ..record }
+}
+
+/// Encodes a value for JSON: as text if it is UTF-8, and otherwise as base64.
+pub(super) fn text_or_base64(value: &[u8]) -> (Option<String>, Option<String>) {
+    use base64::Engine as _;
+    match std::str::from_utf8(value) {
+        Ok(text) => (Some(text.to_owned()), None),
+        Err(_) => (None, Some(base64::engine::general_purpose::STANDARD.encode(value))),
+    }
+}

@@ -1,0 +1,122 @@
+//! `GET /v1/kv`: paginated listing of keys.
+
+use std::time::Instant;
+
+use api::headers;
+use api::replica::{Consistency, DEFAULT_PAGE, MAX_BATCH_BYTES, MAX_PAGE};
+use axum::extract::State;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use chassis::extract::{Json, Query};
+use chassis::problem::Problem;
+use http::{HeaderMap, HeaderName};
+use replication::command::Space;
+use serde::Deserialize;
+
+use super::merged_list;
+use super::page::read_page;
+use super::response::{set, set_read_headers};
+use crate::forward::Forwarder;
+use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
+use crate::handlers::input::{
+    self, OwnedParts, ReadQuery, parameter, raw_parameter, request_deadline,
+};
+use crate::handlers::openapi::{PageResponse, ReadHeaders, ReadProblems};
+use crate::replica::ReplicaHandle;
+use crate::replica::read::Freshness;
+use crate::view::Range;
+
+/// The query of a listing.
+#[derive(Clone, Debug, Default, Deserialize, utoipa::IntoParams)]
+#[serde(default, deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(crate) struct ListQuery {
+    /// List only keys with this prefix. Default: all keys.
+    prefix: String,
+    /// The `next` cursor of the previous page, or any key to start after (write `~` as `~7E`).
+    start: Option<String>,
+    /// Maximum number of keys, 1 to 1,000. Default: 100. A page also ends at 4 MiB of keys and
+    /// values.
+    limit: Option<usize>,
+    /// Omit the values. A page then ends at 256 MiB of stored values. Default: false.
+    #[serde(deserialize_with = "input::flag")]
+    keys_only: bool,
+    /// Consistency level. Default: `bounded` if `max_lag_ms` is set, `session` if `x-session` is
+    /// sent, otherwise `eventual`.
+    consistency: Option<Consistency>,
+    /// Maximum replication lag in milliseconds. Implies `consistency=bounded`.
+    max_lag_ms: Option<u64>,
+}
+
+/// List keys
+///
+/// Lists keys with their values in byte order. Each page is a consistent view of one log position.
+/// A key that exists throughout a paginated listing appears exactly once, regardless of concurrent
+/// writes.
+#[utoipa::path(
+    get,
+    path = "/v1/kv",
+    tag = "kv",
+    params(ListQuery, ReadHeaders),
+    responses(PageResponse, ReadProblems)
+)]
+pub(crate) async fn list(
+    State(replica): State<ReplicaHandle>,
+    Query(query): Query<ListQuery>,
+    OwnedParts(parts): OwnedParts,
+) -> Result<Response, Problem> {
+    let read = ReadQuery { consistency: query.consistency, max_lag_ms: query.max_lag_ms };
+    let freshness = read.freshness(&parts.headers, replica.mark())?;
+    let deadline = request_deadline(&replica, &parts);
+    let range = range(&query, parts.uri.query().unwrap_or_default())?;
+    if let Some(groups) = &replica.shared.groups
+        && !Forwarder::is_forwarded(&parts.headers)
+    {
+        let attempt = || merged_list::list(&replica, groups, &parts, &range, freshness, deadline);
+        return with_retries(&replica, &parts.headers, deadline, attempt).await;
+    }
+    let attempt = || async {
+        match freshness.is_strong() && is_replica(&replica) {
+            true => Box::pin(forward_to_primary(&replica, &parts, Bytes::new(), deadline)).await,
+            false => list_local(&replica, range.clone(), freshness, &parts.headers, deadline).await,
+        }
+    };
+    with_retries(&replica, &parts.headers, deadline, attempt).await
+}
+
+async fn list_local(
+    replica: &ReplicaHandle,
+    range: Range,
+    freshness: Freshness,
+    headers: &HeaderMap,
+    deadline: Instant,
+) -> Result<Response, Problem> {
+    let (page, found, covered) = read_page(replica, range, freshness, deadline).await?;
+    let mut response = Json(page).into_response();
+    set_read_headers(replica, &found, headers, response.headers_mut());
+    if let Some(covered) = covered {
+        let name = HeaderName::from_static(headers::SLOTS);
+        set(response.headers_mut(), name, covered.to_string());
+    }
+    Ok(response)
+}
+
+fn range(query: &ListQuery, raw: &str) -> Result<Range, Problem> {
+    let limit = query.limit.unwrap_or(DEFAULT_PAGE);
+    if !(1..=MAX_PAGE).contains(&limit) {
+        return Err(input::invalid(&format!("limit must be between 1 and {MAX_PAGE}")));
+    }
+    let prefix = Space::User.key(&parameter(raw, "prefix")?.unwrap_or_default());
+    let start = raw_parameter(raw, "start")?.as_deref().map(input::from_cursor).transpose()?;
+    let start = match start {
+        // A cursor before the prefix starts at the prefix.
+        Some(after) if prefix <= Space::User.key(&after) => {
+            std::ops::Bound::Excluded(Space::User.key(&after))
+        }
+        _ => std::ops::Bound::Included(prefix.clone()),
+    };
+    Ok(match query.keys_only {
+        true => Range::keys(prefix, start, limit),
+        false => Range { prefix, start, limit, max_bytes: MAX_BATCH_BYTES, keys_only: false },
+    })
+}

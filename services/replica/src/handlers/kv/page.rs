@@ -1,0 +1,47 @@
+//! Reads one page of keys from this node and converts it to its API form.
+
+use std::time::Instant;
+
+use api::replica::{Item, Page};
+use chassis::problem::Problem;
+use replication::slots::SlotSet;
+
+use super::response::count_read;
+use super::spans;
+use crate::encoding::to_wire;
+use crate::handlers::item::{in_wall_time, item};
+use crate::handlers::{input, sharding};
+use crate::replica::ReplicaHandle;
+use crate::replica::read::{Freshness, ReadResult};
+
+use crate::view::Range;
+
+/// A page, the state of the node that read it, and in a sharded store the slots that it covers.
+pub(super) type Listed = (Page, ReadResult<()>, Option<SlotSet>);
+
+/// Reads a page of this group's keys.
+pub(super) async fn read_page(
+    replica: &ReplicaHandle,
+    range: Range,
+    freshness: Freshness,
+    deadline: Instant,
+) -> Result<Listed, Problem> {
+    let (before, keys_only) = (replica.view().slots.clone(), range.keys_only);
+    let span = spans::read(replica, "LIST", range.prefix.get(1..).unwrap_or_default());
+    let listed =
+        span.instrument(replica.list(range, freshness, deadline)).await.map_err(Problem::from);
+    spans::finish(span, &listed);
+    let ReadResult { value, position, lag_ms, role, committed } =
+        count_read(replica, freshness, listed)?;
+    let last = value.records.last().filter(|_| value.more);
+    let next = last.map(|(key, _)| input::cursor(key.get(1..).unwrap_or_default()));
+    let (mark, skew) = (replica.mark(), replica.shared.time.skew());
+    // Convert one record at a time, so that the values are never in memory twice.
+    let records = value.records.into_iter();
+    let items = records.map(|(key, record)| item(&key, &in_wall_time(record, skew), mark));
+    let items = items.map(|item| if keys_only { Item { value: None, ..item } } else { item });
+    let items = items.collect();
+    let page = Page { items, next, position: to_wire(position) };
+    let covered = before.map(|before| sharding::covered(replica, &before));
+    Ok((page, ReadResult { value: (), position, lag_ms, role, committed }, covered))
+}

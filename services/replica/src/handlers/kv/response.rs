@@ -1,0 +1,75 @@
+//! Response headers and read metrics shared by the key-value handlers.
+
+use api::headers;
+use api::replica::Consistency;
+use axum::response::Response;
+use chassis::problem::Problem;
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use crate::handlers::sharding;
+use crate::replica::ReplicaHandle;
+use crate::replica::read::{Freshness, ReadResult};
+use crate::replica::status::role;
+
+/// Headers to reserve in a response, including those that middleware adds, to avoid a rehash.
+const HEADERS: usize = 12;
+
+pub(super) const SESSION: HeaderName = HeaderName::from_static(headers::SESSION);
+pub(super) const ACKED_BY: HeaderName = HeaderName::from_static(headers::ACKED_BY);
+pub(super) const SERVED_BY: HeaderName = HeaderName::from_static(headers::SERVED_BY);
+pub(super) const ROLE: HeaderName = HeaderName::from_static(headers::ROLE);
+const COMMITTED: HeaderName = HeaderName::from_static(headers::COMMITTED);
+const LAG_MS: HeaderName = HeaderName::from_static(headers::LAG_MS);
+
+/// Creates a response with capacity for all its headers.
+pub(super) fn new_response(body: impl Into<axum::body::Body>) -> Response {
+    let mut response = Response::new(body.into());
+    response.headers_mut().reserve(HEADERS);
+    response
+}
+
+/// Formats a version as an entity tag.
+pub(super) fn quoted(version: &str) -> String {
+    ["\"", version, "\""].concat()
+}
+
+pub(super) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl TryInto<HeaderValue>) {
+    // Only a node name can be an invalid header value, and is then omitted.
+    if let Ok(value) = value.try_into() {
+        headers.insert(name, value);
+    }
+}
+
+/// Adds the headers that identify the serving node and the freshness of a read.
+pub(super) fn set_read_headers<T>(
+    replica: &ReplicaHandle,
+    found: &ReadResult<T>,
+    request_headers: &HeaderMap,
+    headers: &mut HeaderMap,
+) {
+    set(headers, SESSION, sharding::session(replica, request_headers, found.position));
+    set(headers, SERVED_BY, replica.shared.node.as_str());
+    headers.insert(ROLE, HeaderValue::from_static(role(found.role).as_str()));
+    if !found.committed {
+        headers.insert(COMMITTED, HeaderValue::from_static("false"));
+    }
+    if let Some(lag_ms) = found.lag_ms {
+        headers.insert(LAG_MS, lag_ms.into());
+    }
+}
+
+pub(super) fn count_read<T>(
+    replica: &ReplicaHandle,
+    freshness: Freshness,
+    read: Result<T, Problem>,
+) -> Result<T, Problem> {
+    let consistency = match freshness {
+        Freshness::Eventual => Consistency::Eventual,
+        Freshness::Bounded { .. } => Consistency::Bounded,
+        Freshness::Session(_) => Consistency::Session,
+        Freshness::Strong { .. } => Consistency::Strong,
+    };
+    let error = read.as_ref().err().map(|problem| problem.code().as_str());
+    replica.shared.metrics.reads.count(consistency, error);
+    read
+}

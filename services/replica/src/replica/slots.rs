@@ -1,0 +1,183 @@
+//! Slot operations on this node: sends requests to groups, and executes those that it receives.
+
+use std::time::Instant;
+
+use replication::Position;
+use replication::slots::Table;
+use tokio::sync::mpsc::error::SendTimeoutError;
+use tokio::time::timeout_at;
+
+use super::ReplicaHandle;
+use super::read::ReadError;
+use crate::driver::{Proposal, SlotCommand};
+use crate::groups::rpc::{
+    GroupError, GroupOperation, GroupReply, GroupRequest, GroupState, REQUEST_TIMEOUT,
+};
+use crate::groups::{Group, Groups};
+use crate::view::RoleState;
+use crate::write::{AckOutcome, LogRejection, WriteError, WriteResponder};
+
+impl ReplicaHandle {
+    /// Sends a request to the primary of a group, which may be this node.
+    pub(crate) async fn request_group(
+        &self,
+        name: &str,
+        operation: GroupOperation,
+    ) -> Result<GroupState, GroupError> {
+        let none = || GroupError::NoGroup(name.to_owned());
+        let groups = self.shared.groups.as_ref().ok_or_else(none)?;
+        let group = groups.get(name).ok_or_else(none)?;
+        if name == groups.me() && matches!(self.view().role_state, RoleState::Primary { .. }) {
+            let from = name.to_owned();
+            let reply = self
+                .handle_group_request(GroupRequest { group: from.clone(), from, operation })
+                .await;
+            return reply
+                .into_result(name)
+                .unwrap_or_else(|| Err(GroupError::NoPrimary(name.to_owned())));
+        }
+        groups.request_primary(group, operation).await
+    }
+
+    /// Returns a consistent snapshot of all groups' tables. Imports into this group may have to
+    /// retry.
+    pub(crate) async fn collect_tables(&self) -> Result<Vec<(String, GroupState)>, GroupError> {
+        /// A move changes each table a few times.
+        const ROUNDS: usize = 8;
+        let names = self.shared.groups.iter().flat_map(|groups| groups.all());
+        let mut former: Vec<(String, GroupState)> = Vec::new();
+        for _ in 0..ROUNDS {
+            let mut states = Vec::new();
+            for Group { name, .. } in names.clone() {
+                states
+                    .push((name.clone(), self.request_group(name, GroupOperation::Settle).await?));
+            }
+            // Tables that are equal in two consecutive rounds all held at one moment between them.
+            let tables = |states: &[(String, GroupState)]| -> Vec<Table> {
+                states.iter().map(|(_, state)| state.table.clone()).collect()
+            };
+            if tables(&former) == tables(&states) {
+                return Ok(states);
+            }
+            former = states;
+        }
+        Err(GroupError::StillMoving)
+    }
+
+    /// Handles a request from another group, or from a node of this one.
+    pub(crate) async fn handle_group_request(&self, request: GroupRequest) -> GroupReply {
+        let Some(groups) = self.shared.groups.as_ref().filter(|it| it.me() == request.group) else {
+            let detail = format!(
+                "node `{}` belongs to group `{}` or has no replication.groups; use the same list \
+                 on every node",
+                self.shared.node, self.shared.config.replication.group
+            );
+            return GroupReply::Failed { detail };
+        };
+        if groups.get(&request.from).is_none() {
+            let detail = format!("group `{}` is not in its replication.groups", request.from);
+            return GroupReply::Failed { detail };
+        }
+        let to = request.from;
+        let slot_command = match request.operation {
+            GroupOperation::Table => return self.table_reply(groups, None),
+            GroupOperation::Settle => SlotCommand::Settle { to },
+            GroupOperation::Fence { token, slots } => SlotCommand::Fence { token, to, slots },
+            GroupOperation::Give { token } => SlotCommand::Give { token },
+            GroupOperation::Expect { arrivals } => {
+                if let Err(detail) = self.check_no_legacy_keys() {
+                    return GroupReply::Failed { detail };
+                }
+                SlotCommand::Expect(arrivals)
+            }
+            GroupOperation::Cancel => SlotCommand::Cancel,
+            GroupOperation::Adopt { all } => SlotCommand::Adopt(all),
+        };
+        let deadline = self.shared.clock.now() + REQUEST_TIMEOUT;
+        match self.slot_command(slot_command, deadline).await {
+            Ok(at) => match self.confirmed_table(deadline).await {
+                Ok(()) => self.table_reply(groups, Some(at)),
+                Err(error) => GroupReply::Failed { detail: error.to_string() },
+            },
+            Err(
+                WriteError::NoPrimary
+                | WriteError::NotOpen
+                | WriteError::SwitchingOver
+                | WriteError::Fenced { .. },
+            ) => GroupReply::NotPrimary { primary: self.primary_name() },
+            Err(error) => GroupReply::Failed { detail: error.to_string() },
+        }
+    }
+
+    fn table_reply(&self, groups: &Groups, at: Option<Position>) -> GroupReply {
+        let view = self.view();
+        GroupReply::Table {
+            table: Box::new(view.slots.as_deref().cloned().unwrap_or_default()),
+            at: at.unwrap_or(view.visible),
+            leads: matches!(view.role_state, RoleState::Primary { .. }),
+            first: groups.first().to_owned(),
+            primary: self.primary_name(),
+            progress: groups.progress(),
+        }
+    }
+
+    /// Returns the name of this group's primary, if it is known.
+    pub(crate) fn primary_name(&self) -> Option<String> {
+        match &self.view().role_state {
+            RoleState::Primary { .. } => Some(self.shared.node.clone()),
+            RoleState::Replica { primary, .. } => primary.as_deref().map(str::to_owned),
+        }
+    }
+
+    /// Waits until everything in the current view is committed.
+    async fn confirmed_table(&self, deadline: Instant) -> Result<(), ReadError> {
+        let view = self.view();
+        self.committed(&view, view.visible.index, deadline).await
+    }
+
+    /// Rejects an import while the group has keys from before it was sharded. They would be
+    /// unreachable, and would collide with imported keys.
+    fn check_no_legacy_keys(&self) -> Result<(), String> {
+        let view = self.view();
+        if view.slots.as_ref().is_some_and(|table| !table.is_new()) {
+            return Ok(());
+        }
+        let first = std::ops::Bound::Included(replication::command::Space::User.key(b""));
+        let snapshot = view.engine.snapshot().map_err(|error| error.to_string())?;
+        match snapshot.records(first).next() {
+            None => Ok(()),
+            Some(_) => Err(
+                "it still has keys from before it joined the sharded store. Save them with GET \
+             /v1/snapshot?stale=true, start the group with new data directories, and write the \
+             keys back through the API"
+                    .to_owned(),
+            ),
+        }
+    }
+
+    /// Proposes a slot command, and returns its position once a quorum has it.
+    pub(crate) async fn slot_command(
+        &self,
+        slot_command: SlotCommand,
+        deadline: Instant,
+    ) -> Result<Position, WriteError> {
+        let (responder, pending) = WriteResponder::new();
+        let left = deadline.saturating_duration_since(self.shared.clock.now());
+        let sent = self
+            .shared
+            .writes
+            .send_timeout(Proposal::Slots(Box::new(slot_command), responder), left);
+        sent.await.map_err(|error| match error {
+            SendTimeoutError::Timeout(_) => WriteError::Overloaded,
+            SendTimeoutError::Closed(_) => WriteError::Stopped,
+        })?;
+        let acked = timeout_at(deadline.into(), pending.acked).await.map(Result::ok).ok().flatten();
+        let position = pending.accepted.get().map(|accepted| accepted.position);
+        match (acked.transpose()?, position) {
+            (Some(AckOutcome::By(_)), Some(position)) => Ok(position),
+            (Some(AckOutcome::Rejected(LogRejection::QueueFull)), _) => Err(WriteError::Overloaded),
+            (Some(AckOutcome::Rejected(LogRejection::DiskFull)), _) => Err(WriteError::DiskFull),
+            _ => Err(WriteError::Indeterminate { position, applied: false, acked: 0 }),
+        }
+    }
+}
