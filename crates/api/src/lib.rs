@@ -10,10 +10,13 @@
 //! - [`problem`]: error responses (RFC 9457) and their stable codes.
 //! - [`headers`]: header names and media types.
 //! - [`auth`]: roles and the token file.
+//! - `extensible`: the released and the latest form of responses that gained fields.
 //!
 //! **Invariant:** this crate is pure data. It uses no clock, I/O, async runtime or HTTP library.
 //!
 //! **Invariant:** a published field or code never changes its meaning. New ones may be added.
+
+mod extensible;
 
 pub mod auth;
 pub mod headers;

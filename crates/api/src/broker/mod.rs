@@ -50,6 +50,12 @@ pub use webhooks::{
     PushFailing, PushFormat, PushPaused, PushSpec, PushTested, RotateSecretRequest, RotatedSecret,
 };
 
+/// The responses that gained fields after their release, with all of their fields.
+pub mod latest {
+    pub use super::queues::latest::*;
+    pub use super::subscriptions::latest::*;
+}
+
 /// Downloads a backup of the whole cluster.
 pub const SNAPSHOT: &str = "/v1/snapshot";
 /// Lists the brokers.

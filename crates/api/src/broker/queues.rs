@@ -106,73 +106,83 @@ impl Capacity {
     }
 }
 
-/// A queue with its settings and statistics.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct QueueView {
-    /// Queue name.
-    pub name: String,
-    /// Settings, with defaults filled in.
-    pub config: QueueSpec,
-    /// Creation time (RFC 3339, UTC).
-    pub created_at: String,
-    /// Depth and counters.
-    #[schema(inline)]
-    pub stats: QueueStats,
-    /// Leader and replicas. Omitted in lists.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub placement: Option<GroupView>,
+crate::extensible::extensible! {
+    /// A queue with its settings and statistics.
+    #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, ToSchema)]
+    pub struct QueueView {
+        /// Queue name.
+        pub name: String,
+        /// Settings, with defaults filled in.
+        pub config: QueueSpec,
+        /// Creation time (RFC 3339, UTC).
+        pub created_at: String,
+        /// Depth and counters.
+        #[schema(inline)]
+        pub stats: QueueStats,
+        /// Leader and replicas. Omitted in lists.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub placement: Option<GroupView>,
+    }
+
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+    pub struct QueueStats {
+        /// Total number of messages: ready, in flight, delayed and `given_up`.
+        pub messages: u64,
+        /// Total size in bytes, including attributes.
+        pub bytes: u64,
+        /// Messages available for delivery, including those that wait behind others of their group.
+        pub ready: u64,
+        /// Messages that were delivered and are not settled yet.
+        pub in_flight: u64,
+        /// Messages that are waiting for their delay or retry backoff to end.
+        pub delayed: u64,
+        /// Messages that exceeded `max_deliveries` or expired and are waiting to be dead-lettered or
+        /// discarded. They remain here while the dead-letter queue is full.
+        #[serde(default)]
+        pub given_up: u64,
+        /// Depth of each priority that has messages, highest first.
+        pub by_priority: Vec<PriorityDepth>,
+        /// Age of the oldest message, in seconds. Absent if the queue is empty.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub oldest_age_seconds: Option<f64>,
+        /// Total number of messages stored.
+        pub sent: u64,
+        /// Total number of messages acknowledged.
+        pub acked: u64,
+        /// Total number of redeliveries.
+        pub redelivered: u64,
+        /// Total number of messages moved to the dead-letter queue.
+        pub dead_lettered: u64,
+        /// Total number of messages that expired and were discarded. Expired messages that were
+        /// dead-lettered count in `dead_lettered` instead.
+        pub expired: u64,
+        /// Total number of messages discarded after `max_deliveries` because there was no dead-letter
+        /// queue.
+        pub discarded: u64,
+        /// Total number of sends rejected because the queue was full.
+        pub refused: u64,
+        /// Total number of messages dropped by the `drop-oldest` overflow policy.
+        #[serde(default)]
+        pub dropped: u64,
+    } added {
+        /// Total number of messages removed by a purge.
+        #[serde(default)]
+        pub purged: u64,
+        /// Total number of messages that a redrive moved out of this queue.
+        #[serde(default)]
+        pub redriven: u64,
+    }
+
+    /// All queues.
+    #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+    pub struct QueueList {
+        /// The queues, ordered by name.
+        pub queues: Vec<QueueView>,
+    }
 }
 
 /// Depth and counters of a queue.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct QueueStats {
-    /// Total number of messages: ready, in flight, delayed and `given_up`.
-    pub messages: u64,
-    /// Total size in bytes, including attributes.
-    pub bytes: u64,
-    /// Messages available for delivery, including those that wait behind others of their group.
-    pub ready: u64,
-    /// Messages that were delivered and are not settled yet.
-    pub in_flight: u64,
-    /// Messages that are waiting for their delay or retry backoff to end.
-    pub delayed: u64,
-    /// Messages that exceeded `max_deliveries` or expired and are waiting to be dead-lettered or
-    /// discarded. They remain here while the dead-letter queue is full.
-    #[serde(default)]
-    pub given_up: u64,
-    /// Depth of each priority that has messages, highest first.
-    pub by_priority: Vec<PriorityDepth>,
-    /// Age of the oldest message, in seconds. Absent if the queue is empty.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub oldest_age_seconds: Option<f64>,
-    /// Total number of messages stored.
-    pub sent: u64,
-    /// Total number of messages acknowledged.
-    pub acked: u64,
-    /// Total number of redeliveries.
-    pub redelivered: u64,
-    /// Total number of messages moved to the dead-letter queue.
-    pub dead_lettered: u64,
-    /// Total number of messages that expired and were discarded. Expired messages that were
-    /// dead-lettered count in `dead_lettered` instead.
-    pub expired: u64,
-    /// Total number of messages discarded after `max_deliveries` because there was no dead-letter
-    /// queue.
-    pub discarded: u64,
-    /// Total number of sends rejected because the queue was full.
-    pub refused: u64,
-    /// Total number of messages dropped by the `drop-oldest` overflow policy.
-    #[serde(default)]
-    pub dropped: u64,
-    /// Total number of messages removed by a purge.
-    #[serde(default)]
-    pub purged: u64,
-    /// Total number of messages that a redrive moved out of this queue.
-    #[serde(default)]
-    pub redriven: u64,
-}
-
-impl QueueStats {
+impl latest::QueueStats {
     /// Returns the number of messages that the broker deleted on its own without dead-lettering
     /// them: the sum of `expired`, `discarded` and `dropped`.
     #[must_use]
@@ -192,13 +202,6 @@ pub struct PriorityDepth {
     pub in_flight: u64,
     /// Messages that are waiting for their delay or retry backoff to end.
     pub delayed: u64,
-}
-
-/// All queues.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct QueueList {
-    /// The queues, ordered by name.
-    pub queues: Vec<QueueView>,
 }
 
 /// Messages that were read without being delivered.

@@ -77,31 +77,81 @@ pub enum Condition {
     },
 }
 
-/// A subscription with its settings and statistics.
-#[derive(Debug, Serialize, Deserialize, ToSchema)]
-pub struct SubscriptionView {
-    /// Topic name.
-    pub topic: String,
-    /// Subscription name.
-    pub name: String,
-    /// Settings, with defaults filled in.
-    pub config: SubscriptionSpec,
-    /// Creation time (RFC 3339, UTC).
-    pub created_at: String,
-    /// Present if the webhook is paused, for example after a 410 response. Call `POST …/resume` to
-    /// continue.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub push_paused: Option<PushPaused>,
-    /// Present if every webhook request since the last success has failed. Messages are retried or
-    /// dead-lettered according to the settings.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub push_failing: Option<PushFailing>,
-    /// The reasons for which delivery is currently paused. Absent if there are none.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    pub paused: Vec<DeliveryPause>,
-    /// Lag and counters.
-    #[schema(inline)]
-    pub stats: SubscriptionStats,
+crate::extensible::extensible! {
+    /// A subscription with its settings and statistics.
+    #[derive(Debug, Serialize, Deserialize, ToSchema)]
+    pub struct SubscriptionView {
+        /// Topic name.
+        pub topic: String,
+        /// Subscription name.
+        pub name: String,
+        /// Settings, with defaults filled in.
+        pub config: SubscriptionSpec,
+        /// Creation time (RFC 3339, UTC).
+        pub created_at: String,
+        /// Present if the webhook is paused, for example after a 410 response. Call `POST …/resume` to
+        /// continue.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub push_paused: Option<PushPaused>,
+        /// Present if every webhook request since the last success has failed. Messages are retried or
+        /// dead-lettered according to the settings.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub push_failing: Option<PushFailing>,
+        /// Lag and counters.
+        #[schema(inline)]
+        pub stats: SubscriptionStats,
+    } added {
+        /// The reasons for which delivery is currently paused. Absent if there are none.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pub paused: Vec<DeliveryPause>,
+    }
+
+    /// Lag and counters of a subscription, summed over all partitions.
+    #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+    pub struct SubscriptionStats {
+        /// Messages that are not settled yet, including those in flight and redriven ones. Messages that
+        /// do not match the filter count until they are skipped.
+        pub lag: u64,
+        /// Messages that were delivered and are not settled yet.
+        pub in_flight: u64,
+        /// Messages that are waiting for their retry backoff to end.
+        pub retrying: u64,
+        /// Messages that exceeded `max_deliveries` and are waiting to be dead-lettered or discarded.
+        /// They remain here while the dead-letter queue is full.
+        #[serde(default)]
+        pub given_up: u64,
+        /// Age of the oldest unsettled message, in seconds. Absent if there is none.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub oldest_unacked_seconds: Option<f64>,
+        /// Total number of redeliveries.
+        pub redelivered: u64,
+        /// Total number of messages acknowledged.
+        pub acked: u64,
+        /// Total number of messages moved to the dead-letter queue.
+        pub dead_lettered: u64,
+        /// Total number of messages discarded after `max_deliveries` because there was no dead-letter
+        /// queue.
+        pub discarded: u64,
+    } added {
+        /// Total number of messages that the topic's retention removed before they were settled. Like
+        /// `lag`, it includes messages that the filter had not examined yet.
+        #[serde(default)]
+        pub dropped: u64,
+        /// Total number of superseded messages and old tombstones that compaction removed before they
+        /// were settled.
+        #[serde(default)]
+        pub compacted: u64,
+        /// Total number of unsettled messages that a seek skipped.
+        #[serde(default)]
+        pub skipped: u64,
+    }
+
+    /// All subscriptions of a topic.
+    #[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
+    pub struct SubscriptionList {
+        /// The subscriptions, ordered by name.
+        pub subscriptions: Vec<SubscriptionView>,
+    }
 }
 
 /// One reason for which a subscription is not delivering messages.
@@ -122,46 +172,7 @@ pub struct DeliveryPause {
     pub partitions: Vec<u32>,
 }
 
-/// Lag and counters of a subscription, summed over all partitions.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
-pub struct SubscriptionStats {
-    /// Messages that are not settled yet, including those in flight and redriven ones. Messages that
-    /// do not match the filter count until they are skipped.
-    pub lag: u64,
-    /// Messages that were delivered and are not settled yet.
-    pub in_flight: u64,
-    /// Messages that are waiting for their retry backoff to end.
-    pub retrying: u64,
-    /// Messages that exceeded `max_deliveries` and are waiting to be dead-lettered or discarded.
-    /// They remain here while the dead-letter queue is full.
-    #[serde(default)]
-    pub given_up: u64,
-    /// Age of the oldest unsettled message, in seconds. Absent if there is none.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub oldest_unacked_seconds: Option<f64>,
-    /// Total number of redeliveries.
-    pub redelivered: u64,
-    /// Total number of messages acknowledged.
-    pub acked: u64,
-    /// Total number of messages moved to the dead-letter queue.
-    pub dead_lettered: u64,
-    /// Total number of messages discarded after `max_deliveries` because there was no dead-letter
-    /// queue.
-    pub discarded: u64,
-    /// Total number of messages that the topic's retention removed before they were settled. Like
-    /// `lag`, it includes messages that the filter had not examined yet.
-    #[serde(default)]
-    pub dropped: u64,
-    /// Total number of superseded messages and old tombstones that compaction removed before they
-    /// were settled.
-    #[serde(default)]
-    pub compacted: u64,
-    /// Total number of unsettled messages that a seek skipped.
-    #[serde(default)]
-    pub skipped: u64,
-}
-
-impl SubscriptionStats {
+impl latest::SubscriptionStats {
     /// Returns the number of messages that the broker deleted on its own without dead-lettering
     /// them: the sum of `discarded` and `dropped`.
     #[must_use]
@@ -185,11 +196,4 @@ pub struct SeekRequest {
 pub struct Sought {
     /// The new offset in each partition, ordered by partition number.
     pub positions: Vec<u64>,
-}
-
-/// All subscriptions of a topic.
-#[derive(Debug, Default, Serialize, Deserialize, ToSchema)]
-pub struct SubscriptionList {
-    /// The subscriptions, ordered by name.
-    pub subscriptions: Vec<SubscriptionView>,
 }

@@ -41,6 +41,11 @@ pub use txn::{
 };
 pub use watch::{BookmarkEvent, CompactedEvent, WatchEvent};
 
+/// The responses that gained fields after their release, with all of their fields.
+pub mod latest {
+    pub use super::service::latest::*;
+}
+
 /// One key: `GET`, `PUT`, `DELETE`. The key is everything after `/v1/kv/`, slashes included.
 pub const KEY: &str = "/v1/kv/{*key}";
 /// Lists keys by prefix, in pages: `GET`.

@@ -99,35 +99,49 @@ impl InstanceValue {
     }
 }
 
-/// A registered service instance.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct Instance {
-    /// Service name.
-    pub service: String,
-    /// Instance name, unique within the service.
-    pub instance: String,
-    /// Host name or IP address of the instance.
-    pub address: String,
-    /// Port of the instance.
-    pub port: u16,
-    /// Free-form labels.
-    pub tags: Vec<String>,
-    /// Free-form string metadata.
-    pub meta: BTreeMap<String, String>,
-    /// Health check, if the instance has one.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub check: Option<Check>,
-    /// Current health.
-    pub status: InstanceStatus,
-    /// Reason for the failed HTTP check, such as `HTTP status 500`. Present only with the status
-    /// `failing`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub reason: Option<String>,
-    /// Lease that the registration is attached to, if any.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub lease: Option<LeaseId>,
-    /// Revision of the last change to the registration or its health.
-    pub revision: u64,
+crate::extensible::extensible! {
+    /// A registered service instance.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+    pub struct Instance {
+        /// Service name.
+        pub service: String,
+        /// Instance name, unique within the service.
+        pub instance: String,
+        /// Host name or IP address of the instance.
+        pub address: String,
+        /// Port of the instance.
+        pub port: u16,
+        /// Free-form labels.
+        pub tags: Vec<String>,
+        /// Free-form string metadata.
+        pub meta: BTreeMap<String, String>,
+        /// Health check, if the instance has one.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub check: Option<Check>,
+        /// Current health.
+        pub status: InstanceStatus,
+        /// Lease that the registration is attached to, if any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub lease: Option<LeaseId>,
+        /// Revision of the last change to the registration or its health.
+        pub revision: u64,
+    } added {
+        /// Reason for the failed HTTP check, such as `HTTP status 500`. Present only with the status
+        /// `failing`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub reason: Option<String>,
+    }
+
+    /// The instances of one service.
+    #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+    pub struct ServiceInstances {
+        /// Service name.
+        pub service: String,
+        /// Revision of the store at which the instances were read.
+        pub revision: u64,
+        /// The instances, ordered by name.
+        pub instances: Vec<Instance>,
+    }
 }
 
 /// One instance in the format of Prometheus HTTP service discovery:
@@ -176,15 +190,4 @@ pub struct ServiceSummary {
     pub instances: u64,
     /// Number of instances with the status `passing`.
     pub healthy: u64,
-}
-
-/// The instances of one service.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
-pub struct ServiceInstances {
-    /// Service name.
-    pub service: String,
-    /// Revision of the store at which the instances were read.
-    pub revision: u64,
-    /// The instances, ordered by name.
-    pub instances: Vec<Instance>,
 }

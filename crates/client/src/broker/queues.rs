@@ -33,7 +33,7 @@ impl SendOptions {
 impl Broker {
     /// Creates a queue or replaces its settings.
     pub async fn put_queue(&self, queue: &str, spec: &QueueSpec) -> Result<QueueView, Error> {
-        self.requests().queue(queue).put(spec).fetch().await
+        self.requests().queue(queue).put(spec).parse_as().fetch().await
     }
 
     /// Changes some settings of a queue with a JSON merge patch (RFC 7396).
@@ -46,7 +46,7 @@ impl Broker {
         queue: &str,
         patch: &serde_json::Value,
     ) -> Result<QueueView, Error> {
-        self.requests().queue(queue).patch(patch).fetch().await
+        self.requests().queue(queue).patch(patch).parse_as().fetch().await
     }
 
     /// Returns the settings, depths and counters of a queue.
@@ -55,12 +55,12 @@ impl Broker {
     ///
     /// Returns `queue-not-found` if the queue does not exist.
     pub async fn queue(&self, queue: &str) -> Result<QueueView, Error> {
-        self.requests().queue(queue).get().fetch().await
+        self.requests().queue(queue).get().parse_as().fetch().await
     }
 
     /// Lists the queues.
     pub async fn queues(&self) -> Result<QueueList, Error> {
-        self.requests().queues().fetch().await
+        self.requests().queues().parse_as().fetch().await
     }
 
     /// Deletes a queue with its messages.

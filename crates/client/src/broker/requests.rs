@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use api::broker::latest::{QueueList, QueueView, SubscriptionList, SubscriptionView};
 use api::broker::{
     self as wire, AckRequest, Appended, BeginRedrive, BrokerAddRequest, BrokerAdded,
     ClusterResponse, Deliveries, ExtendRequest, Groups, Messages, NackRequest, Peeked, PublishLine,
-    PullRequest, Purged, PushTested, QueueList, QueueSpec, QueueView, RedriveList, RedriveRequest,
-    RedriveView, Redriven, Replied, ReplyRequest, Requested, RotateSecretRequest, RotatedSecret,
-    SeekRequest, SendLine, Sent, Settled, Sought, SubscriptionList, SubscriptionSpec,
-    SubscriptionView, TopicList, TopicSpec, TopicView, TransferRequest, Transferred,
+    PullRequest, Purged, PushTested, QueueSpec, RedriveList, RedriveRequest, RedriveView, Redriven,
+    Replied, ReplyRequest, Requested, RotateSecretRequest, RotatedSecret, SeekRequest, SendLine,
+    Sent, Settled, Sought, SubscriptionSpec, TopicList, TopicSpec, TopicView, TransferRequest,
+    Transferred,
 };
 use api::headers;
 use resilience::retry::Repeat;

@@ -137,7 +137,7 @@ impl Broker {
         name: &str,
         spec: &SubscriptionSpec,
     ) -> Result<SubscriptionView, Error> {
-        self.requests().subscription(topic, name).put(spec).fetch().await
+        self.requests().subscription(topic, name).put(spec).parse_as().fetch().await
     }
 
     /// Changes some settings of a subscription with a JSON merge patch (RFC 7396).
@@ -151,7 +151,7 @@ impl Broker {
         name: &str,
         patch: &serde_json::Value,
     ) -> Result<SubscriptionView, Error> {
-        self.requests().subscription(topic, name).patch(patch).fetch().await
+        self.requests().subscription(topic, name).patch(patch).parse_as().fetch().await
     }
 
     /// Returns the settings, lag and counters of a subscription.
@@ -160,12 +160,12 @@ impl Broker {
     ///
     /// Returns `subscription-not-found` if the subscription does not exist.
     pub async fn subscription(&self, topic: &str, name: &str) -> Result<SubscriptionView, Error> {
-        self.requests().subscription(topic, name).get().fetch().await
+        self.requests().subscription(topic, name).get().parse_as().fetch().await
     }
 
     /// Lists the subscriptions of a topic.
     pub async fn subscriptions(&self, topic: &str) -> Result<SubscriptionList, Error> {
-        self.requests().subscriptions(topic).fetch().await
+        self.requests().subscriptions(topic).parse_as().fetch().await
     }
 
     /// Deletes a subscription.

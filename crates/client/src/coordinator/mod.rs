@@ -82,7 +82,7 @@ impl Coordinator {
         service: &str,
         healthy: Option<bool>,
     ) -> Result<ServiceInstances, Error> {
-        self.requests().service(service, healthy).fetch().await
+        self.requests().service(service, healthy).parse_as().fetch().await
     }
 
     /// Watches the instances of a service.
@@ -102,7 +102,7 @@ impl Coordinator {
         healthy: Option<bool>,
         tags: &[String],
     ) -> Result<ServiceInstances, Error> {
-        self.requests().service_tagged(service, healthy, tags).fetch().await
+        self.requests().service_tagged(service, healthy, tags).parse_as().fetch().await
     }
 
     /// Watches the instances of a service that have all of `tags`. An instance that loses one of

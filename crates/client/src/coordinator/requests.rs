@@ -3,13 +3,13 @@
 use std::fmt::Display;
 use std::time::Duration;
 
+use api::coordinator::latest::{Instance, ServiceInstances};
 use api::coordinator::{
     self as wire, CampaignRequest, Candidate, Cluster, CompactReply, CompactRequest, DeleteReply,
-    Election, Instance, KeyPage, KeyValue, Lease, LeaseGrantRequest, LeaseId, LeaseList,
-    LeaseRevoked, Lock, LockRequest, LockState, Member, MemberAddRequest, MemberAdded,
-    MemberMoveRequest, MemberRemoved, PutReply, RegisterRequest, Registered, Released,
-    ResignRequest, ServiceInstances, ServiceList, TransferRequest, Transferred, TxnReply,
-    TxnRequest,
+    Election, KeyPage, KeyValue, Lease, LeaseGrantRequest, LeaseId, LeaseList, LeaseRevoked, Lock,
+    LockRequest, LockState, Member, MemberAddRequest, MemberAdded, MemberMoveRequest,
+    MemberRemoved, PutReply, RegisterRequest, Registered, Released, ResignRequest, ServiceList,
+    TransferRequest, Transferred, TxnReply, TxnRequest,
 };
 use bytes::Bytes;
 use http::Method;

@@ -20,8 +20,6 @@ pub struct Instance {
     pub url: Url,
     /// Revision at which the registration last changed.
     pub revision: i64,
-    /// Reason for the failure of the HTTP health check, if it is failing.
-    pub reason: Option<String>,
 }
 
 /// All registered instances, by service name and instance name.
@@ -71,6 +69,15 @@ impl Services {
     }
 }
 
+/// Returns the reason why an instance's HTTP health check is failing. `registrations` is a snapshot
+/// of the service prefix.
+#[must_use]
+pub fn failure_reason(registrations: &Snapshot, service: &str, instance: &str) -> Option<String> {
+    let key = format!("{SERVICE_PREFIX}{service}/{instance}");
+    let json = &registrations.entries.get(key.as_bytes())?.value;
+    serde_json::from_slice::<InstanceValue>(json).ok()?.failure_reason(json)
+}
+
 fn parse(kv: &KeyValue) -> Option<(String, String, Instance)> {
     let key = std::str::from_utf8(&kv.key).ok()?.strip_prefix(SERVICE_PREFIX)?;
     let (service, name) = key.split_once('/').filter(|(_, name)| !name.contains('/'))?;
@@ -84,8 +91,7 @@ fn parse(kv: &KeyValue) -> Option<(String, String, Instance)> {
     let is_secure = value.meta.get(SCHEME).is_some_and(|scheme| scheme == "https");
     let scheme = if is_secure { "https" } else { "http" };
     let url = Url::parse(&format!("{scheme}://{host}:{}", value.port)).ok()?;
-    let reason = value.failure_reason(&kv.value);
-    let instance = Instance { value, url, revision: kv.mod_revision, reason };
+    let instance = Instance { value, url, revision: kv.mod_revision };
     (!service.is_empty() && !name.is_empty())
         .then(|| (service.to_owned(), name.to_owned(), instance))
 }
@@ -216,8 +222,10 @@ mod tests {
             let value = format!(
                 r#"{{"address":"a","port":1,"status":"{status}","reason":"HTTP status 500"}}"#
             );
-            let (.., instance) = parse(&kv("quartet/services/web/a", &value)).unwrap();
-            assert_eq!(instance.reason.as_deref(), expected);
+            let kv = kv("quartet/services/web/a", &value);
+            let snapshot =
+                Snapshot { connected: true, revision: 1, entries: [(kv.key.clone(), kv)].into() };
+            assert_eq!(failure_reason(&snapshot, "web", "a").as_deref(), expected);
         }
     }
 

@@ -35,7 +35,7 @@ mod registration;
 
 pub use auth::Credentials;
 pub use client::Etcd;
-pub use discovery::{Discovery, Endpoints, Instance, Services};
+pub use discovery::{Discovery, Endpoints, Instance, Services, failure_reason};
 pub use header::Header;
 pub use identity::{
     CLUSTER_PREFIX, ClusterIdentity, ClusterKeys, ClusterRecord, Rejection, RejectionKind,

@@ -128,6 +128,11 @@ impl<T> Request<T> {
         self.map(|call| call.json(body))
     }
 
+    /// Changes the response type, for a method that returns the released form of a response.
+    pub(crate) fn parse_as<U>(self) -> Request<U> {
+        Request { call: self.call, query: self.query, response: PhantomData }
+    }
+
     pub(crate) fn map(mut self, change: impl FnOnce(Call) -> Call) -> Self {
         self.call = self.call.map(change);
         self
