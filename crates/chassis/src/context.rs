@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 
 use axum::Router;
-use client::Trust;
+use client::TlsConfig;
 use futures_util::future::BoxFuture;
 use telemetry::metrics::Registry;
 use tokio::sync::{mpsc, watch};
@@ -48,9 +48,9 @@ pub struct Context<C> {
     /// Opens the peer listener before the service has started.
     pub peers: PeerGate,
     /// TLS settings for calls to the client listener of another node.
-    pub trust: Arc<Trust>,
+    pub trust: Arc<TlsConfig>,
     /// mTLS settings for calls to the peer listener of another node.
-    pub peer_trust: Arc<Trust>,
+    pub peer_trust: Arc<TlsConfig>,
     /// The hosts whose client certificates the peer listener accepts.
     pub members: Members,
     /// The error formats of compatible APIs.

@@ -5,7 +5,7 @@ use consensus::Index;
 use messaging::config::QueueConfig;
 use messaging::frame::{self, Records};
 use messaging::ids::Epoch;
-use messaging::queue::{Outgoing, Queue, QueueCommand, Why};
+use messaging::queue::{Outgoing, Queue, QueueCommand, SettleReason};
 use peak_alloc::PeakAlloc;
 
 #[global_allocator]
@@ -63,7 +63,7 @@ fn queued_message_costs_at_most_100_bytes() {
     let snapshot = host.queue.snapshot();
     for at in 1..=1_000 {
         let items = vec![(at * 997 % MESSAGES, u32::MAX)];
-        host.apply(&QueueCommand::Settle { why: Why::Acked, items });
+        host.apply(&QueueCommand::Settle { why: SettleReason::Acked, items });
     }
     host.check("while a snapshot is written");
     let snapshot = snapshot();
@@ -83,7 +83,7 @@ fn queued_message_costs_at_most_100_bytes() {
         host.send(u8::try_from(rng.range(0..10)).unwrap(), 1);
         if at % 2 == 1 {
             let items = vec![(at, u32::MAX)];
-            host.apply(&QueueCommand::Settle { why: Why::Acked, items });
+            host.apply(&QueueCommand::Settle { why: SettleReason::Acked, items });
         }
     }
     assert_eq!(host.queue.len(), FRAGMENTED_MESSAGES / 2);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use chassis::auth::Rule;
 use chassis::config::Auth;
 use chassis::{Base, ServiceConfig, StartError};
-use client::Trust;
+use client::TlsConfig;
 use resilience::{breaker, budget};
 use serde::{Deserialize, Serialize};
 
@@ -148,8 +148,6 @@ impl Default for Config {
         let mut base = Base::new("gateway", 8080, 8081);
         // Below `pool.max_connections`, so that long polls leave connections for other requests.
         base.limits.max_waiting = 2048;
-        // A gateway runs with less memory than the services that store data.
-        base.limits.max_buffered_bytes = 96 * 1024 * 1024;
         Self {
             base,
             upstreams: BTreeMap::new(),
@@ -211,6 +209,13 @@ impl ServiceConfig for Config {
     const RULES: &'static [Rule] = crate::authz::RULES;
     const WRITES_IN_BURSTS: bool = true;
     const STATEFUL: bool = false;
+
+    fn default_extensions() -> chassis::config::Extensions {
+        let mut extensions = chassis::config::Extensions::default();
+        // A gateway runs with less memory than the services that store data.
+        extensions.limits.max_buffered_bytes = 96 * 1024 * 1024;
+        extensions
+    }
 
     fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {
         let mut settings = self.base.ineffective_without_coordinator(&["coordinator", "zone"]);
@@ -309,11 +314,11 @@ impl RetryBudget {
 
 /// Loads the system's CAs, plus those in `file` unless it is empty. `key` names the setting in
 /// errors.
-pub(crate) fn trust(key: &'static str, file: &str) -> Result<Trust, StartError> {
+pub(crate) fn trust(key: &'static str, file: &str) -> Result<TlsConfig, StartError> {
     if file.is_empty() {
-        return Ok(Trust::default());
+        return Ok(TlsConfig::default());
     }
-    Trust::with_file(Path::new(file)).map_err(|error| StartError::with_source(key, error))
+    TlsConfig::with_file(Path::new(file)).map_err(|error| StartError::with_source(key, error))
 }
 
 pub(crate) fn open_routes_file(name: &str) -> Result<(RoutesFile, FileContents), StartError> {

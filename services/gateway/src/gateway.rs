@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
-use chassis::field;
-use chassis::long_poll::noted;
+use chassis::find_header;
+use chassis::long_poll::mark;
 use http::request::Parts;
 use http::{Request, Response};
 use resilience::deadline::Deadline;
@@ -123,7 +123,7 @@ impl Gateway {
             let result = match is_long_poll {
                 false => future.await,
                 true => tokio::select! {
-                    result = noted(future) => result,
+                    result = mark(future) => result,
                     // A long poll could delay the shutdown by a minute. Its client should use
                     // another gateway.
                     () = self.shared.draining.cancelled() => {
@@ -192,7 +192,8 @@ impl Gateway {
             timeouts,
             retry: retry::Policy { retries_max, ..retry::Policy::default() },
             repeat: outbound.repeat,
-            downstream_retries: field(&outbound.head.headers, api::headers::ATTEMPT).is_some(),
+            downstream_retries: find_header(&outbound.head.headers, api::headers::ATTEMPT)
+                .is_some(),
             strategy: policy.strategy,
             hedge: policy.hedge,
             is_long_poll: outbound.is_long_poll,
@@ -207,6 +208,6 @@ impl Gateway {
 
 fn accepts_event_stream(head: &Parts) -> bool {
     let accept = head.headers.get(http::header::ACCEPT).and_then(|accept| accept.to_str().ok());
-    field(&head.headers, api::headers::LAST_EVENT_ID).is_some()
+    find_header(&head.headers, api::headers::LAST_EVENT_ID).is_some()
         || accept.is_some_and(|accept| accept.contains(api::headers::EVENT_STREAM))
 }

@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use api::gateway::{METHOD_KEYS, MethodSpec, ROUTE_KEYS, RouteSpec, SERVICE_KEYS, WANT_KEYS};
 use arc_swap::ArcSwap;
-use chassis::faces::Render;
+use chassis::error_formats::Render;
 use chassis::{Context, Service, StartError};
 use client::etcd::{CLUSTER_PREFIX, Discovery, Etcd, Mirror, Services};
-use client::webhook::{Caller, Reach};
+use client::webhook::{AddressPolicy, Caller};
 use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
 use utoipa::OpenApi as _;
@@ -65,8 +65,8 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let prefixes = [SERVICE_KEYS, METHOD_KEYS, ROUTE_KEYS, CLUSTER_PREFIX];
     let mirrors = prefixes.map(|prefix| watch_prefix(etcd.as_ref(), prefix, &context));
     staleness::start(mirrors.iter().flatten().map(Mirror::watch).collect(), &context);
-    let [services, methods, routes, clusters] = mirrors;
-    let services = services.map(|mirror| discover(&mirror, &context));
+    let [registrations, methods, routes, clusters] = mirrors;
+    let services = registrations.as_ref().map(|mirror| discover(mirror, &context));
     let (methods, routes) = start_registries(etcd.as_ref(), methods, routes, &context);
     let (clusters, prober) = ClusterFilter::new(clusters.as_ref().map(Mirror::watch), &context);
 
@@ -96,6 +96,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
         methods: methods.clone(),
         routes_file: file.clone(),
         services: services.clone(),
+        registrations,
         availability: availability.clone(),
     };
     let dashboard = Dashboard::start(&context, trust, data)?;
@@ -153,7 +154,7 @@ fn start_async_calls(rpc: &Rpc, context: &Context<Config>) -> Result<AsyncCalls,
     let worker = Worker {
         async_calls: async_calls.clone(),
         clock: context.clock.clone(),
-        budget: context.budget.clone(),
+        budget: context.budget().clone(),
         tasks: context.tasks.clone(),
         draining: context.draining.clone(),
     };
@@ -257,9 +258,9 @@ fn build_gateway(context: &Context<Config>) -> Result<Gateway, StartError> {
 /// also call loopback.
 fn webhook_client(callbacks: &Callbacks, listen: SocketAddr) -> Result<Caller, StartError> {
     let reach = match callbacks.allow_private {
-        true => Reach::Everything,
-        false if listen.ip().is_loopback() => Reach::Loopback,
-        false => Reach::Public,
+        true => AddressPolicy::Everything,
+        false if listen.ip().is_loopback() => AddressPolicy::Loopback,
+        false => AddressPolicy::Public,
     };
     Ok(Caller::new(reach, trust("callbacks.ca_file", &callbacks.ca_file)?))
 }

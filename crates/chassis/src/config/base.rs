@@ -5,7 +5,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use client::Mutual;
+use client::ClientIdentity;
 use serde::{Deserialize, Serialize};
 
 /// The shared top-level settings, which each service flattens into its own.
@@ -134,8 +134,8 @@ impl PeerTls {
         !self.certificate_file.is_empty()
     }
 
-    pub(crate) fn files(&self) -> Mutual<'_> {
-        Mutual {
+    pub(crate) fn files(&self) -> ClientIdentity<'_> {
+        ClientIdentity {
             certificate: Path::new(&self.certificate_file),
             key: Path::new(&self.key_file),
             authorities: Path::new(&self.ca_file),

@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
-use client::Trust;
+use client::TlsConfig;
 use client::etcd::{ClusterIdentity, Registration};
 use futures_util::future::BoxFuture;
 use telemetry::ServerLayer;
@@ -200,14 +200,14 @@ fn authenticator(context: &Context<ServiceInfo>) -> Result<Option<Arc<Authentica
 }
 
 /// TLS client settings for calls to other nodes: to their client listener, and to their peer listener.
-pub(crate) fn trust(peer_tls: &PeerTls) -> Result<(Trust, Trust), StartError> {
+pub(crate) fn trust(peer_tls: &PeerTls) -> Result<(TlsConfig, TlsConfig), StartError> {
     if !peer_tls.is_on() {
         return Ok(Default::default());
     }
     let failed = |error| StartError::with_source("peer_tls", error);
     Ok((
-        Trust::with_file(peer_tls.files().authorities).map_err(failed)?,
-        Trust::mutual(peer_tls.files()).map_err(failed)?,
+        TlsConfig::with_file(peer_tls.files().authorities).map_err(failed)?,
+        TlsConfig::mutual(peer_tls.files()).map_err(failed)?,
     ))
 }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use api::coordinator::InstanceValue;
 use client::etcd::{Credentials, Etcd, Registration, RegistrationConfig};
-use client::{Trust, Url};
+use client::{TlsConfig, Url};
 use http::HeaderValue;
 
 use crate::config::{Coordinator, ServiceInfo};
@@ -89,14 +89,14 @@ pub fn coordinator(settings: &Coordinator) -> Result<Option<Etcd>, StartError> {
     let urls = urls.collect::<Result<Vec<_>, _>>()?;
     let failed = |error| StartError::with_source("coordinator.endpoints", error);
     let trust = match settings.ca_file.as_str() {
-        "" => Trust::default(),
-        file => Trust::with_file(Path::new(file))
+        "" => TlsConfig::default(),
+        file => TlsConfig::with_file(Path::new(file))
             .map_err(|error| StartError::with_source("coordinator.ca_file", error))?,
     };
     let token = bearer("coordinator.token_file", &settings.token_file)?;
     let etcd = Etcd::with(urls, Arc::new(trust), token).map_err(failed)?;
     Ok(Some(match credentials(settings)? {
-        Some(user) => etcd.acting_for(user),
+        Some(user) => etcd.with_credentials(user),
         None => etcd,
     }))
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use chassis::config::{PeerTls, Tls};
 use client::http::Client;
-use client::{Mutual, Trust, Url};
+use client::{ClientIdentity, TlsConfig, Url};
 use http::Method;
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
@@ -38,14 +38,14 @@ async fn client_connects_only_with_trusted_ca() {
     let authority = config.base.tls.certificate_file.clone();
     let server = chassis::testing::start(config, service::start).await;
     let url: Url = format!("https://{}", server.context.listen).parse().unwrap();
-    let call = async |trust: Trust| {
+    let call = async |trust: TlsConfig| {
         let config = client::http::Config { trust: Arc::new(trust), ..Default::default() };
         let client = Client::new(config, [url.clone()]).unwrap();
         client.call(Method::GET, client::http::Path::encoded("/items/7")).send().await
     };
-    let response = call(Trust::with_file(Path::new(&authority)).unwrap()).await.unwrap();
+    let response = call(TlsConfig::with_file(Path::new(&authority)).unwrap()).await.unwrap();
     assert_eq!(response.body, "7");
-    let error = call(Trust::default()).await.unwrap_err();
+    let error = call(TlsConfig::default()).await.unwrap_err();
     assert_eq!(error.outcome, client::Outcome::NotDone, "{error:?}");
     assert!(error.detail.contains("`--ca-file`"), "{error:?}");
 }
@@ -136,10 +136,10 @@ impl Ca {
     }
 }
 
-fn trust(tls: &PeerTls) -> Trust {
+fn trust(tls: &PeerTls) -> TlsConfig {
     let [certificate, key, authorities] =
         [&tls.certificate_file, &tls.key_file, &tls.ca_file].map(Path::new);
-    Trust::mutual(Mutual { certificate, key, authorities }).unwrap()
+    TlsConfig::mutual(ClientIdentity { certificate, key, authorities }).unwrap()
 }
 
 #[tokio::test]
@@ -156,7 +156,7 @@ async fn peer_listener_accepts_only_member_certificates() {
     })
     .await;
     let url: Url = format!("https://{}", server.context.peer_listen).parse().unwrap();
-    let call = async |trust: Trust| {
+    let call = async |trust: TlsConfig| {
         let mut config = client::http::Config { trust: Arc::new(trust), ..Default::default() };
         config.retry.retries_max = 0;
         let client = Client::new(config, [url.clone()]).unwrap();
@@ -175,5 +175,5 @@ async fn peer_listener_accepts_only_member_certificates() {
     assert!(call(sign(&ours, "web.example")).await.is_err());
     assert!(call(sign(&theirs, "b.example")).await.is_err());
     let authority = Path::new(&server.context.config.base.peer_tls.ca_file).to_owned();
-    assert!(call(Trust::with_file(&authority).unwrap()).await.is_err());
+    assert!(call(TlsConfig::with_file(&authority).unwrap()).await.is_err());
 }

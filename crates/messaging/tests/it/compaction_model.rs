@@ -8,7 +8,7 @@ use messaging::frame::{self, Envelope, Records};
 use messaging::ids::{Epoch, Offset};
 use messaging::partition::keyed::{MAX_SUPERSEDED, SUPERSEDED_MS, TOMBSTONE_MS};
 use messaging::partition::{Key, KeyedRecord, Partition, PartitionCommand, PartitionReply};
-use messaging::subscription::{Fed, Position, SettleReply};
+use messaging::subscription::{Position, ScannedMessage, SettleReply};
 use proptest::prelude::*;
 
 use crate::partition_model::{PartitionHost, SUBSCRIPTION};
@@ -300,7 +300,7 @@ fn compacted_message_is_not_delivered_and_does_not_block_its_key() {
         SubscriptionConfig { policy, ordered_by_key: true, ..SubscriptionConfig::default() };
     host.subscribe(config, Position::Earliest);
     host.publish_keyed(&[(7, false), (8, false), (7, false), (9, false)]);
-    let classify = |offset| Fed { offset, wanted: offset != 3, group: Some(offset % 2) };
+    let classify = |offset| ScannedMessage { offset, wanted: offset != 3, group: Some(offset % 2) };
     let offsets = |taken: Vec<(u64, u32)>| taken.into_iter().map(|(at, _)| at).collect::<Vec<_>>();
     // Pull one at a time: a larger pull would return both messages of a key.
     assert_eq!([0, 1].map(|_| offsets(host.pull(1, classify))), [[0], [1]]);

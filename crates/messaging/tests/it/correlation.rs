@@ -1,7 +1,7 @@
 //! Tests of the correlation index, which finds replies for request-reply.
 
 use messaging::ids::MessageId;
-use messaging::queue::{Outgoing, QueueCommand, Why};
+use messaging::queue::{Outgoing, QueueCommand, SettleReason};
 
 use crate::host::QueueHost;
 
@@ -24,7 +24,7 @@ fn first_reply_is_indexed_until_removed() {
     let snapshot = host.queue.snapshot()();
     host.queue.restore(&snapshot).unwrap();
     assert_eq!(host.queue.by_correlation(7), Some(MessageId(2)));
-    host.settle(2, 0, Why::Expired);
+    host.settle(2, 0, SettleReason::Expired);
     assert_eq!((found(&host, 7), found(&host, 8)), (None, Some(5)));
     host.send(&[6], &reply(7));
     assert_eq!(found(&host, 7), Some(6));

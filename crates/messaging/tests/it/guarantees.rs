@@ -3,7 +3,7 @@
 use messaging::config::{QueueConfig, SubscriptionConfig};
 use messaging::dispatch::Release;
 use messaging::ids::{Epoch, MessageId};
-use messaging::queue::{Outgoing, QueueCommand, Why};
+use messaging::queue::{Outgoing, QueueCommand, SettleReason};
 use messaging::subscription::{Position, SettleReply};
 
 use crate::host::QueueHost;
@@ -39,8 +39,8 @@ pub(crate) fn ack_is_late_once_later_delivery_is_reported() {
     host.queue.release(MessageId(first.id), FAILED);
     let second = host.receive(1).remove(0).taken;
     host.maintain();
-    assert_eq!(host.settle(first.id, first.delivery, Why::Acked), SettleReply::Late);
-    assert_eq!(host.settle(second.id, second.delivery, Why::Acked), SettleReply::Settled);
+    assert_eq!(host.settle(first.id, first.delivery, SettleReason::Acked), SettleReply::Late);
+    assert_eq!(host.settle(second.id, second.delivery, SettleReason::Acked), SettleReply::Settled);
 }
 
 /// Otherwise a delivery number would be reused, and a stale ack could settle the new delivery.

@@ -7,7 +7,9 @@ use messaging::config::QueueConfig;
 use messaging::dispatch::{Depth, Verdict};
 use messaging::frame::{self, Envelope, Records};
 use messaging::ids::{Epoch, MessageId, Millis};
-use messaging::queue::{Outgoing, Queue, QueueCommand, QueueReply, Receipt, Stored, Why};
+use messaging::queue::{
+    Outgoing, Queue, QueueCommand, QueueReply, QueuedMessage, Receipt, SettleReason,
+};
 use messaging::subscription::SettleReply;
 
 /// A queue with its log.
@@ -68,7 +70,7 @@ impl QueueHost {
         self.body_of(&receipt.stored)
     }
 
-    pub(crate) fn body_of(&self, stored: &Stored) -> u64 {
+    pub(crate) fn body_of(&self, stored: &QueuedMessage) -> u64 {
         let payload = &self.log[usize::try_from(stored.index.0).unwrap() - 1];
         let record = frame::record(payload, stored.at as usize, stored.size).unwrap();
         std::str::from_utf8(&record.body).unwrap().parse().unwrap()
@@ -93,13 +95,13 @@ impl QueueHost {
     /// Acks as the broker does: validates on the leader, then settles through the log.
     pub(crate) fn ack(&mut self, id: &AckId) -> SettleReply {
         match self.verdict(id) {
-            Verdict::Held => self.settle(id.message, id.delivery, Why::Acked),
+            Verdict::Held => self.settle(id.message, id.delivery, SettleReason::Acked),
             Verdict::Late => SettleReply::Late,
             Verdict::Unknown => SettleReply::Unknown,
         }
     }
 
-    pub(crate) fn settle(&mut self, id: u64, delivery: u32, why: Why) -> SettleReply {
+    pub(crate) fn settle(&mut self, id: u64, delivery: u32, why: SettleReason) -> SettleReply {
         match self.propose(&QueueCommand::Settle { why, items: vec![(id, delivery)] }) {
             QueueReply::Settled(replies) => replies[0],
             other => panic!("unexpected reply to a settle: {other:?}"),
@@ -114,7 +116,7 @@ impl QueueHost {
             self.propose(&QueueCommand::Delivered { progress });
         }
         for (doomed, _) in self.queue.doomed(usize::MAX) {
-            self.settle(doomed.id, doomed.attempts, Why::Discarded);
+            self.settle(doomed.id, doomed.attempts, SettleReason::Discarded);
         }
     }
 

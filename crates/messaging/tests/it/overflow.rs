@@ -1,7 +1,7 @@
 //! Tests of the drop-oldest overflow policy.
 
 use messaging::config::{Overflow, QueueConfig};
-use messaging::queue::{Outgoing, QueueCommand, QueueReply, Refused};
+use messaging::queue::{Outgoing, QueueCommand, QueueReply, SendRejection};
 use messaging::subscription::SettleReply;
 
 use crate::host::QueueHost;
@@ -14,7 +14,7 @@ fn queue(max_messages: u64, max_bytes: u64) -> QueueHost {
     host
 }
 
-fn send(host: &mut QueueHost, priority: u8, bodies: &[u64]) -> Result<(), Refused> {
+fn send(host: &mut QueueHost, priority: u8, bodies: &[u64]) -> Result<(), SendRejection> {
     match host.send(bodies, &Outgoing { priority, ..Outgoing::default() }) {
         QueueReply::Sent(_) => Ok(()),
         QueueReply::Refused(refused) => Err(refused),
@@ -34,8 +34,8 @@ fn overflow_drops_oldest_of_lowest_priority_and_none_of_higher() {
         send(&mut host, priority, &[body]).unwrap();
     }
     send(&mut host, 5, &[5, 6, 7]).unwrap();
-    assert_eq!(send(&mut host, 4, &[8]), Err(Refused::TooMany { len: 4, max: 4 }));
-    assert_eq!(send(&mut host, 9, &[9; 5]), Err(Refused::TooMany { len: 4, max: 4 }));
+    assert_eq!(send(&mut host, 4, &[8]), Err(SendRejection::TooMany { len: 4, max: 4 }));
+    assert_eq!(send(&mut host, 9, &[9; 5]), Err(SendRejection::TooMany { len: 4, max: 4 }));
     assert_eq!(host.queue.counters().dropped, 3);
     assert_eq!(remaining_bodies(&mut host), [3, 5, 6, 7]);
 }

@@ -7,7 +7,9 @@ use messaging::dispatch::{NotLeading, PerGroup, Release, Verdict};
 use messaging::frame::{self, Decoded, Envelope, Records};
 use messaging::ids::{Epoch, Offset, SubscriptionId};
 use messaging::partition::{Partition, PartitionCommand, PartitionReply, Producer};
-use messaging::subscription::{Fed, MAX_OUTSTANDING, Position, Settle, SettleReply, Why};
+use messaging::subscription::{
+    MAX_OUTSTANDING, Position, ScannedMessage, Settle, SettleReason, SettleReply,
+};
 use proptest::prelude::*;
 use proptest::test_runner::TestCaseResult;
 
@@ -99,7 +101,7 @@ impl PartitionHost {
     pub(crate) fn ack(&mut self, offset: u64, delivery: u32) -> SettleReply {
         let generation = self.partition.subscription(SUBSCRIPTION).unwrap().generation();
         let items = vec![(offset, delivery)];
-        let settle = Settle { generation, why: Why::Acked, items };
+        let settle = Settle { generation, why: SettleReason::Acked, items };
         match self.propose(&PartitionCommand::Settle { id: SUBSCRIPTION, settle }) {
             PartitionReply::Settled(replies) => replies[0],
             other => panic!("unexpected reply to a settle: {other:?}"),
@@ -108,7 +110,11 @@ impl PartitionHost {
 
     /// Pulls messages. `classify` supplies filter results and keys when the subscription requests
     /// them.
-    pub(crate) fn pull(&mut self, max: usize, classify: impl Fn(u64) -> Fed) -> Vec<(u64, u32)> {
+    pub(crate) fn pull(
+        &mut self,
+        max: usize,
+        classify: impl Fn(u64) -> ScannedMessage,
+    ) -> Vec<(u64, u32)> {
         let now = self.now;
         loop {
             let mut leading = self.partition.subscription_mut(SUBSCRIPTION).unwrap();
@@ -273,7 +279,7 @@ fn filter_skips_messages_and_keys_stay_ordered() {
     host.subscribe(config, Position::Earliest);
     host.publish(9, None);
     // Offsets 0 to 2 share a key, 3 to 5 share another, and the filter rejects 6 to 8.
-    let classify = |offset| Fed { offset, wanted: offset < 6, group: Some(offset / 3) };
+    let classify = |offset| ScannedMessage { offset, wanted: offset < 6, group: Some(offset / 3) };
     let keys = |taken: Vec<(u64, u32)>| taken.into_iter().map(|(at, _)| at).collect::<Vec<_>>();
     assert_eq!(keys(host.pull(2, classify)), [0, 1]);
     assert_eq!(keys(host.pull(9, classify)), [3, 4, 5], "the other key");
@@ -303,7 +309,7 @@ fn blocked_keys_do_not_starve_others_or_lose_messages() {
         host.publish(1_000, None);
     }
     let key = |offset: u64| if offset.is_multiple_of(4) { 100 + offset % 50 } else { offset % 7 };
-    let classify = |offset| Fed { offset, wanted: true, group: Some(key(offset)) };
+    let classify = |offset| ScannedMessage { offset, wanted: true, group: Some(key(offset)) };
     let mut newest = std::collections::BTreeMap::new();
     let mut in_flight: Vec<(u64, u32)> = Vec::new();
     // The keys below `stuck` stay in flight until all other messages are delivered.
@@ -320,7 +326,7 @@ fn blocked_keys_do_not_starve_others_or_lose_messages() {
             if Vec::is_empty(&items) {
                 break;
             }
-            let settle = Settle { generation: 0, why: Why::Acked, items };
+            let settle = Settle { generation: 0, why: SettleReason::Acked, items };
             host.propose(&PartitionCommand::Settle { id: SUBSCRIPTION, settle });
         }
         let subscription = host.partition.subscription(SUBSCRIPTION).unwrap();
@@ -339,7 +345,7 @@ pub(crate) fn seek_makes_earlier_deliveries_late() {
     host.pull(3, |_| unreachable!("nothing is filtered"));
     let before = host.partition.subscription(SUBSCRIPTION).unwrap().generation();
     host.propose(&PartitionCommand::Seek { id: SUBSCRIPTION, to: Position::Offset(1) });
-    let settle = Settle { generation: before, why: Why::Acked, items: vec![(1, 1)] };
+    let settle = Settle { generation: before, why: SettleReason::Acked, items: vec![(1, 1)] };
     let reply = host.propose(&PartitionCommand::Settle { id: SUBSCRIPTION, settle });
     assert_eq!(reply, PartitionReply::Settled(vec![SettleReply::Late]));
     let again = host.pull(9, |_| unreachable!("nothing is filtered"));

@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::NodeId;
-use messaging::catalog::{Announced, Catalog, CatalogCommand, Copies, Load, Placement};
+use messaging::catalog::{
+    BrokerRegistration, Catalog, CatalogCommand, Load, Placement, ReplicationFactor,
+};
 use messaging::config::QueueConfig;
 use messaging::frame::{Records, encode};
-use messaging::placement::{PlanLimits, Seen, plan, target};
+use messaging::placement::{PlanLimits, PlannerClock, plan, target};
 use proptest::prelude::*;
 
 struct Cluster {
@@ -30,7 +32,7 @@ impl Cluster {
     }
 
     fn announce(&mut self, node: u64) {
-        let announced = Announced {
+        let announced = BrokerRegistration {
             name: format!("b{node}"),
             client_url: "http://c".to_owned(),
             peer_url: "http://p".to_owned(),
@@ -43,7 +45,7 @@ impl Cluster {
     fn put(&mut self, from: usize, copies: &[u8]) {
         for (number, asked) in (from..).zip(copies) {
             let name = format!("q{number}").parse().unwrap();
-            let copies = Copies { asked: None, default: *asked };
+            let copies = ReplicationFactor { asked: None, default: *asked };
             let config = QueueConfig::default();
             self.apply(&CatalogCommand::PutQueue { name, config, copies });
         }
@@ -55,7 +57,7 @@ impl Cluster {
 
     /// Checks and executes one plan. Returns its number of commands.
     fn round(&mut self) -> Result<usize, TestCaseError> {
-        let seen = Seen { now_ms: self.now, leading_since_ms: 0 };
+        let seen = PlannerClock { now_ms: self.now, leading_since_ms: 0 };
         let limits = PlanLimits::default();
         let commands = plan(&self.catalog, &seen, limits);
         prop_assert_eq!(&commands, &plan(&self.catalog, &seen, limits));

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use messaging::config::{Backoff, Overflow, Policy, QueueConfig};
 use messaging::dispatch::Release;
 use messaging::ids::MessageId;
-use messaging::queue::{Outgoing, QueueCommand, QueueReply, Receipt, Refused};
+use messaging::queue::{Outgoing, QueueCommand, QueueReply, Receipt, SendRejection};
 use messaging::subscription::SettleReply;
 use proptest::prelude::*;
 
@@ -352,12 +352,12 @@ impl Harness {
 pub(crate) fn unconfigured_queue_rejects_sends() {
     let mut host = QueueHost::unconfigured();
     let reply = host.send(&[1], &Outgoing::default());
-    assert_eq!(reply, QueueReply::Refused(Refused::Unconfigured));
+    assert_eq!(reply, QueueReply::Refused(SendRejection::Unconfigured));
     let config = QueueConfig { max_messages: 1, ..QueueConfig::default() };
     host.propose(&QueueCommand::Configure { version: 1, config });
     assert!(matches!(host.send(&[1], &Outgoing::default()), QueueReply::Sent(_)));
     let reply = host.send(&[2], &Outgoing::default());
-    assert_eq!(reply, QueueReply::Refused(Refused::TooMany { len: 1, max: 1 }));
+    assert_eq!(reply, QueueReply::Refused(SendRejection::TooMany { len: 1, max: 1 }));
 }
 
 /// Runs the model on fixed cases, for the mutation tests.

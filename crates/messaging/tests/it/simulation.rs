@@ -7,7 +7,7 @@ use messaging::ack::AckId;
 use messaging::config::{Policy, QueueConfig};
 use messaging::dispatch::{Release, Verdict};
 use messaging::ids::MessageId;
-use messaging::queue::{Outgoing, QueueCommand, QueueReply, Receipt, Why};
+use messaging::queue::{Outgoing, QueueCommand, QueueReply, Receipt, SettleReason};
 use messaging::subscription::SettleReply;
 use sim::Rng;
 
@@ -140,7 +140,7 @@ impl Run {
             self.in_flight.remove(at)
         };
         let reply = if self.bug == Bug::StaleAck {
-            self.host.settle(id.message, u32::MAX, Why::Acked)
+            self.host.settle(id.message, u32::MAX, SettleReason::Acked)
         } else {
             self.host.ack(&id)
         };
@@ -192,7 +192,7 @@ impl Run {
             self.host.propose(&QueueCommand::Delivered { progress });
         }
         for (doomed, _) in self.host.queue.doomed(usize::MAX) {
-            let reply = self.host.settle(doomed.id, doomed.attempts, Why::Discarded);
+            let reply = self.host.settle(doomed.id, doomed.attempts, SettleReason::Discarded);
             if reply == SettleReply::Settled {
                 self.history.discarded(doomed.id, MAX_DELIVERIES)?;
                 self.history.settled(doomed.id)?;

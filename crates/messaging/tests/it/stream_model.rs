@@ -8,8 +8,8 @@ use messaging::frame;
 use messaging::ids::Epoch;
 use messaging::partition::Producer;
 use messaging::stream::{
-    Lifetime, Position, Stream, StreamCommand, StreamConfig, StreamDone, StreamPath, StreamRefused,
-    StreamReply, Streams,
+    Lifetime, Position, Stream, StreamCommand, StreamConfig, StreamDone, StreamPath,
+    StreamRejection, StreamReply, Streams,
 };
 use proptest::prelude::*;
 
@@ -150,7 +150,7 @@ impl World {
                 match expected {
                     Ok(expected) => prop_assert_eq!(reply, Ok(expected)),
                     Err(()) => {
-                        let differs = matches!(reply, Err(StreamRefused::Differs { .. }));
+                        let differs = matches!(reply, Err(StreamRejection::Differs { .. }));
                         prop_assert!(differs);
                     }
                 }
@@ -174,7 +174,7 @@ impl World {
             Step::Delete { path: at } => {
                 let expected = match self.model.remove(&at) {
                     Some(_) => Ok(StreamDone::Deleted),
-                    None => Err(StreamRefused::NoStream),
+                    None => Err(StreamRejection::NoStream),
                 };
                 prop_assert_eq!(
                     self.apply(&StreamCommand::Delete { path: path(at) }, &[]),
@@ -241,7 +241,7 @@ impl World {
         body: &[u8],
     ) -> StreamReply {
         let now = self.now;
-        let model = self.model.get_mut(&at).ok_or(StreamRefused::NoStream)?;
+        let model = self.model.get_mut(&at).ok_or(StreamRejection::NoStream)?;
         let tail = model.tail();
         let newest = producer.and_then(|(id, ..)| model.epoch_of(id));
         let stale = producer.and_then(|(_, epoch, _)| newest.filter(|newest| epoch < *newest));
@@ -251,17 +251,17 @@ impl World {
             let done = match (is_repeat, is_idle, stale) {
                 (true, ..) => StreamDone::Repeated { tail, closed: true, seq: producer.unwrap().2 },
                 (_, true, _) => StreamDone::Appended { tail, closed: true },
-                (.., Some(known)) => return Err(StreamRefused::Stale { known }),
-                _ => return Err(StreamRefused::Closed { tail }),
+                (.., Some(known)) => return Err(StreamRejection::Stale { known }),
+                _ => return Err(StreamRejection::Closed { tail }),
             };
             model.touch(now);
             return Ok(done);
         }
         if !body.is_empty() && model.text != text {
-            return Err(StreamRefused::ContentType { stream: content_type(model.text) });
+            return Err(StreamRejection::ContentType { stream: content_type(model.text) });
         }
         if let Some(known) = stale {
-            return Err(StreamRefused::Stale { known });
+            return Err(StreamRejection::Stale { known });
         }
         if let Some((id, epoch, received)) = producer {
             let expected = model.count_of(id, epoch);
@@ -271,15 +271,15 @@ impl World {
             }
             if expected < received {
                 let is_newer = newest.is_some_and(|newest| newest < epoch);
-                let gap = StreamRefused::Gap { expected, received };
-                return Err(if is_newer { StreamRefused::Epoch } else { gap });
+                let gap = StreamRejection::Gap { expected, received };
+                return Err(if is_newer { StreamRejection::Epoch } else { gap });
             }
         }
         let seq = seq.map(|seq| seq.to_string());
         if let (Some(last), Some(seq)) = (&model.seq, &seq)
             && seq <= last
         {
-            return Err(StreamRefused::Seq { last: last.clone() });
+            return Err(StreamRejection::Seq { last: last.clone() });
         }
         if !body.is_empty() {
             model.appends.push(body.to_vec());

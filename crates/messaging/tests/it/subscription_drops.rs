@@ -11,7 +11,9 @@ use messaging::frame::{self, Envelope, RecordSize, Records};
 use messaging::ids::{Epoch, MessageId, Millis, Offset, SubscriptionId};
 use messaging::partition::keyed::SUPERSEDED_MS;
 use messaging::partition::{Key, KeyedRecord, Partition, PartitionCommand, PartitionReply};
-use messaging::subscription::{DropCounters, Fed, MAX_REDRIVEN, Position, Settle, Why};
+use messaging::subscription::{
+    DropCounters, MAX_REDRIVEN, Position, ScannedMessage, Settle, SettleReason,
+};
 
 const ID: SubscriptionId = SubscriptionId(1);
 const OTHER: SubscriptionId = SubscriptionId(2);
@@ -68,7 +70,7 @@ impl Group {
         self.run(&PartitionCommand::Configure { version: 1, retention });
     }
 
-    fn settle(&mut self, why: Why, id: u64) {
+    fn settle(&mut self, why: SettleReason, id: u64) {
         let generation = self.partition.subscription(ID).unwrap().generation();
         let settle = Settle { generation, why, items: vec![(id, 1)] };
         self.run(&PartitionCommand::Settle { id: ID, settle });
@@ -94,7 +96,11 @@ impl Group {
             let Some(range) = pulled.feed.filter(|_| pulled.taken.is_empty()) else {
                 return pulled.taken.iter().map(|taken| taken.id).collect();
             };
-            let fed = range.clone().map(|offset| Fed { offset, wanted: true, group: KEY_HASH });
+            let fed = range.clone().map(|offset| ScannedMessage {
+                offset,
+                wanted: true,
+                group: KEY_HASH,
+            });
             leading.feed(range, &fed.collect::<Vec<_>>());
         }
     }
@@ -141,7 +147,7 @@ fn retention_counts_unsettled_messages_of_each_subscription_across_restart() {
     let mut group = Group::upgraded();
     group.publish(5);
     group.pull(ID);
-    [0, 3].into_iter().for_each(|offset| group.settle(Why::Acked, offset));
+    [0, 3].into_iter().for_each(|offset| group.settle(SettleReason::Acked, offset));
     group.limit_bytes(1);
     group.restart();
     assert_eq!((group.drops(ID).retention, group.drops(OTHER).retention), (3, 5));
@@ -165,7 +171,7 @@ fn compacted_partition_counts_compaction_and_retention_separately() {
     let (idempotency_key, producer, records) = (None, None, keyed.to_vec());
     let publish = PartitionCommand::PublishKeyed { idempotency_key, producer, records };
     group.apply(&frame::encode(0, &publish, &stored));
-    group.settle(Why::Acked, 1);
+    group.settle(SettleReason::Acked, 1);
     group.now = SUPERSEDED_MS;
     group.limit_bytes(1);
     group.restart();
@@ -176,7 +182,7 @@ fn compacted_partition_counts_compaction_and_retention_separately() {
 fn seek_counts_only_unsettled_messages_that_it_skips() {
     let mut group = Group::upgraded();
     group.publish(5);
-    group.settle(Why::Acked, 2);
+    group.settle(SettleReason::Acked, 2);
     for to in [Position::Offset(4), Position::Earliest] {
         group.run(&PartitionCommand::Seek { id: ID, to });
         assert_eq!(group.drops(ID).seek, 3);
@@ -189,7 +195,7 @@ fn redriven_message_survives_late_settlement_retention_seek_and_restart() {
     group.publish(1);
     assert_eq!(group.redrive(1..2), 1);
     let entry = Index(group.index);
-    group.settle(Why::DeadLettered, 0);
+    group.settle(SettleReason::DeadLettered, 0);
     group.limit_bytes(1);
     group.run(&PartitionCommand::Seek { id: ID, to: Position::Latest });
     group.restart();
@@ -201,7 +207,7 @@ fn redriven_message_survives_late_settlement_retention_seek_and_restart() {
     assert!(group.pull(OTHER).is_empty());
     let pulled = group.pull(ID);
     assert_eq!(pulled.len(), 1);
-    group.settle(Why::Acked, pulled[0]);
+    group.settle(SettleReason::Acked, pulled[0]);
     assert_eq!((group.partition.lag(ID), group.partition.retained()), (Some(0), Vec::new()));
 }
 
@@ -216,7 +222,7 @@ fn redriven_message_in_flight_blocks_newer_messages_of_its_key() {
         assert!(group.partition.subscription(ID).unwrap().redriven().contains_key(&pulled[0]));
         group.publish(1);
         assert!(group.pull(ID).is_empty());
-        group.settle(Why::Acked, pulled[0]);
+        group.settle(SettleReason::Acked, pulled[0]);
     }
     assert_eq!(group.pull(ID), [0]);
 }
@@ -236,7 +242,7 @@ fn export_keeps_message_that_was_redriven_and_dead_lettered_during_backup() {
     let entry = Index(group.index);
     draft.observe(&group.partition);
     let id = group.pull(ID)[0];
-    group.settle(Why::DeadLettered, id);
+    group.settle(SettleReason::DeadLettered, id);
     assert_eq!(draft.entries(), [entry..=entry]);
     let export = group.partition.export(draft);
     let mut snapshot = Vec::new();

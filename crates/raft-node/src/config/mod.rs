@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Trust;
+use client::TlsConfig;
 
 use crate::config::cluster::Cluster;
 use crate::config::versions::Commands;
@@ -52,7 +52,7 @@ pub struct Config {
     /// timestamp.
     pub adopt: Adopt,
     /// Trusted CAs and client certificate (mTLS) for `https` peers.
-    pub trust: Arc<Trust>,
+    pub trust: Arc<TlsConfig>,
     /// Command versions that the state machines support.
     pub commands: Commands,
 }

@@ -148,7 +148,7 @@ impl Groups {
         let membership = snapshot.map(|snapshot| snapshot.membership.clone()).unwrap_or_default();
         let now_ms = u64::try_from(self.shared.started.elapsed().as_millis()).unwrap_or(0);
         let mut raft = Raft::new(self.raft_config(group), restored, now_ms, random_u64());
-        is_first_leader.into_iter().for_each(|first| raft.hurry(first));
+        is_first_leader.into_iter().for_each(|first| raft.expedite_election(first));
         let installing = (!missing.is_empty()).then(|| raft.resume_install());
 
         let (leadership_sender, leadership) = watch::channel(Leadership::default());

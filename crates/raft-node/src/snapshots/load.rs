@@ -96,11 +96,11 @@ fn bootstrap(wal: &Wal, group: GroupId, initial: &Membership) -> Result<LoadedGr
             trusted: None,
         });
     }
-    let (hard_state, entry) = Restored::founding(initial);
+    let (hard_state, entry) = Restored::bootstrap_records(initial);
     let entries = vec![entry];
     let writes = vec![Write::HardState { group, hard_state }, Write::Append { group, entries }];
     let durable = Some(submit(wal, writes)?);
-    let raft = Restored::founded(initial.clone());
+    let raft = Restored::bootstrapped(initial.clone());
     Ok(LoadedGroup { raft, machine: None, durable, trusted: None })
 }
 

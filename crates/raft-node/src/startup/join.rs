@@ -10,7 +10,7 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use client::Trust;
+use client::TlsConfig;
 use consensus::GroupId;
 use storage::{FileSystem as _, RealFileSystem};
 use tokio::time::Duration;
@@ -41,7 +41,7 @@ pub struct JoinConfig {
     /// Peer URLs of at least one current member.
     pub peers: BTreeSet<String>,
     /// As in [`Config`](crate::Config).
-    pub trust: Arc<Trust>,
+    pub trust: Arc<TlsConfig>,
 }
 
 /// A permanent failure to join a cluster.

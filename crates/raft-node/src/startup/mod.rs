@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::Arc;
 
-use client::Trust;
+use client::TlsConfig;
 use consensus::{GroupId, Membership};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -75,7 +75,7 @@ pub struct Startup {
     own: MemberInfo,
     staged: Option<StagedRestore>,
     prepare_snapshot: PrepareSnapshot,
-    trust: Arc<Trust>,
+    trust: Arc<TlsConfig>,
 }
 
 impl Startup {
@@ -120,7 +120,7 @@ impl Startup {
 
     /// Sets the TLS configuration for `https` peers.
     #[must_use]
-    pub fn trusting(self, trust: Arc<Trust>) -> Self {
+    pub fn trusting(self, trust: Arc<TlsConfig>) -> Self {
         Self { trust, ..self }
     }
 

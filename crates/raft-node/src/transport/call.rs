@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Trust;
+use client::TlsConfig;
 use client::peer::{DialError, PeerAddress};
 use consensus::NodeId;
 use http::{Method, Request, StatusCode, header};
@@ -50,7 +50,7 @@ pub(crate) struct Caller<'a> {
     pub(crate) tasks: &'a TaskTracker,
     pub(crate) cluster: u64,
     pub(crate) connect_timeout: Duration,
-    pub(crate) trust: &'a Trust,
+    pub(crate) trust: &'a TlsConfig,
 }
 
 impl Caller<'_> {

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use client::Trust;
+use client::TlsConfig;
 use consensus::NodeId;
 
 /// Transport settings.
@@ -40,7 +40,7 @@ pub(crate) struct TransportConfig {
     /// Bandwidth limit for replica catch-up, per direction.
     pub(crate) copy_bytes_per_second: u64,
     /// TLS configuration for `https` peers.
-    pub(crate) trust: Arc<Trust>,
+    pub(crate) trust: Arc<TlsConfig>,
 }
 
 impl TransportConfig {

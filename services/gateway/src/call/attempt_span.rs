@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 
 use api::problem::Code;
-use chassis::bounds::is_grpc;
+use chassis::limit_overrides::is_grpc;
 use chassis::problem::chain;
 use resilience::balance::PickError;
 use resilience::retry::Failure;

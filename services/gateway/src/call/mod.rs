@@ -21,7 +21,7 @@ mod upgrade;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use chassis::bounds::is_grpc;
+use chassis::limit_overrides::is_grpc;
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;

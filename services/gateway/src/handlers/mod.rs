@@ -11,7 +11,7 @@ use api::gateway::{MethodSpec, Name, RouteSpec};
 use axum::Router;
 use axum::extract::{FromRef, Request};
 use axum::response::IntoResponse;
-use chassis::Front;
+use chassis::FastPath;
 use chassis::clock::Clock;
 use chassis::problem::Problem;
 use client::etcd::Services;
@@ -66,12 +66,12 @@ pub(crate) fn router(state: State) -> Router {
 
 /// Returns the fast path for proxied requests. It runs before the router, because a route for a
 /// host takes precedence over the gateway's own paths.
-pub(crate) fn front(gateway: Gateway) -> Front {
+pub(crate) fn front(gateway: Gateway) -> FastPath {
     let front = match gateway.shared.access_log.clone() {
         Some(log) => {
-            Front::default().access_log(Logger { log, proxies: gateway.shared.proxies.clone() })
+            FastPath::default().access_log(Logger { log, proxies: gateway.shared.proxies.clone() })
         }
-        None => Front::default(),
+        None => FastPath::default(),
     };
     let proxies = gateway.shared.proxies.clone();
     let front = front.trusted_proxies(move |address| proxies.contains(address));

@@ -106,7 +106,7 @@ impl SharedLimits {
         for (route, quota) in shares {
             let current = own_share(&demands, own_index, route);
             let mut share = before.get(route).copied().unwrap_or_default();
-            share.hear(current);
+            share.observe(current);
             if ends_round {
                 share.next_round(current);
             }

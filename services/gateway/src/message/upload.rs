@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use chassis::bounds::UPLOAD_STEP_BYTES;
+use chassis::limit_overrides::UPLOAD_STEP_BYTES;
 use resilience::{Clock, SystemClock};
 
 /// An upload that takes longer than this determines the duration of its attempt.

@@ -10,8 +10,8 @@ use std::task::{Context, Poll};
 
 use api::gateway::Redirect;
 use bytes::Bytes;
-use chassis::bounds::is_grpc;
 use chassis::cors::Preflight;
+use chassis::limit_overrides::is_grpc;
 use chassis::problem::Problem;
 use http::header::{ACCEPT, LOCATION};
 use http::request::Parts;
@@ -253,7 +253,7 @@ fn is_long_poll(head: &Parts, target: &PathAndQuery) -> bool {
     let is_wait_path =
         path.starts_with("/v1/locks/") || suffixes.into_iter().any(|end| path.ends_with(end));
     let is_sqs_receive = || {
-        chassis::field(&head.headers, "x-amz-target")
+        chassis::find_header(&head.headers, "x-amz-target")
             .is_some_and(|it| it == "AmazonSQS.ReceiveMessage")
     };
     head.method == Method::POST && (is_wait_path || is_sqs_receive())

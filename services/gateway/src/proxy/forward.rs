@@ -2,8 +2,8 @@
 
 use std::sync::Mutex;
 
-use chassis::bounds::is_grpc;
 use chassis::deadline::Deadline;
+use chassis::limit_overrides::is_grpc;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::uri::PathAndQuery;
@@ -75,7 +75,7 @@ pub(super) fn send<'a>(
     let is_untimed_grpc =
         head.version == Version::HTTP_2 && !forwarding.has_route_timeout && is_grpc(&head.headers);
     to_upstream(&mut head.headers, &client, &gateway.shared.pseudonym, head.version);
-    if chassis::field(&head.headers, api::headers::TRACESTATE).is_some() {
+    if chassis::find_header(&head.headers, api::headers::TRACESTATE).is_some() {
         // Drops a `tracestate` that is invalid or belongs to an invalid `traceparent`.
         telemetry::trace::inject(&mut head.headers);
     }

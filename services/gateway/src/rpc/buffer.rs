@@ -105,7 +105,7 @@ mod tests {
             budget::reserve(MAX_TOTAL_BYTES).unwrap();
             assert_eq!(failure(Access::Write).await, Some(Code::Indeterminate));
         };
-        gateway.context.budget.scope(batch).await;
-        assert_eq!(gateway.context.budget.used(), 0);
+        gateway.context.budget().scope(batch).await;
+        assert_eq!(gateway.context.budget().used(), 0);
     }
 }

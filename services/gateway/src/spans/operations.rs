@@ -3,7 +3,7 @@
 //! The end-to-end test `gateway_spans_name_every_documented_operation` checks these tables against the
 //! services' OpenAPI documents.
 
-use chassis::field;
+use chassis::find_header;
 use http::Method;
 use http::request::Parts;
 use telemetry::trace::{self, Value};
@@ -226,7 +226,8 @@ pub(crate) fn name_request(service: &str, path: &str, head: &Parts) {
 }
 
 fn sqs_action(head: &Parts) -> Option<&'static str> {
-    let target = field(&head.headers, "x-amz-target").filter(|_| head.method == Method::POST)?;
+    let target =
+        find_header(&head.headers, "x-amz-target").filter(|_| head.method == Method::POST)?;
     let action = target.to_str().ok()?.strip_prefix("AmazonSQS.")?;
     SQS_ACTIONS.iter().copied().find(|known| *known == action)
 }

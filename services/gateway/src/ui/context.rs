@@ -8,7 +8,7 @@ use api::problem::{Code, ProblemDetails};
 use axum::extract::FromRequestParts;
 use bytes::Bytes;
 use chassis::Caller;
-use chassis::auth::shown;
+use chassis::auth::credentials;
 use chassis::problem::Problem;
 use diagnosis::Fetcher;
 use http::request::Parts;
@@ -86,7 +86,7 @@ impl FromRequestParts<Dashboard> for PageContext {
             caller: Caller::of(&parts.extensions),
             gateway: dashboard.data.gateway.clone(),
             dashboard: dashboard.clone(),
-            authorization: shown(&parts.headers),
+            authorization: credentials(&parts.headers),
         })
     }
 }
@@ -190,7 +190,7 @@ impl NodeReader<'_> {
 }
 
 fn problem(service: &str, error: &client::Error) -> Problem {
-    match (error.status, error.answer()) {
+    match (error.status, error.body()) {
         (Some(status), Some(body)) => error_response(service, status, body),
         _ => Problem::new(Code::Unavailable, format!("cannot read from `{service}`: {error}")),
     }

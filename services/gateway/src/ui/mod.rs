@@ -46,7 +46,7 @@ use axum::routing::{get, post};
 use chassis::clock::Clock;
 use chassis::health::Health;
 use chassis::{Context, StartError};
-use client::Trust;
+use client::TlsConfig;
 use client::etcd::Services;
 use diagnosis::Fetcher;
 use telemetry::trace::WithContext as _;
@@ -73,6 +73,8 @@ pub(crate) struct DataSources {
     pub(crate) routes_file: watch::Receiver<Arc<FileContents>>,
     /// Registered service instances; `None` without a coordinator.
     pub(crate) services: Option<watch::Receiver<Arc<Services>>>,
+    /// The stored form of `services`, which has the reasons for failing health checks.
+    pub(crate) registrations: Option<client::etcd::Mirror>,
     pub(crate) availability: Availability,
 }
 
@@ -99,7 +101,7 @@ impl Dashboard {
     /// Creates the dashboard and starts its background task.
     pub(crate) fn start(
         context: &Context<Config>,
-        trust: Arc<Trust>,
+        trust: Arc<TlsConfig>,
         data: DataSources,
     ) -> Result<Self, StartError> {
         let config = &context.config;

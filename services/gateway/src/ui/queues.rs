@@ -1,6 +1,7 @@
 //! The queue pages: statistics, waiting messages, and forms to send, redrive and purge.
 
-use api::broker::{Peeked, Purged, QueueList, QueueView, Redriven};
+use api::broker::latest::{QueueList, QueueView};
+use api::broker::{Peeked, Purged, Redriven};
 use api::headers::PRIORITY;
 use axum::response::Response;
 use chassis::extract::Path;

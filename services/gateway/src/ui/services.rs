@@ -7,7 +7,7 @@ use api::coordinator::{Check, InstanceStatus};
 use axum::response::Response;
 use chassis::extract::Query;
 use chassis::problem::Problem;
-use client::etcd::Instance;
+use client::etcd::{Instance, Mirror, Snapshot, failure_reason};
 use maud::{Markup, html};
 
 use super::context::PageContext;
@@ -45,13 +45,14 @@ pub(super) async fn page(
     let services: BTreeSet<&str> = rows.iter().map(|row| row.service).collect();
     let upstreams = services.iter().filter_map(|it| context.gateway.upstreams().get(it)).collect();
     let upstreams = reachability::probe(&context, upstreams).await;
+    let stored = context.dashboard.data.registrations.as_ref().map(Mirror::snapshot);
     let content = html! {
         @if registry.is_none() { p.quiet { "This gateway has no coordinator. Set " code { "coordinator.endpoints" } "." } }
         @else if !registered.connected { (outdated_copy()) }
         @if rows.is_empty() { p.quiet { "No registered instances." } } @else {
             table {
                 thead { tr { th { "Service" } th { "Instance" } th { "State" } th { "Address" } th { "Registry check" } th { "Tags and metadata" } } }
-                tbody { @for row in rows { (render(row, &upstreams)) } }
+                tbody { @for row in rows { (render(row, &upstreams, stored.as_deref())) } }
             }
             (links)
         }
@@ -60,8 +61,9 @@ pub(super) async fn page(
     Ok(render_page("Services", &flash, &main))
 }
 
-fn render(row: &Row<'_>, upstreams: &[ProbedUpstream]) -> Markup {
-    let Instance { value, url, reason, .. } = row.instance;
+fn render(row: &Row<'_>, upstreams: &[ProbedUpstream], stored: Option<&Snapshot>) -> Markup {
+    let Instance { value, url, .. } = row.instance;
+    let reason = stored.and_then(|stored| failure_reason(stored, row.service, row.name));
     let address = parse_url(url.as_str()).map(|it| it.to_string()).unwrap_or_default();
     let upstream = upstreams.iter().find(|upstream| upstream.service == row.service);
     let endpoint =

@@ -1,6 +1,7 @@
 //! The topic pages: partitions, subscription lag, recent messages, and a form to publish.
 
-use api::broker::{SubscriptionList, TopicList, TopicView};
+use api::broker::latest::SubscriptionList;
+use api::broker::{TopicList, TopicView};
 use api::headers::KEY;
 use axum::response::Response;
 use chassis::extract::{Path, Query};

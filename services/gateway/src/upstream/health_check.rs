@@ -57,7 +57,7 @@ async fn check(endpoint: &Arc<Endpoint>, path: &str) {
         Ok(outcome) => outcome,
         Err(_) => Err(format!("health check GET {path} timed out after {TIMEOUT:?}")),
     };
-    let was_healthy = endpoint.is_well();
+    let was_healthy = endpoint.is_healthy();
     match outcome {
         Ok(()) => endpoint.value.reset_failed_checks(),
         Err(reason) if endpoint.value.count_failed_check() >= UNHEALTHY_THRESHOLD => {
@@ -65,14 +65,14 @@ async fn check(endpoint: &Arc<Endpoint>, path: &str) {
                 tracing::warn!(endpoint = %endpoint.key.address.authority, reason, "endpoint failed its health check");
             }
             endpoint.value.set_last_failure(reason);
-            return endpoint.set_well(false);
+            return endpoint.set_healthy(false);
         }
         Err(_) => return,
     }
     if !was_healthy {
         tracing::info!(endpoint = %endpoint.key.address.authority, "endpoint passed its health check again");
     }
-    endpoint.set_well(true);
+    endpoint.set_healthy(true);
 }
 
 async fn probe(endpoint: &Endpoint, path: &str) -> Result<(), String> {

@@ -18,13 +18,13 @@ use api::gateway::{
     BreakerSpec, BreakerState, EndpointHealth, EndpointSource, EndpointView, PoolView, Protocol,
 };
 use arc_swap::ArcSwap;
-use client::Trust;
+use client::TlsConfig;
 use client::etcd::ClusterIdentity;
 use resilience::balance::{self, EndpointSet, Member, PickError, Picked, Strategy, Tried, hash_of};
 use resilience::breaker::{self, State};
 use resilience::budget::BudgetHandle;
 use resilience::hedge::{self, HedgeHandle};
-use resilience::limit::{Place, Places};
+use resilience::limit::{CountedPermit, PermitCounter};
 use resilience::{Clock, SystemClock};
 use telemetry::client::Peer;
 
@@ -168,7 +168,7 @@ pub(crate) struct Upstream {
     budget: BudgetHandle,
     hedges: HedgeHandle,
     /// Limits the requests that await response headers.
-    concurrency: Places,
+    concurrency: PermitCounter,
     pub(crate) calls: Arc<RequestSeries>,
 }
 
@@ -177,7 +177,7 @@ pub(crate) struct Upstream {
 pub(crate) struct UpstreamSettings {
     pub pool: PoolConfig,
     /// The CAs that verify `https` endpoints.
-    pub trust: Arc<Trust>,
+    pub trust: Arc<TlsConfig>,
     pub breaker: breaker::Config,
     pub budget: resilience::budget::Config,
     /// Maximum number of requests per upstream that await response headers.
@@ -214,7 +214,7 @@ impl Upstream {
             metadata_by_key: ArcSwap::default(),
             excluded: ArcSwap::default(),
             hedges: HedgeHandle::new(hedge::Config::default(), budget.clone(), SystemClock),
-            concurrency: Places::new(settings.max_in_flight),
+            concurrency: PermitCounter::new(settings.max_in_flight),
             calls,
             budget,
         }
@@ -233,7 +233,7 @@ impl Upstream {
     }
 
     /// Acquires a concurrency permit, or returns `None` at the limit.
-    pub(crate) fn try_acquire(&self) -> Option<Place<'_>> {
+    pub(crate) fn try_acquire(&self) -> Option<CountedPermit<'_>> {
         self.concurrency.try_enter()
     }
 
@@ -253,7 +253,7 @@ impl Upstream {
         let endpoints = self.endpoints.snapshot();
         let is_up = |endpoint: &Arc<Endpoint>| {
             matches!(endpoint.state(), State::Closed | State::Ramping)
-                && endpoint.is_well()
+                && endpoint.is_healthy()
                 && self.endpoints.ejected_for(endpoint).is_none()
         };
         endpoints.iter().next().map(|_| endpoints.iter().any(is_up))
@@ -289,7 +289,7 @@ impl Upstream {
         let now = SystemClock.now();
         for endpoint in self.endpoints.snapshot().iter() {
             endpoint.value.pool.sweep(now);
-            if endpoint.state() == State::Closed && endpoint.is_well() {
+            if endpoint.state() == State::Closed && endpoint.is_healthy() {
                 endpoint.value.pool.warm();
             }
         }
@@ -332,7 +332,7 @@ fn view(
     };
     let health = match breaker {
         BreakerState::Closed | BreakerState::Recovering
-            if ejected_for.is_none() && endpoint.is_well() =>
+            if ejected_for.is_none() && endpoint.is_healthy() =>
         {
             EndpointHealth::Healthy
         }

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use consensus::{Change, GroupId, NodeId, RoleName, Term};
-use messaging::catalog::{Announced, CATALOG, CatalogCommand, Duty, Kind, Placement};
+use messaging::catalog::{
+    BrokerRegistration, CATALOG, CatalogCommand, Kind, Placement, ReplicaStart,
+};
 use messaging::frame::{self, Records};
-use messaging::placement::{GroupView, PlanLimits, Seen, Step, plan, step};
+use messaging::placement::{GroupView, PlanLimits, PlannerClock, Step, plan, step};
 use sim::Check;
 use sim::raft_log::membership_of;
 
@@ -45,7 +47,7 @@ impl World {
         let id = self.nodes[node].id;
         let Some(catalog) = self.catalog(node).cloned() else { return Ok(()) };
         if !catalog.brokers().contains_key(&id) {
-            let announced = Announced {
+            let announced = BrokerRegistration {
                 name: format!("b{id}"),
                 client_url: format!("http://b{id}"),
                 peer_url: format!("http://p{id}"),
@@ -89,21 +91,27 @@ impl World {
         }
     }
 
-    fn start_replica(&mut self, node: usize, group: GroupId, placement: &Placement, duty: Duty) {
+    fn start_replica(
+        &mut self,
+        node: usize,
+        group: GroupId,
+        placement: &Placement,
+        duty: ReplicaStart,
+    ) {
         let at = &mut self.nodes[node];
         let is_new = !at.disks.contains_key(&group);
         if is_new {
             // After a restart, the replayed catalog may be older than the local state.
             let disk = match (duty, at.left.get(&group).copied()) {
                 (_, Some(hard_state)) => Disk { hard_state, ..Disk::default() },
-                (Duty::Found, None) => {
+                (ReplicaStart::Found, None) => {
                     Disk::bootstrapped(&membership_of(placement.founders.iter().copied()))
                 }
-                (Duty::Join, None) => Disk::default(),
+                (ReplicaStart::Join, None) => Disk::default(),
             };
             at.disks.insert(group, disk);
         }
-        let first = (is_new && duty == Duty::Found).then_some(placement.preferred == at.id);
+        let first = (is_new && duty == ReplicaStart::Found).then_some(placement.preferred == at.id);
         self.load(node, group, machine_for(&placement.kind), first);
     }
 
@@ -132,7 +140,7 @@ impl World {
                 commands.push(CatalogCommand::SetUp { node: *id, up });
             }
         }
-        let seen = Seen { now_ms: wall, leading_since_ms: planner.since_ms };
+        let seen = PlannerClock { now_ms: wall, leading_since_ms: planner.since_ms };
         commands.extend(plan(&catalog, &seen, LIMITS));
         up.planner = Some(planner);
         for command in commands {

@@ -7,7 +7,7 @@ use messaging::dispatch::Progress;
 use messaging::frame::{self, Decoded};
 use messaging::ids::{SubscriptionId, stable_hash};
 use messaging::partition::{PartitionCommand, PartitionReply};
-use messaging::queue::{QueueCommand, QueueReply, Why};
+use messaging::queue::{QueueCommand, QueueReply, SettleReason};
 use messaging::subscription::{self, SettleReply};
 use sim::{Check, ensure};
 
@@ -129,7 +129,7 @@ impl Oracle {
                 for ((id, _), _) in
                     items.iter().zip(replies).filter(|(_, reply)| **reply == SettleReply::Settled)
                 {
-                    self.settle((group, 0), *id, why == Why::Acked, clients)?;
+                    self.settle((group, 0), *id, why == SettleReason::Acked, clients)?;
                 }
             }
             _ => (),
@@ -175,7 +175,7 @@ impl Oracle {
                     .zip(replies)
                     .filter(|(_, reply)| **reply == SettleReply::Settled)
                 {
-                    let is_ack = settle.why == subscription::Why::Acked;
+                    let is_ack = settle.why == subscription::SettleReason::Acked;
                     self.settle(backlog(group, id, settle.generation), *offset, is_ack, clients)?;
                 }
             }

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use consensus::{GroupId, Term};
 use messaging::catalog::{CATALOG, Kind};
-use messaging::dispatch::{Dispatcher, PerGroup, Release, Taken, Verdict};
+use messaging::dispatch::{Dispatcher, LeasedMessage, PerGroup, Release, Verdict};
 use messaging::frame::{self, Envelope, Records};
 use messaging::ids::{Epoch, MessageId, SubscriptionId};
 use messaging::partition::{PartitionCommand, Producer};
-use messaging::queue::{Outgoing, QueueCommand, Source, Why};
-use messaging::subscription::{self, Fed, Settle};
+use messaging::queue::{Outgoing, QueueCommand, SettleReason, Source};
+use messaging::subscription::{self, ScannedMessage, Settle};
 use sim::Check;
 
 use super::desired_state::setup_commands;
@@ -31,7 +31,7 @@ const REQUEST_TIMEOUT_MS: u64 = 3_000;
 pub(super) type Backlog = (GroupId, u64);
 
 pub(super) const fn backlog(group: GroupId, id: SubscriptionId, generation: u32) -> Backlog {
-    (group, Source::of_subscription(group.0, (id, generation), 0).subscription)
+    (group, Source::from_subscription(group.0, id, generation, 0).subscription)
 }
 
 /// A delivered message, as held by its consumer.
@@ -39,7 +39,7 @@ pub(super) const fn backlog(group: GroupId, id: SubscriptionId, generation: u32)
 pub(super) struct ReceivedMessage {
     pub(super) backlog: Backlog,
     pub(super) generation: u32,
-    pub(super) taken: Taken,
+    pub(super) taken: LeasedMessage,
     pub(super) epoch: Epoch,
     pub(super) body: u64,
     /// The ordering key.
@@ -394,7 +394,7 @@ impl World {
             let mut found = Vec::new();
             for offset in range.clone() {
                 let group = read(partition, offset)?.envelope.key.as_ref().map(hash);
-                found.push(Fed { offset, wanted: true, group });
+                found.push(ScannedMessage { offset, wanted: true, group });
             }
             let mut leading = partition.subscription_mut(id).expect("the subscription exists");
             leading.feed(range, &found);
@@ -579,11 +579,11 @@ fn acked(wall: u64, message: &ReceivedMessage) -> Bytes {
     let items = vec![(message.taken.id, message.taken.delivery)];
     match message.backlog.1 {
         0 => {
-            let command = QueueCommand::Settle { why: Why::Acked, items };
+            let command = QueueCommand::Settle { why: SettleReason::Acked, items };
             frame::encode(wall, &command, &Records::default())
         }
         _ => {
-            let why = subscription::Why::Acked;
+            let why = subscription::SettleReason::Acked;
             let settle = Settle { generation: message.generation, why, items };
             let command = PartitionCommand::Settle { id: message.subscription(), settle };
             frame::encode(wall, &command, &Records::default())

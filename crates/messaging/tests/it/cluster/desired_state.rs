@@ -1,6 +1,6 @@
 //! The queues, topic and subscriptions that every run creates.
 
-use messaging::catalog::{CatalogCommand, Copies};
+use messaging::catalog::{CatalogCommand, ReplicationFactor};
 use messaging::config::{Backoff, Policy, QueueConfig, Retention, Start, SubscriptionConfig};
 
 use super::clients::{ACK_TIMEOUT_MS, CAPACITY, MAX_DELIVERIES};
@@ -12,7 +12,11 @@ fn policy() -> Policy {
 
 fn put_queue(name: &str, config: QueueConfig) -> CatalogCommand {
     let name = name.parse().unwrap();
-    CatalogCommand::PutQueue { name, config, copies: Copies { asked: Some(3), default: 3 } }
+    CatalogCommand::PutQueue {
+        name,
+        config,
+        copies: ReplicationFactor { asked: Some(3), default: 3 },
+    }
 }
 
 /// Returns the catalog commands that create them.
@@ -49,7 +53,7 @@ pub(super) fn setup_commands() -> Vec<CatalogCommand> {
             name: topic.clone(),
             partitions: Some(2),
             retention: Retention::default(),
-            copies: Copies { asked: Some(3), default: 3 },
+            copies: ReplicationFactor { asked: Some(3), default: 3 },
         },
         put("plain", subscription),
         put("ordered", ordered),

@@ -70,11 +70,11 @@ impl World {
         let led = replica.led.as_mut().expect("the node leads the group");
         let mut dead_letters = Vec::new();
         if led.busy_until < now {
-            for (doomed, stored) in queue.doomed(64) {
+            for (pending, stored) in queue.pending(64) {
                 let Some(record) = super::state_machine::stored(&at.disks[&group], &stored) else {
-                    return Err(format!("{} lacks message {} of {group}", at.id, doomed.id));
+                    return Err(format!("{} lacks message {} of {group}", at.id, pending.id));
                 };
-                dead_letters.push((doomed, 0, record));
+                dead_letters.push((pending, 0, record));
             }
             if !dead_letters.is_empty() {
                 led.busy_until = now + 3_000;
@@ -137,20 +137,20 @@ impl World {
                 let command = PartitionCommand::Delivered { id, delivered };
                 commands.push((command, Waiter::Progress(group, term, report)));
             }
-            let (doomed, generation) = (leading.doomed(64), leading.get().generation());
+            let (pending, generation) = (leading.pending(64), leading.get().generation());
             let led = replica.led.as_mut().expect("the node leads the group");
-            if doomed.is_empty() || now <= led.busy_until {
+            if pending.is_empty() || now <= led.busy_until {
                 continue;
             }
             led.busy_until = now + 3_000;
             let mut found = Vec::new();
-            for doomed in doomed {
+            for pending in pending {
                 let record =
-                    super::state_machine::published(&at.disks[&group], partition, doomed.id);
+                    super::state_machine::published(&at.disks[&group], partition, pending.id);
                 let Some(record) = record else {
-                    return Err(format!("{} lacks offset {} of {group}", at.id, doomed.id));
+                    return Err(format!("{} lacks offset {} of {group}", at.id, pending.id));
                 };
-                found.push((doomed, id.0, record));
+                found.push((pending, id.0, record));
             }
             dead_letters = Some(((id.0, generation), found));
         }
@@ -175,19 +175,19 @@ impl World {
         term: Term,
         subscription: u64,
         generation: u32,
-        dead_letters: Vec<(messaging::dispatch::Doomed, u64, frame::Record)>,
+        dead_letters: Vec<(messaging::dispatch::PendingDeadLetter, u64, frame::Record)>,
     ) -> Check {
-        use messaging::queue::{Outgoing, Source, Why};
+        use messaging::queue::{Outgoing, SettleReason, Source};
         let wall = self.wall(node);
         let items: Vec<_> =
-            dead_letters.iter().map(|(doomed, ..)| (doomed.id, doomed.attempts)).collect();
+            dead_letters.iter().map(|(pending, ..)| (pending.id, pending.attempts)).collect();
         let settle = match subscription {
             0 => {
-                let command = QueueCommand::Settle { why: Why::DeadLettered, items };
+                let command = QueueCommand::Settle { why: SettleReason::DeadLettered, items };
                 frame::encode(wall, &command, &Default::default())
             }
             id => {
-                let why = messaging::subscription::Why::DeadLettered;
+                let why = messaging::subscription::SettleReason::DeadLettered;
                 let settle = messaging::subscription::Settle { generation, why, items };
                 let id = messaging::ids::SubscriptionId(id);
                 let command = PartitionCommand::Settle { id, settle };
@@ -199,9 +199,14 @@ impl World {
         let mut records = frame::Records::default();
         dead_letters.iter().for_each(|(.., record)| records.push(&record.envelope, &record.body));
         let messages =
-            dead_letters.iter().zip(&records.sizes).map(|((doomed, ..), size)| Outgoing {
+            dead_letters.iter().zip(&records.sizes).map(|((pending, ..), size)| Outgoing {
                 size: *size,
-                source: Some(Source::of_subscription(group.0, subscription, doomed.id)),
+                source: Some(Source::from_subscription(
+                    group.0,
+                    subscription.0,
+                    subscription.1,
+                    pending.id,
+                )),
                 dead_lettered: true,
                 ..Outgoing::default()
             });

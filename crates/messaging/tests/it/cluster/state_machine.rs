@@ -8,7 +8,7 @@ use messaging::catalog::{Catalog, CatalogReply};
 use messaging::frame::{self, Decoded, Record, RecordSize};
 use messaging::ids::Epoch;
 use messaging::partition::{Partition, PartitionCommand, PartitionReply};
-use messaging::queue::{Queue, QueueReply, Stored};
+use messaging::queue::{Queue, QueueReply, QueuedMessage};
 
 use super::disk::{Disk, Ranges};
 use super::host::Report;
@@ -110,7 +110,7 @@ impl Machine {
 }
 
 /// Reads a queued message from the log.
-pub(super) fn stored(disk: &Disk, stored: &Stored) -> Option<Record> {
+pub(super) fn stored(disk: &Disk, stored: &QueuedMessage) -> Option<Record> {
     let entry = disk.log.get(&stored.index)?;
     frame::record(&entry.payload, stored.at as usize, stored.size)
 }

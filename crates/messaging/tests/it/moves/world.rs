@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use consensus::{GroupId, Index, NodeId};
-use messaging::catalog::{Announced, Catalog, CatalogCommand, CatalogReply, Copies, Duty};
+use messaging::catalog::{
+    BrokerRegistration, Catalog, CatalogCommand, CatalogReply, ReplicaStart, ReplicationFactor,
+};
 use messaging::config::QueueConfig;
 use messaging::frame::{Records, encode};
-use messaging::placement::{GroupView, PlanLimits, Seen, Step, plan, step};
+use messaging::placement::{GroupView, PlanLimits, PlannerClock, Step, plan, step};
 use sim::Rng;
 
 use super::Bug;
@@ -76,7 +78,7 @@ impl World {
 
     pub(super) fn announce(&mut self, node: NodeId) {
         self.nodes.entry(node).or_default().up = true;
-        let announced = Announced {
+        let announced = BrokerRegistration {
             name: format!("b{node}"),
             client_url: format!("http://b{node}"),
             peer_url: format!("http://p{node}"),
@@ -124,14 +126,14 @@ impl World {
     }
 
     pub(super) fn plan(&mut self) {
-        let seen = Seen { now_ms: self.now, leading_since_ms: 0 };
+        let seen = PlannerClock { now_ms: self.now, leading_since_ms: 0 };
         let commands = plan(&self.catalog, &seen, LIMITS);
         self.pending.extend(commands);
     }
 
     pub(super) fn put(&mut self, name: u64, copies: u8) {
         let name = format!("q{name}").parse().unwrap();
-        let copies = Copies { asked: Some(copies), default: 3 };
+        let copies = ReplicationFactor { asked: Some(copies), default: 3 };
         let config = QueueConfig::default();
         let _ = self.apply(CatalogCommand::PutQueue { name, config, copies });
     }
@@ -144,17 +146,17 @@ impl World {
         for (group, placement) in seen.groups() {
             let Some(mut duty) = placement.duty(id) else { continue };
             if bug == Bug::BootstrapsAgain && placement.founders.contains(&id) {
-                duty = Duty::Found;
+                duty = ReplicaStart::Found;
             }
             if node.copies.contains_key(group) {
                 continue;
             }
-            if duty == Duty::Found && node.had.contains(group) {
+            if duty == ReplicaStart::Found && node.had.contains(group) {
                 return Err(format!("node {id} bootstraps group {group} a second time"));
             }
             let founders = &placement.founders;
             self.groups.entry(*group).or_insert_with(|| RaftModel::bootstrapped(founders));
-            node.copies.insert(*group, u64::from(duty == Duty::Found));
+            node.copies.insert(*group, u64::from(duty == ReplicaStart::Found));
             node.had.insert(*group);
         }
         if bug == Bug::NoEvidence {

@@ -10,7 +10,7 @@ use api::gateway::RpcResponse;
 use chassis::clock::Clock;
 use chassis::problem::{Problem, chain};
 use client::Url;
-use client::webhook::{Letter, sign};
+use client::webhook::{WebhookRequest, sign};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderName};
 use serde::{Deserialize, Serialize};
@@ -84,7 +84,7 @@ impl AsyncCalls {
         telemetry::trace::inject_traceparent(&mut headers);
         let body = callback.result.get().to_owned().into();
         let posted =
-            self.webhook_client.post(Letter { url, headers, body, timeout: TIMEOUT }).await;
+            self.webhook_client.post(WebhookRequest { url, headers, body, timeout: TIMEOUT }).await;
         let reason = match posted {
             Ok(response) if (200..300).contains(&response.status) => return true,
             Ok(response) => format!("the receiver returned {}", response.status),
@@ -99,7 +99,7 @@ fn headers(callback: &PendingCallback, unix_seconds: u64) -> HeaderMap {
     let secret = callback.secret.as_ref().and_then(|secret| sign::parse(secret).ok());
     let signed = secret.map(|secret| {
         let body = callback.result.get().as_bytes();
-        sign::signature(std::iter::once(&secret[..]), (&callback.id, unix_seconds), body)
+        sign::signature_header(std::iter::once(&secret[..]), &callback.id, unix_seconds, body)
     });
     let values = [
         (CONTENT_TYPE, Some("application/json".to_owned())),

@@ -150,7 +150,7 @@ impl AsyncCalls {
         let fingerprint = digest(&[data, call.callback.as_deref().unwrap_or_default()]);
         let client_secret = call.callback_secret.take();
         let is_unsigned = call.callback.is_some() && client_secret.is_none();
-        let generated_secret = is_unsigned.then(|| sign::show(&sign::draw()));
+        let generated_secret = is_unsigned.then(|| sign::encode(&sign::generate()));
         let mut stored = StoredCall {
             id: id.clone(),
             // The ID is scoped to the caller, which a service without authentication cannot do

@@ -1,6 +1,7 @@
 //! Request, error and message rates.
 
-use api::broker::{SubscriptionList, TopicList};
+use api::broker::TopicList;
+use api::broker::latest::SubscriptionList;
 use diagnosis::Survey;
 use futures_util::future::join_all;
 use maud::{Markup, html};

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::Protocol;
-use client::{TlsStream, Trust};
+use client::{TlsConfig, TlsStream};
 #[cfg(target_os = "linux")]
 use rustix::net::sockopt::set_tcp_user_timeout;
 use tokio::net::TcpStream;
@@ -26,7 +26,7 @@ pub(crate) struct Dialer {
     pub address: Address,
     pub protocol: Protocol,
     /// The CAs that verify the endpoint's certificate.
-    pub trust: Arc<Trust>,
+    pub trust: Arc<TlsConfig>,
 }
 
 impl Dialer {
