@@ -70,7 +70,7 @@ impl World {
         let led = replica.led.as_mut().expect("the node leads the group");
         let mut dead_letters = Vec::new();
         if led.busy_until < now {
-            for (pending, stored) in queue.pending(64) {
+            for (pending, stored) in queue.doomed(64) {
                 let Some(record) = super::state_machine::stored(&at.disks[&group], &stored) else {
                     return Err(format!("{} lacks message {} of {group}", at.id, pending.id));
                 };
@@ -137,7 +137,7 @@ impl World {
                 let command = PartitionCommand::Delivered { id, delivered };
                 commands.push((command, Waiter::Progress(group, term, report)));
             }
-            let (pending, generation) = (leading.pending(64), leading.get().generation());
+            let (pending, generation) = (leading.doomed(64), leading.get().generation());
             let led = replica.led.as_mut().expect("the node leads the group");
             if pending.is_empty() || now <= led.busy_until {
                 continue;
