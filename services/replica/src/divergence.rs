@@ -22,7 +22,7 @@ use crate::driver::Input;
 use crate::encoding::{from_wire, to_wire};
 use crate::failover::promotion::Promotion;
 use crate::peer::fetch::{FetchRequest, fetch};
-use crate::peer::rpc::{MemberOperation, MemberReply, MemberRequest, Members};
+use crate::peer::rpc::{MemberOp, MemberReply, MemberRequest, Members};
 use crate::peer::{PeerConnector, PeerError, hash_at};
 use crate::replica::ReplicaHandle;
 use crate::store::engine::Engine;
@@ -55,7 +55,7 @@ pub(crate) struct DivergenceChecker {
 /// Times of the last rate-limited actions.
 #[derive(Default)]
 struct LastActions {
-    scan_records: Option<Instant>,
+    scanned: Option<Instant>,
     rebuilt: Option<Instant>,
 }
 
@@ -91,8 +91,8 @@ impl DivergenceChecker {
         }
         let operation = request.operation;
         let (at, count) = match operation {
-            MemberOperation::Digest { at, count } => (at, count),
-            MemberOperation::Compare => {
+            MemberOp::Digest { at, count } => (at, count),
+            MemberOp::Compare => {
                 self.check_requested.notify_one();
                 return MemberReply::Done;
             }
@@ -148,7 +148,6 @@ impl DivergenceChecker {
         loop {
             let mut signals = self.replica.shared.signals.clone();
             tokio::select! {
-
                 () = self.check_requested.notified() => (),
                 quarantine = signals.wait_for(|signals| needs_check(signals.quarantine)) => if quarantine.is_err() { return },
             }
@@ -165,9 +164,9 @@ impl DivergenceChecker {
         }
         let mut reports = self.collect_digests(false).await;
         let mut finding = self.evaluate(&reports);
-        let is_due = last.scan_records.is_none_or(|at| at + SCAN_INTERVAL <= now);
+        let is_due = last.scanned.is_none_or(|at| at + SCAN_INTERVAL <= now);
         if finding == Finding::Open && view.quarantine.is_some() && is_due {
-            last.scan_records = Some(now);
+            last.scanned = Some(now);
             reports = self.collect_digests(true).await;
             finding = self.evaluate(&reports);
         }
@@ -180,7 +179,7 @@ impl DivergenceChecker {
                 self.notify_driver(Input::Verdict { target, quarantine: None }).await;
                 // Each of these members verifies the finding itself.
                 for member in reports.members_where(|it| it.digest != reports.own.digest) {
-                    let _ = self.members.call(member, MemberOperation::Compare, STEP_TIMEOUT).await;
+                    let _ = self.members.call(member, MemberOp::Compare, STEP_TIMEOUT).await;
                 }
             }
             Finding::Wrong { truth } => {
@@ -197,7 +196,7 @@ impl DivergenceChecker {
         let deadline = self.replica.shared.clock.now() + STEP_TIMEOUT;
         let (head, digest) = self.replica.newest_digest(deadline).await;
         let at = to_wire(head.position);
-        let mut replies = self.members.broadcast(MemberOperation::Digest { at, count });
+        let mut replies = self.members.broadcast(MemberOp::Digest { at, count });
         let is_corrupt = matches!(self.replica.view().quarantine, Some(Quarantine::Corrupt(_)));
         let adds_up = match count && !is_corrupt {
             true => self.scan_records().await.ok(),
@@ -315,7 +314,7 @@ impl DivergenceChecker {
     async fn verify_member(
         &self,
         member: MemberId,
-        operation: MemberOperation,
+        operation: MemberOp,
         left: Duration,
     ) -> VerifiedNode {
         let result = match self.members.call(member, operation, left).await {
@@ -334,7 +333,7 @@ impl DivergenceChecker {
     pub(crate) async fn verify(&self, count: bool, deadline: Option<Instant>) -> Verification {
         let view = self.replica.view();
         let at = position_at(view.commit, &view.epochs);
-        let operation = MemberOperation::Digest { at: to_wire(at), count };
+        let operation = MemberOp::Digest { at: to_wire(at), count };
         let until = match deadline {
             Some(_) => self.replica.deadline_or_default(deadline),
             None => self.replica.shared.clock.now() + operation.timeout(),

@@ -95,26 +95,26 @@ impl Forwarder {
     pub(crate) async fn send(
         &self,
         primary: &str,
-        passing: ForwardedRequest,
+        request: ForwardedRequest,
         timeout: Duration,
     ) -> Result<Reply, client::Error> {
-        self.call(primary, passing, timeout)?.send().await
+        self.call(primary, request, timeout)?.send().await
     }
 
     /// Like [`Self::send`], for a streaming response.
     pub(crate) async fn stream(
         &self,
         node: &str,
-        passing: ForwardedRequest,
+        request: ForwardedRequest,
         timeout: Duration,
     ) -> Result<Streaming, client::Error> {
-        self.call(node, passing, timeout)?.stream().await
+        self.call(node, request, timeout)?.stream().await
     }
 
     fn call(
         &self,
         primary: &str,
-        passing: ForwardedRequest,
+        request: ForwardedRequest,
         timeout: Duration,
     ) -> Result<Call, client::Error> {
         let Some(client) = self.members.get(primary) else {
@@ -125,10 +125,10 @@ impl Forwarder {
             return Err(client::Error::local(code, Outcome::NotDone, detail));
         };
         Ok(client
-            .call(passing.method, passing.path)
-            .query(Query::raw(passing.query.unwrap_or_default()))
+            .call(request.method, request.path)
+            .query(Query::raw(request.query.unwrap_or_default()))
             .header(headers::FORWARDED_BY, &self.node)
-            .like(&passing.headers, &FORWARDED_HEADERS, passing.body)
+            .like(&request.headers, &FORWARDED_HEADERS, request.body)
             .timeout(timeout)
             .repeat(Repeat::Unsafe))
     }

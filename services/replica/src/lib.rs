@@ -10,9 +10,9 @@
 //! - `failover`: elections, switchover and the primary lease.
 //! - `survey`: compares the members' configurations and logs.
 //! - `groups`: the other replication groups of a sharded store.
-//! - `open`, `data_dir`, `restore`: startup, crash recovery and restore from a backup.
-//! - `peer`, `forward`: RPC between members, and request forwarding.
 //! - `driver`: the task that runs the replication core.
+//! - `data_dir`, `restore`: startup, crash recovery and restore from a backup.
+//! - `peer`, `forward`: RPC between members, and request forwarding.
 //! - `view`, `write`: the state that the driver publishes, and the writes that it accepts.
 //! - `store`, `log`: the key-value state and the replication log.
 //! - `config`, `time`, `encoding`, `blocking`: settings and helpers.
@@ -42,7 +42,7 @@ mod groups;
 mod handlers;
 mod log;
 mod migration;
-mod open;
+
 mod peer;
 mod replica;
 mod restore;
@@ -65,7 +65,7 @@ use tokio::sync::{oneshot, watch};
 pub use config::{Config, Failover, Group, Member, Replication, Role, Store};
 
 use divergence::DivergenceChecker;
-use driver::Driver;
+use driver::{Driver, DriverHandle};
 use failover::lease::LeaseTask;
 use failover::promotion::Promotion;
 use forward::Forwarder;
@@ -98,11 +98,12 @@ pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> 
     let mut dir = data_dir::prepare(&mut context, &connector).await?;
     let (config, node) = (Arc::clone(&context.config), context.node.clone());
     let clock = context.clock.clone();
-    let open = move || open::open(config, node, clock, &mut dir).map(|parts| (parts, dir));
-    let (parts, dir) = blocking::run(open).await?;
-    let (generations, was_primary) = (parts.generations.clone(), parts.was_primary);
-    let Components { driver, replica, members, keeper: lease_task } =
-        assemble(&context, parts, &connector)?;
+    let open = move || driver::open(config, node, clock, &mut dir).map(|opened| (opened, dir));
+    let ((driver, handle), dir) = blocking::run(open).await?;
+    let (generations, was_primary) = (driver.generations.clone(), handle.was_primary);
+    let members = Members::new(&context.config.replication, &context.node, connector.clone())?;
+    let members = members.with_profile(handle.view.clone());
+    let (replica, lease_task) = assemble(&context, &driver, handle, &members)?;
     let Shared { view, inbox, survey, promotion, .. } = &*replica.shared;
     let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, was_primary);
     record_time(&context, replica.shared.time.clone());
@@ -138,40 +139,20 @@ pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> 
     })
 }
 
-/// The components of a node, before any of its tasks runs.
-struct Components {
-    driver: Driver,
-    replica: ReplicaHandle,
-    members: Members,
-    keeper: Option<LeaseTask>,
-}
-
 /// Connects the components, and registers their metrics and readiness checks.
 fn assemble(
     context: &Context<Config>,
-    parts: driver::DriverParts,
-    connector: &PeerConnector,
-) -> Result<Components, StartError> {
-    let (log, digests) = (parts.log.clone(), parts.digests.clone());
-    let (lag_history, signals) = (parts.lag_history.clone(), parts.signals.subscribe());
-    let (disk_space, discarded) = (parts.disk_space.clone(), parts.discarded.clone());
-    let (time, pins) = (parts.time.clone(), parts.pins.clone());
-    let (writes, tail_cache) = (parts.proposal_sender.clone(), parts.tail_cache.clone());
-    let (driver, inbox, view) = Driver::new(parts);
-    let replication = &context.config.replication;
-    let forward = Forwarder::new(&context.node, replication, &context.trust)?;
-    let members =
-        Members::new(replication, &context.node, connector.clone())?.with_profile(view.clone());
+    driver: &Driver,
+    handle: DriverHandle,
+    members: &Members,
+) -> Result<(ReplicaHandle, Option<LeaseTask>), StartError> {
+    let DriverHandle { inbox, writes, view, signals, lag_history, .. } = handle;
+    let forward = Forwarder::new(&context.node, &context.config.replication, &context.trust)?;
     let survey = Survey::new(Arc::clone(&context.config), members.clone(), view.clone());
     let groups = Groups::new(context)?;
     let metrics = Metrics::new(&context.metrics);
-    let promotion = Promotion::new(
-        members.clone(),
-        inbox.clone(),
-        view.clone(),
-        context.clock.clone(),
-        metrics.promotions.clone(),
-    );
+    let (clock, promotions) = (context.clock.clone(), metrics.promotions.clone());
+    let promotion = Promotion::new(members.clone(), inbox.clone(), view.clone(), clock, promotions);
     let (lease_task, lease) = LeaseTask::configured(context, &promotion, &view)?.unzip();
     let replica = ReplicaHandle {
         shared: Arc::new(Shared {
@@ -179,21 +160,21 @@ fn assemble(
             read_limits: replica::read_limits::ReadLimits::default(),
             node: context.node.clone(),
             clock: context.clock.clone(),
-            time,
-            pins,
+            time: driver.time.clone(),
+            pins: driver.pins.clone(),
             inbox,
             writes,
             view,
             signals,
-            log,
-            tail_cache,
-            digests,
+            log: driver.log.clone(),
+            tail_cache: driver.tail_cache.clone(),
+            digests: driver.digests.clone(),
             lag_history,
             forward,
             groups,
             metrics: metrics.clone(),
-            disk_space,
-            discarded,
+            disk: driver.disk.clone(),
+            discarded: driver.discarded.clone(),
             promotion,
             survey,
             lease,
@@ -201,7 +182,7 @@ fn assemble(
     };
     metrics.watch(replica.clone(), &context.metrics);
     replica::ready::checks(&context.health, &replica);
-    Ok(Components { driver, replica, members, keeper: lease_task })
+    Ok((replica, lease_task))
 }
 
 /// Starts the lease task, or with manual failover the task that restores a lost primary.

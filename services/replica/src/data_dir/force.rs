@@ -129,8 +129,8 @@ fn force(mut dir: DataDir, config: &Config, now_seconds: u64) -> Result<DataDir,
     }
     let Survivor { log, engine, tail, epoch } = open_survivor(config)?;
     let failed = |error| StartError::with_source("cannot start the new history", error);
-    for steps in tail.between(Index::ZERO, Index(u64::MAX), usize::MAX).chunks(BATCH_MAX) {
-        engine.apply(steps).map_err(failed)?;
+    for batch in tail.between(Index::ZERO, Index(u64::MAX), usize::MAX).chunks(BATCH_MAX) {
+        engine.apply(batch).map_err(failed)?;
     }
     let Applied { head: last, birth: Some(old), mut epochs } = engine.applied() else {
         return Err(nothing.into());

@@ -188,9 +188,9 @@ pub(crate) fn replay(
         }
         for entry in entries.iter().take_while(|entry| entry.position.index <= state.last) {
             check(entry, &head)?;
-            let step = DecodedEntry::decode(entry)
+            let decoded = DecodedEntry::decode(entry)
                 .map_err(|error| StartError::with_source("cannot read a log entry", error))?;
-            tail.push(step, entry.command.len());
+            tail.push(decoded, entry.command.len());
             epochs.push(entry.position);
             head = entry.head();
         }

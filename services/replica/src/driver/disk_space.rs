@@ -1,6 +1,6 @@
 //! Frees disk space when it runs low: shortens the log and has the engine compact its tables.
 
-use super::{Driver, DriverError};
+use super::{Driver, Result};
 use crate::store::apply::ApplyTask;
 
 /// Ticks between the end of one reclamation and the start of the next.
@@ -21,24 +21,24 @@ impl Reclamation {
 
 impl Driver {
     /// Runs on every tick.
-    pub(super) fn manage_disk_space(&mut self) -> Result<(), DriverError> {
+    pub(super) fn manage_disk_space(&mut self) -> Result<()> {
         let wal = self.log.wal();
-        self.disk_space.measure(&*self.engine, self.tail.bytes() as u64, wal.stats().disk_full);
-        wal.keep_free(self.disk_space.engine_minimum());
-        if self.disk_space.is_starved() {
+        self.disk.measure(&*self.engine, self.tail.bytes() as u64, wal.stats().disk_full);
+        wal.keep_free(self.disk.engine_minimum());
+        if self.disk.is_starved() {
             wal.shrink_to_reserve();
         }
         let reclamation = &mut self.reclamation;
         reclamation.idle_ticks = reclamation.idle_ticks.saturating_add(1);
         let is_due = !reclamation.is_running && reclamation.idle_ticks >= PAUSE_TICKS;
-        if self.disk_space.is_tight() {
+        if self.disk.is_tight() {
             // The log can be compacted only as far as the engine is durable.
-            self.checkpoint(is_due || self.disk_space.is_low());
+            self.checkpoint(is_due || self.disk.is_low());
             self.compact()?;
         }
         if is_due {
-            self.disk_space.restore_reserve();
-            if self.disk_space.is_low() {
+            self.disk.restore_reserve();
+            if self.disk.is_low() {
                 self.log.wal().shrink();
             }
             self.reclamation.is_running = self.apply.try_send(ApplyTask::Reclaim).is_ok();

@@ -8,7 +8,7 @@ use replication::command::Command;
 use replication::{Index, Position};
 
 use super::retention::LogGrowth;
-use super::{Driver, DriverError};
+use super::{Driver, Result};
 use crate::config::Store;
 use crate::log::lag_history::{LagHistory, LagSample};
 use crate::log::{self, GROUP, Log};
@@ -48,13 +48,14 @@ pub(super) struct Maintenance {
 }
 
 impl Maintenance {
-    pub(super) fn new(head: Index, log: &Log, lag_history: LagHistory) -> Self {
+    /// `persisted` is the applied index, because opening the engine syncs it.
+    pub(super) fn new(head: Index, persisted: Index, log: &Log, lag_history: LagHistory) -> Self {
         let bytes = log.wal().stats().live_bytes;
         let first = log.wal().group(GROUP).map_or(Index(1), |state| state.first);
         Self {
             ticks: 0,
             first,
-            persisted: Index::ZERO,
+            persisted,
             is_persisting: false,
             is_scanning_expired: false,
             expiring: None,
@@ -95,7 +96,7 @@ impl Maintenance {
 }
 
 impl Driver {
-    pub(super) fn tick(&mut self) -> Result<(), DriverError> {
+    pub(super) fn tick(&mut self) -> Result<()> {
         self.maintenance.ticks += 1;
         self.manage_disk_space()?;
         self.expire_fences();
@@ -151,7 +152,7 @@ impl Driver {
     }
 
     /// Stores the commit index for the next start, without an fsync per entry.
-    fn hint_commit(&mut self) -> Result<(), DriverError> {
+    fn hint_commit(&mut self) -> Result<()> {
         let commit = self.core.commit();
         // A static primary that is waiting to start keeps the record that it was the primary.
         let is_waiting = !self.core.is_primary() && !self.config.replication.may_follow();
@@ -190,8 +191,7 @@ impl Driver {
     }
 
     pub(super) fn checkpoint(&mut self, due: bool) {
-        let bytes =
-            if self.disk_space.is_tight() { CHECKPOINT_BYTES / 8 } else { CHECKPOINT_BYTES };
+        let bytes = if self.disk.is_tight() { CHECKPOINT_BYTES / 8 } else { CHECKPOINT_BYTES };
         let since = self.maintenance.growth.bytes - self.maintenance.checkpoint_bytes;
         let behind = self.maintenance.persisted < self.applied;
         if behind

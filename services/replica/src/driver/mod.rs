@@ -10,6 +10,7 @@ mod core;
 mod disk_space;
 mod input;
 mod maintenance;
+mod open;
 mod primary;
 mod quarantine;
 mod replica;
@@ -33,7 +34,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::{Config, Role};
 use crate::log::discarded::Discarded;
-use crate::log::lag_history::LagHistory;
 use crate::log::pins::{LogPin, LogPins};
 use crate::log::tail_cache::TailCache;
 use crate::log::{self, GROUP, Log};
@@ -46,17 +46,21 @@ use crate::time::GroupTime;
 use crate::view::{Quarantine, View, ViewSignals, position_at};
 use crate::write::AckOutcome;
 
-pub(crate) use self::core::Core;
+use self::core::Core;
 use self::disk_space::Reclamation;
 pub(crate) use self::input::{Connection, Input, JoinContext, Proposal, StreamSession};
 use self::maintenance::Maintenance;
+pub(crate) use self::open::{DriverHandle, open};
 use self::primary::PrimaryState;
 use self::replica::ReplicaState;
 pub(crate) use self::roles::{RoleChange, Switchover};
-pub(crate) use self::slots::{SlotCommand, SlotTables, owned_slots, table_key};
+use self::slots::SlotTables;
+pub(crate) use self::slots::{SlotCommand, table_key};
+
+type Result<T, E = DriverError> = std::result::Result<T, E>;
 
 /// Capacity of the input and proposal queues. A full proposal queue rejects writes.
-pub(crate) const INBOX_MAX: usize = 4096;
+const INBOX_MAX: usize = 4096;
 /// Maximum number of inputs per iteration. Their entries share one WAL write (group commit).
 const BURST_MAX: usize = 512;
 /// Size at which a burst is submitted early. Well below the capacity of the WAL's queue.
@@ -81,59 +85,29 @@ pub(crate) enum DriverError {
     Discarded(#[source] std::io::Error),
 }
 
-/// The driver's initial state and components.
-pub(crate) struct DriverParts {
-    pub(crate) config: Arc<Config>,
-    pub(crate) node: String,
-    pub(crate) clock: Clock,
-    pub(crate) time: GroupTime,
-    pub(crate) pins: LogPins,
-    pub(crate) core: Core,
-    pub(crate) log: Log,
-    pub(crate) proposal_sender: mpsc::Sender<Proposal>,
-    pub(crate) writes: mpsc::Receiver<Proposal>,
-    pub(crate) tail: Tail,
-    /// Present in a sharded store.
-    pub(crate) slots: Option<SlotTables>,
-    pub(crate) tail_cache: TailCache,
-    pub(crate) engine: Arc<dyn Engine>,
-    pub(crate) generations: Generations,
-    pub(crate) apply_results: mpsc::Receiver<ApplyResult>,
-    pub(crate) apply: ApplyThread,
-    pub(crate) digests: DigestHistory,
-    pub(crate) lag_history: LagHistory,
-    pub(crate) disk_space: DiskSpace,
-    pub(crate) discarded: Discarded,
-    /// This node was the primary when its previous process stopped.
-    pub(crate) was_primary: bool,
-    /// Set if the node was quarantined when its previous process stopped.
-    pub(crate) quarantine: Option<Quarantine>,
-    pub(crate) signals: watch::Sender<ViewSignals>,
-}
-
 /// State of the driver task.
 pub(crate) struct Driver {
     config: Arc<Config>,
     node: String,
     clock: Clock,
-    time: GroupTime,
-    pins: LogPins,
+    pub(crate) time: GroupTime,
+    pub(crate) pins: LogPins,
     core: Core,
-    log: Log,
+    pub(crate) log: Log,
     durable: watch::Receiver<Durable>,
     inbox: mpsc::Receiver<Input>,
     writes: mpsc::Receiver<Proposal>,
     tail: Tail,
     slots: Option<SlotTables>,
-    tail_cache: TailCache,
+    pub(crate) tail_cache: TailCache,
     engine: Arc<dyn Engine>,
-    generations: Generations,
+    pub(crate) generations: Generations,
     /// Must be dropped before `apply`, which joins a thread that may be blocked on this channel.
     apply_results: mpsc::Receiver<ApplyResult>,
     apply: ApplyThread,
-    digests: DigestHistory,
-    disk_space: DiskSpace,
-    discarded: Discarded,
+    pub(crate) digests: DigestHistory,
+    pub(crate) disk: DiskSpace,
+    pub(crate) discarded: Discarded,
     /// WAL writes in flight: the WAL's token and the core's.
     tokens: VecDeque<(storage::IoToken, IoToken)>,
     /// The last entry that the WAL has accepted.
@@ -164,64 +138,8 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
-    /// Returns the driver, its inbox and the channel of its views.
-    pub(crate) fn new(
-        parts: DriverParts,
-    ) -> (Self, mpsc::Sender<Input>, watch::Receiver<Arc<View>>) {
-        let (to_inbox, inbox) = mpsc::channel(INBOX_MAX);
-        let applied = parts.engine.applied().head.index();
-        let epochs = Arc::new(parts.core.epochs().clone());
-        let (published, view) = watch::channel(Arc::new(View::empty(Arc::clone(&parts.engine))));
-        let mut driver = Self {
-            durable: parts.log.wal().durable(),
-            inbox,
-            tokens: VecDeque::new(),
-            logged: parts.core.head(),
-            sent: applied,
-            applied,
-            last_batch_at: Instant::now(),
-            is_batch_delayed: false,
-            as_primary: PrimaryState::new(&parts.config, &parts.node),
-            as_replica: ReplicaState::default(),
-            roles: roles::RoleTransitions::default(),
-            maintenance: Maintenance::new(parts.core.head().index(), &parts.log, parts.lag_history),
-            reclamation: Reclamation::default(),
-            epochs,
-            fault: None,
-            conflict: None,
-            quarantine: parts.quarantine,
-            is_unrecoverable: false,
-            rebuilding: None,
-            resyncs: api::replica::Resyncs::default(),
-            published,
-            signals: parts.signals,
-            config: parts.config,
-            node: parts.node,
-            clock: parts.clock,
-            time: parts.time,
-            pins: parts.pins,
-            core: parts.core,
-            log: parts.log,
-            writes: parts.writes,
-            tail: parts.tail,
-            slots: parts.slots,
-            tail_cache: parts.tail_cache,
-            engine: parts.engine,
-            generations: parts.generations,
-            apply: parts.apply,
-            apply_results: parts.apply_results,
-            digests: parts.digests,
-            disk_space: parts.disk_space,
-            discarded: parts.discarded,
-        };
-        // Opening the engine has synced it.
-        driver.maintenance.persisted = applied;
-        driver.publish();
-        (driver, to_inbox, view)
-    }
-
     /// Runs until `stop` is cancelled, or until the log or the engine fails.
-    pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<(), DriverError> {
+    pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<()> {
         let mut ticks = tokio::time::interval(maintenance::TICK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         let mut burst = Vec::with_capacity(BURST_MAX);
@@ -276,7 +194,7 @@ impl Driver {
 
     /// Adds all other ready events to this iteration, because each published view wakes other
     /// tasks.
-    fn drain_ready_events(&mut self, burst: &mut Vec<Input>) -> Result<(), DriverError> {
+    fn drain_ready_events(&mut self, burst: &mut Vec<Input>) -> Result<()> {
         self.on_durable()?;
         while let Ok(result) = self.apply_results.try_recv() {
             self.on_apply_result(result)?;
@@ -295,7 +213,7 @@ impl Driver {
         self.tokens.is_empty() || !self.core.is_primary()
     }
 
-    fn handle(&mut self, input: Input) -> Result<(), DriverError> {
+    fn handle(&mut self, input: Input) -> Result<()> {
         match input {
             Input::Join { hello, reply } => drop(reply.send(self.join(&hello))),
             Input::Stream { member, from, reply } => self.handle_stream(member, from, reply),
@@ -327,7 +245,7 @@ impl Driver {
         Ok(())
     }
 
-    fn on_durable(&mut self) -> Result<(), DriverError> {
+    fn on_durable(&mut self) -> Result<()> {
         let Durable { token, failed } = self.durable.borrow_and_update().clone();
         if let Some(error) = failed {
             return Err(DriverError::Log(error));
@@ -341,7 +259,7 @@ impl Driver {
     }
 
     /// Executes the core's effects until there are none left.
-    async fn execute_effects(&mut self, stop: &CancellationToken) -> Result<(), DriverError> {
+    async fn execute_effects(&mut self, stop: &CancellationToken) -> Result<()> {
         loop {
             let effects = self.core.take_effects();
             if effects.is_empty() {
@@ -355,11 +273,7 @@ impl Driver {
         }
     }
 
-    async fn perform(
-        &mut self,
-        effect: Effect,
-        stop: &CancellationToken,
-    ) -> Result<(), DriverError> {
+    async fn perform(&mut self, effect: Effect, stop: &CancellationToken) -> Result<()> {
         match effect {
             Effect::KeepEpoch { token, epoch } => {
                 let write = log::hard_state(epoch, self.core.commit(), self.core.is_primary());
@@ -426,12 +340,12 @@ impl Driver {
     }
 
     /// Decodes a logged entry and adds it to the tail.
-    fn push_entry(&mut self, entry: &Entry) -> Result<(), DriverError> {
-        let step = DecodedEntry::decode(entry)?;
+    fn push_entry(&mut self, entry: &Entry) -> Result<()> {
+        let decoded = DecodedEntry::decode(entry)?;
         if let Some(slots) = &mut self.slots {
-            slots.record(&step);
+            slots.record(&decoded);
         }
-        self.tail.push(step, entry.command.len());
+        self.tail.push(decoded, entry.command.len());
         Ok(())
     }
 
@@ -462,15 +376,15 @@ impl Driver {
         if self.is_batch_delayed {
             return;
         }
-        let steps = self.tail.between(self.sent, through, BATCH_MAX);
-        let Some(last) = steps.last().map(|step| step.head.index()) else { return };
+        let batch = self.tail.between(self.sent, through, BATCH_MAX);
+        let Some(last) = batch.last().map(|decoded| decoded.head.index()) else { return };
         // If the queue is full, the next result triggers another attempt.
-        if self.apply.try_send(ApplyTask::Apply(steps)).is_ok() {
+        if self.apply.try_send(ApplyTask::Apply(batch)).is_ok() {
             (self.sent, self.last_batch_at) = (last, now);
         }
     }
 
-    fn on_apply_result(&mut self, result: ApplyResult) -> Result<(), DriverError> {
+    fn on_apply_result(&mut self, result: ApplyResult) -> Result<()> {
         match result {
             // Keep the skipped entries in the overlay for readers.
             ApplyResult::Applied { .. } if self.is_unrecoverable => (),
@@ -539,7 +453,7 @@ impl Driver {
         &mut self,
         writes: Vec<storage::Write>,
         stop: &CancellationToken,
-    ) -> Result<storage::IoToken, DriverError> {
+    ) -> Result<storage::IoToken> {
         loop {
             match self.log.wal().submit_freeing(writes.clone()) {
                 Err(SubmitError::QueueFull | SubmitError::DiskFull) if !stop.is_cancelled() => {
@@ -550,7 +464,7 @@ impl Driver {
         }
     }
 
-    async fn wait_for_log(&mut self) -> Result<(), DriverError> {
+    async fn wait_for_log(&mut self) -> Result<()> {
         const CAPACITY_POLL_INTERVAL: Duration = Duration::from_millis(200);
         let _ = tokio::time::timeout(CAPACITY_POLL_INTERVAL, self.durable.changed()).await;
         self.on_durable()?;

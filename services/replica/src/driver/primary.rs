@@ -13,9 +13,10 @@ use storage::SubmitError;
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::{Core, Driver, DriverError, JoinContext, Proposal, StreamSession};
+use super::{Core, Driver, JoinContext, Proposal, Result, StreamSession};
 use crate::config::Config;
 use crate::log;
+use crate::store::engine::DecodedEntry;
 use crate::store::idempotency::{self, RecordedOutcome};
 use crate::view::{RoleState, position_at};
 use crate::write::{
@@ -116,7 +117,7 @@ impl Driver {
     }
 
     /// Evaluates a proposal, appends its entry and registers it for its ack level.
-    pub(super) fn propose(&mut self, proposal: Proposal, now_ms: u64) -> Result<(), DriverError> {
+    pub(super) fn propose(&mut self, proposal: Proposal, now_ms: u64) -> Result<()> {
         let (result, level, responder) = match proposal {
             // The request was cancelled before it had any effect.
             Proposal::Write(_, responder) | Proposal::Slots(_, responder)
@@ -128,8 +129,8 @@ impl Driver {
                 let level = write.ack;
                 (self.write(write, now_ms), level, responder)
             }
-            Proposal::Slots(slot_command, responder) => {
-                (self.slot_command(*slot_command), AckLevel::Quorum, responder)
+            Proposal::Slots(command, responder) => {
+                (self.slot_command(*command), AckLevel::Quorum, responder)
             }
         };
         match result {
@@ -265,10 +266,10 @@ impl Driver {
 
     fn append_write(&mut self, write: Write, now_ms: u64) -> Result<Position, WriteError> {
         let Write { mut changes, request, slot, .. } = write;
-        let idempotency_record = |it: IdempotentRequest| {
+        let record = |it: IdempotentRequest| {
             self.idempotency_record(&it, slots::request(it.fingerprint, slot), now_ms)
         };
-        changes.extend(request.map(idempotency_record));
+        changes.extend(request.map(record));
         self.append_changes(changes)
     }
 
@@ -281,7 +282,7 @@ impl Driver {
 
     fn append_changes(&mut self, changes: Vec<Change>) -> Result<Position, WriteError> {
         let command = Command::Write { changes };
-        if self.disk_space.is_low() && !command.is_freeing() {
+        if self.disk.is_low() && !command.is_freeing() {
             return Err(WriteError::DiskFull);
         }
         self.append_command(command).map_err(write_error)
@@ -305,21 +306,21 @@ impl Driver {
         let encoded = command.encode();
         let bytes = encoded.len();
         let position = primary.append(encoded)?;
-        let step = crate::store::engine::DecodedEntry {
+        let decoded = DecodedEntry {
             head: primary.head(),
             mutations: command.mutations(position),
             check: None,
         };
         if let Some(slots) = &mut self.slots {
-            slots.record(&step);
+            slots.record(&decoded);
         }
-        self.tail.push(step, bytes);
+        self.tail.push(decoded, bytes);
         self.as_primary.unlogged_bytes += bytes;
         Ok(position)
     }
 
     /// Submits entries to the WAL. If it has no capacity, their writes fail and the node continues.
-    pub(super) fn append(&mut self, token: IoToken, entries: &[Entry]) -> Result<(), DriverError> {
+    pub(super) fn append(&mut self, token: IoToken, entries: &[Entry]) -> Result<()> {
         let wal = self.log.wal();
         let submitted = match wal.submit(vec![log::append(entries)]) {
             Err(SubmitError::DiskFull) if entries.iter().all(is_freeing) => {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use replication::Index;
 
-use super::{Driver, DriverError};
+use super::{Driver, Result};
 use crate::log::pins::LogPin;
 use crate::store::apply::ApplyTask;
 use crate::store::engine::Engine;
@@ -48,10 +48,7 @@ impl Driver {
 
     /// Replaces a corrupt engine with another member's snapshot or, on a single node, by replaying
     /// the whole log. Returns false if neither is possible.
-    pub(super) fn replace_corrupt(
-        &mut self,
-        target: &Arc<dyn Engine>,
-    ) -> Result<bool, DriverError> {
+    pub(super) fn replace_corrupt(&mut self, target: &Arc<dyn Engine>) -> Result<bool> {
         if !Arc::ptr_eq(target, &self.engine)
             || matches!(self.quarantine, Some(Quarantine::Corrupt(_)))
         {
@@ -84,7 +81,7 @@ impl Driver {
         &mut self,
         installed: InstalledSnapshot,
         log_pin: LogPin,
-    ) -> Result<(), DriverError> {
+    ) -> Result<()> {
         let InstalledSnapshot { name, engine, applied } = installed;
         let at = applied.head.index();
         let can_replay = self.maintenance.first <= at.next() && at <= self.core.commit();

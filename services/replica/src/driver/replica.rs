@@ -9,7 +9,7 @@ use replication::wire::{self, FromPrimary, FromReplica, Stamp};
 use replication::{Head, Index, Replica};
 use tokio::sync::oneshot;
 
-use super::{Connection, Driver, DriverError};
+use super::{Connection, Driver, DriverError, Result};
 use crate::log;
 use crate::store::apply::ApplyTask;
 use crate::store::engine::generations::InstalledSnapshot;
@@ -182,7 +182,7 @@ impl Driver {
         &mut self,
         connection: u64,
         installed: InstalledSnapshot,
-    ) -> Result<(), DriverError> {
+    ) -> Result<()> {
         let InstalledSnapshot { name, engine, applied } = installed;
         let fault = self.core.replica().and_then(|it| it.snapshot_conflict(&applied.epochs));
         if let Some(fault) = fault.filter(|_| self.as_replica.is(connection)) {
@@ -225,7 +225,7 @@ impl Driver {
     }
 
     /// Sends the apply thread a task that switches engines.
-    pub(super) fn switch_engine(&self, mut task: ApplyTask) -> Result<(), DriverError> {
+    pub(super) fn switch_engine(&self, mut task: ApplyTask) -> Result<()> {
         // The thread is draining its queue, so this waits for at most one batch.
         for _ in 0..10_000 {
             let Err(back) = self.apply.try_send(task) else { return Ok(()) };

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use replication::Index;
 
-use super::{Driver, DriverError};
+use super::{Driver, Result};
 use crate::config::Store;
 use crate::log::GROUP;
 
@@ -84,11 +84,11 @@ impl Driver {
     /// only the newest applied entry and the needs of connected followers remain.
     fn compactable_for_space(&self, needed: Option<Index>) -> Option<Index> {
         // A rebuild replays the log.
-        if !self.disk_space.is_tight() || self.quarantine.is_some() {
+        if !self.disk.is_tight() || self.quarantine.is_some() {
             return None;
         }
         let before = |index: Index| Index(index.0.saturating_sub(1));
-        if !self.disk_space.is_low() {
+        if !self.disk.is_low() {
             let old = self.maintenance.growth.beyond(TIGHT_RETENTION_BYTES)?;
             return Some(needed.map_or(old, |needed| old.min(before(needed))));
         }
@@ -98,7 +98,7 @@ impl Driver {
     }
 
     /// Drops log that neither a restart nor a reader needs, and that is old enough.
-    pub(super) fn compact(&mut self) -> Result<(), DriverError> {
+    pub(super) fn compact(&mut self) -> Result<()> {
         let replicas = self.as_primary.streams.values().map(|stream| stream.needs);
         let needed = replicas.chain(self.pins.slowest()).min();
         let (growth, now_ms) = (&self.maintenance.growth, self.time.local_ms());

@@ -10,7 +10,7 @@ use replication::{Epoch, Index, MemberId, Position};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::{Core, Driver, DriverError};
+use super::{Core, Driver, DriverError, Result};
 use crate::log::{READ_BYTES, nonce};
 use crate::store::engine::DecodedEntry;
 
@@ -75,10 +75,7 @@ impl RoleTransitions {
 
 impl Driver {
     /// Executes the role changes that were requested in this iteration.
-    pub(super) async fn change_roles(
-        &mut self,
-        stop: &CancellationToken,
-    ) -> Result<(), DriverError> {
+    pub(super) async fn change_roles(&mut self, stop: &CancellationToken) -> Result<()> {
         let elects = self.config.replication.elects();
         if elects && self.core.primary().is_some_and(|primary| primary.fenced_by().is_some()) {
             self.demote();
@@ -183,8 +180,8 @@ impl Driver {
         self.as_replica.leave();
         self.tail_cache.clear();
         // The epoch's first entry is a no-op, but the engine must apply it.
-        let step = DecodedEntry { head: self.core.head(), mutations: Vec::new(), check: None };
-        self.tail.push(step, 0);
+        let decoded = DecodedEntry { head: self.core.head(), mutations: Vec::new(), check: None };
+        self.tail.push(decoded, 0);
         tracing::info!(epoch = %self.core.epoch(), "promoted to primary");
     }
 
@@ -217,7 +214,7 @@ impl Driver {
         &self,
         common: Index,
         is_dropped: impl Fn(Position) -> bool,
-    ) -> Result<(), DriverError> {
+    ) -> Result<()> {
         let mut next = common.next();
         loop {
             let entries = match self.log.read(next, READ_BYTES) {

@@ -80,8 +80,8 @@ impl SlotTables {
         let mut slots =
             Self { tables: VecDeque::new(), fences: Fences::default(), key: table_key() };
         slots.reload(engine)?;
-        for step in tail.between(Index::ZERO, Index(u64::MAX), usize::MAX) {
-            slots.record(&step);
+        for decoded in tail.between(Index::ZERO, Index(u64::MAX), usize::MAX) {
+            slots.record(&decoded);
         }
         Ok(Some(slots))
     }
@@ -94,10 +94,10 @@ impl SlotTables {
     }
 
     /// Records the table that an entry writes, if any.
-    pub(super) fn record(&mut self, step: &DecodedEntry) {
-        let tables = step.mutations.iter().filter(|(key, _)| *key == self.key);
+    pub(super) fn record(&mut self, decoded: &DecodedEntry) {
+        let tables = decoded.mutations.iter().filter(|(key, _)| *key == self.key);
         if let Some((_, Some(record))) = tables.last() {
-            self.tables.push_back((step.head.index(), read(&record.value)));
+            self.tables.push_back((decoded.head.index(), read(&record.value)));
         }
     }
 
@@ -157,14 +157,14 @@ impl Driver {
 
     pub(super) fn slot_command(
         &mut self,
-        slot_command: SlotCommand,
+        command: SlotCommand,
     ) -> Result<AcceptedWrite, WriteError> {
         self.may_write()?;
         let (epoch, now_ms) = (self.core.epoch(), self.time.local_ms());
         let head = self.core.head().position;
         let Some(slots) = &mut self.slots else { return Err(Refused::NotMine.into()) };
         let table = Arc::clone(slots.newest());
-        let next = match slot_command {
+        let next = match command {
             SlotCommand::Settle { to } => {
                 slots.fences.lift(&to);
                 // An earlier barrier of this iteration may precede a transfer.
@@ -201,7 +201,7 @@ impl Driver {
             content_type: None,
             expires_at_ms: None,
         };
-        self.log_order(Command::Write { changes: vec![change] })
+        self.log_command(Command::Write { changes: vec![change] })
     }
 
     fn move_records(
@@ -222,13 +222,13 @@ impl Driver {
             return Err(Refused::NoMove.into());
         }
         let command = Command::Move { records };
-        if self.disk_space.is_low() && !command.is_freeing() {
+        if self.disk.is_low() && !command.is_freeing() {
             return Err(WriteError::DiskFull);
         }
-        self.log_order(command)
+        self.log_command(command)
     }
 
-    fn log_order(&mut self, command: Command) -> Result<AcceptedWrite, WriteError> {
+    fn log_command(&mut self, command: Command) -> Result<AcceptedWrite, WriteError> {
         let position = self.append_command(command).map_err(write_error)?;
         Ok(AcceptedWrite { position, outcome: WRITTEN })
     }
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
     use crate::store::engine::memory::Memory;
 
-    fn step(index: u64, table: &Table) -> DecodedEntry {
+    fn decoded(index: u64, table: &Table) -> DecodedEntry {
         let position = Position { epoch: Epoch(1), index: Index(index) };
         let (value, content_type, expires_at_ms) = (table.encode().into(), None, None);
         let change = Change::Put { key: table_key(), value, content_type, expires_at_ms };
@@ -258,10 +258,10 @@ mod tests {
         replication.groups = vec![crate::config::Group::default(); 2];
         let mut tail = Tail::default();
         let first = Table::found("a", &[]);
-        tail.push(step(1, &first), 1);
+        tail.push(decoded(1, &first), 1);
         let mut slots = SlotTables::open(&replication, &engine, &tail).unwrap().unwrap();
         let second = first.give("b", &"0-9".parse().unwrap()).unwrap();
-        slots.record(&step(5, &second));
+        slots.record(&decoded(5, &second));
         assert_eq!(*slots.visible(Index(0), Index(0)), Table::default());
         assert_eq!(*slots.visible(Index(4), Index(0)), first);
         assert_eq!(*slots.visible(Index(5), Index(4)), second);

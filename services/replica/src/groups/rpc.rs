@@ -26,13 +26,13 @@ pub(crate) struct GroupRequest {
     /// The sending group.
     pub(crate) from: String,
     #[serde(rename = "question")]
-    pub(crate) operation: GroupOperation,
+    pub(crate) operation: GroupOp,
 }
 
 /// All operations except `Table` require the primary.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum GroupOperation {
+pub(crate) enum GroupOp {
     /// Returns the node's slot table.
     Table,
     /// Lifts the sender's fence and returns the table, which shows whether the slots were
@@ -100,7 +100,7 @@ impl Groups {
     pub(crate) async fn request_primary(
         &self,
         group: &Group,
-        operation: GroupOperation,
+        operation: GroupOp,
     ) -> Result<GroupState, GroupError> {
         let name = &*group.name;
         let mut failure = GroupError::NoPrimary(name.to_owned());
@@ -131,7 +131,7 @@ impl Groups {
         &self,
         group: &Group,
         client: &Client,
-        operation: GroupOperation,
+        operation: GroupOp,
         timeout: Duration,
     ) -> Result<GroupReply, client::Error> {
         let request =
@@ -156,8 +156,7 @@ impl Groups {
     pub(super) async fn refresh_group(&self, group: &Group) {
         let refresh = async {
             for (_, client) in self.nodes(group) {
-                let reply =
-                    self.request_node(group, client, GroupOperation::Table, REFRESH_TIMEOUT).await;
+                let reply = self.request_node(group, client, GroupOp::Table, REFRESH_TIMEOUT).await;
                 if let Ok(reply @ GroupReply::Table { .. }) = reply {
                     return self.cache_reply(group, reply);
                 }

@@ -28,7 +28,7 @@ use super::input::{self, parameter, request_deadline};
 use super::item::text_or_base64;
 use super::openapi::GroupParameter;
 use super::problem::read_problem;
-use super::sharding;
+use super::{Result, sharding};
 use crate::encoding::to_wire;
 use crate::log::Log;
 use crate::log::pins::LogPin;
@@ -95,7 +95,7 @@ pub(super) async fn changes(
     State((replica, draining)): State<(ReplicaHandle, CancellationToken)>,
     Query(query): Query<ChangesQuery>,
     parts: Parts,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     let last = sse::last_event_id(&parts.headers).map(WirePosition::from_str).transpose();
     let last = last.map_err(|error| input::invalid(&format!("invalid Last-Event-ID: {error}")))?;
     let prefix = parameter(parts.uri.query().unwrap_or_default(), "prefix")?;
@@ -132,9 +132,9 @@ async fn check_start(
     replica: &ReplicaHandle,
     from: Position,
     deadline: std::time::Instant,
-) -> Result<(), Problem> {
+) -> Result<()> {
     let snapshot = |problem: Problem| problem.with("snapshot", sharding::snapshot(replica));
-    let view = match replica.wait_committed_token(from, deadline).await {
+    let view = match replica.wait_committed(from, deadline).await {
         Ok(view) => view,
         Err(error @ ReadError::HistoryLost { .. }) => {
             return Err(snapshot(read_problem(

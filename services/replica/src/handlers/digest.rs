@@ -7,12 +7,11 @@ use axum::extract::State;
 use axum::routing::get;
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Query};
-use chassis::problem::Problem;
 use replication::digest::ALGORITHM;
 use serde::Deserialize;
 
 use super::openapi::GroupParameter;
-use super::sharding;
+use super::{Result, sharding};
 use crate::encoding::to_wire;
 use crate::replica::ReplicaHandle;
 
@@ -50,7 +49,7 @@ pub(super) async fn digest(
     State(replica): State<ReplicaHandle>,
     Query(query): Query<DigestQuery>,
     deadline: Option<Deadline>,
-) -> Result<Json<DigestResponse>, Problem> {
+) -> Result<Json<DigestResponse>> {
     let until = replica.deadline_or_default(deadline.map(|deadline| deadline.0));
     let at = query.at.map(|at| sharding::local_position(&replica, at)).transpose()?;
     let (head, root) = match at {

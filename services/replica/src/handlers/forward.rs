@@ -1,6 +1,6 @@
 //! Forwards requests from a replica to the primary, and retries them during a failover.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::headers;
 use api::problem::Code;
@@ -10,10 +10,10 @@ use axum::response::Response;
 use bytes::Bytes;
 use chassis::problem::Problem;
 use client::http::{Path, Reply};
-use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
-use super::input::{Key, invalid};
+use super::Result;
+use super::input::{Call, Key, invalid};
 use super::problem::forwarded_problem;
 use crate::config::{Failover, Role};
 use crate::forward::{ForwardedRequest, Forwarder, time_left};
@@ -42,36 +42,30 @@ pub(super) fn is_replica(replica: &ReplicaHandle) -> bool {
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Runs `attempt`, and repeats it during a failover or a slot move.
-pub(super) async fn with_retries<T, F: Future<Output = Result<T, Problem>>>(
-    replica: &ReplicaHandle,
-    headers: &HeaderMap,
-    deadline: Instant,
+pub(super) async fn with_retries<T, F: Future<Output = Result<T>>>(
+    call: Call<'_>,
     attempt: impl Fn() -> F,
-) -> Result<T, Problem> {
+) -> Result<T> {
     loop {
         let result = attempt().await;
-        if !should_retry(replica, headers, &result, deadline) {
+        if !should_retry(call, &result) {
             return result;
         }
-        wait_before_retry(replica).await;
+        wait_before_retry(call.replica).await;
     }
 }
 
 /// Returns whether to retry after [`wait_before_retry`]. Both retryable codes mean that nothing was
 /// executed.
-pub(super) fn should_retry<T>(
-    replica: &ReplicaHandle,
-    headers: &HeaderMap,
-    result: &Result<T, Problem>,
-    deadline: Instant,
-) -> bool {
+pub(super) fn should_retry<T>(call: Call<'_>, result: &Result<T>) -> bool {
+    let Call { replica, parts, deadline } = call;
     let is_retryable = |code| matches!(code, Code::NoLeader | Code::SlotMoving);
     if !result.as_ref().is_err_and(|problem| is_retryable(problem.code())) {
         return false;
     }
     // Only the first hop retries, because it knows the client's deadline.
     replica.shared.config.replication.awaits_primary()
-        && !Forwarder::is_forwarded(headers)
+        && !Forwarder::is_forwarded(&parts.headers)
         && replica.shared.clock.now() + RETRY_DELAY < deadline
 }
 
@@ -84,12 +78,8 @@ pub(super) async fn wait_before_retry(replica: &ReplicaHandle) {
 }
 
 /// Forwards a request to the primary, unless it was already forwarded.
-pub(super) async fn forward_to_primary(
-    replica: &ReplicaHandle,
-    parts: &Parts,
-    body: Bytes,
-    deadline: Instant,
-) -> Result<Response, Problem> {
+pub(super) async fn forward_to_primary(call: Call<'_>, body: Bytes) -> Result<Response> {
+    let Call { replica, parts, .. } = call;
     let primary = match &replica.view().role_state {
         RoleState::Replica { primary, .. } => primary.clone(),
         RoleState::Primary { .. } => None,
@@ -97,7 +87,7 @@ pub(super) async fn forward_to_primary(
     let Some(primary) = primary.filter(|_| !Forwarder::is_forwarded(&parts.headers)) else {
         return Err(Problem::new(Code::NoLeader, without_primary(replica)));
     };
-    forward_to(replica, &replica.shared.forward, &primary, parts, body, deadline).await
+    forward_to(call, &replica.shared.forward, &primary, body).await
 }
 
 fn without_primary(replica: &ReplicaHandle) -> String {
@@ -124,14 +114,12 @@ pub(super) fn advice(replica: &ReplicaHandle) -> &'static str {
 
 /// Forwards a request to `node` and converts its reply to a response.
 pub(super) async fn forward_to(
-    replica: &ReplicaHandle,
+    call: Call<'_>,
     forward: &Forwarder,
     node: &str,
-    parts: &Parts,
     body: Bytes,
-    deadline: Instant,
-) -> Result<Response, Problem> {
-    let reply = send(replica, forward, node, parts, body, deadline).await?;
+) -> Result<Response> {
+    let reply = send(call, forward, node, body).await?;
     let mut response = Response::new(Body::from(reply.body));
     *response.status_mut() = reply.status;
     for (name, value) in response_headers(&reply.headers) {
@@ -142,13 +130,12 @@ pub(super) async fn forward_to(
 
 /// Forwards a request to `node`.
 pub(super) async fn send(
-    replica: &ReplicaHandle,
+    call: Call<'_>,
     forward: &Forwarder,
     node: &str,
-    parts: &Parts,
     body: Bytes,
-    deadline: Instant,
-) -> Result<Reply, Problem> {
+) -> Result<Reply> {
+    let Call { replica, parts, deadline } = call;
     let request = ForwardedRequest::new(parts, path(parts.uri.path())?, body);
     let left = time_left(deadline, replica.shared.clock.now());
     forward
@@ -158,7 +145,7 @@ pub(super) async fn send(
 }
 
 /// Builds the path for the next hop. URL normalization would drop `.` and `..` from a key.
-fn path(path: &str) -> Result<Path, Problem> {
+fn path(path: &str) -> Result<Path> {
     let Some(key) = path.strip_prefix(KEYS).and_then(|key| key.strip_prefix('/')) else {
         return Ok(Path::encoded(path));
     };

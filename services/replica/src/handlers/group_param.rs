@@ -6,15 +6,15 @@ use axum::middleware::Next;
 use axum::response::Response;
 use bytes::Bytes;
 use chassis::extract;
-use chassis::problem::Problem;
 use client::http::{Path, Streaming};
 use futures_util::{Stream, StreamExt as _, stream};
 use http::request::Parts;
 use http::{HeaderName, Uri, header};
 use tokio_util::sync::CancellationToken;
 
+use super::Result;
 use super::forward::{advice, with_retries};
-use super::input::{parameter, request_deadline};
+use super::input::{Call, parameter};
 use super::problem::forwarded_problem;
 use crate::forward::{ForwardedRequest, Forwarder, time_left};
 use crate::groups::rpc::GroupError;
@@ -26,7 +26,7 @@ pub(super) async fn route_to_group(
     State((replica, draining)): State<(ReplicaHandle, CancellationToken)>,
     mut request: Request,
     next: Next,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     let name = parameter(request.uri().query().unwrap_or_default(), "group")?;
     let Some(name) = name else { return Ok(next.run(request).await) };
     *request.uri_mut() = without_group(request.uri());
@@ -58,19 +58,19 @@ async fn send(
     group: &Group,
     parts: &Parts,
     body: Bytes,
-) -> Result<Streaming, Problem> {
-    let deadline = request_deadline(replica, parts);
+) -> Result<Streaming> {
+    let call = Call::new(replica, parts);
     let attempt = || async {
         let primary = groups.primary(&group.name);
         let no_primary = || GroupError::NoPrimary(group.name.clone());
         let node = primary.as_deref().or_else(|| group.forward.any()).ok_or_else(no_primary)?;
         let request = ForwardedRequest::new(parts, Path::encoded(parts.uri.path()), body.clone());
-        let left = time_left(deadline, replica.shared.clock.now());
+        let left = time_left(call.deadline, replica.shared.clock.now());
         let result = group.forward.stream(node, request, left).await;
         let result = result.inspect_err(|_| groups.forget_primary(&group.name));
         result.map_err(|error| forwarded_problem(error, advice(replica)))
     };
-    with_retries(replica, &parts.headers, deadline, attempt).await
+    with_retries(call, attempt).await
 }
 
 /// Disables response buffering in proxies.

@@ -23,6 +23,7 @@ use replication::slots::Mark;
 use replication::{AckLevel, Position};
 use serde::Deserialize;
 
+use super::Result;
 use crate::encoding::{from_wire, percent_decode};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::Freshness;
@@ -33,7 +34,7 @@ use crate::write::Condition;
 pub(super) struct Key(pub(super) Bytes);
 
 impl Key {
-    pub(super) fn parse(encoded: &str) -> Result<Self, Problem> {
+    pub(super) fn parse(encoded: &str) -> Result<Self> {
         let key = percent_decode(encoded).ok_or_else(|| {
             invalid(
                 "a `%` in a key must be followed by two hex digits; write %25 for a literal percent sign",
@@ -54,7 +55,7 @@ impl Key {
 impl<S: Sync> FromRequestParts<S> for Key {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self> {
         // axum's path parameters are text, but a key is bytes. Strip only one slash, because a key
         // may start with more.
         let path = parts.uri.path().strip_prefix(api::replica::KEYS).unwrap_or_default();
@@ -97,7 +98,7 @@ pub(super) fn cursor(key: &[u8]) -> String {
 }
 
 /// Decodes the key in a `start` cursor.
-pub(super) fn from_cursor(cursor: &[u8]) -> Result<Vec<u8>, Problem> {
+pub(super) fn from_cursor(cursor: &[u8]) -> Result<Vec<u8>> {
     // Encoding first keeps a `%` in the cursor literal.
     let encoded = percent_encode(cursor, ESCAPED).to_string().replace(CURSOR_ESCAPE, "%");
     let key = percent_decode(&encoded).ok_or_else(|| {
@@ -126,7 +127,7 @@ pub(super) struct WriteQuery {
 impl<S: Send + Sync> FromRequestParts<S> for WriteQuery {
     type Rejection = Problem;
 
-    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Problem> {
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self> {
         // Fast path: most queries contain only `ack`.
         let level = parts.uri.query().and_then(|query| query.strip_prefix("ack="));
         let levels = [WireAck::Async, WireAck::Semi, WireAck::Quorum, WireAck::All];
@@ -172,11 +173,7 @@ pub(super) struct ReadQuery {
 
 impl ReadQuery {
     /// Determines the consistency from the query and the `x-session` header.
-    pub(super) fn freshness(
-        self,
-        headers: &HeaderMap,
-        mark: Option<Mark>,
-    ) -> Result<Freshness, Problem> {
+    pub(super) fn freshness(self, headers: &HeaderMap, mark: Option<Mark>) -> Result<Freshness> {
         let token = session(headers, mark)?;
         match (self.consistency, self.max_lag_ms, token) {
             (Some(Consistency::Strong), None, session) => Ok(Freshness::Strong { session }),
@@ -202,10 +199,7 @@ impl ReadQuery {
 
 /// Returns the session token, if one is sent. In a sharded store, this is the part tagged with
 /// `mark`, or the zero position if the session has not visited this group.
-pub(super) fn session(
-    headers: &HeaderMap,
-    mark: Option<Mark>,
-) -> Result<Option<Position>, Problem> {
+pub(super) fn session(headers: &HeaderMap, mark: Option<Mark>) -> Result<Option<Position>> {
     let tokens = tokens(headers)?;
     match mark {
         None if tokens.len() > 1 => Err(invalid_session()),
@@ -219,7 +213,7 @@ pub(super) fn session(
 }
 
 /// Parses the session token: one position for each group that the session has visited.
-pub(super) fn tokens(headers: &HeaderMap) -> Result<Vec<Position>, Problem> {
+pub(super) fn tokens(headers: &HeaderMap) -> Result<Vec<Position>> {
     let Some(value) = field(headers, headers::SESSION) else { return Ok(Vec::new()) };
     let text = value.to_str().map_err(|_| invalid_session())?;
     let token = |text: &str| WirePosition::from_str(text.trim()).map(from_wire);
@@ -231,7 +225,7 @@ fn invalid_session() -> Problem {
 }
 
 /// Conditions of a write from `If-Match` and `If-None-Match`.
-pub(super) fn conditions(headers: &HeaderMap) -> Result<Vec<Condition>, Problem> {
+pub(super) fn conditions(headers: &HeaderMap) -> Result<Vec<Condition>> {
     let mut conditions = Vec::new();
     if let Some(tags) = tags(headers, &header::IF_MATCH)? {
         conditions.push(tags.map_or(Condition::Exists, Condition::AnyOf));
@@ -247,7 +241,7 @@ pub(super) fn conditions(headers: &HeaderMap) -> Result<Vec<Condition>, Problem>
 pub(super) fn tags(
     headers: &HeaderMap,
     name: &header::HeaderName,
-) -> Result<Option<Option<Vec<Position>>>, Problem> {
+) -> Result<Option<Option<Vec<Position>>>> {
     let mut tags = Vec::new();
     let mut found = false;
     for value in headers.get_all(name) {
@@ -279,7 +273,7 @@ fn invalid_etag(name: &header::HeaderName) -> Problem {
 }
 
 /// The `Idempotency-Key`, if one is sent.
-pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, Problem> {
+pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>> {
     let Some(value) = field(headers, headers::IDEMPOTENCY_KEY) else { return Ok(None) };
     let key = value.as_bytes();
     if key.is_empty() || key.len() > MAX_NAME_BYTES {
@@ -290,7 +284,7 @@ pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>, Prob
 }
 
 /// Returns the content type to store with a value.
-pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Problem> {
+pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>> {
     let Some(value) = headers.get(header::CONTENT_TYPE) else { return Ok(None) };
     let text = value.to_str().ok().filter(|text| text.len() <= MAX_NAME_BYTES);
     let text = text.ok_or_else(|| {
@@ -301,7 +295,7 @@ pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Proble
 }
 
 /// Converts a TTL in seconds to an expiry time in milliseconds since 1970.
-pub(super) fn expires_at_ms(ttl: Option<u64>, now_ms: u64) -> Result<Option<u64>, Problem> {
+pub(super) fn expires_at_ms(ttl: Option<u64>, now_ms: u64) -> Result<Option<u64>> {
     match ttl {
         None => Ok(None),
         Some(ttl @ 1..=MAX_TTL_SECONDS) => Ok(Some(now_ms + ttl * 1000)),
@@ -313,7 +307,7 @@ pub(super) fn expires_at_ms(ttl: Option<u64>, now_ms: u64) -> Result<Option<u64>
 }
 
 /// Rejects a value that exceeds the size limit.
-pub(super) fn check_value(value: &[u8]) -> Result<(), Problem> {
+pub(super) fn check_value(value: &[u8]) -> Result<()> {
     if value.len() <= MAX_VALUE_BYTES {
         return Ok(());
     }
@@ -343,7 +337,7 @@ pub(super) fn request_deadline(replica: &ReplicaHandle, parts: &Parts) -> Instan
 }
 
 /// Returns a query parameter that is a key or a key prefix.
-pub(super) fn parameter(raw: &str, name: &str) -> Result<Option<Vec<u8>>, Problem> {
+pub(super) fn parameter(raw: &str, name: &str) -> Result<Option<Vec<u8>>> {
     let value = raw_parameter(raw, name)?;
     if value.as_ref().is_some_and(|value| value.len() > MAX_KEY_BYTES) {
         return Err(invalid(&format!("`{name}` exceeds the key limit of 1024 bytes")));
@@ -352,7 +346,7 @@ pub(super) fn parameter(raw: &str, name: &str) -> Result<Option<Vec<u8>>, Proble
 }
 
 /// Returns a query parameter as bytes. A form decoder would require UTF-8.
-pub(super) fn raw_parameter(raw: &str, name: &str) -> Result<Option<Vec<u8>>, Problem> {
+pub(super) fn raw_parameter(raw: &str, name: &str) -> Result<Option<Vec<u8>>> {
     let pairs = raw.split('&').filter_map(|pair| pair.split_once('='));
     let Some((_, value)) = pairs.rev().find(|(key, _)| *key == name) else { return Ok(None) };
     let value = percent_decode(&value.replace('+', " "));
@@ -361,6 +355,19 @@ pub(super) fn raw_parameter(raw: &str, name: &str) -> Result<Option<Vec<u8>>, Pr
     Ok(Some(value))
 }
 
+/// A request, its deadline and the node that serves it.
+#[derive(Clone, Copy)]
+pub(super) struct Call<'a> {
+    pub(super) replica: &'a ReplicaHandle,
+    pub(super) parts: &'a Parts,
+    pub(super) deadline: Instant,
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn new(replica: &'a ReplicaHandle, parts: &'a Parts) -> Self {
+        Self { replica, parts, deadline: request_deadline(replica, parts) }
+    }
+}
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -20,12 +20,15 @@ use api::problem::ProblemDetails;
 use api::replica::{AckLevel, ChangeEvent, Consistency, Item, Page, Written};
 use axum::Router;
 use chassis::Front;
+use chassis::problem::Problem;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use utoipa::OpenApi;
 
 use crate::divergence::DivergenceChecker;
 use crate::replica::ReplicaHandle;
+
+pub(crate) type Result<T, E = Problem> = std::result::Result<T, E>;
 
 /// The router and the fast path of the public listener.
 pub(crate) fn public(

@@ -25,11 +25,11 @@ use crate::stream::serve::serve;
 type StreamState = (ReplicaHandle, TaskTracker, CancellationToken);
 
 pub(super) fn router(state: StreamState, checker: DivergenceChecker) -> Router {
-    let send = Router::new().route(RPC_PATH, post(send)).with_state(checker);
+    let send = Router::new().route(RPC_PATH, post(rpc)).with_state(checker);
     Router::new().route(STREAM, post(stream)).with_state(state).merge(send)
 }
 
-async fn send(
+async fn rpc(
     State(checker): State<DivergenceChecker>,
     Json(request): Json<MemberRequest>,
 ) -> Json<MemberReply> {

@@ -16,9 +16,10 @@ use http::request::Parts;
 use http::{HeaderValue, header};
 use serde::Deserialize;
 
+use super::Result;
 use super::changes::change_event;
 use super::forward::{forward_to_primary, is_replica, should_retry, wait_before_retry};
-use super::input::request_deadline;
+use super::input::{Call, request_deadline};
 use super::openapi::GroupParameter;
 use crate::encoding::{from_wire, to_wire};
 use crate::replica::ReplicaHandle;
@@ -77,7 +78,7 @@ pub(super) async fn promote(
     State(replica): State<ReplicaHandle>,
     parts: Parts,
     request: Option<Json<PromoteRequest>>,
-) -> Result<Json<Promoted>, Problem> {
+) -> Result<Json<Promoted>> {
     let PromoteRequest { node } = request.map(|Json(request)| request).unwrap_or_default();
     let deadline = request_deadline(&replica, &parts);
     let node = replica.shared.promotion.promote_any(node, deadline).await?;
@@ -109,16 +110,16 @@ pub(super) async fn demote(
     State(replica): State<ReplicaHandle>,
     mut parts: Parts,
     request: Option<Json<DemoteRequest>>,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     let request = request.map(|Json(request)| request).unwrap_or_default();
     let deadline = request_deadline(&replica, &parts);
     let body = serde_json::to_vec(&request).map_err(|error| Problem::internal(&error))?;
     // The original request may have had no body.
     parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    let call = Call { replica: &replica, parts: &parts, deadline };
     while is_replica(&replica) {
-        let result =
-            forward_to_primary(&replica, &parts, Bytes::from(body.clone()), deadline).await;
-        if !should_retry(&replica, &parts.headers, &result, deadline) {
+        let result = forward_to_primary(call, Bytes::from(body.clone())).await;
+        if !should_retry(call, &result) {
             return result;
         }
         wait_before_retry(&replica).await;
@@ -151,7 +152,7 @@ pub(super) struct DiscardedQuery {
 pub(super) async fn discarded(
     State(replica): State<ReplicaHandle>,
     Query(query): Query<DiscardedQuery>,
-) -> Result<Json<DiscardedWrites>, Problem> {
+) -> Result<Json<DiscardedWrites>> {
     let files = replica.shared.discarded.clone();
     let after = query.after.map(from_wire);
     let read = replica.shared.read_limits.discarded(move || files.page(after, PAGE)).await;

@@ -2,7 +2,6 @@
 //! store these functions change nothing.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use api::problem::Code;
 use api::replica::{Position as WirePosition, SNAPSHOT};
@@ -10,13 +9,13 @@ use axum::response::Response;
 use bytes::Bytes;
 use chassis::problem::Problem;
 use http::HeaderMap;
-use http::request::Parts;
 use replication::Position;
 use replication::command::Change;
 use replication::slots::{Mark, Slot, SlotSet, Table, is_foreign};
 
+use super::Result;
 use super::forward::forward_to;
-use super::input::{self, encode};
+use super::input::{self, Call, encode};
 use crate::encoding::{from_wire, to_wire};
 use crate::forward::Forwarder;
 use crate::replica::ReplicaHandle;
@@ -28,7 +27,7 @@ pub(super) fn slot(replica: &ReplicaHandle, key: &[u8]) -> Option<Slot> {
 }
 
 /// Sets the single slot of a write, and converts its conditions to stored versions.
-pub(super) fn prepare(replica: &ReplicaHandle, mut write: Write) -> Result<Write, Problem> {
+pub(super) fn prepare(replica: &ReplicaHandle, mut write: Write) -> Result<Write> {
     let Some(mark) = replica.mark() else { return Ok(write) };
     let changed = write.changes.iter().map(|change| match change {
         Change::Put { key, .. } | Change::Delete { key } => key,
@@ -72,10 +71,7 @@ pub(super) fn to_stored_versions(mark: Option<Mark>, versions: &mut Vec<Position
 }
 
 /// Converts a position in this group's history, with or without the group's tag.
-pub(super) fn local_position(
-    replica: &ReplicaHandle,
-    at: WirePosition,
-) -> Result<Position, Problem> {
+pub(super) fn local_position(replica: &ReplicaHandle, at: WirePosition) -> Result<Position> {
     let Some(mark) = replica.mark() else { return Ok(from_wire(at)) };
     let local = mark.take(from_wire(at));
     if is_foreign(local) {
@@ -96,16 +92,12 @@ pub(super) fn snapshot(replica: &ReplicaHandle) -> String {
 }
 
 /// Returns the session token for a response that showed this group's state up to `own`.
-pub(super) fn session(
-    replica: &ReplicaHandle,
-    request_headers: &HeaderMap,
-    own: Position,
-) -> String {
+pub(super) fn session(replica: &ReplicaHandle, request: &HeaderMap, own: Position) -> String {
     let Some(groups) = &replica.shared.groups else { return to_wire(own).text() };
     let view = replica.view();
     // This is the replayed result of a write in another group.
     let own = if is_foreign(own) { view.visible } else { own };
-    let mut tokens = input::tokens(request_headers).unwrap_or_default();
+    let mut tokens = input::tokens(request).unwrap_or_default();
     // Include the source groups' positions, so that a node that has not seen the slot move cannot
     // serve the session older data.
     let seen = view.slots.iter().flat_map(|table| table.seen());
@@ -139,12 +131,11 @@ pub(super) fn covered(replica: &ReplicaHandle, before: &Table) -> SlotSet {
 
 /// Forwards the request to the group that owns `slot`. Returns `None` if that is this group.
 pub(super) async fn forward_to_owner(
-    replica: &ReplicaHandle,
+    call: Call<'_>,
     slot: Option<Slot>,
-    parts: &Parts,
     body: &(dyn Fn() -> Bytes + Sync),
-    deadline: Instant,
-) -> Option<Result<Response, Problem>> {
+) -> Option<Result<Response>> {
+    let Call { replica, parts, .. } = call;
     let (groups, slot) = (replica.shared.groups.as_ref()?, slot?);
     let table = replica.view().slots.clone()?;
     if table.owns(slot) {
@@ -167,7 +158,7 @@ pub(super) async fn forward_to_owner(
     let group = groups.get(&holder).filter(|group| group.name != groups.me())?;
     let primary = groups.primary(&holder);
     let node = primary.as_deref().or_else(|| group.forward.any())?;
-    let request = Box::pin(forward_to(replica, &group.forward, node, parts, body(), deadline));
+    let request = Box::pin(forward_to(call, &group.forward, node, body()));
     let result = request.await;
     if matches!(&result, Err(problem) if problem.code() == Code::NoLeader) {
         groups.forget_primary(&holder);

@@ -23,9 +23,10 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::TaskTracker;
 
+use super::Result;
 use super::input::{self, parameter};
 use crate::groups::Groups;
-use crate::groups::rpc::{GroupError, GroupOperation, GroupReply, GroupRequest, RPC_PATH};
+use crate::groups::rpc::{GroupError, GroupOp, GroupReply, GroupRequest, RPC_PATH};
 use crate::migration::export::{EXPORT, ExportRequest, export};
 use crate::peer::OUTBOUND_MAX;
 use crate::replica::ReplicaHandle;
@@ -55,7 +56,7 @@ pub(super) async fn slots(
     State(replica): State<ReplicaHandle>,
     Query(_): Query<SlotsQuery>,
     parts: Parts,
-) -> Result<Json<SlotTable>, Problem> {
+) -> Result<Json<SlotTable>> {
     let key = parameter(parts.uri.query().unwrap_or_default(), "key")?;
     let slot = key.map(|key| Slot::of(&key));
     let mut table = match &replica.shared.groups {
@@ -171,7 +172,7 @@ fn planned(arrival: &Arrival, to: &str) -> SlotMove {
 pub(super) async fn move_slots(
     State(replica): State<ReplicaHandle>,
     Json(request): Json<MoveSlots>,
-) -> Result<Json<MovingSlots>, Problem> {
+) -> Result<Json<MovingSlots>> {
     let Some(groups) = &replica.shared.groups else {
         let detail = "this store has only one replication group; to shard it, list all groups in \
          replication.groups on every node";
@@ -181,7 +182,7 @@ pub(super) async fn move_slots(
     let moves = match request {
         MoveSlots { cancel: true, slots: None, to: None, rebalance: false, adopt: false } => {
             for group in groups.all() {
-                replica.request_group(&group.name, GroupOperation::Cancel).await?;
+                replica.request_group(&group.name, GroupOp::Cancel).await?;
             }
             Vec::new()
         }
@@ -215,12 +216,12 @@ pub(super) async fn move_slots(
 }
 
 /// Makes the first group take over the slots that no group owns.
-async fn adopt(replica: &ReplicaHandle, groups: &Groups) -> Result<Json<MovingSlots>, Problem> {
+async fn adopt(replica: &ReplicaHandle, groups: &Groups) -> Result<Json<MovingSlots>> {
     let all = replica.collect_tables().await?.into_iter().map(|(_, state)| state.table);
     let all: Vec<_> = all.collect();
     let lost = Table::lost(&all);
     if !lost.is_empty() {
-        replica.request_group(&groups.all()[0].name, GroupOperation::Adopt { all }).await?;
+        replica.request_group(&groups.all()[0].name, GroupOp::Adopt { all }).await?;
     }
     Ok(Json(MovingSlots { moves: Vec::new(), adopted: lost.to_string() }))
 }
@@ -243,7 +244,7 @@ async fn schedule_moves(
     replica: &ReplicaHandle,
     groups: &Groups,
     moves: Vec<(String, String, SlotSet)>,
-) -> Result<Json<MovingSlots>, Problem> {
+) -> Result<Json<MovingSlots>> {
     let mut scheduled = Vec::new();
     for group in groups.all() {
         let to_group = moves.iter().filter(|(_, to, _)| *to == group.name);
@@ -256,7 +257,7 @@ async fn schedule_moves(
         let arrivals: Vec<_> = to_group.map(arrival).collect();
         scheduled.extend(arrivals.iter().map(|arrival| planned(arrival, &group.name)));
         if !arrivals.is_empty() {
-            replica.request_group(&group.name, GroupOperation::Expect { arrivals }).await?;
+            replica.request_group(&group.name, GroupOp::Expect { arrivals }).await?;
         }
     }
     match moves.iter().find(|(_, to, _)| groups.get(to).is_none()) {

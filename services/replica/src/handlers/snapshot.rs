@@ -27,6 +27,7 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
+use super::Result;
 use super::input::request_deadline;
 use super::item::{in_wall_time, item};
 use super::openapi::GroupParameter;
@@ -84,7 +85,7 @@ pub(super) async fn snapshot(
     State(replica): State<ReplicaHandle>,
     Query(query): Query<SnapshotQuery>,
     parts: Parts,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     let is_stale = query.stale || query.consistency == Some(Consistency::Eventual);
     if !is_stale {
         let caught_up = replica.catch_up(&parts.headers, request_deadline(&replica, &parts)).await;

@@ -130,14 +130,14 @@ pub(crate) const fn reset_after(last: Index, epoch: consensus::Term, is_incomple
 /// a primary is recorded as having voted for itself.
 pub(crate) fn hard_state(epoch: Epoch, commit: Index, leads: bool) -> Write {
     let term = consensus::Term(epoch.0);
-    let voted_for = leads.then_some(MYSELF);
+    let voted_for = leads.then_some(LOCAL_NODE);
     let hard_state =
         consensus::HardState { term, voted_for, commit, ..consensus::HardState::default() };
     Write::HardState { group: GROUP, hard_state }
 }
 
 /// The only node ID that occurs in this WAL.
-const MYSELF: consensus::NodeId = consensus::NodeId(1);
+const LOCAL_NODE: consensus::NodeId = consensus::NodeId(1);
 
 /// Returns a random identity for a new history.
 pub(crate) fn nonce() -> u128 {

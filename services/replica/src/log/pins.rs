@@ -71,14 +71,14 @@ impl LogPins {
     pub(crate) fn slowest(&self) -> Option<Index> {
         let now = self.clock.now();
         let mut readers = self.lock();
-        readers.pins.retain(|_, pins| pins.until.is_none_or(|until| now < until));
-        readers.pins.values().map(|pins| pins.after).min()
+        readers.pins.retain(|_, pin| pin.until.is_none_or(|until| now < until));
+        readers.pins.values().map(|pin| pin.after).min()
     }
 
     /// Returns the non-member followers and the last index of each.
     pub(crate) fn followers(&self) -> Vec<(Arc<str>, Index)> {
         let readers = self.lock();
-        let follower = |pins: &PinState| Some((pins.follower.clone()?, pins.after));
+        let follower = |pin: &PinState| Some((pin.follower.clone()?, pin.after));
         readers.pins.values().filter_map(follower).collect()
     }
 }
@@ -86,8 +86,8 @@ impl LogPins {
 impl LogPin {
     /// Releases the entries up to and including `after`.
     pub(crate) fn advance(&self, after: Index) {
-        if let Some(pins) = self.owner.lock().pins.get_mut(&self.id) {
-            pins.after = pins.after.max(after);
+        if let Some(pin) = self.owner.lock().pins.get_mut(&self.id) {
+            pin.after = pin.after.max(after);
         }
     }
 
@@ -103,7 +103,7 @@ impl Drop for LogPin {
         let until = self.owner.clock.now() + self.linger;
         let mut readers = self.owner.lock();
         match readers.pins.get_mut(&self.id) {
-            Some(pins) if !self.linger.is_zero() => pins.until = Some(until),
+            Some(pin) if !self.linger.is_zero() => pin.until = Some(until),
             _ => drop(readers.pins.remove(&self.id)),
         }
     }
@@ -116,18 +116,18 @@ mod tests {
     #[test]
     fn slowest_or_lingering_pin_retains_log() {
         let clock = Clock::manual(0);
-        let owner = LogPins::new(clock.clone());
-        assert_eq!(owner.slowest(), None);
-        let (slow, fast) = (owner.pin_for_follower("replica-4", Index(3)), owner.pin(Index(7)));
+        let pins = LogPins::new(clock.clone());
+        assert_eq!(pins.slowest(), None);
+        let (slow, fast) = (pins.pin_for_follower("replica-4", Index(3)), pins.pin(Index(7)));
         slow.advance(Index(5));
-        assert_eq!(owner.slowest(), Some(Index(5)));
-        assert_eq!(owner.followers(), [("replica-4".into(), Index(5))]);
+        assert_eq!(pins.slowest(), Some(Index(5)));
+        assert_eq!(pins.followers(), [("replica-4".into(), Index(5))]);
         drop(slow);
-        assert_eq!(owner.slowest(), Some(Index(7)));
+        assert_eq!(pins.slowest(), Some(Index(7)));
         drop(fast.lingering(Duration::from_secs(60)));
         clock.advance(Duration::from_secs(59));
-        assert_eq!(owner.slowest(), Some(Index(7)));
+        assert_eq!(pins.slowest(), Some(Index(7)));
         clock.advance(Duration::from_secs(1));
-        assert_eq!(owner.slowest(), None);
+        assert_eq!(pins.slowest(), None);
     }
 }

@@ -90,7 +90,7 @@ async fn changes(
 ) -> Result<ExportFrame, PeerError> {
     let _hold = replica.shared.pins.pin(after.index).lingering(CHANGES_PIN_TIMEOUT);
     let now = replica.shared.clock.now();
-    if replica.wait_committed_token(after, now + CATCH_UP_TIMEOUT).await.is_err() {
+    if replica.wait_committed(after, now + CATCH_UP_TIMEOUT).await.is_err() {
         return Ok(ExportFrame::Broken);
     }
     let mut next = after.index.next();

@@ -19,12 +19,14 @@ use tokio::sync::mpsc;
 use super::export::{EXPORT, ExportFrame, ExportRequest};
 use crate::blocking;
 use crate::driver::SlotCommand;
-use crate::groups::rpc::{GroupError, GroupOperation, GroupState};
+use crate::groups::rpc::{GroupError, GroupOp, GroupState};
 use crate::groups::{Groups, Progress};
 use crate::replica::ReplicaHandle;
 use crate::store::engine::{Engine, EngineError};
 use crate::view::{RoleState, View};
 use crate::write::WriteError;
+
+type Result<T, E = MoveError> = std::result::Result<T, E>;
 
 /// Poll interval for work. Waiting for a view change would wake the task on every write.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -137,13 +139,17 @@ async fn execute(replica: &ReplicaHandle, groups: &Groups, work: Work) {
     }
 }
 
+async fn propose(replica: &ReplicaHandle, command: SlotCommand) -> Result<Position, WriteError> {
+    replica.slot_command(command, command_deadline(replica)).await
+}
+
 fn command_deadline(replica: &ReplicaHandle) -> Instant {
     replica.shared.clock.now() + COMMAND_TIMEOUT
 }
 
 /// Makes the first group own every unowned slot. It queries all groups first, because it may have
 /// lost its log.
-async fn bootstrap(replica: &ReplicaHandle, groups: &Groups) -> Result<(), MoveError> {
+async fn bootstrap(replica: &ReplicaHandle, groups: &Groups) -> Result<()> {
     let mut tables = Vec::new();
     for (name, GroupState { table, first, .. }) in replica.collect_tables().await? {
         if first != groups.me() {
@@ -153,16 +159,14 @@ async fn bootstrap(replica: &ReplicaHandle, groups: &Groups) -> Result<(), MoveE
     }
     let table = Table::found(groups.me(), &tables);
     tracing::info!(slots = %table.mine(), "taking initial ownership of slots");
-    replica
-        .slot_command(SlotCommand::Bootstrap(Box::new(table)), command_deadline(replica))
-        .await?;
+    propose(replica, SlotCommand::Bootstrap(Box::new(table))).await?;
     Ok(())
 }
 
 /// Deletes the remaining keys of slots that have moved away.
-async fn clear(replica: &ReplicaHandle, slots: &SlotSet) -> Result<(), MoveError> {
+async fn clear(replica: &ReplicaHandle, slots: &SlotSet) -> Result<()> {
     sweep(replica, slots, None).await?;
-    replica.slot_command(SlotCommand::Swept(*slots), command_deadline(replica)).await?;
+    propose(replica, SlotCommand::Swept(*slots)).await?;
     Ok(())
 }
 
@@ -213,13 +217,13 @@ struct Importer<'a> {
 }
 
 impl Importer<'_> {
-    async fn step(&mut self) -> Result<(), MoveError> {
+    async fn step(&mut self) -> Result<()> {
         let Self { replica, groups, .. } = *self;
         let Arrival { id, from, slots, .. } = self.course.arrival().clone();
         match self.course.next().clone() {
             Next::Settle => {
                 let GroupState { table, at, .. } =
-                    replica.request_group(&from, GroupOperation::Settle).await?;
+                    replica.request_group(&from, GroupOp::Settle).await?;
                 let ours = replica.view().slots.as_deref().cloned().unwrap_or_default();
                 self.course.settled(table, &ours, at);
             }
@@ -236,18 +240,16 @@ impl Importer<'_> {
                 self.token = rand::random();
                 self.fences = (self.fences + 1).min(16);
                 self.fenced = Some(replica.shared.clock.now());
-                let fence = GroupOperation::Fence { token: self.token, slots };
+                let fence = GroupOp::Fence { token: self.token, slots };
                 self.course.fenced(replica.request_group(&from, fence).await?.at);
             }
             Next::Give => {
-                let give = GroupOperation::Give { token: self.token };
+                let give = GroupOp::Give { token: self.token };
                 let GroupState { table, at, .. } = replica.request_group(&from, give).await?;
                 self.course.given(table, at);
             }
             Next::Claim { table, at } => {
-                replica
-                    .slot_command(SlotCommand::Claim { id, table, at }, command_deadline(replica))
-                    .await?;
+                propose(replica, SlotCommand::Claim { id, table, at }).await?;
                 if let Some(fenced) = self.fenced {
                     let pause = replica.shared.clock.now() - fenced;
                     groups.metrics().pause.observe_for(pause.as_secs_f64(), None);
@@ -257,9 +259,7 @@ impl Importer<'_> {
                 self.published(id).await;
             }
             Next::Abandon => {
-                replica
-                    .slot_command(SlotCommand::Abandon { id }, command_deadline(replica))
-                    .await?;
+                propose(replica, SlotCommand::Abandon { id }).await?;
                 groups.metrics().moves.with(&["abandoned"]).inc();
                 tracing::info!(from, %slots, "slot import abandoned");
                 self.published(id).await;
@@ -278,7 +278,7 @@ impl Importer<'_> {
     }
 
     /// Copies changes up to `through` or, without it, until few remain.
-    async fn copy(&mut self, through: Option<Position>) -> Result<Position, MoveError> {
+    async fn copy(&mut self, through: Option<Position>) -> Result<Position> {
         let mut read = match self.read.or_else(|| self.resumed()) {
             Some(read) => read,
             None => self.copy_all().await?,
@@ -306,7 +306,7 @@ impl Importer<'_> {
         }
     }
 
-    fn check_not_cancelled(&self) -> Result<(), MoveError> {
+    fn check_not_cancelled(&self) -> Result<()> {
         let id = self.course.arrival().id;
         let view = self.replica.view();
         let arrivals = view.slots.as_ref().map(|table| table.arrivals()).unwrap_or_default();
@@ -323,7 +323,7 @@ impl Importer<'_> {
         (id == self.course.arrival().id && read.index != Index::ZERO).then_some(read)
     }
 
-    async fn copy_all(&mut self) -> Result<Position, MoveError> {
+    async fn copy_all(&mut self) -> Result<Position> {
         let Arrival { id, slots, .. } = self.course.arrival().clone();
         self.progress.records = 0;
         sweep(self.replica, &slots, Some(id)).await?;
@@ -343,7 +343,7 @@ impl Importer<'_> {
         }
     }
 
-    async fn export(&self, after: Option<Position>) -> Result<Streaming, MoveError> {
+    async fn export(&self, after: Option<Position>) -> Result<Streaming> {
         let groups = self.groups;
         let Arrival { from, slots, .. } = self.course.arrival();
         let group = groups.get(from).ok_or_else(|| GroupError::NoGroup(from.clone()))?;
@@ -361,7 +361,7 @@ impl Importer<'_> {
     }
 
     /// Logs records together with the source position up to which the import is complete.
-    async fn store(&mut self, records: Vec<Mutation>, at: Position) -> Result<(), MoveError> {
+    async fn store(&mut self, records: Vec<Mutation>, at: Position) -> Result<()> {
         let Self { replica, groups, .. } = *self;
         let (id, count) = (self.course.arrival().id, records.len() as u64);
         let skew = replica.shared.time.skew();
@@ -379,9 +379,7 @@ impl Importer<'_> {
             Record { version: at, expires_at_ms: None, content_type: None, value: value.into() };
         records.push((progress_key(), Some(progress)));
         let arrival = Some(id);
-        replica
-            .slot_command(SlotCommand::Records { arrival, records }, command_deadline(replica))
-            .await?;
+        propose(replica, SlotCommand::Records { arrival, records }).await?;
         self.progress.records += count;
         groups.metrics().records.add(count);
         groups.set_progress(Some(self.progress.clone()));
@@ -394,10 +392,7 @@ fn progress_key() -> Bytes {
     Space::Slots.key(b"progress")
 }
 
-async fn next_frame(
-    stream: &mut Streaming,
-    buffer: &mut BytesMut,
-) -> Result<ExportFrame, MoveError> {
+async fn next_frame(stream: &mut Streaming, buffer: &mut BytesMut) -> Result<ExportFrame> {
     loop {
         if let Some(exported) = wire::decode(buffer)? {
             return Ok(exported);
@@ -408,14 +403,10 @@ async fn next_frame(
 }
 
 /// Deletes every record of `slots`, before the import `arrival` or after they have moved away.
-async fn sweep(
-    replica: &ReplicaHandle,
-    slots: &SlotSet,
-    arrival: Option<u64>,
-) -> Result<(), MoveError> {
+async fn sweep(replica: &ReplicaHandle, slots: &SlotSet, arrival: Option<u64>) -> Result<()> {
     // A barrier: once it is applied, the engine has all records that former primaries imported.
     let barrier = SlotCommand::Settle { to: String::new() };
-    let at = replica.slot_command(barrier, command_deadline(replica)).await?;
+    let at = propose(replica, barrier).await?;
     if !replica.wait_applied(at.index, command_deadline(replica)).await {
         return Err(MoveError::Behind);
     }
@@ -424,9 +415,7 @@ async fn sweep(
     let search = blocking::run(move || find(&*engine, &slots, &found));
     while let Some(keys) = keys.recv().await {
         let records = keys.into_iter().map(|key| (key, None)).collect();
-        replica
-            .slot_command(SlotCommand::Records { arrival, records }, command_deadline(replica))
-            .await?;
+        propose(replica, SlotCommand::Records { arrival, records }).await?;
     }
     Ok(search.await?)
 }

@@ -15,7 +15,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::task::TaskTracker;
 
-use super::{ByteStream, HANDSHAKE_TIMEOUT, PeerError, Process, STREAM, process};
+use super::{ByteStream, HANDSHAKE_TIMEOUT, PeerError, Process, Result, STREAM, process};
 
 /// The resources for connecting to peers.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub(crate) async fn open(
     peer_url: &str,
     outbound: mpsc::Receiver<Bytes>,
     connector: &PeerConnector,
-) -> Result<impl ByteStream + use<>, PeerError> {
+) -> Result<impl ByteStream + use<>> {
     let exchange = exchange(peer_url, outbound, connector);
     let response = tokio::time::timeout(HANDSHAKE_TIMEOUT, exchange);
     let response = response.await.map_err(|_elapsed| PeerError::Timeout)??;
@@ -47,7 +47,7 @@ async fn exchange(
     peer_url: &str,
     outbound: mpsc::Receiver<Bytes>,
     connector: &PeerConnector,
-) -> Result<http::Response<hyper::body::Incoming>, PeerError> {
+) -> Result<http::Response<hyper::body::Incoming>> {
     let address = PeerAddress::parse(peer_url)?;
     let mut connection =
         address.dial(&connector.trust, HANDSHAKE_TIMEOUT, &connector.tasks).await?;
@@ -65,7 +65,7 @@ async fn exchange(
 
 /// Returns whether `peer_url` refuses connections, as after its process has exited. A paused or
 /// partitioned peer times out instead.
-pub(crate) async fn refuses_connections(peer_url: &str, timeout: Duration) -> bool {
+pub(crate) async fn is_refused(peer_url: &str, timeout: Duration) -> bool {
     let Ok(address) = PeerAddress::parse(peer_url) else { return false };
     address.is_refused(timeout).await
 }

@@ -9,7 +9,7 @@ use replication::{Epoch, Head, Index};
 use tokio::sync::mpsc;
 
 use super::install::{SnapshotInstall, with_keepalives};
-use super::{Frames, OUTBOUND_MAX, PeerConnector, PeerError, connect};
+use super::{Frames, OUTBOUND_MAX, PeerConnector, PeerError, Result, connect};
 use crate::config::STREAM_IDLE_TIMEOUT;
 use crate::store::engine::generations::{Generations, InstalledSnapshot};
 
@@ -26,7 +26,7 @@ pub(crate) async fn fetch(
     request: FetchRequest,
     generations: Generations,
     connector: &PeerConnector,
-) -> Result<InstalledSnapshot, PeerError> {
+) -> Result<InstalledSnapshot> {
     let FetchRequest { group, node, min_head } = request;
     let (outbound, body) = mpsc::channel::<Bytes>(OUTBOUND_MAX);
     let body = connect::open(peer_url, body, connector).await?;

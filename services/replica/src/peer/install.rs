@@ -10,7 +10,7 @@ use replication::digest::Sum;
 use replication::wire::{self, FromPrimary, FromReplica};
 use tokio::sync::{mpsc, oneshot};
 
-use super::{ByteStream, Frames, PeerError};
+use super::{ByteStream, Frames, PeerError, Result};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::{Generations, InstalledSnapshot};
 use crate::store::engine::{Applied, Engine as _};
@@ -23,7 +23,7 @@ const PARTS_MAX: usize = 2;
 /// An install in progress, written by a blocking thread. Dropping it removes the new generation.
 pub(crate) struct SnapshotInstall {
     parts: mpsc::Sender<Part>,
-    installed: oneshot::Receiver<Result<InstalledSnapshot, PeerError>>,
+    installed: oneshot::Receiver<Result<InstalledSnapshot>>,
     /// The last key received.
     last: Bytes,
 }
@@ -52,7 +52,7 @@ impl SnapshotInstall {
     }
 
     /// Adds records, whose keys must be ascending.
-    async fn add(&mut self, records: Vec<(Bytes, Record)>) -> Result<(), PeerError> {
+    async fn add(&mut self, records: Vec<(Bytes, Record)>) -> Result<()> {
         let keys = std::iter::once(&self.last).chain(records.iter().map(|(key, _)| key));
         if !keys.is_sorted_by(|left, right| left < right) {
             return Err(PeerError::Unexpected);
@@ -68,7 +68,7 @@ impl SnapshotInstall {
         mut self,
         frames: &mut Frames<impl ByteStream>,
         at: Head,
-    ) -> Result<InstalledSnapshot, PeerError> {
+    ) -> Result<InstalledSnapshot> {
         loop {
             match frames.next().await? {
                 FromPrimary::Records { records } => self.add(records).await?,
@@ -82,7 +82,7 @@ impl SnapshotInstall {
         }
     }
 
-    async fn send(&mut self, part: Part) -> Result<(), PeerError> {
+    async fn send(&mut self, part: Part) -> Result<()> {
         if self.parts.send(part).await.is_ok() {
             return Ok(());
         }
@@ -96,7 +96,7 @@ fn install(
     generations: &Generations,
     group: &str,
     parts: mpsc::Receiver<Part>,
-) -> Result<InstalledSnapshot, PeerError> {
+) -> Result<InstalledSnapshot> {
     let (name, store) = generations.create(group)?;
     match fill(&store, parts) {
         Ok(applied) => Ok(InstalledSnapshot { name, engine: Arc::new(store), applied }),
@@ -111,8 +111,8 @@ fn install(
 /// Runs `work` while sending keepalives to the peer.
 pub(crate) async fn with_keepalives<T>(
     outbound: &mpsc::Sender<Bytes>,
-    work: impl Future<Output = Result<T, PeerError>>,
-) -> Result<T, PeerError> {
+    work: impl Future<Output = Result<T>>,
+) -> Result<T> {
     tokio::pin!(work);
     loop {
         match tokio::time::timeout(KEEPALIVE_INTERVAL, &mut work).await {
@@ -125,7 +125,7 @@ pub(crate) async fn with_keepalives<T>(
     }
 }
 
-fn fill(store: &Store, mut parts: mpsc::Receiver<Part>) -> Result<Applied, PeerError> {
+fn fill(store: &Store, mut parts: mpsc::Receiver<Part>) -> Result<Applied> {
     let mut end = None;
     store.fill(std::iter::from_fn(|| match parts.blocking_recv()? {
         Part::Records(records) => Some(records),

@@ -23,8 +23,10 @@ use tokio::time::{Sleep, sleep};
 use crate::log::Log;
 use crate::view::View;
 
-pub(crate) use connect::{PeerConnector, refuses_connections};
+pub(crate) use connect::{PeerConnector, is_refused};
 pub(crate) use process::Process;
+
+pub(crate) type Result<T, E = PeerError> = std::result::Result<T, E>;
 
 /// Path of the replication stream on the peer listener.
 pub(crate) const STREAM: &str = "/peer/v1/stream";
@@ -86,7 +88,7 @@ pub(crate) async fn hash_at(
     view: &watch::Receiver<Arc<View>>,
     index: Index,
     applied: Head,
-) -> Result<Option<Hash>, PeerError> {
+) -> Result<Option<Hash>> {
     let mut view = view.clone();
     let durable = view.wait_for(|view| index <= view.visible.index);
     let durable = tokio::time::timeout(HANDSHAKE_TIMEOUT, durable).await;
@@ -95,9 +97,9 @@ pub(crate) async fn hash_at(
 }
 
 /// An HTTP request or response body.
-pub(crate) trait ByteStream: Stream<Item = Result<Bytes, PeerError>> + Unpin + Send {}
+pub(crate) trait ByteStream: Stream<Item = Result<Bytes>> + Unpin + Send {}
 
-impl<S: Stream<Item = Result<Bytes, PeerError>> + Unpin + Send> ByteStream for S {}
+impl<S: Stream<Item = Result<Bytes>> + Unpin + Send> ByteStream for S {}
 
 /// Decodes messages from an HTTP body.
 pub(crate) struct Frames<S> {
@@ -115,7 +117,7 @@ impl<S: ByteStream> Frames<S> {
     }
 
     /// Returns the next message. Cancel-safe.
-    pub(crate) async fn next<M: DeserializeOwned>(&mut self) -> Result<M, PeerError> {
+    pub(crate) async fn next<M: DeserializeOwned>(&mut self) -> Result<M> {
         loop {
             if let Some(message) = wire::decode(&mut self.buffer)? {
                 return Ok(message);
@@ -147,7 +149,7 @@ mod tests {
 
     #[tokio::test]
     async fn idle_timeout_survives_cancelled_reads() {
-        let nothing = futures_util::stream::pending::<Result<Bytes, PeerError>>();
+        let nothing = futures_util::stream::pending::<Result<Bytes>>();
         let mut frames = Frames::new(nothing, Duration::from_millis(50));
         let listen = async {
             loop {

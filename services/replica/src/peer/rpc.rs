@@ -35,21 +35,21 @@ pub(crate) struct MemberRequest {
     pub(crate) group: String,
     pub(crate) from: String,
     #[serde(rename = "question")]
-    pub(crate) operation: MemberOperation,
+    pub(crate) operation: MemberOp,
     /// The member that the sender expects at this address.
     #[serde(default)]
     pub(crate) to: Option<String>,
     /// Omitted by older releases and in requests that must not trigger a call back.
     #[serde(default)]
     pub(crate) sender: Option<Profile>,
-    /// Requests [`MemberReply::Report`] instead of the reply to `question`. Older releases ignore it.
+    /// Requests [`MemberReply::Report`] instead of the reply to `operation`. Older releases ignore it.
     #[serde(default)]
     pub(crate) wants_report: bool,
 }
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub(crate) enum MemberOperation {
+pub(crate) enum MemberOp {
     /// Returns the member's epoch, log position and role.
     #[serde(rename = "standing")]
     Status,
@@ -68,7 +68,7 @@ pub(crate) enum MemberOperation {
     Compare,
 }
 
-impl MemberOperation {
+impl MemberOp {
     pub(crate) const fn timeout(self) -> Duration {
         match self {
             Self::Digest { count: true, .. } => SCAN_TIMEOUT,
@@ -209,28 +209,28 @@ impl Members {
     pub(crate) async fn call(
         &self,
         member: MemberId,
-        operation: MemberOperation,
+        operation: MemberOp,
         timeout: Duration,
     ) -> Result<MemberReply, client::Error> {
         self.send(member, &self.request(member, operation), timeout).await
     }
 
-    /// Requests a member's report. An older release replies as it does to [`MemberOperation::Status`].
+    /// Requests a member's report. An older release replies as it does to [`MemberOp::Status`].
     pub(crate) async fn request_report(
         &self,
         member: MemberId,
     ) -> Result<MemberReply, client::Error> {
         let request =
-            MemberRequest { wants_report: true, ..self.request(member, MemberOperation::Status) };
+            MemberRequest { wants_report: true, ..self.request(member, MemberOp::Status) };
         self.send(member, &request, REQUEST_TIMEOUT).await
     }
 
     /// Notifies all members that this node has become the primary.
     pub(crate) fn announce_primary(&self) {
-        drop(self.broadcast(MemberOperation::Follow));
+        drop(self.broadcast(MemberOp::Follow));
     }
 
-    fn request(&self, member: MemberId, operation: MemberOperation) -> MemberRequest {
+    fn request(&self, member: MemberId, operation: MemberOp) -> MemberRequest {
         let view = self.view.as_ref().map(|view| Arc::clone(&view.borrow()));
         MemberRequest {
             group: self.group.clone(),
@@ -256,10 +256,7 @@ impl Members {
 
     /// Sends a request to all members concurrently, and yields the replies as they arrive.
     /// Unreachable members yield none. The requests continue if the receiver is dropped.
-    pub(crate) fn broadcast(
-        &self,
-        operation: MemberOperation,
-    ) -> mpsc::Receiver<(MemberId, MemberReply)> {
+    pub(crate) fn broadcast(&self, operation: MemberOp) -> mpsc::Receiver<(MemberId, MemberReply)> {
         let (replies, receiver) = mpsc::channel(self.others.len().max(1));
         for member in self.all() {
             let (members, replies) = (self.clone(), replies.clone());

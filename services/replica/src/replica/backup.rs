@@ -46,7 +46,7 @@ impl ReplicaHandle {
                 return Err("it is not connected to a primary".to_owned());
             }
         };
-        if self.wait_committed_token(position, deadline).await.is_err() {
+        if self.wait_committed(position, deadline).await.is_err() {
             let own = self.view().visible;
             return Err(format!("it is at position {own} and the primary at {position}"));
         }

@@ -37,7 +37,7 @@ impl ReplicaHandle {
         at: Position,
         deadline: Instant,
     ) -> Result<(Head, Sum), DigestError> {
-        self.wait_visible_token(at, deadline).await?;
+        self.wait_visible(at, deadline).await?;
         if !self.wait_applied(at.index, deadline).await {
             return Err(DigestError::NotApplied(at));
         }

@@ -70,7 +70,7 @@ pub(crate) struct Shared {
     /// Present in a sharded store.
     pub(crate) groups: Option<Groups>,
     pub(crate) metrics: Metrics,
-    pub(crate) disk_space: DiskSpace,
+    pub(crate) disk: DiskSpace,
     pub(crate) discarded: Discarded,
     pub(crate) promotion: Promotion,
     pub(crate) survey: Survey,

@@ -94,6 +94,8 @@ pub(crate) struct ReadResult<T> {
     pub(crate) committed: bool,
 }
 
+type ViewResult = Result<Arc<View>, ReadError>;
+
 impl ReplicaHandle {
     /// Reads one key. An `eventual` read of what is in memory takes no lock and wakes no task.
     pub(crate) async fn get(
@@ -170,11 +172,7 @@ impl ReplicaHandle {
     }
 
     /// Waits for a view that satisfies `freshness`.
-    async fn wait_for_freshness(
-        &self,
-        freshness: Freshness,
-        deadline: Instant,
-    ) -> Result<Arc<View>, ReadError> {
+    async fn wait_for_freshness(&self, freshness: Freshness, deadline: Instant) -> ViewResult {
         let view = self.view();
         if let Some(quarantine) = view.quarantine {
             return Err(ReadError::Quarantined(quarantine));
@@ -183,7 +181,7 @@ impl ReplicaHandle {
             Freshness::Eventual => Ok(view),
             Freshness::Bounded { max_lag_ms, session } => {
                 let view = match session {
-                    Some(token) => self.wait_visible_token(token, deadline).await?,
+                    Some(token) => self.wait_visible(token, deadline).await?,
                     None => view,
                 };
                 let view = self.wait_for_known_lag(view, deadline).await;
@@ -198,11 +196,11 @@ impl ReplicaHandle {
                 }
                 Err(ReadError::TooStale { lag_ms, max_lag_ms, position: view.visible })
             }
-            Freshness::Session(token) => self.wait_visible_token(token, deadline).await,
+            Freshness::Session(token) => self.wait_visible(token, deadline).await,
             Freshness::Strong { session } => {
                 let view = self.wait_for_strong_read(&view, deadline).await?;
                 match session {
-                    Some(token) => self.wait_visible_token(token, deadline).await,
+                    Some(token) => self.wait_visible(token, deadline).await,
                     None => Ok(view),
                 }
             }
@@ -221,20 +219,12 @@ impl ReplicaHandle {
     }
 
     /// Waits until `token` is visible here, or is known to be lost.
-    pub(crate) async fn wait_visible_token(
-        &self,
-        token: Position,
-        deadline: Instant,
-    ) -> Result<Arc<View>, ReadError> {
+    pub(crate) async fn wait_visible(&self, token: Position, deadline: Instant) -> ViewResult {
         self.wait_for_token(token, deadline, |view| view.visible).await
     }
 
     /// Waits until `token` is committed here, or is known to be lost.
-    pub(crate) async fn wait_committed_token(
-        &self,
-        token: Position,
-        deadline: Instant,
-    ) -> Result<Arc<View>, ReadError> {
+    pub(crate) async fn wait_committed(&self, token: Position, deadline: Instant) -> ViewResult {
         self.wait_for_token(token, deadline, |view| position_at(view.commit, &view.epochs)).await
     }
 
@@ -242,10 +232,9 @@ impl ReplicaHandle {
         &self,
         token: Position,
         deadline: Instant,
-        wait_visible_token: fn(&View) -> Position,
-    ) -> Result<Arc<View>, ReadError> {
-        let check =
-            |view: &View| session(&view.epochs, wait_visible_token(view), view.commit, token);
+        wait_visible: fn(&View) -> Position,
+    ) -> ViewResult {
+        let check = |view: &View| session(&view.epochs, wait_visible(view), view.commit, token);
         let mut views = self.shared.view.clone();
         let decided = views.wait_for(|view| check(view) != Session::Wait);
         let decided = timeout_at(deadline.into(), decided).await;
@@ -253,7 +242,7 @@ impl ReplicaHandle {
             Ok(Ok(view)) => Arc::clone(&view),
             Ok(Err(_)) | Err(_) => self.view(),
         };
-        let position = wait_visible_token(&view);
+        let position = wait_visible(&view);
         match check(&view) {
             Session::Satisfied => Ok(view),
             Session::Wait => Err(ReadError::Behind { token, position }),
@@ -276,11 +265,7 @@ impl ReplicaHandle {
 
     /// Waits until this primary may serve strong reads. It must have committed an entry of its own
     /// epoch, which proves that all earlier entries are committed.
-    async fn wait_for_strong_read(
-        &self,
-        view: &Arc<View>,
-        deadline: Instant,
-    ) -> Result<Arc<View>, ReadError> {
+    async fn wait_for_strong_read(&self, view: &Arc<View>, deadline: Instant) -> ViewResult {
         let RoleState::Primary { fenced_by, .. } = view.role_state else {
             return Err(ReadError::NoPrimary);
         };
@@ -305,7 +290,7 @@ impl ReplicaHandle {
 
     /// Confirms with a majority that no newer primary has been elected, as in Raft's ReadIndex.
     /// This costs one message per replica, shared by concurrent readers, and no write.
-    pub(crate) async fn check_leadership(&self, deadline: Instant) -> Result<Arc<View>, ReadError> {
+    pub(crate) async fn check_leadership(&self, deadline: Instant) -> ViewResult {
         let (reader, leads) = oneshot::channel();
         let check = async {
             self.shared

@@ -10,7 +10,7 @@ pub(crate) fn checks(health: &Health, replica: &ReplicaHandle) {
     let disk = replica.clone();
     health.probe("disk", move || match disk.shared.log.wal().stats().disk_full {
         true => Err("the disk is full: writes are rejected, reads are still served".to_owned()),
-        false => disk.shared.disk_space.check(),
+        false => disk.shared.disk.check(),
     });
     if replica.shared.lease.is_some() {
         let lease = replica.clone();

@@ -11,7 +11,7 @@ use super::ReplicaHandle;
 use super::read::ReadError;
 use crate::driver::{Proposal, SlotCommand};
 use crate::groups::rpc::{
-    GroupError, GroupOperation, GroupReply, GroupRequest, GroupState, REQUEST_TIMEOUT,
+    GroupError, GroupOp, GroupReply, GroupRequest, GroupState, REQUEST_TIMEOUT,
 };
 use crate::groups::{Group, Groups};
 use crate::view::RoleState;
@@ -22,7 +22,7 @@ impl ReplicaHandle {
     pub(crate) async fn request_group(
         &self,
         name: &str,
-        operation: GroupOperation,
+        operation: GroupOp,
     ) -> Result<GroupState, GroupError> {
         let none = || GroupError::NoGroup(name.to_owned());
         let groups = self.shared.groups.as_ref().ok_or_else(none)?;
@@ -49,8 +49,7 @@ impl ReplicaHandle {
         for _ in 0..ROUNDS {
             let mut states = Vec::new();
             for Group { name, .. } in names.clone() {
-                states
-                    .push((name.clone(), self.request_group(name, GroupOperation::Settle).await?));
+                states.push((name.clone(), self.request_group(name, GroupOp::Settle).await?));
             }
             // Tables that are equal in two consecutive rounds all held at one moment between them.
             let tables = |states: &[(String, GroupState)]| -> Vec<Table> {
@@ -79,22 +78,22 @@ impl ReplicaHandle {
             return GroupReply::Failed { detail };
         }
         let to = request.from;
-        let slot_command = match request.operation {
-            GroupOperation::Table => return self.table_reply(groups, None),
-            GroupOperation::Settle => SlotCommand::Settle { to },
-            GroupOperation::Fence { token, slots } => SlotCommand::Fence { token, to, slots },
-            GroupOperation::Give { token } => SlotCommand::Give { token },
-            GroupOperation::Expect { arrivals } => {
+        let command = match request.operation {
+            GroupOp::Table => return self.table_reply(groups, None),
+            GroupOp::Settle => SlotCommand::Settle { to },
+            GroupOp::Fence { token, slots } => SlotCommand::Fence { token, to, slots },
+            GroupOp::Give { token } => SlotCommand::Give { token },
+            GroupOp::Expect { arrivals } => {
                 if let Err(detail) = self.check_no_legacy_keys() {
                     return GroupReply::Failed { detail };
                 }
                 SlotCommand::Expect(arrivals)
             }
-            GroupOperation::Cancel => SlotCommand::Cancel,
-            GroupOperation::Adopt { all } => SlotCommand::Adopt(all),
+            GroupOp::Cancel => SlotCommand::Cancel,
+            GroupOp::Adopt { all } => SlotCommand::Adopt(all),
         };
         let deadline = self.shared.clock.now() + REQUEST_TIMEOUT;
-        match self.slot_command(slot_command, deadline).await {
+        match self.slot_command(command, deadline).await {
             Ok(at) => match self.confirmed_table(deadline).await {
                 Ok(()) => self.table_reply(groups, Some(at)),
                 Err(error) => GroupReply::Failed { detail: error.to_string() },
@@ -158,15 +157,13 @@ impl ReplicaHandle {
     /// Proposes a slot command, and returns its position once a quorum has it.
     pub(crate) async fn slot_command(
         &self,
-        slot_command: SlotCommand,
+        command: SlotCommand,
         deadline: Instant,
     ) -> Result<Position, WriteError> {
         let (responder, pending) = WriteResponder::new();
         let left = deadline.saturating_duration_since(self.shared.clock.now());
-        let sent = self
-            .shared
-            .writes
-            .send_timeout(Proposal::Slots(Box::new(slot_command), responder), left);
+        let sent =
+            self.shared.writes.send_timeout(Proposal::Slots(Box::new(command), responder), left);
         sent.await.map_err(|error| match error {
             SendTimeoutError::Timeout(_) => WriteError::Overloaded,
             SendTimeoutError::Closed(_) => WriteError::Stopped,

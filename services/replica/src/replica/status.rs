@@ -36,8 +36,7 @@ impl ReplicaHandle {
 
     /// Returns the names of the other members, indexed by `MemberId`.
     pub(crate) fn names(&self) -> Vec<String> {
-        let Self { shared } = self;
-        let others = shared.config.replication.others(&shared.node);
+        let others = self.shared.config.replication.others(&self.shared.node);
         others.into_iter().map(|member| member.name).collect()
     }
 

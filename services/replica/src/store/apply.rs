@@ -120,7 +120,7 @@ impl ApplyThread {
     pub(crate) fn start(
         engine: Arc<dyn Engine>,
         digests: DigestHistory,
-        disk_space: DiskSpace,
+        disk: DiskSpace,
         replay: Replay,
     ) -> std::io::Result<(Self, mpsc::Receiver<ApplyResult>)> {
         let (tasks, inbox) = sync_channel(QUEUE_MAX);
@@ -128,16 +128,8 @@ impl ApplyThread {
         digests.reset(&*engine);
         let through = engine.applied().head.index();
         let (persisted, is_corrupt) = (Index::ZERO, false);
-        let worker = ApplyWorker {
-            engine,
-            digests,
-            results,
-            disk_space,
-            replay,
-            through,
-            persisted,
-            is_corrupt,
-        };
+        let worker =
+            ApplyWorker { engine, digests, results, disk, replay, through, persisted, is_corrupt };
         let thread =
             std::thread::Builder::new().name("apply".into()).spawn(move || worker.run(&inbox))?;
         Ok((Self { tasks: Some(tasks), thread: Some(thread) }, result))
@@ -160,7 +152,7 @@ struct ApplyWorker {
     engine: Arc<dyn Engine>,
     digests: DigestHistory,
     results: mpsc::Sender<ApplyResult>,
-    disk_space: DiskSpace,
+    disk: DiskSpace,
     replay: Replay,
     /// The last applied index, even if the engine has since lost entries.
     through: Index,
@@ -255,9 +247,9 @@ impl ApplyWorker {
     }
 
     fn is_out_of_space(&self, error: &EngineError) -> bool {
-        self.disk_space.refresh();
+        self.disk.refresh();
         // The worker does not report why it failed, and space may have been freed since.
-        error.is_disk_full() || (error.is_poisoned() && self.disk_space.was_low())
+        error.is_disk_full() || (error.is_poisoned() && self.disk.was_low())
     }
 
     /// Waits for free space, then restores the entries that the engine lost. Returns false if the
@@ -265,16 +257,16 @@ impl ApplyWorker {
     fn wait_for_space(&self, error: EngineError) -> bool {
         const SPACE_POLL_INTERVAL: Duration = Duration::from_millis(200);
         tracing::error!(error = %chain(&error), "storage engine is out of disk space; waiting for free space");
-        self.disk_space.stall(&chain(&error));
+        self.disk.stall(&chain(&error));
         while !self.results.is_closed() {
             std::thread::park_timeout(SPACE_POLL_INTERVAL);
-            if !self.disk_space.is_enough_to_reopen() {
+            if !self.disk.is_enough_to_reopen() {
                 continue;
             }
             match self.catch_up() {
                 Ok(true) => {
                     self.engine.resume();
-                    self.disk_space.resume();
+                    self.disk.resume();
                     tracing::info!("storage engine resumed");
                     return true;
                 }
@@ -341,7 +333,7 @@ impl ApplyWorker {
     }
 
     fn reclaim(&self) -> Result<ApplyResult, EngineError> {
-        match self.disk_space.is_low() {
+        match self.disk.is_low() {
             true => self.engine.reclaim()?,
             false => self.engine.resume_compaction()?,
         }
@@ -379,15 +371,11 @@ mod tests {
     }
 
     fn applied(claimed: Sum) -> Option<Index> {
-        let disk_space = DiskSpace::new(std::env::temp_dir(), 0);
+        let disk = DiskSpace::new(std::env::temp_dir(), 0);
         let replay: Replay = Box::new(|_, _| Ok(Vec::new()));
-        let (apply, mut result) = ApplyThread::start(
-            Arc::new(Memory::new("g")),
-            DigestHistory::default(),
-            disk_space,
-            replay,
-        )
-        .unwrap();
+        let (apply, mut result) =
+            ApplyThread::start(Arc::new(Memory::new("g")), DigestHistory::default(), disk, replay)
+                .unwrap();
         assert!(apply.try_send(ApplyTask::Apply(entries(claimed))).is_ok());
         match result.blocking_recv() {
             Some(ApplyResult::Applied { through: Index(2), mismatch }) => mismatch,

@@ -68,9 +68,9 @@ impl DiskSpace {
         let (reserved, required) = (reserve.held_bytes(), min_free_bytes);
         let usage = Mutex::new(Usage { free: u64::MAX, reserved, required, ..Usage::default() });
         let shared = Shared { dir, min_free_bytes, reserve, is_low: AtomicBool::new(false), usage };
-        let disk_space = Self { shared: Arc::new(shared) };
-        disk_space.refresh();
-        disk_space
+        let disk = Self { shared: Arc::new(shared) };
+        disk.refresh();
+        disk
     }
 
     /// Measures the engine and the file system. The driver calls it on every tick, with the size of

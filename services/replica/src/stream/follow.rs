@@ -16,7 +16,7 @@ use crate::config::Member;
 use crate::driver::{Connection, Input};
 use crate::peer::install::{SnapshotInstall, with_keepalives};
 use crate::peer::{
-    ByteStream, Frames, HANDSHAKE_TIMEOUT, PeerConnector, PeerError, connect, hash_at,
+    ByteStream, Frames, HANDSHAKE_TIMEOUT, PeerConnector, PeerError, Result, connect, hash_at,
 };
 use crate::replica::Shared;
 use crate::store::engine::generations::Generations;
@@ -58,7 +58,7 @@ impl Follower {
             let end = tokio::select! {
                 end = self.connection(number, member) => end,
                 // Abort the attempt, because its member may be paused.
-                index = self.wait_for_announcement(&sources, &mut announcements) => ConnectionEnd::Announced(index),
+                index = self.announced(&sources, &mut announcements) => ConnectionEnd::Announced(index),
             };
             let _ = self.shared.inbox.send(Input::Disconnected { connection: number }).await;
             match end {
@@ -93,7 +93,7 @@ impl Follower {
             let pause = BACKOFF.ceiling(failed_rounds).mul_f64(rand::random_range(0.5..1.0));
             tokio::select! {
                 () = tokio::time::sleep(pause) => (),
-                index = self.wait_for_announcement(&sources, &mut announcements) => {
+                index = self.announced(&sources, &mut announcements) => {
                     (turn, failed_rounds) = (index, 0);
                     continue;
                 }
@@ -105,7 +105,7 @@ impl Follower {
     }
 
     /// Waits until a member other than the current primary announces itself, and returns its index.
-    async fn wait_for_announcement(
+    async fn announced(
         &self,
         sources: &[Member],
         announcements: &mut watch::Receiver<Option<Arc<str>>>,
@@ -201,7 +201,7 @@ struct OpenStream<'a, S> {
 
 impl<S: ByteStream> OpenStream<'_, S> {
     /// Relays messages until the connection ends or the primary rejects this node.
-    async fn run(&mut self) -> Result<Refusal, PeerError> {
+    async fn run(&mut self) -> Result<Refusal> {
         loop {
             match self.frames.next().await? {
                 FromPrimary::Compare { index } => self.compare(index).await?,
@@ -214,7 +214,7 @@ impl<S: ByteStream> OpenStream<'_, S> {
         }
     }
 
-    async fn handle(&mut self, message: FromPrimary) -> Result<(), PeerError> {
+    async fn handle(&mut self, message: FromPrimary) -> Result<()> {
         let plan = match &message {
             FromPrimary::Welcome { plan, .. } => Some(*plan),
             _ => None,
@@ -229,16 +229,16 @@ impl<S: ByteStream> OpenStream<'_, S> {
         Ok(())
     }
 
-    async fn send_to_driver(&self, message: FromPrimary) -> Result<(), PeerError> {
+    async fn send_to_driver(&self, message: FromPrimary) -> Result<()> {
         let input = Input::FromPrimary { connection: self.number, message };
         self.follower.shared.inbox.send(input).await.map_err(|_| PeerError::Stopped)
     }
 
-    async fn send(&self, message: &FromReplica) -> Result<(), PeerError> {
+    async fn send(&self, message: &FromReplica) -> Result<()> {
         self.outbound.send(wire::encode(message)).await.map_err(|_| PeerError::Closed)
     }
 
-    async fn compare(&self, index: replication::Index) -> Result<(), PeerError> {
+    async fn compare(&self, index: replication::Index) -> Result<()> {
         let applied = self.follower.shared.view.borrow().engine.applied().head;
         let hash =
             hash_at(&self.follower.shared.log, &self.follower.shared.view, index, applied).await?;
@@ -246,7 +246,7 @@ impl<S: ByteStream> OpenStream<'_, S> {
     }
 
     /// Receives a snapshot, and sends keepalives for as long as the transfer and the disk take.
-    async fn install(&mut self, at: Head) -> Result<(), PeerError> {
+    async fn install(&mut self, at: Head) -> Result<()> {
         let outbound = self.outbound.clone();
         let group = self.follower.shared.config.replication.group.clone();
         let install = SnapshotInstall::start(self.follower.generations.clone(), group);

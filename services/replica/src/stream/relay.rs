@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::serve::{FRAME_BYTES, StreamServer};
 use crate::log::pins::LogPin;
-use crate::peer::{ByteStream, Frames, PeerError};
+use crate::peer::{ByteStream, Frames, PeerError, Result};
 use crate::view::{RoleState, View};
 
 /// Time for which a handshake waits for this node to catch up with the follower.
@@ -37,7 +37,7 @@ impl StreamServer {
         frames: &mut Frames<impl ByteStream>,
         hello: Hello,
         draining: &CancellationToken,
-    ) -> Result<(), PeerError> {
+    ) -> Result<()> {
         let Some(view) = self.ready_for(&hello).await else {
             // The follower will retry.
             return self.send(&FromPrimary::Refused(Refusal::NotPrimary)).await;
@@ -107,7 +107,7 @@ impl StreamServer {
     }
 
     /// Streams committed entries from `next` on for as long as the epoch lasts.
-    async fn relay_entries(&self, mut next: Index, epoch: Epoch) -> Result<(), PeerError> {
+    async fn relay_entries(&self, mut next: Index, epoch: Epoch) -> Result<()> {
         let mut view = self.shared.view.clone();
         let mut sent_commit = None;
         let mut beats = tokio::time::interval(self.shared.config.replication.heartbeat());
@@ -145,7 +145,7 @@ impl StreamServer {
         }
     }
 
-    async fn committed(&self, from: Index, commit: Index) -> Result<Vec<Entry>, PeerError> {
+    async fn committed(&self, from: Index, commit: Index) -> Result<Vec<Entry>> {
         let mut entries = self.shared.log.fetch(from, FRAME_BYTES).await?;
         entries.retain(|entry| entry.position.index <= commit);
         Ok(entries)
@@ -153,10 +153,7 @@ impl StreamServer {
 }
 
 /// Advances the follower's log pin with its reports.
-async fn read_progress(
-    frames: &mut Frames<impl ByteStream>,
-    log_pin: &LogPin,
-) -> Result<(), PeerError> {
+async fn read_progress(frames: &mut Frames<impl ByteStream>, log_pin: &LogPin) -> Result<()> {
     loop {
         match frames.next().await? {
             FromReplica::Report { durable, .. } => log_pin.advance(durable),

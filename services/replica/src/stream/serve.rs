@@ -17,7 +17,7 @@ use tokio_util::sync::CancellationToken;
 use crate::blocking;
 use crate::config::STREAM_IDLE_TIMEOUT;
 use crate::driver::{Input, JoinContext, StreamSession};
-use crate::peer::{ByteStream, Frames, HANDSHAKE_TIMEOUT, PeerError, Process, hash_at};
+use crate::peer::{ByteStream, Frames, HANDSHAKE_TIMEOUT, PeerError, Process, Result, hash_at};
 use crate::replica::Shared;
 use crate::store::engine::{Engine, EngineError, Snapshot};
 use crate::view::{RoleState, View};
@@ -60,7 +60,7 @@ impl StreamServer {
         frames: &mut Frames<impl ByteStream>,
         process: Option<Process>,
         draining: &CancellationToken,
-    ) -> Result<(), PeerError> {
+    ) -> Result<()> {
         let hello = match frames.next().await? {
             FromReplica::Hello(hello) => hello,
             FromReplica::Follow(hello) => return self.relay(frames, hello, draining).await,
@@ -108,7 +108,7 @@ impl StreamServer {
         }
     }
 
-    async fn join(&self, hello: Hello) -> Result<Result<JoinContext, Refusal>, PeerError> {
+    async fn join(&self, hello: Hello) -> Result<Result<JoinContext, Refusal>> {
         let (reply, joined) = oneshot::channel();
         let join = Input::Join { hello, reply };
         self.shared.inbox.send(join).await.map_err(|_| PeerError::Stopped)?;
@@ -122,7 +122,7 @@ impl StreamServer {
         hello: &Hello,
         local: &Local,
         applied: Head,
-    ) -> Result<Option<Plan>, PeerError> {
+    ) -> Result<Option<Plan>> {
         let (join, step) = match Join::start(hello, local) {
             Ok(started) => started,
             Err(refusal) => return self.send(&FromPrimary::Refused(refusal)).await.map(|()| None),
@@ -141,7 +141,7 @@ impl StreamServer {
         mut join: Join,
         mut step: Step,
         applied: Head,
-    ) -> Result<Plan, PeerError> {
+    ) -> Result<Plan> {
         loop {
             let index = match step {
                 Step::Done(plan) => return Ok(plan),
@@ -166,12 +166,7 @@ impl StreamServer {
     }
 
     /// Executes the handshake's plan, then streams the log.
-    async fn resync(
-        &self,
-        hello: &Hello,
-        joined: &JoinContext,
-        plan: Plan,
-    ) -> Result<(), PeerError> {
+    async fn resync(&self, hello: &Hello, joined: &JoinContext, plan: Plan) -> Result<()> {
         let (local, applied) = (&joined.local, joined.applied);
         let at = self.welcome(hello, local, applied, &joined.engine, plan).await?;
         self.stream_entries(at.index().next()).await
@@ -185,7 +180,7 @@ impl StreamServer {
         applied: Head,
         engine: &Arc<dyn Engine>,
         plan: Plan,
-    ) -> Result<Head, PeerError> {
+    ) -> Result<Head> {
         let epoch = local.epoch;
         let snapshot = match plan {
             Plan::Snapshot if self.shared.view.borrow().quarantine.is_some() => {
@@ -214,14 +209,14 @@ impl StreamServer {
         Ok(at)
     }
 
-    async fn stream(&self, member: MemberId, from: Index) -> Result<StreamSession, PeerError> {
+    async fn stream(&self, member: MemberId, from: Index) -> Result<StreamSession> {
         let (reply, session) = oneshot::channel();
         let stream = Input::Stream { member, from, reply };
         self.shared.inbox.send(stream).await.map_err(|_| PeerError::Stopped)?;
         session.await.map_err(|_| PeerError::Stopped)
     }
 
-    async fn head_at(&self, index: Index, local: &Local, applied: Head) -> Result<Head, PeerError> {
+    async fn head_at(&self, index: Index, local: &Local, applied: Head) -> Result<Head> {
         if let Some(known) = [local.head, applied].into_iter().find(|head| head.index() == index) {
             return Ok(known);
         }
@@ -235,7 +230,7 @@ impl StreamServer {
 
     /// Streams a snapshot from a blocking thread, which stops when this future is dropped.
     /// Concurrent writes enable the throttle, to leave them disk and CPU.
-    async fn send_snapshot(&self, snapshot: Arc<dyn Snapshot>) -> Result<(), PeerError> {
+    async fn send_snapshot(&self, snapshot: Arc<dyn Snapshot>) -> Result<()> {
         let (frames, mut written) = mpsc::channel(1);
         let reader = blocking::run(move || read_snapshot(&*snapshot, &frames));
         let newest = || self.shared.view.borrow().head.index();
@@ -258,7 +253,7 @@ impl StreamServer {
 
     /// Streams entries from `next` on, and heartbeats when idle. Entries that a client waits for
     /// are sent immediately; others are batched for [`BATCH_DELAY`].
-    async fn stream_entries(&self, mut next: Index) -> Result<(), PeerError> {
+    async fn stream_entries(&self, mut next: Index) -> Result<()> {
         let (mut view, mut signal_changes) =
             (self.shared.view.clone(), self.shared.signals.clone());
         let (mut sent_commit, mut sent_round) = (None, 0);
@@ -317,7 +312,7 @@ impl StreamServer {
         }
     }
 
-    async fn entries(&self, from: Index) -> Result<Vec<Entry>, PeerError> {
+    async fn entries(&self, from: Index) -> Result<Vec<Entry>> {
         let tail_cache = self.shared.tail_cache.read(from, FRAME_BYTES);
         if !tail_cache.is_empty() {
             return Ok(tail_cache);
@@ -325,7 +320,7 @@ impl StreamServer {
         Ok(self.shared.log.fetch(from, FRAME_BYTES).await?)
     }
 
-    pub(super) async fn send(&self, message: &FromPrimary) -> Result<(), PeerError> {
+    pub(super) async fn send(&self, message: &FromPrimary) -> Result<()> {
         let bytes = match message {
             FromPrimary::Entries { entries, .. } => entries.iter().map(size).sum(),
             _ => 0,
@@ -376,7 +371,7 @@ async fn read_reports(
     inbox: mpsc::Sender<Input>,
     member: MemberId,
     session: u64,
-) -> Result<(), PeerError> {
+) -> Result<()> {
     loop {
         let input = match frames.next().await? {
             FromReplica::Report { received, durable, applied } => {

@@ -7,8 +7,8 @@ use replication::Hash;
 use super::Survey;
 use crate::data_dir::list;
 use crate::peer::report::{LogSummary, Profile, query};
-use crate::peer::rpc::{MemberOperation, MemberReply, MemberRequest};
-use crate::peer::{Process, refuses_connections};
+use crate::peer::rpc::{MemberOp, MemberReply, MemberRequest};
+use crate::peer::{Process, is_refused};
 
 /// Time limit for finding out which process listens at a member's `peer_url`.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
@@ -70,7 +70,7 @@ impl Survey {
         }
         // Non-member followers request digests and reports, too.
         let acts_as_member = match request.operation {
-            MemberOperation::Digest { .. } | MemberOperation::Compare => false,
+            MemberOp::Digest { .. } | MemberOp::Compare => false,
             _ if request.wants_report => {
                 request.sender.as_ref().is_some_and(|sender| sender.members.contains(from))
             }
@@ -135,9 +135,7 @@ impl Survey {
             Some(found) => found != process.instance,
             None if was_rejected => true,
             None => {
-                members.elects()
-                    && process.peer_url == url
-                    && refuses_connections(url, PROBE_TIMEOUT).await
+                members.elects() && process.peer_url == url && is_refused(url, PROBE_TIMEOUT).await
             }
         };
         let mut state = self.state();
@@ -148,14 +146,10 @@ impl Survey {
 }
 
 /// Returns why the owner of log `own` must not serve `question` from the owner of log `theirs`.
-fn log_conflict(
-    own: &LogSummary,
-    theirs: &LogSummary,
-    operation: MemberOperation,
-) -> Option<String> {
+fn log_conflict(own: &LogSummary, theirs: &LogSummary, operation: MemberOp) -> Option<String> {
     let (ours, other) = (own.committed_history()?, theirs.history?);
     // An uncommitted suffix is dropped when its node rejoins. It matters only in an election.
-    let is_candidate = matches!(operation, MemberOperation::Promise { .. });
+    let is_candidate = matches!(operation, MemberOp::Promise { .. });
     if ours != other {
         return (is_candidate || theirs.committed_history().is_some()).then(|| {
             format!("their data directories hold different histories, clusters {ours} and {other}")
@@ -178,7 +172,7 @@ mod tests {
 
     #[test]
     fn candidate_with_newer_epoch_but_without_committed_entry_is_rejected() {
-        let (voter, promise) = (log(1, &[1, 1, 1], 3), MemberOperation::Promise { epoch: 9 });
+        let (voter, promise) = (log(1, &[1, 1, 1], 3), MemberOp::Promise { epoch: 9 });
         let ran_alone = log(1, &[1, 2], 2);
         assert!(log_conflict(&voter, &ran_alone, promise).unwrap().contains("diverge"));
         assert_eq!(log_conflict(&voter, &log(1, &[1, 1, 1, 2], 1), promise), None);
@@ -188,8 +182,8 @@ mod tests {
     #[test]
     fn uncommitted_foreign_history_may_query_but_not_campaign() {
         let (voter, leftover) = (log(1, &[1, 1], 2), log(2, &[1, 2, 3], 0));
-        assert_eq!(log_conflict(&voter, &leftover, MemberOperation::Status), None);
-        assert!(log_conflict(&voter, &leftover, MemberOperation::Promise { epoch: 9 }).is_some());
-        assert!(log_conflict(&voter, &log(2, &[1], 1), MemberOperation::Status).is_some());
+        assert_eq!(log_conflict(&voter, &leftover, MemberOp::Status), None);
+        assert!(log_conflict(&voter, &leftover, MemberOp::Promise { epoch: 9 }).is_some());
+        assert!(log_conflict(&voter, &log(2, &[1], 1), MemberOp::Status).is_some());
     }
 }

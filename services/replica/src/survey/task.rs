@@ -24,7 +24,7 @@ const SHORT_INTERVAL: Duration = Duration::from_millis(250);
 const GRACE_ROUNDS: u32 = 8;
 /// Time for which startup waits for the first round. The members may be waiting for this node's
 /// peer listener, which opens only after startup.
-const STARTUP_WAIT: Duration = Duration::from_millis(300);
+const STARTUP_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// State of the survey task.
 pub(crate) struct SurveyTask {
@@ -89,7 +89,7 @@ impl SurveyTask {
             }
         });
         if Mode::of(&context.config.replication) == Mode::StaticPrimary {
-            let _ = tokio::time::timeout(STARTUP_WAIT, done).await;
+            let _ = tokio::time::timeout(STARTUP_TIMEOUT, done).await;
         }
         reason
     }

@@ -97,27 +97,22 @@ impl LeaseKey {
     }
 
     /// Renews the lease. Returns `None` if it has expired or another node has taken the key.
-    pub(super) async fn renew(
-        &self,
-        held_lease: HeldLease,
-    ) -> Result<Option<HeldLease>, client::Error> {
+    pub(super) async fn renew(&self, held: HeldLease) -> Result<Option<HeldLease>, client::Error> {
         let requested_at = self.clock.now();
         let renew = async {
-            let Some(ttl) = self.etcd.keepalive(held_lease.id).await? else { return Ok(None) };
+            let Some(ttl) = self.etcd.keepalive(held.id).await? else { return Ok(None) };
             // A lease outlives its key, so check the key too.
             let observed = self.fetch().await?;
-            let validity = Validity {
-                until: LeaseTiming::valid_until(requested_at, ttl),
-                ..held_lease.validity
-            };
-            Ok((observed.lease == held_lease.id).then_some(HeldLease { validity, ..held_lease }))
+            let validity =
+                Validity { until: LeaseTiming::valid_until(requested_at, ttl), ..held.validity };
+            Ok((observed.lease == held.id).then_some(HeldLease { validity, ..held }))
         };
         self.with_timeout(renew).await
     }
 
     /// Revokes the lease, so that the next primary need not wait for its expiry.
-    pub(super) async fn release(&self, held_lease: HeldLease) {
-        if let Err(error) = self.with_timeout(self.etcd.revoke(held_lease.id)).await {
+    pub(super) async fn release(&self, held: HeldLease) {
+        if let Err(error) = self.with_timeout(self.etcd.revoke(held.id)).await {
             tracing::debug!(%error, "cannot revoke the primary lease; it will expire");
         }
     }

@@ -13,7 +13,7 @@ use super::key::{HeldLease, Holder, KeyState, LeaseKey};
 use super::{Lease, LeaseState, LeaseTiming};
 use crate::config::{Config, Failover, Member};
 use crate::failover::promotion::{ElectionOutlook, Promotion};
-use crate::peer::refuses_connections;
+use crate::peer::is_refused;
 use crate::view::{RoleState, View};
 
 /// Time limit of a promotion, after which other members may try.
@@ -56,7 +56,7 @@ pub(crate) struct LeaseTask {
     view: watch::Receiver<Arc<View>>,
     clock: Clock,
     state: watch::Sender<LeaseState>,
-    held_lease: Option<HeldLease>,
+    held: Option<HeldLease>,
     /// The latest epoch that this task has observed.
     epoch: Epoch,
     /// The time at which this node lost its primary.
@@ -90,28 +90,25 @@ impl LeaseTask {
         };
         let (state, lease) = watch::channel(LeaseState::default());
         let epoch = view.borrow().epoch;
-        let keeper = Self {
+        let task = Self {
             key,
             others: replication.others(&context.node),
             promotion: promotion.clone(),
             view: view.clone(),
             clock: context.clock.clone(),
             state,
-            held_lease: None,
+            held: None,
             epoch,
             no_primary_since: None,
             yielded_rounds: 0,
         };
-        Ok(Some((keeper, Lease { state: lease })))
+        Ok(Some((task, Lease { state: lease })))
     }
 
     /// Runs until the node drains, then releases the lease so that another member can take over.
     pub(crate) async fn run(mut self, draining: CancellationToken) {
         draining.run_until_cancelled(self.run_loop()).await;
-        self.clear_validity();
-        if let Some(held_lease) = self.held_lease.take() {
-            self.key.release(held_lease).await;
-        }
+        self.release().await;
     }
 
     async fn run_loop(&mut self) {
@@ -179,10 +176,10 @@ impl LeaseTask {
 
     /// Renews or acquires the lease. Returns the key's state if another node holds it.
     async fn renew_or_acquire(&mut self) -> Result<Option<KeyState>, client::Error> {
-        if let Some(held_lease) = self.held_lease {
-            self.held_lease = self.key.renew(held_lease).await?;
-            if let Some(held_lease) = self.held_lease {
-                self.publish_held(held_lease);
+        if let Some(held) = self.held {
+            self.held = self.key.renew(held).await?;
+            if let Some(held) = self.held {
+                self.publish_held(held);
                 return Ok(None);
             }
             tracing::warn!("primary lease lost; async and semi writes now wait for a quorum");
@@ -193,11 +190,11 @@ impl LeaseTask {
         if !self.is_free(&observed).await {
             return Ok(Some(observed));
         }
-        self.held_lease = self.key.take(&observed).await?;
-        match self.held_lease {
-            Some(held_lease) => {
+        self.held = self.key.take(&observed).await?;
+        match self.held {
+            Some(held) => {
                 tracing::info!(key = self.key.name, "acquired the primary lease");
-                self.publish_held(held_lease);
+                self.publish_held(held);
                 Ok(None)
             }
             None => Ok(Some(observed)),
@@ -207,9 +204,8 @@ impl LeaseTask {
     /// Releases any lease that this node held as the primary, and reads the current holder.
     async fn follow(&mut self) -> (Option<KeyState>, Duration) {
         self.reset_search();
-        if let Some(held_lease) = self.held_lease.take() {
-            self.clear_validity();
-            self.key.release(held_lease).await;
+        if self.held.is_some() {
+            self.release().await;
         }
         match self.key.read().await {
             Ok(observed) => self.publish_holder(&observed),
@@ -278,35 +274,29 @@ impl LeaseTask {
         }
         match self.others.iter().find(|member| *member.name == **holder) {
             // The lease of an exited process need not expire first.
-            Some(member) => {
-                refuses_connections(&member.peer_url, self.key.timing.request_timeout()).await
-            }
+            Some(member) => is_refused(&member.peer_url, self.key.timing.request_timeout()).await,
             None => false,
         }
     }
 
     /// Acquires the lease, then runs an election.
     async fn campaign(&mut self, observed: &KeyState, is_free: bool) -> Result<(), client::Error> {
-        let Some(mut held_lease) = self.key.take(observed).await? else {
+        let Some(mut held) = self.key.take(observed).await? else {
             tracing::debug!("another member acquired the primary lease first");
             return Ok(());
         };
         if !is_free {
             // The previous holder relies on its last renewal until that expires.
-            held_lease.validity.from = self.clock.now() + self.key.timing.ttl;
+            held.validity.from = self.clock.now() + self.key.timing.ttl;
         }
-        self.held_lease = Some(held_lease);
-        self.publish_held(held_lease);
+        self.held = Some(held);
+        self.publish_held(held);
         let former = observed.holder.as_deref();
         tracing::info!(former, "group has no primary; acquired the lease and starting an election");
-        if let Err(error) =
-            self.promotion.campaign_for_primary(self.clock.now() + PROMOTION_TIMEOUT).await
+        if let Err(error) = self.promotion.run_election(self.clock.now() + PROMOTION_TIMEOUT).await
         {
             tracing::info!(%error, "election failed; releasing the lease");
-            self.clear_validity();
-            if let Some(held_lease) = self.held_lease.take() {
-                self.key.release(held_lease).await;
-            }
+            self.release().await;
         }
         self.epoch = self.view.borrow().epoch;
         Ok(())
@@ -333,10 +323,10 @@ impl LeaseTask {
         pause.mul_f64(rand::random_range(0.5..1.0))
     }
 
-    fn publish_held(&self, held_lease: HeldLease) {
+    fn publish_held(&self, held: HeldLease) {
         self.state.send_replace(LeaseState {
             holder: Some(Arc::clone(&self.key.holder.node)),
-            validity: Some(held_lease.validity),
+            validity: Some(held.validity),
             problem: None,
         });
     }
@@ -352,6 +342,13 @@ impl LeaseTask {
     fn publish_error(&self, error: &client::Error) {
         tracing::debug!(%error, "lease request to the coordinator failed");
         self.state.send_modify(|state| state.problem = Some(error.to_string().into()));
+    }
+
+    async fn release(&mut self) {
+        self.clear_validity();
+        if let Some(held) = self.held.take() {
+            self.key.release(held).await;
+        }
     }
 
     fn clear_validity(&self) {

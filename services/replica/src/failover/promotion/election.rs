@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 
 use replication::Epoch;
 
-use super::{MemberStatus, Promotion, PromotionError};
+use super::{MemberStatus, Promotion, PromotionError, Result};
 use crate::driver::RoleChange;
-use crate::peer::rpc::{MemberOperation, MemberReply};
+use crate::peer::rpc::{MemberOp, MemberReply};
 use crate::view::RoleState;
 
 /// Interval at which a former primary checks that the group has a primary.
@@ -70,10 +70,7 @@ impl Promotion {
     }
 
     /// Makes this node the primary of a group that has none.
-    pub(crate) async fn campaign_for_primary(
-        &self,
-        deadline: Instant,
-    ) -> Result<Epoch, PromotionError> {
+    pub(crate) async fn run_election(&self, deadline: Instant) -> Result<Epoch> {
         let _guard = self.campaign_lock.lock().await;
         self.recover_epoch().await?;
         match self.leads() {
@@ -117,7 +114,7 @@ impl Promotion {
 
     /// Steps down if a member knows a newer epoch. A successor has no reason to contact this node.
     pub(crate) async fn step_down_if_superseded(&self) {
-        let mut replies = self.members.broadcast(MemberOperation::Status);
+        let mut replies = self.members.broadcast(MemberOp::Status);
         while let Some((_, reply)) = replies.recv().await {
             if let MemberReply::Status { epoch, .. } = reply {
                 // A stopped driver has stepped down anyway.
@@ -135,7 +132,7 @@ impl Promotion {
             // The follower task is about to connect.
             ElectionOutlook::HasPrimary => return,
             // Not `promote`, which would depose a candidate that won first.
-            ElectionOutlook::Open => self.campaign_for_primary(deadline).await.map(|_| ()),
+            ElectionOutlook::Open => self.run_election(deadline).await.map(|_| ()),
             ElectionOutlook::Behind(member) => {
                 self.switch_over(Some(&member), deadline).await.map(|_| ())
             }

@@ -6,7 +6,7 @@
 use replication::promotion::recall;
 use tokio::sync::watch;
 
-use super::{Promotion, PromotionError};
+use super::{Promotion, PromotionError, Result};
 use crate::peer::rpc::Members;
 
 /// The members that have not replied yet. Once empty, it stays empty.
@@ -21,7 +21,7 @@ pub(super) fn pending(members: &Members, is_filling: bool) -> PendingMembers {
 
 impl Promotion {
     /// Fails, naming the missing members, until the epoch is recovered.
-    pub(crate) fn check_epoch_recovered(&self) -> Result<(), PromotionError> {
+    pub(crate) fn check_epoch_recovered(&self) -> Result<()> {
         match self.pending.borrow().as_slice() {
             [] => Ok(()),
             pending => Err(PromotionError::Forgotten { pending: pending.join("`, `") }),
@@ -29,7 +29,7 @@ impl Promotion {
     }
 
     /// Renews any promise that this node may have lost.
-    pub(crate) async fn recover_epoch(&self) -> Result<(), PromotionError> {
+    pub(crate) async fn recover_epoch(&self) -> Result<()> {
         if self.check_epoch_recovered().is_ok() {
             return Ok(());
         }

@@ -20,11 +20,13 @@ use tokio::time::{timeout, timeout_at};
 
 use crate::driver::{Input, RoleChange, Switchover};
 use crate::encoding::{from_wire, to_wire};
-use crate::peer::rpc::{MemberOperation, MemberReply, MemberRequest, Members};
+use crate::peer::rpc::{MemberOp, MemberReply, MemberRequest, Members};
 use crate::view::{RoleState, View};
 
 use candidacy::CampaignState;
 pub(crate) use election::ElectionOutlook;
+
+type Result<T, E = PromotionError> = std::result::Result<T, E>;
 
 /// Maximum number of epochs tried in one promotion. Each lost attempt reveals a newer epoch.
 const ATTEMPTS: u32 = 8;
@@ -136,7 +138,7 @@ impl Promotion {
     }
 
     /// Makes this node the primary. A healthy primary switches over first, so that no write fails.
-    pub(crate) async fn promote(&self, deadline: Instant) -> Result<Epoch, PromotionError> {
+    pub(crate) async fn promote(&self, deadline: Instant) -> Result<Epoch> {
         if !self.elects() {
             return Err(PromotionError::Configured);
         }
@@ -148,7 +150,10 @@ impl Promotion {
         let statuses = self.poll_members().await;
         let leader = statuses.iter().filter(|status| status.leads);
         if let Some(leader) = leader.max_by_key(|status| status.epoch) {
-            self.request_switchover(leader.member, deadline).await?;
+            // The primary pauses writes, and replies once this node has all of them.
+            let switchover = |wait_ms| MemberOp::Switchover { wait_ms };
+            let paused = self.request(leader.member, switchover, deadline).await;
+            paused.map_err(PromotionError::SwitchoverFailed)?;
         } else {
             self.may_win(&statuses)?;
         }
@@ -161,7 +166,7 @@ impl Promotion {
         &self,
         node: Option<String>,
         deadline: Instant,
-    ) -> Result<String, PromotionError> {
+    ) -> Result<String> {
         if !self.elects() {
             return Err(PromotionError::Configured);
         }
@@ -173,11 +178,7 @@ impl Promotion {
     }
 
     /// Promotes `to`, or by default the most up-to-date other member, and returns its name.
-    pub(crate) async fn switch_over(
-        &self,
-        to: Option<&str>,
-        deadline: Instant,
-    ) -> Result<String, PromotionError> {
+    pub(crate) async fn switch_over(&self, to: Option<&str>, deadline: Instant) -> Result<String> {
         if !self.elects() {
             return Err(PromotionError::Configured);
         }
@@ -195,7 +196,8 @@ impl Promotion {
         statuses.retain(|status| to.is_none_or(|to| self.members.name(status.member) == to));
         let mut reason = "no candidate responded".to_owned();
         for status in statuses {
-            match self.request_promotion(status.member, deadline).await {
+            match self.request(status.member, |wait_ms| MemberOp::Lead { wait_ms }, deadline).await
+            {
                 Ok(()) => return Ok(self.members.name(status.member).to_owned()),
                 Err(detail) => reason = detail,
             }
@@ -203,9 +205,15 @@ impl Promotion {
         Err(PromotionError::NoSuccessor(reason))
     }
 
-    async fn request_promotion(&self, member: MemberId, deadline: Instant) -> Result<(), String> {
+    /// Has `member` complete the operation that `build` makes of the remaining milliseconds.
+    async fn request(
+        &self,
+        member: MemberId,
+        build: fn(u64) -> MemberOp,
+        deadline: Instant,
+    ) -> Result<(), String> {
         let left = deadline.saturating_duration_since(self.clock.now());
-        let operation = MemberOperation::Lead { wait_ms: left.as_millis() as u64 };
+        let operation = build(left.as_millis() as u64);
         match self.members.call(member, operation, left).await {
             Ok(MemberReply::Done) => Ok(()),
             Ok(MemberReply::Failed { detail }) => Err(detail),
@@ -231,7 +239,7 @@ impl Promotion {
     /// Polls the other members. Once a majority has replied, each further reply may take
     /// `stragglers`.
     async fn poll_with_grace(&self, stragglers: Duration) -> Vec<MemberStatus> {
-        let mut replies = self.members.broadcast(MemberOperation::Status);
+        let mut replies = self.members.broadcast(MemberOp::Status);
         let mut statuses = Vec::new();
         let majority = self.members.others().div_ceil(2);
         loop {
@@ -256,27 +264,9 @@ impl Promotion {
         }
     }
 
-    /// Makes the primary pause writes, and waits until this node has all of them.
-    async fn request_switchover(
-        &self,
-        primary: MemberId,
-        deadline: Instant,
-    ) -> Result<(), PromotionError> {
-        let left = deadline.saturating_duration_since(self.clock.now());
-        let operation = MemberOperation::Switchover { wait_ms: left.as_millis() as u64 };
-        match self.members.call(primary, operation, left).await {
-            Ok(MemberReply::Done) => Ok(()),
-            Ok(MemberReply::Failed { detail }) => Err(PromotionError::SwitchoverFailed(detail)),
-            Ok(reply) => Err(PromotionError::SwitchoverFailed(format!(
-                "the primary sent an unexpected reply: {reply:?}"
-            ))),
-            Err(error) => Err(PromotionError::SwitchoverFailed(error.to_string())),
-        }
-    }
-
     /// Simulates the election, like Raft's pre-vote: a hopeless campaign would needlessly end the
     /// current epoch.
-    fn may_win(&self, statuses: &[MemberStatus]) -> Result<(), PromotionError> {
+    fn may_win(&self, statuses: &[MemberStatus]) -> Result<()> {
         let own = own_promise(&self.view.borrow());
         let mut trial = Candidacy::new(Epoch::default(), own, self.members.others());
         for status in statuses {
@@ -307,7 +297,7 @@ impl Promotion {
     }
 
     /// Campaigns with increasing epochs until a majority promises one.
-    async fn run(&self, newest: Epoch, deadline: Instant) -> Result<Epoch, PromotionError> {
+    async fn run(&self, newest: Epoch, deadline: Instant) -> Result<Epoch> {
         let _run = self.campaign.begin(self.clock.now());
         let mut newest = newest.max(self.view.borrow().epoch);
         for _ in 0..ATTEMPTS {
@@ -335,9 +325,9 @@ impl Promotion {
         &self,
         mut candidacy: Candidacy,
         deadline: Instant,
-    ) -> Result<Result<Mandate, Epoch>, PromotionError> {
+    ) -> Result<Result<Mandate, Epoch>> {
         let epoch = candidacy.epoch();
-        let mut replies = self.members.broadcast(MemberOperation::Promise { epoch: epoch.0 });
+        let mut replies = self.members.broadcast(MemberOp::Promise { epoch: epoch.0 });
         let (mut newest, mut responded) = (epoch, 0);
         loop {
             match candidacy.verdict() {
@@ -367,14 +357,14 @@ impl Promotion {
     }
 
     /// Obtains this node's own promise.
-    async fn promise(&self, epoch: Epoch) -> Result<Result<Word, Epoch>, PromotionError> {
+    async fn promise(&self, epoch: Epoch) -> Result<Result<Word, Epoch>> {
         let (reply, promised) = oneshot::channel();
         self.change(RoleChange::Promise { epoch, reply }).await?;
         // The driver drops the reply if a newer promise supersedes this one.
         promised.await.map_err(|_| PromotionError::Contested)
     }
 
-    async fn lead(&self, grant: Mandate, deadline: Instant) -> Result<Epoch, PromotionError> {
+    async fn lead(&self, grant: Mandate, deadline: Instant) -> Result<Epoch> {
         let epoch = grant.epoch();
         let (reply, accepted) = oneshot::channel();
         self.change(RoleChange::Lead { mandate: grant, reply }).await?;
@@ -399,14 +389,14 @@ impl Promotion {
         }
     }
 
-    async fn change(&self, change: RoleChange) -> Result<(), PromotionError> {
+    async fn change(&self, change: RoleChange) -> Result<()> {
         self.inbox.send(Input::Role(change)).await.map_err(|_| PromotionError::Stopped)
     }
 
     /// Handles an election request from another member.
     pub(crate) async fn handle_request(&self, request: MemberRequest) -> MemberReply {
         let failed = |detail: String| MemberReply::Failed { detail };
-        if !self.elects() && !matches!(request.operation, MemberOperation::Follow) {
+        if !self.elects() && !matches!(request.operation, MemberOp::Follow) {
             return failed(format!(
                 "node `{}` takes no part in elections; use the same replication.failover on every \
                  member",
@@ -415,7 +405,7 @@ impl Promotion {
         }
         let deadline = |wait_ms| self.clock.now() + Duration::from_millis(wait_ms);
         match request.operation {
-            MemberOperation::Status => {
+            MemberOp::Status => {
                 // Read this before the view, so that a candidate that wins in between appears as
                 // primary.
                 let runs = self.campaign.has_precedence(self.clock.now());
@@ -425,14 +415,14 @@ impl Promotion {
                 let (last, filling) = (to_wire(view.visible), view.is_filling);
                 MemberReply::Status { epoch: view.epoch.0, last, leads, follows, runs, filling }
             }
-            MemberOperation::Promise { epoch } => match self.promise(Epoch(epoch)).await {
+            MemberOp::Promise { epoch } => match self.promise(Epoch(epoch)).await {
                 Ok(Ok(Word { last, is_filling })) => {
                     MemberReply::Promised { last: to_wire(last), filling: is_filling }
                 }
                 Ok(Err(newer)) => MemberReply::Refused { epoch: newer.0 },
                 Err(error) => failed(error.to_string()),
             },
-            MemberOperation::Switchover { wait_ms } => {
+            MemberOp::Switchover { wait_ms } => {
                 let (reply, done) = oneshot::channel();
                 let switchover =
                     Switchover { to: request.from, deadline: deadline(wait_ms), reply };
@@ -444,15 +434,15 @@ impl Promotion {
                     Err(error) => failed(error.to_string()),
                 }
             }
-            MemberOperation::Lead { wait_ms } => match self.promote(deadline(wait_ms)).await {
+            MemberOp::Lead { wait_ms } => match self.promote(deadline(wait_ms)).await {
                 Ok(_) => MemberReply::Done,
                 Err(error) => failed(error.to_string()),
             },
-            MemberOperation::Follow => {
+            MemberOp::Follow => {
                 self.announcements.send_replace(Some(request.from.into()));
                 MemberReply::Done
             }
-            MemberOperation::Digest { .. } | MemberOperation::Compare => {
+            MemberOp::Digest { .. } | MemberOp::Compare => {
                 failed("the request is not an election request".to_owned())
             }
         }

@@ -19,7 +19,8 @@ use replication::command::{Change, Space};
 
 use super::write::{execute, idempotent_request};
 use crate::encoding::{from_wire, ndjson};
-use crate::handlers::input::{self, Key, WriteQuery};
+use crate::handlers::Result;
+use crate::handlers::input::{self, Call, Key, WriteQuery};
 use crate::handlers::openapi::{WriteProblems, WrittenResponse};
 use crate::replica::ReplicaHandle;
 use crate::write::{Condition, Write};
@@ -66,7 +67,7 @@ pub(crate) async fn batch(
     query: WriteQuery,
     mut parts: Parts,
     Batch(batch): Batch,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     if query.ttl_seconds.is_some() {
         return Err(input::invalid(
             "ttl_seconds is not a query parameter of a batch; set it in each put operation",
@@ -95,8 +96,8 @@ pub(crate) async fn batch(
         ack: input::level(query.ack),
         slot: None,
     };
-    let deadline = input::request_deadline(&replica, &parts);
-    execute(&replica, write, query, &parts, &body, deadline).await
+    let call = Call::new(&replica, &parts);
+    execute(call, write, query, &body).await
 }
 
 /// A batch, extracted from JSON or NDJSON.
@@ -105,7 +106,7 @@ pub(crate) struct Batch(BatchRequest);
 impl<S: Send + Sync> FromRequest<S> for Batch {
     type Rejection = Problem;
 
-    async fn from_request(request: Request, state: &S) -> Result<Self, Problem> {
+    async fn from_request(request: Request, state: &S) -> Result<Self> {
         if !is_ndjson(request.headers()) {
             return Json::from_request(request, state).await.map(|Json(batch)| Self(batch));
         }
@@ -125,12 +126,12 @@ fn is_ndjson(headers: &HeaderMap) -> bool {
     essence.trim_ascii().eq_ignore_ascii_case(headers::NDJSON.as_bytes())
 }
 
-fn operation(line: &[u8], number: u64) -> Result<Operation, Problem> {
+fn operation(line: &[u8], number: u64) -> Result<Operation> {
     ndjson::decode_line(line, number).map_err(|detail| Problem::new(Code::InvalidJson, detail))
 }
 
 /// Requires read access to the compared keys and write access to the changed ones.
-fn authorize(caller: &Caller, batch: &BatchRequest) -> Result<(), Problem> {
+fn authorize(caller: &Caller, batch: &BatchRequest) -> Result<()> {
     if !caller.is_known() {
         return Ok(());
     }
@@ -144,7 +145,7 @@ fn authorize(caller: &Caller, batch: &BatchRequest) -> Result<(), Problem> {
     Ok(())
 }
 
-fn compare(compare: &Compare) -> Result<(Bytes, Condition), Problem> {
+fn compare(compare: &Compare) -> Result<(Bytes, Condition)> {
     let Key(key) = Key::parse(&compare.key)?;
     let condition = match compare.is {
         WireCondition::Version(version) => Condition::AnyOf(vec![from_wire(version)]),
@@ -154,7 +155,7 @@ fn compare(compare: &Compare) -> Result<(Bytes, Condition), Problem> {
     Ok((Space::User.key(&key), condition))
 }
 
-fn changes(operations: &[Operation], now_ms: u64) -> Result<Vec<Change>, Problem> {
+fn changes(operations: &[Operation], now_ms: u64) -> Result<Vec<Change>> {
     if operations.is_empty() || operations.len() > MAX_BATCH_OPERATIONS {
         let detail = format!("`operations` must have 1 to {MAX_BATCH_OPERATIONS} entries");
         return Err(input::invalid(&detail));
@@ -170,7 +171,7 @@ fn changes(operations: &[Operation], now_ms: u64) -> Result<Vec<Change>, Problem
     Ok(changes)
 }
 
-fn change(operation: &Operation, now_ms: u64) -> Result<Change, Problem> {
+fn change(operation: &Operation, now_ms: u64) -> Result<Change> {
     let full = |key: &str| Key::parse(key).map(|Key(key)| Space::User.key(&key));
     match operation {
         Operation::Delete { key } => Ok(Change::Delete { key: full(key)? }),

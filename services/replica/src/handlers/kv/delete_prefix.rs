@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
-use std::time::Instant;
 
 use api::headers;
 use api::problem::Code;
@@ -29,9 +28,9 @@ use super::response::set;
 use crate::forward::Forwarder;
 use crate::groups::{Group, Groups};
 use crate::handlers::forward::{forward_to_primary, is_replica, should_retry, wait_before_retry};
-use crate::handlers::input::{self, OwnedParts};
+use crate::handlers::input::{self, Call, OwnedParts};
 use crate::handlers::openapi::WriteProblems;
-use crate::handlers::sharding;
+use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::Freshness;
 use crate::view::Range;
@@ -72,7 +71,7 @@ pub(crate) async fn by_query(
     State(replica): State<ReplicaHandle>,
     Query(query): Query<PrefixQuery>,
     OwnedParts(parts): OwnedParts,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     let prefix = input::parameter(parts.uri.query().unwrap_or_default(), "prefix")?;
     let prefix = prefix.filter(|prefix| !prefix.is_empty());
     let prefix = prefix.ok_or_else(|| input::invalid("`prefix` must not be empty"))?;
@@ -85,7 +84,7 @@ pub(crate) async fn delete(
     parts: &Parts,
     prefix: &[u8],
     ack: AckLevel,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     let single_entry_headers = [
         header::IF_MATCH,
         header::IF_NONE_MATCH,
@@ -97,12 +96,11 @@ pub(crate) async fn delete(
              remove it, or list the keys and delete them with POST /v1/batch"
         )));
     }
-    let (prefix, deadline) = (Space::User.key(prefix), input::request_deadline(replica, parts));
-    let mut deletion =
-        Deletion { replica, parts, prefix, ack, deadline, deleted: 0, session: Vec::new() };
+    let (call, prefix) = (Call::new(replica, parts), Space::User.key(prefix));
+    let mut deletion = Deletion { call, prefix, ack, deleted: 0, session: Vec::new() };
     loop {
         let result = deletion.attempt().await;
-        if !should_retry(replica, &parts.headers, &result, deadline) {
+        if !should_retry(call, &result) {
             return result.map_err(|problem| deletion.partial(problem));
         }
         wait_before_retry(replica).await;
@@ -110,12 +108,11 @@ pub(crate) async fn delete(
 }
 
 struct Deletion<'a> {
-    replica: &'a ReplicaHandle,
-    parts: &'a Parts,
+    call: Call<'a>,
     /// Includes the key space.
     prefix: Bytes,
     ack: AckLevel,
-    deadline: Instant,
+
     /// Keys deleted by all attempts.
     deleted: u64,
     /// Session tokens of the groups of a sharded store.
@@ -123,15 +120,15 @@ struct Deletion<'a> {
 }
 
 impl Deletion<'_> {
-    async fn attempt(&mut self) -> Result<Response, Problem> {
-        let replica = self.replica;
+    async fn attempt(&mut self) -> Result<Response> {
+        let replica = self.call.replica;
         if let Some(groups) = &replica.shared.groups
-            && !Forwarder::is_forwarded(&self.parts.headers)
+            && !Forwarder::is_forwarded(&self.call.parts.headers)
         {
             return self.in_all_groups(groups).await;
         }
         if is_replica(replica) {
-            return forward_to_primary(replica, self.parts, Bytes::new(), self.deadline).await;
+            return forward_to_primary(self.call, Bytes::new()).await;
         }
         let (covered, session) = self.on_primary().await?;
         let mut response = self.response(session);
@@ -142,7 +139,7 @@ impl Deletion<'_> {
         Ok(response)
     }
 
-    async fn in_all_groups(&mut self, groups: &Groups) -> Result<Response, Problem> {
+    async fn in_all_groups(&mut self, groups: &Groups) -> Result<Response> {
         let mut covered = SlotSet::default();
         for group in groups.all() {
             let (slots, session) = self.in_group(groups, group).await?;
@@ -161,13 +158,11 @@ impl Deletion<'_> {
         &mut self,
         groups: &Groups,
         group: &Group,
-    ) -> Result<(Option<SlotSet>, String), Problem> {
-        if is_local(self.replica, groups, group, true) {
+    ) -> Result<(Option<SlotSet>, String)> {
+        if is_local(self.call.replica, groups, group, true) {
             return self.on_primary().await;
         }
-        let reply =
-            merged_list::send_to_primary(self.replica, groups, group, self.parts, self.deadline)
-                .await?;
+        let reply = merged_list::send_to_primary(self.call, groups, group).await?;
         let result: PrefixDeleted = reply.json().map_err(|error| Problem::internal(&error))?;
         self.deleted += result.deleted;
         let covered = reply.header(headers::SLOTS).and_then(|slots| slots.parse().ok());
@@ -175,8 +170,8 @@ impl Deletion<'_> {
     }
 
     /// Deletes the keys of this node's group. The result is that of [`Self::in_group`].
-    async fn on_primary(&mut self) -> Result<(Option<SlotSet>, String), Problem> {
-        let replica = self.replica;
+    async fn on_primary(&mut self) -> Result<(Option<SlotSet>, String)> {
+        let replica = self.call.replica;
         // The weaker levels must work without a quorum, which a strong read needs.
         let freshness = match self.ack {
             AckLevel::Async | AckLevel::Semi => Freshness::Eventual,
@@ -186,7 +181,7 @@ impl Deletion<'_> {
         let (mut start, mut moving) = (Bound::Included(self.prefix.clone()), SlotSet::default());
         let position = loop {
             let range = Range::keys(self.prefix.clone(), start, MAX_PAGE);
-            let found = replica.list(range, freshness, self.deadline).await?;
+            let found = replica.list(range, freshness, self.call.deadline).await?;
             let keys: Vec<_> = found.value.records.into_iter().map(|(key, _)| key).collect();
             let next = keys.last().filter(|_| found.value.more).cloned();
             let written = self.delete_keys(keys, &mut moving).await?;
@@ -196,7 +191,7 @@ impl Deletion<'_> {
             }
         };
         let covered = table.map(|table| sharding::covered(replica, &table).without(&moving));
-        Ok((covered, sharding::session(replica, &self.parts.headers, position)))
+        Ok((covered, sharding::session(replica, &self.call.parts.headers, position)))
     }
 
     /// Returns the position of the last write. Slots that are being migrated are added to `moving`.
@@ -204,8 +199,8 @@ impl Deletion<'_> {
         &mut self,
         keys: Vec<Bytes>,
         moving: &mut SlotSet,
-    ) -> Result<Option<Position>, Problem> {
-        let (replica, ack, deadline) = (self.replica, self.ack, self.deadline);
+    ) -> Result<Option<Position>> {
+        let (replica, ack, deadline) = (self.call.replica, self.ack, self.call.deadline);
         let mut by_slot = BTreeMap::<Option<Slot>, Vec<Change>>::new();
         for key in keys {
             by_slot

@@ -1,14 +1,11 @@
 //! `GET /v1/kv/{key}`, including conditional requests.
 
-use std::time::Instant;
-
 use api::problem::{Code, ProblemDetails};
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use chassis::extract::Query;
 use chassis::problem::Problem;
-use http::request::Parts;
 use http::{StatusCode, header};
 use replication::command::{Record, Space};
 
@@ -17,9 +14,9 @@ use super::spans;
 use crate::config::Role;
 use crate::encoding::to_wire;
 use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
-use crate::handlers::input::{self, Key, OwnedParts, ReadQuery, request_deadline};
+use crate::handlers::input::{self, Call, Key, OwnedParts, ReadQuery};
 use crate::handlers::openapi::{ReadHeaders, ReadProblems};
-use crate::handlers::sharding;
+use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::Freshness;
 
@@ -65,38 +62,37 @@ pub(crate) async fn get(
     key: Key,
     Query(query): Query<ReadQuery>,
     OwnedParts(parts): OwnedParts,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     let freshness = query.freshness(&parts.headers, replica.mark())?;
     let mut cached = input::tags(&parts.headers, &header::IF_NONE_MATCH)?;
     cached
         .iter_mut()
         .flatten()
         .for_each(|versions| sharding::to_stored_versions(replica.mark(), versions));
-    let deadline = request_deadline(&replica, &parts);
+    let call = Call::new(&replica, &parts);
     let slot = sharding::slot(&replica, &key.0);
     let attempt = || async {
-        match sharding::forward_to_owner(&replica, slot, &parts, &Bytes::new, deadline).await {
+        match sharding::forward_to_owner(call, slot, &Bytes::new).await {
             Some(result) => result,
             None if freshness.is_strong() && is_replica(&replica) => {
-                Box::pin(forward_to_primary(&replica, &parts, Bytes::new(), deadline)).await
+                Box::pin(forward_to_primary(call, Bytes::new())).await
             }
-            None => get_local(&replica, &parts, &key, freshness, &cached, deadline).await,
+            None => get_local(call, &key, freshness, &cached).await,
         }
     };
-    with_retries(&replica, &parts.headers, deadline, attempt).await
+    with_retries(call, attempt).await
 }
 
 /// The versions in `If-None-Match`; `Some(None)` is `*`.
 type CachedVersions = Option<Option<Vec<replication::Position>>>;
 
 async fn get_local(
-    replica: &ReplicaHandle,
-    parts: &Parts,
+    call: Call<'_>,
     key: &Key,
     freshness: Freshness,
     cached: &CachedVersions,
-    deadline: Instant,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
+    let Call { replica, parts, deadline } = call;
     let span = spans::read(replica, "GET", &key.0);
     let read = span.instrument(replica.get(&Space::User.key(&key.0), freshness, deadline)).await;
     let found = count_read(replica, freshness, read.map_err(Problem::from));

@@ -1,15 +1,12 @@
 //! `GET /v1/kv`: paginated listing of keys.
 
-use std::time::Instant;
-
 use api::headers;
 use api::replica::{Consistency, DEFAULT_PAGE, MAX_BATCH_BYTES, MAX_PAGE};
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use chassis::extract::{Json, Query};
-use chassis::problem::Problem;
-use http::{HeaderMap, HeaderName};
+use http::HeaderName;
 use replication::command::Space;
 use serde::Deserialize;
 
@@ -17,10 +14,9 @@ use super::merged_list;
 use super::page::read_page;
 use super::response::{set, set_read_headers};
 use crate::forward::Forwarder;
+use crate::handlers::Result;
 use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
-use crate::handlers::input::{
-    self, OwnedParts, ReadQuery, parameter, raw_parameter, request_deadline,
-};
+use crate::handlers::input::{self, Call, OwnedParts, ReadQuery, parameter, raw_parameter};
 use crate::handlers::openapi::{PageResponse, ReadHeaders, ReadProblems};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::Freshness;
@@ -64,36 +60,31 @@ pub(crate) async fn list(
     State(replica): State<ReplicaHandle>,
     Query(query): Query<ListQuery>,
     OwnedParts(parts): OwnedParts,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     let read = ReadQuery { consistency: query.consistency, max_lag_ms: query.max_lag_ms };
     let freshness = read.freshness(&parts.headers, replica.mark())?;
-    let deadline = request_deadline(&replica, &parts);
+    let call = Call::new(&replica, &parts);
     let range = range(&query, parts.uri.query().unwrap_or_default())?;
     if let Some(groups) = &replica.shared.groups
         && !Forwarder::is_forwarded(&parts.headers)
     {
-        let attempt = || merged_list::list(&replica, groups, &parts, &range, freshness, deadline);
-        return with_retries(&replica, &parts.headers, deadline, attempt).await;
+        let attempt = || merged_list::list(call, groups, &range, freshness);
+        return with_retries(call, attempt).await;
     }
     let attempt = || async {
         match freshness.is_strong() && is_replica(&replica) {
-            true => Box::pin(forward_to_primary(&replica, &parts, Bytes::new(), deadline)).await,
-            false => list_local(&replica, range.clone(), freshness, &parts.headers, deadline).await,
+            true => Box::pin(forward_to_primary(call, Bytes::new())).await,
+            false => list_local(call, range.clone(), freshness).await,
         }
     };
-    with_retries(&replica, &parts.headers, deadline, attempt).await
+    with_retries(call, attempt).await
 }
 
-async fn list_local(
-    replica: &ReplicaHandle,
-    range: Range,
-    freshness: Freshness,
-    headers: &HeaderMap,
-    deadline: Instant,
-) -> Result<Response, Problem> {
+async fn list_local(call: Call<'_>, range: Range, freshness: Freshness) -> Result<Response> {
+    let Call { replica, parts, deadline } = call;
     let (page, found, covered) = read_page(replica, range, freshness, deadline).await?;
     let mut response = Json(page).into_response();
-    set_read_headers(replica, &found, headers, response.headers_mut());
+    set_read_headers(replica, &found, &parts.headers, response.headers_mut());
     if let Some(covered) = covered {
         let name = HeaderName::from_static(headers::SLOTS);
         set(response.headers_mut(), name, covered.to_string());
@@ -101,7 +92,7 @@ async fn list_local(
     Ok(response)
 }
 
-fn range(query: &ListQuery, raw: &str) -> Result<Range, Problem> {
+fn range(query: &ListQuery, raw: &str) -> Result<Range> {
     let limit = query.limit.unwrap_or(DEFAULT_PAGE);
     if !(1..=MAX_PAGE).contains(&limit) {
         return Err(input::invalid(&format!("limit must be between 1 and {MAX_PAGE}")));

@@ -2,7 +2,6 @@
 //! pages.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use api::headers;
 use api::problem::Code;
@@ -13,7 +12,6 @@ use chassis::extract::Json;
 use chassis::problem::Problem;
 use client::http::Reply;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use http::request::Parts;
 use http::{HeaderName, HeaderValue};
 use replication::Position;
 use replication::slots::{Mark, Slot, SlotSet};
@@ -23,8 +21,9 @@ use super::response::{set, set_read_headers};
 use crate::encoding::{percent_decode, to_wire};
 use crate::groups::rpc::GroupError;
 use crate::groups::{Group, Groups};
+use crate::handlers::Result;
 use crate::handlers::forward::{is_replica, send};
-use crate::handlers::input;
+use crate::handlers::input::{self, Call};
 use crate::handlers::sharding::{self, join};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::{Freshness, ReadResult};
@@ -52,18 +51,14 @@ pub(super) fn unowned_slots() -> Problem {
 
 /// Lists the keys of all groups.
 pub(super) async fn list(
-    replica: &ReplicaHandle,
+    call: Call<'_>,
     groups: &Groups,
-    parts: &Parts,
     range: &Range,
     freshness: Freshness,
-    deadline: Instant,
-) -> Result<Response, Problem> {
-    let reads: Vec<_> = groups
-        .all()
-        .iter()
-        .map(|group| part(replica, groups, group, parts, range, freshness, deadline))
-        .collect();
+) -> Result<Response> {
+    let Call { replica, parts, .. } = call;
+    let reads: Vec<_> =
+        groups.all().iter().map(|group| part(call, groups, group, range, freshness)).collect();
     let mut reads = stream::iter(reads).buffered(CONCURRENT_GROUPS);
     // Each group gets an equal share of the page, so that its size does not grow with their number.
     let share = MAX_BATCH_BYTES / groups.all().len().max(1);
@@ -115,14 +110,13 @@ fn truncate(page: &mut Page, max_bytes: usize) -> usize {
 
 /// Reads one group's page, locally or from its primary.
 async fn part(
-    replica: &ReplicaHandle,
+    call: Call<'_>,
     groups: &Groups,
     group: &Group,
-    parts: &Parts,
     range: &Range,
     freshness: Freshness,
-    deadline: Instant,
-) -> Result<GroupPage, Problem> {
+) -> Result<GroupPage> {
+    let Call { replica, parts, deadline } = call;
     if is_local(replica, groups, group, freshness.is_strong()) {
         let (page, found, covered) = read_page(replica, range.clone(), freshness, deadline).await?;
         let session = sharding::session(replica, &parts.headers, found.position);
@@ -138,7 +132,7 @@ async fn part(
             found: Some(found),
         });
     }
-    let reply = send_to_primary(replica, groups, group, parts, deadline).await?;
+    let reply = send_to_primary(call, groups, group).await?;
     let page = reply.json().map_err(|error| Problem::internal(&error))?;
     let covered = reply.header(headers::SLOTS).and_then(|slots| slots.parse().ok());
     let session_tokens = tokens(reply.header(headers::SESSION).unwrap_or_default())?;
@@ -160,25 +154,23 @@ pub(super) fn is_local(
 
 /// Forwards a request without a body to the primary of `group`.
 pub(super) async fn send_to_primary(
-    replica: &ReplicaHandle,
+    call: Call<'_>,
     groups: &Groups,
     group: &Group,
-    parts: &Parts,
-    deadline: Instant,
-) -> Result<Reply, Problem> {
+) -> Result<Reply> {
     let primary = match group.name == groups.me() {
-        true => replica.primary_name(),
+        true => call.replica.primary_name(),
         false => groups.primary(&group.name),
     };
     let node = primary.as_deref().or_else(|| group.forward.any());
     let unknown = || Problem::from(GroupError::NoPrimary(group.name.clone()));
     let node = node.ok_or_else(unknown)?;
-    let reply = send(replica, &group.forward, node, parts, Bytes::new(), deadline).await;
+    let reply = send(call, &group.forward, node, Bytes::new()).await;
     reply.inspect_err(|_| groups.forget_primary(&group.name))
 }
 
 /// Parses the `x-session` header of a group's response.
-pub(super) fn tokens(session: &str) -> Result<Vec<Position>, Problem> {
+pub(super) fn tokens(session: &str) -> Result<Vec<Position>> {
     let mut headers = http::HeaderMap::new();
     if let Ok(value) = HeaderValue::from_str(session)
         && !session.is_empty()

@@ -11,7 +11,6 @@ mod spans;
 pub(crate) mod write;
 
 use api::replica::{BATCH, KEY, KEYS};
-
 use axum::routing::{delete as on_delete, get as on_get};
 use chassis::RouteTable;
 use chassis::problem::Problem;

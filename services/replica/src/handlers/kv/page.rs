@@ -10,10 +10,9 @@ use super::response::count_read;
 use super::spans;
 use crate::encoding::to_wire;
 use crate::handlers::item::{in_wall_time, item};
-use crate::handlers::{input, sharding};
+use crate::handlers::{Result, input, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::{Freshness, ReadResult};
-
 use crate::view::Range;
 
 /// A page, the state of the node that read it, and in a sharded store the slots that it covers.
@@ -25,7 +24,7 @@ pub(super) async fn read_page(
     range: Range,
     freshness: Freshness,
     deadline: Instant,
-) -> Result<Listed, Problem> {
+) -> Result<Listed> {
     let (before, keys_only) = (replica.view().slots.clone(), range.keys_only);
     let span = spans::read(replica, "LIST", range.prefix.get(1..).unwrap_or_default());
     let listed =

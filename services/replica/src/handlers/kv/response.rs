@@ -3,10 +3,9 @@
 use api::headers;
 use api::replica::Consistency;
 use axum::response::Response;
-use chassis::problem::Problem;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
-use crate::handlers::sharding;
+use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::{Freshness, ReadResult};
 use crate::replica::status::role;
@@ -44,10 +43,10 @@ pub(super) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl TryInto
 pub(super) fn set_read_headers<T>(
     replica: &ReplicaHandle,
     found: &ReadResult<T>,
-    request_headers: &HeaderMap,
+    request: &HeaderMap,
     headers: &mut HeaderMap,
 ) {
-    set(headers, SESSION, sharding::session(replica, request_headers, found.position));
+    set(headers, SESSION, sharding::session(replica, request, found.position));
     set(headers, SERVED_BY, replica.shared.node.as_str());
     headers.insert(ROLE, HeaderValue::from_static(role(found.role).as_str()));
     if !found.committed {
@@ -61,8 +60,8 @@ pub(super) fn set_read_headers<T>(
 pub(super) fn count_read<T>(
     replica: &ReplicaHandle,
     freshness: Freshness,
-    read: Result<T, Problem>,
-) -> Result<T, Problem> {
+    read: Result<T>,
+) -> Result<T> {
     let consistency = match freshness {
         Freshness::Eventual => Consistency::Eventual,
         Freshness::Bounded { .. } => Consistency::Bounded,

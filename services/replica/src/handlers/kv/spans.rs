@@ -3,11 +3,11 @@
 use api::problem::Code;
 use api::replica::AckLevel;
 use chassis::operation_span::{KEY, OperationSpan};
-use chassis::problem::Problem;
 use http::Method;
 use replication::command::Change;
 use telemetry::trace::{self, Span, Value};
 
+use crate::handlers::Result;
 use crate::handlers::input::encode;
 use crate::replica::ReplicaHandle;
 use crate::write::Write;
@@ -42,7 +42,7 @@ pub(super) fn read(replica: &ReplicaHandle, name: &'static str, key: &[u8]) -> O
 }
 
 /// Ends a span with the outcome of its operation.
-pub(super) fn finish<T>(span: OperationSpan, result: &Result<T, Problem>) {
+pub(super) fn finish<T>(span: OperationSpan, result: &Result<T>) {
     match result {
         Ok(_) => span.succeed(),
         // The detail of this problem quotes the key.

@@ -1,7 +1,5 @@
 //! `PUT` and `DELETE /v1/kv/{key}`, and the write path that batches share.
 
-use std::time::Instant;
-
 use api::problem::ProblemDetails;
 use api::replica::Written as WireWritten;
 use axum::extract::State;
@@ -18,9 +16,9 @@ use super::response::{ACKED_BY, ROLE, SERVED_BY, SESSION, new_response, quoted, 
 use super::{delete_prefix, spans};
 use crate::encoding::to_wire;
 use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
-use crate::handlers::input::{self, DeleteQuery, Key, OwnedParts, WriteQuery, request_deadline};
+use crate::handlers::input::{self, Call, DeleteQuery, Key, OwnedParts, WriteQuery};
 use crate::handlers::openapi::{WriteHeaders, WriteProblems, WrittenResponse};
-use crate::handlers::sharding;
+use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
 use crate::write::{IdempotentRequest, Write, WriteReceipt};
 
@@ -53,18 +51,18 @@ pub(crate) async fn put(
     query: WriteQuery,
     OwnedParts(parts): OwnedParts,
     Body(value): Body,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     input::check_value(&value)?;
     let content_type = input::content_type(&parts.headers)?;
     let expires_at_ms = input::expires_at_ms(query.ttl_seconds, replica.now_ms())?;
-    let deadline = request_deadline(&replica, &parts);
+    let call = Call::new(&replica, &parts);
     let full = Space::User.key(&key.0);
     let ttl = query.ttl_seconds.unwrap_or_default().to_be_bytes();
     let typed = content_type.clone().unwrap_or_default();
     let content = [&b"put"[..], &key.0, &value, typed.as_bytes(), &ttl];
     let change = Change::Put { key: full, value: value.clone(), content_type, expires_at_ms };
     let write = single_key_write(&parts, query, &key, change, &content)?;
-    execute(&replica, write, query, &parts, &|| value.clone(), deadline).await
+    execute(call, write, query, &|| value.clone()).await
 }
 
 /// Delete a key
@@ -95,7 +93,7 @@ pub(crate) async fn delete(
     key: Key,
     Query(query): Query<DeleteQuery>,
     OwnedParts(parts): OwnedParts,
-) -> Result<Response, Problem> {
+) -> Result<Response> {
     if query.ttl_seconds.is_some() {
         return Err(input::invalid(
             "ttl_seconds applies only to PUT; remove it from the DELETE request",
@@ -105,10 +103,10 @@ pub(crate) async fn delete(
         return Box::pin(delete_prefix::delete(&replica, &parts, &key.0, query.ack)).await;
     }
     let query = WriteQuery { ack: query.ack, ttl_seconds: None };
-    let deadline = request_deadline(&replica, &parts);
+    let call = Call::new(&replica, &parts);
     let change = Change::Delete { key: Space::User.key(&key.0) };
     let write = single_key_write(&parts, query, &key, change, &[b"delete", &key.0])?;
-    execute(&replica, write, query, &parts, &Bytes::new, deadline).await
+    execute(call, write, query, &Bytes::new).await
 }
 
 /// A write of one key, with the conditions and the idempotency key of its headers.
@@ -118,7 +116,7 @@ fn single_key_write(
     key: &Key,
     change: Change,
     content: &[&[u8]],
-) -> Result<Write, Problem> {
+) -> Result<Write> {
     let conditions = input::conditions(&parts.headers)?;
     let compare = |condition| (Space::User.key(&key.0), condition);
     Ok(Write {
@@ -135,7 +133,7 @@ fn single_key_write(
 pub(super) fn idempotent_request(
     parts: &Parts,
     content: &[&[u8]],
-) -> Result<Option<IdempotentRequest>, Problem> {
+) -> Result<Option<IdempotentRequest>> {
     let headers = &parts.headers;
     let Some(mut name) = input::idempotency_key(headers)? else { return Ok(None) };
     if let Some(principal) = chassis::Caller::of(&parts.extensions).principal() {
@@ -149,34 +147,25 @@ pub(super) fn idempotent_request(
 
 /// Executes a write here, or forwards it to the primary that owns its slot.
 pub(super) async fn execute(
-    replica: &ReplicaHandle,
+    call: Call<'_>,
     write: Write,
     query: WriteQuery,
-    parts: &Parts,
     body: &(dyn Fn() -> Bytes + Sync),
-    deadline: Instant,
-) -> Result<Response, Problem> {
-    let write = sharding::prepare(replica, write)?;
+) -> Result<Response> {
+    let write = sharding::prepare(call.replica, write)?;
     let attempt = || async {
-        match sharding::forward_to_owner(replica, write.slot, parts, body, deadline).await {
+        match sharding::forward_to_owner(call, write.slot, body).await {
             Some(result) => result,
             // Boxed, to keep this future small for local writes.
-            None if is_replica(replica) => {
-                Box::pin(forward_to_primary(replica, parts, body(), deadline)).await
-            }
-            None => write_local(replica, write.clone(), query, parts, deadline).await,
+            None if is_replica(call.replica) => Box::pin(forward_to_primary(call, body())).await,
+            None => write_local(call, write.clone(), query).await,
         }
     };
-    with_retries(replica, &parts.headers, deadline, attempt).await
+    with_retries(call, attempt).await
 }
 
-async fn write_local(
-    replica: &ReplicaHandle,
-    write: Write,
-    query: WriteQuery,
-    parts: &Parts,
-    deadline: Instant,
-) -> Result<Response, Problem> {
+async fn write_local(call: Call<'_>, write: Write, query: WriteQuery) -> Result<Response> {
+    let Call { replica, parts, deadline } = call;
     let started = replica.shared.clock.now();
     let mut span = spans::write(replica, &parts.method, &write, query.ack);
     let written = span.instrument(replica.write(write, deadline)).await.map_err(Problem::from);
@@ -196,7 +185,7 @@ fn write_response(
     replica: &ReplicaHandle,
     query: WriteQuery,
     written: WriteReceipt,
-    request_headers: &HeaderMap,
+    request: &HeaderMap,
 ) -> Response {
     let version = to_wire(replica.client_version(written.position));
     let body = WireWritten {
@@ -213,7 +202,7 @@ fn write_response(
     set(headers, header::ETAG, quoted(&version));
     let session = match replica.mark() {
         None => version,
-        Some(_) => sharding::session(replica, request_headers, written.position),
+        Some(_) => sharding::session(replica, request, written.position),
     };
     set(headers, SESSION, session);
     headers.insert(ACKED_BY, written.acked_by.into());

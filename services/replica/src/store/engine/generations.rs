@@ -6,13 +6,13 @@
 
 use std::fs;
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use chassis::problem::chain;
 
 use super::fjall::Store;
-use super::{Applied, Engine, EngineError};
+use super::{Applied, Engine, Result, io_error};
 
 const CURRENT: &str = "CURRENT";
 /// Marker file with the name of the quarantined generation.
@@ -34,20 +34,16 @@ pub(crate) struct Generations {
 
 impl Generations {
     /// Opens the current generation, creating it on the first start, and removes the others.
-    pub(crate) fn open(
-        dir: PathBuf,
-        group: &str,
-        cache_bytes: u64,
-    ) -> Result<(Self, Store), EngineError> {
+    pub(crate) fn open(dir: PathBuf, group: &str, cache_bytes: u64) -> Result<(Self, Store)> {
         let this = Self { dir, cache_bytes };
-        fs::create_dir_all(&this.dir).map_err(failed("create", &this.dir))?;
+        fs::create_dir_all(&this.dir).map_err(io_error("create", &this.dir))?;
         let current = this.current()?;
         this.clear_except(&current)?;
         // The engine does not open without its lock file, which an operator may have deleted as
         // stale.
         let lock = this.dir.join(&current).join("lock");
         if !lock.exists() && lock.with_file_name("version").exists() {
-            fs::File::create(&lock).map_err(failed("create", &lock))?;
+            fs::File::create(&lock).map_err(io_error("create", &lock))?;
         }
         let store = Store::with_cache(&this.dir.join(&current), group, cache_bytes)?;
         // Write only on the first start, because a later one may find the disk full.
@@ -58,11 +54,7 @@ impl Generations {
     }
 
     /// Replaces an unopenable generation with an empty one. The old one stays until the next start.
-    pub(crate) fn open_empty(
-        dir: PathBuf,
-        group: &str,
-        cache_bytes: u64,
-    ) -> Result<(Self, Store), EngineError> {
+    pub(crate) fn open_empty(dir: PathBuf, group: &str, cache_bytes: u64) -> Result<(Self, Store)> {
         let this = Self { dir, cache_bytes };
         let (name, store) = this.create(group)?;
         this.make_current(&name)?;
@@ -70,28 +62,28 @@ impl Generations {
     }
 
     /// Returns the name of the current generation.
-    pub(crate) fn current(&self) -> Result<String, EngineError> {
+    pub(crate) fn current(&self) -> Result<String> {
         let path = self.dir.join(CURRENT);
         match fs::read_to_string(&path) {
             Ok(name) => Ok(name.trim().to_owned()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(name(1)),
-            Err(error) => Err(failed("read", &path)(error)),
+            Err(error) => Err(io_error("read", &path)(error)),
         }
     }
 
-    fn clear_except(&self, current: &str) -> Result<(), EngineError> {
-        for entry in fs::read_dir(&self.dir).map_err(failed("list", &self.dir))? {
-            let path = entry.map_err(failed("list", &self.dir))?.path();
+    fn clear_except(&self, current: &str) -> Result<()> {
+        for entry in fs::read_dir(&self.dir).map_err(io_error("list", &self.dir))? {
+            let path = entry.map_err(io_error("list", &self.dir))?.path();
             let other = path.file_name().is_some_and(|name| name != current);
             if other && path.is_dir() {
-                fs::remove_dir_all(&path).map_err(failed("remove", &path))?;
+                fs::remove_dir_all(&path).map_err(io_error("remove", &path))?;
             }
         }
         Ok(())
     }
 
     /// Creates an empty generation that is not current yet.
-    pub(crate) fn create(&self, group: &str) -> Result<(String, Store), EngineError> {
+    pub(crate) fn create(&self, group: &str) -> Result<(String, Store)> {
         let used = |number| self.dir.join(name(number)).exists();
         let number =
             (1..).find(|number| !used(*number)).expect("an unused generation number exists");
@@ -100,7 +92,7 @@ impl Generations {
     }
 
     /// Durably makes a complete generation the current one, and clears the quarantine marker.
-    pub(crate) fn make_current(&self, name: &str) -> Result<(), EngineError> {
+    pub(crate) fn make_current(&self, name: &str) -> Result<()> {
         let (path, temporary) = (self.dir.join(CURRENT), self.dir.join("CURRENT.new"));
         let write = || -> io::Result<()> {
             let mut file = fs::File::create(&temporary)?;
@@ -109,7 +101,7 @@ impl Generations {
             fs::rename(&temporary, &path)?;
             fs::File::open(&self.dir)?.sync_all()
         };
-        write().map_err(failed("write", &path))?;
+        write().map_err(io_error("write", &path))?;
         self.set_quarantined(false);
         Ok(())
     }
@@ -120,8 +112,8 @@ impl Generations {
         let done = match is_quarantined {
             true => self
                 .current()
-                .and_then(|name| fs::write(&path, name).map_err(failed("write", &path))),
-            false if path.exists() => fs::remove_file(&path).map_err(failed("remove", &path)),
+                .and_then(|name| fs::write(&path, name).map_err(io_error("write", &path))),
+            false if path.exists() => fs::remove_file(&path).map_err(io_error("remove", &path)),
             false => Ok(()),
         };
         if let Err(error) = done {
@@ -133,7 +125,7 @@ impl Generations {
         }
     }
 
-    pub(crate) fn is_quarantined(&self) -> Result<bool, EngineError> {
+    pub(crate) fn is_quarantined(&self) -> Result<bool> {
         let marker = fs::read_to_string(self.dir.join(QUARANTINE_MARKER)).unwrap_or_default();
         Ok(marker == self.current()?)
     }
@@ -141,7 +133,7 @@ impl Generations {
     /// Removes an unused generation. A failure is only logged, because the next start removes it.
     pub(crate) fn remove(&self, name: &str) {
         let path = self.dir.join(name);
-        if let Err(error) = fs::remove_dir_all(&path).map_err(failed("remove", &path)) {
+        if let Err(error) = fs::remove_dir_all(&path).map_err(io_error("remove", &path)) {
             tracing::warn!(%error, "cannot remove an unused state directory; the next start removes it");
         }
     }
@@ -155,9 +147,4 @@ impl Generations {
 
 fn name(number: u32) -> String {
     format!("state-{number}")
-}
-
-fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> EngineError {
-    let path = path.to_owned();
-    move |source| EngineError::Io { action, path, source }
 }

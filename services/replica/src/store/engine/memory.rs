@@ -9,7 +9,7 @@ use replication::Position;
 use replication::command::Record;
 use replication::digest::{Digest, Sum};
 
-use super::{Applied, DecodedEntry, Engine, EngineError, Records, Snapshot};
+use super::{Applied, DecodedEntry, Engine, Records, Result, Snapshot};
 
 pub(crate) struct Memory(Mutex<State>);
 
@@ -21,7 +21,7 @@ struct State {
 
 impl Memory {
     pub(crate) fn new(group: &str) -> Self {
-        Self(Mutex::new(State { applied: Applied::nothing(group), records: BTreeMap::new() }))
+        Self(Mutex::new(State { applied: Applied::empty(group), records: BTreeMap::new() }))
     }
 }
 
@@ -37,11 +37,11 @@ impl State {
 }
 
 impl Engine for Memory {
-    fn get(&self, key: &[u8]) -> Result<Option<Record>, EngineError> {
+    fn get(&self, key: &[u8]) -> Result<Option<Record>> {
         Ok(self.0.lock().unwrap().records.get(key).cloned())
     }
 
-    fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>, EngineError> {
+    fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>> {
         let mut state = self.0.lock().unwrap();
         let mut roots = Vec::new();
         for entry in entries {
@@ -65,11 +65,11 @@ impl Engine for Memory {
         self.0.lock().unwrap().root()
     }
 
-    fn snapshot(&self) -> Result<Arc<dyn Snapshot>, EngineError> {
+    fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
         Ok(Arc::new(self.0.lock().unwrap().clone()))
     }
 
-    fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>, EngineError> {
+    fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>> {
         let state = self.0.lock().unwrap();
         let mut expired: Vec<_> =
             state.records.iter().filter(|(_, record)| !record.is_live(now_ms)).collect();
@@ -77,11 +77,11 @@ impl Engine for Memory {
         Ok(expired.into_iter().take(limit).map(|(k, r)| (k.clone(), r.version)).collect())
     }
 
-    fn persist(&self) -> Result<(), EngineError> {
+    fn persist(&self) -> Result<()> {
         Ok(())
     }
 
-    fn reopen(&self) -> Result<bool, EngineError> {
+    fn reopen(&self) -> Result<bool> {
         Ok(true)
     }
 
@@ -95,20 +95,20 @@ impl Engine for Memory {
         0
     }
 
-    fn reclaim(&self) -> Result<(), EngineError> {
+    fn reclaim(&self) -> Result<()> {
         Ok(())
     }
 
-    fn resume_compaction(&self) -> Result<(), EngineError> {
+    fn resume_compaction(&self) -> Result<()> {
         Ok(())
     }
 
-    fn load(&self, records: Vec<(Bytes, Record)>) -> Result<(), EngineError> {
+    fn load(&self, records: Vec<(Bytes, Record)>) -> Result<()> {
         self.0.lock().unwrap().records.extend(records);
         Ok(())
     }
 
-    fn loaded(&self, applied: Applied) -> Result<(), EngineError> {
+    fn loaded(&self, applied: Applied) -> Result<()> {
         self.0.lock().unwrap().applied = applied;
         Ok(())
     }

@@ -19,6 +19,7 @@ mod model;
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::ops::Bound;
+use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -27,6 +28,8 @@ use replication::digest::{Digest, Sum, of_record};
 use replication::{Epochs, Hash, Head, Index, Position};
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
+
+pub(crate) type Result<T, E = EngineError> = std::result::Result<T, E>;
 
 /// The point in the history that an engine's records reflect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -41,7 +44,7 @@ pub(crate) struct Applied {
 
 impl Applied {
     /// The state before the first entry.
-    pub(crate) fn nothing(group: &str) -> Self {
+    pub(crate) fn empty(group: &str) -> Self {
         Self { head: Head::genesis(group), birth: None, epochs: Epochs::default() }
     }
 
@@ -144,16 +147,15 @@ impl EngineError {
 }
 
 /// Records in key order.
-pub(crate) type Records<'a> =
-    Box<dyn Iterator<Item = Result<(Bytes, Record), EngineError>> + Send + 'a>;
+pub(crate) type Records<'a> = Box<dyn Iterator<Item = Result<(Bytes, Record)>> + Send + 'a>;
 
 /// A store of records.
 pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns a record, even if it has expired.
-    fn get(&self, key: &[u8]) -> Result<Option<Record>, EngineError>;
+    fn get(&self, key: &[u8]) -> Result<Option<Record>>;
 
     /// Applies consecutive entries in one batch. Returns the digest after each.
-    fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>, EngineError>;
+    fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>>;
 
     fn applied(&self) -> Applied;
 
@@ -161,17 +163,17 @@ pub(crate) trait Engine: Send + Sync + 'static {
     fn root(&self) -> Sum;
 
     /// Pins the current state.
-    fn snapshot(&self) -> Result<Arc<dyn Snapshot>, EngineError>;
+    fn snapshot(&self) -> Result<Arc<dyn Snapshot>>;
 
     /// Returns up to `limit` keys that have expired by `now_ms`, with their versions, oldest first.
-    fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>, EngineError>;
+    fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>>;
 
     /// Syncs everything applied so far to disk.
-    fn persist(&self) -> Result<(), EngineError>;
+    fn persist(&self) -> Result<()>;
 
     /// Reopens the engine after a full disk. It may lose its newest batches, and rejects reads
     /// until [`resume`](Self::resume). Returns false while a snapshot is open.
-    fn reopen(&self) -> Result<bool, EngineError>;
+    fn reopen(&self) -> Result<bool>;
 
     /// Serves reads again, once the lost batches have been replayed.
     fn resume(&self);
@@ -184,16 +186,16 @@ pub(crate) trait Engine: Send + Sync + 'static {
 
     /// Frees the space of deleted records and of the journal, as far as the free space allows, and
     /// pauses background compaction. Does nothing while a snapshot is open.
-    fn reclaim(&self) -> Result<(), EngineError>;
+    fn reclaim(&self) -> Result<()>;
 
     /// Resumes background compaction after [`reclaim`](Self::reclaim) or [`reopen`](Self::reopen).
-    fn resume_compaction(&self) -> Result<(), EngineError>;
+    fn resume_compaction(&self) -> Result<()>;
 
     /// Adds records of a snapshot to an engine that has applied nothing.
-    fn load(&self, records: Vec<(Bytes, Record)>) -> Result<(), EngineError>;
+    fn load(&self, records: Vec<(Bytes, Record)>) -> Result<()>;
 
     /// Completes a load: durably records that the records are the state at `applied`.
-    fn loaded(&self, applied: Applied) -> Result<(), EngineError>;
+    fn loaded(&self, applied: Applied) -> Result<()>;
 }
 
 /// A pinned state.
@@ -206,7 +208,7 @@ pub(crate) trait Snapshot: Send + Sync {
     fn records(&self, start: Bound<Bytes>) -> Records<'_>;
 
     /// Returns a record, even if it has expired.
-    fn get(&self, key: &Bytes) -> Result<Option<Record>, EngineError> {
+    fn get(&self, key: &Bytes) -> Result<Option<Record>> {
         let next = self.records(Bound::Included(key.clone())).next().transpose()?;
         Ok(next.filter(|(found, _)| found == key).map(|(_, record)| record))
     }
@@ -243,8 +245,8 @@ impl<'a> Batch<'a> {
     pub(crate) fn new(
         entries: &'a [Arc<DecodedEntry>],
         digest: &mut Digest,
-        get: impl Fn(&[u8]) -> Result<Option<Footprint>, EngineError>,
-    ) -> Result<Self, EngineError> {
+        get: impl Fn(&[u8]) -> Result<Option<Footprint>>,
+    ) -> Result<Self> {
         let mut changes = BTreeMap::new();
         let mut roots = Vec::with_capacity(entries.len());
         let sum = |footprint: Option<Footprint>| {
@@ -270,4 +272,9 @@ impl<'a> Batch<'a> {
         }
         Ok(Self { changes, roots })
     }
+}
+
+fn io_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> EngineError {
+    let path = path.to_owned();
+    move |source| EngineError::Io { action, path, source }
 }

@@ -197,16 +197,16 @@ fn crash_at_any_offset_keeps_position_digest_and_records_consistent() {
     }
     drop(store);
     let end = journal_end(&original);
-    let mut wait_visible_token = BTreeSet::new();
-    for truncate in (0..=end).step_by(end / 50) {
-        let copy = dir.path().join(truncate.to_string());
-        crashed(&original, &copy, truncate);
+    let mut reached = BTreeSet::new();
+    for offset in (0..=end).step_by(end / 50) {
+        let copy = dir.path().join(offset.to_string());
+        crashed(&original, &copy, offset);
         let store = Store::open(&copy, GROUP).unwrap();
         let at = store.applied().head.index().0 as usize;
-        assert_eq!(store.root(), roots[at], "at {at}, cut at {truncate} of {end}");
+        assert_eq!(store.root(), roots[at], "at {at}, cut at {offset} of {end}");
         let sum = |sum: Sum, (key, record): &(Bytes, _)| sum.plus(of_record(key, record));
         assert_eq!(all(&store).iter().fold(Sum::default(), sum), roots[at], "at {at}");
-        wait_visible_token.insert(at);
+        reached.insert(at);
     }
-    assert!(wait_visible_token.len() > 20, "{wait_visible_token:?}");
+    assert!(reached.len() > 20, "{reached:?}");
 }

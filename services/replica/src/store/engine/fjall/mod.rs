@@ -26,8 +26,8 @@ use replication::digest::{Digest, Sum};
 
 use self::reclaim::Compaction;
 use super::{
-    Applied, Batch, DecodedEntry, Engine, EngineError, Footprint, NetChange, Records, Snapshot,
-    journal, memtables,
+    Applied, Batch, DecodedEntry, Engine, EngineError, Footprint, NetChange, Records, Result,
+    Snapshot, io_error, journal, memtables,
 };
 
 const META: &[u8] = b"m";
@@ -115,7 +115,7 @@ impl OpenDatabase {
         group: &str,
         cache_bytes: u64,
         compaction: Compaction,
-    ) -> Result<(Self, Metadata), EngineError> {
+    ) -> Result<(Self, Metadata)> {
         let open = || {
             Database::builder(dir)
                 .cache_size(cache_bytes)
@@ -126,12 +126,7 @@ impl OpenDatabase {
         let database = match open() {
             Err(fjall::Error::JournalRecovery(error)) => {
                 tracing::warn!(%error, "truncating a torn tail of the engine journal; the WAL has the missing entries");
-                let failed = |source| EngineError::Io {
-                    action: "truncate the engine journal in",
-                    path: dir.to_owned(),
-                    source,
-                };
-                journal::truncate(dir).map_err(failed)?;
+                journal::truncate(dir).map_err(io_error("truncate the engine journal in", dir))?;
                 open()?
             }
             opened => opened?,
@@ -139,12 +134,12 @@ impl OpenDatabase {
         let options = || KeyspaceCreateOptions::default().max_memtable_size(memtables::BYTES);
         let keyspace = database.keyspace("state", options)?;
         let metadata = read_meta(&database.snapshot(), &keyspace)?;
-        let empty = || Metadata { applied: Applied::nothing(group), digest: Digest::default() };
+        let empty = || Metadata { applied: Applied::empty(group), digest: Digest::default() };
         Ok((Self { database, keyspace, compaction }, metadata.unwrap_or_else(empty)))
     }
 
     /// Waits for memtable capacity and returns an empty batch.
-    fn batch(&self) -> Result<OwnedWriteBatch, EngineError> {
+    fn batch(&self) -> Result<OwnedWriteBatch> {
         match self.compaction {
             Compaction::Background => memtables::make_room(&self.database, &self.keyspace)?,
             Compaction::Manual if self.memtable_bytes() >= memtables::BYTES => self.flush()?,
@@ -153,7 +148,7 @@ impl OpenDatabase {
         Ok(self.database.batch())
     }
 
-    fn get(&self, key: &[u8]) -> Result<Option<Record>, EngineError> {
+    fn get(&self, key: &[u8]) -> Result<Option<Record>> {
         match self.keyspace.get(key)? {
             Some(bytes) => Ok(Some(postcard::from_bytes(&bytes)?)),
             None => Ok(None),
@@ -164,16 +159,12 @@ impl OpenDatabase {
 impl Store {
     /// Opens a store with the default cache size.
     #[cfg(test)]
-    pub(crate) fn open(dir: &Path, group: &str) -> Result<Self, EngineError> {
+    pub(crate) fn open(dir: &Path, group: &str) -> Result<Self> {
         Self::with_cache(dir, group, crate::config::Store::default().cache_bytes)
     }
 
     /// Opens or creates the store in `dir`. A new store has the empty state of `group`.
-    pub(crate) fn with_cache(
-        dir: &Path,
-        group: &str,
-        cache_bytes: u64,
-    ) -> Result<Self, EngineError> {
+    pub(crate) fn with_cache(dir: &Path, group: &str, cache_bytes: u64) -> Result<Self> {
         let (opened, metadata) =
             OpenDatabase::new(dir, group, cache_bytes, Compaction::Background)?;
         let state = State { opened: Some(Arc::new(opened)), is_readable: true };
@@ -189,19 +180,19 @@ impl Store {
         })
     }
 
-    fn reader(&self) -> Result<Arc<OpenDatabase>, EngineError> {
+    fn reader(&self) -> Result<Arc<OpenDatabase>> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         state.opened.clone().filter(|_| state.is_readable).ok_or(EngineError::Reopening)
     }
 
-    fn writer(&self) -> Result<Arc<OpenDatabase>, EngineError> {
+    fn writer(&self) -> Result<Arc<OpenDatabase>> {
         let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         state.opened.clone().ok_or(EngineError::Reopening)
     }
 
     /// Returns whether the metadata exists. An interrupted install leaves none.
     #[cfg(test)]
-    pub(crate) fn is_complete(&self) -> Result<bool, EngineError> {
+    pub(crate) fn is_complete(&self) -> Result<bool> {
         Ok(self.reader()?.keyspace.get(META)?.is_some())
     }
 
@@ -211,10 +202,7 @@ impl Store {
     /// # Panics
     ///
     /// Panics if the keys are not strictly ascending.
-    pub(crate) fn fill(
-        &self,
-        chunks: impl Iterator<Item = Vec<(Bytes, Record)>>,
-    ) -> Result<(), EngineError> {
+    pub(crate) fn fill(&self, chunks: impl Iterator<Item = Vec<(Bytes, Record)>>) -> Result<()> {
         let opened = self.writer()?;
         let mut tables = opened.keyspace.start_ingestion()?;
         let mut digest = self.metadata().digest;
@@ -236,7 +224,7 @@ impl Store {
         self.metadata.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn write(&self, batch: &Batch<'_>, metadata: &Metadata) -> Result<(), EngineError> {
+    fn write(&self, batch: &Batch<'_>, metadata: &Metadata) -> Result<()> {
         let opened = self.writer()?;
         let keyspace = &opened.keyspace;
         let mut writes = opened.batch()?;
@@ -269,11 +257,11 @@ fn put_expiry(writes: &mut OwnedWriteBatch, keyspace: &Keyspace, key: &Bytes, re
 }
 
 impl Engine for Store {
-    fn get(&self, key: &[u8]) -> Result<Option<Record>, EngineError> {
+    fn get(&self, key: &[u8]) -> Result<Option<Record>> {
         self.reader()?.get(key)
     }
 
-    fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>, EngineError> {
+    fn apply(&self, entries: &[Arc<DecodedEntry>]) -> Result<Vec<Sum>> {
         let mut next = self.metadata().clone();
         let opened = self.writer()?;
         let mut footprints = self.footprints.lock().unwrap_or_else(PoisonError::into_inner);
@@ -299,7 +287,7 @@ impl Engine for Store {
         self.metadata().digest.root()
     }
 
-    fn snapshot(&self) -> Result<Arc<dyn Snapshot>, EngineError> {
+    fn snapshot(&self) -> Result<Arc<dyn Snapshot>> {
         let opened = self.reader()?;
         let snapshot = opened.database.snapshot();
         let metadata = read_meta(&snapshot, &opened.keyspace)?;
@@ -307,7 +295,7 @@ impl Engine for Store {
         Ok(Arc::new(StoreSnapshot { snapshot, opened, applied, root: digest.root() }))
     }
 
-    fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>, EngineError> {
+    fn expired(&self, now_ms: u64, limit: usize) -> Result<Vec<(Bytes, Position)>> {
         // A record that expires exactly at `now_ms` has expired: see `Record::is_live`.
         let from_ms = self.expires_from_ms.load(Ordering::Relaxed).min(now_ms);
         let end = expiry_key(now_ms.saturating_add(1), &[]);
@@ -324,11 +312,11 @@ impl Engine for Store {
         Ok(expired)
     }
 
-    fn persist(&self) -> Result<(), EngineError> {
+    fn persist(&self) -> Result<()> {
         Ok(self.writer()?.database.persist(PersistMode::SyncAll)?)
     }
 
-    fn reopen(&self) -> Result<bool, EngineError> {
+    fn reopen(&self) -> Result<bool> {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         if state.opened.as_ref().is_some_and(|opened| Arc::strong_count(opened) > 1) {
             return Ok(false);
@@ -359,11 +347,11 @@ impl Engine for Store {
         self.writer().map_or(0, |opened| opened.transient_bytes())
     }
 
-    fn reclaim(&self) -> Result<(), EngineError> {
+    fn reclaim(&self) -> Result<()> {
         self.reclaim_space()
     }
 
-    fn resume_compaction(&self) -> Result<(), EngineError> {
+    fn resume_compaction(&self) -> Result<()> {
         let is_paused = self.writer()?.compaction == Compaction::Manual;
         if is_paused && self.is_unpinned() {
             self.restart(Compaction::Background)?;
@@ -371,7 +359,7 @@ impl Engine for Store {
         Ok(())
     }
 
-    fn load(&self, records: Vec<(Bytes, Record)>) -> Result<(), EngineError> {
+    fn load(&self, records: Vec<(Bytes, Record)>) -> Result<()> {
         let opened = self.writer()?;
         let mut digest = self.metadata().digest;
         let mut writes = opened.batch()?;
@@ -384,7 +372,7 @@ impl Engine for Store {
         Ok(())
     }
 
-    fn loaded(&self, applied: Applied) -> Result<(), EngineError> {
+    fn loaded(&self, applied: Applied) -> Result<()> {
         let metadata = Metadata { applied, digest: self.metadata().digest };
         self.writer()?.keyspace.insert(META, metadata.encode())?;
         *self.metadata() = metadata;
@@ -440,10 +428,7 @@ impl Metadata {
 }
 
 /// Returns `None` for a store that was never written.
-fn read_meta(
-    snapshot: &fjall::Snapshot,
-    keyspace: &Keyspace,
-) -> Result<Option<Metadata>, EngineError> {
+fn read_meta(snapshot: &fjall::Snapshot, keyspace: &Keyspace) -> Result<Option<Metadata>> {
     let Some(bytes) = snapshot.get(keyspace, META)? else { return Ok(None) };
     let (applied, rest) = postcard::take_from_bytes(&bytes)?;
     let root = match rest {
@@ -454,7 +439,7 @@ fn read_meta(
 }
 
 /// Reads the digest in its legacy format.
-fn sum_of_parts(snapshot: &fjall::Snapshot, keyspace: &Keyspace) -> Result<Sum, EngineError> {
+fn sum_of_parts(snapshot: &fjall::Snapshot, keyspace: &Keyspace) -> Result<Sum> {
     let mut root = Sum::default();
     for guard in snapshot.prefix(keyspace, [DIGEST_PART]) {
         let (_, part) = guard.into_inner()?;
@@ -466,8 +451,8 @@ fn sum_of_parts(snapshot: &fjall::Snapshot, keyspace: &Keyspace) -> Result<Sum, 
 
 fn encode_record(record: &Record) -> Vec<u8> {
     /// Enough for the version, expiry, content type and lengths of most records.
-    const REST: usize = 48;
-    postcard::to_extend(record, Vec::with_capacity(REST + record.value.len()))
+    const OVERHEAD_BYTES: usize = 48;
+    postcard::to_extend(record, Vec::with_capacity(OVERHEAD_BYTES + record.value.len()))
         .expect("a record is always serializable")
 }
 
@@ -499,7 +484,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     /// One batch with one value.
-    fn put(store: &Store, bytes: usize) -> Result<(), EngineError> {
+    fn put(store: &Store, bytes: usize) -> Result<()> {
         let (key, value) = (Space::User.key(b"k"), Bytes::from(vec![0; bytes]));
         let change = Change::Put { key, value, content_type: None, expires_at_ms: None };
         let entry = store.applied().head.extend(Epoch(1), Bytes::new());

@@ -11,7 +11,6 @@
 //!
 //! Each step is atomic, and reopening removes the files that it has replaced.
 
-use std::io;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
@@ -19,7 +18,7 @@ use std::time::Duration;
 use fjall::{AbstractTree as _, PersistMode};
 
 use super::{OpenDatabase, Store};
-use crate::store::engine::{EngineError, journal};
+use crate::store::engine::{EngineError, Result, io_error, journal};
 
 /// Smaller amounts are not worth reopening the database. Also the margin of size estimates.
 const MIN_BYTES: u64 = 2 * 1024 * 1024;
@@ -41,14 +40,15 @@ pub(super) enum Compaction {
 }
 
 impl Store {
-    pub(super) fn reclaim_space(&self) -> Result<(), EngineError> {
+    pub(super) fn reclaim_space(&self) -> Result<()> {
         let (is_busy, transient) = {
             let opened = self.writer()?;
             // Also reports a worker that has failed.
             opened.database.persist(PersistMode::Buffer)?;
             (opened.is_worker_busy(), opened.transient_bytes())
         };
-        let journal = journal::allocated_bytes(&self.dir).map_err(self.failed("measure"))?;
+        let journal =
+            journal::allocated_bytes(&self.dir).map_err(io_error("measure", &self.dir))?;
         let has_files = journal >= MIN_BYTES || transient >= MIN_BYTES;
         let may_compact = self.free_bytes()? >= self.compact_at_free_bytes.load(Relaxed);
         if !(has_files || may_compact) || is_busy || !self.is_unpinned() {
@@ -64,7 +64,7 @@ impl Store {
         if may_compact { self.compact() } else { Ok(()) }
     }
 
-    fn compact(&self) -> Result<(), EngineError> {
+    fn compact(&self) -> Result<()> {
         let has_dropped = self.writer()?.drop_dead_tables()?;
         if has_dropped && !self.restart(Compaction::Manual)? {
             return Ok(());
@@ -93,7 +93,7 @@ impl Store {
 
     /// Closes and opens the database while new readers wait. Returns false, and does nothing, if a
     /// reader still uses it.
-    pub(super) fn restart(&self, compaction: Compaction) -> Result<bool, EngineError> {
+    pub(super) fn restart(&self, compaction: Compaction) -> Result<bool> {
         self.writer()?.database.persist(PersistMode::SyncAll)?;
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         let Some(opened) = &state.opened else { return Err(EngineError::Reopening) };
@@ -103,7 +103,8 @@ impl Store {
         let is_flushed = opened.keyspace.tree.get_highest_memtable_seqno().is_none();
         state.opened = None;
         if is_flushed {
-            journal::clear(&self.dir).map_err(self.failed("empty the engine journal in"))?;
+            journal::clear(&self.dir)
+                .map_err(io_error("empty the engine journal in", &self.dir))?;
         }
         let (opened, _) = OpenDatabase::new(&self.dir, &self.group, self.cache_bytes, compaction)?;
         state.opened = Some(Arc::new(opened));
@@ -115,13 +116,8 @@ impl Store {
         poll(|| self.writer().is_ok_and(|opened| Arc::strong_count(&opened) == 2))
     }
 
-    fn free_bytes(&self) -> Result<u64, EngineError> {
-        storage::free_bytes(&self.dir).map_err(self.failed("measure the free space of"))
-    }
-
-    fn failed(&self, action: &'static str) -> impl FnOnce(io::Error) -> EngineError {
-        let path = self.dir.clone();
-        move |source| EngineError::Io { action, path, source }
+    fn free_bytes(&self) -> Result<u64> {
+        storage::free_bytes(&self.dir).map_err(io_error("measure the free space of", &self.dir))
     }
 }
 
@@ -146,7 +142,7 @@ impl OpenDatabase {
     }
 
     /// Writes the memtables to a table on this thread.
-    pub(super) fn flush(&self) -> Result<(), EngineError> {
+    pub(super) fn flush(&self) -> Result<()> {
         self.database.persist(PersistMode::SyncAll)?;
         let tree = &self.keyspace.tree;
         // A watermark of 0 keeps every version that an open snapshot may read.
@@ -159,7 +155,7 @@ impl OpenDatabase {
 
     /// Drops the tables of the last level in whose key range no key is live. Returns whether there
     /// were any. Requires [`Compaction::Manual`], so that the set of tables cannot change meanwhile.
-    fn drop_dead_tables(&self) -> Result<bool, EngineError> {
+    fn drop_dead_tables(&self) -> Result<bool> {
         // The deletes must not be lost once their records are gone.
         self.database.persist(PersistMode::SyncAll)?;
         let version = self.keyspace.tree.current_version();
@@ -183,7 +179,7 @@ impl OpenDatabase {
     }
 
     /// Returns whether a flush and a copy of all live records fit into `free` bytes.
-    fn compaction_fits(&self, free: u64) -> Result<bool, EngineError> {
+    fn compaction_fits(&self, free: u64) -> Result<bool> {
         let Some(mut left) = free.checked_sub(self.memtable_bytes() + MIN_BYTES) else {
             return Ok(false);
         };

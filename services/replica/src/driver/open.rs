@@ -9,10 +9,13 @@ use consensus::HardState;
 use replication::{Index, Primary, Replica};
 use tokio::sync::{mpsc, watch};
 
+use super::maintenance::Maintenance;
+use super::primary::PrimaryState;
+use super::slots::{SlotTables, owned_slots};
+use super::{Core, Driver, INBOX_MAX, Input, Proposal};
 use crate::config::{Config, Role};
 use crate::data_dir::recovery::{open_stores, reconcile, replay};
 use crate::data_dir::{Contents, DataDir};
-use crate::driver::{Core, DriverParts, INBOX_MAX, SlotTables, owned_slots};
 use crate::log::discarded::Discarded;
 use crate::log::lag_history::LagHistory;
 use crate::log::pins::LogPins;
@@ -23,15 +26,27 @@ use crate::store::disk_space::DiskSpace;
 use crate::store::engine::{DecodedEntry, Engine};
 use crate::store::overlay::Tail;
 use crate::time::GroupTime;
-use crate::view::Quarantine;
+use crate::view::{Quarantine, View, ViewSignals};
+
+/// The channels to a driver, and its other shared state.
+pub(crate) struct DriverHandle {
+    pub(crate) inbox: mpsc::Sender<Input>,
+    pub(crate) writes: mpsc::Sender<Proposal>,
+    pub(crate) view: watch::Receiver<Arc<View>>,
+    pub(crate) signals: watch::Receiver<ViewSignals>,
+    pub(crate) lag_history: LagHistory,
+    /// This node was the primary when its previous process stopped.
+    pub(crate) was_primary: bool,
+}
 
 /// Opens the log and the engine, reconciles them, and records the configuration in `dir`.
+#[expect(clippy::too_many_lines, reason = "most lines initialize one field each")]
 pub(crate) fn open(
     config: Arc<Config>,
     node: String,
     clock: Clock,
     dir: &mut DataDir,
-) -> Result<DriverParts, StartError> {
+) -> Result<(Driver, DriverHandle), StartError> {
     let is_alone = config.replication.others(&node).is_empty();
     let can_resync = config.replication.may_follow() && !is_alone;
     let (log, generations, engine) = open_stores(&config, can_resync)?;
@@ -57,47 +72,68 @@ pub(crate) fn open(
     let slots = SlotTables::open(&config.replication, &engine, &tail)
         .map_err(|error| StartError::with_source("cannot read the slot table", error))?;
     let engine: Arc<dyn Engine> = Arc::new(engine);
-    let time = resume_time(&config, &clock, &*engine, &tail);
     let digests = DigestHistory::default();
     let lag_history = LagHistory::new(core.head().index(), log.wal().stats().live_bytes);
-    let disk_space = DiskSpace::new(config.base.data_dir.clone(), config.store.min_free_bytes);
+    let time = resume_time(&config, &clock, &*engine, &tail);
+    let disk = DiskSpace::new(config.base.data_dir.clone(), config.store.min_free_bytes);
     let replay = Box::new(replay_reader(log.clone()));
     let (apply, apply_results) =
-        ApplyThread::start(Arc::clone(&engine), digests.clone(), disk_space.clone(), replay)
+        ApplyThread::start(Arc::clone(&engine), digests.clone(), disk.clone(), replay)
             .map_err(|error| StartError::with_source("cannot start the apply thread", error))?;
-    let tail_cache = TailCache::default();
-    let (proposal_sender, writes) = mpsc::channel(INBOX_MAX);
     let discarded = Discarded::open(&config.base.data_dir)
         .map_err(|error| StartError::with_source("cannot read the discarded writes", error))?;
-    let was_primary = state.hard_state.voted_for.is_some();
     let is_quarantined = generations
         .is_quarantined()
         .map_err(|error| StartError::with_source("cannot open the storage engine", error))?;
-    Ok(DriverParts {
-        was_primary,
-        quarantine: is_quarantined.then_some(Quarantine::Corrupt(applied.head.index())),
-        discarded,
+    let applied = applied.head.index();
+    let (inbox, inbox_receiver) = mpsc::channel(INBOX_MAX);
+    let (writes, write_receiver) = mpsc::channel(INBOX_MAX);
+    let mut driver = Driver {
+        durable: log.wal().durable(),
+        inbox: inbox_receiver,
+        writes: write_receiver,
+        tokens: Default::default(),
+        logged: core.head(),
+        sent: applied,
+        applied,
+        last_batch_at: tokio::time::Instant::now(),
+        is_batch_delayed: false,
+        as_primary: PrimaryState::new(&config, &node),
+        as_replica: Default::default(),
+        roles: Default::default(),
+        maintenance: Maintenance::new(core.head().index(), applied, &log, lag_history.clone()),
+        reclamation: Default::default(),
+        epochs: Arc::new(core.epochs().clone()),
+        fault: None,
+        conflict: None,
+        quarantine: is_quarantined.then_some(Quarantine::Corrupt(applied)),
+        is_unrecoverable: false,
+        rebuilding: None,
+        resyncs: Default::default(),
+        published: watch::Sender::new(Arc::new(View::empty(Arc::clone(&engine)))),
+        signals: watch::Sender::default(),
+        pins: LogPins::new(clock.clone()),
+        tail_cache: TailCache::default(),
         config,
         node,
-        time,
-        pins: LogPins::new(clock.clone()),
         clock,
+        time,
         core,
         log,
-        proposal_sender,
-        writes,
         tail,
         slots,
-        tail_cache,
         engine,
         generations,
         apply,
         apply_results,
         digests,
-        lag_history,
-        signals: watch::Sender::default(),
-        disk_space,
-    })
+        disk,
+        discarded,
+    };
+    driver.publish();
+    let (view, signals) = (driver.published.subscribe(), driver.signals.subscribe());
+    let was_primary = state.hard_state.voted_for.is_some();
+    Ok((driver, DriverHandle { inbox, writes, view, signals, lag_history, was_primary }))
 }
 
 fn last_role(hard_state: &HardState) -> Option<Role> {
@@ -109,7 +145,8 @@ fn last_role(hard_state: &HardState) -> Option<Role> {
 /// the node returns to the wall clock.
 fn resume_time(config: &Config, clock: &Clock, engine: &dyn Engine, tail: &Tail) -> GroupTime {
     let unapplied = tail.between(engine.applied().head.index(), Index(u64::MAX), usize::MAX);
-    let mut records = unapplied.iter().flat_map(|step| &step.mutations).flat_map(|(_, it)| it);
+    let mut records =
+        unapplied.iter().flat_map(|decoded| &decoded.mutations).flat_map(|(_, it)| it);
     let has_expiries = records.any(|record| record.expires_at_ms.is_some())
         || !engine.expired(u64::MAX, 1).is_ok_and(|keys| keys.is_empty());
     let resumed_ms = ClockFile::new(&config.base.data_dir, clock.clone()).resume();
@@ -130,8 +167,8 @@ fn replay_reader(
 /// Adds a new primary's first entry to the tail. It is a no-op, but the engine must apply it.
 fn push_epoch_start(mut tail: Tail, core: &Core) -> Tail {
     if let Core::Primary(primary) = core {
-        let step = DecodedEntry { head: primary.head(), mutations: Vec::new(), check: None };
-        tail.push(step, 0);
+        let decoded = DecodedEntry { head: primary.head(), mutations: Vec::new(), check: None };
+        tail.push(decoded, 0);
     }
     tail
 }
