@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use api::replica::{Verification, VerifiedNode};
 use chassis::problem::chain;
 use futures_util::future::join_all;
-use replication::comparison::{Finding, Testimony, judge};
+use replication::divergence::{DigestReport, Finding, assess};
 use replication::{Hash, MemberId, Position};
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -61,12 +61,12 @@ struct LastActions {
 
 /// The digests that this node and the other members report for one position.
 struct DigestReports {
-    own: Testimony,
-    others: Vec<(MemberId, Testimony)>,
+    own: DigestReport,
+    others: Vec<(MemberId, DigestReport)>,
 }
 
 impl DigestReports {
-    fn members_where(&self, predicate: impl Fn(&Testimony) -> bool) -> Vec<MemberId> {
+    fn members_where(&self, predicate: impl Fn(&DigestReport) -> bool) -> Vec<MemberId> {
         self.others.iter().filter(|(_, it)| predicate(it)).map(|(member, _)| *member).collect()
     }
 }
@@ -105,7 +105,7 @@ impl DivergenceChecker {
         let deadline = self.replica.shared.clock.now() + operation.timeout() / 2;
         match self.local_report(from_wire(at), count, deadline).await {
             Ok((report, history)) => {
-                let Testimony { digest, adds_up } = report;
+                let DigestReport { digest, adds_up } = report;
                 MemberReply::Digest { digest, history, adds_up }
             }
             Err(detail) => MemberReply::Failed { detail },
@@ -118,14 +118,14 @@ impl DivergenceChecker {
         at: Position,
         count: bool,
         deadline: Instant,
-    ) -> Result<(Testimony, Hash), String> {
+    ) -> Result<(DigestReport, Hash), String> {
         let digest = self.replica.digest_at(at, deadline).await;
         let (head, digest) = digest.map_err(|error| error.to_string())?;
         let adds_up = match count {
             true => Some(self.scan_records().await?),
             false => None,
         };
-        Ok((Testimony { digest, adds_up }, head.hash))
+        Ok((DigestReport { digest, adds_up }, head.hash))
     }
 
     /// Checks all records against the stored digest. A mismatch quarantines this node regardless of
@@ -206,16 +206,16 @@ impl DivergenceChecker {
         let mut others = Vec::new();
         while let Some((member, reply)) = replies.recv().await {
             if let MemberReply::Digest { digest, adds_up, .. } = reply {
-                others.push((member, Testimony { digest, adds_up }));
+                others.push((member, DigestReport { digest, adds_up }));
             }
         }
-        DigestReports { own: Testimony { digest, adds_up }, others }
+        DigestReports { own: DigestReport { digest, adds_up }, others }
     }
 
     fn evaluate(&self, reports: &DigestReports) -> Finding {
         let is_member = !self.replica.shared.config.replication.follows();
         let others: Vec<_> = reports.others.iter().map(|(_, report)| *report).collect();
-        judge(reports.own, is_member, &others, self.members.others() + usize::from(is_member))
+        assess(reports.own, is_member, &others, self.members.others() + usize::from(is_member))
     }
 
     /// Quarantines `target` until it is replaced.
@@ -319,7 +319,7 @@ impl DivergenceChecker {
     ) -> VerifiedNode {
         let result = match self.members.call(member, operation, left).await {
             Ok(MemberReply::Digest { digest, history, adds_up }) => {
-                Ok((Testimony { digest, adds_up }, history))
+                Ok((DigestReport { digest, adds_up }, history))
             }
             Ok(MemberReply::Failed { detail }) => Err(detail),
             Ok(_) => Err("the node sent an unexpected reply".to_owned()),
@@ -363,10 +363,10 @@ const fn needs_check(quarantine: Option<Quarantine>) -> bool {
     matches!(quarantine, Some(Quarantine::Suspected(_) | Quarantine::Corrupt(_)))
 }
 
-fn verified(node: &str, result: Result<(Testimony, Hash), String>) -> VerifiedNode {
+fn verified(node: &str, result: Result<(DigestReport, Hash), String>) -> VerifiedNode {
     let node = node.to_owned();
     match result {
-        Ok((Testimony { digest, adds_up }, history)) => VerifiedNode {
+        Ok((DigestReport { digest, adds_up }, history)) => VerifiedNode {
             node,
             digest: Some(digest.to_string()),
             history: Some(history.to_string()),

@@ -8,7 +8,7 @@ use api::headers;
 use bytes::Bytes;
 use chassis::StartError;
 use client::http::{Call, Client, Config, Path, Query, Reply, Streaming};
-use client::{Outcome, Trust, Url};
+use client::{Outcome, TlsConfig, Url};
 use http::{HeaderMap, Method};
 use resilience::retry::Repeat;
 
@@ -54,7 +54,7 @@ impl Forwarder {
     pub(crate) fn new(
         node: &str,
         replication: &Replication,
-        trust: &Arc<Trust>,
+        trust: &Arc<TlsConfig>,
     ) -> Result<Self, StartError> {
         // After `no-leader`, another node may become the primary, so the handler retries instead.
         let retries =
@@ -66,7 +66,7 @@ impl Forwarder {
     /// retried up to `retries` times.
     pub(crate) fn for_members(
         node: &str,
-        trust: &Arc<Trust>,
+        trust: &Arc<TlsConfig>,
         members: &[Member],
         retries: u32,
     ) -> Result<Self, StartError> {
@@ -128,7 +128,7 @@ impl Forwarder {
             .call(request.method, request.path)
             .query(Query::raw(request.query.unwrap_or_default()))
             .header(headers::FORWARDED_BY, &self.node)
-            .like(&request.headers, &FORWARDED_HEADERS, request.body)
+            .copy_from(&request.headers, &FORWARDED_HEADERS, request.body)
             .timeout(timeout)
             .repeat(Repeat::Unsafe))
     }

@@ -58,7 +58,7 @@ use std::sync::Arc;
 
 use chassis::clock_file::ClockFile;
 use chassis::problem::chain;
-use chassis::{Context, Given, Service, StartError};
+use chassis::{Context, ProcessArgs, Service, StartError};
 use telemetry::trace::WithContext as _;
 use tokio::sync::{oneshot, watch};
 
@@ -81,10 +81,10 @@ use view::{RoleState, View};
 /// `main` of `quartet-replica`.
 #[must_use]
 pub fn run() -> ExitCode {
-    let given = Given::to_process();
-    match given.arguments.get(1).is_some_and(|first| first == "restore") {
-        true => restore::run(given.arguments),
-        false => chassis::run_given(given, start),
+    let args = ProcessArgs::current();
+    match args.arguments.get(1).is_some_and(|first| first == "restore") {
+        true => restore::run(args.arguments),
+        false => chassis::run_with_args(args, start),
     }
 }
 
@@ -124,9 +124,9 @@ pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> 
         spawn_until_stop(&context, migration::import::run(replica.clone()).untraced());
     }
     let peer = handlers::peer(&replica, checker.clone(), &context.tasks, &context.draining);
-    let (public, front) = handlers::public(replica, checker, context.draining.clone());
+    let (public, fast_path) = handlers::public(replica, checker, context.draining.clone());
     Ok(Service {
-        front: Some(front),
+        front: Some(fast_path),
         public,
         peer: Some(peer),
         openapi: handlers::openapi(),
@@ -148,7 +148,7 @@ fn assemble(
 ) -> Result<(ReplicaHandle, Option<LeaseTask>), StartError> {
     let DriverHandle { inbox, writes, view, signals, lag_history, .. } = handle;
     let forward = Forwarder::new(&context.node, &context.config.replication, &context.trust)?;
-    let survey = Survey::new(Arc::clone(&context.config), members.clone(), view.clone());
+    let survey = Survey::new(context, members.clone(), view.clone());
     let groups = Groups::new(context)?;
     let metrics = Metrics::new(&context.metrics);
     let (clock, promotions) = (context.clock.clone(), metrics.promotions.clone());

@@ -19,7 +19,7 @@ use chassis::clock::Clock;
 use chassis::extract::strip_bom;
 use clap::Parser as _;
 use replication::command::{Record, Space};
-use replication::slots::Mark;
+use replication::slots::GroupTag;
 use replication::{Epoch, Epochs, Hash, Head, Index, Position};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -148,7 +148,7 @@ fn load_snapshot(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
     };
     let SnapshotHeader { group, position } =
         decode_line(&first.map_err(&unreadable)?, number).map_err(RestoreError::Malformed)?;
-    let (position, mark) = (from_wire(position), Mark::of(&group));
+    let (position, mark) = (from_wire(position), GroupTag::of(&group));
     if position.index.0 > u64::MAX / 2 || position.epoch.0 > u64::MAX / 2 {
         return Err(RestoreError::Malformed(format!("line {number}: `position` is out of range")));
     }
@@ -232,7 +232,7 @@ fn first_position(snapshot: Position) -> Position {
 }
 
 /// Converts a snapshot line to a key and its record.
-fn record(item: Item, mark: Mark) -> Result<(Bytes, Record), &'static str> {
+fn record(item: Item, mark: GroupTag) -> Result<(Bytes, Record), &'static str> {
     use base64::Engine as _;
     let value = match (item.value, item.value_base64) {
         (Some(text), None) => Bytes::from(text),

@@ -9,7 +9,7 @@ use std::time::Duration;
 use chassis::auth::Rule;
 use chassis::config::{Auth, Coordinator};
 use chassis::{Base, ServiceConfig, StartError};
-use replication::slots::Mark;
+use replication::slots::GroupTag;
 use serde::{Deserialize, Serialize};
 
 /// Idle timeout of a replication stream. Heartbeats and reports are far more frequent.
@@ -24,8 +24,6 @@ pub struct Config {
     /// Settings common to all services.
     #[serde(flatten)]
     pub base: Base,
-    /// Continue with this node's data as the only member, after the permanent loss of a majority.
-    pub force_new_cluster: bool,
     /// Authentication and authorization.
     pub auth: Auth,
     /// The replication group of this node.
@@ -149,7 +147,6 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             base: Base::new("replica", 6300, 6301),
-            force_new_cluster: false,
             auth: Auth::default(),
             replication: Replication::default(),
             store: Store::default(),
@@ -438,7 +435,7 @@ impl Replication {
         }
         for (i, it) in groups.iter().enumerate() {
             let name = &it.name;
-            if groups[..i].iter().any(|other| Mark::of(&other.name) == Mark::of(name)) {
+            if groups[..i].iter().any(|other| GroupTag::of(&other.name) == GroupTag::of(name)) {
                 return Err(format!(
                     "replication.groups: `{name}` is listed twice, or its name has the same hash \
                      as another group's; choose another name"

@@ -41,7 +41,7 @@ pub(crate) async fn prepare(
 ) -> Result<DataDir, StartError> {
     let config = Arc::clone(&context.config);
     let mut dir = DataDir::load(&config)?;
-    if !config.force_new_cluster {
+    if !context.extensions().force_new_cluster {
         dir.set(FORCED, None);
     } else if let Some(members) = dir.names(FORCED) {
         tracing::warn!(

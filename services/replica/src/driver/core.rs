@@ -38,7 +38,7 @@ impl Core {
 
     /// Returns whether the log may lack entries that this member has acknowledged.
     pub(crate) fn is_filling(&self) -> bool {
-        matches!(self, Self::Replica(replica) if replica.word().is_filling)
+        matches!(self, Self::Replica(replica) if replica.promise_reply().is_filling)
     }
 
     /// Replaces the core with the result of `change`.
@@ -50,7 +50,7 @@ impl Core {
             epochs: Epochs::default(),
             is_filling: false,
         };
-        let placeholder = Replica::new(<(String, String)>::default(), empty, None, Index::ZERO);
+        let placeholder = Replica::recover(String::new(), String::new(), empty, None, Index::ZERO);
         *self = change(std::mem::replace(self, Self::Replica(placeholder)));
     }
 

@@ -65,8 +65,14 @@ pub(crate) fn open(
     let core = if is_alone && !config.replication.may_follow() {
         Core::Primary(Primary::start(0, recovered, nonce()))
     } else {
-        let me = (config.replication.group.clone(), node.clone());
-        Core::Replica(Replica::new(me, recovered, birth, log.base(applied.head)))
+        let group = config.replication.group.clone();
+        Core::Replica(Replica::recover(
+            group,
+            node.clone(),
+            recovered,
+            birth,
+            log.base(applied.head),
+        ))
     };
     let tail = push_epoch_start(tail, &core);
     let slots = SlotTables::open(&config.replication, &engine, &tail)

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use replication::ack::Confirmed;
 use replication::command::{Change, Command, Record};
 use replication::handshake::{Hello, Local, Refusal as JoinRefusal};
-use replication::slots::{self, Mark, Slot};
+use replication::slots::{self, GroupTag, Slot};
 use replication::{AckLevel, Entry, Index, IoToken, MemberId, Position, Refused, Ticket};
 use storage::SubmitError;
 use tokio::sync::oneshot;
@@ -112,7 +112,7 @@ impl Driver {
             self.as_primary.tickets += 1;
             let ticket = Ticket(self.as_primary.tickets);
             self.as_primary.readers.insert(ticket, readers);
-            primary.ask(ticket);
+            primary.confirm_leadership(ticket);
         }
     }
 
@@ -223,7 +223,7 @@ impl Driver {
         now_ms: u64,
     ) -> Result<Position, WriteError> {
         // Tag the version, because the record may move to another group.
-        let mark = self.slots.as_ref().map(|_| Mark::of(&self.config.replication.group));
+        let mark = self.slots.as_ref().map(|_| GroupTag::of(&self.config.replication.group));
         let version = version.map(|version| mark.map_or(version, |mark| mark.put(version)));
         let failure = idempotency::FailedCondition { condition, version };
         let value = idempotency::encode_failure(request.fingerprint, slot, failure);
@@ -339,7 +339,7 @@ impl Driver {
         };
         let logged = self.logged;
         let Some(primary) = self.core.primary() else { return Ok(()) };
-        for ticket in primary.take_back(logged) {
+        for ticket in primary.roll_back(logged) {
             self.as_primary.send(ticket, AckOutcome::Rejected(failure));
         }
         self.truncate_tail(logged.index());
@@ -433,7 +433,7 @@ impl Driver {
             Core::Primary(primary) => RoleState::Primary {
                 open: primary.is_open(),
                 fenced_by: primary.fenced_by(),
-                check_round: primary.question(),
+                check_round: primary.leadership_round(),
                 awaited_index: self.as_primary.awaited_index,
                 replicas: Arc::new(primary.replicas().map(|(id, it)| (id, *it)).collect()),
             },

@@ -112,7 +112,7 @@ impl Driver {
         self.as_replica.leave();
         let base = self.log.base(self.engine.applied().head);
         if let Some(replica) = self.core.replica() {
-            replica.knows_from(base);
+            replica.set_base(base);
         }
         let hello = self.core.replica().filter(|replica| replica.halted().is_none());
         let hello = hello.map(Replica::hello);
@@ -135,7 +135,7 @@ impl Driver {
         }
         if let FromPrimary::Relayed { primary, now_ms } = &message {
             self.as_replica.primary = Some(primary.as_str().into());
-            self.as_replica.lag.told(*now_ms, local_ms);
+            self.as_replica.lag.observe_clock(*now_ms, local_ms);
         }
         if let FromPrimary::Welcome { plan, epoch, .. } = &message {
             let member = self.as_replica.member();
@@ -197,7 +197,7 @@ impl Driver {
         }
         let at = applied.head;
         let is_incomplete =
-            |position| replication::discarded::given_up(position, &applied.epochs, at.index());
+            |position| replication::discarded::is_discarded(position, &applied.epochs, at.index());
         self.save_discarded(self.core.commit(), is_incomplete)?;
         let former_name = self.generations.current()?;
         self.generations.make_current(&name)?;

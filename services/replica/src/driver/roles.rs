@@ -5,8 +5,8 @@
 use std::time::Instant;
 
 use chassis::problem::chain;
-use replication::promotion::{Mandate, Word};
-use replication::{Epoch, Index, MemberId, Position};
+use replication::promotion::{PromiseReply, QuorumGrant};
+use replication::{Epoch, Index, MemberId, Position, Replica};
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
@@ -20,11 +20,11 @@ pub(crate) enum RoleChange {
     /// log once the promise is durable, or the newer epoch that prevents it.
     Promise {
         epoch: Epoch,
-        reply: oneshot::Sender<Result<Word, Epoch>>,
+        reply: oneshot::Sender<Result<PromiseReply, Epoch>>,
     },
     /// Become the primary with a majority's promises. The reply is false if they are outdated.
     Lead {
-        mandate: Mandate,
+        mandate: QuorumGrant,
         reply: oneshot::Sender<bool>,
     },
     Switchover(Switchover),
@@ -52,7 +52,7 @@ pub(crate) struct Switchover {
 pub(super) struct RoleTransitions {
     pub(super) changes: Vec<RoleChange>,
     /// Promises that are not durable yet.
-    promises: Vec<(Epoch, oneshot::Sender<Result<Word, Epoch>>)>,
+    promises: Vec<(Epoch, oneshot::Sender<Result<PromiseReply, Epoch>>)>,
     switchover: Option<(MemberId, Instant, Option<oneshot::Sender<()>>)>,
 }
 
@@ -62,7 +62,7 @@ impl RoleTransitions {
     }
 
     /// Replies to a durable promise, and drops the older ones, which it supersedes.
-    pub(super) fn promised(&mut self, epoch: Epoch, promise: Word) {
+    pub(super) fn promised(&mut self, epoch: Epoch, promise: PromiseReply) {
         for (promised, reply) in std::mem::take(&mut self.promises) {
             if promised == epoch {
                 let _ = reply.send(Ok(promise));
@@ -104,7 +104,7 @@ impl Driver {
         Ok(())
     }
 
-    fn promise(&mut self, epoch: Epoch, reply: oneshot::Sender<Result<Word, Epoch>>) {
+    fn promise(&mut self, epoch: Epoch, reply: oneshot::Sender<Result<PromiseReply, Epoch>>) {
         if self.core.is_primary() && self.core.epoch() < epoch {
             self.demote();
         }
@@ -129,9 +129,11 @@ impl Driver {
         let applied = self.engine.applied();
         let first = self.tail.head_at(Index(1)).map(|head| head.hash);
         let (birth, base) = (applied.birth.or(first), self.log.base(applied.head));
-        let me = (self.config.replication.group.clone(), self.node.clone());
+        let (group, node) = (self.config.replication.group.clone(), self.node.clone());
         self.core.change(|core| match core {
-            Core::Primary(primary) => Core::Replica(primary.demote(me, birth, base)),
+            Core::Primary(primary) => {
+                Core::Replica(Replica::from_primary(primary, group, node, birth, base))
+            }
             replica @ Core::Replica(_) => replica,
         });
         for (_, stream) in std::mem::take(&mut self.as_primary.streams) {
@@ -142,7 +144,7 @@ impl Driver {
         tracing::info!(epoch = %self.core.epoch(), "stepped down as primary");
     }
 
-    fn lead(&mut self, mandate: &Mandate) -> bool {
+    fn lead(&mut self, mandate: &QuorumGrant) -> bool {
         if !self.core.replica().is_some_and(|replica| replica.may_lead(mandate)) {
             return false;
         }

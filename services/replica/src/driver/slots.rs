@@ -186,7 +186,7 @@ impl Driver {
             SlotCommand::Bootstrap(_) => return Err(Refused::Mine.into()),
             SlotCommand::Adopt(all) => table.adopt(&all)?,
             SlotCommand::Expect(arrivals) => table.expect(arrivals)?,
-            SlotCommand::Cancel => table.refuse(),
+            SlotCommand::Cancel => table.cancel_arrivals(),
             SlotCommand::Give { token } => {
                 let fence = slots.fences.take(token, epoch, now_ms)?;
                 table.give(&fence.to, &fence.slots)?
@@ -257,7 +257,7 @@ mod tests {
         assert!(SlotTables::open(&replication, &engine, &Tail::default()).unwrap().is_none());
         replication.groups = vec![crate::config::Group::default(); 2];
         let mut tail = Tail::default();
-        let first = Table::found("a", &[]);
+        let first = Table::bootstrap("a", &[]);
         tail.push(decoded(1, &first), 1);
         let mut slots = SlotTables::open(&replication, &engine, &tail).unwrap().unwrap();
         let second = first.give("b", &"0-9".parse().unwrap()).unwrap();

@@ -14,11 +14,11 @@ use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
 use chassis::{Context, StartError};
-use client::Trust;
+use client::TlsConfig;
 use client::http::Client;
 use futures_util::future::join_all;
 use replication::Position;
-use replication::slots::{Mark, Slot, Table};
+use replication::slots::{GroupTag, Slot, Table};
 
 use crate::config::{Config, Member};
 use crate::forward::{Forwarder, http_client};
@@ -37,7 +37,7 @@ pub(crate) struct Groups(Arc<Shared>);
 struct Shared {
     /// This node's group.
     me: String,
-    mark: Mark,
+    mark: GroupTag,
     clock: Clock,
     /// In the order of the configuration.
     all: Vec<Group>,
@@ -100,7 +100,7 @@ impl Groups {
             all.push(Group { name: group.name.clone(), forward, peers });
         }
         Ok(Some(Self(Arc::new(Shared {
-            mark: Mark::of(&me),
+            mark: GroupTag::of(&me),
             me,
             clock: context.clock.clone(),
             all,
@@ -117,7 +117,7 @@ impl Groups {
     }
 
     /// Returns the tag that marks this group's versions.
-    pub(crate) fn mark(&self) -> Mark {
+    pub(crate) fn mark(&self) -> GroupTag {
         self.0.mark
     }
 
@@ -218,7 +218,7 @@ fn newest<'a>(holders: impl Iterator<Item = (&'a str, u64)>) -> Option<(String, 
     newest.map(|(holder, epoch)| (holder.to_owned(), epoch))
 }
 
-fn peer(member: &Member, trust: &Arc<Trust>) -> Result<(String, Client), StartError> {
+fn peer(member: &Member, trust: &Arc<TlsConfig>) -> Result<(String, Client), StartError> {
     let mut config = client::http::Config { trust: Arc::clone(trust), ..Default::default() };
     // The caller decides whether to retry, and on which node.
     config.retry.retries_max = 0;

@@ -14,7 +14,7 @@ use axum::routing::get;
 use chassis::clock_file::Skew;
 use chassis::extract::Query;
 use chassis::problem::Problem;
-use chassis::sse::{self, Event, Piece};
+use chassis::sse::{self, Chunk, Event};
 use futures_util::{Stream, stream};
 use http::request::Parts;
 use replication::command::{Change as Logged, Command, Space};
@@ -170,11 +170,11 @@ struct ChangeFeed {
     sent_at: Instant,
     /// Bytes of log read since then.
     skipped_bytes: usize,
-    ready: VecDeque<Piece>,
+    ready: VecDeque<Chunk>,
 }
 
 impl ChangeFeed {
-    fn chunks(self) -> impl Stream<Item = Piece> + Send {
+    fn chunks(self) -> impl Stream<Item = Chunk> + Send {
         stream::unfold(self, |mut feed| async move {
             let chunk = feed.next().await?;
             Some((chunk, feed))
@@ -183,7 +183,7 @@ impl ChangeFeed {
 
     /// Returns the next event or checkpoint, or `None` if the log was compacted. The client then
     /// reconnects and gets `compacted`.
-    async fn next(&mut self) -> Option<Piece> {
+    async fn next(&mut self) -> Option<Chunk> {
         loop {
             if let Some(chunk) = self.ready.pop_front() {
                 return Some(chunk);
@@ -231,8 +231,8 @@ impl ChangeFeed {
 }
 
 /// Builds a checkpoint: an SSE `id` without data.
-fn checkpoint(at: Position) -> Piece {
-    Piece::Written(format!("id: {}\n\n", to_wire(at)).into())
+fn checkpoint(at: Position) -> Chunk {
+    Chunk::Written(format!("id: {}\n\n", to_wire(at)).into())
 }
 
 fn event(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<Event> {

@@ -14,12 +14,12 @@ use axum::extract::FromRequestParts;
 use bytes::Bytes;
 use chassis::deadline::Deadline;
 use chassis::extract::Query;
-use chassis::field;
+use chassis::find_header;
 use chassis::problem::Problem;
 use http::request::Parts;
 use http::{HeaderMap, header};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
-use replication::slots::Mark;
+use replication::slots::GroupTag;
 use replication::{AckLevel, Position};
 use serde::Deserialize;
 
@@ -173,7 +173,11 @@ pub(super) struct ReadQuery {
 
 impl ReadQuery {
     /// Determines the consistency from the query and the `x-session` header.
-    pub(super) fn freshness(self, headers: &HeaderMap, mark: Option<Mark>) -> Result<Freshness> {
+    pub(super) fn freshness(
+        self,
+        headers: &HeaderMap,
+        mark: Option<GroupTag>,
+    ) -> Result<Freshness> {
         let token = session(headers, mark)?;
         match (self.consistency, self.max_lag_ms, token) {
             (Some(Consistency::Strong), None, session) => Ok(Freshness::Strong { session }),
@@ -199,14 +203,14 @@ impl ReadQuery {
 
 /// Returns the session token, if one is sent. In a sharded store, this is the part tagged with
 /// `mark`, or the zero position if the session has not visited this group.
-pub(super) fn session(headers: &HeaderMap, mark: Option<Mark>) -> Result<Option<Position>> {
+pub(super) fn session(headers: &HeaderMap, mark: Option<GroupTag>) -> Result<Option<Position>> {
     let tokens = tokens(headers)?;
     match mark {
         None if tokens.len() > 1 => Err(invalid_session()),
         None => Ok(tokens.first().copied()),
         Some(_) if tokens.is_empty() => Ok(None),
         Some(mark) => {
-            let own = tokens.into_iter().find(|token| Mark::on(*token) == Some(mark));
+            let own = tokens.into_iter().find(|token| GroupTag::on(*token) == Some(mark));
             Ok(Some(own.map(|token| mark.take(token)).unwrap_or_default()))
         }
     }
@@ -214,7 +218,7 @@ pub(super) fn session(headers: &HeaderMap, mark: Option<Mark>) -> Result<Option<
 
 /// Parses the session token: one position for each group that the session has visited.
 pub(super) fn tokens(headers: &HeaderMap) -> Result<Vec<Position>> {
-    let Some(value) = field(headers, headers::SESSION) else { return Ok(Vec::new()) };
+    let Some(value) = find_header(headers, headers::SESSION) else { return Ok(Vec::new()) };
     let text = value.to_str().map_err(|_| invalid_session())?;
     let token = |text: &str| WirePosition::from_str(text.trim()).map(from_wire);
     text.split(',').map(token).collect::<Result<_, _>>().map_err(|_| invalid_session())
@@ -274,7 +278,7 @@ fn invalid_etag(name: &header::HeaderName) -> Problem {
 
 /// The `Idempotency-Key`, if one is sent.
 pub(super) fn idempotency_key(headers: &HeaderMap) -> Result<Option<Bytes>> {
-    let Some(value) = field(headers, headers::IDEMPOTENCY_KEY) else { return Ok(None) };
+    let Some(value) = find_header(headers, headers::IDEMPOTENCY_KEY) else { return Ok(None) };
     let key = value.as_bytes();
     if key.is_empty() || key.len() > MAX_NAME_BYTES {
         let detail = format!("Idempotency-Key must be 1 to {MAX_NAME_BYTES} bytes long");

@@ -3,13 +3,13 @@
 use api::replica::Item;
 use chassis::clock_file::Skew;
 use replication::command::Record;
-use replication::slots::Mark;
+use replication::slots::GroupTag;
 
 use super::input;
 use crate::encoding::to_wire;
 
 /// Converts a record to a list item.
-pub(super) fn item(key: &[u8], record: &Record, mark: Option<Mark>) -> Item {
+pub(super) fn item(key: &[u8], record: &Record, mark: Option<GroupTag>) -> Item {
     let (value, value_base64) = text_or_base64(&record.value);
     Item {
         key: input::encode(key.get(1..).unwrap_or_default()),

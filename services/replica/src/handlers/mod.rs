@@ -19,7 +19,7 @@ mod verify;
 use api::problem::ProblemDetails;
 use api::replica::{AckLevel, ChangeEvent, Consistency, Item, Page, Written};
 use axum::Router;
-use chassis::Front;
+use chassis::FastPath;
 use chassis::problem::Problem;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -35,7 +35,7 @@ pub(crate) fn public(
     replica: ReplicaHandle,
     checker: DivergenceChecker,
     draining: CancellationToken,
-) -> (Router, Front) {
+) -> (Router, FastPath) {
     let routes = kv::routes().merge(slots::router());
     let (router, front) = routes.with_state(replica.clone());
     (router.merge(group_routes(replica, checker, draining)), front)

@@ -11,7 +11,7 @@ use chassis::problem::Problem;
 use http::HeaderMap;
 use replication::Position;
 use replication::command::Change;
-use replication::slots::{Mark, Slot, SlotSet, Table, is_foreign};
+use replication::slots::{GroupTag, Slot, SlotSet, Table, is_foreign};
 
 use super::Result;
 use super::forward::forward_to;
@@ -64,7 +64,7 @@ fn cross_slot(first: &[u8], other: &[u8]) -> Problem {
 
 /// Converts clients' versions to stored ones. An untagged version predates sharding and could
 /// belong to any group, so it matches nothing.
-pub(super) fn to_stored_versions(mark: Option<Mark>, versions: &mut Vec<Position>) {
+pub(super) fn to_stored_versions(mark: Option<GroupTag>, versions: &mut Vec<Position>) {
     let Some(mark) = mark else { return };
     versions.retain(|version| is_foreign(*version));
     versions.iter_mut().for_each(|version| *version = mark.take(*version));
@@ -101,18 +101,18 @@ pub(super) fn session(replica: &ReplicaHandle, request: &HeaderMap, own: Positio
     // Include the source groups' positions, so that a node that has not seen the slot move cannot
     // serve the session older data.
     let seen = view.slots.iter().flat_map(|table| table.seen());
-    tokens.extend(seen.map(|(group, at)| Mark::of(group).put(at)));
-    tokens.retain(|token| Mark::on(*token) != Some(groups.mark()));
+    tokens.extend(seen.map(|(group, at)| GroupTag::of(group).put(at)));
+    tokens.retain(|token| GroupTag::on(*token) != Some(groups.mark()));
     tokens.push(groups.mark().put(own));
-    join(groups.all().iter().map(|group| Mark::of(&group.name)), tokens)
+    join(groups.all().iter().map(|group| GroupTag::of(&group.name)), tokens)
 }
 
 /// Builds a session token from the newest position of each of `groups`.
-pub(super) fn join(groups: impl Iterator<Item = Mark>, tokens: Vec<Position>) -> String {
-    let mut newest: BTreeMap<Mark, Position> =
+pub(super) fn join(groups: impl Iterator<Item = GroupTag>, tokens: Vec<Position>) -> String {
+    let mut newest: BTreeMap<GroupTag, Position> =
         groups.map(|mark| (mark, Position::default())).collect();
     for token in tokens {
-        if let Some(known) = Mark::on(token).and_then(|mark| newest.get_mut(&mark)) {
+        if let Some(known) = GroupTag::on(token).and_then(|mark| newest.get_mut(&mark)) {
             *known = token.max(*known);
         }
     }
@@ -125,7 +125,7 @@ pub(super) fn join(groups: impl Iterator<Item = Mark>, tokens: Vec<Position>) ->
 pub(super) fn covered(replica: &ReplicaHandle, before: &Table) -> SlotSet {
     let view = replica.view();
     let Some(now) = &view.slots else { return SlotSet::default() };
-    let both = before.mine().common(now.mine());
+    let both = before.mine().intersection(now.mine());
     both.iter().filter(|slot| before.epoch(*slot) == now.epoch(*slot)).collect()
 }
 
@@ -178,7 +178,7 @@ mod tests {
 
     #[test]
     fn session_keeps_newest_token_of_each_known_group() {
-        let (a, b, gone) = (Mark::of("a"), Mark::of("b"), Mark::of("gone"));
+        let (a, b, gone) = (GroupTag::of("a"), GroupTag::of("b"), GroupTag::of("gone"));
         let tokens = vec![a.put(at(1, 5)), b.put(at(1, 7)), a.put(at(2, 3)), gone.put(at(9, 9))];
         let joined = join([a, b].into_iter(), tokens);
         let mut parts: Vec<_> = joined.split(',').map(str::to_owned).collect();
@@ -190,7 +190,7 @@ mod tests {
 
     #[test]
     fn untagged_version_matches_nothing() {
-        let (a, b) = (Mark::of("a"), Mark::of("b"));
+        let (a, b) = (GroupTag::of("a"), GroupTag::of("b"));
         let mut versions = vec![at(1, 5), a.put(at(1, 6)), b.put(at(1, 7))];
         to_stored_versions(None, &mut versions);
         assert_eq!(versions.len(), 3);

@@ -202,7 +202,7 @@ pub(super) async fn move_slots(
             let slots: SlotSet =
                 slots.parse().map_err(|error| input::invalid(&format!("{error}")))?;
             let theirs = holdings(&replica, groups).into_iter().filter(|it| it.group != to);
-            let moves = theirs.map(|it| (it.group, to.clone(), it.slots.common(&slots)));
+            let moves = theirs.map(|it| (it.group, to.clone(), it.slots.intersection(&slots)));
             moves.filter(|(.., slots)| !slots.is_empty()).collect()
         }
         _ => {

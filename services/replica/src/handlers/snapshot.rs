@@ -21,7 +21,7 @@ use http::request::Parts;
 use http::{HeaderValue, header};
 use replication::command::Space;
 use replication::digest::{Sum, of_record};
-use replication::slots::{Mark, Slot, SlotSet, Table};
+use replication::slots::{GroupTag, Slot, SlotSet, Table};
 use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -147,7 +147,7 @@ fn has_no_data(snapshot: &dyn Snapshot) -> Result<bool, EngineError> {
 /// The node that serves a snapshot.
 struct Origin {
     group: String,
-    mark: Option<Mark>,
+    mark: Option<GroupTag>,
     skew: Skew,
 }
 
@@ -191,7 +191,7 @@ fn write(
 }
 
 /// Returns the slots that this group owns in `snapshot`.
-fn slots(snapshot: &dyn Snapshot, mark: Option<Mark>) -> Result<SlotSet, EngineError> {
+fn slots(snapshot: &dyn Snapshot, mark: Option<GroupTag>) -> Result<SlotSet, EngineError> {
     if mark.is_none() {
         return Ok(SlotSet::ALL);
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use chassis::clock_file::Skew;
 use replication::command::{Command, Mutation, UnknownCommand};
-use replication::slots::{Mark, Slot, SlotSet, Table};
+use replication::slots::{GroupTag, Slot, SlotSet, Table};
 use replication::{Entry, Position, wire};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -60,7 +60,7 @@ pub(crate) enum ExportFrame {
 /// Converts versions and expiry times to the form that groups exchange.
 #[derive(Clone, Copy)]
 struct Origin {
-    mark: Mark,
+    mark: GroupTag,
     skew: Skew,
 }
 

@@ -10,7 +10,7 @@ use chassis::problem::chain;
 use client::http::{Path, Streaming};
 use http::Method;
 use replication::command::{Mutation, Record, Space};
-use replication::slots::{Arrival, Course, Next, Slot, SlotSet, Table};
+use replication::slots::{Arrival, Migration, MigrationStep, Slot, SlotSet, Table};
 use replication::wire::{self, InvalidFrame};
 use replication::{Index, Position};
 use resilience::retry::Repeat;
@@ -157,7 +157,7 @@ async fn bootstrap(replica: &ReplicaHandle, groups: &Groups) -> Result<()> {
         }
         tables.extend(Some(table).filter(|_| name != groups.me()));
     }
-    let table = Table::found(groups.me(), &tables);
+    let table = Table::bootstrap(groups.me(), &tables);
     tracing::info!(slots = %table.mine(), "taking initial ownership of slots");
     propose(replica, SlotCommand::Bootstrap(Box::new(table))).await?;
     Ok(())
@@ -175,7 +175,7 @@ async fn import(replica: &ReplicaHandle, groups: &Groups, arrival: Arrival) {
     let id = arrival.id;
     tracing::info!(from = arrival.from, slots = %arrival.slots, "slot import started");
     let progress = Progress { id, ..Progress::default() };
-    let course = Course::new(groups.me().to_owned(), arrival);
+    let course = Migration::new(groups.me().to_owned(), arrival);
     let mut importer = Importer {
         replica,
         groups,
@@ -205,7 +205,7 @@ async fn import(replica: &ReplicaHandle, groups: &Groups, arrival: Arrival) {
 struct Importer<'a> {
     replica: &'a ReplicaHandle,
     groups: &'a Groups,
-    course: Course,
+    course: Migration,
     token: u64,
     /// Number of fences that this import has raised.
     fences: u32,
@@ -221,13 +221,13 @@ impl Importer<'_> {
         let Self { replica, groups, .. } = *self;
         let Arrival { id, from, slots, .. } = self.course.arrival().clone();
         match self.course.next().clone() {
-            Next::Settle => {
+            MigrationStep::Settle => {
                 let GroupState { table, at, .. } =
                     replica.request_group(&from, GroupOp::Settle).await?;
                 let ours = replica.view().slots.as_deref().cloned().unwrap_or_default();
                 self.course.settled(table, &ours, at);
             }
-            Next::Copy { through } => {
+            MigrationStep::Copy { through } => {
                 if through.is_none() && self.fences > 0 {
                     // Back off, so that a slow destination does not pause writes constantly.
                     let pause = RETRY_DELAY * 2_u32.saturating_pow(self.fences);
@@ -236,19 +236,19 @@ impl Importer<'_> {
                 let at = self.copy(through).await?;
                 self.course.copied(at);
             }
-            Next::Fence => {
+            MigrationStep::Fence => {
                 self.token = rand::random();
                 self.fences = (self.fences + 1).min(16);
                 self.fenced = Some(replica.shared.clock.now());
                 let fence = GroupOp::Fence { token: self.token, slots };
                 self.course.fenced(replica.request_group(&from, fence).await?.at);
             }
-            Next::Give => {
+            MigrationStep::Give => {
                 let give = GroupOp::Give { token: self.token };
                 let GroupState { table, at, .. } = replica.request_group(&from, give).await?;
                 self.course.given(table, at);
             }
-            Next::Claim { table, at } => {
+            MigrationStep::Claim { table, at } => {
                 propose(replica, SlotCommand::Claim { id, table, at }).await?;
                 if let Some(fenced) = self.fenced {
                     let pause = replica.shared.clock.now() - fenced;
@@ -258,7 +258,7 @@ impl Importer<'_> {
                 tracing::info!(from, %slots, records = self.progress.records, "slot import finished");
                 self.published(id).await;
             }
-            Next::Abandon => {
+            MigrationStep::Abandon => {
                 propose(replica, SlotCommand::Abandon { id }).await?;
                 groups.metrics().moves.with(&["abandoned"]).inc();
                 tracing::info!(from, %slots, "slot import abandoned");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Trust;
+use client::TlsConfig;
 use client::peer::PeerAddress;
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use http::{Request, StatusCode, header};
@@ -23,7 +23,7 @@ pub(crate) struct PeerConnector {
     /// Runs the connections.
     pub(crate) tasks: TaskTracker,
     /// TLS settings for `https` peers.
-    pub(crate) trust: Arc<Trust>,
+    pub(crate) trust: Arc<TlsConfig>,
     /// Identifies this process to its peers.
     pub(crate) process: Process,
 }

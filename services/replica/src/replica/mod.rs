@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
 use replication::ack::count;
-use replication::slots::Mark;
+use replication::slots::GroupTag;
 use replication::{AckLevel, Index, Position};
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout_at;
@@ -85,7 +85,7 @@ impl ReplicaHandle {
     }
 
     /// Returns the tag that marks this group's versions in a sharded store.
-    pub(crate) fn mark(&self) -> Option<Mark> {
+    pub(crate) fn mark(&self) -> Option<GroupTag> {
         self.shared.groups.as_ref().map(Groups::mark)
     }
 

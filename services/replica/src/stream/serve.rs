@@ -151,7 +151,7 @@ impl StreamServer {
                 Some(ours) => Some(ours),
                 None => hash_at(&self.shared.log, &self.shared.view, index, applied).await?,
             };
-            let theirs: Option<Hash> = match join.told(index) {
+            let theirs: Option<Hash> = match join.replica_hash(index) {
                 Some(theirs) => Some(theirs),
                 None => {
                     self.send(&FromPrimary::Compare { index }).await?;

@@ -90,7 +90,7 @@ impl Survey {
     ) -> Option<String> {
         let node = &self.shared.members.node;
         if !self.shared.members.has(from) {
-            let remedy = match self.shared.config.force_new_cluster {
+            let remedy = match self.shared.force_new_cluster {
                 true => "restart it without --force-new-cluster and with the full member list",
                 false => "use the same replication.members on every node",
             };

@@ -13,6 +13,7 @@ mod task;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use chassis::Context;
 use replication::MemberId;
 use tokio::sync::watch;
 
@@ -31,6 +32,7 @@ pub(crate) struct Survey {
 
 struct Shared {
     config: Arc<Config>,
+    force_new_cluster: bool,
     members: Members,
     view: watch::Receiver<Arc<View>>,
     state: Mutex<State>,
@@ -82,11 +84,14 @@ impl Peer {
 
 impl Survey {
     pub(crate) fn new(
-        config: Arc<Config>,
+        context: &Context<Config>,
         members: Members,
         view: watch::Receiver<Arc<View>>,
     ) -> Self {
-        Self { shared: Arc::new(Shared { config, members, view, state: Mutex::default() }) }
+        let config = Arc::clone(&context.config);
+        let force_new_cluster = context.extensions().force_new_cluster;
+        let shared = Shared { config, force_new_cluster, members, view, state: Mutex::default() };
+        Self { shared: Arc::new(shared) }
     }
 
     /// Returns the misconfiguration that leaves this node without a working primary, if one is known.

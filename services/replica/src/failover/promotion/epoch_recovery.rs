@@ -3,7 +3,7 @@
 //! It neither follows nor leads until all other members have replied. [`replication::promotion`]
 //! explains why.
 
-use replication::promotion::recall;
+use replication::promotion::recover_epoch;
 use tokio::sync::watch;
 
 use super::{Promotion, PromotionError, Result};
@@ -35,7 +35,7 @@ impl Promotion {
         }
         let statuses = self.poll_members().await;
         let epochs: Vec<_> = statuses.iter().map(|status| status.epoch).collect();
-        if let Some(epoch) = recall(self.members.others(), &epochs) {
+        if let Some(epoch) = recover_epoch(self.members.others(), &epochs) {
             // A rejection means that this node already knows the epoch, which is equally safe.
             let _ = self.promise(epoch).await?;
             self.pending.send_replace(Vec::new());

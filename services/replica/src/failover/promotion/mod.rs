@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
-use replication::promotion::{Candidacy, Mandate, Verdict, Word};
+use replication::promotion::{Candidacy, PromiseReply, QuorumGrant, Verdict};
 use replication::{Epoch, MemberId, Position};
 use telemetry::metrics::Counter;
 use tokio::sync::{Mutex, mpsc, oneshot, watch};
@@ -271,7 +271,7 @@ impl Promotion {
         let mut trial = Candidacy::new(Epoch::default(), own, self.members.others());
         for status in statuses {
             let MemberStatus { last, is_filling, .. } = *status;
-            trial.promised(status.member, Word { last, is_filling });
+            trial.promised(status.member, PromiseReply { last, is_filling });
         }
         match trial.verdict() {
             Verdict::Won(_) => Ok(()),
@@ -325,7 +325,7 @@ impl Promotion {
         &self,
         mut candidacy: Candidacy,
         deadline: Instant,
-    ) -> Result<Result<Mandate, Epoch>> {
+    ) -> Result<Result<QuorumGrant, Epoch>> {
         let epoch = candidacy.epoch();
         let mut replies = self.members.broadcast(MemberOp::Promise { epoch: epoch.0 });
         let (mut newest, mut responded) = (epoch, 0);
@@ -345,7 +345,7 @@ impl Promotion {
             responded += 1;
             match reply {
                 MemberReply::Promised { last, filling: is_filling } => {
-                    candidacy.promised(member, Word { last: from_wire(last), is_filling });
+                    candidacy.promised(member, PromiseReply { last: from_wire(last), is_filling });
                 }
                 MemberReply::Refused { epoch } => {
                     newest = newest.max(Epoch(epoch));
@@ -357,14 +357,14 @@ impl Promotion {
     }
 
     /// Obtains this node's own promise.
-    async fn promise(&self, epoch: Epoch) -> Result<Result<Word, Epoch>> {
+    async fn promise(&self, epoch: Epoch) -> Result<Result<PromiseReply, Epoch>> {
         let (reply, promised) = oneshot::channel();
         self.change(RoleChange::Promise { epoch, reply }).await?;
         // The driver drops the reply if a newer promise supersedes this one.
         promised.await.map_err(|_| PromotionError::Contested)
     }
 
-    async fn lead(&self, grant: Mandate, deadline: Instant) -> Result<Epoch> {
+    async fn lead(&self, grant: QuorumGrant, deadline: Instant) -> Result<Epoch> {
         let epoch = grant.epoch();
         let (reply, accepted) = oneshot::channel();
         self.change(RoleChange::Lead { mandate: grant, reply }).await?;
@@ -416,7 +416,7 @@ impl Promotion {
                 MemberReply::Status { epoch: view.epoch.0, last, leads, follows, runs, filling }
             }
             MemberOp::Promise { epoch } => match self.promise(Epoch(epoch)).await {
-                Ok(Ok(Word { last, is_filling })) => {
+                Ok(Ok(PromiseReply { last, is_filling })) => {
                     MemberReply::Promised { last: to_wire(last), filling: is_filling }
                 }
                 Ok(Err(newer)) => MemberReply::Refused { epoch: newer.0 },
@@ -450,6 +450,6 @@ impl Promotion {
 }
 
 /// Returns the promise reply that this node would give now.
-const fn own_promise(view: &View) -> Word {
-    Word { last: view.visible, is_filling: view.is_filling }
+const fn own_promise(view: &View) -> PromiseReply {
+    PromiseReply { last: view.visible, is_filling: view.is_filling }
 }

@@ -20,7 +20,7 @@ use http::request::Parts;
 use http::{HeaderName, header};
 use replication::Position;
 use replication::command::{Change, Space};
-use replication::slots::{Mark, Slot, SlotSet};
+use replication::slots::{GroupTag, Slot, SlotSet};
 use serde::Deserialize;
 
 use super::merged_list::{self, is_local};
@@ -143,13 +143,13 @@ impl Deletion<'_> {
         let mut covered = SlotSet::default();
         for group in groups.all() {
             let (slots, session) = self.in_group(groups, group).await?;
-            covered = covered.and(&slots.unwrap_or_default());
+            covered = covered.union(&slots.unwrap_or_default());
             self.session.extend(merged_list::tokens(&session)?);
         }
         if covered != SlotSet::ALL {
             return Err(merged_list::unowned_slots());
         }
-        let lag_history = groups.all().iter().map(|group| Mark::of(&group.name));
+        let lag_history = groups.all().iter().map(|group| GroupTag::of(&group.name));
         Ok(self.response(sharding::join(lag_history, self.session.clone())))
     }
 

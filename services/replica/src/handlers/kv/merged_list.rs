@@ -14,7 +14,7 @@ use client::http::Reply;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use http::{HeaderName, HeaderValue};
 use replication::Position;
-use replication::slots::{Mark, Slot, SlotSet};
+use replication::slots::{GroupTag, Slot, SlotSet};
 
 use super::page::read_page;
 use super::response::{set, set_read_headers};
@@ -85,7 +85,7 @@ pub(super) async fn list(
     page.position = to_wire(own.position);
     let mut response = Json(page).into_response();
     set_read_headers(replica, &own, &parts.headers, response.headers_mut());
-    let lag_history = groups.all().iter().map(|group| Mark::of(&group.name));
+    let lag_history = groups.all().iter().map(|group| GroupTag::of(&group.name));
     let name = HeaderName::from_static(headers::SESSION);
     set(response.headers_mut(), name, join(lag_history, session_tokens));
     Ok(response)
@@ -183,7 +183,7 @@ pub(super) fn tokens(session: &str) -> Result<Vec<Position>> {
 /// Merges the pages. Returns `None` if a slot is not covered or a cursor is invalid. Two groups may
 /// both list a slot that is moving, so keys are deduplicated.
 fn merge(parts: Vec<GroupPage>, limit: usize) -> Option<Page> {
-    let all = parts.iter().fold(SlotSet::default(), |all, part| all.and(&part.covered));
+    let all = parts.iter().fold(SlotSet::default(), |all, part| all.union(&part.covered));
     if all != SlotSet::ALL {
         return None;
     }
