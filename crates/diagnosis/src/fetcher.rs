@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use client::http::{Client, Config, Path, Query, Reply};
-use client::{Error, Trust, Url};
+use client::{Error, TlsConfig, Url};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use http::{HeaderValue, Method};
@@ -20,7 +20,7 @@ const MAX_RESPONSE_BYTES: usize = 32 << 20;
 /// node at that moment. Clones share their connections.
 #[derive(Clone)]
 pub struct Fetcher {
-    trust: Arc<Trust>,
+    trust: Arc<TlsConfig>,
     timeout: Duration,
     authorization: Option<HeaderValue>,
     clients: Arc<Mutex<BTreeMap<String, Client>>>,
@@ -29,7 +29,7 @@ pub struct Fetcher {
 impl Fetcher {
     /// Creates a fetcher that sends no credentials.
     #[must_use]
-    pub fn new(trust: Arc<Trust>, timeout: Duration) -> Self {
+    pub fn new(trust: Arc<TlsConfig>, timeout: Duration) -> Self {
         Self { trust, timeout, authorization: None, clients: Arc::default() }
     }
 

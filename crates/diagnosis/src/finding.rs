@@ -19,12 +19,12 @@ pub struct Finding {
 
 impl Finding {
     /// Creates an error.
-    pub fn error(what: impl Into<String>, then: &str) -> Self {
-        Self { grave: true, what: what.into(), then: then.to_owned(), inconclusive: false }
+    pub fn error(problem: impl Into<String>, remedy: &str) -> Self {
+        Self { grave: true, what: problem.into(), then: remedy.to_owned(), inconclusive: false }
     }
 
     /// Creates a warning.
-    pub fn warning(what: impl Into<String>, then: &str) -> Self {
-        Self { grave: false, ..Self::error(what, then) }
+    pub fn warning(problem: impl Into<String>, remedy: &str) -> Self {
+        Self { grave: false, ..Self::error(problem, remedy) }
     }
 }

@@ -3,17 +3,34 @@
 //! [`Survey::collect`] starts from the state of one gateway and queries every node that the gateway
 //! knows. [`Survey::findings`] evaluates the responses without further I/O.
 //!
-//! **Invariant:** nodes are queried concurrently, so the number of unresponsive nodes does not
-//! affect the duration of a survey.
-//! **Invariant:** the caller's token goes only to Quartet's own services, never to a user's service.
+//! # Modules
+//!
+//! Each module imports only those listed after it.
+//!
+//! - `survey`: collects the responses and runs the checks on them.
+//! - `checks`: pure functions from responses to findings.
+//! - `gateway_state`: the input from the gateway.
+//! - `node`: queries of individual nodes.
+//! - `conflict`: recognition of conflicting clusters and duplicate node names.
+//! - `fetcher`: the HTTP client.
+//! - `finding`: a problem and its remedy.
+//!
+//! # Invariants
+//!
+//! - Nodes are queried concurrently, so the number of unresponsive nodes does not affect the
+//!   duration of a survey.
+//! - The caller's token goes only to Quartet's own services, never to a user's service.
 
 mod checks;
+mod conflict;
 mod fetcher;
 mod finding;
+mod gateway_state;
 mod node;
 mod survey;
 
 pub use fetcher::{Fetcher, describe};
 pub use finding::Finding;
+pub use gateway_state::GatewayState;
 pub use node::{Check, NodeReport, NodeStatus, Nodes, Readiness, SERVICES, Target};
-pub use survey::{Access, GatewayState, Survey};
+pub use survey::{Access, Survey};

@@ -7,7 +7,7 @@ use client::Error;
 use futures_util::future::join_all;
 use serde::Deserialize;
 
-use crate::checks::conflict_kind;
+use crate::conflict::conflict_kind;
 use crate::fetcher::{Fetcher, describe, has_response};
 
 /// Quartet's own services.
@@ -38,7 +38,7 @@ impl Target {
             for endpoint in &upstream.endpoints {
                 let url = endpoint.endpoint.clone();
                 // A node is listed twice if it is both configured and rejected.
-                targets.retain(|known| known.service != service || known.url != url);
+                targets.retain(|other| other.service != service || other.url != url);
                 let name = endpoint.instance.clone();
                 targets.push(Self { service, url, name, endpoint: Some(endpoint.clone()) });
             }
@@ -89,7 +89,7 @@ impl Readiness {
     /// If there is no response, or it is not a readiness report.
     pub async fn fetch(fetcher: &Fetcher, url: &str) -> Result<Self, Error> {
         fetcher.json(url, "/readyz?verbose").await.or_else(|error| {
-            error.answer().and_then(|body| serde_json::from_slice(body).ok()).ok_or(error)
+            error.body().and_then(|body| serde_json::from_slice(body).ok()).ok_or(error)
         })
     }
 }
@@ -209,8 +209,8 @@ impl Nodes {
     #[must_use]
     pub fn coordinator(&self) -> Option<&coordinator::Cluster> {
         self.served().filter_map(NodeReport::coordinator).max_by_key(|cluster| {
-            let known = cluster.members.iter().filter(|it| it.reachable.is_some()).count();
-            (cluster.leader.is_some(), cluster.term, known)
+            let probed = cluster.members.iter().filter(|it| it.reachable.is_some()).count();
+            (cluster.leader.is_some(), cluster.term, probed)
         })
     }
 

@@ -1,44 +1,20 @@
-//! Collects everything that the checks evaluate.
+//! Collects the state of a cluster and runs the checks on it.
 
-use std::collections::BTreeSet;
-
-use api::gateway::{AvailabilityList, MethodSpec, RouteSpec, UpstreamList};
-use api::replica::Verification;
+use api::problem::Code;
+use api::replica::{ReplicationStatus, Verification};
 use api::{broker, coordinator};
 use client::Error;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 
-use crate::node::{Nodes, Readiness, Target};
-use crate::{Fetcher, Finding, checks};
+use crate::checks::{conflicts, gateway, nodes, services};
+use crate::node::{Nodes, Target};
+use crate::{Fetcher, Finding, GatewayState, describe};
 
-/// The state of the gateway from which a survey starts.
-#[derive(Clone, Debug)]
-pub struct GatewayState {
-    /// `GET /v1/upstreams`.
-    pub upstreams: UpstreamList,
-    /// `GET /v1/availability`.
-    pub availability: AvailabilityList,
-    /// `GET /readyz?verbose`.
-    pub readiness: Readiness,
-    /// The definitions in `GET /v1/routes`.
-    pub routes: Vec<RouteSpec>,
-    /// The definitions in `GET /v1/methods`.
-    pub methods: Vec<MethodSpec>,
-}
+/// The coordinator's cluster status through the gateway. etcd does not serve it.
+const COORDINATOR_CLUSTER: &str = "/coordinator/v1/cluster";
 
-impl GatewayState {
-    /// Names of the services that are upstreams, or that a route or a method sends requests to.
-    pub(crate) fn services_in_use(&self) -> BTreeSet<&str> {
-        let upstreams = self.upstreams.upstreams.iter().map(|it| it.service.as_str());
-        let targets = self.routes.iter().filter_map(|route| route.service.as_ref());
-        let splits = self.routes.iter().flat_map(|it| &it.policy.split).map(|it| &it.service);
-        let methods = self.methods.iter().map(|method| &method.service);
-        upstreams.chain(targets.chain(splits).chain(methods).map(|it| it.as_str())).collect()
-    }
-}
-
-/// The path of the queries that any node of a service can serve.
+/// The route for queries that any node of a service can serve.
 #[derive(Clone, Copy, Debug)]
 pub enum Access<'a> {
     /// Through the gateway at this URL. It works when the caller cannot reach the nodes.
@@ -61,12 +37,12 @@ pub struct Survey {
     pub queues: Queried<broker::QueueList>,
     /// All topics.
     pub topics: Queried<broker::TopicList>,
-    pub(crate) coordinator: Queried<coordinator::Cluster>,
-    pub(crate) broker: Queried<broker::Cluster>,
-    pub(crate) digests: Queried<Verification>,
+    coordinator: Queried<coordinator::Cluster>,
+    broker: Queried<broker::Cluster>,
+    digests: Queried<Verification>,
     /// URLs of the nodes that serve other hosts without authentication.
-    pub(crate) unauthenticated: Vec<String>,
-    pub(crate) is_direct: bool,
+    unauthenticated: Vec<String>,
+    is_direct: bool,
 }
 
 impl Survey {
@@ -79,7 +55,7 @@ impl Survey {
     ) -> Self {
         let is_direct = matches!(access, Access::Direct);
         // A list reads from the leader of every queue or partition.
-        let patient = fetcher.with_timeout(fetcher.timeout() * 2);
+        let list_fetcher = fetcher.with_timeout(fetcher.timeout() * 2);
         let clusters = async {
             let Access::Gateway(url) = access else { return (None, None) };
             tokio::join!(
@@ -90,8 +66,8 @@ impl Survey {
         let lists = async {
             let base = base_url(fetcher, access, &targets, "broker").await;
             tokio::join!(
-                query(&patient, base.clone(), "/v1/queues"),
-                query(&patient, base.clone(), "/v1/topics"),
+                query(&list_fetcher, base.clone(), "/v1/queues"),
+                query(&list_fetcher, base.clone(), "/v1/topics"),
             )
         };
         let digests = async {
@@ -121,8 +97,65 @@ impl Survey {
     /// Runs all checks. Errors come before warnings.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
-        checks::run(self)
+        let Self { gateway: state, nodes: reports, .. } = self;
+        let mut findings = gateway::of_availability(&state.availability, &state.services_in_use());
+        findings.extend(gateway::of_missing_services(state));
+        findings.extend(gateway::of_upstreams(&state.upstreams, reports));
+        findings.extend(nodes::of_nodes(state, reports, &self.unauthenticated));
+        findings.extend(conflicts::of_memberships(reports));
+
+        findings.extend(self.of_failure(COORDINATOR_CLUSTER, &self.coordinator));
+        let coordinator = reports.coordinator().or_else(|| response(&self.coordinator));
+        findings.extend(coordinator.into_iter().flat_map(services::of_coordinators));
+        findings.extend(self.of_failure("/broker/v1/cluster", &self.broker));
+        let broker = reports.broker().or_else(|| response(&self.broker));
+        findings.extend(broker.into_iter().flat_map(services::of_brokers));
+        findings.extend(self.of_failure("/broker/v1/queues", &self.queues));
+        findings.extend(response(&self.queues).into_iter().flat_map(services::of_queues));
+        findings.extend(self.of_failure("/broker/v1/topics", &self.topics));
+        findings.extend(response(&self.topics).into_iter().flat_map(services::of_topics));
+
+        let endpoints = reports.reports.iter().filter(|report| report.target.endpoint.is_some());
+        let replicas: Vec<(&str, &ReplicationStatus)> =
+            endpoints.filter_map(|it| Some((it.target.url.as_str(), it.replica()?))).collect();
+        findings.extend(replicas.iter().flat_map(|(_, status)| services::of_replica(status)));
+        findings.extend(services::of_replica_groups(&replicas));
+        findings.extend(conflicts::of_primaries(&replicas));
+        findings.extend(self.of_failure("/replica/v1/replication/verify", &self.digests));
+        findings.extend(response(&self.digests).into_iter().flat_map(services::of_digests));
+        findings.sort_by_key(|finding| !finding.grave);
+        findings
     }
+
+    /// Reports a failed query. [`gateway::of_availability`] reports a service without nodes.
+    fn of_failure<T>(&self, path: &str, queried: &Queried<T>) -> Option<Finding> {
+        let error: &Error = queried.as_ref()?.as_ref().err()?;
+        let status = error.status.map(|status| status.as_u16());
+        let mut problem = format!("{path}: {}", describe(error));
+        // Direct queries are untraced.
+        if let Some(trace) = error.trace_id.as_ref().filter(|_| !self.is_direct) {
+            problem = format!("{problem}\ntrace ID: {trace}");
+        }
+        let inconclusive =
+            |problem, remedy| Finding { inconclusive: true, ..Finding::error(problem, remedy) };
+        Some(match status {
+            _ if error.known_code() == Some(Code::NoEndpoint) => return None,
+            Some(404) if path == COORDINATOR_CLUSTER => return None,
+            Some(200..=299) => Finding::warning(
+                format!("{path}: {error}"),
+                "Use the same version of the CLI, the gateway and the services.",
+            ),
+            Some(401 | 403) => {
+                inconclusive(problem, "Use a token with the role `read` in that service.")
+            }
+            None | Some(504) => inconclusive(problem, "Check the log of that service."),
+            Some(_) => Finding::error(problem, "Check the log of that service."),
+        })
+    }
+}
+
+fn response<T>(queried: &Queried<T>) -> Option<&T> {
+    queried.as_ref()?.as_ref().ok()
 }
 
 async fn base_url(

@@ -10,14 +10,8 @@ use client::etcd::RejectionKind;
 
 use crate::{Finding, NodeStatus, Nodes};
 
-/// Classifies a reason that a node or the gateway has reported.
-pub(crate) fn conflict_kind(reason: &str) -> Option<RejectionKind> {
-    let kinds = [RejectionKind::ConflictingCluster, RejectionKind::DuplicateName];
-    kinds.into_iter().find(|kind| reason.contains(kind.title()))
-}
-
 /// Reports groups in which more than one node acts as the primary.
-pub(super) fn of_primaries(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
+pub(crate) fn of_primaries(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (url, status) in replicas.iter().filter(|(_, status)| status.role == Role::Primary) {
         groups.entry(&status.group).or_default().push(format!("{} at {url}", status.node));
@@ -33,7 +27,7 @@ pub(super) fn of_primaries(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Findi
 }
 
 /// Reports brokers or coordinators that receive traffic but have no cluster member in common.
-pub(super) fn of_memberships(nodes: &Nodes) -> Vec<Finding> {
+pub(crate) fn of_memberships(nodes: &Nodes) -> Vec<Finding> {
     let (mut brokers, mut coordinators) = (Memberships::new(), Memberships::new());
     for report in nodes.reports.iter().filter(|report| report.target.is_in_rotation()) {
         let url = report.target.url.clone();
@@ -55,16 +49,16 @@ pub(super) fn of_memberships(nodes: &Nodes) -> Vec<Finding> {
 type Memberships = BTreeMap<String, BTreeSet<String>>;
 
 fn disjoint(service: &str, memberships: &Memberships) -> Option<Finding> {
-    let mut known = memberships.iter().filter(|(_, members)| !members.is_empty());
-    let (first, members) = known.next()?;
-    let (other, _) = known.find(|(_, others)| others.is_disjoint(members))?;
+    let mut non_empty = memberships.iter().filter(|(_, members)| !members.is_empty());
+    let (first, members) = non_empty.next()?;
+    let (other, _) = non_empty.find(|(_, others)| others.is_disjoint(members))?;
     let kind = RejectionKind::ConflictingCluster;
-    let what = format!(
+    let problem = format!(
         "{}: the gateway balances over the {service}s {first} and {other}, which have no member in \
          common",
         kind.title()
     );
-    Some(Finding::error(what, kind.remedy()))
+    Some(Finding::error(problem, kind.remedy()))
 }
 
 #[cfg(test)]

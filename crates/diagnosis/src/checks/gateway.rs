@@ -4,37 +4,42 @@ use std::collections::BTreeSet;
 
 use api::gateway::{AvailabilityList, EndpointHealth, EndpointView, UpstreamList};
 
-use super::conflict_kind;
+use crate::conflict::conflict_kind;
 use crate::{Finding, GatewayState, Nodes};
 
 /// Reports services that are down. A service that is not `in_use` has been decommissioned.
-pub(super) fn of_availability(list: &AvailabilityList, in_use: &BTreeSet<&str>) -> Vec<Finding> {
+pub(crate) fn of_availability(list: &AvailabilityList, in_use: &BTreeSet<&str>) -> Vec<Finding> {
     let down = list.services.iter().filter(|it| !it.available && in_use.contains(&*it.service));
     let findings = down.map(|view| {
         let since = view.last_outages.first().map(|outage| format!(" since {}", outage.from));
-        let what = format!("{}: no node is available{}", view.service, since.unwrap_or_default());
-        Finding::error(what, "Start its nodes, or check their logs.")
+        let problem =
+            format!("{}: no node is available{}", view.service, since.unwrap_or_default());
+        Finding::error(problem, "Start its nodes, or check their logs.")
     });
     findings.collect()
 }
 
 /// Reports services that were never discovered. The gateway samples availability once a second, so
 /// a service with endpoints may have no sample yet.
-pub(super) fn of_missing_services(state: &GatewayState) -> Vec<Finding> {
-    let is_known = |service: &str| {
+pub(crate) fn of_missing_services(state: &GatewayState) -> Vec<Finding> {
+    let is_discovered = |service: &str| {
         state.upstreams.upstreams.iter().any(|it| it.service == service && !it.endpoints.is_empty())
             || state.availability.services.iter().any(|view| view.service == service)
     };
-    let missing = ["coordinator", "broker", "replica"].into_iter().filter(|name| !is_known(name));
+    let missing =
+        ["coordinator", "broker", "replica"].into_iter().filter(|name| !is_discovered(name));
     let findings = missing.map(|service| {
-        let what = format!("{service}: the gateway has not discovered any node");
-        Finding::warning(what, "If you use this service, check its coordinator.endpoints setting.")
+        let problem = format!("{service}: the gateway has not discovered any node");
+        Finding::warning(
+            problem,
+            "If you use this service, check its coordinator.endpoints setting.",
+        )
     });
     findings.collect()
 }
 
 /// Reports ejected endpoints, and configured coordinator endpoints that are not members.
-pub(super) fn of_upstreams(list: &UpstreamList, nodes: &Nodes) -> Vec<Finding> {
+pub(crate) fn of_upstreams(list: &UpstreamList, nodes: &Nodes) -> Vec<Finding> {
     let former = nodes.reports.iter().filter(|it| nodes.is_former_coordinator(it));
     let former: Vec<&str> =
         former.filter_map(|it| Some(it.target.endpoint.as_ref()?.endpoint.as_str())).collect();
@@ -42,14 +47,14 @@ pub(super) fn of_upstreams(list: &UpstreamList, nodes: &Nodes) -> Vec<Finding> {
     let ejected = endpoints
         .filter(|it| it.health == EndpointHealth::Ejected && !former.contains(&&*it.endpoint));
     let finding = |endpoint: &EndpointView| {
-        let why = endpoint.last_failure.as_deref().unwrap_or("requests failed");
+        let reason = endpoint.last_failure.as_deref().unwrap_or("requests failed");
         let restart = "Start that node, or check its log. Traffic resumes automatically.";
-        let then = conflict_kind(why).map_or(restart, |kind| kind.remedy());
-        Finding::error(format!("the gateway ejected {}: {why}", endpoint.endpoint), then)
+        let remedy = conflict_kind(reason).map_or(restart, |kind| kind.remedy());
+        Finding::error(format!("the gateway ejected {}: {reason}", endpoint.endpoint), remedy)
     };
     let obsolete = former.iter().map(|url| {
-        let what = format!("the coordinator endpoint {url} is unreachable and is not a member");
-        Finding::warning(what, "Remove it from coordinator.endpoints.")
+        let problem = format!("the coordinator endpoint {url} is unreachable and is not a member");
+        Finding::warning(problem, "Remove it from coordinator.endpoints.")
     });
     ejected.map(finding).chain(obsolete).collect()
 }

@@ -3,25 +3,29 @@
 
 use std::collections::BTreeSet;
 
-use super::conflict_kind;
-use crate::{Check, Finding, Readiness, Survey};
+use crate::conflict::conflict_kind;
+use crate::{Check, Finding, GatewayState, Nodes, Readiness};
 
 /// Remedy for a gateway whose watch on the coordinator is lost.
 const STALE_REMEDY: &str = "Restore the coordinator's quorum, and check coordinator.endpoints and \
                             the network between the gateway and the coordinators.";
 
-pub(super) fn of_nodes(survey: &Survey) -> Vec<Finding> {
-    let listed = survey.gateway.upstreams.upstreams.iter().flat_map(|it| &it.endpoints);
+pub(crate) fn of_nodes(
+    gateway: &GatewayState,
+    nodes: &Nodes,
+    unauthenticated: &[String],
+) -> Vec<Finding> {
+    let listed = gateway.upstreams.upstreams.iter().flat_map(|it| &it.endpoints);
     let conflicts: Vec<&str> = listed
         .filter_map(|endpoint| endpoint.last_failure.as_deref())
         .filter(|reason| conflict_kind(reason).is_some())
         .collect();
     let mut findings = Vec::new();
     let mut versions = BTreeSet::new();
-    for report in survey.nodes.reports.iter().filter(|it| it.target.endpoint.is_some()) {
+    for report in nodes.reports.iter().filter(|it| it.target.endpoint.is_some()) {
         let url = &report.target.url;
         findings.extend(of_readiness(url, &report.readiness, &conflicts));
-        if survey.unauthenticated.contains(url) {
+        if unauthenticated.contains(url) {
             findings.push(Finding::warning(
                 format!("{url} accepts unauthenticated requests"),
                 "Create tokens with `quartet token new` and set auth.tokens_file.",
@@ -30,11 +34,12 @@ pub(super) fn of_nodes(survey: &Survey) -> Vec<Finding> {
         versions.extend(report.version.as_deref());
     }
     if versions.len() > 1 {
-        let what = format!("nodes run different versions: {}", Vec::from_iter(versions).join(", "));
-        findings.push(Finding::warning(what, "Finish the rolling upgrade."));
+        let problem =
+            format!("nodes run different versions: {}", Vec::from_iter(versions).join(", "));
+        findings.push(Finding::warning(problem, "Finish the rolling upgrade."));
     }
     if !findings.iter().any(|finding| finding.then == STALE_REMEDY) {
-        findings.splice(0..0, of_gateway(&survey.gateway.readiness));
+        findings.splice(0..0, of_gateway(&gateway.readiness));
     }
     findings
 }
@@ -42,8 +47,8 @@ pub(super) fn of_nodes(survey: &Survey) -> Vec<Finding> {
 /// Checks the gateway in use, which a stale or empty registry may not list.
 fn of_gateway(readiness: &Readiness) -> Option<Finding> {
     let stale = readiness.checks.iter().find(|it| it.name == "coordinator_watch" && !it.ok)?;
-    let what = format!("gateway: {}", stale.reason.as_deref().unwrap_or_default());
-    Some(Finding::error(what, STALE_REMEDY))
+    let problem = format!("gateway: {}", stale.reason.as_deref().unwrap_or_default());
+    Some(Finding::error(problem, STALE_REMEDY))
 }
 
 /// Omits checks that repeat one of `conflicts`, which are reported as ejected endpoints.
@@ -53,15 +58,15 @@ fn of_readiness(node: &str, readiness: &Readiness, conflicts: &[&str]) -> Vec<Fi
     };
     let failed = readiness.checks.iter().filter(|check| !check.ok && !is_listed(check));
     let finding = |Check { name, reason, notice, .. }: &Check| {
-        let what = format!("{node}, {name}: {}", reason.as_deref().unwrap_or_default());
-        if let Some(kind) = conflict_kind(&what) {
-            return Finding::error(what, kind.remedy());
+        let problem = format!("{node}, {name}: {}", reason.as_deref().unwrap_or_default());
+        if let Some(kind) = conflict_kind(&problem) {
+            return Finding::error(problem, kind.remedy());
         }
-        let then = "Fix the reported cause; the node's log has details.";
+        let remedy = "Fix the reported cause; the node's log has details.";
         match name.as_str() {
-            "coordinator_watch" => Finding::error(what, STALE_REMEDY),
-            _ if *notice => Finding::warning(what, then),
-            _ => Finding::error(what, then),
+            "coordinator_watch" => Finding::error(problem, STALE_REMEDY),
+            _ if *notice => Finding::warning(problem, remedy),
+            _ => Finding::error(problem, remedy),
         }
     };
     failed.map(finding).collect()

@@ -14,43 +14,45 @@ const UNCONSUMED_SECONDS: f64 = 600.0;
 /// Replication lag above which a replica is reported.
 const LAG_MS: u64 = 10_000;
 
-pub(super) fn of_coordinators(cluster: &coordinator::Cluster) -> Vec<Finding> {
+pub(crate) fn of_coordinators(cluster: &coordinator::Cluster) -> Vec<Finding> {
     let mut findings = Vec::new();
     if cluster.leader.is_none() {
-        let then = "Start a majority of its members.";
-        findings.push(Finding::error("the coordinator has no leader", then));
+        let remedy = "Start a majority of its members.";
+        findings.push(Finding::error("the coordinator has no leader", remedy));
     }
     let voters =
         cluster.members.iter().filter(|m| m.role != coordinator::MemberRole::Learner).count();
     if voters > 0 && voters.is_multiple_of(2) {
-        let what =
+        let problem =
             format!("{voters} voting coordinators tolerate no more failures than {}", voters - 1);
-        findings.push(Finding::warning(what, "Add a member with `quartet coordinator add`."));
+        findings.push(Finding::warning(problem, "Add a member with `quartet coordinator add`."));
     }
     for member in cluster.members.iter().filter(|member| member.reachable == Some(false)) {
-        let what = format!("coordinator {} is unreachable", member.name);
-        findings
-            .push(Finding::error(what, "Restart it, or remove it with `quartet coordinator rm`."));
+        let problem = format!("coordinator {} is unreachable", member.name);
+        findings.push(Finding::error(
+            problem,
+            "Restart it, or remove it with `quartet coordinator rm`.",
+        ));
     }
     if cluster.store_bytes > cluster.quota_bytes * 8 / 10 {
-        let what = format!(
+        let problem = format!(
             "the coordinator uses {} of its {}-byte quota",
             cluster.store_bytes, cluster.quota_bytes
         );
         findings.push(Finding::error(
-            what,
+            problem,
             "Run `quartet coordinator compact`, delete keys, or raise the quota.",
         ));
     }
     findings
 }
 
-pub(super) fn of_brokers(cluster: &broker::Cluster) -> Vec<Finding> {
+pub(crate) fn of_brokers(cluster: &broker::Cluster) -> Vec<Finding> {
     let down = cluster.brokers.iter().filter(|broker| !broker.up && !broker.awaited);
     let mut findings: Vec<Finding> = down
         .map(|broker| {
-            let what = format!("broker {} is down", broker.name);
-            Finding::error(what, "Restart it, or move its replicas with `quartet broker drain`.")
+            let problem = format!("broker {} is down", broker.name);
+            Finding::error(problem, "Restart it, or move its replicas with `quartet broker drain`.")
         })
         .collect();
     if cluster.leader.is_none() {
@@ -62,7 +64,7 @@ pub(super) fn of_brokers(cluster: &broker::Cluster) -> Vec<Finding> {
     findings
 }
 
-pub(super) fn of_queues(list: &broker::QueueList) -> Vec<Finding> {
+pub(crate) fn of_queues(list: &broker::QueueList) -> Vec<Finding> {
     let mut findings = Vec::new();
     let dead: BTreeSet<&str> =
         list.queues.iter().filter_map(|queue| queue.config.dead_letter.as_deref()).collect();
@@ -75,43 +77,47 @@ pub(super) fn of_queues(list: &broker::QueueList) -> Vec<Finding> {
             && stats.ready > 0
             && stats.oldest_age_seconds.is_some_and(|age| age > UNCONSUMED_SECONDS);
         if fullest >= FULL_PERCENT {
-            let what = format!("queue {name} is {fullest}% full");
+            let problem = format!("queue {name} is {fullest}% full");
             findings.push(Finding::error(
-                what,
+                problem,
                 "Add consumers, or raise its capacity before it overflows.",
             ));
         }
         if dead.contains(name.as_str()) {
             if stats.messages > 0 {
-                let what = format!("queue {name} holds {}", count(stats.messages, "dead letter"));
+                let problem =
+                    format!("queue {name} holds {}", count(stats.messages, "dead letter"));
                 findings.push(Finding::warning(
-                    what,
+                    problem,
                     "Inspect them with `quartet queue peek`; retry them with `quartet queue redrive`.",
                 ));
             }
         } else if is_unconsumed {
-            let what = format!(
+            let problem = format!(
                 "queue {name} has {} and no active consumer",
                 count(stats.ready, "message")
             );
-            findings.push(Finding::warning(what, "Start its consumers, or purge it."));
+            findings.push(Finding::warning(problem, "Start its consumers, or purge it."));
         }
     }
     findings
 }
 
-pub(super) fn of_topics(list: &broker::TopicList) -> Vec<Finding> {
+pub(crate) fn of_topics(list: &broker::TopicList) -> Vec<Finding> {
     let grows =
         list.topics.iter().filter(|topic| topic.retention.is_unlimited() && !topic.compact_by_key);
     let names: Vec<&str> = grows.map(|topic| topic.name.as_str()).collect();
     if names.is_empty() {
         return Vec::new();
     }
-    let what = format!("topics without a retention limit: {}", names.join(", "));
-    vec![Finding::warning(what, "Set one with `quartet topic create TOPIC --retention-seconds N`.")]
+    let problem = format!("topics without a retention limit: {}", names.join(", "));
+    vec![Finding::warning(
+        problem,
+        "Set one with `quartet topic create TOPIC --retention-seconds N`.",
+    )]
 }
 
-pub(super) fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
+pub(crate) fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
     let mut findings: Vec<Finding> = status
         .fault
         .iter()
@@ -124,19 +130,19 @@ pub(super) fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
         .collect();
     for replica in &status.replicas {
         if !replica.connected {
-            let what = format!("replica {} is disconnected from the primary", replica.node);
+            let problem = format!("replica {} is disconnected from the primary", replica.node);
             findings.push(Finding::error(
-                what,
+                problem,
                 "Start it, or check its log. It catches up automatically.",
             ));
         } else if replica.lag_ms.is_some_and(|lag| lag > LAG_MS) {
-            let what = format!(
+            let problem = format!(
                 "replica {} lags by {} s",
                 replica.node,
                 replica.lag_ms.unwrap_or(0) / 1_000
             );
             findings.push(Finding::warning(
-                what,
+                problem,
                 "Check its disk and network throughput, or reduce the write rate.",
             ));
         }
@@ -144,7 +150,7 @@ pub(super) fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
     findings
 }
 
-pub(super) fn of_digests(verified: &Verification) -> Vec<Finding> {
+pub(crate) fn of_digests(verified: &Verification) -> Vec<Finding> {
     let digests: BTreeSet<_> =
         verified.nodes.iter().filter_map(|node| node.digest.as_ref()).collect();
     if digests.len() < 2 {
@@ -157,15 +163,15 @@ pub(super) fn of_digests(verified: &Verification) -> Vec<Finding> {
 }
 
 /// Reports groups in which no node is the primary or is connected to one.
-pub(super) fn of_replica_groups(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
+pub(crate) fn of_replica_groups(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
     let mut groups: BTreeSet<&str> = replicas.iter().map(|(_, it)| it.group.as_str()).collect();
     for (_, status) in replicas {
         if status.role == Role::Primary || status.primary.as_ref().is_some_and(|it| it.connected) {
             groups.remove(status.group.as_str());
         }
     }
-    let then = "Start a majority of its members, or run `quartet replica promote`.";
-    let finding = |group| Finding::error(format!("replica group {group} has no primary"), then);
+    let remedy = "Start a majority of its members, or run `quartet replica promote`.";
+    let finding = |group| Finding::error(format!("replica group {group} has no primary"), remedy);
     groups.into_iter().map(finding).collect()
 }
 
