@@ -1,10 +1,10 @@
-//! The command line as types. What a flag means stands here and in `--help`, nowhere else.
+//! The top level of the command line. Doc comments on clap types are the `--help` text.
 
 use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 
-use crate::cluster::banner::JAEGER_UI;
+use crate::cluster::plan::OtlpArgs;
 use crate::cluster::{Cluster, Node, Service};
 use crate::commands::bench::BenchArgs;
 use crate::commands::broker::BrokerCommand;
@@ -17,13 +17,16 @@ use crate::commands::lock::LockArgs;
 use crate::commands::queue::QueueCommand;
 use crate::commands::raw_request::ApiArgs;
 use crate::commands::replica::ReplicaCommand;
+use crate::commands::rpc::RpcArgs;
 use crate::commands::service::ServiceCommand;
 use crate::commands::sub::SubCommand;
 use crate::commands::token::TokenCommand;
 use crate::commands::top::TopArgs;
 use crate::commands::topic::TopicCommand;
+use crate::commands::trace::TraceArgs;
+use crate::demo::DemoArgs;
 use crate::output::Output;
-use crate::url::{self, Segment};
+use crate::url;
 
 /// Command-line client for Quartet: coordinator, broker, replica and gateway.
 ///
@@ -204,76 +207,7 @@ pub(crate) struct UpArgs {
     #[arg(long)]
     pub(crate) detach: bool,
     #[command(flatten)]
-    pub(crate) otlp: Otlp,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct Otlp {
-    /// OTLP endpoint that the services export traces to, such as http://localhost:4318.
-    #[arg(
-        long = "otlp-endpoint",
-        id = "otlp_endpoint",
-        env = "OTEL_EXPORTER_OTLP_ENDPOINT",
-        hide_env_values = true,
-        value_name = "URL"
-    )]
-    pub(crate) endpoint: Option<String>,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct DemoArgs {
-    /// Replay only the first N flights.
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
-    pub(crate) rows: Option<u64>,
-    /// CSV file to replay instead of the built-in data. It needs the columns carrier and dep_delay
-    /// (whole minutes; empty or NA for a cancelled flight), separated by commas, semicolons or
-    /// tabs.
-    #[arg(long, value_name = "CSV")]
-    pub(crate) file: Option<PathBuf>,
-    /// Directory for the demo's cluster, whose files are deleted after a successful run. Default: a
-    /// temporary directory.
-    #[arg(long, value_name = "DIR")]
-    pub(crate) data: Option<PathBuf>,
-    /// Leave the cluster running and keep its data once the replay has finished.
-    #[arg(long)]
-    pub(crate) keep: bool,
-    #[command(flatten)]
-    pub(crate) otlp: Otlp,
-    /// URL of the Jaeger UI. If Jaeger is running at the default URL, the demo exports traces to it.
-    #[arg(long, env = "JAEGER_URL", default_value = JAEGER_UI, value_name = "URL")]
-    pub(crate) jaeger: String,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct RpcArgs {
-    /// Method name: a built-in one such as echo, kv.get or queue.send, or a registered one.
-    #[arg(required_unless_present = "result")]
-    pub(crate) method: Option<String>,
-    /// Input of the call as JSON, or - to read it from stdin.
-    pub(crate) data: Option<String>,
-    /// Request ID to echo in the response.
-    #[arg(long)]
-    pub(crate) id: Option<String>,
-    /// Idempotency key, forwarded to the service. On a retry, Quartet's services return the first
-    /// result, as does the gateway with --respond-async.
-    #[arg(long, value_name = "KEY")]
-    pub(crate) idempotency_key: Option<String>,
-    /// Call asynchronously and print a call ID for --result.
-    #[arg(long)]
-    pub(crate) respond_async: bool,
-    /// Fetch the result of the asynchronous call with this ID.
-    #[arg(long, value_name = "CALL",
-          conflicts_with_all = ["method", "data", "id", "idempotency_key", "respond_async"])]
-    pub(crate) result: Option<Segment>,
-}
-
-#[derive(Debug, clap::Args)]
-pub(crate) struct TraceArgs {
-    /// Trace ID: 32 hex digits, as in the x-trace-id response header.
-    pub(crate) id: String,
-    /// URL of the Jaeger UI.
-    #[arg(long, env = "JAEGER_URL", default_value = JAEGER_UI, value_name = "URL")]
-    pub(crate) jaeger: String,
+    pub(crate) otlp: OtlpArgs,
 }
 
 #[cfg(test)]
@@ -283,7 +217,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_definition_is_consistent() {
+    fn clap_definition_is_consistent() {
         Args::command().debug_assert();
     }
 
@@ -301,14 +235,14 @@ mod tests {
     }
 
     #[test]
-    fn only_takes_a_list() {
+    fn only_flag_accepts_comma_separated_list() {
         let args = Args::parse_from(["quartet", "up", "--only", "broker,replica"]);
         let Command::Up(up) = args.command else { panic!("not up") };
         assert_eq!(up.only, [Service::Broker, Service::Replica]);
     }
 
     #[test]
-    fn an_answer_is_asked_for_alone_and_anywhere() {
+    fn rpc_result_conflicts_with_call_arguments_but_not_global_flags() {
         let parse = |more: &[&'static str]| {
             let args = ["quartet", "--endpoint", "http://gw:8080", "rpc", "--result", "a"];
             Args::try_parse_from(args.iter().chain(more))

@@ -11,24 +11,26 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context;
-use client::Trust;
+use client::TlsConfig;
 use client::http::{Call, Client, Config, Path, Query, Reply, Streaming};
 use client::request as typed;
 use http::HeaderValue;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-/// Longer than any wait a service takes part in, unless a request says otherwise.
-const TIMEOUT: Duration = Duration::from_secs(30);
+/// Default request timeout; long polls set their own. It exceeds the services' own timeouts, whose
+/// errors name a cause.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-const UNEXPECTED: &str = "unexpected response; check that the endpoint is the right service";
+const UNEXPECTED_RESPONSE: &str =
+    "unexpected response; check that the endpoint is the right service";
 
-/// One client per base URL. Clones share them.
+/// A cache of HTTP clients, one per base URL. Clones share the cache.
 #[derive(Clone, Default)]
 pub(crate) struct Http {
-    /// `Authorization` of every request, if any.
+    /// The `Authorization` header of every request.
     authorization: Option<HeaderValue>,
-    trust: Arc<Trust>,
+    trust: Arc<TlsConfig>,
     clients: Arc<Mutex<BTreeMap<String, Client>>>,
 }
 
@@ -43,17 +45,17 @@ pub(crate) struct Request {
     timeout: Duration,
 }
 
-/// An answer with a status below 400.
+/// A response with a status below 400.
 #[derive(Debug)]
 pub(crate) struct Response(Reply);
 
-/// Nobody answered, or somebody said no: then `status` is there.
+/// A failed request. `status` is `None` if no response arrived.
 #[derive(Debug, thiserror::Error)]
 #[error("{text}")]
 pub(crate) struct HttpError {
     pub(crate) status: Option<u16>,
-    /// The body, where it is more than a problem document.
-    pub(crate) answer: Option<Vec<u8>>,
+    /// The response body, unless it is only a problem document.
+    pub(crate) body: Option<Vec<u8>>,
     text: String,
 }
 
@@ -69,7 +71,7 @@ pub(crate) async fn fetch<T: DeserializeOwned>(request: typed::Request<T>) -> an
 
 /// Parses a response as the type of its operation.
 pub(crate) fn parse<T: DeserializeOwned>(response: &typed::Response<T>) -> anyhow::Result<T> {
-    serde_json::from_slice(&response.reply().body).context(UNEXPECTED)
+    serde_json::from_slice(&response.reply().body).context(UNEXPECTED_RESPONSE)
 }
 
 /// Parses a response as untyped JSON, which keeps the fields that this version does not know. An
@@ -77,16 +79,18 @@ pub(crate) fn parse<T: DeserializeOwned>(response: &typed::Response<T>) -> anyho
 pub(crate) fn json_value<T>(response: &typed::Response<T>) -> anyhow::Result<Value> {
     match &*response.reply().body {
         [] => Ok(Value::Null),
-        body => serde_json::from_slice(body).context(UNEXPECTED),
+        body => serde_json::from_slice(body).context(UNEXPECTED_RESPONSE),
     }
 }
 
 impl Http {
-    /// With this token, if there is one, and the authorities of this file, if there is one.
+    /// Creates clients that send the bearer `token` and also trust the CAs in `ca_file`.
     pub(crate) fn new(
-        (token, ca_file): (Option<&str>, Option<&std::path::Path>),
+        token: Option<&str>,
+        ca_file: Option<&std::path::Path>,
     ) -> anyhow::Result<Self> {
-        let trust = ca_file.map(Trust::with_file).transpose().context("cannot load --ca-file")?;
+        let trust =
+            ca_file.map(TlsConfig::with_file).transpose().context("cannot load --ca-file")?;
         let trust = Arc::new(trust.unwrap_or_default());
         let Some(token) = token.filter(|token| !token.is_empty()) else {
             return Ok(Self { trust, ..Self::default() });
@@ -98,12 +102,12 @@ impl Http {
         Ok(Self { authorization: Some(value), trust, ..Self::default() })
     }
 
-    /// Sends one request, once.
+    /// Sends a request and reads the whole response.
     pub(crate) async fn send(&self, request: Request) -> Result<Response, HttpError> {
         Ok(Response(self.call(request)?.send().await?))
     }
 
-    /// The same for an answer of any size.
+    /// Sends a request and streams the response body.
     pub(crate) async fn stream(&self, request: Request) -> Result<Streaming, HttpError> {
         Ok(self.call(request)?.stream().await?)
     }
@@ -124,10 +128,10 @@ impl Http {
         Ok(call)
     }
 
-    /// A breaker would answer in place of the service, which the commands want to hear itself.
+    /// Disables retries and the circuit breaker, so that every error comes from the service.
     fn config(&self) -> Config {
         let mut config = Config {
-            timeout: TIMEOUT,
+            timeout: REQUEST_TIMEOUT,
             trust: Arc::clone(&self.trust),
             authorization: self.authorization.clone(),
             ..Config::default()
@@ -138,7 +142,7 @@ impl Http {
         config
     }
 
-    /// The client of a base URL, which may include a gateway prefix.
+    /// Returns the client for a base URL, which may include a gateway prefix.
     pub(crate) fn client(&self, url: &str) -> Result<Client, HttpError> {
         let mut clients = self.clients.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(client) = clients.get(url) {
@@ -150,12 +154,18 @@ impl Http {
         clients.insert(url.to_owned(), client.clone());
         Ok(client)
     }
+
+    /// Returns a fetcher for [`diagnosis`] with the same token, CAs and timeout.
+    pub(crate) fn fetcher(&self) -> diagnosis::Fetcher {
+        diagnosis::Fetcher::new(Arc::clone(&self.trust), REQUEST_TIMEOUT)
+            .with_authorization(self.authorization.clone())
+    }
 }
 
 impl HttpError {
     /// An error that was detected before anything was sent.
     const fn local(text: String) -> Self {
-        Self { status: None, answer: None, text }
+        Self { status: None, body: None, text }
     }
 }
 
@@ -167,7 +177,7 @@ impl From<client::Error> for HttpError {
             Some(status) => {
                 let _ = write!(text, " ({status} {})", error.code);
             }
-            None if is_refused(&error) => text.push_str(
+            None if is_connection_refused(&error) => text.push_str(
                 "\nhint: start a local cluster with `quartet up`, or pass --endpoint URL",
             ),
             None => (),
@@ -175,12 +185,11 @@ impl From<client::Error> for HttpError {
         if let Some(trace) = &error.trace_id {
             let _ = write!(text, "\ntrace ID: {trace}");
         }
-        Self { status, answer: error.answer().map(|body| body.to_vec()), text }
+        Self { status, body: error.body().map(|body| body.to_vec()), text }
     }
 }
 
-/// Nobody listens there.
-fn is_refused(error: &client::Error) -> bool {
+fn is_connection_refused(error: &client::Error) -> bool {
     let causes = std::iter::successors(error.source(), |&error| error.source());
     let mut io = causes.filter_map(|error| error.downcast_ref::<std::io::Error>());
     io.any(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
@@ -194,7 +203,7 @@ impl Request {
             headers: Vec::new(),
             content_type: None,
             body: Vec::new(),
-            timeout: TIMEOUT,
+            timeout: REQUEST_TIMEOUT,
         }
     }
 

@@ -1,16 +1,34 @@
-//! The command `quartet`: a local cluster, every API from the command line, and the demonstration.
+//! The `quartet` command: a local cluster, a command-line client for every API, and the demo.
 //!
 //! A command builds a request with one of the typed clients of `client`, sends it to one service,
 //! and prints the response as a table or as the service's own JSON. Data goes to stdout, everything
 //! else to stderr, and the exit code is 1 on failure. `lock -- COMMAND` exits as its command does.
 //!
-//! Commands talk straight to the service they concern, so they work with any subset of the four
-//! running; `--endpoint http://gateway:8080/broker` goes through a gateway instead.
+//! Commands connect directly to their service, so they work with any subset of the four running;
+//! `--endpoint http://gateway:8080/broker` goes through a gateway instead.
 //!
-//! **Invariant:** no retries in commands: a person wants the first answer. The demo retries where
-//! the contract says that it is safe, and nowhere else.
-//! **Invariant:** the demo's expected totals come from a pass over the input rows that shares no
-//! code with what the services and workers compute.
+//! # Modules
+//!
+//! Each module imports only those listed after it.
+//!
+//! - `dispatch`: runs the parsed command.
+//! - `args`: the top level of the command line.
+//! - `commands`: the API commands, one module per noun, each with its flags.
+//! - `demo`: `quartet demo`.
+//! - [`cluster`]: the local cluster of `quartet up`, `down` and `status`.
+//! - `http`: HTTP clients and the formatting of their errors.
+//! - [`output`]: tables, JSON and diagnostics.
+//! - `terminal`: escaping of control characters.
+//! - `url`: validation of names, keys and URLs.
+//! - `program`: lookup of the other Quartet executables.
+//! - `exit`: custom exit codes.
+//!
+//! # Invariants
+//!
+//! - Commands report the first failure and do not retry. Only the demo and the lease keepalive of
+//!   `lock -- COMMAND` retry, and only requests that are safe to retry.
+//! - The demo's expected totals come from a pass over the input rows that shares no code with the
+//!   services and workers.
 
 mod args;
 pub mod output;
@@ -25,6 +43,7 @@ pub mod cluster;
 mod commands;
 
 mod demo;
+mod dispatch;
 
 use std::process::ExitCode;
 
@@ -36,7 +55,7 @@ pub use args::GlobalArgs;
 #[must_use]
 pub fn run() -> ExitCode {
     let line = commands::bench::forward_help(std::env::args_os().collect());
-    block_on(commands::run(args::Args::parse_from(line)))
+    block_on(dispatch::run(args::Args::parse_from(line)))
 }
 
 /// Runs a command on a new Tokio runtime. An error is printed with all its causes.

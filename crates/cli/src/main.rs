@@ -1,4 +1,4 @@
-//! `quartet`: the command line of the four services.
+//! Entry point of `quartet`.
 
 use std::process::ExitCode;
 

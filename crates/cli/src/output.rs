@@ -1,6 +1,7 @@
-//! Tables for people, JSON for programs. Data goes to stdout, messages to stderr.
+//! Output as tables or JSON. Data goes to stdout, diagnostics to stderr.
 //!
-//! **Invariant:** all output passes through this module, which escapes control characters for a terminal.
+//! **Invariant:** all output passes through this module, which escapes control characters for a
+//! terminal.
 
 use std::fmt;
 use std::io::Write;
@@ -10,14 +11,14 @@ use serde::Serialize;
 
 use crate::terminal::{safe_for, single_line};
 
-/// `println!` that ends quietly when nobody reads any more, as in `quartet status | head -1`.
+/// Like `println!`, but exits with 0 if stdout is closed, as in `quartet status | head -1`.
 #[macro_export]
 macro_rules! say {
     ($($text:tt)*) => { $crate::output::line(format_args!($($text)*)) };
 }
 pub use say;
 
-/// `eprintln!` that ends nothing where standard error takes no more: see `telemetry::note`.
+/// Like `eprintln!`, but ignores write errors instead of panicking.
 #[macro_export]
 macro_rules! note {
     ($($text:tt)*) => { $crate::output::aside(format_args!($($text)*)) };
@@ -33,19 +34,19 @@ pub enum Output {
 }
 
 impl Output {
-    /// Prints one document.
+    /// Prints `value` as pretty-printed JSON.
     pub fn json<T: Serialize>(self, value: &T) -> anyhow::Result<()> {
         say!("{}", serde_json::to_string_pretty(value)?);
         Ok(())
     }
 }
 
-/// See [`say!`].
+/// Writes a line to stdout. Implements [`say!`].
 pub fn line(text: fmt::Arguments<'_>) {
     bytes(format!("{text}\n").as_bytes());
 }
 
-/// See [`note!`].
+/// Writes a line to stderr. Implements [`note!`].
 pub fn aside(text: fmt::Arguments<'_>) {
     let (mut stderr, line) = (std::io::stderr(), format!("{text}\n"));
     let line = safe_for(&stderr, line.as_bytes());
@@ -74,12 +75,12 @@ fn write_unescaped(bytes: &[u8]) {
     }
 }
 
-/// `1 key`, `2 keys`.
+/// Formats a number with its noun: `1 key`, `2 keys`.
 pub(crate) fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Columns without borders: easy to read, and `awk` takes it too.
+/// A table without borders, so that tools such as `awk` can parse it.
 pub struct Table(comfy_table::Table);
 
 impl Table {
@@ -101,7 +102,7 @@ impl Table {
         say!("{}", self.text());
     }
 
-    /// Right-aligns a column: numbers.
+    /// Right-aligns a column.
     pub fn right(&mut self, column: usize) {
         if let Some(column) = self.0.column_mut(column) {
             column.set_cell_alignment(comfy_table::CellAlignment::Right);

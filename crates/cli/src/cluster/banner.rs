@@ -1,14 +1,14 @@
-//! What `up` says when everything runs: where things are, and the first thing to try.
+//! The summary that `quartet up` prints once the cluster is ready.
 
 use serde_json::json;
 
-use super::up::Plan;
+use super::plan::Plan;
 use super::{Cluster, Node, Service, process};
 use crate::output::{Output, say};
 
-/// Where a local Jaeger shows traces.
+/// Default URL of a local Jaeger's UI.
 pub(crate) const JAEGER_UI: &str = "http://localhost:16686";
-/// Where it takes them.
+/// Default OTLP endpoint of a local Jaeger.
 pub(crate) const JAEGER_OTLP: &str = "http://localhost:4318";
 
 pub(crate) fn print(
@@ -57,12 +57,12 @@ fn text(cluster: &Cluster, plan: &Plan, detached: bool) -> String {
     } else {
         "  stop    Ctrl-C".to_owned()
     });
-    lines.push(format!("  try     {}", sample(cluster, plan)));
+    lines.push(format!("  try     {}", sample_command(cluster, plan)));
     lines.join("\n") + "\n"
 }
 
-/// One line to paste. Through the gateway where there is one.
-fn sample(cluster: &Cluster, plan: &Plan) -> String {
+/// Returns a `curl` command to try, through the gateway if possible.
+fn sample_command(cluster: &Cluster, plan: &Plan) -> String {
     let runs = |service| plan.nodes.iter().find(|node| node.service == service).copied();
     if let (Some(gateway), Some(_)) = (runs(Service::Gateway), runs(Service::Replica)) {
         return format!("curl -i -X PUT {}/replica/v1/kv/color -d blue", cluster.url(gateway));
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_banner_names_every_url_and_what_to_try() {
+    fn banner_lists_urls_and_sample_command() {
         let cluster = Cluster::new(Path::new("/tmp/c"), 0).unwrap();
         let plan = Plan::new(1, Some(2), &[]).unwrap();
         let text = text(&cluster, &plan, true);

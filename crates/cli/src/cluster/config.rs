@@ -1,12 +1,12 @@
-//! The configuration file of each process of a local cluster.
+//! Generates the configuration file of each process of a local cluster.
 
 use std::fmt::Write;
 
+use super::plan::Plan;
 use super::process::write;
-use super::up::Plan;
 use super::{Cluster, Node, Service};
 
-/// Writes `DIR/config/<name>.toml`. What it does not name keeps its default.
+/// Writes `DIR/config/<name>.toml`. Settings that it omits keep their defaults.
 pub fn write_file(cluster: &Cluster, node: Node, plan: &Plan) -> anyhow::Result<()> {
     write(&cluster.config_file(node), &text(cluster, node, plan))
 }
@@ -31,7 +31,7 @@ fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
     );
     let members = match node.service {
         Service::Replica => replication(cluster, node, &plan.nodes),
-        Service::Coordinator | Service::Broker => founders(cluster, node.service, &plan.nodes),
+        Service::Coordinator | Service::Broker => initial_peers(cluster, node.service, &plan.nodes),
         Service::Gateway => String::new(),
     };
     text.push_str(&members);
@@ -42,7 +42,7 @@ fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
             .filter(|other| other.service == Service::Coordinator)
             .map(|&other| quoted(&cluster.url(other)))
             .collect();
-        // Empty without one: each service also works alone.
+        // The list is empty without a coordinator: every service also runs standalone.
         let _ = write!(text, "\n[coordinator]\nendpoints = [{}]\n", endpoints.join(", "));
     }
     if let Some(endpoint) = &plan.otlp {
@@ -51,23 +51,25 @@ fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
     text
 }
 
-/// Every node of the service, by name. A node alone needs no list.
-fn founders(cluster: &Cluster, service: Service, nodes: &[Node]) -> String {
-    let founders: Vec<Node> =
+/// Returns the `[cluster.initial_peers]` section, which a single node does not need.
+fn initial_peers(cluster: &Cluster, service: Service, nodes: &[Node]) -> String {
+    let initial_peers: Vec<Node> =
         nodes.iter().copied().filter(|node| node.service == service).collect();
-    if founders.len() < 2 {
+    if initial_peers.len() < 2 {
         return String::new();
     }
     let mut text = "\n[cluster.initial_peers]\n".to_owned();
-    for node in founders {
+    for node in initial_peers {
         let url = quoted(&format!("http://127.0.0.1:{}", cluster.peer_port(node)));
         let _ = writeln!(text, "{} = {url}", node.name());
     }
     text
 }
 
-/// The first of two is the primary. Three choose theirs: by themselves where there is a coordinator
-/// for the lease, else when they are told to. A node alone needs no members.
+/// Returns the `[replication]` section, which a single node does not need.
+///
+/// With two nodes, the first is the static primary. Three nodes fail over automatically if there is
+/// a coordinator to hold the lease, and manually otherwise.
 fn replication(cluster: &Cluster, node: Node, nodes: &[Node]) -> String {
     let members: Vec<Node> =
         nodes.iter().copied().filter(|other| other.service == Service::Replica).collect();
@@ -97,7 +99,7 @@ fn replication(cluster: &Cluster, node: Node, nodes: &[Node]) -> String {
     text
 }
 
-/// A TOML basic string. JSON escapes a subset of what TOML does, in the same way.
+/// Quotes `text` as a TOML basic string. JSON's escapes are a subset of TOML's.
 fn quoted(text: &str) -> String {
     serde_json::Value::from(text).to_string()
 }
@@ -109,7 +111,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_second_replica_follows_the_first() {
+    fn second_of_two_replica_nodes_is_static_replica() {
         let cluster = Cluster::new(Path::new("/data"), 0).unwrap();
         let plan = Plan::new(1, Some(2), &[]).unwrap();
         let text = text(&cluster, Node { service: Service::Replica, number: 2 }, &plan);
@@ -119,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn three_replicas_change_their_primary_by_themselves_where_a_coordinator_is() {
+    fn three_replica_nodes_use_lease_failover_only_with_coordinator() {
         let cluster = Cluster::new(Path::new("/data"), 0).unwrap();
         let text = |only: &[Service]| {
             let plan = Plan::new(3, None, only).unwrap();
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn coordinators_know_each_other_by_name() {
+    fn coordinators_are_listed_as_initial_peers() {
         let cluster = Cluster::new(Path::new("/data"), 0).unwrap();
         let plan = Plan::new(3, None, &[Service::Coordinator]).unwrap();
         let text = text(&cluster, Node { service: Service::Coordinator, number: 2 }, &plan);
@@ -138,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn so_do_brokers() {
+    fn brokers_are_listed_as_initial_peers() {
         let cluster = Cluster::new(Path::new("/data"), 0).unwrap();
         let plan = Plan::new(3, None, &[]).unwrap();
         let text = text(&cluster, Node { service: Service::Broker, number: 1 }, &plan);
@@ -147,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_coordinator_nobody_is_asked() {
+    fn coordinator_endpoints_are_empty_without_coordinator() {
         let cluster = Cluster::new(Path::new("/data"), 0).unwrap();
         let plan = Plan::new(1, None, &[Service::Broker]).unwrap();
         let text = text(&cluster, Node { service: Service::Broker, number: 1 }, &plan);

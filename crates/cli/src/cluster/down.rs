@@ -1,14 +1,14 @@
-//! `quartet down`: stops every process of the data directory, users' entrance first.
+//! `quartet down`: stops every process of a local cluster.
 
 use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context, bail};
 
-use super::process::{self, STOP_TIMEOUT, Stopped};
+use super::process::{self, STOP_TIMEOUT, StopOutcome};
 use super::{Cluster, Node, Service};
 
-/// Stops what runs. With `wipe`, also removes everything that `up` has put into the directory.
+/// Stops the cluster. With `wipe`, also removes everything that `up` created.
 pub(crate) async fn run(cluster: &Cluster, wipe: bool) -> anyhow::Result<()> {
     if !cluster.data.join("run").is_dir() {
         bail!(
@@ -23,14 +23,12 @@ pub(crate) async fn run(cluster: &Cluster, wipe: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The gateway first, so that no request meets a half-stopped cluster; the coordinator last, so
-/// that the others can still take back their registrations.
+/// Stops the processes in reverse startup order: the gateway first, so that no request reaches a
+/// half-stopped cluster, and the coordinator last, so that the others can still deregister.
 pub(crate) async fn stop_all(cluster: &Cluster) -> anyhow::Result<()> {
-    let waves =
-        [&[Service::Gateway][..], &[Service::Broker, Service::Replica], &[Service::Coordinator]];
     // A process that cannot be stopped must not keep the others running.
     let mut result = Ok(());
-    for wave in waves {
+    for wave in Service::STARTUP_WAVES.into_iter().rev() {
         let stops = Node::all()
             .filter(|node| wave.contains(&node.service))
             .filter_map(|node| Some((node, process::running(cluster, node)?)))
@@ -38,8 +36,8 @@ pub(crate) async fn stop_all(cluster: &Cluster) -> anyhow::Result<()> {
         for (node, stopped) in futures_util::future::join_all(stops).await {
             match stopped {
                 Err(error) => result = result.and(Err(error)),
-                Ok(Stopped::Drained) => crate::output::note!("  {:<14} stopped", node.name()),
-                Ok(Stopped::Killed) => crate::output::note!(
+                Ok(StopOutcome::Drained) => crate::output::note!("  {:<14} stopped", node.name()),
+                Ok(StopOutcome::Killed) => crate::output::note!(
                     "  {:<14} killed: it did not shut down within {} s; see {}",
                     node.name(),
                     STOP_TIMEOUT.as_secs(),
@@ -57,7 +55,7 @@ pub(crate) fn own_directories(cluster: &Cluster) -> impl Iterator<Item = PathBuf
     shared.chain(Node::all().map(Node::name)).map(|name| cluster.data.join(name))
 }
 
-/// Removes only what `up` made: the directory may hold a user's own files.
+/// Removes only what `up` created, because the directory may also hold the user's files.
 pub(crate) fn wipe_all(cluster: &Cluster) -> anyhow::Result<()> {
     for path in own_directories(cluster) {
         if path.exists() {
@@ -65,7 +63,7 @@ pub(crate) fn wipe_all(cluster: &Cluster) -> anyhow::Result<()> {
                 .with_context(|| format!("cannot remove {}", path.display()))?;
         }
     }
-    // Stays if somebody else put something there.
+    // This fails, as intended, if the directory contains other files.
     let _ = fs::remove_dir(&cluster.data);
     Ok(())
 }

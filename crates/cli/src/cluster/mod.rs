@@ -1,14 +1,15 @@
-//! A cluster of child processes on this machine: what runs where, and where its files are.
+//! The local cluster: child processes on this machine, their ports and their files.
 //!
-//! Everything about a process follows from its [`Node`], the data directory and the port offset,
-//! so `up`, `down`, `status` and the demo agree without telling each other anything.
+//! A process's ports and paths are derived from its [`Node`], the data directory and the port
+//! offset, so `up`, `down`, `status` and the demo need no other shared state.
 //!
-//! **Invariant:** a process is found again only through `DIR/run/<name>.pid`, and a pid counts
-//! only while the command line behind it names this cluster's configuration file.
+//! **Invariant:** a process is identified only through `DIR/run/<name>.pid`, and the PID is trusted
+//! only while its command line names this cluster's configuration file or start script.
 
 pub(crate) mod banner;
 pub mod config;
 pub(crate) mod down;
+pub(crate) mod plan;
 pub mod ports;
 pub(crate) mod process;
 pub(crate) mod ready;
@@ -34,6 +35,11 @@ impl Service {
     pub(crate) const ALL: [Self; 4] =
         [Self::Coordinator, Self::Broker, Self::Replica, Self::Gateway];
 
+    /// Groups of services that start concurrently. The coordinator is first because the others
+    /// register with it, and the gateway is last because it discovers them there.
+    const STARTUP_WAVES: [&[Self]; 3] =
+        [&[Self::Coordinator], &[Self::Broker, Self::Replica], &[Self::Gateway]];
+
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Coordinator => "coordinator",
@@ -43,7 +49,7 @@ impl Service {
         }
     }
 
-    /// The public port of each node; the peer listener is one above.
+    /// Returns the client port of each node. The peer port is the next higher one.
     const fn ports(self) -> [u16; Node::MAX_PER_SERVICE as usize] {
         match self {
             Self::Coordinator => [2379, 22379, 32379],
@@ -54,7 +60,7 @@ impl Service {
     }
 }
 
-/// One process of the cluster. Numbers begin with 1.
+/// One process of the cluster. The nodes of a service are numbered from 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Node {
     pub service: Service,
@@ -62,14 +68,14 @@ pub struct Node {
 }
 
 impl Node {
-    /// There are standard ports for so many.
+    /// The number of nodes per service that have default ports.
     pub(crate) const MAX_PER_SERVICE: u16 = 3;
 
     pub fn name(self) -> String {
         format!("{}-{}", self.service.name(), self.number)
     }
 
-    /// Every node that a cluster can have, in starting order.
+    /// Returns every node that a cluster can have, in startup order.
     pub fn all() -> impl Iterator<Item = Self> {
         Service::ALL.into_iter().flat_map(|service| {
             (1..=Self::MAX_PER_SERVICE).map(move |number| Self { service, number })
@@ -77,10 +83,10 @@ impl Node {
     }
 }
 
-/// Where a cluster lives.
+/// The directories and ports of a local cluster.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    /// Absolute.
+    /// Absolute path of the data directory.
     pub data: PathBuf,
     /// Added to every port, so that several clusters fit on one machine.
     pub(crate) port_offset: u16,
@@ -141,7 +147,7 @@ impl Cluster {
         self.data.join("run").join(node.name() + ".pid")
     }
 
-    /// A script that starts this node with exactly the command line that `up` uses.
+    /// Returns the path of the script that starts this node, which `up` also uses.
     pub(crate) fn script(&self, node: Node) -> PathBuf {
         self.data.join("run").join(node.name() + ".sh")
     }
@@ -156,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_are_those_of_the_contract() {
+    fn default_ports_match_documentation() {
         let cluster = Cluster::new(Path::new("data"), 0).unwrap();
         let port = |service, number| cluster.port(Node { service, number });
         assert_eq!(port(Service::Coordinator, 2), 22379);
@@ -166,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_offset_keeps_every_port_in_range() {
+    fn largest_offset_keeps_every_port_in_range() {
         let cluster = Cluster::new(Path::new("data"), Cluster::MAX_PORT_OFFSET).unwrap();
         assert!(Node::all().all(|node| cluster.peer_port(node) > Cluster::MAX_PORT_OFFSET));
     }

@@ -1,4 +1,4 @@
-//! Is a port free, and if not, who has it?
+//! Detects port conflicts and identifies the process that holds a port.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -8,13 +8,14 @@ use anyhow::bail;
 
 use super::{Cluster, Node};
 
-/// Fails with a text that names the holder and the way out, if one of the nodes' ports is taken.
+/// Fails if a port of `nodes` is in use. The error names the process that holds it.
 pub fn check_free(cluster: &Cluster, nodes: &[Node]) -> anyhow::Result<()> {
     let mut taken = Vec::new();
     for &node in nodes {
         for port in [cluster.port(node), cluster.peer_port(node)] {
             if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err() {
-                let holder = holder(port).map_or_else(String::new, |who| format!(" by {who}"));
+                let holder =
+                    holder(port).map_or_else(String::new, |process| format!(" by {process}"));
                 taken.push(format!("port {port}, needed for {}, is in use{holder}", node.name()));
             }
         }
@@ -28,14 +29,14 @@ pub fn check_free(cluster: &Cluster, nodes: &[Node]) -> anyhow::Result<()> {
     )
 }
 
-/// The process that listens on the port, as far as this user may see it. Linux only.
+/// Describes the process that listens on `port`, if this user may inspect it. Linux only.
 fn holder(port: u16) -> Option<String> {
     let inode = ["/proc/net/tcp", "/proc/net/tcp6"]
         .iter()
         .filter_map(|table| fs::read_to_string(table).ok())
         .find_map(|table| listening_inode(&table, port).map(str::to_owned))?;
     let socket = format!("socket:[{inode}]");
-    // `/proc/self` and the like name processes that are listed by number, too.
+    // Skips `/proc/self` and similar aliases of numbered entries.
     let numbered = |name: &OsStr| name.as_encoded_bytes().iter().all(u8::is_ascii_digit);
     let mut processes = fs::read_dir("/proc").ok()?.flatten();
     let process = processes.find(|process| {
@@ -51,7 +52,8 @@ fn holder(port: u16) -> Option<String> {
     Some(format!("pid {}: {}", process.file_name().to_string_lossy(), command.trim_end()))
 }
 
-/// Finds the socket in a table as in `/proc/net/tcp`: local address in hex, state 0A = listening.
+/// Returns the inode of the socket that listens on `port`. `table` has the format of
+/// `/proc/net/tcp`: ports are hexadecimal, and state `0A` is LISTEN.
 fn listening_inode(table: &str, port: u16) -> Option<&str> {
     table.lines().skip(1).find_map(|line| {
         let mut fields = line.split_whitespace();
@@ -69,11 +71,11 @@ mod tests {
     use std::path::Path;
 
     #[test]
-    fn a_taken_port_names_who_has_it() {
+    fn port_conflict_error_names_holder() {
         let node = Node { service: Service::Gateway, number: 1 };
         let taken = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let port = taken.local_addr().unwrap().port();
-        // Not every port can be had by an offset; the others prove nothing here.
+        // An offset cannot produce a port below the default one.
         let Some(port_offset) = port.checked_sub(8080) else { return };
         let cluster = Cluster { port_offset, ..Cluster::new(Path::new("data"), 0).unwrap() };
         let error = check_free(&cluster, &[node]).unwrap_err().to_string();
@@ -84,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_of_the_kernel_is_read_by_column() {
+    fn listening_inode_is_parsed_from_proc_net_tcp() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
              0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 4242 1\n";
         assert_eq!(listening_inode(table, 8080), Some("4242"));

@@ -1,4 +1,4 @@
-//! One child process: start it, find it again, stop it.
+//! Starts, finds and stops one process of a local cluster.
 
 use std::fs;
 use std::io::Read;
@@ -14,25 +14,25 @@ use tokio::time::{Instant, sleep};
 
 use super::{Cluster, Node};
 
-/// How long a process may take to drain before it is killed. Above the services' own drain limit.
+/// Time for a graceful shutdown before SIGKILL. It exceeds the services' own drain timeout.
 pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
-const POLL: Duration = Duration::from_millis(20);
-/// How long a living process may be without a command line: an `exec` takes microseconds, and
-/// longer where the machine is busy. Threads of the kernel never have one.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// Time for which a live process may have an empty command line. An `exec` takes microseconds, or
+/// longer on a busy machine; kernel threads never have a command line.
 const EXEC_TIMEOUT: Duration = Duration::from_millis(500);
-/// More than a shell, a service's path and that of its configuration.
-const LONGEST_COMMAND_LINE: usize = 16 * 1024;
+/// Large enough for the paths of a shell, a service and its configuration file.
+const MAX_COMMAND_LINE_BYTES: usize = 16 * 1024;
 
-/// How a process ended.
+/// The way in which a process stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Stopped {
+pub(crate) enum StopOutcome {
     Drained,
-    /// It did not end within [`STOP_TIMEOUT`] and got SIGKILL.
+    /// It did not exit within [`STOP_TIMEOUT`] and was sent SIGKILL.
     Killed,
 }
 
-/// Starts the node through its script, so that what a user runs by hand is what runs here.
+/// Starts the node through its script, so that a manual start behaves identically.
 pub(crate) fn start(cluster: &Cluster, node: Node) -> anyhow::Result<Child> {
     let log_file = cluster.log_file(node);
     let log = fs::File::options()
@@ -46,7 +46,8 @@ pub(crate) fn start(cluster: &Cluster, node: Node) -> anyhow::Result<Child> {
         .stdin(Stdio::null())
         .stdout(log.try_clone().context("cannot duplicate the log file handle")?)
         .stderr(log)
-        // A group of its own: Ctrl-C reaches `quartet up` alone, which then stops all in order.
+        // In its own process group, the child does not receive Ctrl-C. Only `quartet up` does, and
+        // it stops the processes in order.
         .process_group(0);
     let child = command.spawn().with_context(|| format!("cannot start {}", node.name()))?;
     let pid = child.id().context("the new process has no PID")?;
@@ -54,8 +55,8 @@ pub(crate) fn start(cluster: &Cluster, node: Node) -> anyhow::Result<Child> {
     Ok(child)
 }
 
-/// Names the process in the node's pid file. By renaming, as in the node's script: who looks while
-/// the two write the same number must not find an empty file and take the node for dead.
+/// Writes the node's PID file. The start script writes the same PID concurrently, so both rename a
+/// temporary file: a reader that found an empty file would consider the node dead.
 fn write_pid(cluster: &Cluster, node: Node, pid: u32) -> anyhow::Result<()> {
     let path = cluster.pid_file(node);
     let new = path.with_extension("new");
@@ -63,7 +64,7 @@ fn write_pid(cluster: &Cluster, node: Node, pid: u32) -> anyhow::Result<()> {
     fs::rename(&new, &path).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Writes the script that starts the node. The pid stays the same through `exec`.
+/// Writes the script that starts the node. `exec` preserves the PID.
 pub(crate) fn write_script(cluster: &Cluster, node: Node) -> anyhow::Result<()> {
     let text = format!(
         "#!/bin/sh\n# Starts {name} of this cluster, as `quartet up` does.\necho $$ > {pid}.$$ && mv -f {pid}.$$ {pid}\nexec {binary} --config {config} \"$@\"\n",
@@ -78,27 +79,27 @@ pub(crate) fn write_script(cluster: &Cluster, node: Node) -> anyhow::Result<()> 
         .with_context(|| format!("cannot make {} executable", path.display()))
 }
 
-/// The pid of the node, if it runs.
+/// Returns the PID of the node, if it is running.
 pub(crate) fn running(cluster: &Cluster, node: Node) -> Option<Pid> {
     let text = fs::read_to_string(cluster.pid_file(node)).ok()?;
     let pid = Pid::from_raw(text.trim().parse().ok()?)?;
     let command_line = command_line(pid)?;
-    // Before `exec` it is still the script.
+    // Until `exec`, the command line names the script.
     [cluster.config_file(node), cluster.script(node)]
         .iter()
         .any(|path| command_line.contains(&*path.to_string_lossy()))
         .then_some(pid)
 }
 
-/// The command line of a process; `None` where there is none, as after its end.
+/// Returns the command line of a process, or `None` if it has none, as after it has exited.
 fn command_line(pid: Pid) -> Option<String> {
     let number = pid.as_raw_nonzero();
     if Path::new("/proc/self/cmdline").exists() {
-        // In the middle of `exec` it is empty for a moment; that of a zombie stays so.
+        // The command line is briefly empty during `exec`, and permanently empty for a zombie.
         let deadline = Instant::now() + EXEC_TIMEOUT;
         while Instant::now() < deadline {
-            // In one piece: the rest of a second read could be that of the next program.
-            let mut bytes = vec![0; LONGEST_COMMAND_LINE];
+            // Uses a single read, because a second one could see the command line after an `exec`.
+            let mut bytes = vec![0; MAX_COMMAND_LINE_BYTES];
             let length =
                 fs::File::open(format!("/proc/{number}/cmdline")).ok()?.read(&mut bytes).ok()?;
             if length > 0 {
@@ -120,34 +121,34 @@ fn command_line(pid: Pid) -> Option<String> {
     Some(String::from_utf8_lossy(&output.stdout).into_owned())
 }
 
-/// By a line of `/proc/<pid>/stat`: the state follows the name, which may hold anything, `)` too.
+/// Parses `/proc/<pid>/stat`. The state follows the process name, which may itself contain `)`.
 fn is_zombie(stat: &str) -> bool {
     stat.rsplit_once(')').is_some_and(|(_, rest)| rest.trim_start().starts_with(['Z', 'X']))
 }
 
-/// SIGTERM, wait for the drain, then SIGKILL.
-pub(crate) async fn stop(cluster: &Cluster, node: Node, pid: Pid) -> anyhow::Result<Stopped> {
+/// Sends SIGTERM, and SIGKILL if the process has not exited after [`STOP_TIMEOUT`].
+pub(crate) async fn stop(cluster: &Cluster, node: Node, pid: Pid) -> anyhow::Result<StopOutcome> {
     signal(node, pid, Signal::TERM)?;
-    let stopped = if ended(cluster, node, STOP_TIMEOUT).await {
-        Stopped::Drained
+    let stopped = if wait_for_exit(cluster, node).await {
+        StopOutcome::Drained
     } else {
         signal(node, pid, Signal::KILL)?;
-        if !ended(cluster, node, STOP_TIMEOUT).await {
+        if !wait_for_exit(cluster, node).await {
             bail!("{} (pid {}) is still running after SIGKILL", node.name(), pid.as_raw_nonzero());
         }
-        Stopped::Killed
+        StopOutcome::Killed
     };
-    // The next start writes its own; a stale one only confuses people.
+    // A stale PID file is harmless, so a failure is ignored.
     let _ = fs::remove_file(cluster.pid_file(node));
     Ok(stopped)
 }
 
-/// SIGKILL, and back when the process is gone: what a crash looks like to everyone else.
+/// Simulates a crash: sends SIGKILL and waits for the process to exit.
 pub(crate) async fn kill(cluster: &Cluster, node: Node) -> anyhow::Result<()> {
     let pid = running(cluster, node)
         .with_context(|| format!("cannot kill {}: it is not running", node.name()))?;
     signal(node, pid, Signal::KILL)?;
-    if !ended(cluster, node, STOP_TIMEOUT).await {
+    if !wait_for_exit(cluster, node).await {
         bail!("{} is still running after SIGKILL", node.name());
     }
     Ok(())
@@ -155,7 +156,7 @@ pub(crate) async fn kill(cluster: &Cluster, node: Node) -> anyhow::Result<()> {
 
 fn signal(node: Node, pid: Pid, signal: Signal) -> anyhow::Result<()> {
     match kill_process(pid, signal) {
-        // It ended by itself meanwhile.
+        // The process may have exited in the meantime.
         Ok(()) | Err(rustix::io::Errno::SRCH) => Ok(()),
         Err(error) => Err(error).with_context(|| {
             format!("cannot signal {} (pid {})", node.name(), pid.as_raw_nonzero())
@@ -163,18 +164,19 @@ fn signal(node: Node, pid: Pid, signal: Signal) -> anyhow::Result<()> {
     }
 }
 
-async fn ended(cluster: &Cluster, node: Node, within: Duration) -> bool {
-    let deadline = Instant::now() + within;
+/// Returns false if the process is still running after [`STOP_TIMEOUT`].
+async fn wait_for_exit(cluster: &Cluster, node: Node) -> bool {
+    let deadline = Instant::now() + STOP_TIMEOUT;
     while running(cluster, node).is_some() {
         if Instant::now() >= deadline {
             return false;
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
     true
 }
 
-/// The end of a node's log, for error messages.
+/// Returns the last lines of a node's log, for error messages.
 pub(crate) fn log_tail(cluster: &Cluster, node: Node) -> String {
     const LINES: usize = 12;
     let bytes = fs::read(cluster.log_file(node)).unwrap_or_default();
@@ -187,7 +189,7 @@ pub(crate) fn write(path: &Path, text: &str) -> anyhow::Result<()> {
     fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// A path as one word of a shell script.
+/// Quotes a path as one shell word.
 fn quoted(path: &Path) -> String {
     format!("'{}'", path.to_string_lossy().replace('\'', r"'\''"))
 }
@@ -206,12 +208,12 @@ mod tests {
     }
 
     #[test]
-    fn a_path_with_a_quote_stays_one_word() {
+    fn path_with_quote_stays_one_shell_word() {
         assert_eq!(quoted(Path::new("/it's here")), r"'/it'\''s here'");
     }
 
     #[test]
-    fn a_pid_of_somebody_else_is_not_ours() {
+    fn pid_of_unrelated_process_is_ignored() {
         let dir = tempfile::tempdir().unwrap();
         let cluster = cluster(dir.path());
         write(&cluster.pid_file(NODE), &std::process::id().to_string()).unwrap();
@@ -219,15 +221,17 @@ mod tests {
     }
 
     #[test]
-    fn a_zombie_is_told_by_its_state_whatever_its_name() {
+    fn zombie_is_detected_regardless_of_process_name() {
         assert!(is_zombie("42 (sh) Z 1 42"));
         assert!(is_zombie("42 (a) S b) Z 1 42"));
         assert!(!is_zombie("42 (Z) S 1 42"));
         assert!(!is_zombie("42 (a) Z b) R 1 42"));
     }
 
-    /// Something to start in place of a service, which keeps its command line. Written by another process: a file that this one
-    /// has open for writing, if only through a child that another test forks, cannot be executed.
+    /// Installs a stand-in for the service that sleeps without changing its command line.
+    ///
+    /// A subprocess writes the file. If this process did, a child forked by another test could
+    /// inherit the open descriptor, and executing the file would fail with `ETXTBSY`.
     fn install_sleeper(cluster: &Cluster) {
         let binary = cluster.binary(NODE.service);
         let script = format!(
@@ -239,14 +243,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_started_process_is_found_and_stopped() {
+    async fn started_process_is_found_and_stopped() {
         let dir = tempfile::tempdir().unwrap();
         let cluster = cluster(dir.path());
         install_sleeper(&cluster);
         write_script(&cluster, NODE).unwrap();
 
         let mut child = start(&cluster, NODE).unwrap();
-        // At every moment from the start on, through both `exec`s.
+        // The process must be found at all times, including during both `exec` calls.
         let until = Instant::now() + Duration::from_millis(50);
         while Instant::now() < until {
             assert!(running(&cluster, NODE).is_some());
@@ -254,7 +258,7 @@ mod tests {
         let reaper = async { child.wait().await.unwrap() };
         let pid = running(&cluster, NODE).unwrap();
         let (stopped, _) = tokio::join!(stop(&cluster, NODE, pid), reaper);
-        assert_eq!(stopped.unwrap(), Stopped::Drained);
+        assert_eq!(stopped.unwrap(), StopOutcome::Drained);
         assert_eq!(running(&cluster, NODE), None);
     }
 }

@@ -1,4 +1,4 @@
-//! Waits until a process answers `/readyz`, and says why if it never does.
+//! Readiness probes: polls `/readyz` while a process starts.
 
 use std::time::Duration;
 
@@ -10,12 +10,12 @@ use super::process::log_tail;
 use super::{Cluster, Node};
 use crate::http::{Http, Request};
 
-/// A start replays the log, so a large one takes a while.
+/// Generous, because a node replays its log at startup.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-const POLL: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// One question to `/readyz`. `None`: nobody answered.
+/// Returns the HTTP status of `/readyz`, or `None` if there is no response.
 pub(crate) async fn status(http: &Http, cluster: &Cluster, node: Node) -> Option<u16> {
     let request = Request::get(cluster.url(node) + "/readyz").timeout(Duration::from_secs(2));
     match http.send(request).await {
@@ -24,7 +24,7 @@ pub(crate) async fn status(http: &Http, cluster: &Cluster, node: Node) -> Option
     }
 }
 
-/// `child` is given where this process is the parent.
+/// Waits until the node is ready. If `child` is given, fails as soon as it exits.
 pub(crate) async fn wait(
     http: &Http,
     cluster: &Cluster,
@@ -39,17 +39,17 @@ pub(crate) async fn wait(
         if let Some(child) = child.as_deref_mut()
             && let Some(exit) = child.try_wait()?
         {
-            bail!("{}", why(cluster, node, &format!("exited during startup ({exit})")));
+            bail!("{}", with_log_tail(cluster, node, &format!("exited during startup ({exit})")));
         }
         if start.elapsed() >= READY_TIMEOUT {
             let problem = format!("is not ready after {} s", READY_TIMEOUT.as_secs());
-            bail!("{}", why(cluster, node, &problem));
+            bail!("{}", with_log_tail(cluster, node, &problem));
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-fn why(cluster: &Cluster, node: Node, problem: &str) -> String {
+fn with_log_tail(cluster: &Cluster, node: Node, problem: &str) -> String {
     format!(
         "{} {problem}; last lines of {}:\n{}",
         node.name(),

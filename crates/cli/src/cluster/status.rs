@@ -1,4 +1,4 @@
-//! `quartet status`: every process, whether it runs, and whether it is ready.
+//! `quartet status`: the state and readiness of each process of a local cluster.
 
 use serde_json::{Value, json};
 
@@ -6,8 +6,8 @@ use super::{Cluster, Node, process, ready};
 use crate::http::Http;
 use crate::output::{Output, Table, say};
 
-/// Shows the processes that `up` has ever started in this directory, and whoever else answers
-/// on the standard ports.
+/// Lists the processes that `up` has started in this directory, and any other that responds on one
+/// of the cluster's ports.
 pub(crate) async fn run(cluster: &Cluster, output: Output) -> anyhow::Result<()> {
     let http = Http::default();
     let probes = Node::all().map(|node| probe(&http, cluster, node));
@@ -57,18 +57,19 @@ impl Row {
     }
 }
 
-/// `None`: this node is not part of the cluster.
+/// Returns `None` if the node is not part of the cluster.
 async fn probe(http: &Http, cluster: &Cluster, node: Node) -> Option<Row> {
     let pid = process::running(cluster, node).map(|pid| pid.as_raw_nonzero().get());
     let readiness = ready::status(http, cluster, node).await;
-    let known = cluster.script(node).exists();
+    let has_script = cluster.script(node).exists();
     let state = match (readiness, pid) {
         (Some(200), _) => "ready",
         (Some(_), _) => "not ready",
         (None, Some(_)) => "no answer",
-        (None, None) if known => "stopped",
+        (None, None) if has_script => "stopped",
         (None, None) => return None,
     };
-    let log = if known { cluster.log_file(node).display().to_string() } else { "-".to_owned() };
+    let log =
+        if has_script { cluster.log_file(node).display().to_string() } else { "-".to_owned() };
     Some(Row { node, state, pid, url: cluster.url(node), log })
 }

@@ -1,4 +1,4 @@
-//! `quartet up`: starts the processes in order, each gated on the health of those before it.
+//! `quartet up`: starts the processes in waves, each after the previous one is ready.
 
 use std::fs;
 use std::io::IsTerminal;
@@ -12,36 +12,10 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
+pub use super::plan::Plan;
 use super::{Cluster, Node, Service, banner, config, down, ports, process, ready};
 use crate::http::Http;
 use crate::output::Output;
-
-/// What to run, checked.
-#[derive(Clone, Debug)]
-pub struct Plan {
-    pub nodes: Vec<Node>,
-    /// `OTEL_EXPORTER_OTLP_ENDPOINT`, for the configuration files: a process that is started by hand traces, too.
-    pub(crate) otlp: Option<String>,
-}
-
-impl Plan {
-    /// One node of each service, or three of each that can be several in this version.
-    pub fn new(nodes: u16, replicas: Option<u16>, only: &[Service]) -> anyhow::Result<Self> {
-        if nodes != 1 && nodes != 3 {
-            bail!("--nodes must be 1 or 3, not {nodes}");
-        }
-        let replicas = replicas.unwrap_or(nodes);
-        let nodes = Node::all()
-            .filter(|node| only.is_empty() || only.contains(&node.service))
-            .filter(|node| match node.service {
-                Service::Replica => node.number <= replicas,
-                Service::Coordinator | Service::Broker => node.number <= nodes,
-                Service::Gateway => node.number == 1,
-            })
-            .collect();
-        Ok(Self { nodes, otlp: None })
-    }
-}
 
 /// Runs until Ctrl-C or SIGTERM; with `detach`, returns when every process is ready.
 pub(crate) async fn run(
@@ -50,7 +24,7 @@ pub(crate) async fn run(
     detach: bool,
     output: Output,
 ) -> anyhow::Result<()> {
-    // Before anything else: what runs already goes on running.
+    // Checked first, because a failure during startup also stops the processes that already run.
     check_members(cluster, plan)?;
     let mut interrupt =
         signal(SignalKind::interrupt()).context("cannot install the SIGINT handler")?;
@@ -79,42 +53,39 @@ pub(crate) async fn run(
         return Ok(());
     }
     tokio::select! {
-        () = watch(cluster, children) => (),
+        () = reap_children(cluster, children) => (),
         () = stop() => (),
     }
     crate::output::note!("");
     down::stop_all(cluster).await
 }
 
-/// Starts what does not run yet and returns when all of it is ready.
+/// Starts the processes that are not running yet, and waits until all are ready.
 pub(crate) async fn start(cluster: &Cluster, plan: &Plan) -> anyhow::Result<Vec<(Node, Child)>> {
     prepare(cluster, plan)?;
-    let down: Vec<Node> = plan
+    let stopped: Vec<Node> = plan
         .nodes
         .iter()
         .copied()
         .filter(|&node| process::running(cluster, node).is_none())
         .collect();
-    ports::check_free(cluster, &down)?;
+    ports::check_free(cluster, &stopped)?;
 
     let progress = Progress::new();
     let http = Http::default();
     let mut children = Vec::new();
-    // The others register with the coordinator, and the gateway finds them through it.
-    for wave in
-        [&[Service::Coordinator][..], &[Service::Broker, Service::Replica], &[Service::Gateway]]
-    {
+    for wave in Service::STARTUP_WAVES {
         let mut starting = Vec::new();
         for &node in plan.nodes.iter().filter(|node| wave.contains(&node.service)) {
-            let since = Instant::now();
+            let start = Instant::now();
             let child =
-                if down.contains(&node) { Some(process::start(cluster, node)?) } else { None };
-            starting.push((node, child, progress.begin(node), since));
+                if stopped.contains(&node) { Some(process::start(cluster, node)?) } else { None };
+            starting.push((node, child, progress.add_spinner(node), start));
         }
         let (http, progress) = (&http, &progress);
-        let ready = starting.into_iter().map(|(node, mut child, bar, since)| async move {
+        let ready = starting.into_iter().map(|(node, mut child, bar, start)| async move {
             ready::wait(http, cluster, node, child.as_mut()).await?;
-            progress.ready(cluster, node, &bar, child.is_some().then(|| since.elapsed()));
+            progress.ready(cluster, node, &bar, child.is_some().then(|| start.elapsed()));
             anyhow::Ok(child.map(|child| (node, child)))
         });
         children.extend(try_join_all(ready).await?.into_iter().flatten());
@@ -122,7 +93,8 @@ pub(crate) async fn start(cluster: &Cluster, plan: &Plan) -> anyhow::Result<Vec<
     Ok(children)
 }
 
-/// Founders of a cluster have to begin together: data of one that ran alone stands in their way.
+/// Rejects a node count that differs from that of the existing data. The initial members of a Raft
+/// cluster must bootstrap together, so a standalone node's data cannot be reused.
 fn check_members(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
     for service in [Service::Coordinator, Service::Broker] {
         let has_data = |number| {
@@ -144,7 +116,7 @@ fn check_members(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Directories, configuration files and scripts.
+/// Creates the directories, configuration files and start scripts.
 fn prepare(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
     for directory in ["run", "log", "config"].map(|name| cluster.data.join(name)) {
         fs::create_dir_all(&directory)
@@ -158,27 +130,27 @@ fn prepare(cluster: &Cluster, plan: &Plan) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Reaps the children and tells when one ended by itself. Never ends while anybody may come back.
-async fn watch(cluster: &Cluster, children: Vec<(Node, Child)>) {
-    let mut ends = JoinSet::new();
+/// Reaps the children and reports each exit. Never returns.
+async fn reap_children(cluster: &Cluster, children: Vec<(Node, Child)>) {
+    let mut exits = JoinSet::new();
     for (node, mut child) in children {
-        ends.spawn(async move { (node, child.wait().await) });
+        exits.spawn(async move { (node, child.wait().await) });
     }
-    while let Some(end) = ends.join_next().await {
-        let Ok((node, status)) = end else { continue };
-        let how = status.map_or_else(|error| error.to_string(), |status| status.to_string());
+    while let Some(exit) = exits.join_next().await {
+        let Ok((node, status)) = exit else { continue };
+        let status = status.map_or_else(|error| error.to_string(), |status| status.to_string());
         crate::output::note!(
-            "{} exited ({how}); restart it with {} or `quartet up`; see {}",
+            "{} exited ({status}); restart it with {} or `quartet up`; see {}",
             node.name(),
             cluster.script(node).display(),
             cluster.log_file(node).display()
         );
     }
-    // Processes started by script are nobody's children; the terminal stays theirs until Ctrl-C.
+    // The user may restart processes through their scripts, so keep running until Ctrl-C.
     std::future::pending().await
 }
 
-/// A spinner per process on a terminal, else a line per process.
+/// Startup progress: a spinner per process on a terminal, otherwise a line per process.
 struct Progress {
     bars: Option<MultiProgress>,
 }
@@ -188,7 +160,7 @@ impl Progress {
         Self { bars: std::io::stderr().is_terminal().then(MultiProgress::new) }
     }
 
-    fn begin(&self, node: Node) -> ProgressBar {
+    fn add_spinner(&self, node: Node) -> ProgressBar {
         let Some(bars) = &self.bars else { return ProgressBar::hidden() };
         let bar = bars.add(ProgressBar::new_spinner());
         bar.set_style(
@@ -201,47 +173,15 @@ impl Progress {
         bar
     }
 
-    fn ready(&self, cluster: &Cluster, node: Node, bar: &ProgressBar, took: Option<Duration>) {
-        let how = took.map_or_else(
+    fn ready(&self, cluster: &Cluster, node: Node, bar: &ProgressBar, elapsed: Option<Duration>) {
+        let message = elapsed.map_or_else(
             || "already running".to_owned(),
-            |took| format!("ready in {} ms", took.as_millis()),
+            |elapsed| format!("ready in {} ms", elapsed.as_millis()),
         );
         if self.bars.is_some() {
-            bar.finish_with_message(how);
+            bar.finish_with_message(message);
         } else {
-            crate::output::note!("  {:<14} {:<24} {how}", node.name(), cluster.url(node));
+            crate::output::note!("  {:<14} {:<24} {message}", node.name(), cluster.url(node));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn names(plan: &Plan) -> Vec<String> {
-        plan.nodes.iter().map(|node| node.name()).collect()
-    }
-
-    #[test]
-    fn one_of_each_unless_told_otherwise() {
-        let plan = Plan::new(1, None, &[]).unwrap();
-        assert_eq!(names(&plan), ["coordinator-1", "broker-1", "replica-1", "gateway-1"]);
-    }
-
-    #[test]
-    fn replicas_and_only_go_together() {
-        let plan = Plan::new(1, Some(3), &[Service::Replica]).unwrap();
-        assert_eq!(names(&plan), ["replica-1", "replica-2", "replica-3"]);
-    }
-
-    #[test]
-    fn three_nodes_are_three_of_each_service_that_can_be_several() {
-        let plan = Plan::new(3, None, &[]).unwrap();
-        let coordinators = ["coordinator-1", "coordinator-2", "coordinator-3"];
-        assert_eq!(names(&plan)[..3], coordinators);
-        assert_eq!(names(&plan)[3..6], ["broker-1", "broker-2", "broker-3"]);
-        assert_eq!(names(&plan)[6..], ["replica-1", "replica-2", "replica-3", "gateway-1"]);
-        let error = Plan::new(2, None, &[]).unwrap_err().to_string();
-        assert!(error.contains("1 or 3"), "{error}");
     }
 }

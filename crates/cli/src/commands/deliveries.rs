@@ -1,4 +1,4 @@
-//! What `sub pull` and `queue receive` show, and what they then settle.
+//! Receives and settles (ack, nack, extend) messages, for both queues and subscriptions.
 
 use api::broker::{AckOutcome, Delivery, ExtendRequest, NackRequest, Settled};
 use client::broker::Source;
@@ -12,7 +12,7 @@ use crate::output::{Table, count};
 
 /// Flags of `sub pull` and `queue receive`.
 #[derive(Debug, clap::Args)]
-pub(crate) struct TakeArgs {
+pub(crate) struct ReceiveArgs {
     /// Maximum number of messages.
     #[arg(long, default_value = "10", value_name = "N")]
     max: u32,
@@ -53,10 +53,10 @@ pub(crate) struct ExtendArgs {
 }
 
 /// Receives and prints messages, and with `--ack` acknowledges them.
-pub(crate) async fn take(
+pub(crate) async fn receive(
     session: &Session,
     source: Source<'_>,
-    args: &TakeArgs,
+    args: &ReceiveArgs,
 ) -> anyhow::Result<()> {
     let body = api::broker::PullRequest {
         max: Some(args.max),
@@ -66,14 +66,14 @@ pub(crate) async fn take(
     let broker = session.broker()?;
     let response =
         http::send(broker.pull(source, &body).timeout(long_poll_timeout(args.wait))).await?;
-    let taken = http::parse(&response)?;
+    let received = http::parse(&response)?;
     if session.output == crate::output::Output::Json {
         session.output.json(&http::json_value(&response)?)?;
     } else {
-        show(&taken.messages);
+        show(&received.messages);
     }
-    if args.ack && !taken.messages.is_empty() {
-        let ack_ids = taken.messages.into_iter().map(|message| message.ack_id).collect();
+    if args.ack && !received.messages.is_empty() {
+        let ack_ids = received.messages.into_iter().map(|message| message.ack_id).collect();
         let settled = http::fetch(broker.ack(source, ack_ids)).await?;
         report(&settled, "acknowledged");
     }
@@ -97,12 +97,11 @@ fn show(messages: &[Delivery]) {
     table.print();
 }
 
-/// A payload in a table.
+/// Formats a message body for display.
 pub(crate) fn data(json: Option<&RawValue>, base64: Option<&str>) -> String {
     json.map(RawValue::get).or(base64).unwrap_or_default().to_owned()
 }
 
-/// Settles by id.
 pub(crate) async fn ack(
     session: &Session,
     source: Source<'_>,
@@ -111,7 +110,6 @@ pub(crate) async fn ack(
     settle(session, session.broker()?.ack(source, ack_ids), "acknowledged").await
 }
 
-/// Gives back by id.
 pub(crate) async fn nack(
     session: &Session,
     source: Source<'_>,
@@ -124,7 +122,6 @@ pub(crate) async fn nack(
     settle(session, request, "released").await
 }
 
-/// Keeps by id.
 pub(crate) async fn extend(
     session: &Session,
     source: Source<'_>,
@@ -136,7 +133,7 @@ pub(crate) async fn extend(
 }
 
 async fn settle(session: &Session, request: Request<Settled>, verb: &str) -> anyhow::Result<()> {
-    let Some(settled) = session.ask(request).await? else { return Ok(()) };
+    let Some(settled) = session.call(request).await? else { return Ok(()) };
     report(&settled, verb);
     if settled.results.iter().any(|result| result.result != AckOutcome::Ok) {
         anyhow::bail!(
@@ -148,12 +145,12 @@ async fn settle(session: &Session, request: Request<Settled>, verb: &str) -> any
 
 fn report(settled: &Settled, verb: &str) {
     for result in settled.results.iter().filter(|result| result.result != AckOutcome::Ok) {
-        let why = if result.result == AckOutcome::Late {
+        let reason = if result.result == AckOutcome::Late {
             "the delivery has expired"
         } else {
             "unknown or already settled"
         };
-        crate::output::note!("{}: {why}", result.ack_id);
+        crate::output::note!("{}: {reason}", result.ack_id);
     }
     crate::output::note!("{verb} {}", count(settled.ok, "message"));
 }

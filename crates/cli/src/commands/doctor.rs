@@ -1,31 +1,18 @@
 //! `quartet doctor`: runs the checks of [`diagnosis`] and prints each problem with its remedy.
 
-use std::error::Error as _;
-use std::path::Path;
-use std::sync::Arc;
-use std::time::Duration;
-
-use anyhow::{Context, anyhow, bail};
+use anyhow::bail;
 use api::gateway::{AVAILABILITY, METHODS, MethodList, ROUTES, RouteList, UPSTREAMS};
-use client::Trust;
 use diagnosis::{Access, Fetcher, Finding, GatewayState, Readiness, Survey, Target};
-use http::HeaderValue;
 
 use super::Session;
 use crate::cluster::Service;
+use crate::http::HttpError;
 use crate::output::{Output, Table, count, say};
 
-/// Timeout of a request. It is longer than the services' own timeouts, whose errors name a cause.
-const TIMEOUT: Duration = Duration::from_secs(30);
-
-pub(crate) async fn run(
-    session: &Session,
-    token: Option<&str>,
-    ca_file: Option<&Path>,
-) -> anyhow::Result<()> {
+pub(crate) async fn run(session: &Session) -> anyhow::Result<()> {
     let url = session.url(Service::Gateway, "");
-    let fetcher = fetcher(token, ca_file)?;
-    let gateway = gateway_state(&fetcher, &url).await.map_err(|error| explain(&error))?;
+    let fetcher = session.http.fetcher();
+    let gateway = gateway_state(&fetcher, &url).await.map_err(HttpError::from)?;
     let targets = Target::of_upstreams(&gateway.upstreams);
     let survey = Box::pin(Survey::collect(&fetcher, gateway, targets, Access::Gateway(&url))).await;
     let findings = survey.findings();
@@ -34,16 +21,6 @@ pub(crate) async fn run(
         0 => Ok(()),
         errors => bail!("found {}", count(errors as u64, "error")),
     }
-}
-
-fn fetcher(token: Option<&str>, ca_file: Option<&Path>) -> anyhow::Result<Fetcher> {
-    let trust = ca_file.map(Trust::with_file).transpose().context("cannot load --ca-file")?;
-    let fetcher = Fetcher::new(Arc::new(trust.unwrap_or_default()), TIMEOUT);
-    let Some(token) = token.filter(|token| !token.is_empty()) else { return Ok(fetcher) };
-    let mut authorization = HeaderValue::try_from(format!("Bearer {token}"))
-        .context("--token contains characters that are not valid in a token")?;
-    authorization.set_sensitive(true);
-    Ok(fetcher.with_authorization(Some(authorization)))
 }
 
 async fn gateway_state(fetcher: &Fetcher, url: &str) -> Result<GatewayState, client::Error> {
@@ -64,21 +41,6 @@ async fn gateway_state(fetcher: &Fetcher, url: &str) -> Result<GatewayState, cli
         routes: routes.map(|route| route.spec).collect(),
         methods: methods.filter_map(|method| method.spec).collect(),
     })
-}
-
-fn explain(error: &client::Error) -> anyhow::Error {
-    let causes = std::iter::successors(error.source(), |&cause| cause.source());
-    let mut io = causes.filter_map(|cause| cause.downcast_ref::<std::io::Error>());
-    let text = diagnosis::describe(error);
-    if io.any(|cause| cause.kind() == std::io::ErrorKind::ConnectionRefused) {
-        return anyhow!(
-            "{text}\nhint: start a local cluster with `quartet up`, or pass --endpoint URL"
-        );
-    }
-    match &error.trace_id {
-        Some(trace) => anyhow!("{text}\ntrace ID: {trace}"),
-        None => anyhow!(text),
-    }
 }
 
 fn report(output: Output, findings: &[Finding]) -> anyhow::Result<()> {

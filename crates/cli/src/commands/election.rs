@@ -1,4 +1,4 @@
-//! `quartet election`: elections of the coordinator.
+//! `quartet election`: leader elections in the coordinator.
 
 use anyhow::Context as _;
 use api::coordinator::{CampaignRequest, Candidate, Election, LeaseId, Text};
@@ -56,22 +56,22 @@ pub(crate) async fn run(session: &Session, command: ElectionCommand) -> anyhow::
     match command {
         ElectionCommand::Campaign { name, value, ttl, wait, lease, idempotency_key } => {
             let value = Some(Text::Plain(value));
-            let ask = CampaignRequest { value, ttl_seconds: ttl, wait_seconds: Some(wait), lease };
+            let body = CampaignRequest { value, ttl_seconds: ttl, wait_seconds: Some(wait), lease };
             let request = coordinator
-                .campaign(&name, &ask)
+                .campaign(&name, &body)
                 .idempotency_key(idempotency_key.as_deref())
                 .timeout(long_poll_timeout(wait as f64));
-            let Some(leader) = session.ask(request).await? else { return Ok(()) };
+            let Some(leader) = session.call(request).await? else { return Ok(()) };
             let Candidate { name, lease, fencing_token, .. } = leader;
             say!("elected leader of {name} with lease {lease}, fencing token {fencing_token}");
         }
         ElectionCommand::Resign { name, lease } => {
-            if session.ask(coordinator.resign(&name, lease)).await?.is_some() {
+            if session.call(coordinator.resign(&name, lease)).await?.is_some() {
                 say!("resigned from {name}");
             }
         }
         ElectionCommand::Show { name } => {
-            let election = session.ask(coordinator.election(&name)).await?;
+            let election = session.call(coordinator.election(&name)).await?;
             let Some(election) = election else { return Ok(()) };
             show(election);
         }

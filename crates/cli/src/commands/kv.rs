@@ -1,4 +1,4 @@
-//! `quartet kv`: keys of the coordinator or of the replicated store.
+//! `quartet kv`: reads and writes keys in the coordinator or the replica service.
 
 use anyhow::{Context as _, bail};
 use api::replica::Written;
@@ -38,7 +38,7 @@ enum KvCommand {
         /// Key to read.
         key: String,
         #[command(flatten)]
-        freshness: Freshness,
+        read_options: ReadOptions,
     },
     /// Set the value of a key.
     Put(PutArgs),
@@ -54,7 +54,7 @@ enum KvCommand {
         #[arg(long, value_name = "ETAG")]
         if_match: Option<String>,
         #[command(flatten)]
-        safety: Safety,
+        write_options: WriteOptions,
     },
     /// Run an atomic if-then-else transaction (coordinator only).
     ///
@@ -97,7 +97,7 @@ struct PutArgs {
     #[arg(long, value_name = "ETAG")]
     if_match: Option<String>,
     #[command(flatten)]
-    safety: Safety,
+    write_options: WriteOptions,
     /// Delete the key after this many seconds (replica only).
     #[arg(long, value_name = "SECONDS")]
     ttl_seconds: Option<u64>,
@@ -121,12 +121,12 @@ struct ListArgs {
     #[arg(long)]
     keys_only: bool,
     #[command(flatten)]
-    freshness: Freshness,
+    read_options: ReadOptions,
 }
 
 /// Consistency flags of a read.
 #[derive(Debug, clap::Args)]
-struct Freshness {
+struct ReadOptions {
     /// Read consistency. Coordinator: linearizable (default) or serializable. Replica: eventual
     /// (default), bounded, session or strong.
     #[arg(long, value_name = "LEVEL")]
@@ -140,7 +140,7 @@ struct Freshness {
     session: Option<String>,
 }
 
-impl Freshness {
+impl ReadOptions {
     fn add_to<T: KeyRead>(&self, request: Request<T>) -> Request<T> {
         request
             .consistency(self.consistency.as_deref())
@@ -151,7 +151,7 @@ impl Freshness {
 
 /// Durability and retry flags of a write.
 #[derive(Debug, clap::Args)]
-struct Safety {
+struct WriteOptions {
     /// Acknowledgement level: async, semi, quorum (default) or all (replica only).
     #[arg(long, value_name = "LEVEL")]
     ack: Option<String>,
@@ -160,7 +160,7 @@ struct Safety {
     idempotency_key: Option<String>,
 }
 
-impl Safety {
+impl WriteOptions {
     fn add_to<T: KeyWrite>(&self, request: Request<T>) -> Request<T> {
         request.ack_level(self.ack.as_deref()).idempotency_key(self.idempotency_key.as_deref())
     }
@@ -168,8 +168,11 @@ impl Safety {
 
 impl PutArgs {
     fn add_to<T: KeyWrite>(&self, request: Request<T>) -> Request<T> {
-        let request =
-            self.safety.add_to(request).ttl_seconds(self.ttl_seconds).lease(self.lease.as_ref());
+        let request = self
+            .write_options
+            .add_to(request)
+            .ttl_seconds(self.ttl_seconds)
+            .lease(self.lease.as_ref());
         match self.if_match.as_deref() {
             Some("*") => request.if_absent(),
             etag => request.if_match(etag),
@@ -186,32 +189,32 @@ pub(crate) async fn run(session: &Session, args: KvArgs) -> anyhow::Result<()> {
         KvCommand::Watch { .. } if store == Store::Replica => {
             bail!("`kv watch` supports only the coordinator; use `quartet replica changes`")
         }
-        KvCommand::Del { key, prefix: true, safety, .. } if store == Store::Replica => {
+        KvCommand::Del { key, prefix: true, write_options, .. } if store == Store::Replica => {
             let request = session.replica()?.delete_prefix(key_bytes(&key)?);
-            if let Some(reply) = session.ask(safety.add_to(request)).await? {
+            if let Some(reply) = session.call(write_options.add_to(request)).await? {
                 say!("deleted {} with prefix {key}", count(reply.deleted, "key"));
             }
             Ok(())
         }
-        KvCommand::Get { key, freshness } => {
+        KvCommand::Get { key, read_options } => {
             let request = match store {
                 Store::Coordinator => session.coordinator()?.requests().get(key_bytes(&key)?),
                 Store::Replica => session.replica()?.get(key_bytes(&key)?),
             };
-            show(session, &key, http::send(freshness.add_to(request)).await?.reply())
+            show(session, &key, http::send(read_options.add_to(request)).await?.reply())
         }
         KvCommand::Put(args) => put(session, store, &args).await,
-        KvCommand::Del { key, if_match, safety, .. } if store == Store::Replica => {
+        KvCommand::Del { key, if_match, write_options, .. } if store == Store::Replica => {
             let request = session.replica()?.delete(key_bytes(&key)?).if_match(if_match.as_deref());
-            write_replica(session, safety.add_to(request), &format!("deleted {key}")).await
+            write_replica(session, write_options.add_to(request), &format!("deleted {key}")).await
         }
-        KvCommand::Del { key, prefix, if_match, safety } => {
+        KvCommand::Del { key, prefix, if_match, write_options } => {
             let coordinator = session.coordinator()?.requests();
             let request = match prefix {
                 true => coordinator.delete_prefix(key_bytes(&key)?),
                 false => coordinator.delete(key_bytes(&key)?).if_match(if_match.as_deref()),
             };
-            match session.ask(safety.add_to(request)).await?.map(|reply| reply.deleted) {
+            match session.call(write_options.add_to(request)).await?.map(|reply| reply.deleted) {
                 Some(keys) if prefix => say!("deleted {} with prefix {key}", count(keys, "key")),
                 Some(0) => say!("{key} does not exist; nothing was deleted"),
                 Some(_) => say!("deleted {key}"),
@@ -242,7 +245,7 @@ async fn put(session: &Session, store: Store, args: &PutArgs) -> anyhow::Result<
     let done = format!("wrote {}", args.key);
     if store == Store::Coordinator {
         let request = session.coordinator()?.requests().put(key, value);
-        return session.tell(args.add_to(request), &done).await;
+        return session.execute(args.add_to(request), &done).await;
     }
     let request = match value.is_empty() {
         true => session.replica()?.put_empty(key),
@@ -254,13 +257,13 @@ async fn put(session: &Session, store: Store, args: &PutArgs) -> anyhow::Result<
 /// Prints a line for each change; with `--output json`, the coordinator's own event.
 async fn watch(session: &Session, mut watch: Watch, max: u64) -> anyhow::Result<()> {
     let events = watch.events();
-    let mut seen = 0;
-    while seen < max {
+    let mut printed = 0;
+    while printed < max {
         let event = events.next().await.context("the watch failed")?;
         if !matches!(&*event.event, "put" | "delete") {
             continue;
         }
-        seen += 1;
+        printed += 1;
         if session.output == Output::Json {
             say!("{}", event.data);
             continue;
@@ -281,7 +284,7 @@ pub(super) async fn write_replica(
     request: Request<Written>,
     done: &str,
 ) -> anyhow::Result<()> {
-    let Some(Written { version, acked_by, replayed, .. }) = session.ask(request).await? else {
+    let Some(Written { version, acked_by, replayed, .. }) = session.call(request).await? else {
         return Ok(());
     };
     let replayed = if replayed { " (result of an earlier request)" } else { "" };
@@ -290,7 +293,7 @@ pub(super) async fn write_replica(
     Ok(())
 }
 
-const SHOWN: [&str; 8] = [
+const METADATA_HEADERS: [&str; 8] = [
     "etag",
     "content-type",
     "x-session",
@@ -301,7 +304,7 @@ const SHOWN: [&str; 8] = [
     "x-trace-id",
 ];
 
-/// The value as it is; with `--output json` also what its headers say.
+/// Prints the value. With `--output json`, also prints the metadata from the response headers.
 fn show(session: &Session, key: &str, response: &Reply) -> anyhow::Result<()> {
     let body: &[u8] = &response.body;
     if session.output == Output::Table {
@@ -309,21 +312,21 @@ fn show(session: &Session, key: &str, response: &Reply) -> anyhow::Result<()> {
         output::bytes(&[body, end].concat());
         return Ok(());
     }
-    let mut shown = json!({ "key": key });
+    let mut document = json!({ "key": key });
     match std::str::from_utf8(body) {
-        Ok(text) => shown["value"] = Value::from(text),
-        Err(_) => shown["value_bytes"] = Value::from(body),
+        Ok(text) => document["value"] = Value::from(text),
+        Err(_) => document["value_bytes"] = Value::from(body),
     }
-    for header in SHOWN {
+    for header in METADATA_HEADERS {
         if let Some(value) = response.header(header) {
-            shown[header.trim_start_matches("x-").replace('-', "_")] = Value::from(value);
+            document[header.trim_start_matches("x-").replace('-', "_")] = Value::from(value);
         }
     }
-    session.output.json(&shown)
+    session.output.json(&document)
 }
 
 async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result<()> {
-    let ListArgs { prefix, limit, start, keys_only, freshness } = args;
+    let ListArgs { prefix, limit, start, keys_only, read_options } = args;
     let mut table = Table::new(["KEY", "VALUE", "VERSION"]);
     let next = match store {
         Store::Coordinator => {
@@ -334,11 +337,11 @@ async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result
                 ..ListOptions::default()
             };
             let request = session.coordinator()?.requests().list(prefix.as_bytes(), &options);
-            let page = session.ask(freshness.add_to(request)).await?;
+            let page = session.call(read_options.add_to(request)).await?;
             let Some(page) = page else { return Ok(()) };
             for kv in page.kvs {
                 let value = kv.value.as_ref().map_or_else(String::new, text);
-                table.row([text(&kv.key), cut(&value), kv.mod_revision.to_string()]);
+                table.row([text(&kv.key), truncate(&value), kv.mod_revision.to_string()]);
             }
             // A shell would expand a leading tilde.
             page.next.map(|cursor| cursor.replace('~', "%7E"))
@@ -346,11 +349,11 @@ async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result
         Store::Replica => {
             let request =
                 session.replica()?.list(prefix.as_bytes(), start.as_deref(), Some(limit as usize));
-            let page = session.ask(freshness.add_to(request.keys_only(keys_only))).await?;
+            let page = session.call(read_options.add_to(request.keys_only(keys_only))).await?;
             let Some(page) = page else { return Ok(()) };
             for item in page.items {
                 let value = item.value.or(item.value_base64).unwrap_or_default();
-                table.row([readable_key(item.key), cut(&value), item.version.to_string()]);
+                table.row([readable_key(item.key), truncate(&value), item.version.to_string()]);
             }
             page.next
         }
@@ -371,8 +374,8 @@ pub(super) fn text(text: &api::coordinator::Text) -> String {
     }
 }
 
-/// Long values would break the table; `get` shows them whole.
-fn cut(value: &str) -> String {
+/// Shortens a value to one table cell. `kv get` prints the full value.
+fn truncate(value: &str) -> String {
     const WIDTH: usize = 60;
     let line = value.lines().next().unwrap_or_default();
     if line.chars().count() <= WIDTH && line.len() == value.len() {
@@ -386,9 +389,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_values_are_cut_and_short_ones_are_not() {
-        assert_eq!(cut("blue"), "blue");
-        assert_eq!(cut("a\nb"), "a…");
-        assert_eq!(cut(&"x".repeat(100)).chars().count(), 61);
+    fn only_long_or_multiline_values_are_truncated() {
+        assert_eq!(truncate("blue"), "blue");
+        assert_eq!(truncate("a\nb"), "a…");
+        assert_eq!(truncate(&"x".repeat(100)).chars().count(), 61);
     }
 }

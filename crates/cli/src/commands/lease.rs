@@ -1,4 +1,4 @@
-//! `quartet lease`: how long keys of the coordinator live without their owner.
+//! `quartet lease`: coordinator leases, which delete their keys when they expire.
 
 use api::coordinator::Lease;
 use clap::Subcommand;
@@ -40,29 +40,29 @@ pub(crate) async fn run(session: &Session, command: LeaseCommand) -> anyhow::Res
     let coordinator = session.coordinator()?.requests();
     match command {
         LeaseCommand::Grant { ttl_seconds } => {
-            let Some(lease) = session.ask(coordinator.grant(ttl_seconds)).await? else {
+            let Some(lease) = session.call(coordinator.grant(ttl_seconds)).await? else {
                 return Ok(());
             };
             say!("{}", lease.id);
             Ok(())
         }
         LeaseCommand::Ls => {
-            let Some(list) = session.ask(coordinator.leases()).await? else {
+            let Some(list) = session.call(coordinator.leases()).await? else {
                 return Ok(());
             };
             table(&list.leases);
             Ok(())
         }
         LeaseCommand::Show { id } => {
-            let lease = session.ask(coordinator.lease(id)).await?;
+            let lease = session.call(coordinator.lease(id)).await?;
             lease.inspect(|lease| table(std::slice::from_ref(lease)));
             Ok(())
         }
         LeaseCommand::Keepalive { id } => {
-            session.tell(coordinator.keepalive(&id), &format!("renewed lease {id}")).await
+            session.execute(coordinator.keepalive(&id), &format!("renewed lease {id}")).await
         }
         LeaseCommand::Revoke { id } => {
-            session.tell(coordinator.revoke(&id), &format!("revoked lease {id}")).await
+            session.execute(coordinator.revoke(&id), &format!("revoked lease {id}")).await
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `quartet api`: any request of any service, for what has no command of its own.
+//! `quartet api`: sends an arbitrary HTTP request to a service.
 
 use super::Session;
 use super::input::{content_type, pair, payload, without_bom};
@@ -24,12 +24,12 @@ pub(crate) struct ApiArgs {
 }
 
 fn method(text: &str) -> Result<&'static str, String> {
-    let known = ["GET", "PUT", "POST", "DELETE", "PATCH", "HEAD"];
-    let found = known.into_iter().find(|method| method.eq_ignore_ascii_case(text));
-    found.ok_or_else(|| format!("expected one of {}", known.join(", ")))
+    let methods = ["GET", "PUT", "POST", "DELETE", "PATCH", "HEAD"];
+    let found = methods.into_iter().find(|method| method.eq_ignore_ascii_case(text));
+    found.ok_or_else(|| format!("expected one of {}", methods.join(", ")))
 }
 
-/// Prints the answer as it comes: one without an end until somebody stops it.
+/// Streams the response body to stdout. An event stream runs until the user interrupts it.
 pub(crate) async fn run(session: &Session, args: ApiArgs) -> anyhow::Result<()> {
     let path = format!("/{}", args.path.trim_start_matches('/'));
     let mut request = Request::new(args.method, session.url(args.service, &path));
@@ -37,18 +37,18 @@ pub(crate) async fn run(session: &Session, args: ApiArgs) -> anyhow::Result<()> 
     if let Some(data) = &args.data {
         let body = payload(data)?;
         let given = headers.iter().position(|(name, _)| name.eq_ignore_ascii_case("content-type"));
-        let kind = match given {
+        let media_type = match given {
             Some(at) => headers.remove(at).1,
             None => content_type(without_bom(&body)).to_owned(),
         };
-        request = request.body(kind, body);
+        request = request.body(media_type, body);
     }
     for (name, value) in headers {
         request = request.header(name, value.trim());
     }
-    let mut answer = session.http.stream(request).await?;
+    let mut response = session.http.stream(request).await?;
     let mut aligner = ChunkAligner::default();
-    while let Some(chunk) = answer.chunk().await? {
+    while let Some(chunk) = response.chunk().await? {
         output::bytes(&aligner.push(&chunk));
     }
     output::bytes(&aligner.finish());

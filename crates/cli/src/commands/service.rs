@@ -1,7 +1,7 @@
-//! `quartet service`: what is registered in the coordinator.
+//! `quartet service`: service registration and discovery in the coordinator.
 
 use anyhow::Context as _;
-use api::coordinator::Instance;
+use api::coordinator::latest::Instance;
 use clap::Subcommand;
 use serde_json::{Value, json};
 
@@ -148,28 +148,28 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
     let coordinator = session.coordinator()?.requests();
     match command {
         ServiceCommand::Ls { filter } => {
-            let list = session.ask(coordinator.services_tagged(&filter.tags)).await?;
+            let list = session.call(coordinator.services_tagged(&filter.tags)).await?;
             let Some(list) = list else { return Ok(()) };
             let mut table = Table::new(["SERVICE", "INSTANCES", "HEALTHY"]);
-            for of in list.services {
-                table.row([of.service, of.instances.to_string(), of.healthy.to_string()]);
+            for entry in list.services {
+                table.row([entry.service, entry.instances.to_string(), entry.healthy.to_string()]);
             }
             table.print();
         }
         ServiceCommand::Show { service, healthy, filter } => {
             let request =
                 coordinator.service_tagged(&service, healthy.then_some(true), &filter.tags);
-            let found = session.ask(request).await?;
+            let found = session.call(request).await?;
             let Some(found) = found else { return Ok(()) };
             let mut table = Table::new(["INSTANCE", "ADDRESS", "STATUS", "LEASE", "TAGS"]);
-            for of in found.instances {
-                let status = status(&of);
+            for entry in found.instances {
+                let status = status(&entry);
                 table.row([
-                    of.instance,
-                    format!("{}:{}", of.address, of.port),
+                    entry.instance,
+                    format!("{}:{}", entry.address, entry.port),
                     status,
-                    or_dash(of.lease),
-                    of.tags.join(", "),
+                    or_dash(entry.lease),
+                    entry.tags.join(", "),
                 ]);
             }
             table.print();
@@ -177,12 +177,12 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
         ServiceCommand::Register(args) => register(session, args).await?,
         ServiceCommand::Heartbeat { service, instance } => {
             let done = format!("sent a heartbeat for instance {instance} of service {service}");
-            session.tell(coordinator.heartbeat(&service, &instance), &done).await?;
+            session.execute(coordinator.heartbeat(&service, &instance), &done).await?;
         }
         ServiceCommand::Watch { service, filter } => watch(session, &service, &filter.tags).await?,
         ServiceCommand::Rm { service, instance } => {
             let done = format!("deregistered instance {instance} of service {service}");
-            session.tell(coordinator.instance(&service, &instance).delete(), &done).await?;
+            session.execute(coordinator.instance(&service, &instance).delete(), &done).await?;
         }
     }
     Ok(())

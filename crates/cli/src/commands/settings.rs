@@ -69,8 +69,8 @@ impl Patch {
                 other => other,
             };
             let pointer = self.pointer(flag).with_context(|| {
-                let known: Vec<_> = self.flags.iter().map(|(flag, _)| *flag).collect();
-                format!("--unset {name}: unknown setting; expected one of {}", known.join(", "))
+                let flags: Vec<_> = self.flags.iter().map(|(flag, _)| *flag).collect();
+                format!("--unset {name}: unknown setting; expected one of {}", flags.join(", "))
             })?;
             let is_cleared = |at| self.document.pointer(&pointer[..at]) == Some(&Value::Null);
             let mut parents = pointer.match_indices('/').map(|(at, _)| at);

@@ -1,4 +1,4 @@
-//! `quartet token`: the file of tokens that services read.
+//! `quartet token`: creates and lists the entries of a token file.
 
 use std::fs::OpenOptions;
 use std::io::Write as _;
@@ -15,7 +15,7 @@ use time::{Duration, OffsetDateTime};
 
 use crate::output::{Output, Table, note, say};
 
-/// 256 bits of chance.
+/// 43 alphanumeric characters carry 256 bits of entropy.
 const SECRET_LENGTH: usize = 43;
 
 #[derive(Debug, Subcommand)]
@@ -57,16 +57,17 @@ pub(crate) struct File {
 }
 
 fn role(text: &str) -> Result<Role, String> {
-    let known = Role::ALL.into_iter().find(|role| role.as_str() == text);
-    known.ok_or_else(|| "expected read, write, consume or admin".to_owned())
+    let parsed = Role::ALL.into_iter().find(|role| role.as_str() == text);
+    parsed.ok_or_else(|| "expected read, write, consume or admin".to_owned())
 }
 
 pub(crate) fn run(command: TokenCommand, output: Output) -> anyhow::Result<()> {
     match command {
         TokenCommand::New { name, roles, prefixes, days, file } => {
             ensure!(prefixes.iter().all(|prefix| !prefix.is_empty()), "--prefix must not be empty");
-            let end = days.map(|days| OffsetDateTime::now_utc() + Duration::days(days.into()));
-            let expires = end.and_then(|end| end.replace_nanosecond(0).ok()?.format(&Rfc3339).ok());
+            let expiry = days.map(|days| OffsetDateTime::now_utc() + Duration::days(days.into()));
+            let expires =
+                expiry.and_then(|expiry| expiry.replace_nanosecond(0).ok()?.format(&Rfc3339).ok());
             let secret = Alphanumeric.sample_string(&mut rand::rng(), SECRET_LENGTH);
             let token = format!("{TOKEN_PREFIX}{secret}");
             let sha256 = Sha256::digest(&token).iter().map(|byte| format!("{byte:02x}")).collect();
@@ -86,16 +87,16 @@ pub(crate) fn run(command: TokenCommand, output: Output) -> anyhow::Result<()> {
 /// Appends an entry, so that everything else in the file stays as it is.
 fn add(path: &Path, entry: TokenEntry) -> anyhow::Result<()> {
     if path.exists() {
-        // A file that services would refuse gets no more of it.
+        // Do not append to a file that the services would reject.
         read(path)?;
     }
     let text = toml::to_string(&TokenFile { tokens: vec![entry] })?;
     let mut open = OpenOptions::new();
     let file = open.create(true).append(true).mode(0o600).open(path);
     let mut file = file.with_context(|| format!("cannot write {}", path.display()))?;
-    let gap = if file.metadata()?.len() == 0 { "" } else { "\n" };
-    // One write: a service that reads meanwhile sees all of it or nothing.
-    file.write_all(format!("{gap}{text}").as_bytes())?;
+    let separator = if file.metadata()?.len() == 0 { "" } else { "\n" };
+    // A single write, so that a service that reloads the file never sees a partial entry.
+    file.write_all(format!("{separator}{text}").as_bytes())?;
     file.sync_all()?;
     Ok(())
 }
@@ -129,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_token_leaves_the_others_as_they_are() {
+    fn adding_token_preserves_existing_content() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("tokens.toml");
         let entry = |name: &str, expires: Option<&str>| TokenEntry {
@@ -140,7 +141,7 @@ mod tests {
             expires: expires.map(str::to_owned),
         };
         add(&path, entry("first", None)).unwrap();
-        let commented = format!("# whose\n{}", std::fs::read_to_string(&path).unwrap());
+        let commented = format!("# comment\n{}", std::fs::read_to_string(&path).unwrap());
         std::fs::write(&path, &commented).unwrap();
         add(&path, entry("second", Some("2027-01-01T00:00:00Z"))).unwrap();
         assert!(std::fs::read_to_string(&path).unwrap().starts_with(&commented));

@@ -1,10 +1,11 @@
-//! `quartet top`: what happens now, again and again.
+//! `quartet top`: live request, queue and topic rates.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use api::broker::{QueueList, TopicList};
+use api::broker::TopicList;
+use api::broker::latest::QueueList;
 use api::gateway::{EndpointHealth, UpstreamList};
 use client::broker::Broker;
 use serde_json::{Value, json};
@@ -15,8 +16,8 @@ use crate::cluster::Service;
 use crate::http::fetch;
 use crate::output::{self, Output, Table, say};
 
-/// Rows of a table: a screen holds three tables.
-const ROWS: usize = 12;
+/// Maximum number of queues and of topics shown, so that all three tables fit on a screen.
+const MAX_ROWS: usize = 12;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct TopArgs {
@@ -28,11 +29,11 @@ pub(crate) struct TopArgs {
     once: bool,
 }
 
-/// Counts that only grow, by what they are of.
+/// Monotonic counters or their rates, by a key such as `topic/NAME`.
 type Counts = BTreeMap<String, f64>;
 
-/// What was seen at one moment.
-struct Look {
+/// The statistics at one point in time.
+struct Sample {
     at: Instant,
     upstreams: Option<UpstreamList>,
     queues: Option<QueueList>,
@@ -41,10 +42,10 @@ struct Look {
 
 pub(crate) async fn run(session: &Session, args: TopArgs) -> anyhow::Result<()> {
     let once = args.once || session.output == Output::Json || !std::io::stdout().is_terminal();
-    let mut before = Look::take(session).await?;
+    let mut before = Sample::take(session).await?;
     loop {
         sleep(Duration::from_secs(args.every)).await;
-        let now = Look::take(session).await?;
+        let now = Sample::take(session).await?;
         let rates = rates(&before, &now);
         if session.output == Output::Json {
             return session.output.json(&now.json(&rates));
@@ -60,8 +61,8 @@ pub(crate) async fn run(session: &Session, args: TopArgs) -> anyhow::Result<()> 
     }
 }
 
-impl Look {
-    /// Fails only if the gateway does not answer: a service may be away.
+impl Sample {
+    /// Fails only if the gateway's own request fails; the broker may be unavailable.
     async fn take(session: &Session) -> anyhow::Result<Self> {
         let gateway = session.gateway()?;
         let broker = session.http.client(&session.url(Service::Gateway, "/broker"))?;
@@ -91,12 +92,12 @@ impl Look {
             let published = topic.partition_stats.iter().map(|partition| partition.next).sum();
             (format!("topic/{}", topic.name), published)
         });
-        endpoints.chain(queues).chain(topics).map(|(of, count)| (of, count as f64)).collect()
+        endpoints.chain(queues).chain(topics).map(|(key, count)| (key, count as f64)).collect()
     }
 
     fn show(&self, rates: &Counts) {
-        let rate = |of: String| {
-            rates.get(&of).map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}/s"))
+        let rate = |key: String| {
+            rates.get(&key).map_or_else(|| "-".to_owned(), |rate| format!("{rate:.0}/s"))
         };
         let mut table =
             Table::new(["SERVICE", "ENDPOINT", "STATE", "REQUESTS", "LATENCY", "IN FLIGHT"]);
@@ -117,7 +118,7 @@ impl Look {
         let mut queues: Vec<_> = self.queues.iter().flat_map(|list| &list.queues).collect();
         queues.sort_by_key(|queue| std::cmp::Reverse(queue.stats.messages));
         let mut table = Table::new(["QUEUE", "MESSAGES", "IN FLIGHT", "SENT", "ACKED", "OLDEST"]);
-        for queue in queues.iter().take(ROWS) {
+        for queue in queues.iter().take(MAX_ROWS) {
             table.row([
                 queue.name.clone(),
                 queue.stats.messages.to_string(),
@@ -136,7 +137,7 @@ impl Look {
             |name: &str| rates.get(&format!("topic/{name}")).copied().unwrap_or_default();
         topics.sort_by(|one, other| published(&other.name).total_cmp(&published(&one.name)));
         let mut table = Table::new(["TOPIC", "MESSAGES", "PUBLISHED"]);
-        for topic in topics.iter().take(ROWS) {
+        for topic in topics.iter().take(MAX_ROWS) {
             table.row([
                 topic.name.clone(),
                 topic.messages.to_string(),
@@ -154,12 +155,13 @@ impl Look {
     }
 }
 
-/// How fast each count grew. One that fell began anew.
-fn rates(before: &Look, now: &Look) -> Counts {
-    let (was, seconds) = (before.counts(), (now.at - before.at).as_secs_f64());
-    let grown = now.counts().into_iter().filter_map(|(of, count)| {
-        let before = was.get(&of).copied().filter(|before| *before <= count)?;
-        Some((of, (count - before) / seconds))
+/// Returns the per-second rate of each counter. Omits a counter that decreased, because it was
+/// reset.
+fn rates(before: &Sample, now: &Sample) -> Counts {
+    let (previous, seconds) = (before.counts(), (now.at - before.at).as_secs_f64());
+    let rates = now.counts().into_iter().filter_map(|(key, count)| {
+        let before = previous.get(&key).copied().filter(|before| *before <= count)?;
+        Some((key, (count - before) / seconds))
     });
-    grown.collect()
+    rates.collect()
 }

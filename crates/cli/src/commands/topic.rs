@@ -1,4 +1,4 @@
-//! `quartet topic`: publish, read and follow.
+//! `quartet topic`: manages topics, and publishes and reads messages.
 
 use anyhow::Context;
 use api::broker::{Appended, Message, Messages, TopicList, TopicView};
@@ -7,7 +7,7 @@ use client::broker::Read;
 use client::http::Events;
 use client::request::{Request, Response};
 
-use super::broker::places;
+use super::broker::print_placement;
 use super::settings::{Flags, Patch, Resource, only};
 use super::{Session, deliveries, input, long_poll_timeout, pair};
 use crate::http::{self, HttpError};
@@ -163,13 +163,13 @@ pub(crate) async fn run(session: &Session, command: TopicCommand) -> anyhow::Res
             follow(session, broker.stream_matching(&pattern, &from), max.unwrap_or(u64::MAX)).await
         }
         TopicCommand::Rm { topic } => {
-            session.tell(broker.topic(&topic).delete(), &format!("deleted topic {topic}")).await
+            session.execute(broker.topic(&topic).delete(), &format!("deleted topic {topic}")).await
         }
     }
 }
 
 async fn list(session: &Session, request: Request<TopicList>) -> anyhow::Result<()> {
-    let Some(list) = session.ask(request).await? else { return Ok(()) };
+    let Some(list) = session.call(request).await? else { return Ok(()) };
     let mut table = Table::new(["TOPIC", "PARTITIONS", "MESSAGES", "BYTES", "SUBSCRIPTIONS"]);
     for topic in list.topics {
         table.row([
@@ -186,30 +186,29 @@ async fn list(session: &Session, request: Request<TopicList>) -> anyhow::Result<
 
 fn show(session: &Session, response: &Response<TopicView>) -> anyhow::Result<()> {
     let Some(topic) = session.render(response)? else { return Ok(()) };
-    let kept = if topic.compact_by_key { ", compacted by key" } else { "" };
+    let compaction = if topic.compact_by_key { ", compacted by key" } else { "" };
     let oldest = topic.oldest_age_seconds.map(|age| format!(", oldest {age:.0} s"));
     let oldest = oldest.unwrap_or_default();
     let (messages, bytes) = (count(topic.messages, "message"), count(topic.bytes, "byte"));
-    say!("topic {}: {messages}, {bytes}{oldest}{kept}", topic.name);
+    say!("topic {}: {messages}, {bytes}{oldest}{compaction}", topic.name);
     let mut table = Table::new(["PARTITION", "EARLIEST", "NEXT", "MESSAGES", "BYTES"]);
-    for of in topic.partition_stats {
+    for stats in topic.partition_stats {
         table.row([
-            of.partition.to_string(),
-            of.earliest.to_string(),
-            of.next.to_string(),
-            of.messages.to_string(),
-            of.bytes.to_string(),
+            stats.partition.to_string(),
+            stats.earliest.to_string(),
+            stats.next.to_string(),
+            stats.messages.to_string(),
+            stats.bytes.to_string(),
         ]);
     }
     table.print();
-    places(&topic.placement);
+    print_placement(&topic.placement);
     Ok(())
 }
 
 async fn publish(session: &Session, request: Request<Vec<Appended>>) -> anyhow::Result<()> {
-    let Some(appended) = session.ask(request).await? else { return Ok(()) };
-    for of in appended {
-        let Appended { partition, count, first, last, .. } = of;
+    let Some(appended) = session.call(request).await? else { return Ok(()) };
+    for Appended { partition, count, first, last, .. } in appended {
         match count {
             1 => say!("published 1 message to partition {partition} at offset {first}"),
             _ => say!(
@@ -221,7 +220,7 @@ async fn publish(session: &Session, request: Request<Vec<Appended>>) -> anyhow::
 }
 
 async fn read(session: &Session, request: Request<Messages>) -> anyhow::Result<()> {
-    let Some(read) = session.ask(request).await? else { return Ok(()) };
+    let Some(read) = session.call(request).await? else { return Ok(()) };
     let mut table = Table::new(["OFFSET", "PUBLISHED", "KEY", "DATA"]);
     for message in read.messages {
         table.row([
@@ -236,10 +235,10 @@ async fn read(session: &Session, request: Request<Messages>) -> anyhow::Result<(
     Ok(())
 }
 
-/// A line for each message, as soon as it is there.
+/// Prints one line per message as it arrives.
 async fn follow(session: &Session, request: Request<Events>, max: u64) -> anyhow::Result<()> {
     #[derive(serde::Deserialize)]
-    struct Named {
+    struct TopicField {
         topic: String,
     }
     let mut events = request.open().await.map_err(HttpError::from)?;
@@ -249,7 +248,7 @@ async fn follow(session: &Session, request: Request<Events>, max: u64) -> anyhow
             say!("{}", event.data);
             continue;
         }
-        let Named { topic } = serde_json::from_str(&event.data)?;
+        let TopicField { topic } = serde_json::from_str(&event.data)?;
         let message: Message = serde_json::from_str(&event.data)?;
         let data = deliveries::data(message.data.as_deref(), message.data_base64.as_deref());
         output::event(&format!("{topic}  {}  {}  {data}", message.partition, message.offset));

@@ -1,4 +1,4 @@
-//! `quartet trace`: a link to Jaeger, and the spans as a tree if Jaeger answers.
+//! `quartet trace`: prints a trace's Jaeger link, and its span tree if Jaeger is reachable.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,9 +8,18 @@ use serde_json::{Value, json};
 use telemetry::escape;
 
 use super::Session;
-use crate::args::TraceArgs;
+use crate::cluster::banner::JAEGER_UI;
 use crate::http::Request;
 use crate::output::{Output, say};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct TraceArgs {
+    /// Trace ID: 32 hex digits, as in the x-trace-id response header.
+    id: String,
+    /// URL of the Jaeger UI.
+    #[arg(long, env = "JAEGER_URL", default_value = JAEGER_UI, value_name = "URL")]
+    jaeger: String,
+}
 
 pub(crate) async fn run(session: &Session, args: &TraceArgs) -> anyhow::Result<()> {
     let id = args.id.to_ascii_lowercase();
@@ -24,8 +33,8 @@ pub(crate) async fn run(session: &Session, args: &TraceArgs) -> anyhow::Result<(
     let link = format!("{jaeger}/trace/{id}");
     let request =
         Request::get(format!("{jaeger}/api/v3/traces/{id}")).timeout(Duration::from_secs(5));
-    let answer = session.http.send(request).await;
-    let spans = match &answer {
+    let reply = session.http.send(request).await;
+    let spans = match &reply {
         Ok(response) => spans(&response.parse()?),
         Err(_) => Vec::new(),
     };
@@ -37,7 +46,7 @@ pub(crate) async fn run(session: &Session, args: &TraceArgs) -> anyhow::Result<(
         }));
     }
     say!("{link}");
-    match answer {
+    match reply {
         Err(error) if error.status.is_none() => {
             crate::output::note!(
                 "cannot reach Jaeger at {jaeger}; start it, or pass its URL with --jaeger"
@@ -108,13 +117,13 @@ fn attribute(owner: &Value, key: &str) -> Option<String> {
 }
 
 /// Reads `{"result":{"resourceSpans":[…]}}`: OTLP as JSON, where 64-bit numbers are strings.
-fn spans(answer: &Value) -> Vec<Span> {
+fn spans(reply: &Value) -> Vec<Span> {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let number =
         |value: &Value| value.as_u64().or_else(|| value.as_str()?.parse().ok()).unwrap_or_default();
     let mut spans = Vec::new();
-    for resource in list(&answer["result"]["resourceSpans"]) {
+    for resource in list(&reply["result"]["resourceSpans"]) {
         let service = attribute(&resource["resource"], "service.name").unwrap_or_default();
         let node = attribute(&resource["resource"], "service.instance.id").unwrap_or_default();
         for span in list(&resource["scopeSpans"]).iter().flat_map(|scope| list(&scope["spans"])) {
@@ -144,37 +153,37 @@ fn spans(answer: &Value) -> Vec<Span> {
 /// Renders each span below its parent. A span whose parent is absent is a root.
 fn tree(spans: &[Span]) -> String {
     let mut children: BTreeMap<&str, Vec<&Span>> = BTreeMap::new();
-    let mut waiting = Vec::new();
+    let mut stack = Vec::new();
     for span in spans {
         if spans.iter().any(|other| other.id == span.parent) {
             children.entry(&span.parent).or_default().push(span);
         } else {
-            waiting.push((0, span));
+            stack.push((0, span));
         }
     }
-    waiting.reverse();
-    let begin = spans.first().map_or(0, |span| span.start_ns);
+    stack.reverse();
+    let trace_start_ns = spans.first().map_or(0, |span| span.start_ns);
     let mut lines = Vec::new();
-    while let Some((depth, span)) = waiting.pop() {
-        lines.extend(span_lines(depth, span, begin));
+    while let Some((depth, span)) = stack.pop() {
+        lines.extend(span_lines(depth, span, trace_start_ns));
         let below = children.remove(span.id.as_str()).unwrap_or_default();
-        waiting.extend(below.into_iter().rev().map(|child| (depth + 1, child)));
+        stack.extend(below.into_iter().rev().map(|child| (depth + 1, child)));
     }
     lines.join("\n")
 }
 
 /// The line of a span, followed by its error and its missing members if it has any.
-fn span_lines(depth: usize, span: &Span, begin: u64) -> Vec<String> {
+fn span_lines(depth: usize, span: &Span, trace_start_ns: u64) -> Vec<String> {
     let indent = "  ".repeat(depth);
     let follower = span.follower.as_ref().map(|name| format!(" to {name}")).unwrap_or_default();
     let name = escape::line(&format!("{indent}{} {}{follower}", span.service, span.name));
     let node = escape::line(&span.node);
-    let (start, took) = (
-        micros(span.start_ns.saturating_sub(begin)),
-        micros(span.end_ns.saturating_sub(span.start_ns)),
+    let (start, duration) = (
+        format_millis(span.start_ns.saturating_sub(trace_start_ns)),
+        format_millis(span.end_ns.saturating_sub(span.start_ns)),
     );
     let failed = if span.failed { "  FAILED" } else { "" };
-    let mut lines = vec![format!("{name:<70} {node:<14} +{start:>9}  {took:>9}{failed}")];
+    let mut lines = vec![format!("{name:<70} {node:<14} +{start:>9}  {duration:>9}{failed}")];
     lines.extend(span.error().map(|error| format!("{indent}  ! {}", escape::line(&error))));
     if !span.missing.is_empty() {
         lines.push(format!("{indent}  ! missing: {}", escape::line(&span.missing.join(", "))));
@@ -182,8 +191,8 @@ fn span_lines(depth: usize, span: &Span, begin: u64) -> Vec<String> {
     lines
 }
 
-/// Nanoseconds as milliseconds with a microsecond's precision.
-fn micros(nanoseconds: u64) -> String {
+/// Formats nanoseconds as milliseconds with three decimals.
+fn format_millis(nanoseconds: u64) -> String {
     let micros = nanoseconds / 1_000;
     format!("{}.{:03} ms", micros / 1_000, micros % 1_000)
 }
@@ -242,8 +251,8 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_of_jaeger_becomes_a_tree() {
-        let answer = json!({"result": {"resourceSpans": [
+    fn jaeger_response_is_rendered_as_tree() {
+        let reply = json!({"result": {"resourceSpans": [
             {"resource": {"attributes": [{"key": "service.name", "value": {"stringValue": "quartet-broker"}}]},
              "scopeSpans": [{"spans": [
                 {"spanId": "b", "parentSpanId": "a", "name": "POST /x",
@@ -253,7 +262,7 @@ mod tests {
                 {"spanId": "a", "name": "POST /broker/{*path}", "status": {"code": 2},
                  "startTimeUnixNano": "1000000000", "endTimeUnixNano": "1000009000"}]}]}
         ]}});
-        let text = tree(&spans(&answer));
+        let text = tree(&spans(&reply));
         let lines: Vec<&str> = text.lines().collect();
         assert!(lines[0].starts_with("quartet-gateway POST /broker/{*path}"), "{text}");
         assert!(lines[0].ends_with("FAILED"), "{text}");

@@ -24,7 +24,7 @@ const MAX_DELAY_MINUTES: f64 = 1_000_000.0;
 /// Spellings of a missing value, in lower case.
 const MISSING: [&str; 10] = ["", "na", "n/a", "#n/a", "<na>", "nan", "null", "none", "nil", "\\n"];
 
-/// Labels that spreadsheets give to a row of sums, as [`plain`] spells them.
+/// Labels that spreadsheets give to a row of sums, as [`normalize`] spells them.
 const SUMMARY_LABELS: [&str; 5] = ["total", "totals", "subtotal", "grandtotal", "sum"];
 
 /// One validated row of the input.
@@ -126,20 +126,21 @@ fn find_header(text: &str) -> anyhow::Result<(Header, Reader<&[u8]>)> {
             }
         }
     }
-    let first = shown(text.trim_start().lines().next().unwrap_or_default());
+    let first = excerpt(text.trim_start().lines().next().unwrap_or_default());
     bail!("cannot find a header with {missing}; the file starts with `{first}`")
 }
 
 /// The index of a column, ignoring case, spaces and punctuation.
-fn column(names: &StringRecord, wanted: &str, line: u64) -> anyhow::Result<Option<usize>> {
-    let mut found = names.iter().enumerate().filter(|(_, name)| plain(name) == plain(wanted));
+fn column(names: &StringRecord, expected: &str, line: u64) -> anyhow::Result<Option<usize>> {
+    let mut found =
+        names.iter().enumerate().filter(|(_, name)| normalize(name) == normalize(expected));
     let first = found.next().map(|(index, _)| index);
-    ensure!(found.next().is_none(), "line {line}: the column `{wanted}` appears more than once");
+    ensure!(found.next().is_none(), "line {line}: the column `{expected}` appears more than once");
     Ok(first)
 }
 
 /// A name in lower case, without spaces and punctuation.
-fn plain(name: &str) -> String {
+fn normalize(name: &str) -> String {
     name.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "")
 }
 
@@ -147,7 +148,7 @@ fn plain(name: &str) -> String {
 pub(crate) fn similar_carriers(rows: &[Row]) -> Option<String> {
     let mut spellings = BTreeMap::new();
     rows.iter().find_map(|Row { line, carrier, .. }| {
-        let first = *spellings.entry(plain(carrier)).or_insert(carrier);
+        let first = *spellings.entry(normalize(carrier)).or_insert(carrier);
         (first != carrier)
             .then(|| format!("line {line}: `{carrier}` and `{first}` count as different carriers"))
     })
@@ -173,7 +174,7 @@ impl Header {
             );
         }
         let invalid = |name: &str, index: usize, reason: String| {
-            let (column, value) = (index + 1, shown(&record[index]));
+            let (column, value) = (index + 1, excerpt(&record[index]));
             anyhow::anyhow!("line {line}, column {column} ({name}): `{value}` {reason}")
         };
         let carrier = carrier(&record[self.carrier])
@@ -197,7 +198,7 @@ fn carrier(cell: &str) -> Result<String, String> {
             "is not a carrier: expected 1 to {MAX_CARRIER_BYTES} bytes without control characters"
         ));
     }
-    if SUMMARY_LABELS.contains(&plain(name).as_str()) {
+    if SUMMARY_LABELS.contains(&normalize(name).as_str()) {
         return Err("marks a summary row, not a flight; remove the row".to_owned());
     }
     Ok(name.to_owned())
@@ -238,7 +239,7 @@ fn delay(cell: &str) -> Result<Option<i64>, String> {
 }
 
 /// Input as it appears in an error: shortened, with control characters escaped.
-fn shown(text: &str) -> String {
+fn excerpt(text: &str) -> String {
     const MAX_CHARS: usize = 60;
     let escape =
         |c: char| if c.is_control() { c.escape_default().to_string() } else { c.to_string() };

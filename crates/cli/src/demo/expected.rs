@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use super::csv_input::Row;
 
-/// What is counted per carrier.
+/// The totals of one carrier.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Totals {
     pub(crate) flights: u64,
@@ -19,13 +19,13 @@ pub(crate) struct Totals {
 pub(crate) fn totals(rows: &[Row]) -> BTreeMap<String, Totals> {
     let mut totals: BTreeMap<String, Totals> = BTreeMap::new();
     for row in rows {
-        let of = totals.entry(row.carrier.clone()).or_default();
-        of.flights += 1;
+        let carrier = totals.entry(row.carrier.clone()).or_default();
+        carrier.flights += 1;
         match row.dep_delay {
-            None => of.cancelled += 1,
+            None => carrier.cancelled += 1,
             Some(minutes) if minutes > 59 => {
-                of.late += 1;
-                of.late_minutes += minutes;
+                carrier.late += 1;
+                carrier.late_minutes += minutes;
             }
             Some(_) => (),
         }
@@ -39,7 +39,7 @@ mod tests {
     use crate::demo::{csv_input, flights};
 
     #[test]
-    fn an_hour_counts_and_a_minute_less_does_not() {
+    fn delay_counts_as_late_from_60_minutes() {
         let rows = csv_input::parse(b"dep_delay,carrier\n60,UA\n59,UA\n,UA\n-3,AA\n", 10).unwrap();
         let totals = totals(&rows);
         let united = Totals { flights: 3, cancelled: 1, late: 1, late_minutes: 60 };

@@ -1,4 +1,4 @@
-//! The input: one message a row.
+//! Loads the input and turns each row into a message.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -20,15 +20,15 @@ const MAX_FILE_BYTES: u64 = 64 << 20;
 /// A departure this late, in minutes, becomes a job.
 pub(crate) const LATE_MINUTES: i64 = 60;
 
-/// What is published: the row, and which flight of its carrier it is.
+/// The message that is published for one row.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Flight {
     /// Line in the input file. It is unique, so it serves as the idempotency key.
     pub(crate) line: u64,
     pub(crate) carrier: String,
-    /// Counts the flights of this carrier from 0: the identity by which each is counted once.
+    /// Sequence number within the carrier, from 0. The workers deduplicate by it.
     pub(crate) number: u64,
-    /// Minutes; negative is early. A flight without one did not leave.
+    /// Departure delay in minutes, negative if early. `None` for a cancelled flight.
     pub(crate) dep_delay: Option<i64>,
     /// The other columns, nested so that their names cannot collide with the fields above.
     pub(crate) columns: Map<String, Value>,
@@ -39,7 +39,7 @@ impl Flight {
         self.dep_delay.is_none()
     }
 
-    /// The delay, if it is long enough for a job.
+    /// Returns the delay if it is at least [`LATE_MINUTES`].
     pub(crate) fn late(&self) -> Option<i64> {
         self.dep_delay.filter(|&minutes| minutes >= LATE_MINUTES)
     }
@@ -58,7 +58,7 @@ pub(crate) fn load(file: Option<&Path>, rows: Option<u64>) -> anyhow::Result<Vec
     read().with_context(|| format!("cannot read {}", path.display()))
 }
 
-/// One message per row.
+/// Builds one message per row.
 pub(crate) fn messages(rows: Vec<Row>) -> Vec<Flight> {
     let mut numbers: BTreeMap<String, u64> = BTreeMap::new();
     let flight = |Row { line, carrier, dep_delay, others }| {
@@ -70,7 +70,7 @@ pub(crate) fn messages(rows: Vec<Row>) -> Vec<Flight> {
     rows.into_iter().map(flight).collect()
 }
 
-/// A cell as JSON: a number if it is one, null if it is empty.
+/// Converts a cell to JSON: an integer, `null` if it is empty or `NA`, or else a string.
 fn value(cell: &str) -> Value {
     match cell.parse::<i64>() {
         Ok(number) => Value::from(number),
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_row_of_the_data_set_is_a_flight() {
+    fn every_built_in_row_is_parsed() {
         assert_eq!(load(None, None).unwrap().len(), 6_099);
     }
 

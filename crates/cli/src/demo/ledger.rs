@@ -1,7 +1,8 @@
-//! Totals in the replicated store that count every flight once, however often it is delivered.
+//! Idempotent counters in the replica service: a flight is counted once, however often it is
+//! delivered.
 //!
-//! The value of a carrier holds its sums and the numbers of the flights in them. Both change in
-//! one compare-and-set, so a repeat finds its number already there.
+//! A carrier's value holds its sums and the numbers of the flights that they include. Both change
+//! in one compare-and-set, so a redelivered flight finds its number already present.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -12,28 +13,28 @@ use client::replica::ReplicaRequests;
 use client::request::{Opaque, Request, Response};
 use serde::{Deserialize, Serialize};
 
-use super::retry::{is_status, persist};
+use super::retry::{is_status, send_with_retry};
 
-/// Compare-and-set attempts on one key. Only a handful of workers ever meet there.
+/// Maximum number of compare-and-set attempts per update. Only a few workers contend for a key.
 const MAX_CONFLICTS: u32 = 1_000;
 
-/// One thing to count: the number of a flight, and what it adds to each sum.
+/// A flight's number and its contribution to each sum.
 #[derive(Clone, Debug)]
 pub(crate) struct Item {
     pub(crate) number: u64,
     pub(crate) adds: Vec<(&'static str, i64)>,
 }
 
-/// A value in the store.
+/// The stored value of one key.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Account {
     pub(crate) sums: BTreeMap<String, i64>,
-    /// Which flights are in the sums: disjoint ranges in order, both ends included.
+    /// The numbers of the counted flights, as sorted, disjoint, inclusive ranges.
     pub(crate) counted: Vec<(u64, u64)>,
 }
 
 impl Account {
-    /// Adds what is new; `false` if nothing was.
+    /// Adds the items that are not counted yet. Returns false if there were none.
     fn count(&mut self, items: &[Item]) -> bool {
         let mut changed = false;
         for item in items {
@@ -47,15 +48,16 @@ impl Account {
         changed
     }
 
-    /// Adds a number to the ranges; `false` if it is there.
+    /// Adds a number to the ranges. Returns false if it was already present.
     fn insert(&mut self, number: u64) -> bool {
         let at = self.counted.partition_point(|&(_, last)| last < number);
         if self.counted.get(at).is_some_and(|&(first, _)| first <= number) {
             return false;
         }
-        let after = at.checked_sub(1).is_some_and(|before| self.counted[before].1 + 1 == number);
-        let before = self.counted.get(at).is_some_and(|&(first, _)| number + 1 == first);
-        match (after, before) {
+        let extends_previous =
+            at.checked_sub(1).is_some_and(|before| self.counted[before].1 + 1 == number);
+        let extends_next = self.counted.get(at).is_some_and(|&(first, _)| number + 1 == first);
+        match (extends_previous, extends_next) {
             (true, true) => {
                 self.counted[at - 1].1 = self.counted[at].1;
                 self.counted.remove(at);
@@ -68,10 +70,11 @@ impl Account {
     }
 }
 
-/// The store, through the gateway.
+/// Updates accounts in the replica service through the gateway.
 pub(crate) struct Ledger {
     replica: ReplicaRequests,
-    /// The newest position that a write was answered with: a replica that has it has all of them.
+    /// The highest log position of an acknowledged write. A replica that has reached it has all
+    /// writes.
     newest: Mutex<api::replica::Position>,
 }
 
@@ -80,7 +83,8 @@ impl Ledger {
         Self { replica, newest: Mutex::default() }
     }
 
-    /// Returns when the items are counted on a quorum. `trace` is the message they came with.
+    /// Returns once the items are counted on a quorum. `trace` is the `traceparent` of their
+    /// message.
     pub(crate) async fn count(
         &self,
         key: &str,
@@ -101,12 +105,13 @@ impl Ledger {
                 Some(etag) => write.if_match(Some(&etag)),
                 None => write.if_absent(),
             };
-            match persist(&write).await {
-                // Another worker was faster, or a lost answer was a success. Look again.
+            match send_with_retry(&write).await {
+                // Another worker wrote first, or an attempt whose response was lost succeeded.
+                // Reread.
                 Err(error) if is_status(&error, 412) => (),
                 Err(error) => return Err(error),
                 Ok(written) => {
-                    self.remember(&written);
+                    self.record_position(&written);
                     return Ok(());
                 }
             }
@@ -114,14 +119,14 @@ impl Ledger {
         bail!("compare-and-set of `{key}` failed {MAX_CONFLICTS} times in a row")
     }
 
-    /// The session token that makes a replica wait for everything counted so far.
+    /// Returns a session token that makes a replica wait for everything counted so far.
     pub(crate) fn token(&self) -> String {
         self.newest.lock().expect("the lock is not poisoned").to_string()
     }
 
-    /// The account and its ETag; `None` if there is none yet.
+    /// Returns the account and its ETag, or `None` if the key does not exist.
     async fn read(request: &Request<Opaque>) -> anyhow::Result<Option<(Account, Option<String>)>> {
-        let response = match persist(request).await {
+        let response = match send_with_retry(request).await {
             Err(error) if is_status(&error, 404) => return Ok(None),
             other => other?,
         };
@@ -129,7 +134,7 @@ impl Ledger {
         Ok(Some((account, response.reply().header("etag").map(str::to_owned))))
     }
 
-    fn remember(&self, written: &Response<Written>) {
+    fn record_position(&self, written: &Response<Written>) {
         let token = written.reply().header(api::headers::SESSION);
         let position: Option<api::replica::Position> = token.and_then(|token| token.parse().ok());
         if let Some(position) = position {
@@ -148,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeat_is_not_counted_again() {
+    fn duplicate_item_is_counted_once() {
         let mut account = Account::default();
         assert!(account.count(&[item(3), item(1), item(3)]));
         assert!(!account.count(&[item(1)]));
@@ -156,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_become_one_range_in_any_order() {
+    fn adjacent_numbers_merge_in_any_order() {
         let orders = [[0, 1, 2, 3], [3, 2, 1, 0], [0, 2, 1, 3], [3, 0, 2, 1]];
         for order in orders {
             let mut account = Account::default();
@@ -166,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn gaps_stay_gaps() {
+    fn non_adjacent_numbers_stay_separate_ranges() {
         let mut account = Account::default();
         account.count(&[item(5), item(1), item(7)]);
         assert_eq!(account.counted, [(1, 1), (5, 5), (7, 7)]);

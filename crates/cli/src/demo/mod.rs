@@ -1,17 +1,17 @@
-//! `quartet demo`: a week of flights through all four services, with a crash in the middle.
+//! `quartet demo`: replays a week of flights through all four services and crashes the broker
+//! halfway.
 //!
 //! Every flight is published to a topic through the gateway. Workers that share one subscription
-//! count flights and cancellations per carrier in the replicated store, and turn departures that
-//! were an hour late or more into jobs on a priority queue; other workers take the jobs and count
-//! delays. Half way through, the broker is killed with SIGKILL and started again. At the end the
-//! totals are read back through a replica and compared with those of the file.
+//! count flights and cancellations per carrier in the replica service, and send departures that
+//! were at least an hour late as jobs to a priority queue. Other workers consume the jobs and sum
+//! the delays. Halfway through, the broker is killed with SIGKILL and restarted. Finally, the
+//! totals are read from a replica and compared with those of the input.
 //!
-//! Delivery is at least once, so the workers are idempotent: the value that holds a carrier's
-//! totals also holds which flights are in them, and both change in one compare-and-set. A message
-//! is acknowledged only after that.
+//! Delivery is at least once, so the workers are idempotent.
 //!
-//! **Invariant:** a carrier's totals and the set of flights they are made of are one value.
-//! **Invariant:** nothing is acknowledged before it is counted or handed on.
+//! **Invariant:** a carrier's totals and the set of flights that they include are one value,
+//! updated by one compare-and-set.
+//! **Invariant:** a message is acknowledged only after it is counted and its job, if any, is sent.
 
 mod cleanup;
 mod csv_input;
@@ -26,6 +26,7 @@ mod verify;
 mod workers;
 
 use std::panic::AssertUnwindSafe;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -40,28 +41,52 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use crate::args::DemoArgs;
 use crate::cluster::banner::{JAEGER_OTLP, JAEGER_UI};
+use crate::cluster::plan::OtlpArgs;
 use crate::cluster::{Cluster, Node, Service, down, up};
 use crate::http::{Http, Request};
 use crate::output::{count, note};
-use retry::persist;
+use retry::send_with_retry;
 
 const TOPIC: &str = "flights";
 const SUBSCRIPTION: &str = "totals";
 const QUEUE: &str = "late-departures";
 const PARTITIONS: u32 = 4;
-/// Short, so that what was in flight at the crash comes back soon.
+/// Short, so that messages in flight during the crash are redelivered soon.
 const ACK_DEADLINE_SECONDS: f64 = 5.0;
 /// After the last publish, the demo fails if the backlog does not shrink for this long.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
 const GATEWAY: Node = Node { service: Service::Gateway, number: 1 };
 const BROKER: Node = Node { service: Service::Broker, number: 1 };
-/// Not the primary: what is read here has been replicated.
+/// Not the primary, so reading from it proves that the data was replicated.
 const REPLICA: Node = Node { service: Service::Replica, number: 2 };
 
-/// What the tasks of the demo share.
+#[derive(Debug, clap::Args)]
+pub(crate) struct DemoArgs {
+    /// Replay only the first N flights.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    rows: Option<u64>,
+    /// CSV file to replay instead of the built-in data. It needs the columns carrier and dep_delay
+    /// (whole minutes; empty or NA for a cancelled flight), separated by commas, semicolons or
+    /// tabs.
+    #[arg(long, value_name = "CSV")]
+    file: Option<PathBuf>,
+    /// Directory for the demo's cluster, whose files are deleted after a successful run. Default: a
+    /// temporary directory.
+    #[arg(long, value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// Leave the cluster running and keep its data once the replay has finished.
+    #[arg(long)]
+    keep: bool,
+    #[command(flatten)]
+    otlp: OtlpArgs,
+    /// URL of the Jaeger UI. If Jaeger is running at the default URL, the demo exports traces to it.
+    #[arg(long, env = "JAEGER_URL", default_value = JAEGER_UI, value_name = "URL")]
+    jaeger: String,
+}
+
+/// State shared by the demo's tasks.
 pub(crate) struct Demo {
     http: Http,
     cluster: Cluster,
@@ -71,31 +96,32 @@ pub(crate) struct Demo {
     published: AtomicU64,
     redelivered: AtomicU64,
     progress: ProgressBar,
-    /// Ends the workers once everything is counted.
+    /// Stops the workers once everything is counted.
     done: CancellationToken,
 }
 
-/// Starts a cluster of its own, runs, verifies, and leaves nothing behind unless told to.
+/// Runs the demo on a new cluster, which is deleted after a successful run unless `--keep` is
+/// given.
 pub(crate) async fn run(args: DemoArgs, port_offset: u16) -> anyhow::Result<()> {
     let rows = flights::load(args.file.as_deref(), args.rows)?;
     if let Some(warning) = csv_input::similar_carriers(&rows) {
         note!("warning: {warning}");
     }
-    let own = std::env::temp_dir().join(format!("quartet-demo-{}", std::process::id()));
-    let data = args.data.clone().unwrap_or(own);
+    let temporary = std::env::temp_dir().join(format!("quartet-demo-{}", std::process::id()));
+    let data = args.data.clone().unwrap_or(temporary);
     let cluster = Cluster::new(&data, port_offset)?;
     // These directories are deleted at the end.
     if let Some(existing) = down::own_directories(&cluster).find(|path| path.exists()) {
         bail!("{} already exists; pass a new directory with --data", existing.display());
     }
     let mut plan = up::Plan::new(1, Some(2), &[])?;
-    plan.otlp = traces(&args).await;
+    plan.otlp = otlp_endpoint(&args).await;
 
     let interruption = cleanup::interruption()?;
     let watchdog = cleanup::Watchdog::start(&cluster)?;
     note!("starting a demo cluster in {}", data.display());
     let outcome = tokio::select! {
-        outcome = AssertUnwindSafe(play(&cluster, &plan, rows)).catch_unwind() => {
+        outcome = AssertUnwindSafe(replay(&cluster, &plan, rows)).catch_unwind() => {
             outcome.unwrap_or_else(|_| Err(anyhow!("the demo panicked")))
         }
         () = interruption => Err(anyhow!("interrupted")),
@@ -106,7 +132,7 @@ pub(crate) async fn run(args: DemoArgs, port_offset: u16) -> anyhow::Result<()> 
         down::stop_all(&cluster).await?;
     }
     watchdog.dismiss();
-    let verdict = outcome.as_ref().map(report::Story::verdict);
+    let verdict = outcome.as_ref().map(report::Report::verdict);
     if keep {
         note!(
             "the cluster keeps running; stop it with: quartet down --wipe --data {}",
@@ -117,13 +143,13 @@ pub(crate) async fn run(args: DemoArgs, port_offset: u16) -> anyhow::Result<()> 
     } else {
         note!("logs and data are kept in {}", data.display());
     }
-    let story = outcome?;
-    report::print(&story, &cluster, &plan, &args);
-    story.verdict()
+    let report = outcome?;
+    report::print(&report, &cluster, &plan, &args);
+    report.verdict()
 }
 
-/// Where traces go: as told, else to a Jaeger that runs here anyway.
-async fn traces(args: &DemoArgs) -> Option<String> {
+/// Returns the configured OTLP endpoint, or else that of a local Jaeger if one is running.
+async fn otlp_endpoint(args: &DemoArgs) -> Option<String> {
     if args.otlp.endpoint.is_some() {
         return args.otlp.endpoint.clone();
     }
@@ -133,16 +159,16 @@ async fn traces(args: &DemoArgs) -> Option<String> {
     found.then(|| JAEGER_OTLP.to_owned())
 }
 
-async fn play(
+async fn replay(
     cluster: &Cluster,
     plan: &up::Plan,
     rows: Vec<csv_input::Row>,
-) -> anyhow::Result<report::Story> {
+) -> anyhow::Result<report::Report> {
     let expected = expected::totals(&rows);
     let flights = flights::messages(rows);
     let total = flights.len() as u64;
     let children = up::start(cluster, plan).await?;
-    // Reaps what is killed: a zombie would look alive.
+    // Reaps killed children, because a zombie would appear to be running.
     let mut reaper = JoinSet::new();
     for (_, mut child) in children {
         reaper.spawn(async move { child.wait().await });
@@ -158,7 +184,7 @@ async fn play(
         broker: broker.requests(),
         published: AtomicU64::new(0),
         redelivered: AtomicU64::new(0),
-        progress: bar(total),
+        progress: progress_bar(total),
         done: CancellationToken::new(),
     });
     prepare(&demo).await.context("cannot create the topic, the subscription and the queue")?;
@@ -167,21 +193,21 @@ async fn play(
     let start = Instant::now();
     let mut workers = workers::spawn(&demo);
     let (published, outage) =
-        tokio::try_join!(publish::all(&demo, flights), outage::half_way(&demo, total))?;
+        tokio::try_join!(publish::all(&demo, flights), outage::crash_broker_halfway(&demo, total))?;
     let publishing = start.elapsed();
     tokio::select! {
         drained = drain(&demo) => drained?,
-        // A worker ends before it is told to only when it cannot go on.
-        Some(ended) = workers.join_next() => ended.context("a worker panicked")??,
+        // A worker exits before it is cancelled only if it has failed.
+        Some(exit) = workers.join_next() => exit.context("a worker panicked")??,
     }
     demo.done.cancel();
-    while let Some(ended) = workers.join_next().await {
-        ended.context("a worker panicked")??;
+    while let Some(exit) = workers.join_next().await {
+        exit.context("a worker panicked")??;
     }
     demo.progress.finish_and_clear();
 
     let stored = verify::read_back(&demo, &expected).await?;
-    Ok(report::Story {
+    Ok(report::Report {
         expected,
         stored,
         published,
@@ -192,7 +218,7 @@ async fn play(
     })
 }
 
-/// Topic, subscription and queue. Repeating it changes nothing.
+/// Creates the topic, the subscription and the queue. It is idempotent.
 async fn prepare(demo: &Demo) -> anyhow::Result<()> {
     let (ack_deadline_seconds, max_deliveries) = (Some(ACK_DEADLINE_SECONDS), Some(100));
     let topic = TopicSpec { partitions: Some(PARTITIONS), ..TopicSpec::default() };
@@ -208,30 +234,31 @@ async fn prepare(demo: &Demo) -> anyhow::Result<()> {
         max_deliveries,
         ..QueueSpec::default()
     };
-    persist(&demo.broker.topic(TOPIC).put(&topic)).await?;
-    persist(&demo.broker.subscription(TOPIC, SUBSCRIPTION).put(&subscription)).await?;
-    persist(&demo.broker.queue(QUEUE).put(&queue)).await?;
+    send_with_retry(&demo.broker.topic(TOPIC).put(&topic)).await?;
+    send_with_retry(&demo.broker.subscription(TOPIC, SUBSCRIPTION).put(&subscription)).await?;
+    send_with_retry(&demo.broker.queue(QUEUE).put(&queue)).await?;
     Ok(())
 }
 
-/// Waits until the subscription and the queue have nothing left.
+/// Waits until the subscription and the queue are empty.
 async fn drain(demo: &Demo) -> anyhow::Result<()> {
     let subscription = demo.broker.subscription(TOPIC, SUBSCRIPTION).get();
     let queue = demo.broker.queue(QUEUE).get();
     let (mut smallest, mut deadline) = (u64::MAX, Instant::now());
     loop {
-        let of = persist(&subscription).await?.parse()?;
-        let jobs = persist(&queue).await?.parse()?;
-        let left = of.stats.lag + of.stats.in_flight + of.stats.retrying + jobs.stats.messages;
-        if left == 0 {
+        let view = send_with_retry(&subscription).await?.parse()?;
+        let jobs = send_with_retry(&queue).await?.parse()?;
+        let backlog =
+            view.stats.lag + view.stats.in_flight + view.stats.retrying + jobs.stats.messages;
+        if backlog == 0 {
             return Ok(());
         }
-        demo.progress.set_message(format!("{left} left to process"));
-        if left < smallest {
-            (smallest, deadline) = (left, Instant::now() + DRAIN_TIMEOUT);
+        demo.progress.set_message(format!("{backlog} left to process"));
+        if backlog < smallest {
+            (smallest, deadline) = (backlog, Instant::now() + DRAIN_TIMEOUT);
         } else if Instant::now() >= deadline {
             bail!(
-                "the workers made no progress for {} s; {left} messages are unacknowledged",
+                "the workers made no progress for {} s; {backlog} messages are unacknowledged",
                 DRAIN_TIMEOUT.as_secs()
             );
         }
@@ -239,17 +266,17 @@ async fn drain(demo: &Demo) -> anyhow::Result<()> {
     }
 }
 
-fn bar(rows: u64) -> ProgressBar {
-    // Hidden by itself where stderr is no terminal.
-    let bar = ProgressBar::new(rows);
-    bar.set_style(
+fn progress_bar(rows: u64) -> ProgressBar {
+    // indicatif hides the bar if stderr is not a terminal.
+    let progress_bar = ProgressBar::new(rows);
+    progress_bar.set_style(
         ProgressStyle::with_template("  {bar:40} {pos}/{len} flights published  {msg}")
             .expect("the template is valid"),
     );
-    bar
+    progress_bar
 }
 
-/// Where the totals of a carrier are kept.
+/// Returns the key that stores one kind of totals of a carrier.
 fn key(kind: &str, carrier: &str) -> String {
     format!("demo/{kind}/{carrier}")
 }

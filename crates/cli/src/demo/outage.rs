@@ -1,4 +1,4 @@
-//! The crash: SIGKILL to the broker half way through, and a new start a moment later.
+//! Fault injection: kills the broker halfway through the replay and restarts it.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,28 +9,28 @@ use tokio::time::{Instant, sleep};
 use super::{BROKER, Demo};
 use crate::cluster::{process, ready};
 
-/// How long the broker stays away, so that publishers and workers run into it.
-const AWAY: Duration = Duration::from_millis(500);
+/// Time for which the broker stays down, so that publishers and workers notice the outage.
+const RESTART_DELAY: Duration = Duration::from_millis(500);
 
-/// Kills the broker when half of the flights are published. Returns how long it was away.
-pub(crate) async fn half_way(demo: &Demo, flights: u64) -> anyhow::Result<Duration> {
+/// Kills the broker once half of the flights are published, and restarts it. Returns the downtime.
+pub(crate) async fn crash_broker_halfway(demo: &Demo, flights: u64) -> anyhow::Result<Duration> {
     while demo.published.load(Ordering::Relaxed) < flights / 2 {
         sleep(Duration::from_millis(5)).await;
     }
     let start = Instant::now();
     process::kill(&demo.cluster, BROKER).await?;
-    say(demo, "killed broker-1 with SIGKILL; publishers and workers are retrying");
-    sleep(AWAY).await;
+    print_progress(demo, "killed broker-1 with SIGKILL; publishers and workers are retrying");
+    sleep(RESTART_DELAY).await;
     let mut child = process::start(&demo.cluster, BROKER)?;
     ready::wait(&demo.http, &demo.cluster, BROKER, Some(&mut child))
         .await
         .context("the broker did not restart")?;
-    let away = start.elapsed();
-    say(demo, &format!("broker-1 is ready again after {} ms", away.as_millis()));
-    Ok(away)
+    let downtime = start.elapsed();
+    print_progress(demo, &format!("broker-1 is ready again after {} ms", downtime.as_millis()));
+    Ok(downtime)
 }
 
-fn say(demo: &Demo, text: &str) {
+fn print_progress(demo: &Demo, text: &str) {
     if demo.progress.is_hidden() {
         crate::output::note!("  {text}");
     } else {

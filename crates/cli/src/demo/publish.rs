@@ -11,23 +11,23 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::flights::Flight;
-use super::retry::persist;
+use super::retry::send_with_retry;
 use super::{Demo, TOPIC};
 
 /// Limits the number of connections if the input has many carriers.
 const MAX_PUBLISHERS: usize = 32;
 
-/// What publishing cost.
+/// Measurements of the publishers.
 #[derive(Debug, Default)]
-pub(crate) struct Published {
-    /// From the first attempt to the acknowledgement, outage included. Sorted.
+pub(crate) struct PublishStats {
+    /// Sorted times from the first attempt to the acknowledgement, including the outage.
     pub(crate) latencies: Vec<Duration>,
     /// The trace of a flight that became a job, so that it crosses every service.
     pub(crate) trace_id: Option<String>,
 }
 
-/// Returns when every flight is acknowledged.
-pub(crate) async fn all(demo: &Arc<Demo>, flights: Vec<Flight>) -> anyhow::Result<Published> {
+/// Publishes all flights and returns once each is acknowledged.
+pub(crate) async fn all(demo: &Arc<Demo>, flights: Vec<Flight>) -> anyhow::Result<PublishStats> {
     let mut assigned: BTreeMap<String, usize> = BTreeMap::new();
     let mut lanes: BTreeMap<usize, Vec<Flight>> = BTreeMap::new();
     for flight in flights {
@@ -38,9 +38,9 @@ pub(crate) async fn all(demo: &Arc<Demo>, flights: Vec<Flight>) -> anyhow::Resul
     let mut tasks = JoinSet::new();
     for flights in lanes.into_values() {
         let demo = Arc::clone(demo);
-        tasks.spawn(async move { lane(&demo, flights).await });
+        tasks.spawn(async move { publish_in_order(&demo, flights).await });
     }
-    let mut all = Published::default();
+    let mut all = PublishStats::default();
     while let Some(lane) = tasks.join_next().await {
         let lane = lane.context("a publisher panicked")??;
         all.latencies.extend(lane.latencies);
@@ -50,14 +50,14 @@ pub(crate) async fn all(demo: &Arc<Demo>, flights: Vec<Flight>) -> anyhow::Resul
     Ok(all)
 }
 
-async fn lane(demo: &Demo, flights: Vec<Flight>) -> anyhow::Result<Published> {
-    let mut published = Published::default();
+async fn publish_in_order(demo: &Demo, flights: Vec<Flight>) -> anyhow::Result<PublishStats> {
+    let mut published = PublishStats::default();
     for flight in flights {
         let start = Instant::now();
         // With the idempotency key, a retry after a lost response does not publish the flight twice.
         let payload = Payload::json(&flight)?.idempotency_key(format!("flight-{}", flight.line));
         let request = demo.broker.publish(TOPIC, Some(&flight.carrier), payload);
-        let response = persist(&request)
+        let response = send_with_retry(&request)
             .await
             .with_context(|| format!("cannot publish the flight on line {}", flight.line))?;
         published.latencies.push(start.elapsed());

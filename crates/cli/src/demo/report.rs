@@ -1,36 +1,36 @@
-//! What the demo says at the end.
+//! The demo's final report.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::bail;
 
+use super::DemoArgs;
 use super::expected::Totals;
-use super::publish::Published;
+use super::publish::PublishStats;
 use super::{GATEWAY, REPLICA};
-use crate::args::DemoArgs;
 use crate::cluster::Cluster;
-use crate::cluster::up::Plan;
+use crate::cluster::plan::Plan;
 use crate::output::{Table, say};
 
-/// Everything there is to tell.
-pub(crate) struct Story {
+/// The results of a run.
+pub(crate) struct Report {
     pub(crate) expected: BTreeMap<String, Totals>,
     pub(crate) stored: BTreeMap<String, Totals>,
-    pub(crate) published: Published,
+    pub(crate) published: PublishStats,
     pub(crate) outage: Duration,
     pub(crate) publishing: Duration,
     pub(crate) redelivered: u64,
     pub(crate) messages: u64,
 }
 
-impl Story {
+impl Report {
     fn differing(&self) -> Vec<&str> {
         let same = |carrier: &&str| self.stored.get(*carrier) == self.expected.get(*carrier);
         self.expected.keys().map(String::as_str).filter(|carrier| !same(carrier)).collect()
     }
 
-    /// An error if anything is missing or counted twice.
+    /// Fails if the stored totals differ from the expected ones.
     pub(crate) fn verdict(&self) -> anyhow::Result<()> {
         let differing = self.differing();
         if !differing.is_empty() {
@@ -49,46 +49,47 @@ impl Story {
     }
 }
 
-pub(crate) fn print(story: &Story, cluster: &Cluster, plan: &Plan, args: &DemoArgs) {
+pub(crate) fn print(report: &Report, cluster: &Cluster, plan: &Plan, args: &DemoArgs) {
     say!("");
-    table(story).print();
+    table(report).print();
     say!("");
-    let flights = story.published.latencies.len();
-    let differing = story.differing();
+    let flights = report.published.latencies.len();
+    let differing = report.differing();
     if differing.is_empty() {
         say!("  correct   all totals read from {} match the input", REPLICA.name());
     } else {
         say!(
             "  WRONG     the totals of {} of {} carriers differ from the input",
             differing.len(),
-            story.expected.len()
+            report.expected.len()
         );
     }
     say!(
         "  published {flights} flights, one per request, in {:.1} s: {:.0} messages/s, p50 {}, p99 {}, max {}",
-        story.publishing.as_secs_f64(),
-        flights as f64 / story.publishing.as_secs_f64(),
-        milliseconds(story.percentile(50)),
-        milliseconds(story.percentile(99)),
-        milliseconds(story.percentile(100)),
+        report.publishing.as_secs_f64(),
+        flights as f64 / report.publishing.as_secs_f64(),
+        milliseconds(report.percentile(50)),
+        milliseconds(report.percentile(99)),
+        milliseconds(report.percentile(100)),
     );
     say!(
         "  survived  SIGKILL of the broker (down for {}); messages redelivered: {}, stored twice: {}",
-        milliseconds(story.outage),
-        story.redelivered,
-        story.messages.saturating_sub(flights as u64),
+        milliseconds(report.outage),
+        report.redelivered,
+        report.messages.saturating_sub(flights as u64),
     );
-    next(story, cluster, plan, args);
+    print_next_steps(report, cluster, plan, args);
 }
 
-/// The stored totals; a carrier that differs has a second line with what the file says.
-fn table(story: &Story) -> Table {
+/// Builds the table of stored totals. A carrier that differs gets a second row with the expected
+/// ones.
+fn table(report: &Report) -> Table {
     let header = ["CARRIER", "FLIGHTS", "CANCELLED", "LATE 1 H+", "MINUTES LATE", ""];
     let mut table = Table::new(header);
     (1..header.len() - 1).for_each(|column| table.right(column));
     let mut sum = Totals::default();
-    for (carrier, expected) in &story.expected {
-        let stored = story.stored.get(carrier).copied().unwrap_or_default();
+    for (carrier, expected) in &report.expected {
+        let stored = report.stored.get(carrier).copied().unwrap_or_default();
         let verdict = if stored == *expected { "" } else { "stored" };
         table.row(row(carrier, stored, verdict));
         if stored != *expected {
@@ -103,19 +104,19 @@ fn table(story: &Story) -> Table {
     table
 }
 
-fn row(carrier: &str, of: Totals, verdict: &str) -> [String; 6] {
+fn row(carrier: &str, totals: Totals, verdict: &str) -> [String; 6] {
     [
         carrier.to_owned(),
-        of.flights.to_string(),
-        of.cancelled.to_string(),
-        of.late.to_string(),
-        of.late_minutes.to_string(),
+        totals.flights.to_string(),
+        totals.cancelled.to_string(),
+        totals.late.to_string(),
+        totals.late_minutes.to_string(),
         verdict.to_owned(),
     ]
 }
 
-fn next(story: &Story, cluster: &Cluster, plan: &Plan, args: &DemoArgs) {
-    if let Some(trace_id) = &story.published.trace_id {
+fn print_next_steps(report: &Report, cluster: &Cluster, plan: &Plan, args: &DemoArgs) {
+    if let Some(trace_id) = &report.published.trace_id {
         let jaeger = args.jaeger.trim_end_matches('/');
         say!("  trace     {trace_id}: one flight through the gateway, broker and replica");
         match &plan.otlp {
@@ -145,13 +146,13 @@ fn milliseconds(duration: Duration) -> String {
 mod tests {
     use super::*;
 
-    fn story(stored: u64) -> Story {
+    fn report(stored: u64) -> Report {
         let totals =
             |flights| BTreeMap::from([("UA".to_owned(), Totals { flights, ..Totals::default() })]);
-        Story {
+        Report {
             expected: totals(2),
             stored: totals(stored),
-            published: Published {
+            published: PublishStats {
                 latencies: (1..=100).map(Duration::from_millis).collect(),
                 trace_id: None,
             },
@@ -163,16 +164,16 @@ mod tests {
     }
 
     #[test]
-    fn one_flight_too_many_or_too_few_is_an_error() {
-        assert!(story(2).verdict().is_ok());
-        assert!(story(1).verdict().unwrap_err().to_string().contains("UA"));
-        assert!(story(3).verdict().is_err());
+    fn missing_or_duplicate_flight_fails_verdict() {
+        assert!(report(2).verdict().is_ok());
+        assert!(report(1).verdict().unwrap_err().to_string().contains("UA"));
+        assert!(report(3).verdict().is_err());
     }
 
     #[test]
-    fn percentiles_are_of_what_was_measured() {
-        let story = story(2);
-        let found = [50, 99, 100].map(|percent| story.percentile(percent).as_millis());
+    fn percentiles_use_nearest_rank() {
+        let report = report(2);
+        let found = [50, 99, 100].map(|percent| report.percentile(percent).as_millis());
         assert_eq!(found, [50, 99, 100]);
     }
 }

@@ -1,4 +1,4 @@
-//! The proof: what a replica holds, to be compared with the file.
+//! Reads the stored totals back for comparison with the input.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use client::replica::Replica;
 
 use super::expected::Totals;
 use super::ledger::Account;
-use super::retry::{is_status, persist};
+use super::retry::{is_status, send_with_retry};
 use super::{Demo, REPLICA, TOPIC, key};
 
 /// Reads the totals of every carrier through a replica that has seen the last write.
@@ -40,7 +40,7 @@ async fn account(demo: &Demo, key: &str) -> anyhow::Result<Account> {
         .get(key.as_bytes())
         .consistency(Some("session"))
         .session_token(Some(&demo.ledger.token()));
-    let response = match persist(&request).await {
+    let response = match send_with_retry(&request).await {
         // Nothing was counted, as for a carrier that was never late.
         Err(error) if is_status(&error, 404) => return Ok(Account::default()),
         other => other.with_context(|| format!("cannot read `{key}` from {}", REPLICA.name()))?,
@@ -54,7 +54,8 @@ async fn account(demo: &Demo, key: &str) -> anyhow::Result<Account> {
     response.reply().json().with_context(|| format!("cannot parse the totals in `{key}`"))
 }
 
-/// How many messages the topic holds: more than flights, if a repeat was stored twice.
+/// Returns the number of messages in the topic. It exceeds the number of flights if a retry was
+/// stored twice.
 pub(crate) async fn messages_in_topic(demo: &Demo) -> anyhow::Result<u64> {
-    Ok(persist(&demo.broker.topic(TOPIC).get()).await?.parse()?.messages)
+    Ok(send_with_retry(&demo.broker.topic(TOPIC).get()).await?.parse()?.messages)
 }

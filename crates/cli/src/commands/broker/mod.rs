@@ -1,4 +1,4 @@
-//! `quartet broker`: the brokers of a cluster, where groups live, and backups.
+//! `quartet broker`: cluster membership, replica placement, leadership and backups.
 
 mod snapshot;
 
@@ -87,18 +87,20 @@ pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Re
         BrokerCommand::Ls => list(session, requests.cluster()).await,
         BrokerCommand::Groups { node } => {
             let request = requests.groups(node.as_deref());
-            let Some(groups) = session.ask(request).await? else { return Ok(()) };
-            places(&groups.groups);
+            let Some(groups) = session.call(request).await? else { return Ok(()) };
+            print_placement(&groups.groups);
             Ok(())
         }
         BrokerCommand::Add { peer_url, name } => {
             let request = requests.add_member(&BrokerAddRequest { name, peer_url });
-            let Some(added) = session.ask(request).await? else { return Ok(()) };
+            let Some(added) = session.call(request).await? else { return Ok(()) };
             say!("added broker {}; start it with:\n{}", added.id, added.command);
             Ok(())
         }
         BrokerCommand::Rm { broker } => {
-            session.tell(requests.remove_member(&broker), &format!("removed broker {broker}")).await
+            session
+                .execute(requests.remove_member(&broker), &format!("removed broker {broker}"))
+                .await
         }
         BrokerCommand::Transfer { topic, partition, queue, streams, from, to } => {
             let body = TransferRequest { topic, partition, queue, streams, from, to };
@@ -106,18 +108,21 @@ pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Re
         }
         BrokerCommand::Snapshot { file, stale } => snapshot::save(session, &file, stale).await,
         BrokerCommand::Drain { broker } => {
-            session.tell(requests.drain(&broker), &format!("draining broker {broker}")).await
+            session.execute(requests.drain(&broker), &format!("draining broker {broker}")).await
         }
         BrokerCommand::Undrain { broker } => {
             session
-                .tell(requests.undrain(&broker), &format!("broker {broker} accepts replicas again"))
+                .execute(
+                    requests.undrain(&broker),
+                    &format!("broker {broker} accepts replicas again"),
+                )
                 .await
         }
     }
 }
 
 async fn list(session: &Session, request: Request<ClusterResponse>) -> anyhow::Result<()> {
-    let Some(ClusterResponse { cluster, .. }) = session.ask(request).await? else { return Ok(()) };
+    let Some(ClusterResponse { cluster, .. }) = session.call(request).await? else { return Ok(()) };
     let mut table = Table::new([
         "BROKER",
         "ID",
@@ -148,41 +153,41 @@ async fn list(session: &Session, request: Request<ClusterResponse>) -> anyhow::R
     }
     table.print();
     let (leader, groups, moving) = (or_dash(cluster.leader), cluster.groups, cluster.moving);
-    let pace = cluster.move_mib_per_second.map(|pace| format!(" (limit {pace} MiB/s)"));
-    let pace = pace.unwrap_or_default();
-    say!("catalog leader: {leader}, groups: {groups}, moving: {moving}{pace}");
+    let throttle = cluster.move_mib_per_second.map(|throttle| format!(" (limit {throttle} MiB/s)"));
+    let throttle = throttle.unwrap_or_default();
+    say!("catalog leader: {leader}, groups: {groups}, moving: {moving}{throttle}");
     Ok(())
 }
 
 async fn transfer(session: &Session, request: Request<Transferred>) -> anyhow::Result<()> {
-    let Some(done) = session.ask(request).await? else { return Ok(()) };
+    let Some(done) = session.call(request).await? else { return Ok(()) };
     match done.leader {
         Some(leader) => say!("{leader} is the leader in term {}", or_dash(done.term)),
         None => say!("groups transferred: {}", done.moved),
     }
-    for stayed in done.stayed {
-        say!("group {} was not transferred: {}", stayed.group, stayed.reason);
+    for skipped in done.stayed {
+        say!("group {} was not transferred: {}", skipped.group, skipped.reason);
     }
     Ok(())
 }
 
-/// A table of where groups live.
-pub(super) fn places(groups: &[GroupView]) {
+/// Prints the leader and the replicas of each group.
+pub(super) fn print_placement(groups: &[GroupView]) {
     let mut table = Table::new(["GROUP", "RESOURCE", "LEADER", "TERM", "REPLICAS", "MOVING"]);
     for group in groups {
         table.row([
             group.group.to_string(),
-            what(group),
+            resource_name(group),
             or_dash(group.leader.as_ref()),
             or_dash(group.term),
             group.replicas.join(", "),
-            moving(group),
+            describe_move(group),
         ]);
     }
     table.print();
 }
 
-fn what(group: &GroupView) -> String {
+fn resource_name(group: &GroupView) -> String {
     match (&group.topic, &group.queue) {
         (Some(topic), _) => format!("{topic}/{}", group.partition.unwrap_or_default()),
         (_, Some(queue)) => queue.clone(),
@@ -190,13 +195,13 @@ fn what(group: &GroupView) -> String {
     }
 }
 
-fn moving(group: &GroupView) -> String {
+fn describe_move(group: &GroupView) -> String {
     let Some(moving) = &group.moving else { return "-".to_owned() };
-    let undone = if moving.cancelled { " (rolling back)" } else { "" };
+    let rollback = if moving.cancelled { " (rolling back)" } else { "" };
     match (&moving.from, &moving.to) {
-        (Some(from), Some(to)) => format!("{from} to {to}{undone}"),
-        (Some(from), None) => format!("removing {from}{undone}"),
-        (None, Some(to)) => format!("adding {to}{undone}"),
+        (Some(from), Some(to)) => format!("{from} to {to}{rollback}"),
+        (Some(from), None) => format!("removing {from}{rollback}"),
+        (None, Some(to)) => format!("adding {to}{rollback}"),
         (None, None) => "-".to_owned(),
     }
 }
@@ -208,10 +213,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_move_is_told_by_both_ends() {
+    fn move_description_names_source_and_destination() {
         let text = |from: Option<&str>, to: Option<&str>, cancelled| {
             let (from, to) = (from.map(str::to_owned), to.map(str::to_owned));
-            moving(&GroupView {
+            describe_move(&GroupView {
                 group: 7,
                 topic: Some("t".to_owned()),
                 partition: Some(2),

@@ -1,4 +1,4 @@
-//! `quartet coordinator`: the members of its cluster, its history and its backup.
+//! `quartet coordinator`: cluster membership, compaction and backups.
 
 mod snapshot;
 
@@ -77,32 +77,34 @@ pub(crate) async fn run(session: &Session, command: CoordinatorCommand) -> anyho
         CoordinatorCommand::Ls => list(session, coordinator.cluster()).await,
         CoordinatorCommand::Add { peer_url, name, learner } => {
             let request = coordinator.add_member(&MemberAddRequest { name, peer_url, learner });
-            let Some(added) = session.ask(request).await? else { return Ok(()) };
+            let Some(added) = session.call(request).await? else { return Ok(()) };
             say!("added member {}; start it with:\n{}", added.member.id, added.start.command);
             Ok(())
         }
         CoordinatorCommand::Rm { id, force } => {
             let request = coordinator.remove_member(&id, force);
-            session.tell(request, &format!("removed member {id}")).await
+            session.execute(request, &format!("removed member {id}")).await
         }
         CoordinatorCommand::Move { id, peer_url } => {
             let done = format!("changed the peer URL of member {id} to {peer_url}");
-            session.tell(coordinator.move_member(&id, &peer_url), &done).await
+            session.execute(coordinator.move_member(&id, &peer_url), &done).await
         }
         CoordinatorCommand::Promote { id } => {
             let request = coordinator.promote_member(&id);
-            session.tell(request, &format!("promoted member {id} to a voter")).await
+            session.execute(request, &format!("promoted member {id} to a voter")).await
         }
         CoordinatorCommand::Transfer { to } => {
-            let Some(now) = session.ask(coordinator.transfer(&to)).await? else { return Ok(()) };
-            say!("{} is the leader in term {}", now.leader, now.term);
+            let Some(response) = session.call(coordinator.transfer(&to)).await? else {
+                return Ok(());
+            };
+            say!("{} is the leader in term {}", response.leader, response.term);
             Ok(())
         }
         CoordinatorCommand::Compact { revision } => {
-            let Some(now) = session.ask(coordinator.compact(revision)).await? else {
+            let Some(response) = session.call(coordinator.compact(revision)).await? else {
                 return Ok(());
             };
-            say!("compacted the history up to revision {}", now.compact_revision);
+            say!("compacted the history up to revision {}", response.compact_revision);
             Ok(())
         }
         CoordinatorCommand::Snapshot { file, stale } => snapshot::save(session, &file, stale).await,
@@ -110,7 +112,7 @@ pub(crate) async fn run(session: &Session, command: CoordinatorCommand) -> anyho
 }
 
 async fn list(session: &Session, request: Request<Cluster>) -> anyhow::Result<()> {
-    let Some(cluster) = session.ask(request).await? else { return Ok(()) };
+    let Some(cluster) = session.call(request).await? else { return Ok(()) };
     let mut table =
         Table::new(["MEMBER", "ID", "ROLE", "REACHABLE", "LAG", "CLIENT URL", "PEER URL"]);
     for member in cluster.members {

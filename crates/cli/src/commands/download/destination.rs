@@ -85,7 +85,7 @@ impl Destination {
         matches!(self.kind, Kind::Stdout)
     }
 
-    /// Whether a file would remain if the process were killed.
+    /// Returns true if a file would remain if the process were killed.
     pub(super) const fn has_temporary_name(&self) -> bool {
         matches!(self.kind, Kind::Replacement { name: Some(_), .. })
     }
@@ -135,7 +135,7 @@ fn follow_links(path: &Path) -> io::Result<PathBuf> {
     Ok(path)
 }
 
-/// Whether `path` is an entry of `/proc/PID/fd`, which `/dev/stdout` and `/dev/fd/N` lead to.
+/// Returns true for an entry of `/proc/PID/fd`, which `/dev/stdout` and `/dev/fd/N` lead to.
 fn is_descriptor(path: &Path) -> bool {
     directory(path).canonicalize().is_ok_and(|dir| dir.starts_with("/proc") && dir.ends_with("fd"))
 }

@@ -1,4 +1,4 @@
-//! `quartet method`, `quartet route`, `quartet upstream`: what the gateway knows.
+//! The gateway commands: `quartet method`, `route`, `upstreams` and `availability`.
 
 mod method;
 mod route;
@@ -55,10 +55,10 @@ pub(crate) enum RouteCommand {
     },
 }
 
-/// Says what the coordinator has that the gateway cannot use.
-fn tell_refused(refused: &BTreeMap<String, String>) {
-    for (name, why) in refused {
-        note!("warning: the gateway ignores the stored definition of {name}: {why}");
+/// Warns about definitions in the coordinator that the gateway has rejected.
+fn warn_rejected(rejected: &BTreeMap<String, String>) {
+    for (name, reason) in rejected {
+        note!("warning: the gateway ignores the stored definition of {name}: {reason}");
     }
 }
 
@@ -66,7 +66,7 @@ pub(crate) async fn method(session: &Session, command: MethodCommand) -> anyhow:
     let gateway = session.gateway()?;
     match command {
         MethodCommand::Ls => {
-            let Some(list) = session.ask(gateway.methods()).await? else { return Ok(()) };
+            let Some(list) = session.call(gateway.methods()).await? else { return Ok(()) };
             let mut table = Table::new(["METHOD", "SERVICE", "REQUEST", "DESCRIPTION"]);
             for method in list.methods {
                 let spec = method.spec;
@@ -81,13 +81,13 @@ pub(crate) async fn method(session: &Session, command: MethodCommand) -> anyhow:
                 ]);
             }
             table.print();
-            tell_refused(&list.refused);
+            warn_rejected(&list.refused);
             Ok(())
         }
         MethodCommand::Show { name } => show(gateway.method(&name).get()).await,
         MethodCommand::Put(args) => method::put(session, args).await,
         MethodCommand::Rm { name } => {
-            session.tell(gateway.method(&name).delete(), &format!("deleted method {name}")).await
+            session.execute(gateway.method(&name).delete(), &format!("deleted method {name}")).await
         }
     }
 }
@@ -96,7 +96,7 @@ pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::R
     let gateway = session.gateway()?;
     match command {
         RouteCommand::Ls => {
-            let Some(list) = session.ask(gateway.routes()).await? else { return Ok(()) };
+            let Some(list) = session.call(gateway.routes()).await? else { return Ok(()) };
             let mut table = Table::new(["ROUTE", "HOST", "PREFIX", "DESTINATION"]);
             for route in list.routes {
                 let fixed = route.spec.endpoints.join(", ");
@@ -108,25 +108,25 @@ pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::R
                 ]);
             }
             table.print();
-            tell_refused(&list.refused);
+            warn_rejected(&list.refused);
             Ok(())
         }
         RouteCommand::Show { name } => show(gateway.route(&name).get()).await,
         RouteCommand::Put(args) => route::put(session, args).await,
         RouteCommand::Rm { name } => {
-            session.tell(gateway.route(&name).delete(), &format!("deleted route {name}")).await
+            session.execute(gateway.route(&name).delete(), &format!("deleted route {name}")).await
         }
     }
 }
 
-/// One thing with all its members, which are too many for a table.
+/// Prints a definition as JSON, because it has too many fields for a table.
 async fn show<T>(request: Request<T>) -> anyhow::Result<()> {
     Output::Json.json(&http::json_value(&http::send(request).await?)?)
 }
 
-/// Every endpoint with what the gateway thinks of it.
+/// Prints the breaker state and the statistics of every upstream endpoint.
 pub(crate) async fn upstreams(session: &Session) -> anyhow::Result<()> {
-    let Some(list) = session.ask(session.gateway()?.upstreams()).await? else { return Ok(()) };
+    let Some(list) = session.call(session.gateway()?.upstreams()).await? else { return Ok(()) };
     let mut table = Table::new([
         "SERVICE",
         "ENDPOINT",
@@ -137,8 +137,8 @@ pub(crate) async fn upstreams(session: &Session) -> anyhow::Result<()> {
         "FAILED",
     ]);
     for upstream in list.upstreams {
-        for of in upstream.endpoints {
-            let breaker = match of.breaker {
+        for endpoint in upstream.endpoints {
+            let breaker = match endpoint.breaker {
                 BreakerState::Closed => "closed",
                 BreakerState::Open => "open",
                 BreakerState::HalfOpen => "half-open",
@@ -146,12 +146,12 @@ pub(crate) async fn upstreams(session: &Session) -> anyhow::Result<()> {
             };
             table.row([
                 upstream.service.clone(),
-                of.endpoint,
+                endpoint.endpoint,
                 breaker.to_owned(),
-                of.in_flight.to_string(),
-                or_dash(of.latency_ewma_ms.map(|latency| format!("{latency:.1} ms"))),
-                of.requests.to_string(),
-                of.failures.to_string(),
+                endpoint.in_flight.to_string(),
+                or_dash(endpoint.latency_ewma_ms.map(|latency| format!("{latency:.1} ms"))),
+                endpoint.requests.to_string(),
+                endpoint.failures.to_string(),
             ]);
         }
     }
@@ -159,9 +159,9 @@ pub(crate) async fn upstreams(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Availability, time between failures and time to repair.
+/// Prints each service's availability, MTBF and MTTR.
 pub(crate) async fn availability(session: &Session) -> anyhow::Result<()> {
-    let Some(list) = session.ask(session.gateway()?.availability()).await? else { return Ok(()) };
+    let Some(list) = session.call(session.gateway()?.availability()).await? else { return Ok(()) };
     let mut table =
         Table::new(["SERVICE", "STATE", "AVAILABILITY", "OUTAGES", "MTBF", "MTTR", "LAST OUTAGE"]);
     let seconds = |seconds: Option<f64>| or_dash(seconds.map(|seconds| format!("{seconds:.0} s")));

@@ -1,4 +1,4 @@
-//! `quartet lock`: locks of the coordinator.
+//! `quartet lock`: distributed locks in the coordinator.
 
 mod exec;
 
@@ -94,23 +94,24 @@ pub(crate) async fn run(session: &Session, args: LockArgs) -> anyhow::Result<()>
             exec::run(&session.coordinator()?, &name, options).await?;
         }
         LockCommand::Acquire { name, options, lease, idempotency_key } => {
-            let (wait, LockOptions { ttl, owner, .. }) = (options.wait.unwrap_or(0), options);
-            let ask = LockRequest { ttl_seconds: ttl, wait_seconds: Some(wait), owner, lease };
+            let LockOptions { ttl, wait, owner, .. } = options;
+            let wait = wait.unwrap_or(0);
+            let body = LockRequest { ttl_seconds: ttl, wait_seconds: Some(wait), owner, lease };
             let request = coordinator
-                .lock(&name, &ask)
+                .lock(&name, &body)
                 .idempotency_key(idempotency_key.as_deref())
                 .timeout(long_poll_timeout(wait as f64));
-            let Some(lock) = session.ask(request).await? else { return Ok(()) };
+            let Some(lock) = session.call(request).await? else { return Ok(()) };
             let Lock { name, lease, fencing_token, .. } = lock;
             say!("acquired {name} with lease {lease}, fencing token {fencing_token}");
         }
         LockCommand::Release { name, lease } => {
-            if session.ask(coordinator.unlock(&name, lease)).await?.is_some() {
+            if session.call(coordinator.unlock(&name, lease)).await?.is_some() {
                 say!("released {name}");
             }
         }
         LockCommand::Show { name } => {
-            let Some(state) = session.ask(coordinator.lock_state(&name)).await? else {
+            let Some(state) = session.call(coordinator.lock_state(&name)).await? else {
                 return Ok(());
             };
             show(state);
@@ -121,8 +122,8 @@ pub(crate) async fn run(session: &Session, args: LockArgs) -> anyhow::Result<()>
 
 fn show(state: LockState) {
     let mut table = Table::new(["ROLE", "OWNER", "LEASE", "FENCING TOKEN", "SECONDS LEFT"]);
-    let mut row = |role: &str, place: LockPlace| {
-        let LockPlace { owner, lease, fencing_token, remaining_seconds } = place;
+    let mut row = |role: &str, entry: LockPlace| {
+        let LockPlace { owner, lease, fencing_token, remaining_seconds } = entry;
         table.row([
             role.to_owned(),
             owner,

@@ -1,6 +1,7 @@
 //! `quartet queue create`: the settings of a queue as flags.
 
-use api::broker::{Overflow, QueueView};
+use api::broker::Overflow;
+use api::broker::latest::QueueView;
 use client::broker::BrokerRequests;
 use client::request::Response;
 

@@ -4,16 +4,17 @@ mod create;
 mod redrives;
 mod request_reply;
 
-use api::broker::{Peeked, QueueList, QueueView, RedriveRequest};
+use api::broker::latest::{QueueList, QueueView};
+use api::broker::{Peeked, RedriveRequest};
 use clap::Subcommand;
 use client::broker::{SendOptions, Source};
 use client::request::{Request, Response};
 
 use self::create::CreateArgs;
 use self::redrives::RedrivesCommand;
-use self::request_reply::{AskArgs, ReplyArgs};
-use super::broker::places;
-use super::deliveries::{self, ExtendArgs, NackArgs, TakeArgs};
+use self::request_reply::{ReplyArgs, RequestArgs};
+use super::broker::print_placement;
+use super::deliveries::{self, ExtendArgs, NackArgs, ReceiveArgs};
 use super::{Session, input, or_dash};
 use crate::http;
 use crate::output::{Table, count, say};
@@ -39,7 +40,7 @@ pub(crate) enum QueueCommand {
         /// Queue name.
         queue: Segment,
         #[command(flatten)]
-        take: TakeArgs,
+        receive: ReceiveArgs,
     },
     /// Acknowledge messages, removing them from the queue.
     Ack {
@@ -65,7 +66,7 @@ pub(crate) enum QueueCommand {
     },
     /// Send a request and wait for a consumer's reply.
     #[command(visible_alias = "ask")]
-    Request(AskArgs),
+    Request(RequestArgs),
     /// Reply to a received request and acknowledge it.
     Reply(ReplyArgs),
     /// Show messages without receiving them.
@@ -145,8 +146,8 @@ pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Res
             show(session, &http::send(broker.queue(&queue).get()).await?)
         }
         QueueCommand::Send(args) => send(session, args).await,
-        QueueCommand::Receive { queue, take } => {
-            deliveries::take(session, Source::Queue(&queue), &take).await
+        QueueCommand::Receive { queue, receive } => {
+            deliveries::receive(session, Source::Queue(&queue), &receive).await
         }
         QueueCommand::Ack { queue, ack_ids } => {
             deliveries::ack(session, Source::Queue(&queue), ack_ids).await
@@ -157,18 +158,19 @@ pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Res
         QueueCommand::Extend { queue, extend } => {
             deliveries::extend(session, Source::Queue(&queue), extend).await
         }
-        QueueCommand::Request(args) => request_reply::ask(session, args).await,
+        QueueCommand::Request(args) => request_reply::request(session, args).await,
         QueueCommand::Reply(args) => request_reply::reply(session, args).await,
         QueueCommand::Peek { queue, limit, correlation_id } => {
             peek(session, broker.peek(&queue, Some(limit), correlation_id.as_deref())).await
         }
         QueueCommand::Purge { queue } => {
-            let purged = session.ask(broker.purge(&queue)).await?;
+            let purged = session.call(broker.purge(&queue)).await?;
             purged.inspect(|purged| say!("purged {}", count(purged.removed, "message")));
             Ok(())
         }
         QueueCommand::Redrive { queue, to, max } => {
-            let redriven = session.ask(broker.redrive(&queue, &RedriveRequest { to, max })).await?;
+            let redriven =
+                session.call(broker.redrive(&queue, &RedriveRequest { to, max })).await?;
             redriven.inspect(|done| {
                 say!("moved {}, skipped {}", count(done.moved, "message"), done.left)
             });
@@ -176,7 +178,7 @@ pub(crate) async fn run(session: &Session, command: QueueCommand) -> anyhow::Res
         }
         QueueCommand::Redrives(command) => redrives::run(session, command).await,
         QueueCommand::Rm { queue } => {
-            session.tell(broker.queue(&queue).delete(), &format!("deleted queue {queue}")).await
+            session.execute(broker.queue(&queue).delete(), &format!("deleted queue {queue}")).await
         }
     }
 }
@@ -188,14 +190,14 @@ async fn send(session: &Session, args: SendArgs) -> anyhow::Result<()> {
         .broker()?
         .send(&args.queue, input::messages(&args.data, args.ndjson)?, &options)
         .correlation_id(args.correlation_id.as_deref());
-    if let Some(sent) = session.ask(request).await? {
+    if let Some(sent) = session.call(request).await? {
         say!("{} sent, {} deduplicated: {}", sent.count, sent.deduplicated, sent.ids.join(" "));
     }
     Ok(())
 }
 
 async fn list(session: &Session, request: Request<QueueList>) -> anyhow::Result<()> {
-    let Some(list) = session.ask(request).await? else { return Ok(()) };
+    let Some(list) = session.call(request).await? else { return Ok(()) };
     table(list.queues);
     Ok(())
 }
@@ -204,7 +206,7 @@ fn show(session: &Session, response: &Response<QueueView>) -> anyhow::Result<()>
     let Some(view) = session.render(response)? else { return Ok(()) };
     let placement = view.placement.clone();
     table(vec![view]);
-    places(placement.as_slice());
+    print_placement(placement.as_slice());
     Ok(())
 }
 
@@ -237,7 +239,7 @@ fn table(views: Vec<QueueView>) {
 }
 
 async fn peek(session: &Session, request: Request<Peeked>) -> anyhow::Result<()> {
-    let Some(peeked) = session.ask(request).await? else { return Ok(()) };
+    let Some(peeked) = session.call(request).await? else { return Ok(()) };
     let mut table = Table::new(["ID", "PRIORITY", "DELIVERIES", "PUBLISHED", "DATA"]);
     for message in peeked.messages {
         table.row([

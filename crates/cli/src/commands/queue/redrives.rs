@@ -1,4 +1,4 @@
-//! `quartet queue redrives`: dead letters on their way back.
+//! `quartet queue redrives`: background tasks that move dead letters back to their source.
 
 use api::broker::{BeginRedrive, RedriveState, RedriveView};
 use clap::Subcommand;
@@ -51,13 +51,13 @@ pub(super) async fn run(session: &Session, command: RedrivesCommand) -> anyhow::
     let broker = session.broker()?;
     match command {
         RedrivesCommand::Ls { queue } => {
-            let list = session.ask(broker.redrive_tasks(&queue)).await?;
+            let list = session.call(broker.redrive_tasks(&queue)).await?;
             list.inspect(|list| table(&list.redrives));
             Ok(())
         }
         RedrivesCommand::Begin { queue, to, rate, max } => {
-            let begin = BeginRedrive { to, rate_per_second: rate, max };
-            show(session, broker.start_redrive_task(&queue, &begin)).await
+            let body = BeginRedrive { to, rate_per_second: rate, max };
+            show(session, broker.start_redrive_task(&queue, &body)).await
         }
         RedrivesCommand::Show { queue, id } => show(session, broker.redrive_task(&queue, id)).await,
         RedrivesCommand::Cancel { queue, id } => {
@@ -67,7 +67,7 @@ pub(super) async fn run(session: &Session, command: RedrivesCommand) -> anyhow::
 }
 
 async fn show(session: &Session, request: Request<RedriveView>) -> anyhow::Result<()> {
-    let Some(view) = session.ask(request).await? else { return Ok(()) };
+    let Some(view) = session.call(request).await? else { return Ok(()) };
     table(std::slice::from_ref(&view));
     if let Some(reason) = view.reason {
         note!("{reason}");

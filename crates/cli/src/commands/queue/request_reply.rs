@@ -9,7 +9,7 @@ use crate::output::{note, say};
 use crate::url::Segment;
 
 #[derive(Debug, clap::Args)]
-pub(crate) struct AskArgs {
+pub(crate) struct RequestArgs {
     /// Queue name.
     queue: Segment,
     /// Request body, or - to read it from stdin.
@@ -32,13 +32,13 @@ pub(crate) struct ReplyArgs {
     data: String,
 }
 
-pub(super) async fn ask(session: &Session, args: AskArgs) -> anyhow::Result<()> {
+pub(super) async fn request(session: &Session, args: RequestArgs) -> anyhow::Result<()> {
     let request = session
         .broker()?
         .request(&args.queue, messages(&args.data, false)?, args.wait)
         .idempotency_key(args.idempotency_key.as_deref())
         .timeout(long_poll_timeout(args.wait));
-    let Some(requested) = session.ask(request).await? else { return Ok(()) };
+    let Some(requested) = session.call(request).await? else { return Ok(()) };
     match requested.reply {
         Some(reply) => {
             say!("{}", deliveries::data(reply.data.as_deref(), reply.data_base64.as_deref()));
@@ -59,7 +59,7 @@ pub(super) async fn reply(session: &Session, args: ReplyArgs) -> anyhow::Result<
     };
     let reply = ReplyRequest { ack_id: args.ack_id, data: Some(data), ..ReplyRequest::default() };
     let request = session.broker()?.reply(&args.queue, &reply);
-    let Some(replied) = session.ask(request).await? else { return Ok(()) };
+    let Some(replied) = session.call(request).await? else { return Ok(()) };
     if replied.result != AckOutcome::Ok {
         bail!("the reply was not accepted: the delivery has expired or the ack ID is unknown");
     }

@@ -1,4 +1,4 @@
-//! `quartet replica batch`: changes that happen together, if all conditions hold.
+//! `quartet replica batch`: atomic, optionally conditional multi-key writes.
 
 use anyhow::bail;
 use api::replica::{BatchRequest, Compare, Condition, Operation, Position};
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_make_what_the_service_takes() {
+    fn flags_are_converted_to_batch_request() {
         let flags =
             ["--put", "a b=1=2", "--delete", "c", "--absent", "a b", "--version-of", "c=d=\"1:4\""];
         let expected = json!({
@@ -118,9 +118,10 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_told_before_anything_is_sent() {
-        for wrong in [&["--absent", "a"][..], &["--put", "a"], &["{}", "--put", "a=1"], &["{"]] {
-            assert!(body(wrong).is_err(), "{wrong:?}");
+    fn invalid_arguments_are_rejected_before_sending() {
+        for arguments in [&["--absent", "a"][..], &["--put", "a"], &["{}", "--put", "a=1"], &["{"]]
+        {
+            assert!(body(arguments).is_err(), "{arguments:?}");
         }
         assert!(body(&["--put", "a=1", "--version-of", "a=new"]).is_err());
     }

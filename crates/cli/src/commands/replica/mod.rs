@@ -1,4 +1,5 @@
-//! `quartet replica`: the replicated store besides its single keys, which `quartet kv --store replica` has.
+//! `quartet replica`: replication, failover, batches, snapshots and sharding. Single keys are
+//! handled by `quartet kv --store replica`.
 
 mod batch;
 mod snapshot;
@@ -123,7 +124,8 @@ pub(crate) enum ReplicaCommand {
     Rebalance,
 }
 
-/// Reading every record may take a while; by default no service works longer on a request.
+/// Timeout of `verify --count`, which rereads every record. By default, no service spends longer on
+/// a request.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(120);
 
 pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::Result<()> {
@@ -131,7 +133,7 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
     match command {
         ReplicaCommand::Status => status::run(session).await,
         ReplicaCommand::Digest { at } => {
-            let digest = session.ask(replica.digest(at)).await?;
+            let digest = session.call(replica.digest(at)).await?;
             let Some(DigestResponse { at, digest, .. }) = digest else { return Ok(()) };
             say!("{digest} at {at}");
             Ok(())
@@ -142,7 +144,7 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
             changes(session, request, max.unwrap_or(u64::MAX)).await
         }
         ReplicaCommand::Snapshot { file, group, stale } => {
-            let groups = several(session, group).await?;
+            let groups = selected_groups(session, group).await?;
             if groups.len() > 1 {
                 bail!(
                     "the store is sharded over the groups {}; save each one with --group",
@@ -155,42 +157,43 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
             snapshot::restore(session, &file, &data_dir).await
         }
         ReplicaCommand::Promote { node } => {
-            promoted(session, replica.promote(&PromoteRequest { node })).await
+            change_primary(session, replica.promote(&PromoteRequest { node })).await
         }
         ReplicaCommand::Demote { to } => {
-            promoted(session, replica.demote(&DemoteRequest { to })).await
+            change_primary(session, replica.demote(&DemoteRequest { to })).await
         }
         ReplicaCommand::Discarded => discarded(session).await,
         ReplicaCommand::Verify { count, group } => verify(session, count, group).await,
         ReplicaCommand::Slots { key } => slots(session, key).await,
         ReplicaCommand::Move { cancel: true, .. } => {
             let request = MoveSlots { cancel: true, ..MoveSlots::default() };
-            session.tell(replica.move_slots(&request), "cancelled all slot migrations").await
+            session.execute(replica.move_slots(&request), "cancelled all slot migrations").await
         }
         ReplicaCommand::Move { adopt: true, .. } => {
             let request = MoveSlots { adopt: true, ..MoveSlots::default() };
             let request = replica.move_slots(&request);
-            let Some(begun) = session.ask(request).await? else { return Ok(()) };
-            say!("adopted slots: {}", or_dash(Some(begun.adopted).filter(|it| !it.is_empty())));
+            let Some(response) = session.call(request).await? else { return Ok(()) };
+            say!("adopted slots: {}", or_dash(Some(response.adopted).filter(|it| !it.is_empty())));
             Ok(())
         }
         ReplicaCommand::Move { slots, to, .. } => {
-            moving(session, &MoveSlots { slots, to, ..MoveSlots::default() }).await
+            start_migration(session, &MoveSlots { slots, to, ..MoveSlots::default() }).await
         }
         ReplicaCommand::Rebalance => {
-            moving(session, &MoveSlots { rebalance: true, ..MoveSlots::default() }).await
+            start_migration(session, &MoveSlots { rebalance: true, ..MoveSlots::default() }).await
         }
     }
 }
 
-async fn promoted(session: &Session, request: Request<Promoted>) -> anyhow::Result<()> {
-    let Some(Promoted { node }) = session.ask(request).await? else { return Ok(()) };
+async fn change_primary(session: &Session, request: Request<Promoted>) -> anyhow::Result<()> {
+    let Some(Promoted { node }) = session.call(request).await? else { return Ok(()) };
     say!("{node} is the primary");
     Ok(())
 }
 
-/// The group that is named, or else all if there are several. None: there is only one.
-async fn several(session: &Session, named: Option<String>) -> anyhow::Result<Vec<String>> {
+/// Returns the `named` group, or else all groups of a sharded store. The result is empty for an
+/// unsharded store.
+async fn selected_groups(session: &Session, named: Option<String>) -> anyhow::Result<Vec<String>> {
     if let Some(named) = named {
         return Ok(vec![named]);
     }
@@ -200,16 +203,16 @@ async fn several(session: &Session, named: Option<String>) -> anyhow::Result<Vec
 }
 
 async fn verify(session: &Session, count: bool, group: Option<String>) -> anyhow::Result<()> {
-    let groups = several(session, group).await?;
+    let groups = selected_groups(session, group).await?;
     if groups.is_empty() {
-        return verify_one(session, count, None).await;
+        return verify_group(session, count, None).await;
     }
     let mut problems = Vec::new();
     for group in groups {
         if session.output == Output::Table {
             say!("group {group}");
         }
-        let verified = verify_one(session, count, Some(&group)).await;
+        let verified = verify_group(session, count, Some(&group)).await;
         problems.extend(verified.err().map(|error| format!("group {group}: {error:#}")));
     }
     if !problems.is_empty() {
@@ -218,32 +221,32 @@ async fn verify(session: &Session, count: bool, group: Option<String>) -> anyhow
     Ok(())
 }
 
-async fn verify_one(session: &Session, count: bool, group: Option<&str>) -> anyhow::Result<()> {
+async fn verify_group(session: &Session, count: bool, group: Option<&str>) -> anyhow::Result<()> {
     let mut request = session.replica()?.verify(group, count);
     if count {
         request = request.timeout(COUNT_TIMEOUT);
     }
-    let found = http::fetch(request).await?;
+    let result = http::fetch(request).await?;
     match session.output {
-        Output::Json => session.output.json(&OfGroup { group, found: &found })?,
-        Output::Table => print(&found),
+        Output::Json => session.output.json(&GroupVerification { group, verification: &result })?,
+        Output::Table => print_verification(&result),
     }
-    if !found.equal {
-        bail!("verification failed at {}: a node differs or could not be checked", found.at);
+    if !result.equal {
+        bail!("verification failed at {}: a node differs or could not be checked", result.at);
     }
     Ok(())
 }
 
-/// What was found, and of whom if there are several groups.
+/// The JSON output of `verify` for one group. `group` is absent for an unsharded store.
 #[derive(Serialize)]
-struct OfGroup<'a> {
+struct GroupVerification<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     group: Option<&'a str>,
     #[serde(flatten)]
-    found: &'a Verification,
+    verification: &'a Verification,
 }
 
-/// A line for each key; as JSON one for each entry, which is what happened at once.
+/// Prints one line per changed key, or with `--output json` one per atomic log entry.
 async fn changes(session: &Session, request: Request<Events>, max: u64) -> anyhow::Result<()> {
     let mut events = request.open().await.map_err(HttpError::from)?;
     for _ in 0..max {
@@ -253,16 +256,16 @@ async fn changes(session: &Session, request: Request<Events>, max: u64) -> anyho
             continue;
         }
         let event: ChangeEvent = serde_json::from_str(&event.data)?;
-        for row in rows(event) {
+        for row in change_rows(event) {
             crate::output::event(row.join("  ").trim_end());
         }
     }
     Ok(())
 }
 
-fn print(found: &Verification) {
+fn print_verification(result: &Verification) {
     let mut table = Table::new(["NODE", "DIGEST", "HISTORY", "RECORDS"]);
-    for node in &found.nodes {
+    for node in &result.nodes {
         let records = match (&node.problem, node.adds_up) {
             (Some(problem), _) => problem.clone(),
             (None, Some(true)) => "intact".to_owned(),
@@ -273,8 +276,8 @@ fn print(found: &Verification) {
         table.row([node.node.clone(), or_dash(digest), or_dash(history), records]);
     }
     table.print();
-    if found.equal {
-        say!("all nodes are equal at {}", found.at);
+    if result.equal {
+        say!("all nodes are equal at {}", result.at);
     }
 }
 
@@ -283,8 +286,8 @@ async fn discarded(session: &Session) -> anyhow::Result<()> {
     let mut after = None;
     loop {
         let request = session.replica()?.discarded(after);
-        let Some(page) = session.ask(request).await? else { return Ok(()) };
-        page.items.into_iter().flat_map(rows).for_each(|row| table.row(row));
+        let Some(page) = session.call(request).await? else { return Ok(()) };
+        page.items.into_iter().flat_map(change_rows).for_each(|row| table.row(row));
         if page.next.is_none() {
             table.print();
             return Ok(());
@@ -294,42 +297,42 @@ async fn discarded(session: &Session) -> anyhow::Result<()> {
 }
 
 async fn slots(session: &Session, key: Option<String>) -> anyhow::Result<()> {
-    let asks_key = key.is_some();
+    let has_key = key.is_some();
     let request = session.replica()?.slots(key.as_deref().map(str::as_bytes));
-    let Some(found) = session.ask(request).await? else { return Ok(()) };
-    if asks_key {
-        say!("slot {} in group {}", or_dash(found.slot), or_dash(found.group));
+    let Some(result) = session.call(request).await? else { return Ok(()) };
+    if has_key {
+        say!("slot {} in group {}", or_dash(result.slot), or_dash(result.group));
         return Ok(());
     }
     let mut groups = Table::new(["GROUP", "SLOTS", "PRIMARY", "PROBLEM"]);
-    for group in found.groups {
+    for group in result.groups {
         let (count, primary) = (group.count.to_string(), or_dash(group.primary));
         groups.row([group.name, count, primary, or_dash(group.problem)]);
     }
     groups.print();
     let mut ranges = Table::new(["FIRST", "LAST", "GROUP", "EPOCH"]);
-    for range in found.ranges {
+    for range in result.ranges {
         let (first, last) = (range.first.to_string(), range.last.to_string());
         ranges.row([first, last, range.group, range.epoch.to_string()]);
     }
     ranges.print();
-    if !found.moves.is_empty() {
-        moves(found.moves);
+    if !result.moves.is_empty() {
+        print_moves(result.moves);
     }
     Ok(())
 }
 
-async fn moving(session: &Session, request: &MoveSlots) -> anyhow::Result<()> {
+async fn start_migration(session: &Session, request: &MoveSlots) -> anyhow::Result<()> {
     let request = session.replica()?.move_slots(request);
-    let Some(begun) = session.ask(request).await? else { return Ok(()) };
-    match begun.moves.is_empty() {
+    let Some(response) = session.call(request).await? else { return Ok(()) };
+    match response.moves.is_empty() {
         true => say!("no slots need to move"),
-        false => moves(begun.moves),
+        false => print_moves(response.moves),
     }
     Ok(())
 }
 
-fn moves(moves: Vec<SlotMove>) {
+fn print_moves(moves: Vec<SlotMove>) {
     let mut table = Table::new(["FROM", "TO", "COUNT", "SLOTS", "COPIED"]);
     for SlotMove { from, to, slots, count, records } in moves {
         table.row([from, to, count.to_string(), slots, or_dash(records)]);
@@ -337,8 +340,8 @@ fn moves(moves: Vec<SlotMove>) {
     table.print();
 }
 
-/// Position, kind, key and value of each change.
-fn rows(event: ChangeEvent) -> impl Iterator<Item = [String; 4]> {
+/// Returns the position, kind, key and value of each change.
+fn change_rows(event: ChangeEvent) -> impl Iterator<Item = [String; 4]> {
     event.changes.into_iter().map(move |change| {
         let kind = match change.op {
             ChangeKind::Put => "put",

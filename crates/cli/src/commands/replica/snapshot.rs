@@ -1,4 +1,4 @@
-//! The whole state: into a file, and from a file into a new node.
+//! `quartet replica snapshot` and `restore`.
 
 use std::path::Path;
 
@@ -24,7 +24,7 @@ pub(super) async fn snapshot(
     saved.report(session, &text, &json!({ "file": file.to_string_lossy(), "count": count }))
 }
 
-/// The service's own program does it: it knows how its data lies on the disk.
+/// Runs `quartet-replica restore`, because only the service knows its on-disk format.
 pub(super) async fn restore(session: &Session, file: &Path, data_dir: &Path) -> anyhow::Result<()> {
     let program = session.local.installed(Service::Replica)?;
     let mut command = tokio::process::Command::new(&program);

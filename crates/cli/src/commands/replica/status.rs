@@ -1,4 +1,4 @@
-//! `quartet replica status`: what a node says of itself, and of those that follow it.
+//! `quartet replica status`: the replication state of a node and of its replicas.
 
 use api::replica::{PrimaryStatus, ReplicaStatus, ReplicationStatus, Role};
 
@@ -7,7 +7,7 @@ use crate::output::{Table, say};
 
 pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     let request = session.replica()?.replication();
-    let Some(status) = session.ask(request).await? else { return Ok(()) };
+    let Some(status) = session.call(request).await? else { return Ok(()) };
     let ReplicationStatus { node, epoch, last, commit_index, applied_index, .. } = &status;
     say!(
         "{node} is {} in epoch {epoch}; last position {last}, commit index {commit_index}, applied index {applied_index}",
@@ -20,7 +20,7 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
         say!("fault: {fault}");
     }
     if let Some(primary) = &status.primary {
-        say!("{}", following(primary));
+        say!("{}", describe_upstream(primary));
     }
     if let Some(lease) = &status.lease {
         let problem = lease.problem.as_ref().map(|problem| format!("; {problem}"));
@@ -35,15 +35,15 @@ pub(super) async fn run(session: &Session) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn following(primary: &PrimaryStatus) -> String {
+fn describe_upstream(primary: &PrimaryStatus) -> String {
     let from = or_dash(primary.follow.as_ref().or(primary.node.as_ref()));
     let lag = match (primary.lag_ms, primary.lag_entries) {
         (None, _) => "lag unknown".to_owned(),
         (Some(ms), None) => format!("lag {ms} ms"),
         (Some(ms), Some(entries)) => format!("lag {ms} ms ({entries} entries)"),
     };
-    let how = if primary.connected { "replicating from" } else { "disconnected from" };
-    format!("{how} {from}, {lag}")
+    let state = if primary.connected { "replicating from" } else { "disconnected from" };
+    format!("{state} {from}, {lag}")
 }
 
 fn replicas(replicas: &[ReplicaStatus]) {

@@ -6,7 +6,7 @@ use base64::Engine as _;
 use client::replica::decode_key;
 use replication::command::{Record, Space};
 use replication::digest::{Sum, of_record};
-use replication::slots::Mark;
+use replication::slots::GroupTag;
 use replication::{Epoch, Index, Position};
 use serde::Deserialize;
 
@@ -14,7 +14,7 @@ use super::super::download::BackupVerifier;
 
 /// Longer than the line of the largest value, even if every byte is escaped.
 const MAX_LINE_BYTES: usize = 512 << 20;
-const FOREIGN: &str =
+const NOT_A_SNAPSHOT: &str =
     "the response is not a replica snapshot; check that the endpoint is a replica";
 
 /// The first line of a snapshot.
@@ -37,7 +37,7 @@ pub(super) struct SnapshotVerifier {
     /// The line that is being received.
     line: Vec<u8>,
     /// The tag of the snapshot's group, once the header was read.
-    group: Option<Mark>,
+    group: Option<GroupTag>,
     count: u64,
     digest: Sum,
     trailer: Option<Trailer>,
@@ -47,8 +47,8 @@ impl SnapshotVerifier {
     fn read_line(&mut self) -> anyhow::Result<()> {
         ensure!(self.trailer.is_none(), "data follows the final line of the snapshot; retry");
         let Some(group) = self.group else {
-            let header: Header = serde_json::from_slice(&self.line).ok().context(FOREIGN)?;
-            self.group = Some(Mark::of(&header.group));
+            let header: Header = serde_json::from_slice(&self.line).ok().context(NOT_A_SNAPSHOT)?;
+            self.group = Some(GroupTag::of(&header.group));
             return Ok(());
         };
         let number = self.count + 2;
@@ -70,7 +70,7 @@ impl BackupVerifier for SnapshotVerifier {
     fn update(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
         for part in chunk.split_inclusive(|byte| *byte == b'\n') {
             self.line.extend_from_slice(part);
-            ensure!(self.line.len() <= MAX_LINE_BYTES, FOREIGN);
+            ensure!(self.line.len() <= MAX_LINE_BYTES, NOT_A_SNAPSHOT);
             if part.ends_with(b"\n") {
                 self.read_line()?;
                 self.line.clear();
@@ -92,7 +92,7 @@ impl BackupVerifier for SnapshotVerifier {
 }
 
 /// The digest of one key, or `None` if its value is missing or invalid.
-fn digest(item: Item, group: Mark) -> Option<Sum> {
+fn digest(item: Item, group: GroupTag) -> Option<Sum> {
     let value = match item.value {
         Some(text) => text.into_bytes(),
         None => base64::engine::general_purpose::STANDARD.decode(item.value_base64?).ok()?,

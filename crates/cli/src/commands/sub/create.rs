@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use api::broker::SubscriptionView;
+use api::broker::latest::SubscriptionView;
 use client::broker::BrokerRequests;
 use client::request::Response;
 

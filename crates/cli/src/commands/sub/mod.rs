@@ -2,16 +2,14 @@
 
 mod create;
 
-use api::broker::{
-    DeliveryPause, PushFailing, PushPaused, PushTested, RotateSecretRequest, SubscriptionList,
-    SubscriptionView,
-};
+use api::broker::latest::{SubscriptionList, SubscriptionView};
+use api::broker::{DeliveryPause, PushFailing, PushPaused, PushTested, RotateSecretRequest};
 use clap::Subcommand;
 use client::broker::Source;
 use client::request::{Request, Response};
 
 use self::create::CreateArgs;
-use super::deliveries::{self, ExtendArgs, NackArgs, TakeArgs};
+use super::deliveries::{self, ExtendArgs, NackArgs, ReceiveArgs};
 use super::input::seconds;
 use super::{Session, or_dash};
 use crate::http;
@@ -61,7 +59,7 @@ pub(crate) enum SubCommand {
         /// Subscription name.
         name: Segment,
         #[command(flatten)]
-        take: TakeArgs,
+        receive: ReceiveArgs,
     },
     /// Acknowledge messages.
     Ack {
@@ -136,8 +134,8 @@ pub(crate) async fn run(session: &Session, command: SubCommand) -> anyhow::Resul
         SubCommand::Show { topic, name } => {
             show(session, broker.subscription(&topic, &name).get()).await
         }
-        SubCommand::Pull { topic, name, take } => {
-            deliveries::take(session, source(&topic, &name), &take).await
+        SubCommand::Pull { topic, name, receive } => {
+            deliveries::receive(session, source(&topic, &name), &receive).await
         }
         SubCommand::Ack { topic, name, ack_ids } => {
             deliveries::ack(session, source(&topic, &name), ack_ids).await
@@ -149,14 +147,14 @@ pub(crate) async fn run(session: &Session, command: SubCommand) -> anyhow::Resul
             deliveries::extend(session, source(&topic, &name), extend).await
         }
         SubCommand::Seek { topic, name, to } => {
-            if let Some(sought) = session.ask(broker.seek(&topic, &name, &to)).await? {
-                say!("next offset of each partition: {:?}", sought.positions);
+            if let Some(response) = session.call(broker.seek(&topic, &name, &to)).await? {
+                say!("next offset of each partition: {:?}", response.positions);
             }
             Ok(())
         }
         SubCommand::Rm { topic, name } => {
             let done = format!("deleted subscription {name} of topic {topic}");
-            session.tell(broker.subscription(&topic, &name).delete(), &done).await
+            session.execute(broker.subscription(&topic, &name).delete(), &done).await
         }
     }
 }
@@ -168,13 +166,13 @@ const fn source<'a>(topic: &'a str, name: &'a str) -> Source<'a> {
 async fn rotate(session: &Session, args: RotateArgs) -> anyhow::Result<()> {
     let RotateArgs { topic, name, secret, keep_seconds } = args;
     let request = RotateSecretRequest { secret, keep_seconds };
-    let rotated = session.ask(session.broker()?.rotate_secret(&topic, &name, &request)).await?;
+    let rotated = session.call(session.broker()?.rotate_secret(&topic, &name, &request)).await?;
     rotated.inspect(|rotated| say!("{}", rotated.secret));
     Ok(())
 }
 
 async fn test(session: &Session, request: Request<PushTested>) -> anyhow::Result<()> {
-    let Some(tested) = session.ask(request).await? else { return Ok(()) };
+    let Some(tested) = session.call(request).await? else { return Ok(()) };
     let PushTested { delivered, status, detail } = tested;
     let status = status.map_or_else(|| "no response".to_owned(), |status| status.to_string());
     say!("delivered: {delivered} ({status}) {detail}");
@@ -182,7 +180,7 @@ async fn test(session: &Session, request: Request<PushTested>) -> anyhow::Result
 }
 
 async fn list(session: &Session, request: Request<SubscriptionList>) -> anyhow::Result<()> {
-    let Some(list) = session.ask(request).await? else { return Ok(()) };
+    let Some(list) = session.call(request).await? else { return Ok(()) };
     let pauses: Vec<_> = list.subscriptions.iter().flat_map(pause_lines).collect();
     table(list.subscriptions);
     for line in pauses {
@@ -198,10 +196,10 @@ async fn show(session: &Session, request: Request<SubscriptionView>) -> anyhow::
 fn print(session: &Session, response: &Response<SubscriptionView>) -> anyhow::Result<()> {
     let Some(mut view) = session.render(response)? else { return Ok(()) };
     let (paused, failing) = (view.push_paused.take(), view.push_failing.take());
-    let drawn = view.config.push.as_mut().and_then(|push| push.secret.take());
+    let generated_secret = view.config.push.as_mut().and_then(|push| push.secret.take());
     let pauses = pause_lines(&view);
     table(vec![view]);
-    if let Some(secret) = drawn {
+    if let Some(secret) = generated_secret {
         say!("webhook signing secret (shown only once): {secret}");
     }
     for line in pauses {

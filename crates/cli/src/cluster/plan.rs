@@ -1,0 +1,79 @@
+//! Selects the processes of a local cluster.
+
+use anyhow::bail;
+
+use super::{Node, Service};
+
+/// The validated set of processes to run.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    pub nodes: Vec<Node>,
+    /// The OTLP endpoint. It is written to the configuration files, so that a process that is
+    /// started manually also exports traces.
+    pub(crate) otlp: Option<String>,
+}
+
+impl Plan {
+    /// Plans `nodes` (1 or 3) nodes per service and one gateway. `replicas` overrides the count for
+    /// the replica service, and a non-empty `only` selects the services.
+    pub fn new(nodes: u16, replicas: Option<u16>, only: &[Service]) -> anyhow::Result<Self> {
+        if nodes != 1 && nodes != 3 {
+            bail!("--nodes must be 1 or 3, not {nodes}");
+        }
+        let replicas = replicas.unwrap_or(nodes);
+        let nodes = Node::all()
+            .filter(|node| only.is_empty() || only.contains(&node.service))
+            .filter(|node| match node.service {
+                Service::Replica => node.number <= replicas,
+                Service::Coordinator | Service::Broker => node.number <= nodes,
+                Service::Gateway => node.number == 1,
+            })
+            .collect();
+        Ok(Self { nodes, otlp: None })
+    }
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct OtlpArgs {
+    /// OTLP endpoint that the services export traces to, such as http://localhost:4318.
+    #[arg(
+        long = "otlp-endpoint",
+        id = "otlp_endpoint",
+        env = "OTEL_EXPORTER_OTLP_ENDPOINT",
+        hide_env_values = true,
+        value_name = "URL"
+    )]
+    pub(crate) endpoint: Option<String>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn names(plan: &Plan) -> Vec<String> {
+        plan.nodes.iter().map(|node| node.name()).collect()
+    }
+
+    #[test]
+    fn default_plan_has_one_node_per_service() {
+        let plan = Plan::new(1, None, &[]).unwrap();
+        assert_eq!(names(&plan), ["coordinator-1", "broker-1", "replica-1", "gateway-1"]);
+    }
+
+    #[test]
+    fn replicas_flag_combines_with_only_flag() {
+        let plan = Plan::new(1, Some(3), &[Service::Replica]).unwrap();
+        assert_eq!(names(&plan), ["replica-1", "replica-2", "replica-3"]);
+    }
+
+    #[test]
+    fn three_node_plan_has_single_gateway() {
+        let plan = Plan::new(3, None, &[]).unwrap();
+        let coordinators = ["coordinator-1", "coordinator-2", "coordinator-3"];
+        assert_eq!(names(&plan)[..3], coordinators);
+        assert_eq!(names(&plan)[3..6], ["broker-1", "broker-2", "broker-3"]);
+        assert_eq!(names(&plan)[6..], ["replica-1", "replica-2", "replica-3", "gateway-1"]);
+        let error = Plan::new(2, None, &[]).unwrap_err().to_string();
+        assert!(error.contains("1 or 3"), "{error}");
+    }
+}

@@ -1,0 +1,121 @@
+//! Dispatches the parsed command line to its command.
+
+use std::ffi::OsStr;
+use std::path::Path;
+
+use anyhow::Context;
+use clap::CommandFactory;
+
+use crate::args::{Args, Command, GlobalArgs, UpArgs};
+use crate::cluster::{Cluster, down, status, up};
+use crate::commands::{
+    Session, bench, broker, coordinator, doctor, election, gateway, kv, lease, lock, queue,
+    raw_request, replica, rpc, service, sub, token, top, topic, trace,
+};
+use crate::demo;
+use crate::http::Http;
+use crate::output::{self, Output};
+
+/// Executes the parsed command line.
+pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
+    for flag in ineffective_flags(&args) {
+        output::note!("warning: {flag} has no effect on this command");
+    }
+    let Args { global, command } = args;
+    let GlobalArgs { output, endpoint, token, ca_file, port_offset } = global;
+    let session = || {
+        let http = Http::new(token.as_deref(), ca_file.as_deref())?;
+        Session::new(http, output, endpoint, port_offset)
+    };
+    match command {
+        Command::Up(args) => up(args, port_offset, output).await,
+        Command::Down { data, wipe } => {
+            down::run(&Cluster::new(&data.data, port_offset)?, wipe).await
+        }
+        Command::Status(data) => status::run(&Cluster::new(&data.data, port_offset)?, output).await,
+        Command::Demo(args) => demo::run(args, port_offset).await,
+        Command::Kv(args) => kv::run(&session()?, args).await,
+        Command::Topic(command) => topic::run(&session()?, command).await,
+        Command::Sub(command) => sub::run(&session()?, command).await,
+        Command::Queue(command) => queue::run(&session()?, command).await,
+        Command::Broker(command) => broker::run(&session()?, command).await,
+        Command::Replica(command) => replica::run(&session()?, command).await,
+        Command::Coordinator(command) => coordinator::run(&session()?, command).await,
+        Command::Lease(command) => lease::run(&session()?, command).await,
+        Command::Lock(command) => lock::run(&session()?, command).await,
+        Command::Election(command) => election::run(&session()?, command).await,
+        Command::Service(command) => service::run(&session()?, command).await,
+        Command::Rpc(args) => rpc::run(&session()?, args).await,
+        Command::Method(command) => gateway::method(&session()?, command).await,
+        Command::Route(command) => gateway::route(&session()?, command).await,
+        Command::Api(args) => raw_request::run(&session()?, args).await,
+        Command::Availability => gateway::availability(&session()?).await,
+        Command::Top(args) => top::run(&session()?, args).await,
+        Command::Doctor => doctor::run(&session()?).await,
+        Command::Upstreams => gateway::upstreams(&session()?).await,
+        Command::Token(command) => token::run(command, output),
+        Command::Trace(args) => trace::run(&session()?, &args).await,
+        Command::Bench(args) => bench::run(args, port_offset, output),
+        Command::Completion { shell } => {
+            let mut script = Vec::new();
+            clap_complete::generate(shell, &mut Args::command(), "quartet", &mut script);
+            output::bytes(&script);
+            Ok(())
+        }
+        Command::Man { to: None } => {
+            let mut page = Vec::new();
+            clap_mangen::Man::new(Args::command()).render(&mut page)?;
+            output::bytes(&page);
+            Ok(())
+        }
+        Command::Man { to: Some(to) } => clap_mangen::generate_to(Args::command(), &to)
+            .with_context(|| format!("cannot write to {}", to.display())),
+    }
+}
+
+/// Returns the global flags that were given although the command does not use them.
+fn ineffective_flags(Args { global, command }: &Args) -> Vec<&'static str> {
+    let prints_no_data = matches!(
+        command,
+        Command::Down { .. } | Command::Demo(_) | Command::Completion { .. } | Command::Man { .. }
+    );
+    let is_local = prints_no_data
+        || matches!(
+            command,
+            Command::Up(_) | Command::Status(_) | Command::Token(_) | Command::Bench(_)
+        );
+    // An environment variable applies to all commands of a shell, so it causes no warning.
+    let is_flag = |value: Option<&OsStr>, variable| {
+        value.is_some() && value != std::env::var_os(variable).as_deref()
+    };
+    let token = global.token.as_deref().map(OsStr::new);
+    let ca_file = global.ca_file.as_deref().map(Path::as_os_str);
+    let flags = [
+        ("--endpoint", is_local && global.endpoint.is_some()),
+        ("--token", is_local && is_flag(token, "QUARTET_TOKEN")),
+        ("--ca-file", is_local && is_flag(ca_file, "QUARTET_CA_FILE")),
+        ("--output", prints_no_data && global.output == Output::Json),
+    ];
+    flags.into_iter().filter_map(|(flag, is_ineffective)| is_ineffective.then_some(flag)).collect()
+}
+
+async fn up(args: UpArgs, port_offset: u16, output: Output) -> anyhow::Result<()> {
+    let mut plan = up::Plan::new(args.nodes, args.replicas, &args.only)?;
+    plan.otlp = args.otlp.endpoint;
+    up::run(&Cluster::new(&args.data.data, port_offset)?, &plan, args.detach, output).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn endpoint_is_ineffective_only_for_local_commands() {
+        let flags = |command| {
+            let line = ["quartet", command, "--endpoint", "http://host:1"];
+            ineffective_flags(&clap::Parser::parse_from(line))
+        };
+        assert_eq!(flags("status"), ["--endpoint"]);
+        assert!(flags("doctor").is_empty());
+    }
+}
