@@ -1,4 +1,4 @@
-//! Which endpoints are called.
+//! Circuit breakers, load balancing and endpoint URLs.
 
 use std::sync::Arc;
 
@@ -7,11 +7,11 @@ use client::http::{Client, Config};
 use http::Method;
 use tokio::sync::watch;
 
-use crate::scripted_server::{Peer, Step, client, nowhere, ok, problem};
+use crate::scripted_server::{ScriptedServer, Step, client, closed_port_url, ok, problem};
 
 #[tokio::test]
 async fn dead_endpoint_opens_breaker_after_five_calls() {
-    let client = Client::new(Config::default(), [nowhere().await]).unwrap();
+    let client = Client::new(Config::default(), [closed_port_url().await]).unwrap();
     let mut codes = Vec::new();
     for _ in 0..6 {
         let call = client.call(Method::GET, "/x").timeout(std::time::Duration::from_millis(300));
@@ -25,7 +25,7 @@ async fn dead_endpoint_opens_breaker_after_five_calls() {
 
 #[tokio::test]
 async fn short_call_timeouts_leave_breaker_closed() {
-    let peer = Peer::start([Step::Hang]).await;
+    let peer = ScriptedServer::start([Step::Hang]).await;
     let client = client(&[&peer]);
     for _ in 0..7 {
         let call = client.call(Method::POST, "/x").timeout(std::time::Duration::from_millis(20));
@@ -37,7 +37,7 @@ async fn short_call_timeouts_leave_breaker_closed() {
 async fn unavailable_resource_of_running_node_leaves_breaker_closed() {
     let response =
         "HTTP/1.1 503 x\r\nx-quartet-node: a\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
-    let peer = Peer::start([Step::Send(response.to_owned())]).await;
+    let peer = ScriptedServer::start([Step::Send(response.to_owned())]).await;
     let client = client(&[&peer]);
     for _ in 0..7 {
         let error = client.call(Method::POST, "/x").send().await.unwrap_err();
@@ -46,35 +46,38 @@ async fn unavailable_resource_of_running_node_leaves_breaker_closed() {
 }
 
 #[tokio::test]
-async fn a_gateway_without_an_upstream_is_itself_well() {
-    let peer = Peer::start([problem(503, "no-endpoint")]).await;
+async fn no_endpoint_error_from_gateway_leaves_breaker_closed() {
+    let peer = ScriptedServer::start([problem(503, "no-endpoint")]).await;
     let client = client(&[&peer]);
     for _ in 0..5 {
         let error = client.call(Method::POST, "/broker").send().await.unwrap_err();
         assert_eq!(&*error.code, "no-endpoint");
     }
-    assert!(peer.seen().len() >= 5, "its breaker stayed closed");
+    assert!(peer.received().len() >= 5, "the breaker opened");
 }
 
 #[tokio::test]
-async fn who_refuses_at_once_gets_no_more_calls_than_others() {
-    for refusal in
+async fn fast_failing_endpoint_does_not_attract_traffic() {
+    for error_response in
         [problem(500, "internal"), problem(429, "queue-full"), problem(503, "no-endpoint")]
     {
-        let (good, bad) = (Peer::start([ok("good")]).await, Peer::start([refusal.clone()]).await);
+        let (good, bad) = (
+            ScriptedServer::start([ok("good")]).await,
+            ScriptedServer::start([error_response.clone()]).await,
+        );
         let client = client(&[&good, &bad]);
         for _ in 0..100 {
             let _ = client.call(Method::POST, "/x").send().await;
         }
-        let drawn = bad.seen().len();
-        assert!(drawn <= 20, "{drawn} of 100 went to {refusal:?}");
+        let bad_calls = bad.received().len();
+        assert!(bad_calls <= 20, "{bad_calls} of 100 went to {error_response:?}");
     }
 }
 
 #[tokio::test]
-async fn a_new_endpoint_gets_calls_at_once_and_a_removed_one_none() {
-    let old = Peer::start([ok("old")]).await;
-    let new = Peer::start([ok("new")]).await;
+async fn endpoint_changes_take_effect_immediately() {
+    let old = ScriptedServer::start([ok("old")]).await;
+    let new = ScriptedServer::start([ok("new")]).await;
     let (publish, source) = watch::channel(Arc::new(vec![]));
     let client = Client::following(Config::default(), source).unwrap();
     let error = client.call(Method::GET, "/x").send().await.unwrap_err();
@@ -88,19 +91,19 @@ async fn a_new_endpoint_gets_calls_at_once_and_a_removed_one_none() {
 
 #[tokio::test]
 async fn key_with_dot_segments_reaches_same_key() {
-    let peer = Peer::start([ok("")]).await;
+    let peer = ScriptedServer::start([ok("")]).await;
     let path = client::http::Path::encoded("/v1/kv/app/tmp/..");
     client(&[&peer]).call(Method::DELETE, path).send().await.unwrap();
-    assert_eq!(peer.seen()[0].line, "DELETE /v1/kv/app%2Ftmp%2F.. HTTP/1.1");
+    assert_eq!(peer.received()[0].line, "DELETE /v1/kv/app%2Ftmp%2F.. HTTP/1.1");
 }
 
 #[tokio::test]
-async fn a_base_url_may_have_a_path() {
-    let peer = Peer::start([ok("")]).await;
+async fn base_url_path_prefixes_requests() {
+    let peer = ScriptedServer::start([ok("")]).await;
     for base in ["broker", "broker/"] {
         let base = peer.url().join(base).unwrap();
         let client = Client::new(Config::default(), [base]).unwrap();
         client.call(Method::GET, "/v1/topics").send().await.unwrap();
     }
-    assert!(peer.seen().iter().all(|request| request.line == "GET /broker/v1/topics HTTP/1.1"));
+    assert!(peer.received().iter().all(|request| request.line == "GET /broker/v1/topics HTTP/1.1"));
 }

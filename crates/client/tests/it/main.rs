@@ -1,4 +1,4 @@
-//! The client against scripted servers, a real etcd and our own services.
+//! Integration tests of the client against scripted servers, a real etcd and the Quartet services.
 
 #[cfg(test)]
 mod process;

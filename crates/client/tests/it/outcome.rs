@@ -1,4 +1,4 @@
-//! What a failed call says about its effect.
+//! The `Outcome` of a failed call: certainly not applied, or unknown.
 
 use std::time::Duration;
 
@@ -6,41 +6,43 @@ use client::Outcome;
 use client::http::{Client, Config};
 use http::Method;
 
-use crate::scripted_server::{Peer, Step, answer_with, client, nowhere, ok, problem};
+use crate::scripted_server::{
+    ScriptedServer, Step, client, closed_port_url, ok, problem, respond_with,
+};
 
 #[tokio::test]
-async fn a_refusal_is_final_and_carries_everything_the_service_said() {
+async fn error_response_is_not_retried_and_keeps_its_details() {
     let body = r#"{"code":"queue-full","detail":"wait or raise the capacity"}"#;
-    let refusal = answer_with(429, "x-trace-id: abc\r\n", body);
-    let peer = Peer::start([refusal]).await;
+    let rejection = respond_with(429, "x-trace-id: abc\r\n", body);
+    let peer = ScriptedServer::start([rejection]).await;
     let error = client(&[&peer]).call(Method::PUT, "/x").send().await.unwrap_err();
     assert_eq!(error.status.unwrap(), 429);
     assert_eq!((&*error.code, &*error.detail), ("queue-full", "wait or raise the capacity"));
     assert_eq!((error.trace_id.as_deref(), error.outcome), (Some("abc"), Outcome::NotDone));
     assert!(error.is_transient());
-    assert_eq!(peer.seen().len(), 1);
+    assert_eq!(peer.received().len(), 1);
 }
 
 #[tokio::test]
-async fn an_earlier_attempt_that_may_have_worked_is_not_forgotten() {
-    let peer = Peer::start([Step::HangUp, problem(503, "no-leader")]).await;
+async fn unknown_outcome_of_earlier_attempt_is_kept() {
+    let peer = ScriptedServer::start([Step::HangUp, problem(503, "no-leader")]).await;
     let error = client(&[&peer]).call(Method::PUT, "/x").send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("no-leader", Outcome::Unknown));
-    let only_refused = Peer::start([problem(503, "no-leader")]).await;
-    let error = client(&[&only_refused]).call(Method::PUT, "/x").send().await.unwrap_err();
+    let rejecting = ScriptedServer::start([problem(503, "no-leader")]).await;
+    let error = client(&[&rejecting]).call(Method::PUT, "/x").send().await.unwrap_err();
     assert_eq!(error.outcome, Outcome::NotDone);
 }
 
 #[tokio::test]
-async fn a_read_is_never_half_done() {
-    let peer = Peer::start([Step::HangUp]).await;
+async fn failed_read_is_never_unknown() {
+    let peer = ScriptedServer::start([Step::HangUp]).await;
     let error = client(&[&peer]).call(Method::GET, "/x").send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("indeterminate", Outcome::NotDone));
 }
 
 #[tokio::test]
-async fn silence_ends_with_the_deadline() {
-    let peer = Peer::start([Step::Hang]).await;
+async fn unresponsive_server_times_out_with_unknown_outcome() {
+    let peer = ScriptedServer::start([Step::Hang]).await;
     let call = client(&[&peer]).call(Method::POST, "/x").timeout(Duration::from_millis(100));
     let error = call.send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("indeterminate", Outcome::Unknown));
@@ -48,8 +50,8 @@ async fn silence_ends_with_the_deadline() {
 }
 
 #[tokio::test]
-async fn nobody_there_is_certainly_not_done() {
-    let client = Client::new(Config::default(), [nowhere().await]).unwrap();
+async fn connection_refused_is_not_applied() {
+    let client = Client::new(Config::default(), [closed_port_url().await]).unwrap();
     let error = client.call(Method::POST, "/x").send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("unavailable", Outcome::NotDone));
     assert!(error.to_string().contains("Connection refused"), "{error}");
@@ -57,7 +59,7 @@ async fn nobody_there_is_certainly_not_done() {
 
 #[tokio::test]
 async fn call_above_concurrency_limit_is_not_applied() {
-    let peer = Peer::start([Step::Hang]).await;
+    let peer = ScriptedServer::start([Step::Hang]).await;
     let mut config = Config::default();
     (config.limit.max_in_flight, config.limit.max_waiting) = (1, 0);
     let client = Client::new(config, [peer.url()]).unwrap();
@@ -70,8 +72,8 @@ async fn call_above_concurrency_limit_is_not_applied() {
 }
 
 #[tokio::test]
-async fn an_answer_too_large_to_keep_is_refused() {
-    let peer = Peer::start([ok(&"x".repeat(2000))]).await;
+async fn oversized_response_is_rejected() {
+    let peer = ScriptedServer::start([ok(&"x".repeat(2000))]).await;
     let config = Config { max_reply_bytes: 1000, ..Config::default() };
     let client = Client::new(config, [peer.url()]).unwrap();
     let error = client.call(Method::GET, "/x").send().await.unwrap_err();
@@ -79,12 +81,12 @@ async fn an_answer_too_large_to_keep_is_refused() {
 }
 
 #[tokio::test]
-async fn a_mistake_in_the_request_is_found_before_it_is_sent() {
-    let peer = Peer::start([ok("")]).await;
+async fn invalid_request_fails_before_sending() {
+    let peer = ScriptedServer::start([ok("")]).await;
     let client = client(&[&peer]);
     let error = client.call(Method::GET, "/x").header("x-key", "a\nb").send().await.unwrap_err();
     assert_eq!(&*error.code, "invalid-request");
-    assert!(peer.seen().is_empty());
+    assert!(peer.received().is_empty());
     for bad in ["http://a/?q", "ftp://a", "http://user@a"] {
         assert!(Client::new(Config::default(), [bad.parse().unwrap()]).is_err(), "{bad}");
     }

@@ -13,14 +13,14 @@ use client::request::Request;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use crate::scripted_server::{Peer, Seen, Step, client, ok};
+use crate::scripted_server::{RecordedRequest, ScriptedServer, Step, client, ok};
 
 /// Sends a request, checks its method and target, and returns what the server received.
-async fn check<T>(peer: &Peer, request: Request<T>, expected: &str) -> Seen {
+async fn check<T>(peer: &ScriptedServer, request: Request<T>, expected: &str) -> RecordedRequest {
     request.send().await.unwrap();
-    let seen = peer.seen().pop().unwrap();
-    assert_eq!(seen.line, format!("{expected} HTTP/1.1"));
-    seen
+    let sent = peer.received().pop().unwrap();
+    assert_eq!(sent.line, format!("{expected} HTTP/1.1"));
+    sent
 }
 
 fn body<T: DeserializeOwned>(value: Value) -> T {
@@ -30,7 +30,7 @@ fn body<T: DeserializeOwned>(value: Value) -> T {
 #[tokio::test]
 async fn response_of_newer_server_is_available_unparsed() {
     let text = r#"{"z":1,"topics":"a new format"}"#;
-    let peer = Peer::start([ok(text)]).await;
+    let peer = ScriptedServer::start([ok(text)]).await;
     let response = Broker::new(client(&[&peer])).requests().topics().send().await.unwrap();
     assert_eq!(response.reply().body, text);
     assert_eq!(response.parse().unwrap_err().outcome, Outcome::Unknown);
@@ -38,28 +38,28 @@ async fn response_of_newer_server_is_available_unparsed() {
 
 #[tokio::test]
 async fn invalid_name_or_header_fails_before_sending() {
-    let peer = Peer::start([ok("[]")]).await;
+    let peer = ScriptedServer::start([ok("[]")]).await;
     let broker = Broker::new(client(&[&peer])).requests();
     for (topic, key, cause) in [("..", "a", "invalid name"), ("t", "a ", "x-key header")] {
         let error = broker.publish(topic, Some(key), Payload::bytes("x")).send().await.unwrap_err();
         assert!(error.detail.contains(cause), "{error}");
         assert_eq!(error.outcome, Outcome::NotDone);
     }
-    assert!(peer.seen().is_empty());
+    assert!(peer.received().is_empty());
 }
 
 #[tokio::test]
 async fn lock_without_idempotency_key_is_not_retried() {
-    let peer = Peer::start([Step::HangUp]).await;
+    let peer = ScriptedServer::start([Step::HangUp]).await;
     let coordinator = Coordinator::new(client(&[&peer])).requests();
     let request = coordinator.lock("l", &body::<LockRequest>(json!({})));
     assert_eq!(request.send().await.unwrap_err().outcome, Outcome::Unknown);
-    assert_eq!(peer.seen().len(), 1);
+    assert_eq!(peer.received().len(), 1);
 }
 
 #[tokio::test]
 async fn resource_sends_json_settings_unchanged() {
-    let peer = Peer::start([ok("{}")]).await;
+    let peer = ScriptedServer::start([ok("{}")]).await;
     let queue = Broker::new(client(&[&peer])).requests().queue("a/b");
     let settings = json!({ "future": null });
     let put = check(&peer, queue.put_json(&settings), "PUT /v1/queues/a%2Fb").await;
@@ -72,7 +72,7 @@ async fn resource_sends_json_settings_unchanged() {
 
 #[tokio::test]
 async fn key_with_empty_or_dot_segment_stays_one_segment() {
-    let peer = Peer::start([ok("{}")]).await;
+    let peer = ScriptedServer::start([ok("{}")]).await;
     let coordinator = Coordinator::new(client(&[&peer])).requests();
     for (key, path) in [
         ("a/b c", "a/b%20c"),
@@ -90,21 +90,21 @@ async fn key_with_empty_or_dot_segment_stays_one_segment() {
 #[tokio::test]
 async fn key_options_become_parameters_and_headers() {
     const TRACEPARENT: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
-    let peer = Peer::start([ok("{}")]).await;
+    let peer = ScriptedServer::start([ok("{}")]).await;
     let replica = Replica::new(client(&[&peer])).requests();
     let read = replica.get(b"k").consistency(Some("bounded")).max_lag_ms(Some(5));
     let read = read.session_token(Some("1:2")).traceparent(Some(TRACEPARENT));
-    let seen = check(&peer, read, "GET /v1/kv/k?consistency=bounded&max_lag_ms=5").await;
-    assert_eq!(seen.header("x-session"), Some("1:2"));
-    assert_eq!(seen.header("traceparent"), Some(TRACEPARENT));
+    let sent = check(&peer, read, "GET /v1/kv/k?consistency=bounded&max_lag_ms=5").await;
+    assert_eq!(sent.header("x-session"), Some("1:2"));
+    assert_eq!(sent.header("traceparent"), Some(TRACEPARENT));
     let write = replica.put_empty(b"k").ack_level(Some("all")).ttl_seconds(Some(9)).if_absent();
-    let seen = check(&peer, write, "PUT /v1/kv/k?ack=all&ttl_seconds=9").await;
-    assert_eq!((seen.header("if-none-match"), seen.header("content-type")), (Some("*"), None));
+    let sent = check(&peer, write, "PUT /v1/kv/k?ack=all&ttl_seconds=9").await;
+    assert_eq!((sent.header("if-none-match"), sent.header("content-type")), (Some("*"), None));
 }
 
 #[tokio::test]
 async fn webhook_and_redrive_operations_use_their_routes() {
-    let peer = Peer::start([ok("{}")]).await;
+    let peer = ScriptedServer::start([ok("{}")]).await;
     let broker = Broker::new(client(&[&peer])).requests();
     let action = |name| format!("POST /v1/topics/t/subscriptions/s/{name}");
     check(&peer, broker.resume_webhook("t", "s"), &action("resume")).await;
@@ -112,8 +112,8 @@ async fn webhook_and_redrive_operations_use_their_routes() {
     let rotate: RotateSecretRequest = body(json!({}));
     check(&peer, broker.rotate_secret("t", "s", &rotate), &action("rotate-secret")).await;
     let start: BeginRedrive = body(json!({ "max": 3 }));
-    let seen = check(&peer, broker.start_redrive_task("q", &start), "POST /v1/queues/q/redrives");
-    assert_eq!(seen.await.body, r#"{"max":3}"#);
+    let sent = check(&peer, broker.start_redrive_task("q", &start), "POST /v1/queues/q/redrives");
+    assert_eq!(sent.await.body, r#"{"max":3}"#);
     check(&peer, broker.redrive_tasks("q"), "GET /v1/queues/q/redrives").await;
     check(&peer, broker.redrive_task("q", 7), "GET /v1/queues/q/redrives/7").await;
     check(&peer, broker.cancel_redrive_task("q", 7), "DELETE /v1/queues/q/redrives/7").await;
@@ -121,23 +121,23 @@ async fn webhook_and_redrive_operations_use_their_routes() {
 
 #[tokio::test]
 async fn request_reply_operations_carry_their_options() {
-    let peer = Peer::start([ok("{}")]).await;
+    let peer = ScriptedServer::start([ok("{}")]).await;
     let broker = Broker::new(client(&[&peer])).requests();
     let request = broker.request("q", Payload::bytes("x"), 1.5);
     check(&peer, request, "POST /v1/queues/q/requests?wait_seconds=1.5").await;
     check(&peer, broker.reply("q", &ReplyRequest::default()), "POST /v1/queues/q/replies").await;
     let send = broker.send("q", Payload::bytes("x"), &SendOptions::default());
-    let seen = check(&peer, send.correlation_id(Some("c")), "POST /v1/queues/q/messages").await;
-    assert_eq!(seen.header("x-correlation-id"), Some("c"));
+    let sent = check(&peer, send.correlation_id(Some("c")), "POST /v1/queues/q/messages").await;
+    assert_eq!(sent.header("x-correlation-id"), Some("c"));
     check(&peer, broker.peek("q", None, Some("c")), "GET /v1/queues/q/peek?correlation_id=c").await;
     let nack = NackRequest { reason: Some("r".into()), ..NackRequest::default() };
-    let seen = check(&peer, broker.nack(Source::Queue("q"), &nack), "POST /v1/queues/q/nack").await;
-    assert_eq!(seen.body, r#"{"ack_ids":[],"reason":"r"}"#);
+    let sent = check(&peer, broker.nack(Source::Queue("q"), &nack), "POST /v1/queues/q/nack").await;
+    assert_eq!(sent.body, r#"{"ack_ids":[],"reason":"r"}"#);
 }
 
 #[tokio::test]
 async fn broker_administration_uses_cluster_routes() {
-    let peer = Peer::start([ok("{}")]).await;
+    let peer = ScriptedServer::start([ok("{}")]).await;
     let broker = Broker::new(client(&[&peer])).requests();
     let add = BrokerAddRequest { name: None, peer_url: "http://b:7071".into() };
     check(&peer, broker.cluster(), "GET /v1/cluster").await;
@@ -152,13 +152,13 @@ async fn broker_administration_uses_cluster_routes() {
 
 #[tokio::test]
 async fn coordinator_administration_uses_cluster_routes() {
-    let peer = Peer::start([ok("{}")]).await;
+    let peer = ScriptedServer::start([ok("{}")]).await;
     let coordinator = Coordinator::new(client(&[&peer])).requests();
     let add = MemberAddRequest { name: None, peer_url: "http://c:2380".into(), learner: true };
     check(&peer, coordinator.add_member(&add), "POST /v1/cluster/members").await;
     check(&peer, coordinator.promote_member("7"), "POST /v1/cluster/members/7/promote").await;
-    let seen = check(&peer, coordinator.move_member("7", "u"), "PATCH /v1/cluster/members/7").await;
-    assert_eq!(seen.body, r#"{"peer_url":"u"}"#);
+    let sent = check(&peer, coordinator.move_member("7", "u"), "PATCH /v1/cluster/members/7").await;
+    assert_eq!(sent.body, r#"{"peer_url":"u"}"#);
     let remove = coordinator.remove_member("7", true);
     check(&peer, remove, "DELETE /v1/cluster/members/7?force=true").await;
     check(&peer, coordinator.transfer("7"), "POST /v1/cluster/transfer").await;
@@ -167,7 +167,7 @@ async fn coordinator_administration_uses_cluster_routes() {
 
 #[tokio::test]
 async fn replica_administration_uses_its_routes() {
-    let peer = Peer::start([ok("{}")]).await;
+    let peer = ScriptedServer::start([ok("{}")]).await;
     let replica = Replica::new(client(&[&peer])).requests();
     let (promote, demote) = (PromoteRequest { node: None }, DemoteRequest { to: None });
     check(&peer, replica.promote(&promote), "POST /v1/replication/promote").await;
@@ -185,7 +185,7 @@ async fn replica_administration_uses_its_routes() {
 #[tokio::test]
 async fn snapshot_yields_data_before_download_is_complete() {
     let truncated = "HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nQT";
-    let peer = Peer::start([Step::Send(truncated.into())]).await;
+    let peer = ScriptedServer::start([Step::Send(truncated.into())]).await;
     let request = Coordinator::new(client(&[&peer])).requests().snapshot(false);
     let mut download = request.stream().await.unwrap();
     assert_eq!(download.chunk().await.unwrap().unwrap(), "QT");
@@ -196,13 +196,13 @@ async fn snapshot_yields_data_before_download_is_complete() {
 async fn asynchronous_call_is_pending_until_result_arrives() {
     let pending = r#"{"id":"c","status":"pending"}"#;
     let done = r#"{"id":"c","status":"ok","data":1,"error":null,"timestamp":"t"}"#;
-    let peer = Peer::start([ok(pending), ok(pending), ok(done)]).await;
+    let peer = ScriptedServer::start([ok(pending), ok(pending), ok(done)]).await;
     let gateway = Gateway::new(client(&[&peer])).requests();
     let call: RpcRequest = body(json!({ "method": "echo" }));
-    let seen = check(&peer, gateway.rpc_async(&call), "POST /v1/rpc").await;
-    assert_eq!(seen.header("prefer"), Some("respond-async"));
+    let sent = check(&peer, gateway.rpc_async(&call), "POST /v1/rpc").await;
+    assert_eq!(sent.header("prefer"), Some("respond-async"));
     assert!(gateway.rpc_result("c").send().await.unwrap().is_pending());
     assert!(!gateway.rpc_result("c").send().await.unwrap().is_pending());
-    assert_eq!(peer.seen()[2].line, "GET /v1/rpc/c HTTP/1.1");
+    assert_eq!(peer.received()[2].line, "GET /v1/rpc/c HTTP/1.1");
     check(&peer, gateway.availability(), "GET /v1/availability").await;
 }

@@ -1,4 +1,4 @@
-//! What is sent again, where, and with what.
+//! Retries: which requests the client retries, on which endpoint, and with which headers.
 
 use client::Outcome;
 use client::http::{Client, Config, Path};
@@ -7,81 +7,83 @@ use telemetry::metrics::{Format, Registry};
 use telemetry::testing::record;
 use telemetry::trace::{InSpan as _, Span};
 
-use crate::scripted_server::{Peer, Step, answer_with, client, nowhere, ok, problem};
+use crate::scripted_server::{
+    ScriptedServer, Step, client, closed_port_url, ok, problem, respond_with,
+};
 
 #[tokio::test]
-async fn a_read_goes_to_another_endpoint_when_one_is_busy() {
-    let busy = Peer::start([problem(503, "overloaded")]).await;
-    let well = Peer::start([ok("fine")]).await;
-    let client = client(&[&busy, &well]);
+async fn read_is_retried_on_other_endpoint_when_overloaded() {
+    let busy = ScriptedServer::start([problem(503, "overloaded")]).await;
+    let healthy = ScriptedServer::start([ok("fine")]).await;
+    let client = client(&[&busy, &healthy]);
     for _ in 0..10 {
         let reply = client.call(Method::GET, "/x").send().await.unwrap();
         assert_eq!(reply.body, "fine");
     }
-    assert_eq!(well.seen().len(), 10);
-    for request in well.seen() {
-        // A repetition says so; the first attempt leaves retrying to the next hop.
+    assert_eq!(healthy.received().len(), 10);
+    for request in healthy.received() {
+        // Only a retry has `x-attempt`. Without the header, the next hop may retry.
         let attempt = request.header("x-attempt");
         assert!(matches!(attempt, None | Some("2")), "{attempt:?}");
     }
 }
 
 #[tokio::test]
-async fn the_deadline_travels_and_shrinks() {
-    let peer = Peer::start([Step::HangUp, ok("fine")]).await;
+async fn remaining_deadline_is_sent_with_each_attempt() {
+    let peer = ScriptedServer::start([Step::HangUp, ok("fine")]).await;
     client(&[&peer]).call(Method::GET, "/x").send().await.unwrap();
-    let left: Vec<u64> = peer
-        .seen()
+    let remaining: Vec<u64> = peer
+        .received()
         .iter()
         .map(|request| request.header("x-deadline-ms").unwrap().parse().unwrap())
         .collect();
-    assert_eq!(left.len(), 2);
-    assert!(left[1] <= left[0] && left[0] <= 15_000, "{left:?}");
+    assert_eq!(remaining.len(), 2);
+    assert!(remaining[1] <= remaining[0] && remaining[0] <= 15_000, "{remaining:?}");
 }
 
 #[tokio::test]
-async fn a_write_that_was_never_sent_goes_to_another_endpoint() {
-    let peer = Peer::start([ok("stored")]).await;
-    let urls = [nowhere().await, peer.url()];
+async fn unsent_write_is_retried_on_other_endpoint() {
+    let peer = ScriptedServer::start([ok("stored")]).await;
+    let urls = [closed_port_url().await, peer.url()];
     for _ in 0..5 {
         let client = Client::new(Config::default(), urls.clone()).unwrap();
         let reply = client.call(Method::POST, "/x").body("text/plain", "m").send().await;
         assert_eq!(reply.unwrap().body, "stored");
     }
-    assert_eq!(peer.seen().len(), 5);
+    assert_eq!(peer.received().len(), 5);
 }
 
 #[tokio::test]
-async fn a_write_that_may_have_arrived_is_not_sent_again_unless_it_has_a_key() {
-    let peer = Peer::start([Step::HangUp, Step::HangUp, ok("stored")]).await;
+async fn write_with_unknown_outcome_is_retried_only_with_idempotency_key() {
+    let peer = ScriptedServer::start([Step::HangUp, Step::HangUp, ok("stored")]).await;
     let client = client(&[&peer]);
     let error = client.call(Method::POST, "/x").body("text/plain", "m").send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("indeterminate", Outcome::Unknown));
-    assert_eq!(peer.seen().len(), 1);
+    assert_eq!(peer.received().len(), 1);
     let keyed = client.call(Method::POST, "/x").body("text/plain", "m").idempotency_key("k-1");
     assert_eq!(keyed.send().await.unwrap().body, "stored");
-    let seen = peer.seen();
-    assert_eq!(seen.len(), 3);
-    assert!(seen[1..].iter().all(|request| request.header("idempotency-key") == Some("k-1")));
-    assert!(seen.iter().all(|request| request.body == "m"));
+    let received = peer.received();
+    assert_eq!(received.len(), 3);
+    assert!(received[1..].iter().all(|request| request.header("idempotency-key") == Some("k-1")));
+    assert!(received.iter().all(|request| request.body == "m"));
 }
 
 #[tokio::test]
-async fn a_refusal_before_anything_was_done_is_no_reason_to_give_up() {
-    let peer = Peer::start([problem(503, "no-leader"), ok("stored")]).await;
+async fn write_rejected_before_execution_is_retried() {
+    let peer = ScriptedServer::start([problem(503, "no-leader"), ok("stored")]).await;
     let call = client(&[&peer]).call(Method::POST, "/x").body("text/plain", "m");
     assert_eq!(call.send().await.unwrap().body, "stored");
-    // A 503 of somebody else promises nothing.
-    let proxy = Peer::start([answer_with(503, "", "busy"), ok("stored")]).await;
+    // A 503 without a problem code may come from a proxy, so the outcome is unknown.
+    let proxy = ScriptedServer::start([respond_with(503, "", "busy"), ok("stored")]).await;
     let call = client(&[&proxy]).call(Method::POST, "/x").body("text/plain", "m");
     assert_eq!(call.send().await.unwrap_err().outcome, Outcome::Unknown);
-    assert_eq!(proxy.seen().len(), 1);
+    assert_eq!(proxy.received().len(), 1);
 }
 
 #[tokio::test]
-async fn half_an_answer_is_no_answer() {
+async fn truncated_response_is_retried() {
     let half = Step::Send("HTTP/1.1 200 OK\r\ncontent-length: 10\r\n\r\nhalf".into());
-    let peer = Peer::start([half, ok("the whole")]).await;
+    let peer = ScriptedServer::start([half, ok("the whole")]).await;
     let reply = client(&[&peer]).call(Method::GET, "/x").send().await.unwrap();
     assert_eq!(reply.body, "the whole");
 }
@@ -89,23 +91,23 @@ async fn half_an_answer_is_no_answer() {
 #[tokio::test]
 async fn body_above_stream_replay_limit_is_retried_in_full() {
     let body = "x".repeat(2 * resilience::retry::REPLAY_BYTES_MAX);
-    let peer = Peer::start([Step::HangUp, ok("stored")]).await;
+    let peer = ScriptedServer::start([Step::HangUp, ok("stored")]).await;
     let call = client(&[&peer]).call(Method::PUT, "/x").body("text/plain", body.clone());
     assert_eq!(call.send().await.unwrap().body, "stored");
-    assert!(peer.seen()[1].body == body);
+    assert!(peer.received()[1].body == body);
 }
 
 #[tokio::test]
-async fn attempts_are_few() {
-    let peer = Peer::start([Step::HangUp]).await;
+async fn retries_stop_after_three_attempts() {
+    let peer = ScriptedServer::start([Step::HangUp]).await;
     client(&[&peer]).call(Method::GET, "/x").send().await.unwrap_err();
-    assert_eq!(peer.seen().len(), 3);
+    assert_eq!(peer.received().len(), 3);
 }
 
 #[tokio::test]
-async fn every_attempt_is_a_span_below_the_request() {
+async fn every_attempt_is_child_span_of_request() {
     let recorder = record();
-    let peer = Peer::start([Step::HangUp, ok("fine")]).await;
+    let peer = ScriptedServer::start([Step::HangUp, ok("fine")]).await;
     let client = client(&[&peer]);
     let request = Span::server("GET /outer").start();
     let path = Path::fill("/v1/topics/{topic}", &["flights"]).unwrap();
@@ -120,8 +122,8 @@ async fn every_attempt_is_a_span_below_the_request() {
     assert!(attempts[0].failed && !attempts[1].failed);
     assert_eq!(attempts[1].attributes["http.request.resend_count"], "1");
     assert_eq!(attempts[1].attributes["http.response.status_code"], "200");
-    let seen = peer.seen();
-    for (request, span) in seen.iter().zip(attempts) {
+    let received = peer.received();
+    for (request, span) in received.iter().zip(attempts) {
         let traceparent = request.header("traceparent").unwrap();
         assert!(traceparent.contains(&span.context.span_id.to_string()), "{traceparent}");
     }
@@ -131,7 +133,8 @@ async fn every_attempt_is_a_span_below_the_request() {
 async fn every_attempt_is_measured_with_its_outcome() {
     let registry = Registry::default();
     telemetry::register_client_metrics(&registry);
-    let peer = Peer::start([Step::HangUp, ok("fine"), problem(404, "key-not-found")]).await;
+    let peer =
+        ScriptedServer::start([Step::HangUp, ok("fine"), problem(404, "key-not-found")]).await;
     let client = client(&[&peer]);
     client.call(Method::GET, "/x").send().await.unwrap();
     client.call(Method::PUT, "/x").send().await.unwrap_err();
@@ -150,17 +153,17 @@ async fn every_attempt_is_measured_with_its_outcome() {
 }
 
 #[tokio::test]
-async fn a_peer_that_names_a_date_is_waited_for() {
+async fn retry_after_date_is_honoured() {
     let date = "date: Sun, 06 Nov 1994 08:49:37 GMT\r\n";
     let busy = |until: &str| {
         let headers = format!("{date}retry-after: Sun, 06 Nov 1994 {until} GMT\r\n");
-        answer_with(503, &headers, r#"{"code":"overloaded","detail":"later"}"#)
+        respond_with(503, &headers, r#"{"code":"overloaded","detail":"later"}"#)
     };
-    let peer = Peer::start([busy("08:49:37"), ok("fine"), busy("09:49:37")]).await;
+    let peer = ScriptedServer::start([busy("08:49:37"), ok("fine"), busy("09:49:37")]).await;
     let client = client(&[&peer]);
     assert_eq!(client.call(Method::GET, "/x").send().await.unwrap().body, "fine");
-    // An hour is more than the call has: its caller is told, and nobody waits.
+    // An hour exceeds the deadline, so the client returns the error without waiting.
     let error = client.call(Method::GET, "/x").send().await.unwrap_err();
     assert_eq!(error.retry_after, Some(std::time::Duration::from_secs(3600)));
-    assert_eq!(peer.seen().len(), 3);
+    assert_eq!(peer.received().len(), 3);
 }

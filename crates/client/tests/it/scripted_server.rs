@@ -1,4 +1,4 @@
-//! A server that answers from a script and remembers what it was asked.
+//! An HTTP server that responds from a script and records the requests.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -11,28 +11,28 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 
-/// What to do with one request.
+/// The server's reaction to one request.
 #[derive(Clone, Debug)]
 pub(crate) enum Step {
-    /// These bytes, then close.
+    /// Send these bytes, then close the connection.
     Send(String),
     /// Send these bytes and keep the connection open.
     SendAndHang(String),
-    /// Close without a byte.
+    /// Close the connection without responding.
     HangUp,
-    /// Never answer.
+    /// Never respond.
     Hang,
 }
 
-/// One request as it came.
+/// A request as the server received it.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct RecordedRequest {
     pub(crate) line: String,
     head: String,
     pub(crate) body: String,
 }
 
-impl Seen {
+impl RecordedRequest {
     /// The header names, sorted.
     pub(crate) fn header_names(&self) -> Vec<&str> {
         let lines = self.head.lines().skip(1);
@@ -49,48 +49,57 @@ impl Seen {
     }
 }
 
-/// Runs until it is dropped. The last step is repeated for every further request.
-pub(crate) struct Peer {
+/// A scripted server, which runs until it is dropped. The last step applies to all further
+/// requests.
+pub(crate) struct ScriptedServer {
     url: Url,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    received: Arc<Mutex<Vec<RecordedRequest>>>,
     _tasks: JoinSet<()>,
 }
 
-impl Peer {
+impl ScriptedServer {
     pub(crate) async fn start(script: impl IntoIterator<Item = Step>) -> Self {
         let script: Vec<Step> = script.into_iter().collect();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
-        let seen = Arc::new(Mutex::new(Vec::new()));
+        let received = Arc::new(Mutex::new(Vec::new()));
         let mut tasks = JoinSet::new();
-        tasks.spawn(serve(listener, script, Arc::clone(&seen)));
-        Self { url, seen, _tasks: tasks }
+        tasks.spawn(serve(listener, script, Arc::clone(&received)));
+        Self { url, received, _tasks: tasks }
     }
 
     pub(crate) fn url(&self) -> Url {
         self.url.clone()
     }
 
-    pub(crate) fn seen(&self) -> Vec<Seen> {
-        self.seen.lock().unwrap().clone()
+    pub(crate) fn received(&self) -> Vec<RecordedRequest> {
+        self.received.lock().unwrap().clone()
     }
 }
 
-async fn serve(listener: TcpListener, script: Vec<Step>, seen: Arc<Mutex<Vec<Seen>>>) {
+async fn serve(
+    listener: TcpListener,
+    script: Vec<Step>,
+    received: Arc<Mutex<Vec<RecordedRequest>>>,
+) {
     let mut connections = JoinSet::new();
     let script = Arc::new(script);
     loop {
         let (stream, _) = listener.accept().await.unwrap();
-        connections.spawn(answer(stream, Arc::clone(&script), Arc::clone(&seen)));
+        connections.spawn(handle_connection(stream, Arc::clone(&script), Arc::clone(&received)));
     }
 }
 
-async fn answer(mut stream: TcpStream, script: Arc<Vec<Step>>, seen: Arc<Mutex<Vec<Seen>>>) {
+async fn handle_connection(
+    mut stream: TcpStream,
+    script: Arc<Vec<Step>>,
+    received: Arc<Mutex<Vec<RecordedRequest>>>,
+) {
     let Some(request) = read(&mut stream).await else { return };
     let number = {
-        let mut seen = seen.lock().unwrap();
-        seen.push(request);
-        seen.len() - 1
+        let mut received = received.lock().unwrap();
+        received.push(request);
+        received.len() - 1
     };
     match &script[number.min(script.len() - 1)] {
         Step::Send(text) => {
@@ -107,7 +116,7 @@ async fn answer(mut stream: TcpStream, script: Arc<Vec<Step>>, seen: Arc<Mutex<V
 }
 
 /// Reads one request with a `Content-Length` body; `None` if the connection ends first.
-async fn read(stream: &mut TcpStream) -> Option<Seen> {
+async fn read(stream: &mut TcpStream) -> Option<RecordedRequest> {
     let mut bytes = Vec::new();
     let head_end = loop {
         if let Some(at) = bytes.windows(4).position(|window| window == b"\r\n\r\n") {
@@ -118,19 +127,20 @@ async fn read(stream: &mut TcpStream) -> Option<Seen> {
         }
     };
     let head = String::from_utf8(bytes[..head_end].to_vec()).unwrap();
-    let mut seen = Seen { line: head.lines().next()?.to_owned(), head, body: String::new() };
-    let length = seen.header("content-length").map_or(0, |length| length.parse().unwrap());
+    let mut request =
+        RecordedRequest { line: head.lines().next()?.to_owned(), head, body: String::new() };
+    let length = request.header("content-length").map_or(0, |length| length.parse().unwrap());
     while bytes.len() < head_end + length {
         if stream.read_buf(&mut bytes).await.ok()? == 0 {
             return None;
         }
     }
-    seen.body = String::from_utf8_lossy(&bytes[head_end..]).into_owned();
-    Some(seen)
+    request.body = String::from_utf8_lossy(&bytes[head_end..]).into_owned();
+    Some(request)
 }
 
-/// An answer with a body of known length.
-pub(crate) fn answer_with(status: u16, headers: &str, body: &str) -> Step {
+/// Returns a step that sends a response with a `Content-Length` body.
+pub(crate) fn respond_with(status: u16, headers: &str, body: &str) -> Step {
     let length = body.len();
     Step::Send(format!(
         "HTTP/1.1 {status} X\r\ncontent-length: {length}\r\nconnection: close\r\n{headers}\r\n{body}"
@@ -138,16 +148,16 @@ pub(crate) fn answer_with(status: u16, headers: &str, body: &str) -> Step {
 }
 
 pub(crate) fn ok(body: &str) -> Step {
-    answer_with(200, "", body)
+    respond_with(200, "", body)
 }
 
 /// A problem document.
 pub(crate) fn problem(status: u16, code: &str) -> Step {
     let body = format!(r#"{{"code":"{code}","detail":"because","status":{status}}}"#);
-    answer_with(status, "content-type: application/problem+json\r\n", &body)
+    respond_with(status, "content-type: application/problem+json\r\n", &body)
 }
 
-pub(crate) fn client(peers: &[&Peer]) -> Client {
+pub(crate) fn client(peers: &[&ScriptedServer]) -> Client {
     Client::new(Config::default(), peers.iter().map(|peer| peer.url())).unwrap()
 }
 
@@ -156,8 +166,8 @@ pub(crate) fn webhook_request(url: Url) -> Letter {
     Letter { url, headers: HeaderMap::new(), body: "x".into(), timeout: Duration::from_secs(20) }
 }
 
-/// An address where nobody listens.
-pub(crate) async fn nowhere() -> Url {
+/// Returns a local URL with no listener.
+pub(crate) async fn closed_port_url() -> Url {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     format!("http://{}", listener.local_addr().unwrap()).parse().unwrap()
 }

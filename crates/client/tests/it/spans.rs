@@ -8,7 +8,9 @@ use http::Method;
 use telemetry::testing::{RecordedSpan, record};
 use telemetry::trace::{InSpan as _, Span};
 
-use crate::scripted_server::{Peer, Step, answer_with, client, ok, problem, webhook_request};
+use crate::scripted_server::{
+    ScriptedServer, Step, client, ok, problem, respond_with, webhook_request,
+};
 
 /// Runs `call` in a new trace and returns its first client span.
 async fn client_span(call: impl Future) -> RecordedSpan {
@@ -21,7 +23,7 @@ async fn client_span(call: impl Future) -> RecordedSpan {
 
 #[tokio::test]
 async fn url_attribute_omits_key_and_query_values() {
-    let peer = Peer::start([ok("")]).await;
+    let peer = ScriptedServer::start([ok("")]).await;
     let path = Path::key("/v1/kv/{*key}", b"a/secret").unwrap();
     let call = client(&[&peer]).call(Method::GET, path).query(Query::new().with("prefix", "b"));
     let span = client_span(call.send()).await;
@@ -36,12 +38,12 @@ async fn failed_span_has_problem_code_and_only_server_error_detail() {
         (problem(507, "disk-full"), "disk-full", "because"),
         (problem(404, "key-not-found"), "key-not-found", "the server responded with 404 Not Found"),
         (
-            answer_with(502, "", "secret"),
+            respond_with(502, "", "secret"),
             "bad-gateway",
             "the server responded with 502 Bad Gateway",
         ),
     ] {
-        let peer = Peer::start([response]).await;
+        let peer = ScriptedServer::start([response]).await;
         let span = client_span(client(&[&peer]).call(Method::POST, "/x").send()).await;
         assert_eq!(span.attributes["quartet.problem.code"], code);
         assert_eq!(span.attributes["otel.status_description"], format!("{code}: {message}"));
@@ -50,7 +52,7 @@ async fn failed_span_has_problem_code_and_only_server_error_detail() {
 
 #[tokio::test]
 async fn webhook_span_explains_failure_and_omits_url_secrets() {
-    let peer = Peer::start([answer_with(500, "", "secret"), Step::HangUp]).await;
+    let peer = ScriptedServer::start([respond_with(500, "", "secret"), Step::HangUp]).await;
     let caller = Caller::new(Reach::Loopback, Trust::default());
     for (error_type, message) in [
         ("500", "the endpoint responded with 500"),
@@ -67,26 +69,26 @@ async fn webhook_span_explains_failure_and_omits_url_secrets() {
 
 #[tokio::test]
 async fn call_without_context_is_untraced_only_for_etcd() {
-    let peer = Peer::start([ok("{}")]).await;
+    let peer = ScriptedServer::start([ok("{}")]).await;
     let _ = Etcd::new([peer.url()]).unwrap().get(b"key").await;
     client(&[&peer]).call(Method::GET, "/x").send().await.unwrap();
-    let seen = peer.seen();
-    assert!(seen[0].header("traceparent").unwrap().ends_with("-00"));
-    assert_eq!(seen[0].header("tracestate"), Some("quartet=untraced"));
-    assert_eq!((seen[1].header("traceparent"), seen[1].header("tracestate")), (None, None));
+    let received = peer.received();
+    assert!(received[0].header("traceparent").unwrap().ends_with("-00"));
+    assert_eq!(received[0].header("tracestate"), Some("quartet=untraced"));
+    assert_eq!((received[1].header("traceparent"), received[1].header("tracestate")), (None, None));
 }
 
 #[tokio::test]
 async fn watchdog_probe_is_not_part_of_readers_trace() {
     let open = Step::SendAndHang("HTTP/1.1 200 OK\r\n\r\n".into());
-    let peer = Peer::start([open, problem(400, "invalid-request")]).await;
+    let peer = ScriptedServer::start([open, problem(400, "invalid-request")]).await;
     let etcd = Etcd::new([peer.url()]).unwrap();
     client_span(async {
         let mut watch = etcd.watch(&WatchRequest::key(b"key", 0)).await.unwrap();
         watch.next().await.unwrap_err();
     })
     .await;
-    let seen = peer.seen();
-    assert!(seen[0].header("traceparent").unwrap().ends_with("-01"));
-    assert_eq!(seen[1].header("tracestate"), Some("quartet=untraced"));
+    let received = peer.received();
+    assert!(received[0].header("traceparent").unwrap().ends_with("-01"));
+    assert_eq!(received[1].header("tracestate"), Some("quartet=untraced"));
 }

@@ -1,102 +1,103 @@
-//! Topics that get more partitions while they are read and written.
+//! Adding partitions to a topic that has active producers and readers.
 
 use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::cluster_fixture::Trio;
+use crate::cluster_fixture::Cluster;
 use crate::server::{Broker, read};
-use crate::sse::Stream;
+use crate::sse::SseStream;
 
 const MESSAGES: &str = "/v1/topics/t/messages";
 
-/// Publishes without a key: to one partition after the other.
+/// Publishes messages without a key, which the broker distributes round robin.
 async fn publish(broker: &Broker, count: usize) {
     for _ in 0..count {
-        assert_eq!(broker.raw(MESSAGES, &[], "x").await.status(), 201);
+        assert_eq!(broker.post_raw(MESSAGES, &[], "x").await.status(), 201);
     }
 }
 
-async fn grow(broker: &Broker, partitions: u32) {
+async fn set_partitions(broker: &Broker, partitions: u32) {
     broker.put("/v1/topics/t", json!({ "partitions": partitions })).await;
 }
 
-fn place(message: &Value) -> (u64, u64) {
+/// Returns the partition and offset of a message.
+fn position(message: &Value) -> (u64, u64) {
     let number = |name: &str| message[name].as_u64().unwrap();
     (number("partition"), number("offset"))
 }
 
-/// Partition and offset of the next messages, in order.
-async fn places(stream: &mut Stream, count: usize) -> Vec<(u64, u64)> {
-    let mut places = Vec::new();
+/// Returns the sorted positions of the next `count` messages.
+async fn positions(stream: &mut SseStream, count: usize) -> Vec<(u64, u64)> {
+    let mut positions = Vec::new();
     for _ in 0..count {
         let next = tokio::time::timeout(Duration::from_secs(20), stream.next()).await;
-        let next = next.unwrap_or_else(|_| panic!("only {places:?} are heard"));
-        places.push(place(&next.expect("the stream goes on")));
+        let next = next.unwrap_or_else(|_| panic!("received only {positions:?}"));
+        positions.push(position(&next.expect("the stream stays open")));
     }
-    places.sort_unstable();
-    places
+    positions.sort_unstable();
+    positions
 }
 
-/// The same of a page, and where the next one begins.
+/// Reads one page. Returns its sorted positions and the cursor of the next page.
 async fn page(broker: &Broker, from: &str) -> (Vec<(u64, u64)>, String) {
     let page = broker.get(&format!("{MESSAGES}?from={from}")).await;
-    let mut places: Vec<_> = page["messages"].as_array().unwrap().iter().map(place).collect();
-    places.sort_unstable();
-    (places, page["next"].as_str().unwrap().to_owned())
+    let mut positions: Vec<_> = page["messages"].as_array().unwrap().iter().map(position).collect();
+    positions.sort_unstable();
+    (positions, page["next"].as_str().unwrap().to_owned())
 }
 
 #[tokio::test]
-async fn whoever_listens_hears_partitions_that_are_added() {
+async fn sse_subscriber_receives_from_added_partitions() {
     let broker = Broker::start().await;
-    grow(&broker, 1).await;
+    set_partitions(&broker, 1).await;
     publish(&broker, 5).await;
-    let open = |path: &str| Stream::open(broker.request(Method::GET, path));
+    let open = |path: &str| SseStream::open(broker.request(Method::GET, path));
     let mut topic = open(MESSAGES).await;
     let mut subjects = open("/v1/subjects?match=*").await;
-    let mut only = open(&format!("{MESSAGES}?partition=0")).await;
+    let mut partition_zero = open(&format!("{MESSAGES}?partition=0")).await;
     publish(&broker, 1).await;
-    assert_eq!(places(&mut topic, 1).await, [(0, 5)]);
-    grow(&broker, 3).await;
+    assert_eq!(positions(&mut topic, 1).await, [(0, 5)]);
+    set_partitions(&broker, 3).await;
     publish(&broker, 6).await;
     let added = [(0, 6), (0, 7), (1, 0), (1, 1), (2, 0), (2, 1)];
-    assert_eq!(places(&mut topic, 6).await, added);
-    assert_eq!(places(&mut subjects, 7).await[1..], added);
-    assert_eq!(places(&mut only, 3).await, [(0, 5), (0, 6), (0, 7)]);
+    assert_eq!(positions(&mut topic, 6).await, added);
+    assert_eq!(positions(&mut subjects, 7).await[1..], added);
+    assert_eq!(positions(&mut partition_zero, 3).await, [(0, 5), (0, 6), (0, 7)]);
 
-    // Whoever left then goes on with all of them.
+    // A subscriber that resumes from its last event id receives from all partitions.
     for (stream, path) in [(&topic, MESSAGES), (&subjects, "/v1/subjects?match=*")] {
-        let last = stream.last.clone().unwrap();
+        let last = stream.last_id.clone().unwrap();
         let mut again =
-            Stream::open(broker.request(Method::GET, path).header("last-event-id", last)).await;
+            SseStream::open(broker.request(Method::GET, path).header("last-event-id", last)).await;
         publish(&broker, 3).await;
-        let heard = places(&mut again, 3).await;
-        assert_eq!(heard.iter().map(|place| place.0).collect::<Vec<_>>(), [0, 1, 2]);
+        let received = positions(&mut again, 3).await;
+        assert_eq!(received.iter().map(|position| position.0).collect::<Vec<_>>(), [0, 1, 2]);
     }
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn a_place_from_before_leads_to_partitions_that_were_added() {
+async fn old_cursor_covers_added_partitions() {
     let broker = Broker::start().await;
-    grow(&broker, 1).await;
+    set_partitions(&broker, 1).await;
     publish(&broker, 5).await;
     let (_, next) = page(&broker, "earliest").await;
     assert_eq!(next, "0:5");
-    grow(&broker, 3).await;
+    set_partitions(&broker, 3).await;
     publish(&broker, 6).await;
     let added = [(0, 5), (0, 6), (1, 0), (1, 1), (2, 0), (2, 1)];
-    // A bare number is from when one partition was all there was.
+    // A bare offset is a cursor from when the topic had a single partition.
     for from in [&*next, "5"] {
         assert_eq!(page(&broker, from).await.0, added, "{from}");
     }
     let stream = broker.request(Method::GET, MESSAGES).header("last-event-id", "4");
-    assert_eq!(places(&mut Stream::open(stream).await, 6).await, added);
+    assert_eq!(positions(&mut SseStream::open(stream).await, 6).await, added);
 
     let (_, next) = page(&broker, &next).await;
     assert_eq!(page(&broker, &next).await.0, []);
-    grow(&broker, 4).await;
+    set_partitions(&broker, 4).await;
     publish(&broker, 4).await;
     let more = [(0, 7), (1, 2), (2, 2), (3, 0)];
     assert_eq!(page(&broker, &next).await.0, more, "{next}");
@@ -104,17 +105,17 @@ async fn a_place_from_before_leads_to_partitions_that_were_added() {
 }
 
 #[tokio::test]
-async fn a_busy_partition_starves_none() {
+async fn busy_partition_does_not_starve_others() {
     let broker = Broker::start().await;
-    grow(&broker, 2).await;
+    set_partitions(&broker, 2).await;
     let publish = async |partition: u64, count: usize| {
-        // A key of that partition.
+        // Find a key that maps to the partition.
         for key in 0.. {
             let line = json!({ "key": key.to_string(), "data": "x" }).to_string() + "\n";
             let ndjson = [("content-type", "application/x-ndjson")];
-            let dry = broker.raw(&format!("{MESSAGES}?dry_run=true"), &ndjson, &line).await;
+            let dry = broker.post_raw(&format!("{MESSAGES}?dry_run=true"), &ndjson, &line).await;
             if read(dry).await[0]["partition"] == partition {
-                let sent = broker.raw(MESSAGES, &ndjson, &line.repeat(count)).await;
+                let sent = broker.post_raw(MESSAGES, &ndjson, &line.repeat(count)).await;
                 return assert_eq!(sent.status(), 201);
             }
         }
@@ -126,7 +127,7 @@ async fn a_busy_partition_starves_none() {
         publish(0, 120).await;
         let (messages, next) = page(&broker, &from).await;
         assert_eq!(messages.len(), 100);
-        quiet += messages.iter().filter(|place| place.0 == 1).count();
+        quiet += messages.iter().filter(|position| position.0 == 1).count();
         from = next;
     }
     assert_eq!(quiet, 5, "{from}");
@@ -134,28 +135,31 @@ async fn a_busy_partition_starves_none() {
 }
 
 #[tokio::test]
-async fn a_numbered_producer_that_belongs_elsewhere_goes_on_with_a_new_epoch() {
+async fn remapped_idempotent_producer_continues_with_new_epoch() {
     let broker = Broker::start().await;
-    grow(&broker, 1).await;
+    set_partitions(&broker, 1).await;
     let publish = async |id: u32, epoch: &str, seq: &str| {
         let id = id.to_string();
         let producer =
             [("x-producer-id", &*id), ("x-producer-epoch", epoch), ("x-producer-seq", seq)];
-        let answer = broker.raw(MESSAGES, &producer, "x").await;
-        (answer.status().as_u16(), answer.json::<Value>().await.unwrap())
+        let response = broker.post_raw(MESSAGES, &producer, "x").await;
+        (response.status().as_u16(), response.json::<Value>().await.unwrap())
     };
     for id in 0..8 {
         assert_eq!(publish(id, "0", "0").await.0, 201);
     }
-    grow(&broker, 4).await;
+    set_partitions(&broker, 4).await;
     let mut moved = 0;
     for id in 0..8 {
-        let (status, answer) = publish(id, "0", "1").await;
+        let (status, response) = publish(id, "0", "1").await;
         if status != 201 {
             moved += 1;
-            assert_eq!((status, &answer["code"]), (409, &json!("producer-gap")), "{answer}");
-            assert_eq!(answer["expected"], 0);
-            assert!(answer["detail"].as_str().unwrap().contains("start a new epoch"), "{answer}");
+            assert_eq!((status, &response["code"]), (409, &json!("producer-gap")), "{response}");
+            assert_eq!(response["expected"], 0);
+            assert!(
+                response["detail"].as_str().unwrap().contains("start a new epoch"),
+                "{response}"
+            );
         }
         assert_eq!(publish(id, "1", "0").await.0, 201);
     }
@@ -164,24 +168,24 @@ async fn a_numbered_producer_that_belongs_elsewhere_goes_on_with_a_new_epoch() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn partitions_that_are_added_are_heard_from_every_broker() {
-    let trio = Trio::start().await;
+async fn added_partitions_are_streamed_by_every_broker() {
+    let cluster = Cluster::start().await;
     let spec = |partitions: u32| json!({ "partitions": partitions, "replicas": 1 });
-    trio.put(0, "/v1/topics/t", spec(1)).await;
+    cluster.put(0, "/v1/topics/t", spec(1)).await;
     let mut streams = Vec::new();
     for node in 0..3 {
-        streams.push(Stream::open(trio.request(node, Method::GET, MESSAGES)).await);
+        streams.push(SseStream::open(cluster.request(node, Method::GET, MESSAGES)).await);
     }
-    trio.put(0, "/v1/topics/t", spec(4)).await;
+    cluster.put(0, "/v1/topics/t", spec(4)).await;
     for _ in 0..8 {
-        assert_eq!(trio.send(0, MESSAGES, "x").await.status(), 201);
+        assert_eq!(cluster.send(0, MESSAGES, "x").await.status(), 201);
     }
-    let page = trio.get(0, &format!("{MESSAGES}?from=earliest")).await;
-    let mut stored: Vec<_> = page["messages"].as_array().unwrap().iter().map(place).collect();
+    let page = cluster.get(0, &format!("{MESSAGES}?from=earliest")).await;
+    let mut stored: Vec<_> = page["messages"].as_array().unwrap().iter().map(position).collect();
     stored.sort_unstable();
-    assert!(stored.iter().any(|place| place.0 > 0), "{stored:?}");
+    assert!(stored.iter().any(|position| position.0 > 0), "{stored:?}");
     for stream in &mut streams {
-        assert_eq!(places(stream, 8).await, stored);
+        assert_eq!(positions(stream, 8).await, stored);
     }
-    trio.stop().await;
+    cluster.stop().await;
 }

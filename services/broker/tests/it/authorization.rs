@@ -1,4 +1,5 @@
-//! Indirect ways to another client's messages.
+//! Authorization of indirect access to another client's messages: idempotency keys, internal queues
+//! and redrives.
 
 use broker::Config;
 use chassis::testing::token_entry;

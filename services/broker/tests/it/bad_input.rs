@@ -1,4 +1,4 @@
-//! Whatever comes in: a 4xx that says what to do, never a 500, never a hang.
+//! Invalid requests get a 4xx problem document, and never a 500 or a hang.
 
 use reqwest::Method;
 use serde_json::json;
@@ -58,7 +58,7 @@ const CASES: &[Case] = &[
         400,
         "invalid-request",
     ),
-    // Names that stand for nothing.
+    // Unknown resources, paths and methods.
     ("GET", "/v1/topics/none", JSON, b"", 404, "topic-not-found"),
     ("DELETE", "/v1/topics/none", JSON, b"", 404, "topic-not-found"),
     ("GET", "/v1/queues/none", JSON, b"", 404, "queue-not-found"),
@@ -150,7 +150,7 @@ const CASES: &[Case] = &[
 ];
 
 #[tokio::test]
-async fn it_is_refused_with_what_to_do() {
+async fn invalid_requests_are_rejected_with_problem_code() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
     broker.put("/v1/topics/t/subscriptions/s", json!({})).await;
@@ -160,22 +160,22 @@ async fn it_is_refused_with_what_to_do() {
         let request = broker.request(method, path).header("content-type", *content_type);
         let request = if body.is_empty() { request } else { request.body(*body) };
         let problem = problem(request.send().await.unwrap(), *status).await;
-        let shown = String::from_utf8_lossy(body);
-        assert_eq!(problem["code"], *code, "{path} {shown}: {problem}");
+        let body_text = String::from_utf8_lossy(body);
+        assert_eq!(problem["code"], *code, "{path} {body_text}: {problem}");
     }
     let queue = broker.get("/v1/queues/q").await;
-    assert_eq!(queue["stats"]["messages"], 0, "a refused batch stored something");
+    assert_eq!(queue["stats"]["messages"], 0, "a rejected batch stored a message");
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn a_batch_names_the_line_that_is_wrong() {
+async fn invalid_batch_error_names_line() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
     let body = "{\"data\":1}\n\n{\"data\":2}\n{\"data\":";
     let headers = [("content-type", NDJSON)];
-    let answer = broker.raw("/v1/topics/t/messages", &headers, body).await;
-    let problem = problem(answer, 400).await;
+    let response = broker.post_raw("/v1/topics/t/messages", &headers, body).await;
+    let problem = problem(response, 400).await;
     assert_eq!(problem["line"], 4);
     assert!(problem["detail"].as_str().unwrap().starts_with("line 4: "), "{problem}");
     let topic = broker.get("/v1/topics/t").await;
@@ -184,26 +184,26 @@ async fn a_batch_names_the_line_that_is_wrong() {
 }
 
 #[tokio::test]
-async fn what_is_too_long_is_refused() {
+async fn oversized_or_out_of_range_input_is_rejected() {
     let broker = Broker::start().await;
     broker.put("/v1/queues/q", json!({})).await;
     let path = "/v1/queues/q/messages";
     let large = "x".repeat(100_001);
-    assert_eq!(problem(broker.raw(path, &[], &large).await, 413).await["code"], "too-large");
+    assert_eq!(problem(broker.post_raw(path, &[], &large).await, 413).await["code"], "too-large");
     let many = "{\"data\":1}\n".repeat(1_001);
-    let answer = broker.raw(path, &[("content-type", NDJSON)], &many).await;
-    assert_eq!(problem(answer, 413).await["code"], "too-large");
+    let response = broker.post_raw(path, &[("content-type", NDJSON)], &many).await;
+    assert_eq!(problem(response, 413).await["code"], "too-large");
     let long = "n".repeat(300);
     for name in ["x-group", "x-dedup-id", "idempotency-key", "content-type"] {
-        let answer = broker.raw(path, &[(name, &long)], "x").await;
-        assert_eq!(problem(answer, 400).await["code"], "invalid-request", "{name}");
+        let response = broker.post_raw(path, &[(name, &long)], "x").await;
+        assert_eq!(problem(response, 400).await["code"], "invalid-request", "{name}");
     }
     for (name, value) in [("x-priority", "10"), ("x-priority", "high"), ("x-delay-ms", "-1")] {
-        let answer = broker.raw(path, &[(name, value)], "x").await;
-        assert_eq!(problem(answer, 400).await["code"], "invalid-request", "{name}: {value}");
+        let response = broker.post_raw(path, &[(name, value)], "x").await;
+        assert_eq!(problem(response, 400).await["code"], "invalid-request", "{name}: {value}");
     }
     let name = "a".repeat(81);
-    let answer = broker.request(Method::PUT, &format!("/v1/queues/{name}")).send().await.unwrap();
-    problem(answer, 400).await;
+    let response = broker.request(Method::PUT, &format!("/v1/queues/{name}")).send().await.unwrap();
+    problem(response, 400).await;
     broker.stop().await;
 }

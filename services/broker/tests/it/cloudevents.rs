@@ -1,4 +1,4 @@
-//! CloudEvents in all modes.
+//! Publishing CloudEvents in binary, structured and batch mode.
 
 use serde_json::{Value, json};
 
@@ -18,7 +18,7 @@ async fn stored(broker: &Broker) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn an_event_is_the_same_in_headers_and_as_a_document() {
+async fn binary_and_structured_mode_store_same_event() {
     let broker = broker().await;
     let headers = [
         ("ce-specversion", "1.0"),
@@ -27,10 +27,10 @@ async fn an_event_is_the_same_in_headers_and_as_a_document() {
         ("ce-type", "Euro%20%E2%82%AC"),
         ("content-type", "application/json"),
     ];
-    assert_eq!(broker.raw(PATH, &headers, r#"{"a": 1.0}"#).await.status(), 201);
+    assert_eq!(broker.post_raw(PATH, &headers, r#"{"a": 1.0}"#).await.status(), 201);
     let document = r#"{"specversion":"1.0","id":"a1","source":"/s","type":"Euro €",
         "data":{"a": 1.0},"subject":null}"#;
-    assert_eq!(broker.raw(PATH, &[STRUCTURED], document).await.status(), 201);
+    assert_eq!(broker.post_raw(PATH, &[STRUCTURED], document).await.status(), 201);
     let stored = stored(&broker).await;
     for message in &stored {
         let attributes = &message["attributes"];
@@ -44,7 +44,7 @@ async fn an_event_is_the_same_in_headers_and_as_a_document() {
 }
 
 #[tokio::test]
-async fn key_and_missing_data_are_the_same_in_every_mode() {
+async fn key_and_missing_data_are_equal_in_every_mode() {
     let broker = broker().await;
     let event = [
         ("ce-specversion", "1.0"),
@@ -54,32 +54,32 @@ async fn key_and_missing_data_are_the_same_in_every_mode() {
         ("ce-partitionkey", "user-7"),
         ("content-type", "application/json"),
     ];
-    assert_eq!(broker.raw(PATH, &event, "").await.status(), 201);
+    assert_eq!(broker.post_raw(PATH, &event, "").await.status(), 201);
     let document = json!({ "specversion": "1.0", "id": "1", "source": "/s", "type": "x",
         "partitionkey": "user-7" });
-    assert_eq!(broker.raw(PATH, &[STRUCTURED], &document.to_string()).await.status(), 201);
+    assert_eq!(broker.post_raw(PATH, &[STRUCTURED], &document.to_string()).await.status(), 201);
     let mut stored = stored(&broker).await;
     for message in &mut stored {
         assert_eq!(message["key"], "user-7", "{message}");
-        for own in ["offset", "published_at"] {
-            message.as_object_mut().unwrap().remove(own);
+        for field in ["offset", "published_at"] {
+            message.as_object_mut().unwrap().remove(field);
         }
         message["attributes"].as_object_mut().unwrap().remove("traceparent");
     }
     assert_eq!(stored[0], stored[1]);
 
     let keyed = [&event[..], &[("x-key", "own")]].concat();
-    assert_eq!(broker.raw(PATH, &keyed, "1").await.status(), 201);
-    // No event: these are the sender's own headers.
-    assert_eq!(broker.raw(PATH, &event[4..], "1").await.status(), 201);
-    problem(broker.raw(PATH, &event[4..], "").await, 400).await;
+    assert_eq!(broker.post_raw(PATH, &keyed, "1").await.status(), 201);
+    // Without `ce-specversion` this is not an event, so the `ce-` headers are plain attributes.
+    assert_eq!(broker.post_raw(PATH, &event[4..], "1").await.status(), 201);
+    problem(broker.post_raw(PATH, &event[4..], "").await, 400).await;
     let keys: Vec<_> = self::stored(&broker).await.drain(2..).map(|it| it["key"].clone()).collect();
     assert_eq!(keys, [json!("own"), Value::Null]);
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn a_batch_of_events_is_stored_as_a_whole_or_not() {
+async fn event_batch_is_stored_atomically() {
     let broker = broker().await;
     let event = |id: &str| json!({ "specversion": "1.0", "id": id, "source": "/s", "type": "x" });
     let mut text = event("1");
@@ -90,24 +90,24 @@ async fn a_batch_of_events_is_stored_as_a_whole_or_not() {
     bytes["partitionkey"] = json!("k");
     let header = [("content-type", "application/cloudevents-batch+json")];
     let batch = json!([text, bytes, event("3")]).to_string();
-    assert_eq!(broker.raw(PATH, &header, &batch).await.status(), 201);
+    assert_eq!(broker.post_raw(PATH, &header, &batch).await.status(), 201);
     let messages = stored(&broker).await;
     assert_eq!(messages.len(), 3);
     assert_eq!(messages[0]["data"], "hello");
     assert_eq!((&messages[1]["data_base64"], &messages[1]["key"]), (&json!("/wA="), &json!("k")));
     let bad = json!([event("4"), { "id": "5" }]).to_string();
-    let refused = problem(broker.raw(PATH, &header, &bad).await, 400).await;
-    assert_eq!(refused["event"], 2, "{refused}");
+    let rejected = problem(broker.post_raw(PATH, &header, &bad).await, 400).await;
+    assert_eq!(rejected["event"], 2, "{rejected}");
     assert_eq!(stored(&broker).await.len(), 3);
-    let empty = broker.raw(PATH, &header, "[]").await;
+    let empty = broker.post_raw(PATH, &header, "[]").await;
     assert_eq!((empty.status().as_u16(), &*empty.text().await.unwrap()), (200, "[]"));
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn what_is_no_event_is_refused_with_what_is_wrong() {
+async fn invalid_event_is_rejected_naming_attribute() {
     let broker = broker().await;
-    for (document, named) in [
+    for (document, expected) in [
         (json!({ "specversion": "1.0", "id": "1", "source": "/s" }), "type"),
         (json!({ "specversion": "1.0", "id": "", "source": "/s", "type": "x" }), "id"),
         (json!({ "specversion": "1.0", "id": 1, "source": "/s", "type": "x" }), "`id`"),
@@ -120,14 +120,14 @@ async fn what_is_no_event_is_refused_with_what_is_wrong() {
             "time",
         ),
     ] {
-        let refused = broker.raw(PATH, &[STRUCTURED], &document.to_string()).await;
-        let refused = problem(refused, 400).await;
-        assert!(refused["detail"].as_str().unwrap().contains(named), "{refused}");
+        let rejected = broker.post_raw(PATH, &[STRUCTURED], &document.to_string()).await;
+        let rejected = problem(rejected, 400).await;
+        assert!(rejected["detail"].as_str().unwrap().contains(expected), "{rejected}");
     }
-    problem(broker.raw(PATH, &[STRUCTURED], "{").await, 400).await;
-    problem(broker.raw(PATH, &[("ce-specversion", "1.0")], "x").await, 400).await;
+    problem(broker.post_raw(PATH, &[STRUCTURED], "{").await, 400).await;
+    problem(broker.post_raw(PATH, &[("ce-specversion", "1.0")], "x").await, 400).await;
     let other = [("content-type", "application/cloudevents+avro")];
-    problem(broker.raw(PATH, &other, "x").await, 400).await;
-    assert_eq!(broker.raw(PATH, &[("ce-other", "1")], "x").await.status(), 201);
+    problem(broker.post_raw(PATH, &other, "x").await, 400).await;
+    assert_eq!(broker.post_raw(PATH, &[("ce-other", "1")], "x").await.status(), 201);
     broker.stop().await;
 }

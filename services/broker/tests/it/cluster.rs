@@ -1,4 +1,4 @@
-//! Three brokers: any of them does everything, one may stop, others come and go.
+//! Multi-broker clusters: request routing, failover, rebalancing and leadership transfer.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
@@ -8,450 +8,471 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
-use crate::cluster_fixture::{Trio, all_up};
+use crate::cluster_fixture::{Cluster, all_up};
 use crate::server::{data, read};
 
-/// Takes and acknowledges through any node, until nothing comes any more.
-async fn drain(trio: &Trio, nodes: &[usize], base: &str, take: &str) -> Vec<String> {
+/// Receives and acks messages, rotating through `nodes`, until a receive comes back empty. Returns
+/// the payloads. `action` is `receive` or `pull`.
+async fn consume_all(cluster: &Cluster, nodes: &[usize], base: &str, action: &str) -> Vec<String> {
     let mut all = Vec::new();
     for turn in 0.. {
         let node = nodes[turn % nodes.len()];
-        let mut taken = trio
-            .post(node, &format!("{base}/{take}"), json!({ "max": 10, "wait_seconds": 2 }))
+        let mut received = cluster
+            .post(node, &format!("{base}/{action}"), json!({ "max": 10, "wait_seconds": 2 }))
             .await;
-        let messages: Vec<Value> = serde_json::from_value(taken["messages"].take()).unwrap();
+        let messages: Vec<Value> = serde_json::from_value(received["messages"].take()).unwrap();
         if messages.is_empty() {
             return all;
         }
         all.extend(data(&messages).into_iter().map(str::to_owned));
         let ids: Vec<_> = messages.iter().map(|message| message["ack_id"].clone()).collect();
         let other = nodes[(turn + 1) % nodes.len()];
-        let settled = trio.post(other, &format!("{base}/ack"), json!({ "ack_ids": ids })).await;
-        // On a busy machine another may lead meanwhile, and what the last leader had not reported
-        // is late then. It comes again.
+        let settled = cluster.post(other, &format!("{base}/ack"), json!({ "ack_ids": ids })).await;
+        // Under load the leader may change meanwhile. The ack of a delivery that the old leader had
+        // not yet logged is then late, and the message is redelivered.
         let results = settled["results"].as_array().unwrap().iter();
         let settles = |result: &Value| result["result"] == "ok" || result["result"] == "late";
         assert!(results.clone().all(settles) && results.len() == ids.len(), "{settled}");
     }
-    unreachable!("it returns when nothing comes")
+    unreachable!("the loop returns after an empty receive")
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn every_broker_does_everything() {
-    let trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({})).await;
-    trio.put(1, "/v1/topics/t", json!({ "partitions": 3 })).await;
-    trio.put(2, "/v1/topics/t/subscriptions/s", json!({})).await;
-    let topic = trio.get(0, "/v1/topics/t").await;
+async fn every_broker_serves_every_operation() {
+    let cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({})).await;
+    cluster.put(1, "/v1/topics/t", json!({ "partitions": 3 })).await;
+    cluster.put(2, "/v1/topics/t/subscriptions/s", json!({})).await;
+    let topic = cluster.get(0, "/v1/topics/t").await;
     assert_eq!(topic["replicas"], 3);
     for number in 0..12 {
         let node = number % 3;
-        let sent = trio.send(node, "/v1/queues/q/messages", &format!("m{number}")).await;
+        let sent = cluster.send(node, "/v1/queues/q/messages", &format!("m{number}")).await;
         assert_eq!(sent.status(), 201);
-        let published = trio.send(node, "/v1/topics/t/messages", &format!("e{number}")).await;
+        let published = cluster.send(node, "/v1/topics/t/messages", &format!("e{number}")).await;
         assert_eq!(published.status(), 201);
     }
     for node in 0..3 {
-        assert_eq!(trio.get(node, "/v1/queues/q").await["stats"]["messages"], 12);
-        assert_eq!(trio.get(node, "/v1/topics/t").await["messages"], 12);
-        let read = trio.get(node, "/v1/topics/t/messages?from=earliest&limit=100").await;
+        assert_eq!(cluster.get(node, "/v1/queues/q").await["stats"]["messages"], 12);
+        assert_eq!(cluster.get(node, "/v1/topics/t").await["messages"], 12);
+        let read = cluster.get(node, "/v1/topics/t/messages?from=earliest&limit=100").await;
         assert_eq!(read["messages"].as_array().unwrap().len(), 12);
-        let stats = trio.get(node, "/v1/topics/t/subscriptions/s").await;
+        let stats = cluster.get(node, "/v1/topics/t/subscriptions/s").await;
         assert_eq!(stats["stats"]["lag"], 12, "{stats}");
     }
-    let mut jobs = drain(&trio, &[0, 1, 2], "/v1/queues/q", "receive").await;
+    let mut jobs = consume_all(&cluster, &[0, 1, 2], "/v1/queues/q", "receive").await;
     jobs.sort();
     jobs.dedup();
     assert_eq!(jobs.len(), 12);
-    let mut events = drain(&trio, &[0, 1, 2], "/v1/topics/t/subscriptions/s", "pull").await;
+    let mut events =
+        consume_all(&cluster, &[0, 1, 2], "/v1/topics/t/subscriptions/s", "pull").await;
     events.sort();
     events.dedup();
     assert_eq!(events.len(), 12);
-    let sought = json!({ "to": "earliest" });
-    trio.post(1, "/v1/topics/t/subscriptions/s/seek", sought).await;
-    let stats = trio.get(2, "/v1/topics/t/subscriptions/s").await;
+    let seek = json!({ "to": "earliest" });
+    cluster.post(1, "/v1/topics/t/subscriptions/s/seek", seek).await;
+    let stats = cluster.get(2, "/v1/topics/t/subscriptions/s").await;
     assert_eq!(stats["stats"]["lag"], 12, "{stats}");
-    let deleted = trio.request(1, Method::DELETE, "/v1/queues/q").send().await.unwrap();
+    let deleted = cluster.request(1, Method::DELETE, "/v1/queues/q").send().await.unwrap();
     assert!(deleted.status().is_success());
-    trio.until(2, "/v1/queues", |list| list["queues"].as_array().unwrap().is_empty()).await;
-    trio.until(2, "/v1/cluster", |cluster| cluster["leaving"] == 0).await;
-    trio.stop().await;
+    cluster.until(2, "/v1/queues", |list| list["queues"].as_array().unwrap().is_empty()).await;
+    cluster.until(2, "/v1/cluster", |view| view["leaving"] == 0).await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_wait_at_one_broker_ends_with_a_message_at_another() {
-    let trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({})).await;
-    trio.put(0, "/v1/topics/t", json!({ "partitions": 3 })).await;
-    trio.put(0, "/v1/topics/t/subscriptions/s", json!({})).await;
-    for (take, to) in [
+async fn long_poll_receives_message_sent_through_other_broker() {
+    let cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({})).await;
+    cluster.put(0, "/v1/topics/t", json!({ "partitions": 3 })).await;
+    cluster.put(0, "/v1/topics/t/subscriptions/s", json!({})).await;
+    for (action, to) in [
         ("/v1/queues/q/receive", "/v1/queues/q/messages"),
         ("/v1/topics/t/subscriptions/s/pull", "/v1/topics/t/messages"),
     ] {
         let waits = (0..3).map(|node| {
             let body = json!({ "max": 1, "wait_seconds": 30 });
-            let request = trio.request(node, Method::POST, take).json(&body);
+            let request = cluster.request(node, Method::POST, action).json(&body);
             async move { read(request.send().await.unwrap()).await }
         });
         let sends = async {
             for number in 0..3 {
-                assert_eq!(trio.send(number, to, "x").await.status(), 201);
+                assert_eq!(cluster.send(number, to, "x").await.status(), 201);
             }
         };
-        let (taken, ()) = tokio::join!(join_all(waits), sends);
-        for taken in taken {
-            assert_eq!(taken["messages"].as_array().unwrap().len(), 1, "{take}");
+        let (received, ()) = tokio::join!(join_all(waits), sends);
+        for received in received {
+            assert_eq!(received["messages"].as_array().unwrap().len(), 1, "{action}");
         }
     }
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nothing_is_lost_when_a_leader_stops() {
-    let mut trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({ "ack_deadline_seconds": 5 })).await;
+async fn leader_failure_loses_no_messages() {
+    let mut cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({ "ack_deadline_seconds": 5 })).await;
     for number in 0..20 {
-        let sent = trio.send(number % 3, "/v1/queues/q/messages", &format!("m{number:02}")).await;
+        let sent =
+            cluster.send(number % 3, "/v1/queues/q/messages", &format!("m{number:02}")).await;
         assert_eq!(sent.status(), 201);
     }
-    let taken = trio.post(0, "/v1/queues/q/receive", json!({ "max": 3 })).await;
-    assert_eq!(taken["messages"].as_array().unwrap().len(), 3);
-    let leader = trio.leader_of(0, "q").await.expect("somebody leads");
-    trio.nodes[leader].kill().await;
-    let left: Vec<usize> = (0..3).filter(|node| trio.nodes[*node].is_running()).collect();
-    trio.send_surely(left[0], "/v1/queues/q/messages", "m20").await;
-    // Those that the consumer of the lost leader held come again after their deadline.
+    let received = cluster.post(0, "/v1/queues/q/receive", json!({ "max": 3 })).await;
+    assert_eq!(received["messages"].as_array().unwrap().len(), 3);
+    let leader = cluster.leader_of(0, "q").await;
+    cluster.nodes[leader].kill().await;
+    let survivors: Vec<usize> = (0..3).filter(|node| cluster.nodes[*node].is_running()).collect();
+    cluster.send_retrying(survivors[0], "/v1/queues/q/messages", "m20").await;
+    // The messages that were in flight at the old leader are redelivered after their ack deadline.
     let mut jobs = Vec::new();
     while jobs.len() < 21 {
-        jobs.extend(drain(&trio, &left, "/v1/queues/q", "receive").await);
+        jobs.extend(consume_all(&cluster, &survivors, "/v1/queues/q", "receive").await);
         jobs.sort();
         jobs.dedup();
     }
     let all: Vec<_> = (0..21).map(|number| format!("m{number:02}")).collect();
     assert_eq!(jobs, all);
-    trio.nodes[leader].start().await;
-    trio.until(leader, "/v1/queues/q", |queue| queue["stats"]["messages"] == 0).await;
-    trio.stop().await;
+    cluster.nodes[leader].start().await;
+    cluster.until(leader, "/v1/queues/q", |queue| queue["stats"]["messages"] == 0).await;
+    cluster.stop().await;
 }
 
-/// At a broker that has no copy, so that the wait is at the leader.
+/// The consumer polls a broker without a replica, which forwards the long poll to the leader.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn consumers_that_wait_are_served_by_the_next_leader() {
-    let mut trio = Trio::start_four().await;
-    trio.put(0, "/v1/queues/q", json!({})).await;
-    assert_eq!(trio.send(0, "/v1/queues/q/messages", "first").await.status(), 201);
-    let place = trio.get(0, "/v1/queues/q").await["placement"]["replicas"].clone();
-    let names: Vec<String> = serde_json::from_value(place).unwrap();
-    let outsider = trio.nodes.iter().position(|node| !names.contains(&node.name)).unwrap();
-    assert_eq!(drain(&trio, &[outsider], "/v1/queues/q", "receive").await, ["first"]);
-    let leader = trio.leader_of(0, "q").await.expect("it took a message");
-    let wait = trio.request(outsider, Method::POST, "/v1/queues/q/receive");
+async fn long_poll_is_served_by_next_leader() {
+    let mut cluster = Cluster::start_four().await;
+    cluster.put(0, "/v1/queues/q", json!({})).await;
+    assert_eq!(cluster.send(0, "/v1/queues/q/messages", "first").await.status(), 201);
+    let placement = cluster.get(0, "/v1/queues/q").await["placement"]["replicas"].clone();
+    let names: Vec<String> = serde_json::from_value(placement).unwrap();
+    let non_replica = cluster.nodes.iter().position(|node| !names.contains(&node.name)).unwrap();
+    assert_eq!(consume_all(&cluster, &[non_replica], "/v1/queues/q", "receive").await, ["first"]);
+    let leader = cluster.leader_of(0, "q").await;
+    let wait = cluster.request(non_replica, Method::POST, "/v1/queues/q/receive");
     let wait = wait.json(&json!({ "max": 1, "wait_seconds": 30 })).send();
-    let other = (0..4).find(|node| ![leader, outsider].contains(node)).unwrap();
-    let lose = async {
-        trio.nodes[leader].kill().await;
-        trio.send_surely(other, "/v1/queues/q/messages", "second").await;
+    let other = (0..4).find(|node| ![leader, non_replica].contains(node)).unwrap();
+    let fail_over = async {
+        cluster.nodes[leader].kill().await;
+        cluster.send_retrying(other, "/v1/queues/q/messages", "second").await;
     };
-    let (taken, ()) = tokio::join!(wait, lose);
-    let taken = read(taken.unwrap()).await;
-    assert_eq!(taken["messages"][0]["data"], "second", "{taken}");
-    trio.stop().await;
+    let (received, ()) = tokio::join!(wait, fail_over);
+    let received = read(received.unwrap()).await;
+    assert_eq!(received["messages"][0]["data"], "second", "{received}");
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_fourth_broker_gets_its_share_and_a_drained_one_loses_all() {
-    let mut trio = Trio::start().await;
+async fn joined_broker_gains_replicas_and_drained_broker_loses_all() {
+    let mut cluster = Cluster::start().await;
     for queue in 0..4 {
-        trio.put(0, &format!("/v1/queues/q{queue}"), json!({})).await;
+        cluster.put(0, &format!("/v1/queues/q{queue}"), json!({})).await;
         for number in 0..5 {
             let path = format!("/v1/queues/q{queue}/messages");
-            assert_eq!(trio.send(0, &path, &format!("m{number}")).await.status(), 201);
+            assert_eq!(cluster.send(0, &path, &format!("m{number}")).await.status(), 201);
         }
     }
-    trio.join().await;
-    trio.until(0, "/v1/cluster", |cluster| {
-        let brokers = cluster["brokers"].as_array().unwrap();
-        let is_even = brokers.iter().all(|broker| broker["replicas"] == 3);
-        all_up(cluster, 4) && is_even && cluster["moving"] == 0 && cluster["leaving"] == 0
-    })
-    .await;
+    cluster.join().await;
+    cluster
+        .until(0, "/v1/cluster", |view| {
+            let brokers = view["brokers"].as_array().unwrap();
+            let is_even = brokers.iter().all(|broker| broker["replicas"] == 3);
+            all_up(view, 4) && is_even && view["moving"] == 0 && view["leaving"] == 0
+        })
+        .await;
     for queue in 0..4 {
-        assert_eq!(trio.get(3, &format!("/v1/queues/q{queue}")).await["stats"]["messages"], 5);
+        assert_eq!(cluster.get(3, &format!("/v1/queues/q{queue}")).await["stats"]["messages"], 5);
     }
-    trio.post(3, "/v1/cluster/members/b1/drain", json!({})).await;
-    trio.until(3, "/v1/cluster", |cluster| {
-        let brokers = cluster["brokers"].as_array().unwrap();
-        let drained = brokers.iter().find(|broker| broker["name"] == "b1").unwrap();
-        drained["replicas"] == 0 && cluster["moving"] == 0 && cluster["leaving"] == 0
-    })
-    .await;
+    cluster.post(3, "/v1/cluster/members/b1/drain", json!({})).await;
+    cluster
+        .until(3, "/v1/cluster", |view| {
+            let brokers = view["brokers"].as_array().unwrap();
+            let drained = brokers.iter().find(|broker| broker["name"] == "b1").unwrap();
+            drained["replicas"] == 0 && view["moving"] == 0 && view["leaving"] == 0
+        })
+        .await;
     for queue in 0..4 {
         let base = format!("/v1/queues/q{queue}");
-        let mut jobs = drain(&trio, &[0, 1, 2, 3], &base, "receive").await;
+        let mut jobs = consume_all(&cluster, &[0, 1, 2, 3], &base, "receive").await;
         jobs.sort();
         jobs.dedup();
         assert_eq!(jobs, ["m0", "m1", "m2", "m3", "m4"]);
     }
-    let removed = trio.request(3, Method::DELETE, "/v1/cluster/members/b1").send().await.unwrap();
+    let removed =
+        cluster.request(3, Method::DELETE, "/v1/cluster/members/b1").send().await.unwrap();
     assert_eq!(removed.status(), 204);
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn settings_that_are_put_back_while_a_broker_is_drained_leave_the_copies_as_they_are() {
-    let trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({})).await;
-    trio.put(0, "/v1/topics/t", json!({})).await;
-    trio.post(0, "/v1/cluster/members/b3/drain", json!({})).await;
-    let has_left = |place: &Value| place["replicas"].as_array().unwrap().len() == 2;
-    trio.until(0, "/v1/queues/q", |queue| has_left(&queue["placement"])).await;
-    trio.until(0, "/v1/topics/t", |topic| has_left(&topic["placement"][0])).await;
-    let mut queue = trio.get(0, "/v1/queues/q").await["config"].take();
+async fn put_of_current_settings_during_drain_keeps_replication_factor() {
+    let cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({})).await;
+    cluster.put(0, "/v1/topics/t", json!({})).await;
+    cluster.post(0, "/v1/cluster/members/b3/drain", json!({})).await;
+    let has_left = |placement: &Value| placement["replicas"].as_array().unwrap().len() == 2;
+    cluster.until(0, "/v1/queues/q", |queue| has_left(&queue["placement"])).await;
+    cluster.until(0, "/v1/topics/t", |topic| has_left(&topic["placement"][0])).await;
+    let mut queue = cluster.get(0, "/v1/queues/q").await["config"].take();
     queue["max_deliveries"] = json!(7);
-    let queue = trio.put(0, "/v1/queues/q", queue).await;
+    let queue = cluster.put(0, "/v1/queues/q", queue).await;
     assert_eq!(
         (&queue["config"]["max_deliveries"], &queue["placement"]["wanted"]),
         (&json!(7), &json!(3))
     );
-    let topic = trio.get(0, "/v1/topics/t").await;
+    let topic = cluster.get(0, "/v1/topics/t").await;
     let topic = json!({ "replicas": topic["replicas"], "retention": { "seconds": 3_600 } });
-    let topic = trio.put(0, "/v1/topics/t", topic).await;
+    let topic = cluster.put(0, "/v1/topics/t", topic).await;
     assert_eq!(topic["placement"][0]["wanted"], 3, "{topic}");
-    trio.stop().await;
+    cluster.stop().await;
 }
 
-/// Messages with a key: nobody who sends them notices anything, and each is stored once.
+/// Every send has an idempotency key, so each one succeeds and is stored exactly once.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn moves_cost_no_request() {
-    let trio = Trio::start_four().await;
+async fn replica_moves_fail_no_request() {
+    let cluster = Cluster::start_four().await;
     for queue in 0..4 {
-        trio.put(0, &format!("/v1/queues/q{queue}"), json!({})).await;
+        cluster.put(0, &format!("/v1/queues/q{queue}"), json!({})).await;
     }
-    let (all, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
+    let (all, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
     let sending = (0..16).map(async |sender: usize| {
         let (node, path) = (sender / 4, format!("/v1/queues/q{}/messages", sender % 4));
         let mut sent = 0;
-        while !is_over.load(Ordering::Relaxed) {
+        while !is_done.load(Ordering::Relaxed) {
             let key = format!("{sender}.{sent}");
-            let send = trio.request(node, Method::POST, &path).header("idempotency-key", &key);
-            let answer = send.body(key).send().await.unwrap();
-            let status = answer.status();
-            assert_eq!(status, 201, "{sent} at {node}: {}", answer.text().await.unwrap());
+            let send = cluster.request(node, Method::POST, &path).header("idempotency-key", &key);
+            let response = send.body(key).send().await.unwrap();
+            let status = response.status();
+            assert_eq!(status, 201, "{sent} at {node}: {}", response.text().await.unwrap());
             sent += 1;
         }
         all.fetch_add(sent, Ordering::Relaxed);
     });
     let moving = async {
         for broker in ["b1", "b2"] {
-            trio.post(0, &format!("/v1/cluster/members/{broker}/drain"), json!({})).await;
-            trio.until(0, "/v1/cluster", |cluster| {
-                let brokers = cluster["brokers"].as_array().unwrap();
-                let broker = brokers.iter().find(|known| known["name"] == broker).unwrap();
-                broker["replicas"] == 0 && cluster["moving"] == 0 && cluster["leaving"] == 0
-            })
-            .await;
+            cluster.post(0, &format!("/v1/cluster/members/{broker}/drain"), json!({})).await;
+            cluster
+                .until(0, "/v1/cluster", |view| {
+                    let brokers = view["brokers"].as_array().unwrap();
+                    let broker = brokers.iter().find(|listed| listed["name"] == broker).unwrap();
+                    broker["replicas"] == 0 && view["moving"] == 0 && view["leaving"] == 0
+                })
+                .await;
         }
-        is_over.store(true, Ordering::Relaxed);
+        is_done.store(true, Ordering::Relaxed);
     };
     tokio::join!(join_all(sending), moving);
     let mut stored = 0;
     for queue in 0..4 {
-        let queue = trio.get(0, &format!("/v1/queues/q{queue}")).await;
+        let queue = cluster.get(0, &format!("/v1/queues/q{queue}")).await;
         stored += queue["stats"]["messages"].as_u64().unwrap() as usize;
     }
     assert_eq!(stored, all.into_inner());
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn ready_is_who_knows_a_leader() {
-    let mut trio = Trio::start().await;
-    let ready = async |trio: &Trio, status: u16| {
-        let asking = async {
-            while trio.request(0, Method::GET, "/readyz").send().await.unwrap().status() != status {
+async fn readiness_requires_known_leader() {
+    let mut cluster = Cluster::start().await;
+    let ready = async |cluster: &Cluster, status: u16| {
+        let poll = async {
+            while cluster.request(0, Method::GET, "/readyz").send().await.unwrap().status()
+                != status
+            {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
-        let asked = tokio::time::timeout(Duration::from_secs(60), asking).await;
-        assert!(asked.is_ok(), "/readyz never answers {status}");
+        let result = tokio::time::timeout(Duration::from_secs(60), poll).await;
+        assert!(result.is_ok(), "/readyz never returned {status}");
     };
-    ready(&trio, 200).await;
-    trio.nodes[1].kill().await;
-    trio.nodes[2].kill().await;
-    ready(&trio, 503).await;
-    assert_eq!(trio.request(0, Method::GET, "/livez").send().await.unwrap().status(), 200);
-    trio.nodes[1].start().await;
-    ready(&trio, 200).await;
-    trio.stop().await;
+    ready(&cluster, 200).await;
+    cluster.nodes[1].kill().await;
+    cluster.nodes[2].kill().await;
+    ready(&cluster, 503).await;
+    assert_eq!(cluster.request(0, Method::GET, "/livez").send().await.unwrap().status(), 200);
+    cluster.nodes[1].start().await;
+    ready(&cluster, 200).await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn what_is_deleted_at_one_broker_is_gone_at_the_others() {
-    let trio = Trio::start().await;
+async fn deleted_queue_disappears_from_other_brokers() {
+    let cluster = Cluster::start().await;
     for number in 0..20 {
         let (queue, sends) = (format!("/v1/queues/q{number}"), [1, 2]);
-        trio.put(0, &queue, json!({})).await;
+        cluster.put(0, &queue, json!({})).await;
         for node in sends {
-            trio.until(node, &queue, |queue| queue["placement"]["leader"].is_string()).await;
+            cluster.until(node, &queue, |queue| queue["placement"]["leader"].is_string()).await;
         }
-        let deleted = trio.request(0, Method::DELETE, &queue).send().await.unwrap();
+        let deleted = cluster.request(0, Method::DELETE, &queue).send().await.unwrap();
         assert_eq!(deleted.status(), 204);
         let path = format!("{queue}/messages");
         for node in sends {
-            // For a moment they may not have heard of it.
+            // The other brokers may apply the deletion slightly later.
             let mut status = 201;
             while status == 201 {
-                status = trio.send(node, &path, "x").await.status().as_u16();
+                status = cluster.send(node, &path, "x").await.status().as_u16();
             }
             assert_eq!(status, 404);
         }
     }
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_move_keeps_its_pace_and_everybody_serves_meanwhile() {
+async fn replica_move_is_throttled_and_blocks_no_request() {
     const MESSAGES: u64 = 12;
-    let mut trio = Trio::start_with(|config| config.cluster.move_mib_per_second = 1).await;
-    trio.put(0, "/v1/topics/t", json!({})).await;
+    let mut cluster = Cluster::start_with(|config| config.cluster.move_mib_per_second = 1).await;
+    cluster.put(0, "/v1/topics/t", json!({})).await;
     let (path, body) = ("/v1/topics/t/messages", "x".repeat(1_000_000));
     for _ in 0..MESSAGES {
-        assert_eq!(trio.send(0, path, &body).await.status(), 201);
+        assert_eq!(cluster.send(0, path, &body).await.status(), 201);
     }
-    let leader = trio.leader_of_topic(0, "t").await.expect("it took messages");
+    let leader = cluster.leader_of_topic(0, "t").await;
     let drained = (leader + 1) % 3;
-    trio.join().await;
-    trio.until(3, "/v1/cluster", |cluster| all_up(cluster, 4)).await;
-    trio.until(3, "/v1/topics/t", |_| true).await;
-    let begun = Instant::now();
-    let drain = format!("/v1/cluster/members/{}/drain", trio.nodes[drained].name);
-    trio.post(leader, &drain, json!({})).await;
-    trio.until(3, "/v1/cluster", |cluster| cluster["moving"] == 1).await;
-    assert_eq!(trio.get(3, "/v1/cluster").await["move_mib_per_second"], 1);
-    // Above all the one that gets the copy.
+    cluster.join().await;
+    cluster.until(3, "/v1/cluster", |view| all_up(view, 4)).await;
+    cluster.until(3, "/v1/topics/t", |_| true).await;
+    let start = Instant::now();
+    let drain_path = format!("/v1/cluster/members/{}/drain", cluster.nodes[drained].name);
+    cluster.post(leader, &drain_path, json!({})).await;
+    cluster.until(3, "/v1/cluster", |view| view["moving"] == 1).await;
+    assert_eq!(cluster.get(3, "/v1/cluster").await["move_mib_per_second"], 1);
+    // Every broker serves requests during the move, including the one that receives the replica.
     for node in 0..4 {
-        let sent = Instant::now();
-        assert_eq!(trio.send(node, path, "small").await.status(), 201);
+        assert_eq!(cluster.send(node, path, "small").await.status(), 201);
         let read = format!("{path}?from={}&limit=1", MESSAGES + node as u64);
-        assert_eq!(trio.get(node, &read).await["messages"][0]["data"], "small");
-        assert!(sent.elapsed() < Duration::from_secs(4), "it waits for no copy: {node}");
+        assert_eq!(cluster.get(node, &read).await["messages"][0]["data"], "small");
+        assert_eq!(
+            cluster.get(3, "/v1/cluster").await["moving"],
+            1,
+            "node {node} waited for the move"
+        );
     }
-    assert_eq!(trio.get(3, "/v1/cluster").await["moving"], 1, "it takes longer than that");
-    trio.until(3, "/v1/cluster", |cluster| cluster["moving"] == 0).await;
-    // Some of it is still in memory and goes at once.
-    assert!(begun.elapsed() > Duration::from_secs(MESSAGES / 2), "{:?}", begun.elapsed());
-    assert!(trio.get(3, "/v1/cluster").await.get("move_mib_per_second").is_none());
-    let read = trio.get(3, &format!("{path}?from=0&limit=1")).await;
+
+    cluster.until(3, "/v1/cluster", |view| view["moving"] == 0).await;
+    // Only half is required, because entries that are still in memory are sent unthrottled.
+    assert!(start.elapsed() > Duration::from_secs(MESSAGES / 2), "{:?}", start.elapsed());
+    assert!(cluster.get(3, "/v1/cluster").await.get("move_mib_per_second").is_none());
+    let read = cluster.get(3, &format!("{path}?from=0&limit=1")).await;
     assert_eq!(read["messages"][0]["data"], body.as_str());
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn every_broker_tells_where_a_topic_and_a_queue_live() {
-    let trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({})).await;
-    trio.put(0, "/v1/topics/t", json!({ "partitions": 3 })).await;
-    let names = |place: &Value| {
-        let mut names: Vec<String> = serde_json::from_value(place["replicas"].clone()).unwrap();
+async fn every_broker_reports_placement() {
+    let cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({})).await;
+    cluster.put(0, "/v1/topics/t", json!({ "partitions": 3 })).await;
+    let names = |placement: &Value| {
+        let mut names: Vec<String> = serde_json::from_value(placement["replicas"].clone()).unwrap();
         names.sort();
         names
     };
     for node in 0..3 {
-        trio.until(node, "/v1/queues/q", |queue| queue["placement"]["leader"].is_string()).await;
-        let queue = trio.get(node, "/v1/queues/q").await;
-        let place = &queue["placement"];
-        assert_eq!(names(place), ["b1", "b2", "b3"]);
-        assert!(place["term"].as_u64().unwrap() > 0, "{place}");
-        assert!(place.get("moving").is_none(), "{place}");
-        let leader = trio.leader_of(node, "q").await.map(|leader| trio.nodes[leader].name.clone());
-        assert_eq!(place["leader"].as_str(), leader.as_deref());
-        let topic = trio.get(node, "/v1/topics/t").await;
-        let places = topic["placement"].as_array().unwrap();
-        let partitions: Vec<_> = places.iter().map(|place| &place["partition"]).collect();
+        cluster.until(node, "/v1/queues/q", |queue| queue["placement"]["leader"].is_string()).await;
+        let queue = cluster.get(node, "/v1/queues/q").await;
+        let placement = &queue["placement"];
+        assert_eq!(names(placement), ["b1", "b2", "b3"]);
+        assert!(placement["term"].as_u64().unwrap() > 0, "{placement}");
+        assert!(placement.get("moving").is_none(), "{placement}");
+        let leader = &cluster.nodes[cluster.leader_of(node, "q").await].name;
+        assert_eq!(placement["leader"].as_str(), Some(leader.as_str()));
+        let topic = cluster.get(node, "/v1/topics/t").await;
+        let placements = topic["placement"].as_array().unwrap();
+        let partitions: Vec<_> =
+            placements.iter().map(|placement| &placement["partition"]).collect();
         assert_eq!(partitions, [0, 1, 2]);
-        assert!(places.iter().all(|place| names(place) == ["b1", "b2", "b3"]), "{topic}");
+        assert!(
+            placements.iter().all(|placement| names(placement) == ["b1", "b2", "b3"]),
+            "{topic}"
+        );
     }
-    // Who leads knows how far the others are.
-    let leader = trio.leader_of(0, "q").await.unwrap();
-    let up_to_date = |cluster: &Value| {
-        let brokers = cluster["brokers"].as_array().unwrap();
+    // The leader reports the lag of its followers.
+    let leader = cluster.leader_of(0, "q").await;
+    let up_to_date = |view: &Value| {
+        let brokers = view["brokers"].as_array().unwrap();
         brokers.iter().filter(|broker| broker["lag_entries"] == 0).count() == 2
     };
-    trio.until(leader, "/v1/cluster", up_to_date).await;
-    // Lists stay short.
-    let queues = trio.get(0, "/v1/queues").await;
+    cluster.until(leader, "/v1/cluster", up_to_date).await;
+    // Lists omit the placement.
+    let queues = cluster.get(0, "/v1/queues").await;
     assert!(queues["queues"][0].get("placement").is_none(), "{queues}");
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn nothing_is_listed_before_all_of_the_catalog_is_known() {
-    let mut trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({})).await;
-    trio.put(0, "/v1/topics/t", json!({})).await;
-    for node in &mut trio.nodes {
+async fn lists_are_unavailable_until_catalog_is_current() {
+    let mut cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({})).await;
+    cluster.put(0, "/v1/topics/t", json!({})).await;
+    for node in &mut cluster.nodes {
         node.kill().await;
     }
-    trio.nodes[0].start().await;
+    cluster.nodes[0].start().await;
     let lists = ["/v1/queues", "/v1/topics", "/v1/topics/t/subscriptions", "/v1/cluster/groups"];
     for list in lists {
-        let refused = trio.request(0, Method::GET, list).send().await.unwrap();
-        assert_eq!(refused.status(), 503, "{list}");
-        let refused: Value = refused.json().await.unwrap();
-        assert_eq!(refused["code"], "unavailable", "{list}");
+        let rejected = cluster.request(0, Method::GET, list).send().await.unwrap();
+        assert_eq!(rejected.status(), 503, "{list}");
+        let rejected: Value = rejected.json().await.unwrap();
+        assert_eq!(rejected["code"], "unavailable", "{list}");
     }
-    let sqs = trio.request(0, Method::POST, "/").header("x-amz-target", "AmazonSQS.ListQueues");
-    let refused = sqs.json(&json!({})).send().await.unwrap();
-    assert_eq!(refused.status(), 503);
-    trio.nodes[1].start().await;
-    trio.until(0, "/v1/queues", |list| list["queues"].as_array().unwrap().len() == 1).await;
-    trio.until(0, "/v1/topics", |list| list["topics"].as_array().unwrap().len() == 1).await;
-    trio.stop().await;
+    let sqs = cluster.request(0, Method::POST, "/").header("x-amz-target", "AmazonSQS.ListQueues");
+    let rejected = sqs.json(&json!({})).send().await.unwrap();
+    assert_eq!(rejected.status(), 503);
+    cluster.nodes[1].start().await;
+    cluster.until(0, "/v1/queues", |list| list["queues"].as_array().unwrap().len() == 1).await;
+    cluster.until(0, "/v1/topics", |list| list["topics"].as_array().unwrap().len() == 1).await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn another_broker_leads_because_it_is_told_to() {
-    let trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({})).await;
-    trio.put(0, "/v1/topics/t", json!({ "partitions": 2 })).await;
-    assert_eq!(trio.send(0, "/v1/queues/q/messages", "m").await.status(), 201);
-    let leader = trio.leader_of(0, "q").await.expect("it took a message");
+async fn leadership_transfer_moves_leader() {
+    let cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({})).await;
+    cluster.put(0, "/v1/topics/t", json!({ "partitions": 2 })).await;
+    assert_eq!(cluster.send(0, "/v1/queues/q/messages", "m").await.status(), 201);
+    let leader = cluster.leader_of(0, "q").await;
     let (next, third) = ((leader + 1) % 3, (leader + 2) % 3);
-    let to = trio.nodes[next].name.clone();
-    // Asked of one that neither leads nor is to lead.
-    let done = trio.post(third, TRANSFER, json!({ "queue": "q", "to": to })).await;
+    let to = cluster.nodes[next].name.clone();
+    // Send the request to a broker that is neither the leader nor the target.
+    let done = cluster.post(third, TRANSFER, json!({ "queue": "q", "to": to })).await;
     assert_eq!((&done["leader"], &done["moved"]), (&json!(to), &json!(1)), "{done}");
-    trio.until(third, "/v1/queues/q", |queue| queue["placement"]["leader"] == to.as_str()).await;
-    trio.until(third, "/v1/queues/q", |queue| queue["placement"]["preferred"] == to.as_str()).await;
-    let again = trio.post(0, TRANSFER, json!({ "queue": "q", "to": to })).await;
+    cluster.until(third, "/v1/queues/q", |queue| queue["placement"]["leader"] == to.as_str()).await;
+    cluster
+        .until(third, "/v1/queues/q", |queue| queue["placement"]["preferred"] == to.as_str())
+        .await;
+    let again = cluster.post(0, TRANSFER, json!({ "queue": "q", "to": to })).await;
     assert_eq!((&again["leader"], &again["moved"]), (&json!(to), &json!(0)), "{again}");
-    assert_eq!(trio.get(0, "/v1/queues/q").await["stats"]["messages"], 1);
+    assert_eq!(cluster.get(0, "/v1/queues/q").await["stats"]["messages"], 1);
 
-    let from = &trio.nodes[next].name;
-    let done = trio.post(0, TRANSFER, json!({ "from": from })).await;
+    let from = &cluster.nodes[next].name;
+    let done = cluster.post(0, TRANSFER, json!({ "from": from })).await;
     assert!(done.get("stayed").is_none(), "{done}");
-    trio.until(third, "/v1/cluster/groups", |groups| {
-        let groups = groups["groups"].as_array().unwrap();
-        groups.iter().all(|group| group["leader"].is_string() && group["leader"] != from.as_str())
-    })
-    .await;
-    trio.stop().await;
+    cluster
+        .until(third, "/v1/cluster/groups", |groups| {
+            let groups = groups["groups"].as_array().unwrap();
+            groups
+                .iter()
+                .all(|group| group["leader"].is_string() && group["leader"] != from.as_str())
+        })
+        .await;
+    cluster.stop().await;
 }
 
 const TRANSFER: &str = "/v1/cluster/transfer";
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_broker_that_cannot_lead_is_told_why() {
-    let mut trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({})).await;
-    trio.put(0, "/v1/queues/two", json!({ "replicas": 2 })).await;
-    trio.put(0, "/v1/topics/t", json!({ "partitions": 2 })).await;
-    let view = trio.get(0, "/v1/queues/two").await;
+async fn invalid_leadership_transfer_is_rejected() {
+    let mut cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({})).await;
+    cluster.put(0, "/v1/queues/two", json!({ "replicas": 2 })).await;
+    cluster.put(0, "/v1/topics/t", json!({ "partitions": 2 })).await;
+    let view = cluster.get(0, "/v1/queues/two").await;
     let has = |name: &str| {
         view["placement"]["replicas"].as_array().unwrap().iter().any(|node| node == name)
     };
     let without = ["b1", "b2", "b3"].into_iter().find(|name| !has(name)).unwrap();
-    for (asked, status, code) in [
+    for (request, status, code) in [
         (json!({ "queue": "two", "to": without }), 409, "conflict"),
         (json!({ "queue": "q", "to": "b9" }), 404, "member-not-found"),
         (json!({ "queue": "none", "to": "b1" }), 404, "queue-not-found"),
@@ -465,69 +486,72 @@ async fn a_broker_that_cannot_lead_is_told_why() {
         (json!({ "from": "b9" }), 404, "member-not-found"),
         (json!({ "streams": 0, "to": "b1" }), 404, "not-found"),
     ] {
-        let answer = trio.request(1, Method::POST, TRANSFER).json(&asked).send().await.unwrap();
-        assert_eq!(answer.status(), status, "{asked}");
-        let problem: Value = answer.json().await.unwrap();
-        assert_eq!(problem["code"], code, "{asked}: {problem}");
+        let response =
+            cluster.request(1, Method::POST, TRANSFER).json(&request).send().await.unwrap();
+        assert_eq!(response.status(), status, "{request}");
+        let problem: Value = response.json().await.unwrap();
+        assert_eq!(problem["code"], code, "{request}: {problem}");
     }
-    let leader = trio.leader_of(0, "q").await.expect("somebody leads");
-    let (gone, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    trio.nodes[gone].kill().await;
-    let asked = json!({ "queue": "q", "to": trio.nodes[gone].name });
-    let answer = trio.request(other, Method::POST, TRANSFER).json(&asked).send().await.unwrap();
-    assert_eq!(answer.status(), 409);
-    assert_eq!(trio.send(other, "/v1/queues/q/messages", "m").await.status(), 201);
-    trio.stop().await;
+    let leader = cluster.leader_of(0, "q").await;
+    let (stopped, other) = ((leader + 1) % 3, (leader + 2) % 3);
+    cluster.nodes[stopped].kill().await;
+    let request = json!({ "queue": "q", "to": cluster.nodes[stopped].name });
+    let response =
+        cluster.request(other, Method::POST, TRANSFER).json(&request).send().await.unwrap();
+    assert_eq!(response.status(), 409);
+    assert_eq!(cluster.send(other, "/v1/queues/q/messages", "m").await.status(), 201);
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_leader_with_a_wrong_clock_lets_nothing_expire_and_tells() {
+async fn leader_clock_skew_is_reported_and_expires_nothing() {
     const DAY_MS: i64 = 86_400_000;
-    let trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({ "message_ttl_seconds": 7200 })).await;
-    assert_eq!(trio.send(0, "/v1/queues/q/messages", "before").await.status(), 201);
-    let leader = trio.leader_of(0, "q").await.expect("it took a message");
-    trio.until_ready(leader, "[+]clock ok").await;
-    trio.nodes[leader].clock.shift(DAY_MS);
-    assert_eq!(trio.send(leader, "/v1/queues/q/messages", "after").await.status(), 201);
-    trio.until_ready(leader, "[!]clock notice: this machine's clock is 86").await;
+    let cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({ "message_ttl_seconds": 7200 })).await;
+    assert_eq!(cluster.send(0, "/v1/queues/q/messages", "before").await.status(), 201);
+    let leader = cluster.leader_of(0, "q").await;
+    cluster.until_ready(leader, "[+]clock ok").await;
+    cluster.nodes[leader].clock.shift(DAY_MS);
+    assert_eq!(cluster.send(leader, "/v1/queues/q/messages", "after").await.status(), 201);
+    cluster.until_ready(leader, "[!]clock notice: this machine's clock is 86").await;
     let other = (leader + 1) % 3;
-    let told = format!("[!]clock notice: the clock of broker `{}` is 86", trio.nodes[leader].name);
-    trio.until_ready(other, &told).await;
-    assert_eq!(trio.send(leader, "/v1/queues/q/messages", "later").await.status(), 201);
-    let delayed = trio.request(leader, Method::POST, "/v1/queues/q/messages");
+    let notice =
+        format!("[!]clock notice: the clock of broker `{}` is 86", cluster.nodes[leader].name);
+    cluster.until_ready(other, &notice).await;
+    assert_eq!(cluster.send(leader, "/v1/queues/q/messages", "later").await.status(), 201);
+    let delayed = cluster.request(leader, Method::POST, "/v1/queues/q/messages");
     let delayed = delayed.header("x-delay-ms", "3600000").body("tomorrow").send().await.unwrap();
     assert_eq!(delayed.status(), 201);
-    let mut jobs = drain(&trio, &[0, 1, 2], "/v1/queues/q", "receive").await;
+    let mut jobs = consume_all(&cluster, &[0, 1, 2], "/v1/queues/q", "receive").await;
     jobs.sort();
     assert_eq!(jobs, ["after", "before", "later"]);
-    trio.nodes[leader].clock.shift(0);
-    trio.until_ready(leader, "[+]clock ok").await;
-    trio.until_ready(leader, "[+]copies ok").await;
-    trio.stop().await;
+    cluster.nodes[leader].clock.shift(0);
+    cluster.until_ready(leader, "[+]clock ok").await;
+    cluster.until_ready(leader, "[+]copies ok").await;
+    cluster.stop().await;
 }
 
-/// What grows old does so in time, whichever broker took it: the keeper of its leader looks only
-/// once a minute if nobody tells it.
+/// The leader's maintenance task runs only once a minute unless it is woken, so a message that
+/// arrives through another broker must wake it too.
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn who_leads_hears_of_what_expires_from_whoever_took_it() {
-    let trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({})).await;
-    trio.put(0, "/v1/topics/t", json!({ "retention": { "seconds": 1 } })).await;
-    assert_eq!(trio.send(0, "/v1/queues/q/messages", "stays").await.status(), 201);
-    let queue = trio.leader_of(0, "q").await.expect("it took a message");
+async fn messages_sent_through_follower_expire_promptly() {
+    let cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({})).await;
+    cluster.put(0, "/v1/topics/t", json!({ "retention": { "seconds": 1 } })).await;
+    assert_eq!(cluster.send(0, "/v1/queues/q/messages", "stays").await.status(), 201);
+    let queue = cluster.leader_of(0, "q").await;
     let other = (queue + 1) % 3;
-    let short = trio.request(other, Method::POST, "/v1/queues/q/messages");
+    let short = cluster.request(other, Method::POST, "/v1/queues/q/messages");
     let short = short.header("x-ttl-ms", "50").body("short").send().await.unwrap();
     assert_eq!(short.status(), 201);
-    let topic = trio.leader_of_topic(0, "t").await.expect("somebody leads");
+    let topic = cluster.leader_of_topic(0, "t").await;
     let other = (topic + 1) % 3;
-    assert_eq!(trio.send(other, "/v1/topics/t/messages", "old").await.status(), 201);
-    let gone = async {
-        trio.until(0, "/v1/queues/q", |queue| queue["stats"]["expired"] == 1).await;
-        trio.until(0, "/v1/topics/t", |topic| topic["messages"] == 0).await;
+    assert_eq!(cluster.send(other, "/v1/topics/t/messages", "old").await.status(), 201);
+    let expiry = async {
+        cluster.until(0, "/v1/queues/q", |queue| queue["stats"]["expired"] == 1).await;
+        cluster.until(0, "/v1/topics/t", |topic| topic["messages"] == 0).await;
     };
-    let soon = tokio::time::timeout(Duration::from_secs(25), gone).await;
-    assert!(soon.is_ok(), "what expired stays");
-    trio.stop().await;
+    let result = tokio::time::timeout(Duration::from_secs(25), expiry).await;
+    assert!(result.is_ok(), "expired messages were not removed in time");
+    cluster.stop().await;
 }

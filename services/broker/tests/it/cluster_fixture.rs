@@ -1,4 +1,4 @@
-//! Several brokers that make one cluster, each a real server with a directory of its own.
+//! A cluster of brokers in the test's process, each a real server with its own data directory.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,7 +14,8 @@ use testkit::{Link, Relay, eventually, free_address};
 
 use crate::server::read;
 
-pub(crate) struct Trio {
+/// A running cluster. Methods address a broker by its index in `nodes`.
+pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     client: Client,
 }
@@ -25,12 +26,12 @@ pub(crate) struct Node {
     peer_listen: SocketAddr,
     /// The relay through which the other brokers reach this one, if any.
     relay: Option<Relay>,
-    /// Its wall time may be set wrong.
+    /// The broker's clock, which a test can skew.
     pub(crate) clock: Clock,
     pub(crate) dir: TempDir,
     peers: BTreeMap<String, String>,
     state: InitialState,
-    /// Other settings than the usual ones.
+    /// Overrides the default test settings.
     configure: fn(&mut Config),
     running: Option<Running<Config>>,
 }
@@ -102,25 +103,25 @@ impl Node {
         reason.unwrap()
     }
 
-    /// Cuts connections and stops without draining.
+    /// Closes the broker's connections and stops it without draining.
     pub(crate) async fn kill(&mut self) {
         self.running.take().unwrap().abort().await;
     }
 }
 
-impl Trio {
-    /// Three brokers that know each other, when all are known to each.
+impl Cluster {
+    /// Starts three brokers and waits until each reports all of them as up.
     pub(crate) async fn start() -> Self {
         Self::start_of((1..=3).map(Node::new).collect()).await
     }
 
-    /// Three brokers with other settings than the usual ones.
+    /// Starts three brokers with settings adjusted by `configure`.
     pub(crate) async fn start_with(configure: fn(&mut Config)) -> Self {
         let node = |number| Node { configure, ..Node::new(number) };
         Self::start_of((1..=3).map(node).collect()).await
     }
 
-    /// Five brokers, so that the catalog survives the loss of two.
+    /// Starts five brokers, so that the catalog survives the loss of two.
     pub(crate) async fn start_five() -> Self {
         Self::start_of((1..=5).map(Node::new).collect()).await
     }
@@ -140,7 +141,8 @@ impl Trio {
         peers
     }
 
-    /// Four brokers, so that each partition has no replica on one of them. Each is behind a relay.
+    /// Starts four brokers, so that one of them has no replica of a given partition. Each is behind
+    /// a relay.
     pub(crate) async fn start_four() -> Self {
         let mut nodes: Vec<_> = (1..=4).map(Node::new).collect();
         for node in &mut nodes {
@@ -149,7 +151,7 @@ impl Trio {
         Self::start_of(nodes).await
     }
 
-    /// One broker on an existing data directory, which others can join.
+    /// Starts one broker on an existing data directory. Others can join it.
     pub(crate) async fn start_alone_in(dir: TempDir) -> Self {
         Self::start_of(vec![Node { dir, ..Node::new(1) }]).await
     }
@@ -161,17 +163,17 @@ impl Trio {
             node.peers.clone_from(&peers);
         }
         futures_util::future::join_all(nodes.iter_mut().map(Node::start)).await;
-        let trio = Self { nodes, client: Client::new() };
-        let count = trio.nodes.len();
+        let cluster = Self { nodes, client: Client::new() };
+        let count = cluster.nodes.len();
         for node in 0..count {
-            trio.until(node, "/v1/cluster", |seen| all_up(seen, count)).await;
-            // Refused until it knows all of the catalog.
-            trio.until(node, "/v1/cluster/groups", |_| true).await;
+            cluster.until(node, "/v1/cluster", |view| all_up(view, count)).await;
+            // This request fails until the broker has caught up with the catalog.
+            cluster.until(node, "/v1/cluster/groups", |_| true).await;
         }
-        trio
+        cluster
     }
 
-    /// A fourth broker is let in and started.
+    /// Adds a new broker to the cluster and starts it.
     pub(crate) async fn join(&mut self) {
         let mut node = Node::new(self.nodes.len() + 1);
         let spec = json!({ "name": node.name, "peer_url": node.peer_url() });
@@ -227,17 +229,17 @@ impl Trio {
         request.send().await.unwrap()
     }
 
-    /// Sends to a queue while its leader is lost: what was on its way there may have arrived, so it
-    /// is sent once more under the same id.
-    pub(crate) async fn send_surely(&self, node: usize, path: &str, body: &str) {
-        let mut answers = Vec::new();
-        while !answers.last().is_some_and(StatusCode::is_success) {
+    /// Sends a message during a failover. A 504 leaves the outcome unknown, so the send is retried
+    /// with the same deduplication id.
+    pub(crate) async fn send_retrying(&self, node: usize, path: &str, body: &str) {
+        let mut statuses = Vec::new();
+        while !statuses.last().is_some_and(StatusCode::is_success) {
             assert!(
-                answers.iter().all(|status| *status == StatusCode::GATEWAY_TIMEOUT),
-                "{answers:?}"
+                statuses.iter().all(|status| *status == StatusCode::GATEWAY_TIMEOUT),
+                "{statuses:?}"
             );
             let send = self.request(node, Method::POST, path).header("x-dedup-id", body);
-            answers.push(send.body(body.to_owned()).send().await.unwrap().status());
+            statuses.push(send.body(body.to_owned()).send().await.unwrap().status());
         }
     }
 
@@ -264,26 +266,29 @@ impl Trio {
         .await;
     }
 
-    /// The index of the broker that leads this queue.
-    pub(crate) async fn leader_of(&self, node: usize, queue: &str) -> Option<usize> {
-        self.leader(node, ("queue", queue)).await
+    /// Waits until `node` reports a leader of the queue, and returns the leader's index.
+    pub(crate) async fn leader_of(&self, node: usize, queue: &str) -> usize {
+        self.leader(node, "queue", queue).await
     }
 
-    /// The index of the broker that leads the only partition of this topic.
-    pub(crate) async fn leader_of_topic(&self, node: usize, topic: &str) -> Option<usize> {
-        self.leader(node, ("topic", topic)).await
+    /// Like [`leader_of`](Self::leader_of), for the only partition of a topic.
+    pub(crate) async fn leader_of_topic(&self, node: usize, topic: &str) -> usize {
+        self.leader(node, "topic", topic).await
     }
 
-    async fn leader(&self, node: usize, (kind, name): (&str, &str)) -> Option<usize> {
-        let groups = self.get(node, "/v1/cluster/groups").await;
-        let groups = groups["groups"].as_array().unwrap().clone();
-        let group = groups.into_iter().find(|group| group[kind] == name)?;
-        self.nodes.iter().position(|node| group["leader"] == node.name.as_str())
+    async fn leader(&self, node: usize, kind: &str, name: &str) -> usize {
+        eventually(&format!("{kind} `{name}` has a leader"), async || {
+            let response = self.get(node, "/v1/cluster/groups").await;
+            let groups = response["groups"].as_array().unwrap();
+            let group = groups.iter().find(|group| group[kind] == name)?;
+            self.nodes.iter().position(|node| group["leader"] == node.name.as_str())
+        })
+        .await
     }
 }
 
-/// So many brokers are known, and all are up.
-pub(crate) fn all_up(cluster: &Value, count: usize) -> bool {
-    let brokers = cluster["brokers"].as_array().unwrap();
+/// Returns true if the cluster has `count` brokers and all are up.
+pub(crate) fn all_up(view: &Value, count: usize) -> bool {
+    let brokers = view["brokers"].as_array().unwrap();
     brokers.len() == count && brokers.iter().all(|broker| broker["up"] == true)
 }

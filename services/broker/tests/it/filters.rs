@@ -3,13 +3,13 @@
 use serde_json::json;
 
 use crate::server::{Broker, data};
-use crate::webhooks::{BASE, publish};
+use crate::webhooks::{SUBSCRIPTION, publish};
 
 #[tokio::test]
 async fn filter_matches_attribute_however_it_was_published() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
-    broker.put(BASE, json!({ "filter": { "eventType": "created" } })).await;
+    broker.put(SUBSCRIPTION, json!({ "filter": { "eventType": "created" } })).await;
     let text = ("content-type", "text/plain");
     publish(&broker, &[text, ("x-attr-eventType", "created")], "header").await;
     publish(&broker, &[text, ("x-attr-eventType", "Created")], "other value").await;
@@ -29,7 +29,7 @@ async fn filter_matches_attribute_however_it_was_published() {
         "eventtype": "created", "data": "structured" });
     publish(&broker, &[("content-type", "application/cloudevents+json")], &event.to_string()).await;
 
-    let taken = broker.take(&format!("{BASE}/pull"), 9, 30.0).await;
-    assert_eq!(data(&taken), ["header", "line", "binary", "structured"]);
+    let received = broker.receive(&format!("{SUBSCRIPTION}/pull"), 9, 30.0).await;
+    assert_eq!(data(&received), ["header", "line", "binary", "structured"]);
     broker.stop().await;
 }

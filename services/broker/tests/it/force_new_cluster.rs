@@ -3,7 +3,7 @@
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::cluster_fixture::{Trio, all_up};
+use crate::cluster_fixture::{Cluster, all_up};
 use crate::server::data;
 
 const STREAM: &str = "/streams/s";
@@ -14,38 +14,40 @@ fn replicas(queue: &Value) -> Vec<usize> {
 }
 
 /// Creates a queue with one message that every replica has, and returns the replicas' brokers.
-async fn queue_with_message(trio: &Trio, name: &str, count: u8) -> Vec<usize> {
+async fn queue_with_message(cluster: &Cluster, name: &str, count: u8) -> Vec<usize> {
     let path = format!("/v1/queues/{name}");
-    let hosts = replicas(&trio.put(0, &path, json!({ "replicas": count })).await);
+    let hosts = replicas(&cluster.put(0, &path, json!({ "replicas": count })).await);
     for host in &hosts {
-        trio.until(*host, &path, |_| true).await;
+        cluster.until(*host, &path, |_| true).await;
     }
     // A replica responds only after it has applied the entry itself.
     for host in &hosts {
-        trio.send_surely(*host, &format!("{path}/messages"), name).await;
+        cluster.send_retrying(*host, &format!("{path}/messages"), name).await;
     }
     hosts
 }
 
-async fn receive(trio: &Trio, node: usize, queue: &str) -> Vec<Value> {
+async fn receive(cluster: &Cluster, node: usize, queue: &str) -> Vec<Value> {
     let path = format!("/v1/queues/{queue}/receive");
-    let mut received = trio.post(node, &path, json!({ "max": 10 })).await;
+    let mut received = cluster.post(node, &path, json!({ "max": 10 })).await;
     serde_json::from_value(received["messages"].take()).unwrap()
 }
 
-/// Checks the payloads, and that the last message has an id behind the gap.
+/// Checks the payloads, and that the id of the last message lies beyond the gap that recovery
+/// leaves.
 fn assert_skips_ids(messages: &[Value], expected: &[&str]) {
     assert_eq!(data(messages), expected);
     let id: u64 = messages.last().unwrap()["id"].as_str().unwrap().parse().unwrap();
     assert!((1 << 32..1 << 53).contains(&id), "{id}");
 }
 
-async fn write_topic_and_stream(trio: &Trio, node: usize, body: &'static str) {
-    trio.send_surely(node, "/v1/topics/t/messages", body).await;
+async fn write_topic_and_stream(cluster: &Cluster, node: usize, body: &'static str) {
+    cluster.send_retrying(node, "/v1/topics/t/messages", body).await;
     // The producer headers make the retries idempotent.
     let headers = [("producer-id", body), ("producer-epoch", "0"), ("producer-seq", "0")];
     for _ in 0..100 {
-        let request = trio.request(node, Method::POST, STREAM).header("content-type", "text/plain");
+        let request =
+            cluster.request(node, Method::POST, STREAM).header("content-type", "text/plain");
         let request = headers.iter().fold(request, |it, (name, value)| it.header(*name, *value));
         if request.body(body).send().await.unwrap().status().is_success() {
             return;
@@ -56,97 +58,100 @@ async fn write_topic_and_stream(trio: &Trio, node: usize, body: &'static str) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn forced_broker_keeps_its_groups_names_lost_ones_and_fences_old_members() {
-    let mut trio = Trio::start().await;
-    queue_with_message(&trio, "kept", 3).await;
-    let lost_host = queue_with_message(&trio, "lost", 1).await[0];
+    let mut cluster = Cluster::start().await;
+    queue_with_message(&cluster, "kept", 3).await;
+    let lost_host = queue_with_message(&cluster, "lost", 1).await[0];
     let survivor = (lost_host + 1) % 3;
     let others = [lost_host, (lost_host + 2) % 3];
-    trio.until(survivor, "/v1/queues/lost", |_| true).await;
-    trio.put(survivor, "/v1/topics/t", json!({})).await;
-    let stream = trio.request(survivor, Method::PUT, STREAM).header("content-type", "text/plain");
+    cluster.until(survivor, "/v1/queues/lost", |_| true).await;
+    cluster.put(survivor, "/v1/topics/t", json!({})).await;
+    let stream =
+        cluster.request(survivor, Method::PUT, STREAM).header("content-type", "text/plain");
     assert_eq!(stream.send().await.unwrap().status(), 201);
-    write_topic_and_stream(&trio, survivor, "kept").await;
-    trio.nodes[survivor].kill().await;
+    write_topic_and_stream(&cluster, survivor, "kept").await;
+    cluster.nodes[survivor].kill().await;
     // Only the lost history has these messages.
-    write_topic_and_stream(&trio, lost_host, "lost").await;
-    let stream = trio.request(lost_host, Method::GET, STREAM).send().await.unwrap();
+    write_topic_and_stream(&cluster, lost_host, "lost").await;
+    let stream = cluster.request(lost_host, Method::GET, STREAM).send().await.unwrap();
     let lost_offset = stream.headers()["stream-next-offset"].to_str().unwrap().to_owned();
-    trio.send_surely(lost_host, "/v1/queues/kept/messages", "unreplicated").await;
-    let stale_ack = receive(&trio, lost_host, "kept").await[1]["ack_id"].clone();
+    cluster.send_retrying(lost_host, "/v1/queues/kept/messages", "unreplicated").await;
+    let stale_ack = receive(&cluster, lost_host, "kept").await[1]["ack_id"].clone();
     for node in others {
-        trio.nodes[node].kill().await;
+        cluster.nodes[node].kill().await;
     }
 
-    trio.nodes[survivor].start_forced().await;
-    assert!(all_up(&trio.get(survivor, "/v1/cluster").await, 1));
-    trio.send_surely(survivor, "/v1/queues/kept/messages", "new").await;
-    assert_skips_ids(&receive(&trio, survivor, "kept").await, &["kept", "new"]);
-    write_topic_and_stream(&trio, survivor, "new").await;
-    let page = trio.get(survivor, "/v1/topics/t/messages?from=2").await;
+    cluster.nodes[survivor].start_forced().await;
+    assert!(all_up(&cluster.get(survivor, "/v1/cluster").await, 1));
+    cluster.send_retrying(survivor, "/v1/queues/kept/messages", "new").await;
+    assert_skips_ids(&receive(&cluster, survivor, "kept").await, &["kept", "new"]);
+    write_topic_and_stream(&cluster, survivor, "new").await;
+    let page = cluster.get(survivor, "/v1/topics/t/messages?from=2").await;
     assert_eq!(data(page["messages"].as_array().unwrap()), ["new"]);
-    let stream = trio.request(survivor, Method::GET, &format!("{STREAM}?offset={lost_offset}"));
+    let stream = cluster.request(survivor, Method::GET, &format!("{STREAM}?offset={lost_offset}"));
     assert_eq!(stream.send().await.unwrap().text().await.unwrap(), "new");
-    let acked = trio.post(survivor, "/v1/queues/kept/ack", json!({ "ack_ids": [stale_ack] })).await;
+    let acked =
+        cluster.post(survivor, "/v1/queues/kept/ack", json!({ "ack_ids": [stale_ack] })).await;
     assert_eq!(acked["results"][0]["result"], "unknown");
 
-    trio.until_ready(survivor, "no replica survived of queue `lost`").await;
-    assert_eq!(trio.send(survivor, "/v1/queues/lost/messages", "x").await.status(), 503);
-    let outcome = trio.post(survivor, "/v1/cluster/recover", json!({ "recreate_empty": true }));
+    cluster.until_ready(survivor, "no replica survived of queue `lost`").await;
+    assert_eq!(cluster.send(survivor, "/v1/queues/lost/messages", "x").await.status(), 503);
+    let outcome = cluster.post(survivor, "/v1/cluster/recover", json!({ "recreate_empty": true }));
     assert_eq!(outcome.await["recreated"], json!(["queue `lost`"]));
-    trio.send_surely(survivor, "/v1/queues/lost/messages", "again").await;
-    assert_skips_ids(&receive(&trio, survivor, "lost").await, &["again"]);
+    cluster.send_retrying(survivor, "/v1/queues/lost/messages", "again").await;
+    assert_skips_ids(&receive(&cluster, survivor, "lost").await, &["again"]);
 
     for node in others {
-        trio.nodes[node].start().await;
+        cluster.nodes[node].start().await;
     }
     for node in others {
-        let reason = trio.nodes[node].failure().await;
+        let reason = cluster.nodes[node].failure().await;
         assert!(reason.contains("this node is fenced"), "{reason}");
     }
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn group_without_majority_recovers_and_regrows_while_catalog_has_quorum() {
-    let mut trio = Trio::start_five().await;
-    let hosts = queue_with_message(&trio, "q", 3).await;
+    let mut cluster = Cluster::start_five().await;
+    let hosts = queue_with_message(&cluster, "q", 3).await;
     let (survivor, lost) = (hosts[0], &hosts[1..]);
-    let names: Vec<_> = lost.iter().map(|node| trio.nodes[*node].name.clone()).collect();
+    let names: Vec<_> = lost.iter().map(|node| cluster.nodes[*node].name.clone()).collect();
     let recover = json!({ "lost": names });
-    let request = |trio: &Trio| trio.request(survivor, Method::POST, "/v1/cluster/recover");
-    assert_eq!(request(&trio).json(&recover).send().await.unwrap().status(), 409);
+    let request =
+        |cluster: &Cluster| cluster.request(survivor, Method::POST, "/v1/cluster/recover");
+    assert_eq!(request(&cluster).json(&recover).send().await.unwrap().status(), 409);
 
     for node in lost {
-        trio.nodes[*node].kill().await;
+        cluster.nodes[*node].kill().await;
     }
     let mut outcome = Value::Null;
     // The catalog may first have to elect a leader.
     for _ in 0..100 {
-        outcome = request(&trio).json(&recover).send().await.unwrap().json().await.unwrap();
+        outcome = request(&cluster).json(&recover).send().await.unwrap().json().await.unwrap();
         if outcome["recovered"].is_array() {
             break;
         }
     }
     assert_eq!(outcome, json!({ "recovered": ["queue `q`"], "recreated": [], "lost": [] }));
-    trio.send_surely(survivor, "/v1/queues/q/messages", "new").await;
-    assert_skips_ids(&receive(&trio, survivor, "q").await, &["q", "new"]);
-    trio.until(survivor, "/v1/queues/q", |queue| replicas(queue).len() == 3).await;
-    trio.until(survivor, "/v1/cluster", |seen| all_up(seen, 3) && seen["leaving"] == 0).await;
-    trio.stop().await;
+    cluster.send_retrying(survivor, "/v1/queues/q/messages", "new").await;
+    assert_skips_ids(&receive(&cluster, survivor, "q").await, &["q", "new"]);
+    cluster.until(survivor, "/v1/queues/q", |queue| replicas(queue).len() == 3).await;
+    cluster.until(survivor, "/v1/cluster", |view| all_up(view, 3) && view["leaving"] == 0).await;
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn brokers_at_new_peer_addresses_find_each_other() {
-    let mut trio = Trio::start().await;
-    queue_with_message(&trio, "q", 3).await;
-    let urls = trio.change_peer_addresses().await;
+    let mut cluster = Cluster::start().await;
+    queue_with_message(&cluster, "q", 3).await;
+    let urls = cluster.change_peer_addresses().await;
     for node in 0..3 {
-        let is_updated = |seen: &Value| {
-            let mut brokers = seen["brokers"].as_array().unwrap().iter();
+        let is_updated = |view: &Value| {
+            let mut brokers = view["brokers"].as_array().unwrap().iter();
             brokers.all(|broker| broker["peer_url"] == urls[broker["name"].as_str().unwrap()])
         };
-        trio.until(node, "/v1/cluster", |seen| all_up(seen, 3) && is_updated(seen)).await;
-        trio.until(node, "/v1/queues/q", |queue| queue["stats"]["messages"] == 1).await;
+        cluster.until(node, "/v1/cluster", |view| all_up(view, 3) && is_updated(view)).await;
+        cluster.until(node, "/v1/queues/q", |queue| queue["stats"]["messages"] == 1).await;
     }
-    trio.stop().await;
+    cluster.stop().await;
 }

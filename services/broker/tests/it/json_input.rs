@@ -20,9 +20,12 @@ async fn ndjson_with_bom_crlf_and_blank_lines_is_accepted() {
     broker.put("/v1/topics/t", json!({})).await;
     broker.put("/v1/queues/q", json!({})).await;
     let batch = format!("{BOM}\r\n{{\"data\":1}}\r\n\r\n{BOM}{{\"data\":2}}\r\n");
-    read(broker.raw(MESSAGES, &NDJSON, &batch).await).await;
+    read(broker.post_raw(MESSAGES, &NDJSON, &batch).await).await;
     assert_eq!(payloads(&broker).await, json!([1, 2]));
-    assert_eq!(read(broker.raw("/v1/queues/q/messages", &NDJSON, &batch).await).await["count"], 2);
+    assert_eq!(
+        read(broker.post_raw("/v1/queues/q/messages", &NDJSON, &batch).await).await["count"],
+        2
+    );
     broker.stop().await;
 }
 
@@ -36,7 +39,7 @@ async fn invalid_ndjson_line_names_line_and_field() {
         ("{\"data\":2}\r{\"data\":3}", "LF or CRLF"),
     ] {
         let batch = format!("{{\"data\":1}}\n\n{line}\n");
-        let problem = problem(broker.raw(MESSAGES, &NDJSON, &batch).await, 400).await;
+        let problem = problem(broker.post_raw(MESSAGES, &NDJSON, &batch).await, 400).await;
         let detail = problem["detail"].as_str().unwrap();
         assert!(detail.starts_with("line 3: ") && detail.contains(cause), "{detail}");
         assert!(!detail.contains("line 1"), "{detail}");
@@ -55,7 +58,7 @@ async fn cloudevents_skip_bom_and_opaque_payloads_keep_it() {
         ("application/cloudevents-batch+json", format!("{BOM}[{event}]\r\n")),
         ("application/json", format!("{BOM}8\r\n")),
     ] {
-        read(broker.raw(MESSAGES, &[("content-type", content_type)], &body).await).await;
+        read(broker.post_raw(MESSAGES, &[("content-type", content_type)], &body).await).await;
     }
     assert_eq!(payloads(&broker).await, json!([7, 7, format!("{BOM}8\r\n")]));
     broker.stop().await;
@@ -76,9 +79,9 @@ async fn json_stream_append_skips_bom() {
 async fn sqs_request_skips_bom_and_names_invalid_field() {
     let broker = Broker::start().await;
     let target = [("x-amz-target", "AmazonSQS.CreateQueue")];
-    read(broker.raw("/", &target, &format!("{BOM}{{\"QueueName\":\"q\"}}\r\n")).await).await;
+    read(broker.post_raw("/", &target, &format!("{BOM}{{\"QueueName\":\"q\"}}\r\n")).await).await;
     assert_eq!(broker.get("/v1/queues/q").await["name"], "q");
-    let invalid = broker.raw("/", &target, r#"{"QueueName":5}"#).await;
+    let invalid = broker.post_raw("/", &target, r#"{"QueueName":5}"#).await;
     assert_eq!(invalid.status(), 400);
     assert!(invalid.text().await.unwrap().contains("`QueueName`"));
     broker.stop().await;

@@ -1,6 +1,7 @@
-//! The broker over HTTP: a real server on a free port, with a directory of its own.
+//! Integration tests of the broker's HTTP APIs. Each test starts real servers on free ports, with
+//! temporary data directories.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+#![expect(clippy::unwrap_used, reason = "test helpers panic on failure, like tests")]
 
 mod add_partitions;
 mod authorization;

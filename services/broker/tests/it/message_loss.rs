@@ -48,10 +48,10 @@ async fn retention_drops_are_in_stats_and_metrics_after_restart() {
     broker.put("/v1/topics/t", json!({ "partitions": 2 })).await;
     broker.put(SUBSCRIPTION, json!({})).await;
     for body in ["a", "b", "c", "d"] {
-        read(broker.raw(PUBLISH, &[], body).await).await;
+        read(broker.post_raw(PUBLISH, &[], body).await).await;
     }
-    let taken = broker.take(&format!("{SUBSCRIPTION}/pull"), 1, 0.0).await;
-    broker.settle(&format!("{SUBSCRIPTION}/ack"), &taken, json!({})).await;
+    let received = broker.receive(&format!("{SUBSCRIPTION}/pull"), 1, 0.0).await;
+    broker.settle(&format!("{SUBSCRIPTION}/ack"), &received, json!({})).await;
     broker.put("/v1/topics/t", json!({ "retention": { "bytes": 1 } })).await;
     let broker = broker.restart().await;
     let stats = broker.get(SUBSCRIPTION).await["stats"].take();
@@ -76,16 +76,16 @@ async fn undeliverable_sends_and_settings_are_rejected() {
             (("x-ttl-ms", "5000"), "x"),
             (("content-type", "application/x-ndjson"), batch),
         ] {
-            let rejected = problem(broker.raw(path, &[header], body).await, 400).await;
+            let rejected = problem(broker.post_raw(path, &[header], body).await, 400).await;
             assert!(rejected["detail"].as_str().unwrap().contains("never deliver"), "{rejected}");
         }
     }
-    read(broker.raw(SEND, &[("x-delay-ms", "59999")], "x").await).await;
+    read(broker.post_raw(SEND, &[("x-delay-ms", "59999")], "x").await).await;
     assert_eq!(broker.get(QUEUE).await["stats"]["sent"], 1);
 
     broker.put("/v1/topics/t", json!({ "retention": { "bytes": 500 } })).await;
     for path in [PUBLISH, "/v1/topics/t/messages?dry_run=true"] {
-        let rejected = problem(broker.raw(path, &[], &"x".repeat(500)).await, 413).await;
+        let rejected = problem(broker.post_raw(path, &[], &"x".repeat(500)).await, 413).await;
         assert_eq!(rejected["limit"], "retention.bytes");
     }
     broker.stop().await;
@@ -108,7 +108,7 @@ async fn sqs_rejects_delay_beyond_retention_per_entry_and_as_setting() {
     let batch = json!({ "QueueUrl": "q", "Entries": entries });
     let sent = read(sqs(&broker, "SendMessageBatch", batch).await).await;
     assert_eq!([&sent["Successful"][0]["Id"], &sent["Failed"][0]["Id"]], ["good", "late"]);
-    assert_eq!(data(&broker.take("/v1/queues/q/receive", 9, 0.0).await), ["good"]);
+    assert_eq!(data(&broker.receive("/v1/queues/q/receive", 9, 0.0).await), ["good"]);
     broker.stop().await;
 }
 
@@ -119,14 +119,14 @@ async fn full_dead_letter_queue_of_one_subscription_does_not_block_another() {
     broker.send("full", &["filler"]).await;
     broker.put("/v1/queues/free", json!({})).await;
     broker.put("/v1/topics/t", json!({})).await;
-    read(broker.raw(PUBLISH, &[], "x").await).await;
+    read(broker.post_raw(PUBLISH, &[], "x").await).await;
     for queue in ["full", "free"] {
         let path = format!("/v1/topics/t/subscriptions/{queue}");
         broker
             .put(&path, json!({ "start": "earliest", "dead_letter": queue, "max_deliveries": 1 }))
             .await;
-        let taken = broker.take(&format!("{path}/pull"), 1, 0.0).await;
-        broker.settle(&format!("{path}/nack"), &taken, json!({})).await;
+        let received = broker.receive(&format!("{path}/pull"), 1, 0.0).await;
+        broker.settle(&format!("{path}/nack"), &received, json!({})).await;
     }
     broker.until("/v1/queues/free", |queue| queue["stats"]["messages"] == 1).await;
     assert_eq!(broker.get("/v1/topics/t/subscriptions/full").await["stats"]["given_up"], 1);

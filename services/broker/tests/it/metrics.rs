@@ -4,7 +4,7 @@ use reqwest::{Method, RequestBuilder};
 use serde_json::json;
 use testkit::eventually;
 
-use crate::cluster_fixture::Trio;
+use crate::cluster_fixture::Cluster;
 use crate::server::Broker;
 
 const SUBSCRIPTION: &str = "/v1/topics/news/subscriptions/mail";
@@ -48,8 +48,8 @@ async fn queue_gauges_count_each_state_and_survive_restart() {
     broker.put("/v1/queues/idle", json!({})).await;
     broker.put("/v1/queues/jobs", json!({ "ack_deadline_seconds": 600 })).await;
     broker.send("jobs", &["a", "b", "c", "d", "e"]).await;
-    broker.raw("/v1/queues/jobs/messages", &[("x-delay-ms", "600000")], "later").await;
-    broker.take("/v1/queues/jobs/receive", 2, 0.0).await;
+    broker.post_raw("/v1/queues/jobs/messages", &[("x-delay-ms", "600000")], "later").await;
+    broker.receive("/v1/queues/jobs/receive", 2, 0.0).await;
     let scrape = Scrape::of(&broker).await;
     let states = ["messages", "ready_messages", "in_flight_messages", "delayed_messages"];
     let counts = states.map(|state| scrape.count(&format!("queue_{state}"), "jobs"));
@@ -72,9 +72,9 @@ async fn subscription_gauges_follow_lag_and_dead_letters() {
     broker.put("/v1/topics/news", json!({ "partitions": 2 })).await;
     broker.put(SUBSCRIPTION, json!({ "max_deliveries": 1, "dead_letter": "dead" })).await;
     for _ in 0..5 {
-        broker.raw("/v1/topics/news/messages", &[], "x").await;
+        broker.post_raw("/v1/topics/news/messages", &[], "x").await;
     }
-    let pulled = broker.take(&format!("{SUBSCRIPTION}/pull"), 1, 0.0).await;
+    let pulled = broker.receive(&format!("{SUBSCRIPTION}/pull"), 1, 0.0).await;
     let stats = broker.get(SUBSCRIPTION).await["stats"].clone();
     let scrape = Scrape::of(&broker).await;
     assert_eq!(scrape.count("subscription_lag_messages", "mail"), Some(5));
@@ -101,7 +101,7 @@ async fn series_survive_updates_and_end_with_their_object() {
         broker.put(path, json!({})).await;
     }
     broker.send("news", &["a"]).await;
-    let received = broker.take("/v1/queues/news/receive", 1, 0.0).await;
+    let received = broker.receive("/v1/queues/news/receive", 1, 0.0).await;
     broker.settle("/v1/queues/news/ack", &received, json!({})).await;
     broker.put("/v1/queues/news", json!({ "max_deliveries": 7 })).await;
     assert!(Scrape::of(&broker).await.mentions("mail"));
@@ -118,32 +118,32 @@ async fn series_survive_updates_and_end_with_their_object() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
 async fn cluster_reports_backlog_once_and_removes_series_on_every_broker() {
-    let mut trio = Trio::start().await;
-    trio.put(0, "/v1/queues/jobs", json!({})).await;
-    trio.put(0, "/v1/topics/news", json!({ "partitions": 3 })).await;
-    trio.put(0, SUBSCRIPTION, json!({})).await;
+    let mut cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/jobs", json!({})).await;
+    cluster.put(0, "/v1/topics/news", json!({ "partitions": 3 })).await;
+    cluster.put(0, SUBSCRIPTION, json!({})).await;
     for number in 0..6 {
         for path in ["/v1/queues/jobs/messages", "/v1/topics/news/messages"] {
-            assert_eq!(trio.send(number % 3, path, "x").await.status(), 201);
+            assert_eq!(cluster.send(number % 3, path, "x").await.status(), 201);
         }
     }
-    until_reported_once(&trio).await;
-    let leader = trio.leader_of(0, "jobs").await.unwrap();
-    trio.nodes[leader].kill().await;
-    until_reported_once(&trio).await;
+    until_reported_once(&cluster).await;
+    let leader = cluster.leader_of(0, "jobs").await;
+    cluster.nodes[leader].kill().await;
+    until_reported_once(&cluster).await;
 
     let survivor = (leader + 1) % 3;
-    delete(trio.request(survivor, Method::DELETE, "/v1/queues/jobs")).await;
+    delete(cluster.request(survivor, Method::DELETE, "/v1/queues/jobs")).await;
     eventually("no broker has series of the queue", async || {
-        !scrapes(&trio).await.iter().any(|scrape| scrape.mentions("jobs"))
+        !scrapes(&cluster).await.iter().any(|scrape| scrape.mentions("jobs"))
     })
     .await;
-    trio.stop().await;
+    cluster.stop().await;
 }
 
-async fn until_reported_once(trio: &Trio) {
+async fn until_reported_once(cluster: &Cluster) {
     eventually("each message is reported once", async || {
-        let scrapes = scrapes(trio).await;
+        let scrapes = scrapes(cluster).await;
         let depths = scrapes.iter().filter_map(|it| it.count("queue_messages", "jobs"));
         let lags = scrapes.iter().filter_map(|it| it.count("subscription_lag_messages", "mail"));
         depths.eq([6]) && lags.sum::<u64>() == 6
@@ -151,10 +151,10 @@ async fn until_reported_once(trio: &Trio) {
     .await;
 }
 
-async fn scrapes(trio: &Trio) -> Vec<Scrape> {
+async fn scrapes(cluster: &Cluster) -> Vec<Scrape> {
     let mut scrapes = Vec::new();
-    for node in (0..3).filter(|node| trio.nodes[*node].is_running()) {
-        scrapes.push(Scrape::send(trio.request(node, Method::GET, "/metrics")).await);
+    for node in (0..3).filter(|node| cluster.nodes[*node].is_running()) {
+        scrapes.push(Scrape::send(cluster.request(node, Method::GET, "/metrics")).await);
     }
     scrapes
 }

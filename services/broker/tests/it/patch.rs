@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 
-use crate::cluster_fixture::Trio;
+use crate::cluster_fixture::Cluster;
 use crate::server::{Broker, problem, read};
 use crate::webhook_receiver::{Endpoint, OK};
 
@@ -112,7 +112,7 @@ async fn subscription_patch_keeps_webhook_secret() {
     let config = read(patch(&broker, SUBSCRIPTION, change).await).await["config"].take();
     let push = json!({ "url": url, "format": "raw", "max_in_flight": 2, "timeout_seconds": 20.0 });
     assert_eq!((&config["push"], &config["filter"]), (&push, &json!({ "kind": "a" })));
-    read(broker.raw("/v1/topics/orders/messages", &[("x-attr-kind", "a")], "x").await).await;
+    read(broker.post_raw("/v1/topics/orders/messages", &[("x-attr-kind", "a")], "x").await).await;
     assert!(endpoint.calls(1).await[0].is_signed(secret));
 
     let removed = read(patch(&broker, SUBSCRIPTION, json!({ "push": null })).await).await;
@@ -151,9 +151,9 @@ async fn invalid_patch_names_field_and_changes_nothing() {
 
 #[tokio::test]
 async fn concurrent_patches_through_different_brokers_all_take_effect() {
-    let trio = Trio::start().await;
+    let cluster = Cluster::start().await;
     for path in [TOPIC, SUBSCRIPTION, QUEUE] {
-        trio.put(0, path, json!({})).await;
+        cluster.put(0, path, json!({})).await;
     }
     let filters = (0..12).map(|n| (SUBSCRIPTION, json!({ "filter": { format!("a{n}"): "x" } })));
     let patches = filters.chain([
@@ -165,14 +165,14 @@ async fn concurrent_patches_through_different_brokers_all_take_effect() {
         (QUEUE, json!({ "max_priority": 3 })),
     ]);
     let requests = patches.enumerate().map(|(n, (path, patch))| {
-        let request = trio.request(n % 3, Method::PATCH, path);
+        let request = cluster.request(n % 3, Method::PATCH, path);
         async move { read(send(request, &patch).await).await }
     });
     join_all(requests).await;
 
     // An empty patch is a linearizable read.
     let current =
-        async |path| read(send(trio.request(1, Method::PATCH, path), &json!({})).await).await;
+        async |path| read(send(cluster.request(1, Method::PATCH, path), &json!({})).await).await;
     assert_eq!(current(SUBSCRIPTION).await["config"]["filter"].as_object().unwrap().len(), 12);
     let topic = current(TOPIC).await;
     assert_eq!(topic["retention"], json!({ "seconds": 60, "bytes": 9000 }));
@@ -182,27 +182,27 @@ async fn concurrent_patches_through_different_brokers_all_take_effect() {
         json!([queue["fifo"], queue["delay_ms"], queue["max_priority"]]),
         json!([true, 5, 3])
     );
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn patch_racing_with_delete_never_recreates_resource() {
-    let trio = Trio::start().await;
+    let cluster = Cluster::start().await;
     for round in 0..9 {
         for path in [TOPIC, SUBSCRIPTION, QUEUE] {
-            trio.put(round % 3, path, json!({})).await;
+            cluster.put(round % 3, path, json!({})).await;
         }
         let (deliveries, retention) =
             (json!({ "max_deliveries": 3 }), json!({ "retention": { "seconds": 60 } }));
         for (path, patch) in
             [(QUEUE, &deliveries), (SUBSCRIPTION, &deliveries), (TOPIC, &retention)]
         {
-            let patch_via = |node| send(trio.request(node, Method::PATCH, path), patch);
-            let delete = trio.request(round % 3, Method::DELETE, path).send();
+            let patch_via = |node| send(cluster.request(node, Method::PATCH, path), patch);
+            let delete = cluster.request(round % 3, Method::DELETE, path).send();
             let (_, deleted) = tokio::join!(join_all((0..3).map(patch_via)), delete);
             assert_eq!(deleted.unwrap().status(), 204);
             assert_eq!(patch_via(0).await.status(), 404, "{path} in round {round}");
         }
     }
-    trio.stop().await;
+    cluster.stop().await;
 }

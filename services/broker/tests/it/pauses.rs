@@ -2,10 +2,10 @@
 
 use serde_json::{Value, json};
 
-use crate::cluster_fixture::Trio;
+use crate::cluster_fixture::Cluster;
 use crate::server::Broker;
-use crate::webhook_receiver::{Act, Endpoint};
-use crate::webhooks::{BASE, publish, pushing};
+use crate::webhook_receiver::{Action, Endpoint};
+use crate::webhooks::{SUBSCRIPTION, publish, start_with_webhook};
 
 const NDJSON: [(&str, &str); 1] = [("content-type", "application/x-ndjson")];
 
@@ -17,39 +17,40 @@ async fn start_pulling(settings: Value) -> Broker {
     let broker = Broker::start().await;
     broker.put("/v1/queues/dead", json!({ "capacity": { "messages": 1 } })).await;
     broker.put("/v1/topics/t", json!({})).await;
-    assert!(broker.put(BASE, settings).await["paused"].is_null());
+    assert!(broker.put(SUBSCRIPTION, settings).await["paused"].is_null());
     broker
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn retry_after_is_reported_by_every_broker() {
-    let endpoint = Endpoint::start(&[], Act::Answer("429 Slow Down\r\nretry-after: 600\r\n")).await;
-    let trio = Trio::start().await;
-    trio.put(0, "/v1/topics/t", json!({})).await;
-    trio.put(0, BASE, json!({ "push": { "url": endpoint.url } })).await;
-    trio.send_surely(0, "/v1/topics/t/messages", "x").await;
+    let endpoint =
+        Endpoint::start(&[], Action::Respond("429 Slow Down\r\nretry-after: 600\r\n")).await;
+    let cluster = Cluster::start().await;
+    cluster.put(0, "/v1/topics/t", json!({})).await;
+    cluster.put(0, SUBSCRIPTION, json!({ "push": { "url": endpoint.url } })).await;
+    cluster.send_retrying(0, "/v1/topics/t/messages", "x").await;
     // A leader change ends the pause, and the next message starts it again.
     for node in 0..3 {
-        trio.send_surely(0, "/v1/topics/t/messages", "y").await;
-        let is_reported = |seen: &Value| {
-            pause(seen, "retry-after").is_some_and(|pause| {
+        cluster.send_retrying(0, "/v1/topics/t/messages", "y").await;
+        let is_reported = |view: &Value| {
+            pause(view, "retry-after").is_some_and(|pause| {
                 pause["reason"].as_str().unwrap().contains("429")
-                    && pause["until"].as_str() > seen["created_at"].as_str()
+                    && pause["until"].as_str() > view["created_at"].as_str()
                     && pause["partitions"] == json!([0])
             })
         };
-        trio.until(node, BASE, is_reported).await;
+        cluster.until(node, SUBSCRIPTION, is_reported).await;
     }
-    trio.stop().await;
+    cluster.stop().await;
 }
 
 #[tokio::test]
 async fn webhook_at_max_in_flight_is_reported() {
-    let endpoint = Endpoint::start(&[], Act::Hang).await;
-    let broker = pushing(&endpoint, json!({ "max_in_flight": 1 })).await;
+    let endpoint = Endpoint::start(&[], Action::Hang).await;
+    let broker = start_with_webhook(&endpoint, json!({ "max_in_flight": 1 })).await;
     publish(&broker, &NDJSON, "{\"data\":1}\n{\"data\":2}").await;
     endpoint.calls(1).await;
-    assert!(pause(&broker.get(BASE).await, "max-in-flight").is_some());
+    assert!(pause(&broker.get(SUBSCRIPTION).await, "max-in-flight").is_some());
     drop(endpoint);
     broker.stop().await;
 }
@@ -58,12 +59,12 @@ async fn webhook_at_max_in_flight_is_reported() {
 async fn retry_backoff_is_reported_with_its_end() {
     let broker = start_pulling(json!({ "retry": { "delays_ms": [600_000] } })).await;
     publish(&broker, &[], "x").await;
-    let taken = broker.take(&format!("{BASE}/pull"), 1, 30.0).await;
-    assert!(broker.get(BASE).await["paused"].is_null());
-    broker.settle(&format!("{BASE}/nack"), &taken, json!({})).await;
-    let seen = broker.get(BASE).await;
-    let until = pause(&seen, "retry-backoff").unwrap()["until"].as_str();
-    assert!(until > taken[0]["ack_deadline"].as_str(), "{seen}");
+    let received = broker.receive(&format!("{SUBSCRIPTION}/pull"), 1, 30.0).await;
+    assert!(broker.get(SUBSCRIPTION).await["paused"].is_null());
+    broker.settle(&format!("{SUBSCRIPTION}/nack"), &received, json!({})).await;
+    let view = broker.get(SUBSCRIPTION).await;
+    let until = pause(&view, "retry-backoff").unwrap()["until"].as_str();
+    assert!(until > received[0]["ack_deadline"].as_str(), "{view}");
     broker.stop().await;
 }
 
@@ -72,10 +73,10 @@ async fn unsettled_limit_is_reported() {
     let broker = start_pulling(json!({ "ack_deadline_seconds": 600 })).await;
     for _ in 0..10 {
         publish(&broker, &NDJSON, &"{\"data\":1}\n".repeat(1_000)).await;
-        assert_eq!(broker.take(&format!("{BASE}/pull"), 1_000, 30.0).await.len(), 1_000);
+        assert_eq!(broker.receive(&format!("{SUBSCRIPTION}/pull"), 1_000, 30.0).await.len(), 1_000);
     }
-    let seen = broker.get(BASE).await;
-    assert!(pause(&seen, "unsettled-limit").unwrap()["until"].is_string(), "{seen}");
+    let view = broker.get(SUBSCRIPTION).await;
+    assert!(pause(&view, "unsettled-limit").unwrap()["until"].is_string(), "{view}");
     broker.stop().await;
 }
 
@@ -86,15 +87,15 @@ async fn full_dead_letter_queue_is_reported_and_blocks_no_other_subscription() {
     broker.put(OTHER, json!({ "max_deliveries": 1 })).await;
     broker.send("dead", &["occupant"]).await;
     publish(&broker, &[], "x").await;
-    for path in [BASE, OTHER] {
-        let taken = broker.take(&format!("{path}/pull"), 1, 30.0).await;
-        broker.settle(&format!("{path}/nack"), &taken, json!({})).await;
+    for path in [SUBSCRIPTION, OTHER] {
+        let received = broker.receive(&format!("{path}/pull"), 1, 30.0).await;
+        broker.settle(&format!("{path}/nack"), &received, json!({})).await;
     }
-    broker.until(OTHER, |seen| seen["stats"]["discarded"] == 1).await;
-    let is_reported = |seen: &Value| {
-        pause(seen, "dead-letter-queue")
+    broker.until(OTHER, |view| view["stats"]["discarded"] == 1).await;
+    let is_reported = |view: &Value| {
+        pause(view, "dead-letter-queue")
             .is_some_and(|pause| pause["reason"].as_str().unwrap().contains("`dead` is full"))
     };
-    broker.until(BASE, is_reported).await;
+    broker.until(SUBSCRIPTION, is_reported).await;
     broker.stop().await;
 }

@@ -1,4 +1,4 @@
-//! A broker under test and what to ask it.
+//! A single broker under test, with HTTP helpers.
 
 use std::time::Duration;
 
@@ -35,7 +35,7 @@ impl Broker {
         Self { running, dir, client: Client::new() }
     }
 
-    /// Another process on the same directory.
+    /// Stops the broker and starts it on the same directory, with the default settings.
     pub(crate) async fn restart(self) -> Self {
         let Self { running, dir, .. } = self;
         running.stop().await;
@@ -46,15 +46,15 @@ impl Broker {
         self.running.stop().await;
     }
 
-    /// Changes this text where it stands in the log, while the broker runs.
-    pub(crate) fn damage(&self, text: &str) {
+    /// Flips one bit of `text` in the WAL of the running broker.
+    pub(crate) fn corrupt_wal(&self, text: &str) {
         for file in std::fs::read_dir(self.dir.path().join("wal")).unwrap() {
             let path = file.unwrap().path();
             let mut bytes = std::fs::read(&path).unwrap();
             let found = bytes.windows(text.len()).position(|window| window == text.as_bytes());
             if let Some(at) = found {
                 bytes[at] ^= 1;
-                // The same file: it is open.
+                // Overwrite in place, because the broker has the file open.
                 std::fs::write(path, bytes).unwrap();
                 return;
             }
@@ -66,7 +66,7 @@ impl Broker {
         self.client.request(method, format!("{}{path}", self.running.url))
     }
 
-    /// A JSON request that must succeed.
+    /// Sends a JSON request that must succeed, and returns the response body.
     pub(crate) async fn call(&self, method: Method, path: &str, body: Value) -> Value {
         let response = self.request(method, path).json(&body).send().await.unwrap();
         read(response).await
@@ -101,35 +101,46 @@ impl Broker {
         .await;
     }
 
-    /// Publishes or sends one raw body.
-    pub(crate) async fn raw(&self, path: &str, headers: &[(&str, &str)], body: &str) -> Response {
+    /// Posts a raw body with these headers.
+    pub(crate) async fn post_raw(
+        &self,
+        path: &str,
+        headers: &[(&str, &str)],
+        body: &str,
+    ) -> Response {
         let request = self.request(Method::POST, path).body(body.to_owned());
         let request =
             headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
         request.send().await.unwrap()
     }
 
-    /// Sends text to a queue, one message each.
+    /// Sends each body to the queue as one message.
     pub(crate) async fn send(&self, queue: &str, bodies: &[&str]) {
         for body in bodies {
-            let response = self.raw(&format!("/v1/queues/{queue}/messages"), &[], body).await;
+            let response = self.post_raw(&format!("/v1/queues/{queue}/messages"), &[], body).await;
             assert_eq!(response.status(), 201);
         }
     }
 
-    /// What a receive or pull hands out.
-    pub(crate) async fn take(&self, path: &str, max: u32, wait_seconds: f64) -> Vec<Value> {
+    /// Posts to a receive or pull path, and returns the delivered messages.
+    pub(crate) async fn receive(&self, path: &str, max: u32, wait_seconds: f64) -> Vec<Value> {
         let body = json!({ "max": max, "wait_seconds": wait_seconds });
-        let mut taken = self.post(path, body).await;
-        serde_json::from_value(taken["messages"].take()).unwrap()
+        let mut received = self.post(path, body).await;
+        serde_json::from_value(received["messages"].take()).unwrap()
     }
 
-    /// Acks, nacks or extends; the results in order.
-    pub(crate) async fn settle(&self, path: &str, messages: &[Value], more: Value) -> Vec<String> {
+    /// Acks, nacks or extends `messages`, with `options` merged into the request. Returns the
+    /// results in order.
+    pub(crate) async fn settle(
+        &self,
+        path: &str,
+        messages: &[Value],
+        options: Value,
+    ) -> Vec<String> {
         let ids: Vec<_> = messages.iter().map(|message| message["ack_id"].clone()).collect();
         let mut body = json!({ "ack_ids": ids });
-        if let Value::Object(more) = more {
-            body.as_object_mut().unwrap().extend(more);
+        if let Value::Object(options) = options {
+            body.as_object_mut().unwrap().extend(options);
         }
         let settled = self.post(path, body).await;
         let results = settled["results"].as_array().unwrap().iter();
@@ -137,7 +148,7 @@ impl Broker {
     }
 }
 
-/// The JSON of an answer that must be a success.
+/// Asserts that the response is a success, and returns its JSON body (null if empty).
 pub(crate) async fn read(response: Response) -> Value {
     let (status, url) = (response.status(), response.url().to_string());
     let text = response.text().await.unwrap();
@@ -145,7 +156,7 @@ pub(crate) async fn read(response: Response) -> Value {
     if text.is_empty() { Value::Null } else { serde_json::from_str(&text).unwrap() }
 }
 
-/// The code of an answer that must be a problem document with this status.
+/// Asserts that the response is a problem document with this status, and returns the document.
 pub(crate) async fn problem(response: Response, status: u16) -> Value {
     let (actual, url) = (response.status(), response.url().to_string());
     let content_type = response.headers().get("content-type").cloned();
@@ -158,7 +169,7 @@ pub(crate) async fn problem(response: Response, status: u16) -> Value {
     problem
 }
 
-/// The texts of messages, in order.
+/// Returns the text payloads of `messages`, in order.
 pub(crate) fn data(messages: &[Value]) -> Vec<&str> {
     messages.iter().map(|message| message["data"].as_str().unwrap()).collect()
 }

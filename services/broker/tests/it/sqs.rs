@@ -1,4 +1,4 @@
-//! The SQS face: what a client sees on the wire. `scripts/test-sqs` asks more, through boto3.
+//! The wire format of the SQS-compatible API. `scripts/test-sqs` covers more, through boto3.
 
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
@@ -7,19 +7,19 @@ use crate::server::{Broker, data, read};
 
 const ACCOUNT: &str = "000000000000";
 
-async fn ask(broker: &Broker, action: &str, body: Value) -> Response {
+async fn send(broker: &Broker, action: &str, body: Value) -> Response {
     let request = broker.request(Method::POST, "/").body(body.to_string());
     let request = request.header("content-type", "application/x-amz-json-1.0");
     request.header("x-amz-target", format!("AmazonSQS.{action}")).send().await.unwrap()
 }
 
 pub(crate) async fn call(broker: &Broker, action: &str, body: Value) -> Value {
-    read(ask(broker, action, body).await).await
+    read(send(broker, action, body).await).await
 }
 
-/// The code of an answer that must be an error of SQS.
-pub(crate) async fn refused(broker: &Broker, action: &str, body: Value, status: u16) -> String {
-    let response = ask(broker, action, body).await;
+/// Asserts that the action fails with an SQS error of this status, and returns the error code.
+pub(crate) async fn error_code(broker: &Broker, action: &str, body: Value, status: u16) -> String {
+    let response = send(broker, action, body).await;
     assert_eq!(response.status(), status, "{action}");
     assert_eq!(response.headers()["content-type"], "application/x-amz-json-1.0");
     let code = response.headers()["x-amzn-query-error"].to_str().unwrap().to_owned();
@@ -27,13 +27,13 @@ pub(crate) async fn refused(broker: &Broker, action: &str, body: Value, status: 
     let shape = body["__type"].as_str().unwrap();
     assert!(shape.starts_with("com.amazonaws.sqs#"), "{shape}");
     assert!(!body["message"].as_str().unwrap().is_empty());
-    let (code, blame) = code.split_once(';').unwrap();
-    assert_eq!(blame, if status < 429 { "Sender" } else { "Receiver" });
+    let (code, fault) = code.split_once(';').unwrap();
+    assert_eq!(fault, if status < 429 { "Sender" } else { "Receiver" });
     code.to_owned()
 }
 
 #[tokio::test]
-async fn a_message_goes_in_on_one_face_and_out_on_the_other() {
+async fn messages_cross_between_sqs_and_native_api() {
     let broker = Broker::start().await;
     let queue = call(&broker, "CreateQueue", json!({ "QueueName": "Jobs" })).await;
     let url = queue["QueueUrl"].as_str().unwrap();
@@ -43,42 +43,42 @@ async fn a_message_goes_in_on_one_face_and_out_on_the_other() {
         json!({ "QueueUrl": url, "MessageBody": "hello", "MessageAttributes": attribute });
     let sent = call(&broker, "SendMessage", message).await;
     assert_eq!(sent["MD5OfMessageBody"], "5d41402abc4b2a76b9719d911017c592");
-    let taken = broker.take("/v1/queues/Jobs/receive", 1, 0.0).await;
-    assert_eq!(taken[0]["data"], "hello");
-    assert_eq!(taken[0]["attributes"]["sqs.colour"], "String:red");
-    assert_eq!(broker.settle("/v1/queues/Jobs/ack", &taken, json!({})).await, ["ok"]);
+    let received = broker.receive("/v1/queues/Jobs/receive", 1, 0.0).await;
+    assert_eq!(received[0]["data"], "hello");
+    assert_eq!(received[0]["attributes"]["sqs.colour"], "String:red");
+    assert_eq!(broker.settle("/v1/queues/Jobs/ack", &received, json!({})).await, ["ok"]);
 
     broker.send("Jobs", &["back"]).await;
-    let got = call(&broker, "ReceiveMessage", json!({ "QueueUrl": "Jobs" })).await;
-    let got = &got["Messages"][0];
-    assert_eq!(got["Body"], "back");
-    let done = json!({ "QueueUrl": url, "ReceiptHandle": got["ReceiptHandle"] });
-    assert_eq!(call(&broker, "DeleteMessage", done).await, json!({}));
+    let output = call(&broker, "ReceiveMessage", json!({ "QueueUrl": "Jobs" })).await;
+    let output = &output["Messages"][0];
+    assert_eq!(output["Body"], "back");
+    let delete = json!({ "QueueUrl": url, "ReceiptHandle": output["ReceiptHandle"] });
+    assert_eq!(call(&broker, "DeleteMessage", delete).await, json!({}));
     assert_eq!(broker.get("/v1/queues/Jobs").await["stats"]["acked"], 2);
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn errors_have_the_form_of_sqs() {
+async fn errors_use_sqs_format() {
     let broker = Broker::start().await;
     call(&broker, "CreateQueue", json!({ "QueueName": "q" })).await;
     let none = json!({ "QueueUrl": "none" });
     let nonexistent = "AWS.SimpleQueueService.NonExistentQueue";
-    assert_eq!(refused(&broker, "PurgeQueue", none, 400).await, nonexistent);
-    assert_eq!(refused(&broker, "FlyAway", json!({}), 400).await, "InvalidAction");
-    assert_eq!(refused(&broker, "SendMessage", json!("x"), 400).await, "SerializationException");
+    assert_eq!(error_code(&broker, "PurgeQueue", none, 400).await, nonexistent);
+    assert_eq!(error_code(&broker, "FlyAway", json!({}), 400).await, "InvalidAction");
+    assert_eq!(error_code(&broker, "SendMessage", json!("x"), 400).await, "SerializationException");
     let full = json!({ "QueueUrl": "q", "Attributes": { "MaxMessages": "1" } });
     call(&broker, "SetQueueAttributes", full).await;
     let message = json!({ "QueueUrl": "q", "MessageBody": "x" });
     call(&broker, "SendMessage", message.clone()).await;
-    assert_eq!(refused(&broker, "SendMessage", message, 429).await, "RequestThrottled");
+    assert_eq!(error_code(&broker, "SendMessage", message, 429).await, "RequestThrottled");
     let large = json!({ "QueueUrl": "q", "MessageBody": "x".repeat(9 << 20) });
-    assert_eq!(refused(&broker, "SendMessage", large, 413).await, "InvalidParameterValue");
+    assert_eq!(error_code(&broker, "SendMessage", large, 413).await, "InvalidParameterValue");
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn settings_on_our_own_face_leave_alone_that_sqs_drops_what_is_too_old() {
+async fn sqs_queue_drops_expired_messages_after_native_update() {
     let broker = Broker::start().await;
     broker.put("/v1/queues/dead", json!({})).await;
     call(&broker, "CreateQueue", json!({ "QueueName": "q" })).await;
@@ -88,7 +88,7 @@ async fn settings_on_our_own_face_leave_alone_that_sqs_drops_what_is_too_old() {
     for queue in ["q", "ours"] {
         broker.send(queue, &[queue]).await;
     }
-    let dead = broker.take("/v1/queues/dead/receive", 1, 20.0).await;
+    let dead = broker.receive("/v1/queues/dead/receive", 1, 20.0).await;
     assert_eq!(data(&dead), ["ours"]);
     broker.until("/v1/queues/q", |queue| queue["stats"]["messages"] == 0).await;
     let stats = broker.get("/v1/queues/q").await["stats"].clone();
@@ -96,18 +96,18 @@ async fn settings_on_our_own_face_leave_alone_that_sqs_drops_what_is_too_old() {
     broker.stop().await;
 }
 
-/// A worker that was a little too slow has done its work all the same.
+/// A consumer that slightly overran its visibility timeout has still processed the message.
 #[tokio::test]
-async fn a_message_that_nobody_got_again_is_deleted_late() {
+async fn late_delete_succeeds_unless_message_was_redelivered() {
     let broker = Broker::start().await;
     call(&broker, "CreateQueue", json!({ "QueueName": "q" })).await;
     broker.send("q", &["slow"]).await;
-    let ask = json!({ "QueueUrl": "q", "VisibilityTimeout": 0 });
-    let got = call(&broker, "ReceiveMessage", ask.clone()).await;
-    let late = json!({ "QueueUrl": "q", "ReceiptHandle": got["Messages"][0]["ReceiptHandle"] });
+    let receive = json!({ "QueueUrl": "q", "VisibilityTimeout": 0 });
+    let output = call(&broker, "ReceiveMessage", receive).await;
+    let late = json!({ "QueueUrl": "q", "ReceiptHandle": output["Messages"][0]["ReceiptHandle"] });
     let again = call(&broker, "ReceiveMessage", json!({ "QueueUrl": "q" })).await;
     call(&broker, "DeleteMessage", late).await;
-    assert_eq!(broker.get("/v1/queues/q").await["stats"]["messages"], 1, "another has it");
+    assert_eq!(broker.get("/v1/queues/q").await["stats"]["messages"], 1, "redelivered");
     let handle = again["Messages"][0]["ReceiptHandle"].clone();
     let release = json!({ "QueueUrl": "q", "ReceiptHandle": handle, "VisibilityTimeout": 0 });
     call(&broker, "ChangeMessageVisibility", release).await;
@@ -118,7 +118,7 @@ async fn a_message_that_nobody_got_again_is_deleted_late() {
 }
 
 #[tokio::test]
-async fn queues_keep_what_sqs_knows_of_them() {
+async fn sqs_attributes_and_tags_survive_restart_and_native_update() {
     let broker = Broker::start().await;
     let attributes = json!({ "FifoQueue": "true", "MaximumMessageSize": "2048" });
     let queue = json!({ "QueueName": "a.fifo", "Attributes": attributes, "tags": { "k": "v" } });
@@ -130,7 +130,7 @@ async fn queues_keep_what_sqs_knows_of_them() {
     assert_eq!(all["Attributes"]["FifoQueue"], "true");
     let tags = call(&broker, "ListQueueTags", json!({ "QueueUrl": "a.fifo" })).await;
     assert_eq!(tags, json!({ "Tags": { "k": "v" } }));
-    // Settings on our own face leave alone what they do not know.
+    // An update through the native API keeps the SQS-only settings.
     broker.put("/v1/queues/a.fifo", json!({ "fifo": true, "max_priority": 3 })).await;
     let tags = call(&broker, "ListQueueTags", json!({ "QueueUrl": "a.fifo" })).await;
     assert_eq!(tags, json!({ "Tags": { "k": "v" } }));

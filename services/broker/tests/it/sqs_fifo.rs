@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::server::{Broker, problem};
-use crate::sqs::{call, refused};
+use crate::sqs::{call, error_code};
 
 const QUEUE: &str = "/v1/queues/orders.fifo";
 
@@ -33,7 +33,7 @@ async fn change_that_removes_fifo_guarantee_is_rejected() {
         assert_conflict(&broker, method, QUEUE, settings).await;
     }
     let standard = json!({ "QueueUrl": "orders.fifo", "Attributes": { "FifoQueue": "false" } });
-    let code = refused(&broker, "SetQueueAttributes", standard, 400).await;
+    let code = error_code(&broker, "SetQueueAttributes", standard, 400).await;
     assert_eq!(code, "InvalidAttributeValue");
     assert_eq!(broker.get(QUEUE).await["config"], config);
 
@@ -51,7 +51,7 @@ async fn standard_queue_never_passes_for_fifo_queue() {
     }
     broker.put(QUEUE, json!({})).await;
     let fifo = json!({ "QueueName": "orders.fifo", "Attributes": { "FifoQueue": "true" } });
-    assert_eq!(refused(&broker, "CreateQueue", fifo, 400).await, "QueueAlreadyExists");
+    assert_eq!(error_code(&broker, "CreateQueue", fifo, 400).await, "QueueAlreadyExists");
     broker.stop().await;
 }
 
@@ -64,7 +64,7 @@ async fn group_order_survives_priorities_standard_dead_letter_queue_and_redrive(
     for priority in ["1", "9", "5"] {
         let headers = [("x-group", "g"), ("x-priority", priority)];
         assert_eq!(
-            broker.raw(&format!("{QUEUE}/messages"), &headers, priority).await.status(),
+            broker.post_raw(&format!("{QUEUE}/messages"), &headers, priority).await.status(),
             201
         );
     }

@@ -1,4 +1,5 @@
-//! Live streams: all who listen hear everything, in order, whoever else is slow or gone.
+//! SSE streams: every subscriber receives every message in order, despite slow subscribers and
+//! broker failures.
 
 use std::time::Duration;
 
@@ -7,28 +8,28 @@ use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 
-use crate::cluster_fixture::Trio;
+use crate::cluster_fixture::Cluster;
 use crate::server::Broker;
 
-/// A stream that is read message by message.
-pub(crate) struct Stream {
+/// An open SSE stream, read one message at a time.
+pub(crate) struct SseStream {
     response: Response,
     parser: EventParser,
-    pub(crate) last: Option<String>,
+    pub(crate) last_id: Option<String>,
 }
 
-impl Stream {
+impl SseStream {
     pub(crate) async fn open(request: RequestBuilder) -> Self {
         let response = request.header("accept", "text/event-stream").send().await.unwrap();
         assert_eq!(response.status(), 200);
-        Self { response, parser: EventParser::default(), last: None }
+        Self { response, parser: EventParser::default(), last_id: None }
     }
 
-    /// The next message; none at the end of the stream.
+    /// Returns the next message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Option<Value> {
         loop {
             if let Some(event) = self.parser.take().unwrap() {
-                self.last = Some(event.id).filter(|id| !id.is_empty());
+                self.last_id = Some(event.id).filter(|id| !id.is_empty());
                 return Some(serde_json::from_str(&event.data).unwrap());
             }
             match self.response.chunk().await {
@@ -38,36 +39,36 @@ impl Stream {
         }
     }
 
-    /// The next offsets of its only partition.
+    /// Returns the offsets of the next `count` messages of a single-partition topic.
     pub(crate) async fn offsets(&mut self, count: u64) -> Vec<u64> {
         let mut offsets = Vec::new();
         for _ in 0..count {
-            let message = self.next().await.expect("the stream goes on");
+            let message = self.next().await.expect("the stream stays open");
             offsets.push(message["offset"].as_u64().unwrap());
         }
         offsets
     }
 }
 
-pub(crate) fn listen(broker: &Broker, query: &str) -> impl Future<Output = Stream> + use<> {
-    Stream::open(broker.request(Method::GET, &format!("/v1/topics/t/messages{query}")))
+pub(crate) fn subscribe(broker: &Broker, query: &str) -> impl Future<Output = SseStream> + use<> {
+    SseStream::open(broker.request(Method::GET, &format!("/v1/topics/t/messages{query}")))
 }
 
 async fn publish(broker: &Broker, key: &str, body: &str) {
     let headers = [("idempotency-key", key)];
-    assert_eq!(broker.raw("/v1/topics/t/messages", &headers, body).await.status(), 201);
+    assert_eq!(broker.post_raw("/v1/topics/t/messages", &headers, body).await.status(), 201);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_thousand_listeners_hear_everything_in_order() {
+async fn thousand_subscribers_receive_every_message_in_order() {
     const MESSAGES: u64 = 60;
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
     publish(&broker, "before", "x").await;
-    // Half of them from the beginning: the ring begins later.
+    // Half of the subscribers start at the earliest offset, which precedes the fan-out ring buffer.
     let query = |number| if number % 2 == 0 { "?from=earliest" } else { "?from=latest" };
-    let streams = join_all((0..1_000).map(|number| listen(&broker, query(number)))).await;
-    let listening = streams.into_iter().enumerate().map(async |(number, mut stream)| {
+    let streams = join_all((0..1_000).map(|number| subscribe(&broker, query(number)))).await;
+    let subscribers = streams.into_iter().enumerate().map(async |(number, mut stream)| {
         let first = (number % 2) as u64;
         let offsets = stream.offsets(MESSAGES + 1 - first).await;
         assert_eq!(offsets, (first..=MESSAGES).collect::<Vec<_>>());
@@ -76,25 +77,25 @@ async fn a_thousand_listeners_hear_everything_in_order() {
         for number in 0..MESSAGES {
             publish(&broker, &number.to_string(), "x").await;
             if number % 7 == 0 {
-                // A repeat is in the log and nowhere else.
+                // A duplicate is appended to the log but never delivered.
                 publish(&broker, &number.to_string(), "x").await;
             }
         }
     };
-    tokio::join!(join_all(listening), publishing);
+    tokio::join!(join_all(subscribers), publishing);
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn one_that_stands_still_holds_nobody_and_misses_nothing() {
-    // More than connections and the ring hold.
+async fn stalled_sse_client_does_not_block_others_or_lose_messages() {
+    // More than the socket buffers and the ring buffer hold.
     const MESSAGES: u64 = 400;
     let body = "x".repeat(64 << 10);
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
-    let mut still = listen(&broker, "").await;
-    let streams = join_all((0..3).map(|_| listen(&broker, ""))).await;
-    let listening = streams.into_iter().map(async |mut stream| {
+    let mut stalled = subscribe(&broker, "").await;
+    let streams = join_all((0..3).map(|_| subscribe(&broker, ""))).await;
+    let subscribers = streams.into_iter().map(async |mut stream| {
         assert_eq!(stream.offsets(MESSAGES).await, (0..MESSAGES).collect::<Vec<_>>());
     });
     let publishing = async {
@@ -102,78 +103,79 @@ async fn one_that_stands_still_holds_nobody_and_misses_nothing() {
             publish(&broker, &number.to_string(), &body).await;
         }
     };
-    tokio::join!(join_all(listening), publishing);
-    assert_eq!(still.offsets(MESSAGES).await, (0..MESSAGES).collect::<Vec<_>>());
-    assert_eq!(still.last.as_deref(), Some("399"));
-    drop(still);
-    // Nobody listens any more; the next one does.
-    let mut late = listen(&broker, "?from=398").await;
+    tokio::join!(join_all(subscribers), publishing);
+    assert_eq!(stalled.offsets(MESSAGES).await, (0..MESSAGES).collect::<Vec<_>>());
+    assert_eq!(stalled.last_id.as_deref(), Some("399"));
+    drop(stalled);
+    // All subscribers have left. A new one is still served.
+    let mut late = subscribe(&broker, "?from=398").await;
     assert_eq!(late.offsets(2).await, [398, 399]);
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_stream_ends_with_its_topic() {
+async fn topic_deletion_ends_stream() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
-    let mut stream = listen(&broker, "").await;
+    let mut stream = subscribe(&broker, "").await;
     publish(&broker, "1", "x").await;
     assert_eq!(stream.offsets(1).await, [0]);
     let deleted = broker.request(Method::DELETE, "/v1/topics/t").send().await.unwrap();
     assert!(deleted.status().is_success());
     assert!(stream.next().await.is_none());
     broker.put("/v1/topics/t", json!({})).await;
-    let mut stream = listen(&broker, "?from=earliest").await;
+    let mut stream = subscribe(&broker, "?from=earliest").await;
     publish(&broker, "1", "y").await;
     assert_eq!(stream.next().await.unwrap()["data"], "y");
     broker.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn partitions_of_other_brokers_are_heard() {
-    let trio = Trio::start().await;
-    trio.put(0, "/v1/topics/t", json!({ "partitions": 3, "replicas": 1 })).await;
+async fn stream_includes_partitions_of_other_brokers() {
+    let cluster = Cluster::start().await;
+    cluster.put(0, "/v1/topics/t", json!({ "partitions": 3, "replicas": 1 })).await;
     let path = "/v1/topics/t/messages";
     let mut streams = Vec::new();
     for node in 0..3 {
-        streams.push(Stream::open(trio.request(node, Method::GET, path)).await);
+        streams.push(SseStream::open(cluster.request(node, Method::GET, path)).await);
     }
     for number in 0..30 {
-        let sent = trio.send(number % 3, path, &number.to_string()).await;
+        let sent = cluster.send(number % 3, path, &number.to_string()).await;
         assert_eq!(sent.status(), 201);
     }
     for stream in &mut streams {
         let mut next = [0_u64; 3];
         for _ in 0..30 {
-            let message = stream.next().await.expect("the stream goes on");
+            let message = stream.next().await.expect("the stream stays open");
             let partition = usize::try_from(message["partition"].as_u64().unwrap()).unwrap();
             assert_eq!(message["offset"], next[partition]);
             next[partition] += 1;
         }
         let id = format!("0:{},1:{},2:{}", next[0], next[1], next[2]);
-        assert_eq!(stream.last, Some(id));
+        assert_eq!(stream.last_id, Some(id));
     }
-    trio.stop().await;
+    cluster.stop().await;
 }
 
-/// A topic of one partition on three of four brokers: who leads it, and who has no copy.
-async fn with_an_outsider() -> (Trio, usize, usize) {
-    let trio = Trio::start_four().await;
-    trio.put(0, "/v1/topics/t", json!({})).await;
-    assert_eq!(trio.send(0, "/v1/topics/t/messages", "0").await.status(), 201);
-    let leader = trio.leader_of_topic(0, "t").await.expect("it took a message");
-    let place = trio.get(0, "/v1/topics/t").await["placement"][0]["replicas"].clone();
-    let names: Vec<String> = serde_json::from_value(place).unwrap();
-    let outsider = trio.nodes.iter().position(|node| !names.contains(&node.name));
-    (trio, leader, outsider.expect("three have copies"))
+/// Starts four brokers with a single-partition topic on three of them. Also returns the indexes of
+/// the leader and of the broker without a replica.
+async fn start_with_non_replica() -> (Cluster, usize, usize) {
+    let cluster = Cluster::start_four().await;
+    cluster.put(0, "/v1/topics/t", json!({})).await;
+    assert_eq!(cluster.send(0, "/v1/topics/t/messages", "0").await.status(), 201);
+    let leader = cluster.leader_of_topic(0, "t").await;
+    let replicas = cluster.get(0, "/v1/topics/t").await["placement"][0]["replicas"].clone();
+    let names: Vec<String> = serde_json::from_value(replicas).unwrap();
+    let non_replica = cluster.nodes.iter().position(|node| !names.contains(&node.name));
+    (cluster, leader, non_replica.expect("only three brokers have a replica"))
 }
 
-/// Reads page by page, waiting for each.
-async fn poll(trio: &Trio, node: usize, count: u64) {
+/// Long-polls until `count` messages have arrived in order.
+async fn poll(cluster: &Cluster, node: usize, count: u64) {
     let mut next = 0;
     while next < count {
         let path = format!("/v1/topics/t/messages?from={next}&wait_seconds=30");
-        let page = trio.get(node, &path).await;
+        let page = cluster.get(node, &path).await;
         for message in page["messages"].as_array().unwrap() {
             assert_eq!(message["offset"], next);
             next += 1;
@@ -181,99 +183,111 @@ async fn poll(trio: &Trio, node: usize, count: u64) {
     }
 }
 
-async fn lose_the_leader(lose: impl AsyncFn(&mut Trio, usize)) {
-    let (mut trio, leader, outsider) = with_an_outsider().await;
+/// Fails the leader with `fail`, and checks that readers at the broker without a replica miss
+/// nothing.
+async fn assert_readers_survive_failover(fail: impl AsyncFn(&mut Cluster, usize)) {
+    let (mut cluster, leader, non_replica) = start_with_non_replica().await;
     let path = "/v1/topics/t/messages";
     let first = format!("{path}?from=earliest");
-    let mut stream = Stream::open(trio.request(outsider, Method::GET, &first)).await;
+    let mut stream = SseStream::open(cluster.request(non_replica, Method::GET, &first)).await;
     let subjects = "/v1/subjects?match=*&from=earliest";
-    let mut subjects = Stream::open(trio.request(outsider, Method::GET, subjects)).await;
+    let mut subjects = SseStream::open(cluster.request(non_replica, Method::GET, subjects)).await;
     for stream in [&mut stream, &mut subjects] {
         assert_eq!(stream.offsets(1).await, [0]);
     }
-    lose(&mut trio, leader).await;
-    let other = (0..4).find(|node| ![leader, outsider].contains(node)).unwrap();
+    fail(&mut cluster, leader).await;
+    let other = (0..4).find(|node| ![leader, non_replica].contains(node)).unwrap();
     let publishing = async {
         for number in 1..20 {
-            publish_once(&trio, other, path, &number.to_string()).await;
+            publish_once(&cluster, other, path, &number.to_string()).await;
         }
     };
     let rest: Vec<u64> = (1..20).collect();
-    let hearing = async {
-        let heard =
-            tokio::join!(stream.offsets(19), subjects.offsets(19), poll(&trio, outsider, 20));
-        assert_eq!((&heard.0, &heard.1), (&rest, &rest));
+    let receiving = async {
+        let received =
+            tokio::join!(stream.offsets(19), subjects.offsets(19), poll(&cluster, non_replica, 20));
+        assert_eq!((&received.0, &received.1), (&rest, &rest));
     };
-    let both = async { tokio::join!(publishing, hearing) };
-    tokio::time::timeout(Duration::from_secs(20), both).await.expect("all is heard soon");
-    trio.stop().await;
+    let both = async { tokio::join!(publishing, receiving) };
+    tokio::time::timeout(Duration::from_secs(20), both)
+        .await
+        .expect("every message arrives in time");
+    cluster.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_broker_without_a_copy_goes_on_when_the_one_it_hears_from_is_killed() {
-    lose_the_leader(async |trio, leader| trio.nodes[leader].kill().await).await;
+async fn stream_at_non_replica_continues_when_leader_is_killed() {
+    assert_readers_survive_failover(async |cluster, leader| cluster.nodes[leader].kill().await)
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_broker_without_a_copy_goes_on_when_the_one_it_hears_from_hangs() {
-    lose_the_leader(async |trio, leader| trio.nodes[leader].pause_peer_traffic()).await;
+async fn stream_at_non_replica_continues_when_leader_hangs() {
+    assert_readers_survive_failover(async |cluster, leader| {
+        cluster.nodes[leader].pause_peer_traffic()
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn streams_are_heard_on_when_a_broker_is_killed() {
+async fn durable_stream_readers_continue_when_broker_is_killed() {
     const STREAMS: usize = 8;
-    let mut trio = Trio::start_four().await;
+    let mut cluster = Cluster::start_four().await;
     let text = |method, path: String| {
-        trio.request(0, method, &path).header("content-type", "text/plain").body("0;")
+        cluster.request(0, method, &path).header("content-type", "text/plain").body("0;")
     };
     for number in 0..STREAMS {
-        let made = text(Method::PUT, format!("/streams/s{number}")).send().await.unwrap();
-        assert_eq!(made.status(), 201);
+        let created = text(Method::PUT, format!("/streams/s{number}")).send().await.unwrap();
+        assert_eq!(created.status(), 201);
     }
     let mut readers = Vec::new();
     for node in 0..3 {
         for number in 0..STREAMS {
             let path = format!("/streams/s{number}?offset=-1&live=sse");
-            let answer = trio.request(node, Method::GET, &path).send().await.unwrap();
-            assert_eq!(answer.status(), 200);
-            readers.push(answer);
+            let response = cluster.request(node, Method::GET, &path).send().await.unwrap();
+            assert_eq!(response.status(), 200);
+            readers.push(response);
         }
     }
-    trio.nodes[3].kill().await;
+    cluster.nodes[3].kill().await;
     for number in 0..STREAMS {
-        // Each append once: an answer that is lost with the leader is asked for again.
+        // The producer headers deduplicate the retry of an append whose response was lost with the
+        // leader.
         let appended = async {
             loop {
-                let append = trio.request(0, Method::POST, &format!("/streams/s{number}"));
+                let append = cluster.request(0, Method::POST, &format!("/streams/s{number}"));
                 let append = append.header("content-type", "text/plain").body("1;");
                 let append = append.header("producer-id", "p").header("producer-epoch", "0");
-                let answer = append.header("producer-seq", "0").send().await.unwrap();
-                if answer.status().is_success() {
+                let response = append.header("producer-seq", "0").send().await.unwrap();
+                if response.status().is_success() {
                     return;
                 }
                 tokio::task::yield_now().await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(20), appended).await.expect("somebody leads");
+        tokio::time::timeout(Duration::from_secs(20), appended).await.expect("the append succeeds");
     }
     let reading = readers.into_iter().map(async |mut reader| {
         let mut text = String::new();
         while !text.contains("data:1;") {
-            let chunk = reader.chunk().await.unwrap().expect("the stream goes on");
+            let chunk = reader.chunk().await.unwrap().expect("the stream stays open");
             text.push_str(std::str::from_utf8(&chunk).unwrap());
         }
         assert_eq!(text.matches("data:0;").count(), 1, "{text}");
         assert_eq!(text.matches("data:1;").count(), 1, "{text}");
     });
-    tokio::time::timeout(Duration::from_secs(20), join_all(reading)).await.expect("all is heard");
-    trio.stop().await;
+    tokio::time::timeout(Duration::from_secs(20), join_all(reading))
+        .await
+        .expect("every append arrives in time");
+    cluster.stop().await;
 }
 
-/// What was on its way to a leader that dies has no known outcome: the same again, then.
-async fn publish_once(trio: &Trio, node: usize, path: &str, body: &str) {
+/// Publishes with an idempotency key, and retries while the leader is missing or the outcome is
+/// unknown.
+async fn publish_once(cluster: &Cluster, node: usize, path: &str, body: &str) {
     let publishing = async {
         loop {
-            let request = trio.request(node, Method::POST, path).header("idempotency-key", body);
+            let request = cluster.request(node, Method::POST, path).header("idempotency-key", body);
             match request.body(body.to_owned()).send().await.unwrap().status().as_u16() {
                 201 => return,
                 503 | 504 => tokio::task::yield_now().await,
@@ -281,34 +295,34 @@ async fn publish_once(trio: &Trio, node: usize, path: &str, body: &str) {
             }
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), publishing).await.expect("somebody leads");
+    tokio::time::timeout(Duration::from_secs(60), publishing).await.expect("the publish succeeds");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_stream_goes_on_when_the_leader_is_killed() {
-    let mut trio = Trio::start().await;
-    trio.put(0, "/v1/topics/t", json!({})).await;
+async fn stream_continues_when_leader_is_killed() {
+    let mut cluster = Cluster::start().await;
+    cluster.put(0, "/v1/topics/t", json!({})).await;
     let path = "/v1/topics/t/messages";
-    assert_eq!(trio.send(0, path, "0").await.status(), 201);
-    let leader = trio.leader_of_topic(0, "t").await.expect("somebody leads");
-    let left: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
+    assert_eq!(cluster.send(0, path, "0").await.status(), 201);
+    let leader = cluster.leader_of_topic(0, "t").await;
+    let survivors: Vec<usize> = (0..3).filter(|node| *node != leader).collect();
     let mut streams = Vec::new();
-    for node in &left {
-        let request = trio.request(*node, Method::GET, &format!("{path}?from=earliest"));
-        streams.push(Stream::open(request).await);
+    for node in &survivors {
+        let request = cluster.request(*node, Method::GET, &format!("{path}?from=earliest"));
+        streams.push(SseStream::open(request).await);
     }
     for number in 1..40 {
         if number == 20 {
-            trio.nodes[leader].kill().await;
+            cluster.nodes[leader].kill().await;
         }
-        publish_once(&trio, left[number % 2], path, &number.to_string()).await;
+        publish_once(&cluster, survivors[number % 2], path, &number.to_string()).await;
     }
     for stream in &mut streams {
         for number in 0..40 {
-            let message = stream.next().await.expect("the stream goes on");
+            let message = stream.next().await.expect("the stream stays open");
             assert_eq!(message["offset"], number);
             assert_eq!(message["data"], number.to_string());
         }
     }
-    trio.stop().await;
+    cluster.stop().await;
 }

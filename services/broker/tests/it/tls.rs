@@ -1,4 +1,4 @@
-//! A broker on `https` says so where it names itself.
+//! A broker that serves TLS uses `https` in the URLs that it returns.
 
 use std::sync::Arc;
 
@@ -9,12 +9,12 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 #[tokio::test]
-async fn addresses_have_the_scheme_of_the_listener() {
+async fn returned_urls_use_scheme_of_listener() {
     let dir = tempfile::tempdir().unwrap();
-    let made = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
+    let generated = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let (certificate, key) = (dir.path().join("cert.pem"), dir.path().join("key.pem"));
-    std::fs::write(&certificate, made.cert.pem()).unwrap();
-    std::fs::write(&key, made.signing_key.serialize_pem()).unwrap();
+    std::fs::write(&certificate, generated.cert.pem()).unwrap();
+    std::fs::write(&key, generated.signing_key.serialize_pem()).unwrap();
     let mut config = Config::default();
     config.base.data_dir = dir.path().join("data");
     config.base.tls.certificate_file = certificate.to_str().unwrap().to_owned();
@@ -22,15 +22,15 @@ async fn addresses_have_the_scheme_of_the_listener() {
     let broker = chassis::testing::start(config, broker::start).await;
 
     let mut roots = RootCertStore::empty();
-    roots.add(made.cert.der().clone()).unwrap();
+    roots.add(generated.cert.der().clone()).unwrap();
     let provider = Arc::new(tokio_rustls::rustls::crypto::ring::default_provider());
-    let trusting = ClientConfig::builder_with_provider(provider)
+    let client_config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_root_certificates(roots)
         .with_no_client_auth();
-    let connector = TlsConnector::from(Arc::new(trusting));
-    for (head, named) in [
+    let connector = TlsConnector::from(Arc::new(client_config));
+    for (head, expected) in [
         (
             "POST / HTTP/1.1\r\nx-amz-target: AmazonSQS.CreateQueue",
             r#""QueueUrl":"https://b.test/000000000000/q""#,
@@ -38,16 +38,17 @@ async fn addresses_have_the_scheme_of_the_listener() {
         ("PUT /streams/s HTTP/1.1", "location: https://b.test/streams/s"),
     ] {
         let body = r#"{"QueueName":"q"}"#;
-        let more = format!("host: b.test\r\nconnection: close\r\ncontent-length: {}", body.len());
+        let headers =
+            format!("host: b.test\r\nconnection: close\r\ncontent-length: {}", body.len());
         let stream = TcpStream::connect(broker.context.listen).await.unwrap();
         let name = "localhost".try_into().unwrap();
         let mut stream = connector.connect(name, stream).await.unwrap();
-        stream.write_all(format!("{head}\r\n{more}\r\n\r\n{body}").as_bytes()).await.unwrap();
-        let mut answer = Vec::new();
-        // It may close without saying so.
-        let _ = stream.read_to_end(&mut answer).await;
-        let answer = String::from_utf8(answer).unwrap();
-        assert!(answer.contains(named), "{answer}");
+        stream.write_all(format!("{head}\r\n{headers}\r\n\r\n{body}").as_bytes()).await.unwrap();
+        let mut response = Vec::new();
+        // The server may close the connection without a TLS `close_notify`.
+        let _ = stream.read_to_end(&mut response).await;
+        let response = String::from_utf8(response).unwrap();
+        assert!(response.contains(expected), "{response}");
     }
     broker.stop().await;
 }

@@ -1,4 +1,4 @@
-//! Publishing and reading.
+//! Topics: publishing, paged reads, SSE, retention and idempotent producers.
 
 use futures_util::StreamExt as _;
 use reqwest::Method;
@@ -11,8 +11,8 @@ const EVENTS: &str = "text/event-stream";
 
 async fn publish(broker: &Broker, bodies: &[&str]) {
     for body in bodies {
-        let answer = broker.raw("/v1/topics/t/messages", &[], body).await;
-        assert_eq!(answer.status(), 201);
+        let response = broker.post_raw("/v1/topics/t/messages", &[], body).await;
+        assert_eq!(response.status(), 201);
     }
 }
 
@@ -23,7 +23,7 @@ async fn page(broker: &Broker, query: &str) -> (Vec<Value>, String) {
 }
 
 #[tokio::test]
-async fn a_payload_comes_back_as_it_was() {
+async fn payload_round_trips_unchanged() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
     let json = r#"{"a": 1.0,  "b": [ ]}"#;
@@ -33,7 +33,7 @@ async fn a_payload_comes_back_as_it_was() {
         ("x-attr-Colour", "red"),
         ("ce-type", "made"),
     ];
-    let published = read(broker.raw("/v1/topics/t/messages", &headers, json).await).await;
+    let published = read(broker.post_raw("/v1/topics/t/messages", &headers, json).await).await;
     let appended = json!([{ "partition": 0, "count": 1, "first": 0, "last": 0 }]);
     assert_eq!(published, appended);
     publish(&broker, &["plain"]).await;
@@ -56,13 +56,13 @@ async fn a_payload_comes_back_as_it_was() {
 }
 
 #[tokio::test]
-async fn a_batch_goes_to_the_partitions_of_its_keys_in_order() {
+async fn batch_is_partitioned_by_key_in_order() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "partitions": 4 })).await;
     let lines: Vec<String> = (0..40)
         .map(|n| json!({ "data": n, "key": format!("k{}", n % 5), "attributes": {} }).to_string())
         .collect();
-    let published = broker.raw("/v1/topics/t/messages", &[NDJSON], &lines.join("\n")).await;
+    let published = broker.post_raw("/v1/topics/t/messages", &[NDJSON], &lines.join("\n")).await;
     let published = read(published).await;
     let count: u64 =
         published.as_array().unwrap().iter().map(|it| it["count"].as_u64().unwrap()).sum();
@@ -82,7 +82,7 @@ async fn a_batch_goes_to_the_partitions_of_its_keys_in_order() {
 }
 
 #[tokio::test]
-async fn reading_starts_at_any_offset_or_time() {
+async fn read_starts_at_any_offset_or_time() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
     let bodies: Vec<String> = (0..150).map(|n| n.to_string()).collect();
@@ -104,7 +104,7 @@ async fn reading_starts_at_any_offset_or_time() {
 }
 
 #[tokio::test]
-async fn a_long_poll_answers_when_something_comes_and_when_nothing_does() {
+async fn long_poll_returns_on_message_or_timeout() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
     let (empty, _) = page(&broker, "?from=0&wait_seconds=0.05").await;
@@ -116,7 +116,7 @@ async fn a_long_poll_answers_when_something_comes_and_when_nothing_does() {
 }
 
 #[tokio::test]
-async fn a_stream_resumes_after_the_last_event() {
+async fn sse_resumes_after_last_event_id() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
     publish(&broker, &["a", "b", "c"]).await;
@@ -139,9 +139,9 @@ async fn a_stream_resumes_after_the_last_event() {
     broker.stop().await;
 }
 
-/// What it begins with is an id without data: to a client no event, but a place to resume at.
+/// A stream opens with an id without data. Clients dispatch no event for it, but resume from it.
 #[tokio::test]
-async fn a_stream_that_breaks_before_its_first_event_resumes_where_it_began() {
+async fn sse_interrupted_before_first_event_resumes_at_its_start() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "partitions": 2 })).await;
     publish(&broker, &["a", "b", "c"]).await;
@@ -163,7 +163,7 @@ async fn a_stream_that_breaks_before_its_first_event_resumes_where_it_began() {
 }
 
 #[tokio::test]
-async fn a_position_that_a_partition_has_not_come_to_is_refused() {
+async fn offset_beyond_partition_end_returns_416() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "partitions": 2 })).await;
     publish(&broker, &["a"]).await;
@@ -177,14 +177,14 @@ async fn a_position_that_a_partition_has_not_come_to_is_refused() {
         (stream("0:0,1:7"), 1),
         (stream("0:5,1:0"), 0),
     ] {
-        let refused = problem(request.send().await.unwrap(), 416).await;
-        assert_eq!(refused["partition"], partition, "{refused}");
+        let rejected = problem(request.send().await.unwrap(), 416).await;
+        assert_eq!(rejected["partition"], partition, "{rejected}");
     }
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn a_live_stream_shows_what_is_published_and_ends_with_the_drain() {
+async fn sse_delivers_new_messages_and_ends_on_shutdown() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "partitions": 2 })).await;
     let stream =
@@ -193,21 +193,21 @@ async fn a_live_stream_shows_what_is_published_and_ends_with_the_drain() {
     let opened = stream.next().await.unwrap().unwrap();
     assert!(opened.starts_with(b": open"));
     publish(&broker, &["x", "y"]).await;
-    let mut seen = String::new();
-    while !(seen.contains("\"x\"") && seen.contains("\"y\"")) {
-        seen.push_str(std::str::from_utf8(&stream.next().await.unwrap().unwrap()).unwrap());
+    let mut text = String::new();
+    while !(text.contains("\"x\"") && text.contains("\"y\"")) {
+        text.push_str(std::str::from_utf8(&stream.next().await.unwrap().unwrap()).unwrap());
     }
     let end = async { while stream.next().await.is_some_and(|chunk| chunk.is_ok()) {} };
     tokio::join!(end, broker.stop());
 }
 
 #[tokio::test]
-async fn a_repeat_under_its_key_is_published_once() {
+async fn retry_with_idempotency_key_is_published_once() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "partitions": 3 })).await;
     let headers = [("idempotency-key", "once")];
-    let first = read(broker.raw("/v1/topics/t/messages", &headers, "x").await).await;
-    let again = read(broker.raw("/v1/topics/t/messages", &headers, "x").await).await;
+    let first = read(broker.post_raw("/v1/topics/t/messages", &headers, "x").await).await;
+    let again = read(broker.post_raw("/v1/topics/t/messages", &headers, "x").await).await;
     assert_eq!(first, again);
     publish(&broker, &["y"]).await;
     assert_eq!(broker.get("/v1/topics/t").await["messages"], 2);
@@ -215,7 +215,7 @@ async fn a_repeat_under_its_key_is_published_once() {
 }
 
 #[tokio::test]
-async fn a_topic_says_how_old_its_oldest_message_is() {
+async fn topic_reports_age_of_oldest_message() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "partitions": 2 })).await;
     let age = async || broker.get("/v1/topics/t").await["oldest_age_seconds"].as_f64();
@@ -223,14 +223,14 @@ async fn a_topic_says_how_old_its_oldest_message_is() {
     publish(&broker, &["old"]).await;
     let before = age().await;
     publish(&broker, &["new"]).await;
-    assert!(before.is_some() && before <= age().await, "what comes later makes it no younger");
+    assert!(before.is_some() && before <= age().await, "a newer message lowered the age");
     let all = broker.get("/v1/topics").await;
     assert!(all["topics"][0].get("oldest_age_seconds").is_none(), "{all}");
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn retention_keeps_what_it_says() {
+async fn size_retention_removes_oldest_messages() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "retention": { "bytes": 2_000 } })).await;
     let body = "x".repeat(100);
@@ -240,12 +240,12 @@ async fn retention_keeps_what_it_says() {
     let earliest = topic["partition_stats"][0]["earliest"].as_u64().unwrap();
     assert!((1..60).contains(&earliest), "{topic}");
     let (messages, _) = page(&broker, "?from=0&limit=1").await;
-    assert_eq!(messages[0]["offset"], earliest, "goes on with the oldest that is there");
+    assert_eq!(messages[0]["offset"], earliest, "the read skips to the earliest offset");
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn a_deleted_topic_comes_back_empty() {
+async fn recreated_topic_is_empty() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
     publish(&broker, &["old"]).await;
@@ -258,40 +258,43 @@ async fn a_deleted_topic_comes_back_empty() {
     broker.stop().await;
 }
 
-/// Publishes as a producer; the status, the newest sequence if it was a repeat, and the body.
+/// Publishes as an idempotent producer. Returns the status, the producer's latest sequence number
+/// if the request was a duplicate, and the body.
 async fn publish_as(
     broker: &Broker,
-    (id, epoch, seq): (&str, u64, u64),
+    id: &str,
+    epoch: u64,
+    seq: u64,
     body: &str,
 ) -> (u16, Option<String>, Value) {
     let (epoch, seq) = (epoch.to_string(), seq.to_string());
     let headers = [("x-producer-id", id), ("x-producer-epoch", &*epoch), ("x-producer-seq", &*seq)];
-    let answer = broker.raw("/v1/topics/t/messages", &headers, body).await;
-    let newest = answer.headers().get("x-producer-seq");
+    let response = broker.post_raw("/v1/topics/t/messages", &headers, body).await;
+    let newest = response.headers().get("x-producer-seq");
     let newest = newest.map(|newest| newest.to_str().unwrap().to_owned());
-    (answer.status().as_u16(), newest, answer.json().await.unwrap())
+    (response.status().as_u16(), newest, response.json().await.unwrap())
 }
 
 #[tokio::test]
-async fn a_producer_that_repeats_itself_appends_once_also_over_a_restart() {
+async fn idempotent_producer_is_deduplicated_across_restart() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "partitions": 4 })).await;
-    let (status, newest, first) = publish_as(&broker, ("p", 3, 0), "a").await;
+    let (status, newest, first) = publish_as(&broker, "p", 3, 0, "a").await;
     assert_eq!((status, newest), (201, None));
     for seq in 1..7 {
-        assert_eq!(publish_as(&broker, ("p", 3, seq), "b").await.0, 201);
+        assert_eq!(publish_as(&broker, "p", 3, seq, "b").await.0, 201);
     }
     let broker = broker.restart().await;
     let partition = first[0]["partition"].clone();
-    let (status, newest, again) = publish_as(&broker, ("p", 3, 6), "other").await;
+    let (status, newest, again) = publish_as(&broker, "p", 3, 6, "other").await;
     assert_eq!((status, newest.as_deref()), (200, Some("6")));
     assert_eq!(again, json!([{ "partition": partition, "count": 1, "first": 6, "last": 6 }]));
-    let (status, newest, again) = publish_as(&broker, ("p", 3, 0), "a").await;
-    assert_eq!((status, newest.as_deref(), again), (200, Some("6"), json!([])), "long ago");
-    let (status, _, gap) = publish_as(&broker, ("p", 3, 8), "c").await;
+    let (status, newest, again) = publish_as(&broker, "p", 3, 0, "a").await;
+    assert_eq!((status, newest.as_deref(), again), (200, Some("6"), json!([])), "old duplicate");
+    let (status, _, gap) = publish_as(&broker, "p", 3, 8, "c").await;
     assert_eq!((status, &gap["code"], &gap["expected"]), (409, &json!("producer-gap"), &json!(7)));
-    assert_eq!(publish_as(&broker, ("p", 4, 0), "c").await.0, 201);
-    let (status, _, old) = publish_as(&broker, ("p", 3, 7), "c").await;
+    assert_eq!(publish_as(&broker, "p", 4, 0, "c").await.0, 201);
+    let (status, _, old) = publish_as(&broker, "p", 3, 7, "c").await;
     assert_eq!((status, &old["code"], &old["epoch"]), (409, &json!("producer-fenced"), &json!(4)));
     let (messages, _) = page(&broker, &format!("?partition={partition}&from=earliest")).await;
     let bodies: Vec<&str> = messages.iter().map(|it| it["data"].as_str().unwrap()).collect();
@@ -300,14 +303,14 @@ async fn a_producer_that_repeats_itself_appends_once_also_over_a_restart() {
 }
 
 #[tokio::test]
-async fn a_producer_is_told_what_it_may_not_send() {
+async fn invalid_producer_request_is_rejected() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "partitions": 4 })).await;
     let producer = [("x-producer-id", "p"), ("x-producer-epoch", "0"), ("x-producer-seq", "0")];
     let lines = (0..9).map(|key| format!(r#"{{"key":"{key}","data":"x"}}"#));
     let lines: Vec<String> = lines.collect();
     let headers = [&producer[..], &[NDJSON]].concat();
-    let several = broker.raw("/v1/topics/t/messages", &headers, &lines.join("\n")).await;
+    let several = broker.post_raw("/v1/topics/t/messages", &headers, &lines.join("\n")).await;
     problem(several, 400).await;
     for headers in [
         &producer[..2],
@@ -316,8 +319,8 @@ async fn a_producer_is_told_what_it_may_not_send() {
         &[&producer[..2], &[("x-producer-seq", "9007199254740992")]].concat(),
         &[&producer[..2], &[("x-producer-seq", "-1")]].concat(),
     ] {
-        let answer = broker.raw("/v1/topics/t/messages", headers, "x").await;
-        problem(answer, 400).await;
+        let response = broker.post_raw("/v1/topics/t/messages", headers, "x").await;
+        problem(response, 400).await;
     }
     let (messages, _) = page(&broker, "?from=earliest").await;
     assert!(messages.is_empty(), "{messages:?}");
@@ -325,7 +328,7 @@ async fn a_producer_is_told_what_it_may_not_send() {
 }
 
 #[tokio::test]
-async fn a_dry_run_says_where_messages_go_and_stores_none() {
+async fn dry_run_reports_routing_and_stores_nothing() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({ "partitions": 4 })).await;
     broker.put("/v1/queues/lost", json!({})).await;
@@ -338,25 +341,25 @@ async fn a_dry_run_says_where_messages_go_and_stores_none() {
     });
     let lines: Vec<_> = lines.map(|line| line.to_string()).collect();
     let dry = "/v1/topics/t/messages?dry_run=true";
-    let would = read(broker.raw(dry, &[NDJSON], &lines.join("\n")).await).await;
-    let would = would.as_array().unwrap();
-    assert_eq!(would.len(), 12);
-    let told = json!([{ "name": "all", "wanted": true },
+    let plan = read(broker.post_raw(dry, &[NDJSON], &lines.join("\n")).await).await;
+    let plan = plan.as_array().unwrap();
+    assert_eq!(plan.len(), 12);
+    let expected = json!([{ "name": "all", "wanted": true },
         { "name": "red", "wanted": false, "dead_letter": "queue/lost" }]);
-    assert_eq!(would[1]["subscriptions"], told);
-    assert_eq!(would[0]["subscriptions"][1]["wanted"], true);
-    assert_eq!(would[0]["by_key"], true);
-    assert_eq!(would[0]["replicas"], json!([would[0]["leader"]]));
+    assert_eq!(plan[1]["subscriptions"], expected);
+    assert_eq!(plan[0]["subscriptions"][1]["wanted"], true);
+    assert_eq!(plan[0]["by_key"], true);
+    assert_eq!(plan[0]["replicas"], json!([plan[0]["leader"]]));
     assert_eq!(page(&broker, "").await.0.len(), 0);
-    // What then happens is what was said.
-    let keyless = read(broker.raw(dry, &[], "x").await).await;
-    let published = read(broker.raw("/v1/topics/t/messages", &[], "x").await).await;
+    // Real publishes go to the partitions that the dry run reported.
+    let keyless = read(broker.post_raw(dry, &[], "x").await).await;
+    let published = read(broker.post_raw("/v1/topics/t/messages", &[], "x").await).await;
     assert_eq!(keyless[0]["partition"], published[0]["partition"]);
-    for (line, would) in lines.iter().zip(would) {
-        let published = read(broker.raw("/v1/topics/t/messages", &[NDJSON], line).await).await;
-        assert_eq!(would["partition"], published[0]["partition"]);
+    for (line, plan) in lines.iter().zip(plan) {
+        let published = read(broker.post_raw("/v1/topics/t/messages", &[NDJSON], line).await).await;
+        assert_eq!(plan["partition"], published[0]["partition"]);
     }
-    problem(broker.raw("/v1/topics/none/messages?dry_run=true", &[], "x").await, 404).await;
-    problem(broker.raw("/v1/topics/t/messages?dry_run=true", &[NDJSON], "{").await, 400).await;
+    problem(broker.post_raw("/v1/topics/none/messages?dry_run=true", &[], "x").await, 404).await;
+    problem(broker.post_raw("/v1/topics/t/messages?dry_run=true", &[NDJSON], "{").await, 400).await;
     broker.stop().await;
 }

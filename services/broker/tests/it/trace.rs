@@ -8,7 +8,7 @@ use serde_json::json;
 use telemetry::testing::{RecordedSpan, Recorder, record};
 use telemetry::trace::{TraceContext, TraceId};
 
-use crate::cluster_fixture::Trio;
+use crate::cluster_fixture::Cluster;
 use crate::server::{Broker, read};
 use crate::webhook_receiver::{Endpoint, OK};
 
@@ -18,7 +18,7 @@ pub(crate) fn trace_of(response: &reqwest::Response) -> TraceId {
     TraceContext::parse(text.as_bytes()).unwrap().trace_id
 }
 
-pub(crate) fn named<'a>(spans: &'a [RecordedSpan], name: &str) -> &'a RecordedSpan {
+pub(crate) fn span_named<'a>(spans: &'a [RecordedSpan], name: &str) -> &'a RecordedSpan {
     let found = spans.iter().find(|span| span.name == name);
     found.unwrap_or_else(|| panic!("no `{name}` among {spans:?}"))
 }
@@ -26,25 +26,25 @@ pub(crate) fn named<'a>(spans: &'a [RecordedSpan], name: &str) -> &'a RecordedSp
 async fn publish_and_pull(broker: &Broker, headers: &[(&str, &str)]) -> (TraceId, TraceId) {
     broker.put("/v1/topics/t", json!({})).await;
     broker.put("/v1/topics/t/subscriptions/s", json!({})).await;
-    let published = broker.raw("/v1/topics/t/messages", headers, "x").await;
-    let pulled = broker.raw("/v1/topics/t/subscriptions/s/pull", &[], "").await;
+    let published = broker.post_raw("/v1/topics/t/messages", headers, "x").await;
+    let pulled = broker.post_raw("/v1/topics/t/subscriptions/s/pull", &[], "").await;
     let traces = (trace_of(&published), trace_of(&pulled));
     assert_eq!(read(pulled).await["messages"].as_array().unwrap().len(), 1);
     traces
 }
 
 #[tokio::test]
-async fn a_delivery_links_to_the_span_that_published_it() {
+async fn delivery_span_links_to_publish_span() {
     let recorder = record();
     let broker = Broker::start().await;
     let (publish, pull) = publish_and_pull(&broker, &[]).await;
     let spans = recorder.trace(publish);
-    let producer = named(&spans, "publish t");
+    let producer = span_named(&spans, "publish t");
     assert_eq!(producer.kind, "producer");
     assert_eq!(producer.attributes["messaging.destination.name"], "t");
     assert_eq!(producer.attributes["messaging.system"], "quartet");
     let spans = recorder.trace(pull);
-    let receive = named(&spans, "receive t");
+    let receive = span_named(&spans, "receive t");
     assert_eq!(receive.kind, "internal");
     assert_eq!(receive.links, [producer.context]);
     assert_eq!(receive.attributes["messaging.batch.message_count"], "1");
@@ -52,34 +52,34 @@ async fn a_delivery_links_to_the_span_that_published_it() {
 }
 
 #[tokio::test]
-async fn a_message_that_brings_its_own_context_keeps_it() {
+async fn message_keeps_its_own_trace_context() {
     const OWN: &str = "00-4bf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-01";
     let recorder = record();
     let broker = Broker::start().await;
     let (publish, pull) = publish_and_pull(&broker, &[("x-attr-traceparent", OWN)]).await;
     let own = TraceContext::parse(OWN.as_bytes()).unwrap();
     let spans = recorder.trace(publish);
-    // Made elsewhere: here it only passes by.
-    assert_eq!(named(&spans, "publish t").kind, "internal");
-    assert_eq!(named(&spans, "publish t").links, [own]);
-    assert_eq!(named(&recorder.trace(pull), "receive t").links, [own]);
+    // The message was created upstream, so the broker's span is not its producer span.
+    assert_eq!(span_named(&spans, "publish t").kind, "internal");
+    assert_eq!(span_named(&spans, "publish t").links, [own]);
+    assert_eq!(span_named(&recorder.trace(pull), "receive t").links, [own]);
     let message = broker.get("/v1/topics/t/messages").await["messages"][0].clone();
     assert_eq!(message["attributes"]["traceparent"], OWN);
     broker.stop().await;
 }
 
 #[tokio::test]
-async fn where_configured_a_delivery_also_shows_in_the_publishers_trace() {
+async fn parent_correlation_adds_delivery_to_publish_trace() {
     let recorder = record();
     let mut config = Config::default();
     config.base.telemetry.messaging.correlation = Correlation::Parent;
     let broker = Broker::start_with(config).await;
     let (publish, pull) = publish_and_pull(&broker, &[]).await;
     let spans = recorder.trace(publish);
-    let (producer, joined) = (named(&spans, "publish t"), named(&spans, "receive t"));
+    let (producer, joined) = (span_named(&spans, "publish t"), span_named(&spans, "receive t"));
     assert_eq!(joined.parent, Some(producer.context.span_id));
     let pulled = recorder.trace(pull);
-    assert_eq!(joined.links, [named(&pulled, "receive t").context]);
+    assert_eq!(joined.links, [span_named(&pulled, "receive t").context]);
     broker.stop().await;
 }
 
@@ -90,23 +90,23 @@ async fn settle_span_links_to_creation_context() {
     broker.put("/v1/topics/t", json!({})).await;
     broker.put("/v1/topics/t/subscriptions/s", json!({})).await;
     broker.put("/v1/queues/t", json!({})).await;
-    let takes = [
+    let sources = [
         ("/v1/topics/t/messages", "/v1/topics/t/subscriptions/s", "pull"),
         ("/v1/queues/t/messages", "/v1/queues/t", "receive"),
     ];
-    for (messages, base, take) in takes {
-        let published = broker.raw(messages, &[], "x").await;
-        let producer = named(&recorder.trace(trace_of(&published)), "publish t").context;
-        let taken = broker.take(&format!("{base}/{take}"), 1, 20.0).await;
-        let ids = json!({ "ack_ids": [taken[0]["ack_id"]] }).to_string();
-        for act in ["extend", "nack", "ack"] {
+    for (messages, base, action) in sources {
+        let published = broker.post_raw(messages, &[], "x").await;
+        let producer = span_named(&recorder.trace(trace_of(&published)), "publish t").context;
+        let received = broker.receive(&format!("{base}/{action}"), 1, 20.0).await;
+        let ids = json!({ "ack_ids": [received[0]["ack_id"]] }).to_string();
+        for operation in ["extend", "nack", "ack"] {
             let json = [("content-type", "application/json")];
-            let settled = broker.raw(&format!("{base}/{act}"), &json, &ids).await;
+            let settled = broker.post_raw(&format!("{base}/{operation}"), &json, &ids).await;
             let spans = recorder.trace(trace_of(&settled));
-            let span = named(&spans, &format!("{act} t"));
+            let span = span_named(&spans, &format!("{operation} t"));
             assert_eq!(span.kind, "internal");
-            assert_eq!(span.links, [producer], "{base}/{act}");
-            assert_eq!(span.attributes["messaging.operation.name"], act);
+            assert_eq!(span.links, [producer], "{base}/{operation}");
+            assert_eq!(span.attributes["messaging.operation.name"], operation);
             assert_eq!(span.attributes["messaging.operation.type"], "settle");
             assert_eq!(span.attributes["messaging.destination.name"], "t");
         }
@@ -114,17 +114,18 @@ async fn settle_span_links_to_creation_context() {
     broker.stop().await;
 }
 
-/// The trace of a publish, and the span in which its webhook was called.
+/// Publishes to a webhook subscription. Returns the trace of the publish and the span of the
+/// webhook request.
 async fn publish_and_push(recorder: &Recorder, config: Config) -> (TraceId, RecordedSpan) {
     let endpoint = Endpoint::start(&[], OK).await;
     let broker = Broker::start_with(config).await;
     broker.put("/v1/topics/t", json!({})).await;
     let push = json!({ "push": { "url": endpoint.url } });
     broker.put("/v1/topics/t/subscriptions/s", push).await;
-    let published = broker.raw("/v1/topics/t/messages", &[], "x").await;
+    let published = broker.post_raw("/v1/topics/t/messages", &[], "x").await;
     let call = endpoint.calls(1).await.remove(0);
     let context = TraceContext::parse(call.header("traceparent").as_bytes()).unwrap();
-    // It ends when the message is settled, after the call.
+    // The span ends after the request, when the message is settled.
     let ended = async {
         loop {
             let spans = recorder.trace(context.trace_id);
@@ -134,18 +135,19 @@ async fn publish_and_push(recorder: &Recorder, config: Config) -> (TraceId, Reco
             }
         }
     };
-    let process = tokio::time::timeout(Duration::from_secs(20), ended).await.expect("it ends");
+    let process =
+        tokio::time::timeout(Duration::from_secs(20), ended).await.expect("the span ends");
     broker.stop().await;
     (trace_of(&published), process)
 }
 
 #[tokio::test]
-async fn a_webhook_is_called_in_a_span_that_links_to_the_publish() {
+async fn webhook_span_links_to_publish_span() {
     let recorder = record();
     let (publish, process) = publish_and_push(&recorder, Config::default()).await;
     assert_eq!((&*process.name, process.kind), ("process t", "consumer"));
     let spans = recorder.trace(publish);
-    assert_eq!(process.links, [named(&spans, "publish t").context]);
+    assert_eq!(process.links, [span_named(&spans, "publish t").context]);
     assert_eq!(process.attributes["messaging.operation.type"], "process");
     assert_eq!(process.attributes["messaging.destination.subscription.name"], "s");
     assert_eq!(process.attributes["http.response.status_code"], "204");
@@ -153,7 +155,7 @@ async fn a_webhook_is_called_in_a_span_that_links_to_the_publish() {
 }
 
 #[tokio::test]
-async fn where_configured_a_webhook_is_called_in_the_publishers_trace() {
+async fn parent_correlation_adds_webhook_to_publish_trace() {
     let recorder = record();
     let mut config = Config::default();
     config.base.telemetry.messaging.correlation = Correlation::Parent;
@@ -162,49 +164,49 @@ async fn where_configured_a_webhook_is_called_in_the_publishers_trace() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
-async fn a_hop_to_another_broker_is_in_the_same_trace() {
+async fn forwarded_request_stays_in_same_trace() {
     let recorder = record();
-    let trio = Trio::start().await;
-    trio.put(0, "/v1/queues/q", json!({ "replicas": 1 })).await;
+    let cluster = Cluster::start().await;
+    cluster.put(0, "/v1/queues/q", json!({ "replicas": 1 })).await;
     let mut hops = 0;
     for node in 0..3 {
-        let sent = trio.send(node, "/v1/queues/q/messages", "x").await;
+        let sent = cluster.send(node, "/v1/queues/q/messages", "x").await;
         assert_eq!(sent.status(), 201);
-        let is_here = sent.headers()["x-quartet-node"] == trio.nodes[node].name;
+        let is_local = sent.headers()["x-quartet-node"] == cluster.nodes[node].name;
         let spans = recorder.trace(trace_of(&sent));
         let kinds = |kind: &str| spans.iter().filter(|span| span.kind == kind).count();
-        assert_eq!(named(&spans, "publish q").kind, "producer");
-        // The request; elsewhere also the call and what it asked for.
-        let expected = if is_here { (1, 0) } else { (2, 1) };
+        assert_eq!(span_named(&spans, "publish q").kind, "producer");
+        // One server span, plus a client span and a second server span if the request is forwarded.
+        let expected = if is_local { (1, 0) } else { (2, 1) };
         assert_eq!((kinds("server"), kinds("client")), expected, "{spans:?}");
-        hops += usize::from(!is_here);
+        hops += usize::from(!is_local);
     }
     assert_eq!(hops, 2);
 
     // Two of the brokers have no replica, so the leader adds the link.
     for node in 0..3 {
-        let received = trio.post(node, "/v1/queues/q/receive", json!({ "max": 1 })).await;
+        let received = cluster.post(node, "/v1/queues/q/receive", json!({ "max": 1 })).await;
         let message = &received["messages"][0];
         let created = message["attributes"]["traceparent"].as_str().unwrap().parse().unwrap();
-        let ack = trio.request(node, reqwest::Method::POST, "/v1/queues/q/ack");
+        let ack = cluster.request(node, reqwest::Method::POST, "/v1/queues/q/ack");
         let acked = ack.json(&json!({ "ack_ids": [message["ack_id"]] })).send().await.unwrap();
         let spans = recorder.trace(trace_of(&acked));
         assert!(spans.iter().any(|span| span.links == [created]), "{spans:?}");
     }
 
-    trio.put(0, "/v1/queues/replicated", json!({ "replicas": 3 })).await;
-    let sent = trio.send(0, "/v1/queues/replicated/messages", "x").await;
+    cluster.put(0, "/v1/queues/replicated", json!({ "replicas": 3 })).await;
+    let sent = cluster.send(0, "/v1/queues/replicated/messages", "x").await;
     let ended = async {
         // The leader's span may end after a follower has responded.
         while !recorder.trace(trace_of(&sent)).iter().any(|span| span.name == "append") {
             tokio::task::yield_now().await;
         }
     };
-    tokio::time::timeout(Duration::from_secs(20), ended).await.expect("it ends");
+    tokio::time::timeout(Duration::from_secs(20), ended).await.expect("the span ends");
     let spans = recorder.trace(trace_of(&sent));
-    let members = &named(&spans, "append").attributes["quartet.replication.acknowledged"];
+    let members = &span_named(&spans, "append").attributes["quartet.replication.acknowledged"];
     let is_member =
         |node: &&crate::cluster_fixture::Node| members.split(',').any(|name| name == node.name);
-    assert!(trio.nodes.iter().filter(is_member).count() >= 2, "{members}");
-    trio.stop().await;
+    assert!(cluster.nodes.iter().filter(is_member).count() >= 2, "{members}");
+    cluster.stop().await;
 }

@@ -6,8 +6,8 @@ use serde_json::json;
 use telemetry::testing::record;
 
 use crate::server::{Broker, read};
-use crate::trace::{named, trace_of};
-use crate::webhook_receiver::{Act, Endpoint};
+use crate::trace::{span_named, trace_of};
+use crate::webhook_receiver::{Action, Endpoint};
 
 #[tokio::test]
 async fn send_has_two_spans_without_user_data_and_reports_failure() {
@@ -17,11 +17,11 @@ async fn send_has_two_spans_without_user_data_and_reports_failure() {
     let cases = [("sentinel-1", "sentinel", None), ("sentinel-2", "sentinel", Some("queue-full"))];
     for (key, body, code) in cases {
         let headers = [("idempotency-key", key), (api::headers::GROUP, key)];
-        let sent = broker.raw("/v1/queues/q/messages", &headers, body).await;
+        let sent = broker.post_raw("/v1/queues/q/messages", &headers, body).await;
         let spans = recorder.trace(trace_of(&sent));
         assert_eq!(spans.len(), 2, "{spans:?}");
         assert!(!format!("{spans:?}").contains("sentinel"), "{spans:?}");
-        let span = named(&spans, "publish q");
+        let span = span_named(&spans, "publish q");
         assert_eq!(span.attributes.get("quartet.problem.code").map(String::as_str), code);
         let message = span.attributes.get("otel.status_description");
         assert_eq!(message.is_some_and(|it| it.contains("queue `q` is full")), code.is_some());
@@ -34,17 +34,17 @@ async fn sqs_and_stream_requests_name_their_operation_and_error() {
     let recorder = record();
     let broker = Broker::start().await;
     let target = [("x-amz-target", "AmazonSQS.GetQueueUrl")];
-    let response = broker.raw("/", &target, r#"{"QueueName":"none"}"#).await;
+    let response = broker.post_raw("/", &target, r#"{"QueueName":"none"}"#).await;
     let spans = recorder.trace(trace_of(&response));
-    let span = named(&spans, "POST AmazonSQS.GetQueueUrl");
+    let span = span_named(&spans, "POST AmazonSQS.GetQueueUrl");
     assert_eq!(span.attributes["rpc.method"], "AmazonSQS/GetQueueUrl");
     assert_eq!(span.attributes["quartet.problem.code"], "QueueDoesNotExist");
 
-    let response = broker.raw("/", &[("x-amz-target", "AmazonSQS.Invented")], "{}").await;
+    let response = broker.post_raw("/", &[("x-amz-target", "AmazonSQS.Invented")], "{}").await;
     let spans = recorder.trace(trace_of(&response));
-    assert_eq!(named(&spans, "POST /").attributes["rpc.method"], "_OTHER");
+    assert_eq!(span_named(&spans, "POST /").attributes["rpc.method"], "_OTHER");
 
-    let response = broker.raw("/streams/chat", &[("content-type", "text/plain")], "x").await;
+    let response = broker.post_raw("/streams/chat", &[("content-type", "text/plain")], "x").await;
     let span = &recorder.trace(trace_of(&response))[0];
     assert_eq!(span.attributes["messaging.operation.name"], "append");
     assert_eq!(span.attributes["quartet.problem.code"], "STREAM_NOT_FOUND");
@@ -54,7 +54,7 @@ async fn sqs_and_stream_requests_name_their_operation_and_error() {
 #[tokio::test]
 async fn random_flag_and_tracestate_reach_response_message_and_failing_webhook() {
     let recorder = record();
-    let endpoint = Endpoint::start(&[], Act::Answer("500 Internal Server Error\r\n")).await;
+    let endpoint = Endpoint::start(&[], Action::Respond("500 Internal Server Error\r\n")).await;
     let mut config = Config::default();
     config.base.telemetry.messaging.correlation = Correlation::Parent;
     let broker = Broker::start_with(config).await;
@@ -62,7 +62,7 @@ async fn random_flag_and_tracestate_reach_response_message_and_failing_webhook()
     broker.put("/v1/topics/t/subscriptions/s", json!({ "push": { "url": endpoint.url } })).await;
     let caller = "00-7cf92f3577b34da6a3ce929d0e0e4736-00f067aa0ba902b7-03";
     let headers = [("traceparent", caller), ("tracestate", "vendor=1")];
-    let published = broker.raw("/v1/topics/t/messages", &headers, "x").await;
+    let published = broker.post_raw("/v1/topics/t/messages", &headers, "x").await;
     let traceparent = published.headers()["traceparent"].to_str().unwrap();
     assert!(traceparent.starts_with(&caller[..36]) && traceparent.ends_with("-03"));
     assert_eq!(published.headers()["tracestate"], "vendor=1");
@@ -76,7 +76,7 @@ async fn random_flag_and_tracestate_reach_response_message_and_failing_webhook()
     // The drain waits for the delivery to be settled, which ends its span.
     broker.stop().await;
     let spans = recorder.trace(trace_of(&published));
-    let status = &named(&spans, "process t").attributes["otel.status_description"];
+    let status = &span_named(&spans, "process t").attributes["otel.status_description"];
     assert_eq!(status, "bad-gateway: the endpoint returned 500");
 }
 
@@ -85,14 +85,17 @@ async fn request_span_links_to_reply_and_omits_correlation_id() {
     let recorder = record();
     let broker = Broker::start().await;
     broker.put("/v1/queues/q", json!({})).await;
-    let request = broker.raw("/v1/queues/q/requests", &[("idempotency-key", "sentinel")], "?");
+    let request = broker.post_raw("/v1/queues/q/requests", &[("idempotency-key", "sentinel")], "?");
     let reply = async {
-        let taken = broker.take("/v1/queues/q/receive", 1, 20.0).await;
-        let reply = json!({ "ack_id": taken[0]["ack_id"], "data": "!" }).to_string();
-        broker.raw("/v1/queues/q/replies", &[("content-type", "application/json")], &reply).await
+        let received = broker.receive("/v1/queues/q/receive", 1, 20.0).await;
+        let reply = json!({ "ack_id": received[0]["ack_id"], "data": "!" }).to_string();
+        broker
+            .post_raw("/v1/queues/q/replies", &[("content-type", "application/json")], &reply)
+            .await
     };
     let (requested, replied) = tokio::join!(request, reply);
-    let producer = named(&recorder.trace(trace_of(&replied)), "publish quartet.replies").context;
+    let producer =
+        span_named(&recorder.trace(trace_of(&replied)), "publish quartet.replies").context;
     let spans = recorder.trace(trace_of(&requested));
     assert!(spans.iter().any(|span| span.links == [producer]), "{spans:?}");
     assert!(!format!("{spans:?}").contains("sentinel"), "{spans:?}");

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::webhook_receiver::{Endpoint, OK};
-use crate::webhooks::{publish, pushing};
+use crate::webhooks::{publish, start_with_webhook};
 
 const STRUCTURED: [(&str, &str); 1] = [("content-type", "application/cloudevents+json")];
 
@@ -16,7 +16,7 @@ fn event(members: &Value) -> Value {
 #[tokio::test]
 async fn structured_event_reaches_webhook_and_reader_unchanged() {
     let endpoint = Endpoint::start(&[], OK).await;
-    let broker = pushing(&endpoint, json!({ "format": "cloudevents-structured" })).await;
+    let broker = start_with_webhook(&endpoint, json!({ "format": "cloudevents-structured" })).await;
     let cases = [
         json!({ "datacontenttype": "application/octet-stream", "data_base64": "AAEC" }),
         json!({ "datacontenttype": "text/plain", "data_base64": "aGk=" }),
@@ -46,7 +46,7 @@ async fn structured_event_reaches_webhook_and_reader_unchanged() {
 #[tokio::test]
 async fn binary_mode_keeps_data_of_any_content_type() {
     let endpoint = Endpoint::start(&[], OK).await;
-    let broker = pushing(&endpoint, json!({ "format": "cloudevents-binary" })).await;
+    let broker = start_with_webhook(&endpoint, json!({ "format": "cloudevents-binary" })).await;
     let headers = [
         ("ce-specversion", "1.0"),
         ("ce-id", "1"),

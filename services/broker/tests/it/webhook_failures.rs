@@ -7,10 +7,10 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::server::data;
-use crate::webhook_receiver::{Act, Endpoint, OK};
-use crate::webhooks::{BASE, publish, pushing};
+use crate::webhook_receiver::{Action, Endpoint, OK};
+use crate::webhooks::{SUBSCRIPTION, publish, start_with_webhook};
 
-const BAD_GATEWAY: Act = Act::Answer("502 Bad Gateway\r\n");
+const BAD_GATEWAY: Action = Action::Respond("502 Bad Gateway\r\n");
 
 fn settings(max_deliveries: u32) -> Value {
     json!({ "max_deliveries": max_deliveries, "dead_letter": "dead", "retry": { "delays_ms": [10] } })
@@ -18,18 +18,18 @@ fn settings(max_deliveries: u32) -> Value {
 
 #[tokio::test]
 async fn only_message_that_always_fails_is_dead_lettered_after_max_deliveries() {
-    let acts = [
+    let script = [
         BAD_GATEWAY,
-        Act::Answer("503 Service Unavailable\r\n"),
-        Act::Answer("504 Gateway Timeout\r\n"),
-        Act::Answer("429 Too Many Requests\r\nretry-after: 0\r\n"),
-        Act::HangUp,
+        Action::Respond("503 Service Unavailable\r\n"),
+        Action::Respond("504 Gateway Timeout\r\n"),
+        Action::Respond("429 Too Many Requests\r\nretry-after: 0\r\n"),
+        Action::HangUp,
     ];
-    let endpoint = Endpoint::start(&acts, BAD_GATEWAY).await;
-    // More failures than open a breaker.
-    let broker = pushing(&endpoint, settings(8)).await;
+    let endpoint = Endpoint::start(&script, BAD_GATEWAY).await;
+    // More failures than it takes to open the circuit breaker.
+    let broker = start_with_webhook(&endpoint, settings(8)).await;
     publish(&broker, &[], "poison").await;
-    let dead = broker.take("/v1/queues/dead/receive", 1, 30.0).await;
+    let dead = broker.receive("/v1/queues/dead/receive", 1, 30.0).await;
     assert_eq!(data(&dead), ["poison"]);
     assert_eq!(dead[0]["dead_letter"]["failure"], "the endpoint returned 502");
     assert_eq!(endpoint.count(), 8);
@@ -39,18 +39,18 @@ async fn only_message_that_always_fails_is_dead_lettered_after_max_deliveries() 
 #[tokio::test]
 async fn poison_message_does_not_block_later_messages() {
     let run = async |ordered: bool| {
-        let endpoint = Endpoint::start(&[], Act::OnPoison(&BAD_GATEWAY)).await;
+        let endpoint = Endpoint::start(&[], Action::OnPoison(&BAD_GATEWAY)).await;
         let mut settings = settings(3);
         settings["ordered_by_key"] = json!(ordered);
         settings["max_in_flight"] = json!(1);
-        let broker = pushing(&endpoint, settings).await;
+        let broker = start_with_webhook(&endpoint, settings).await;
         let lines = ["poison", "a", "b"].map(|data| {
             json!({ "data": data, "content_type": "text/plain", "key": "k" }).to_string()
         });
         publish(&broker, &[("content-type", "application/x-ndjson")], &lines.join("\n")).await;
-        let is_done = |seen: &Value| seen["stats"]["acked"] == 2 && seen["stats"]["lag"] == 0;
-        broker.until(BASE, is_done).await;
-        assert_eq!(data(&broker.take("/v1/queues/dead/receive", 9, 30.0).await), ["poison"]);
+        let is_done = |view: &Value| view["stats"]["acked"] == 2 && view["stats"]["lag"] == 0;
+        broker.until(SUBSCRIPTION, is_done).await;
+        assert_eq!(data(&broker.receive("/v1/queues/dead/receive", 9, 30.0).await), ["poison"]);
         broker.stop().await;
     };
     join_all([run(false), run(true)]).await;
@@ -63,7 +63,7 @@ async fn oldest_failing_message_is_not_used_as_probe() {
     // Message 0 is due again before the breaker allows a probe.
     settings["retry"] = json!({ "delays_ms": [400] });
     settings["max_in_flight"] = json!(1);
-    let broker = pushing(&endpoint, settings).await;
+    let broker = start_with_webhook(&endpoint, settings).await;
     let lines: Vec<_> = (0..9).map(|data| json!({ "data": data }).to_string()).collect();
     publish(&broker, &[("content-type", "application/x-ndjson")], &lines.join("\n")).await;
     // The fifth distinct message opens the breaker, so the next request is the probe.
@@ -83,14 +83,14 @@ async fn webhook_id_differs_between_clusters_and_recreated_objects() {
     // The same trace context and body, so that only the message's identity differs.
     let trace = [("x-attr-traceparent", "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00")];
     for cluster in 0..2 {
-        let broker = pushing(&endpoint, json!({})).await;
+        let broker = start_with_webhook(&endpoint, json!({})).await;
         publish(&broker, &trace, "x").await;
-        for (step, deleted) in [(1, BASE), (2, "/v1/topics/t")] {
+        for (step, deleted) in [(1, SUBSCRIPTION), (2, "/v1/topics/t")] {
             endpoint.calls(3 * cluster + step).await;
             crate::server::read(broker.request(Method::DELETE, deleted).send().await.unwrap())
                 .await;
             broker.put("/v1/topics/t", json!({})).await;
-            broker.put(BASE, spec.clone()).await;
+            broker.put(SUBSCRIPTION, spec.clone()).await;
         }
         publish(&broker, &trace, "x").await;
         endpoint.calls(3 * cluster + 3).await;

@@ -1,4 +1,4 @@
-//! An endpoint that does as it is told, and remembers what it was sent.
+//! A scripted webhook endpoint that records the requests it receives.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
@@ -14,20 +14,20 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// What an endpoint does with a call.
+/// The endpoint's reaction to one request.
 #[derive(Clone, Debug)]
-pub(crate) enum Act {
-    /// A status line and headers.
-    Answer(&'static str),
-    /// Takes the call and says nothing, for ever.
+pub(crate) enum Action {
+    /// Responds with this status line and these headers.
+    Respond(&'static str),
+    /// Reads the request and never responds.
     Hang,
-    /// Takes the call and closes the connection.
+    /// Reads the request and closes the connection.
     HangUp,
     /// Applies the action to bodies that start with `poison`, and accepts all others.
     OnPoison(&'static Self),
 }
 
-pub(crate) const OK: Act = Act::Answer("204 No Content\r\n");
+pub(crate) const OK: Action = Action::Respond("204 No Content\r\n");
 
 #[derive(Clone, Debug)]
 pub(crate) struct Received {
@@ -37,7 +37,7 @@ pub(crate) struct Received {
 
 impl Received {
     pub(crate) fn header(&self, name: &str) -> &str {
-        let found = self.headers.iter().find(|(known, _)| known == name);
+        let found = self.headers.iter().find(|(header, _)| header == name);
         found.map_or("", |(_, value)| value)
     }
 
@@ -45,7 +45,7 @@ impl Received {
         std::str::from_utf8(&self.body).unwrap()
     }
 
-    /// Whether somebody with this secret has signed it: as a receiver checks it.
+    /// Verifies the Standard Webhooks HMAC-SHA256 signature against `secret`, as a receiver would.
     pub(crate) fn is_signed(&self, secret: &str) -> bool {
         let key = BASE64.decode(secret.strip_prefix("whsec_").unwrap()).unwrap();
         let (id, at) = (self.header("webhook-id"), self.header("webhook-timestamp"));
@@ -60,12 +60,12 @@ impl Received {
             .chain_update(block.map(|byte| byte ^ 0x5c))
             .chain_update(inner)
             .finalize();
-        let wanted = format!("v1,{}", BASE64.encode(outer));
-        self.header("webhook-signature").split(' ').any(|signature| signature == wanted)
+        let expected = format!("v1,{}", BASE64.encode(outer));
+        self.header("webhook-signature").split(' ').any(|signature| signature == expected)
     }
 }
 
-/// A certificate that nobody has signed but its owner.
+/// A self-signed certificate and its key.
 pub(crate) struct Certificate {
     pub(crate) pem: String,
     der: CertificateDer<'static>,
@@ -74,9 +74,9 @@ pub(crate) struct Certificate {
 
 impl Certificate {
     pub(crate) fn of(host: &str) -> Self {
-        let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
-        let key = PrivateKeyDer::Pkcs8(made.signing_key.serialize_der().into());
-        Self { pem: made.cert.pem(), der: made.cert.der().clone(), key }
+        let generated = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
+        let key = PrivateKeyDer::Pkcs8(generated.signing_key.serialize_der().into());
+        Self { pem: generated.cert.pem(), der: generated.cert.der().clone(), key }
     }
 
     fn acceptor(&self) -> TlsAcceptor {
@@ -93,92 +93,106 @@ impl Certificate {
 pub(crate) struct Endpoint {
     pub(crate) url: String,
     calls: watch::Receiver<Vec<Received>>,
-    script: Arc<Mutex<(VecDeque<Act>, Act)>>,
-    /// Ends the endpoint with it.
-    _end: tokio_util::sync::DropGuard,
+    script: Arc<Mutex<(VecDeque<Action>, Action)>>,
+    /// Stops the endpoint when dropped.
+    _shutdown: tokio_util::sync::DropGuard,
 }
 
 impl Endpoint {
-    /// Does what the script says, then `rest` for ever.
-    pub(crate) async fn start(script: &[Act], rest: Act) -> Self {
-        Self::start_with(script, rest, None).await
+    /// Starts an endpoint that follows `script`, then applies `fallback` to all further requests.
+    pub(crate) async fn start(script: &[Action], fallback: Action) -> Self {
+        Self::start_with(script, fallback, None).await
     }
 
-    /// The same on `https`.
-    pub(crate) async fn start_secure(script: &[Act], rest: Act, by: &Certificate) -> Self {
-        Self::start_with(script, rest, Some(by.acceptor())).await
+    /// Like [`start`](Self::start), with TLS.
+    pub(crate) async fn start_tls(
+        script: &[Action],
+        fallback: Action,
+        certificate: &Certificate,
+    ) -> Self {
+        Self::start_with(script, fallback, Some(certificate.acceptor())).await
     }
 
-    async fn start_with(script: &[Act], rest: Act, acceptor: Option<TlsAcceptor>) -> Self {
+    async fn start_with(
+        script: &[Action],
+        fallback: Action,
+        acceptor: Option<TlsAcceptor>,
+    ) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let scheme = if acceptor.is_some() { "https" } else { "http" };
         let url = format!("{scheme}://{}/hook", listener.local_addr().unwrap());
-        let script = Arc::new(Mutex::new((script.iter().cloned().collect(), rest)));
+        let script = Arc::new(Mutex::new((script.iter().cloned().collect(), fallback)));
         let (sender, calls) = watch::channel(Vec::new());
         let end = tokio_util::sync::CancellationToken::new();
-        let (ended, acts) = (end.clone(), script.clone());
+        let (stopped, shared_script) = (end.clone(), script.clone());
         let sender = Arc::new(sender);
         let tasks = tokio_util::task::TaskTracker::new();
-        let calling = tasks.clone();
+        let connections = tasks.clone();
         tasks.spawn(end.clone().run_until_cancelled_owned(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let (acceptor, acts, sender) = (acceptor.clone(), acts.clone(), sender.clone());
+                let (acceptor, shared_script, sender) =
+                    (acceptor.clone(), shared_script.clone(), sender.clone());
                 let serve = async move {
-                    let Some(acceptor) = acceptor else { return serve(stream, acts, sender).await };
+                    let Some(acceptor) = acceptor else {
+                        return serve(stream, shared_script, sender).await;
+                    };
                     if let Ok(stream) = acceptor.accept(stream).await {
-                        serve(stream, acts, sender).await;
+                        serve(stream, shared_script, sender).await;
                     }
                 };
-                calling.spawn(ended.clone().run_until_cancelled_owned(serve));
+                connections.spawn(stopped.clone().run_until_cancelled_owned(serve));
             }
         }));
-        Self { url, calls, script, _end: end.drop_guard() }
+        Self { url, calls, script, _shutdown: end.drop_guard() }
     }
 
-    /// From now on it does this.
-    pub(crate) fn now(&self, rest: Act) {
-        *self.script.lock().unwrap() = (VecDeque::new(), rest);
+    /// Discards the script and applies `fallback` to all further requests.
+    pub(crate) fn switch_to(&self, fallback: Action) {
+        *self.script.lock().unwrap() = (VecDeque::new(), fallback);
     }
 
     pub(crate) fn count(&self) -> usize {
         self.calls.borrow().len()
     }
 
-    /// All calls, as soon as there are so many.
+    /// Waits for at least `count` requests, and returns all that were received.
     pub(crate) async fn calls(&self, count: usize) -> Vec<Received> {
         let mut calls = self.calls.clone();
-        let enough = calls.wait_for(|calls| count <= calls.len());
+        let enough = calls.wait_for(|calls| calls.len() >= count);
         let enough = tokio::time::timeout(Duration::from_secs(60), enough).await;
-        enough.unwrap_or_else(|_| panic!("{} of {count} calls came", self.count())).unwrap().clone()
+        enough
+            .unwrap_or_else(|_| panic!("{} of {count} requests arrived", self.count()))
+            .unwrap()
+            .clone()
     }
 }
 
 async fn serve(
     mut stream: impl AsyncRead + AsyncWrite + Unpin,
-    script: Arc<Mutex<(VecDeque<Act>, Act)>>,
+    script: Arc<Mutex<(VecDeque<Action>, Action)>>,
     calls: Arc<watch::Sender<Vec<Received>>>,
 ) {
     while let Some(received) = read(&mut stream).await {
-        let act = {
+        let action = {
             let mut script = script.lock().unwrap();
-            let rest = script.1.clone();
-            script.0.pop_front().unwrap_or(rest)
+            let fallback = script.1.clone();
+            script.0.pop_front().unwrap_or(fallback)
         };
-        let act = match act {
-            Act::OnPoison(act) if received.body.starts_with(b"poison") => act.clone(),
-            Act::OnPoison(_) => OK,
-            act => act,
+        let action = match action {
+            Action::OnPoison(action) if received.body.starts_with(b"poison") => action.clone(),
+            Action::OnPoison(_) => OK,
+            action => action,
         };
         calls.send_modify(|calls| calls.push(received));
-        match act {
-            Act::Answer(head) => {
-                let answer = format!("HTTP/1.1 {head}content-length: 0\r\n\r\n");
-                if stream.write_all(answer.as_bytes()).await.is_err() {
+        match action {
+            Action::Respond(head) => {
+                let response = format!("HTTP/1.1 {head}content-length: 0\r\n\r\n");
+                if stream.write_all(response.as_bytes()).await.is_err() {
                     return;
                 }
             }
-            Act::Hang => std::future::pending().await,
-            Act::HangUp | Act::OnPoison(_) => return,
+            Action::Hang => std::future::pending().await,
+            Action::HangUp | Action::OnPoison(_) => return,
         }
     }
 }
@@ -186,7 +200,7 @@ async fn serve(
 async fn read(stream: &mut (impl AsyncRead + Unpin)) -> Option<Received> {
     let mut bytes = Vec::new();
     let head = loop {
-        if let Some(end) = bytes.windows(4).position(|four| four == b"\r\n\r\n") {
+        if let Some(end) = bytes.windows(4).position(|window| window == b"\r\n\r\n") {
             break end;
         }
         if stream.read_buf(&mut bytes).await.ok()? == 0 {

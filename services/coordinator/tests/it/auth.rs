@@ -1,4 +1,4 @@
-//! Who may do what, in both faces, with authentication on.
+//! Authentication and role-based authorization in the native and etcd-compatible APIs.
 
 use std::time::Duration;
 
@@ -6,27 +6,27 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
-use crate::server::{Answer, Server};
-use crate::stream::Lines;
+use crate::server::{Response, Server};
+use crate::stream::StreamReader;
 
 fn b64(text: &str) -> String {
     STANDARD.encode(text)
 }
 
-async fn admin(server: &Server, token: &str, path: &str, body: Value) -> Answer {
-    let answer = call(server, token, &format!("/v3/auth/{path}"), body).await;
-    assert_eq!(answer.status, 200, "{path}: {}", answer.text());
-    answer
+async fn admin(server: &Server, token: &str, path: &str, body: Value) -> Response {
+    let response = call(server, token, &format!("/v3/auth/{path}"), body).await;
+    assert_eq!(response.status, 200, "{path}: {}", response.text());
+    response
 }
 
-async fn call(server: &Server, token: &str, path: &str, body: Value) -> Answer {
+async fn call(server: &Server, token: &str, path: &str, body: Value) -> Response {
     let request = server.request("POST", path).body(body.to_string());
     server
         .send(if token.is_empty() { request } else { request.header("authorization", token) })
         .await
 }
 
-async fn native(server: &Server, token: &str, method: &str, path: &str, body: &str) -> Answer {
+async fn native(server: &Server, token: &str, method: &str, path: &str, body: &str) -> Response {
     let request = server.request(method, path).body(body.to_owned());
     let request = match token {
         "" => request,
@@ -37,12 +37,13 @@ async fn native(server: &Server, token: &str, method: &str, path: &str, body: &s
 
 async fn token(server: &Server, name: &str) -> String {
     let body = json!({ "name": name, "password": "p" });
-    let answer = admin(server, "", "authenticate", body).await;
-    answer.json()["token"].as_str().unwrap().to_owned()
+    let response = admin(server, "", "authenticate", body).await;
+    response.json()["token"].as_str().unwrap().to_owned()
 }
 
-/// Root, a reader of r/, a writer of w/, and nobody in particular; authentication is on.
-async fn secured() -> Server {
+/// Starts a server with authentication enabled and the users `root`, `reader` (reads `r/`),
+/// `writer` (writes `w/`) and `nobody` (no role).
+async fn start_with_users() -> Server {
     let server = Server::start().await;
     for name in ["root", "reader", "writer", "nobody"] {
         admin(&server, "", "user/add", json!({ "name": name, "password": "p" })).await;
@@ -62,11 +63,12 @@ async fn secured() -> Server {
     server
 }
 
-/// What the face of an etcd answers root, reader, writer, nobody and no token at all.
+/// Returns etcd API calls with the expected status for `root`, `reader`, `writer`, `nobody` and an
+/// anonymous client.
 fn etcd_matrix() -> Vec<(&'static str, Value, [u16; 5])> {
     let put = |key: &str| json!({ "key": b64(key), "value": b64("v") });
     let one = |key: &str| json!({ "key": b64(key) });
-    let shown = |key: &str| json!({ "key": b64(key), "value": b64("v"), "prev_kv": true });
+    let put_with_prev = |key: &str| json!({ "key": b64(key), "value": b64("v"), "prev_kv": true });
     let txn = |compare: &str, op: Value| {
         json!({ "compare": [{ "key": b64(compare), "target": "MOD", "mod_revision": 9999 }],
                 "success": [op] })
@@ -84,14 +86,14 @@ fn etcd_matrix() -> Vec<(&'static str, Value, [u16; 5])> {
         ("kv/range", json!({ "key": b64("x"), "serializable": true }), [200, 403, 403, 403, 400]),
         ("kv/put", put("w/a"), [200, 403, 200, 403, 400]),
         ("kv/put", put("r/a"), [200, 403, 403, 403, 400]),
-        ("kv/put", shown("w/a"), [200, 403, 403, 403, 400]),
+        ("kv/put", put_with_prev("w/a"), [200, 403, 403, 403, 400]),
         ("kv/deleterange", one("w/none"), [200, 403, 200, 403, 400]),
         (
             "kv/deleterange",
             json!({ "key": b64("w/n"), "range_end": b64("x") }),
             [200, 403, 403, 403, 400],
         ),
-        // The branch that is not taken counts too.
+        // The branch that is not taken is authorized too.
         ("kv/txn", txn("r/a", json!({ "request_put": put("w/b") })), [200, 403, 403, 403, 400]),
         ("kv/txn", txn("r/a", json!({ "request_range": one("r/a") })), [200, 200, 403, 403, 400]),
         ("kv/txn", txn("r/a", nested), [200, 403, 403, 403, 400]),
@@ -121,7 +123,7 @@ fn etcd_matrix() -> Vec<(&'static str, Value, [u16; 5])> {
     ]
 }
 
-/// The same for the native face.
+/// Like [`etcd_matrix`], for the native API. Status 0 skips the case.
 const NATIVE: &[(&str, &str, &str, [u16; 5])] = &[
     ("GET", "/v1/kv/r/a", "", [200, 200, 403, 403, 401]),
     ("GET", "/v1/kv/r/a?consistency=serializable", "", [200, 200, 403, 403, 401]),
@@ -147,10 +149,10 @@ const NATIVE: &[(&str, &str, &str, [u16; 5])] = &[
 ];
 
 #[tokio::test]
-async fn large_etcd_request_without_a_token_is_rejected_before_its_body_is_read() {
+async fn large_anonymous_etcd_request_is_rejected_before_body_is_read() {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
-    let server = secured().await;
+    let server = start_with_users().await;
     let address = server.url("").replace("http://", "");
     let mut socket = tokio::net::TcpStream::connect(address).await.unwrap();
     let head = "POST /v3/kv/put HTTP/1.1\r\nhost: localhost\r\ncontent-length: 1000000\r\n\r\n";
@@ -165,8 +167,8 @@ async fn large_etcd_request_without_a_token_is_rejected_before_its_body_is_read(
 }
 
 #[tokio::test]
-async fn everybody_may_do_what_their_roles_say_and_nothing_else() {
-    let server = secured().await;
+async fn each_user_gets_exactly_its_role_permissions() {
+    let server = start_with_users().await;
     let mut tokens = Vec::new();
     for name in ["root", "reader", "writer", "nobody"] {
         tokens.push(token(&server, name).await);
@@ -174,93 +176,93 @@ async fn everybody_may_do_what_their_roles_say_and_nothing_else() {
     tokens.push(String::new());
     for (path, body, expected) in etcd_matrix() {
         for (token, expected) in tokens.iter().zip(expected) {
-            let answer = call(&server, token, &format!("/v3/{path}"), body.clone()).await;
-            // Root repeats what the one before has done: another refusal than for want of rights.
-            assert_eq!(answer.status, expected, "{path} {body}: {}", answer.text());
+            let response = call(&server, token, &format!("/v3/{path}"), body.clone()).await;
+            // Some calls fail for `root` too, for a reason other than permissions.
+            assert_eq!(response.status, expected, "{path} {body}: {}", response.text());
         }
     }
     for (method, path, body, expected) in NATIVE {
         for (token, expected) in tokens.iter().zip(expected).filter(|(_, expected)| **expected != 0)
         {
-            let answer = native(&server, token, method, path, body).await;
-            assert_eq!(answer.status, *expected, "{method} {path}: {}", answer.text());
+            let response = native(&server, token, method, path, body).await;
+            assert_eq!(response.status, *expected, "{method} {path}: {}", response.text());
         }
     }
 }
 
 #[tokio::test]
-async fn whoever_guesses_passwords_is_slowed_down_and_who_was_right_is_not() {
-    let server = secured().await;
+async fn failed_logins_are_rate_limited_but_verified_password_is_not() {
+    let server = start_with_users().await;
     token(&server, "writer").await;
-    let guess = async |password: &str| {
+    let login = async |password: &str| {
         let body = json!({ "name": "writer", "password": password });
         server.post("/v3/auth/authenticate", body).await.status
     };
-    let mut guesses = Vec::new();
+    let mut statuses = Vec::new();
     for at in 0..25 {
-        guesses.push(guess(&at.to_string()).await);
+        statuses.push(login(&at.to_string()).await);
     }
-    assert_eq!(guesses, [vec![400; 20], vec![429; 5]].concat());
-    assert_eq!(guess("p").await, 200);
+    assert_eq!(statuses, [vec![400; 20], vec![429; 5]].concat());
+    assert_eq!(login("p").await, 200);
     server.clock.advance(Duration::from_secs(1));
-    assert_eq!((guess("q").await, guess("r").await), (400, 429));
+    assert_eq!((login("q").await, login("r").await), (400, 429));
 }
 
-/// With a file of tokens, and no users.
+/// Uses a tokens file and no etcd users.
 #[tokio::test]
-async fn whoever_guesses_tokens_is_slowed_down_in_both_faces() {
+async fn invalid_tokens_are_rate_limited_in_both_apis() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut config = coordinator::Config::default();
     config.auth.tokens_file = file.path().to_str().unwrap().to_owned();
-    let server = Server::with(config).await;
-    let nobody = server.get("/v1/kv/x").await;
-    nobody.is_problem(401, "unauthenticated");
-    assert!(!nobody.text().contains("/v3/auth"), "{}", nobody.text());
-    assert_eq!(nobody.header("www-authenticate"), "Bearer realm=\"quartet\"");
+    let server = Server::start_with(config).await;
+    let anonymous = server.get("/v1/kv/x").await;
+    anonymous.assert_problem(401, "unauthenticated");
+    assert!(!anonymous.text().contains("/v3/auth"), "{}", anonymous.text());
+    assert_eq!(anonymous.header("www-authenticate"), "Bearer realm=\"quartet\"");
     for at in 0..20 {
-        let answer = match at % 2 {
+        let response = match at % 2 {
             0 => native(&server, "qt_guess", "GET", "/v1/kv/x", "").await,
             _ => call(&server, "qt_guess", "/v3/kv/range", json!({ "key": b64("x") })).await,
         };
-        assert_eq!(answer.status, 401, "{at}: {}", answer.text());
+        assert_eq!(response.status, 401, "{at}: {}", response.text());
     }
-    native(&server, "qt_guess", "GET", "/v1/kv/x", "").await.is_problem(429, "rate-limited");
+    native(&server, "qt_guess", "GET", "/v1/kv/x", "").await.assert_problem(429, "rate-limited");
     let etcd = call(&server, "qt_guess", "/v3/kv/range", json!({ "key": b64("x") })).await;
     assert_eq!((etcd.status, &etcd.json()["code"]), (429, &json!(8)));
 }
 
 #[tokio::test]
-async fn a_right_that_is_taken_back_is_gone_at_once() {
-    let server = secured().await;
+async fn revocation_takes_effect_immediately() {
+    let server = start_with_users().await;
     let (root, writer) = (token(&server, "root").await, token(&server, "writer").await);
     assert_eq!(native(&server, &writer, "PUT", "/v1/kv/w/a", "1").await.status, 200);
     admin(&server, &root, "user/revoke", json!({ "name": "writer", "role": "writer" })).await;
-    native(&server, &writer, "PUT", "/v1/kv/w/a", "2").await.is_problem(403, "forbidden");
+    native(&server, &writer, "PUT", "/v1/kv/w/a", "2").await.assert_problem(403, "forbidden");
     admin(&server, &root, "user/changepw", json!({ "name": "writer", "password": "q" })).await;
-    native(&server, &writer, "PUT", "/v1/kv/w/a", "2").await.is_problem(401, "unauthenticated");
+    native(&server, &writer, "PUT", "/v1/kv/w/a", "2").await.assert_problem(401, "unauthenticated");
     admin(&server, &root, "user/delete", json!({ "name": "writer" })).await;
-    let gone = json!({ "name": "writer", "password": "q" });
-    let answer = server.post("/v3/auth/authenticate", gone).await;
-    assert_eq!((answer.status, &answer.json()["code"]), (400, &json!(3)));
-    let kept = server.post("/v3/auth/user/delete", json!({ "name": "root" })).await;
-    assert_eq!(kept.json()["message"], "etcdserver: user name is empty");
-    let kept = call(&server, &root, "/v3/auth/user/delete", json!({ "name": "root" })).await;
-    assert_eq!(kept.json()["message"], "etcdserver: invalid auth management");
+    let deleted_user = json!({ "name": "writer", "password": "q" });
+    let response = server.post("/v3/auth/authenticate", deleted_user).await;
+    assert_eq!((response.status, &response.json()["code"]), (400, &json!(3)));
+    let rejected = server.post("/v3/auth/user/delete", json!({ "name": "root" })).await;
+    assert_eq!(rejected.json()["message"], "etcdserver: user name is empty");
+    let rejected = call(&server, &root, "/v3/auth/user/delete", json!({ "name": "root" })).await;
+    assert_eq!(rejected.json()["message"], "etcdserver: invalid auth management");
 }
 
 #[tokio::test]
-async fn a_token_lives_while_it_is_used_and_not_longer() {
-    let server = secured().await;
+async fn token_expires_only_when_idle() {
+    let server = start_with_users().await;
     let (root, reader) = (token(&server, "root").await, token(&server, "reader").await);
     for _ in 0..5 {
         server.clock.advance(Duration::from_secs(200));
-        // A read notes its use a moment later, a write with itself.
-        let answer = native(&server, &reader, "GET", "/v1/kv/r/a", "").await;
-        assert_eq!(answer.status, 200);
+        // A read renews its token asynchronously; a write does so in its own log entry.
+        let response = native(&server, &reader, "GET", "/v1/kv/r/a", "").await;
+        assert_eq!(response.status, 200);
         assert_eq!(native(&server, &root, "PUT", "/v1/kv/x", "").await.status, 200);
         server.clock.advance(Duration::from_secs(80));
         for _ in 0..400 {
-            // The note is a command like any: it is there once a later one is.
+            // The renewal is an ordinary command, so it has been applied once a later command has.
             if native(&server, &root, "PUT", "/v1/kv/x", "").await.status == 200 {
                 break;
             }
@@ -268,38 +270,38 @@ async fn a_token_lives_while_it_is_used_and_not_longer() {
         assert_eq!(native(&server, &reader, "GET", "/v1/kv/r/a", "").await.status, 200);
     }
     server.clock.advance(Duration::from_secs(301));
-    native(&server, &reader, "GET", "/v1/kv/r/a", "").await.is_problem(401, "unauthenticated");
+    native(&server, &reader, "GET", "/v1/kv/r/a", "").await.assert_problem(401, "unauthenticated");
     let expired = call(&server, &root, "/v3/kv/put", json!({ "key": b64("x") })).await;
     assert_eq!(expired.json()["message"], "etcdserver: invalid auth token");
 }
 
 #[tokio::test]
-async fn users_and_tokens_survive_a_restart_and_a_backup_has_no_tokens() {
-    let mut server = secured().await;
+async fn users_and_tokens_survive_restart_and_backup_omits_tokens() {
+    let mut server = start_with_users().await;
     let (root, reader) = (token(&server, "root").await, token(&server, "reader").await);
     server.restart().await;
     assert_eq!(native(&server, &reader, "GET", "/v1/kv/r/a", "").await.status, 200);
-    server.get("/v1/kv/r/a").await.is_problem(401, "unauthenticated");
+    server.get("/v1/kv/r/a").await.assert_problem(401, "unauthenticated");
     let backup = native(&server, &root, "GET", "/v1/snapshot", "").await.body;
     let contains = |text: &str| backup.windows(text.len()).any(|window| window == text.as_bytes());
     assert!(contains("reader") && !contains(&reader) && !contains(&root));
     let off = call(&server, &root, "/v3/auth/disable", json!({})).await;
     assert_eq!(off.status, 200, "{}", off.text());
     assert_eq!(server.get("/v1/kv/x").await.status, 200);
-    // A token of the time before means nothing, and does no harm.
+    // With authentication disabled, an old token is ignored.
     assert_eq!(native(&server, &reader, "GET", "/v1/kv/x", "").await.status, 200);
 }
 
 #[tokio::test]
-async fn a_watch_ends_with_the_right_to_it() {
-    let server = secured().await;
+async fn watch_ends_when_permission_is_revoked() {
+    let server = start_with_users().await;
     let (root, reader) = (token(&server, "root").await, token(&server, "reader").await);
     let create = json!({ "create_request": { "key": b64("r/"), "range_end": b64("r0") } });
     let request = server.request("POST", "/v3/watch").header("authorization", &reader);
-    let mut etcd = Lines::open(request.body(create.to_string())).await;
+    let mut etcd = StreamReader::open(request.body(create.to_string())).await;
     assert_eq!(etcd.message().await["created"], true);
     let request = server.request("GET", "/v1/watch?prefix=r/");
-    let mut sse = Lines::open(request.bearer_auth(&reader)).await;
+    let mut sse = StreamReader::open(request.bearer_auth(&reader)).await;
     assert_eq!(native(&server, &root, "PUT", "/v1/kv/r/a", "1").await.status, 200);
     assert_eq!(etcd.message().await["events"][0]["kv"]["key"], b64("r/a"));
     assert_eq!(sse.change().await.data["key"], "r/a");
@@ -312,34 +314,37 @@ async fn a_watch_ends_with_the_right_to_it() {
 }
 
 #[tokio::test]
-async fn a_lease_is_as_protected_as_its_keys() {
-    let server = secured().await;
+async fn lease_access_requires_permission_on_its_keys() {
+    let server = start_with_users().await;
     let (root, writer) = (token(&server, "root").await, token(&server, "writer").await);
     let lease = call(&server, "", "/v3/lease/grant", json!({ "TTL": 60, "ID": 7 })).await;
     assert_eq!(lease.status, 200);
     let put = |key: &str| json!({ "key": b64(key), "lease": 7 });
     assert_eq!(call(&server, &root, "/v3/kv/put", put("x")).await.status, 200);
-    // Whoever could hang a key on it, or end it, would decide about x.
+    // Attaching a key to the lease or revoking it requires write permission on `x`.
     assert_eq!(call(&server, &writer, "/v3/kv/put", put("w/a")).await.status, 403);
     let revoke = json!({ "ID": 7 });
     assert_eq!(call(&server, &writer, "/v3/lease/revoke", revoke.clone()).await.status, 403);
     assert_eq!(native(&server, &writer, "DELETE", "/v1/leases/7", "").await.status, 403);
-    let look = json!({ "ID": 7, "keys": true });
-    assert_eq!(call(&server, &writer, "/v3/lease/timetolive", look.clone()).await.status, 403);
+    let ttl_request = json!({ "ID": 7, "keys": true });
+    assert_eq!(
+        call(&server, &writer, "/v3/lease/timetolive", ttl_request.clone()).await.status,
+        403
+    );
     assert_eq!(native(&server, &writer, "GET", "/v1/leases/7", "").await.status, 403);
     assert_eq!(
-        call(&server, &root, "/v3/lease/timetolive", look).await.json()["keys"][0],
+        call(&server, &root, "/v3/lease/timetolive", ttl_request).await.json()["keys"][0],
         b64("x")
     );
-    // Renewing takes no credentials, as with etcd.
+    // As in etcd, a keepalive needs no credentials.
     let renewed = call(&server, "", "/v3/lease/keepalive", json!({ "ID": 7 })).await;
     assert_eq!(renewed.json()["result"]["TTL"], "60");
     assert_eq!(call(&server, &root, "/v3/lease/revoke", revoke).await.status, 200);
 }
 
 #[tokio::test]
-async fn a_guessed_idempotency_key_shows_nobody_anything() {
-    let server = secured().await;
+async fn idempotency_key_of_other_user_reveals_nothing() {
+    let server = start_with_users().await;
     let root = token(&server, "root").await;
     let writer = token(&server, "writer").await;
     let txn =
@@ -350,13 +355,14 @@ async fn a_guessed_idempotency_key_shows_nobody_anything() {
         server.send(request.header("content-type", "application/json").body(txn.to_string()))
     };
     assert_eq!(send(root).await.status, 200);
-    send(writer).await.is_problem(403, "forbidden");
+    send(writer).await.assert_problem(403, "forbidden");
 }
 
-/// Watchers are woken with a store that may be older than the one that let them in.
+/// A watcher may be woken with a version of the store that is older than the one that authorized
+/// it.
 #[tokio::test]
-async fn a_watch_is_allowed_by_what_was_granted_just_before() {
-    let server = secured().await;
+async fn watch_honours_permission_granted_just_before() {
+    let server = start_with_users().await;
     let root = token(&server, "root").await;
     for at in 0..5 {
         let name = format!("new{at}");
@@ -365,25 +371,25 @@ async fn a_watch_is_allowed_by_what_was_granted_just_before() {
         let token = token(&server, &name).await;
         let native = server.request("GET", "/v1/watch?prefix=r/&from_revision=1");
         let mut native =
-            Lines::open(native.header("authorization", format!("Bearer {token}"))).await;
+            StreamReader::open(native.header("authorization", format!("Bearer {token}"))).await;
         assert_eq!(native.change().await.name, "put");
         let create = json!({ "create_request": { "key": b64("r/"), "range_end": b64("r0"),
                                                  "start_revision": 1 } });
         let etcd = server.request("POST", "/v3/watch").body(create.to_string());
-        let mut etcd = Lines::open(etcd.header("authorization", token)).await;
+        let mut etcd = StreamReader::open(etcd.header("authorization", token)).await;
         assert_eq!(etcd.message().await["created"], true);
         assert!(etcd.message().await["events"].is_array());
     }
 }
 
 #[tokio::test]
-async fn a_password_that_is_hashed_already_is_refused() {
-    let server = secured().await;
+async fn prehashed_password_is_rejected() {
+    let server = start_with_users().await;
     let root = token(&server, "root").await;
     let hashed = json!({ "name": "migrated", "hashedPassword": "JDJhJDEwJA==" });
     for path in ["user/add", "user/changepw"] {
-        let answer = call(&server, &root, &format!("/v3/auth/{path}"), hashed.clone()).await;
-        assert_eq!((answer.status, &answer.json()["code"]), (400, &json!(3)), "{path}");
+        let response = call(&server, &root, &format!("/v3/auth/{path}"), hashed.clone()).await;
+        assert_eq!((response.status, &response.json()["code"]), (400, &json!(3)), "{path}");
     }
     let users = admin(&server, &root, "user/list", json!({})).await;
     assert!(!users.text().contains("migrated"));

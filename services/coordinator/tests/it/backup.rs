@@ -1,4 +1,4 @@
-//! A backup is taken while others write, and brought back by the program itself.
+//! Backups under write load, restored with the `restore` command.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,14 +9,14 @@ use testkit::{Process, free_port};
 use crate::process;
 use crate::server::Server;
 
-async fn everything(url: &str, revision: u64) -> Value {
+async fn all_keys(url: &str, revision: u64) -> Value {
     let path = format!("{url}/v1/kv?prefix=&limit=10000&revision={revision}");
     let text = reqwest::get(path).await.unwrap().text().await.unwrap();
     serde_json::from_str::<Value>(&text).unwrap()["kvs"].take()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_backup_under_load_is_the_store_at_one_revision() {
+async fn backup_under_load_is_consistent_at_one_revision() {
     let server = Server::start().await;
     for at in 0..100 {
         server.put(&format!("/v1/kv/before{at}"), &"v".repeat(3000)).await;
@@ -30,7 +30,7 @@ async fn a_backup_under_load_is_the_store_at_one_revision() {
         async move {
             let mut at = 0;
             while !stop.load(Ordering::SeqCst) {
-                // Two keys at once: a backup has both or none.
+                // The two keys are written atomically, so a backup has both or neither.
                 let put = |name| json!({ "put": { "key": format!("{name}/{at}"), "value": "v" } });
                 let txn = json!({ "then": [put("left"), put("right")] });
                 assert_eq!(server.post("/v1/txn", txn).await.status, 200);
@@ -51,7 +51,7 @@ async fn a_backup_under_load_is_the_store_at_one_revision() {
         }
     };
     let (written, backup) = tokio::join!(writer, backups);
-    assert!(written > 0, "there was a load");
+    assert!(written > 0, "the writer made progress");
     assert_eq!(backup.status, 200);
     let revision: u64 = backup.header("x-revision").parse().unwrap();
     let sum = backup.body[backup.body.len() - 32..].iter().map(|byte| format!("{byte:02x}"));
@@ -63,29 +63,29 @@ async fn a_backup_under_load_is_the_store_at_one_revision() {
     restore(dir.path(), &["--data-dir", "exact"]);
     restore(dir.path(), &["--data-dir", "bumped", "--bump-revision", "1000000"]);
 
-    let expected = everything(&server.url(""), revision).await;
+    let expected = all_keys(&server.url(""), revision).await;
     let (exact, url) = start(dir.path(), "exact").await;
-    assert_eq!(everything(&url, revision).await, expected);
+    assert_eq!(all_keys(&url, revision).await, expected);
     let cluster = json_of(&url, "/v1/cluster").await;
     assert_eq!(cluster["revision"], revision);
     let original = server.get("/v1/cluster").await.json();
     assert_ne!(cluster["cluster_id"], original["cluster_id"]);
     let old = json_of(&url, "/v1/kv/before0?meta=true&revision=2").await;
-    assert_eq!(old["mod_revision"], 2, "history is there");
+    assert_eq!(old["mod_revision"], 2, "the history is restored");
     let leases = json_of(&url, &format!("/v1/leases/{lease}")).await;
     assert_eq!(leases["keys"], json!(["leased"]));
     drop(exact);
 
     let (_bumped, url) = start(dir.path(), "bumped").await;
     let now = revision + 1_000_000;
-    assert_eq!(everything(&url, now).await, expected);
-    // Whoever saw the old cluster go on after the backup must not take this one for its future.
+    assert_eq!(all_keys(&url, now).await, expected);
+    // A client that saw revisions of the old cluster after the backup must not resume from them.
     let watch = reqwest::get(format!("{url}/v1/watch?prefix=&from_revision={}", revision + 5));
     assert_eq!(watch.await.unwrap().status(), 410);
     let body =
         json!({ "create_request": { "key": "AA==", "range_end": "AA==", "start_revision": 2 } });
     let request = reqwest::Client::new().post(format!("{url}/v3/watch")).body(body.to_string());
-    let mut lines = crate::stream::Lines::open(request).await;
+    let mut lines = crate::stream::StreamReader::open(request).await;
     assert_eq!(lines.message().await["created"], true);
     assert_eq!(lines.message().await["compact_revision"], now.to_string());
     let client = reqwest::Client::new();
@@ -98,8 +98,8 @@ async fn a_backup_under_load_is_the_store_at_one_revision() {
 fn restore(dir: &std::path::Path, arguments: &[&str]) {
     let mut command = process::command(dir);
     let output = command.args(["restore", "--from", "backup"]).args(arguments).output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(output.status.success(), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.success(), "{stderr}");
 }
 
 async fn start(dir: &std::path::Path, data_dir: &str) -> (Process, String) {
@@ -116,26 +116,26 @@ async fn json_of(url: &str, path: &str) -> Value {
 }
 
 #[tokio::test]
-async fn what_is_there_is_not_overwritten_and_what_is_damaged_not_restored() {
+async fn restore_rejects_used_directory_and_corrupt_backup() {
     let server = Server::start().await;
     server.put("/v1/kv/a", "1").await;
     let backup = server.get("/v1/snapshot").await.body;
     let dir = tempfile::tempdir().unwrap();
-    let refused = |file: &[u8], data_dir: &str, text: &str| {
+    let assert_rejected = |file: &[u8], data_dir: &str, text: &str| {
         std::fs::write(dir.path().join("backup"), file).unwrap();
         let mut command = process::command(dir.path());
         command.args(["restore", "--from", "backup", "--data-dir", data_dir]);
         let output = command.output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
-        assert!(!output.status.success() && said.contains(text), "{said}");
+        let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+        assert!(!output.status.success() && stderr.contains(text), "{stderr}");
     };
     std::fs::create_dir(dir.path().join("full")).unwrap();
     std::fs::write(dir.path().join("full/file"), "x").unwrap();
-    refused(&backup, "full", "is not empty");
-    let mut damaged = backup.clone();
-    damaged[20] ^= 1;
-    refused(&damaged, "new", "checksum");
-    refused(&backup[..backup.len() - 5], "new", "checksum");
-    refused(b"something else", "new", "not a coordinator backup");
+    assert_rejected(&backup, "full", "is not empty");
+    let mut corrupt = backup.clone();
+    corrupt[20] ^= 1;
+    assert_rejected(&corrupt, "new", "checksum");
+    assert_rejected(&backup[..backup.len() - 5], "new", "checksum");
+    assert_rejected(b"something else", "new", "not a coordinator backup");
     assert!(!dir.path().join("new").exists(), "nothing is left behind");
 }

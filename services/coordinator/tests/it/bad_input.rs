@@ -1,11 +1,11 @@
-//! Nothing that can be sent is a mistake of ours: 4xx, in time, with a text.
+//! Invalid requests get a 4xx response with an explanation, and never a 500 or a hang.
 
 use serde_json::{Value, json};
 
 use crate::server::Server;
 
 #[tokio::test]
-async fn malformed_requests_are_refused_with_a_problem() {
+async fn malformed_requests_return_400_problem() {
     let server = Server::start().await;
     let long = "k".repeat(5000);
     let instance = |value: Value| value.to_string();
@@ -55,40 +55,47 @@ async fn malformed_requests_are_refused_with_a_problem() {
         ),
         ("POST", "/v1/compact".into(), r#"{"revision":"x"}"#.into()),
     ] {
-        let answer = server.call(method, &path, body.clone()).await;
-        let shown = path.chars().take(60).collect::<String>();
-        assert_eq!(answer.status, 400, "{method} {shown} {body:.60}: {}", answer.text());
-        assert_eq!(answer.header("content-type"), "application/problem+json", "{method} {shown}");
+        let response = server.call(method, &path, body.clone()).await;
+        let short_path = path.chars().take(60).collect::<String>();
+        assert_eq!(response.status, 400, "{method} {short_path} {body:.60}: {}", response.text());
+        assert_eq!(
+            response.header("content-type"),
+            "application/problem+json",
+            "{method} {short_path}"
+        );
     }
-    server.post("/v1/kv/a", json!("v")).await.is_problem(405, "method-not-allowed");
-    server.post("/v1/lock/a", json!({})).await.is_problem(404, "not-found");
+    server.post("/v1/kv/a", json!("v")).await.assert_problem(405, "method-not-allowed");
+    server.post("/v1/lock/a", json!({})).await.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
-async fn what_is_too_large_is_refused_on_both_faces() {
+async fn oversized_request_is_rejected_in_both_apis() {
     let server = Server::start().await;
     let value = "x".repeat(1537 << 10);
-    server.put("/v1/kv/a", &value).await.is_problem(413, "too-large");
-    server.put("/v1/kv/a", &"x".repeat(9 << 20)).await.is_problem(413, "too-large");
+    server.put("/v1/kv/a", &value).await.assert_problem(413, "too-large");
+    server.put("/v1/kv/a", &"x".repeat(9 << 20)).await.assert_problem(413, "too-large");
     let half = |key: &str| json!({ "put": { "key": key, "value": &value[..800 << 10] } });
     let (one, two) = (half("b"), half("c"));
     server.post("/v1/txn", json!({ "then": [one] })).await.json()["revision"].as_u64().unwrap();
     let both = json!({ "then": [one, { "txn": { "then": [two] } }] });
-    server.post("/v1/txn", both).await.is_problem(413, "too-large");
+    server.post("/v1/txn", both).await.assert_problem(413, "too-large");
     let instance = json!({ "address": "h", "port": 1, "meta": { "m": value } });
-    server.call("PUT", "/v1/services/a/b", instance.to_string()).await.is_problem(413, "too-large");
+    server
+        .call("PUT", "/v1/services/a/b", instance.to_string())
+        .await
+        .assert_problem(413, "too-large");
     let request = json!({ "key": "YQ==", "value": "x".repeat(1500 << 12) });
-    let answer = server.post("/v3/kv/put", request).await;
-    assert_eq!((answer.status, &answer.json()["code"]), (400, &json!(3)));
-    assert_eq!(answer.json()["message"], "etcdserver: request is too large");
+    let response = server.post("/v3/kv/put", request).await;
+    assert_eq!((response.status, &response.json()["code"]), (400, &json!(3)));
+    assert_eq!(response.json()["message"], "etcdserver: request is too large");
     assert_eq!(server.put("/v1/kv/a", &value[..1536 << 10]).await.status, 201);
-    // The message counts as it is, not as base64 makes it.
+    // The limit applies to the decoded size, not the base64 size.
     let request = json!({ "key": "YQ==", "value": "x".repeat((1500 << 10) / 3 * 4) });
     assert_eq!(server.post("/v3/kv/put", request).await.status, 200);
 }
 
 #[tokio::test]
-async fn etcd_calls_fail_in_the_words_of_etcd() {
+async fn invalid_etcd_requests_return_etcd_errors() {
     let server = Server::start().await;
     for (path, body, status, code) in [
         ("/v3/kv/range", "{\"key\":1}", 400, 3),
@@ -102,9 +109,9 @@ async fn etcd_calls_fail_in_the_words_of_etcd() {
         ("/v3/watch", "nonsense", 400, 2),
         ("/v3/kv/put", "{\"key\":\"YQ==\",\"value\":\"YQ==\",\"ignore_value\":true}", 400, 3),
     ] {
-        let answer = server.call("POST", path, body).await;
-        assert_eq!(answer.status, status, "{path} {body}: {}", answer.text());
-        assert_eq!(answer.json()["code"], code, "{path} {body}");
-        assert_eq!(answer.json()["error"], answer.json()["message"]);
+        let response = server.call("POST", path, body).await;
+        assert_eq!(response.status, status, "{path} {body}: {}", response.text());
+        assert_eq!(response.json()["code"], code, "{path} {body}");
+        assert_eq!(response.json()["error"], response.json()["message"]);
     }
 }

@@ -1,16 +1,16 @@
-//! What a real etcd 3.5.1 answered to the same requests, byte for byte, and what a 3.4.23 did, as far
-//! as its clients depend on it.
+//! Replays traffic captured from real etcd servers. Responses must match etcd 3.5.1 byte for byte,
+//! and etcd 3.4.23 as far as its clients depend on it.
 //!
-//! `fixtures/etcd-*.jsonl` hold the requests in the order they were sent to an empty store. What may
-//! differ is listed here, with the reason.
+//! `fixtures/etcd-*.jsonl` hold the requests in the order in which they were sent to an empty
+//! store. This file lists each permitted difference with its reason.
 
 use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::server::{Answer, Server};
-use crate::stream::Lines;
+use crate::server::{Response, Server};
+use crate::stream::StreamReader;
 
 #[derive(Deserialize)]
 struct Capture {
@@ -23,24 +23,24 @@ struct Capture {
     content_type: Option<String>,
     #[serde(default)]
     left_open: bool,
-    /// The token of the only user, under the name it had then.
+    /// The token that the only user had when the capture was made.
     authorization: Option<String>,
 }
 
-/// How our answer may relate to etcd's.
+/// The way to compare the coordinator's response with the captured one.
 enum Rule {
-    /// The same bytes, once ids are replaced by ours.
+    /// Identical bytes, after substituting the coordinator's ids.
     Same,
-    /// Status, and code if there is one: texts of parsers and of our own 404 differ.
+    /// Same status and error code, if any. The texts of parse errors and of 404 differ.
     StatusAndCode,
-    /// The same fields: sizes, names, indexes and addresses differ.
+    /// Same fields. Sizes, names, indexes and addresses differ.
     Fields,
-    /// The same values, in any order. What etcd has since added to answers may be there too, and a
-    /// failed precondition is 400 since, not 412.
+    /// Same values as etcd 3.4, in any order. Fields that etcd added later are allowed, and a
+    /// failed precondition is now 400 instead of 412.
     Older,
-    /// Not sent. Why.
+    /// The request is not sent, for the given reason.
     Skip(&'static str),
-    /// The server chose this lease: it is granted first, and named in the request.
+    /// etcd generated this lease id. The test grants the lease first and names it in the request.
     OnLease(i64),
 }
 
@@ -49,17 +49,17 @@ fn rule(capture: &Capture) -> Rule {
         4 => Rule::Skip("we have /livez"),
         64 => Rule::Skip("we have hashkv, as 3.6 does"),
         18 | 19 | 87 | 89 | 92 => Rule::StatusAndCode,
-        // 1: our own version and node are in it.
+        // Capture 1 contains the server's version and node name.
         1 | 52 | 56 | 63 => Rule::Fields,
         53..=55 => Rule::Skip("membership of one node"),
-        // The names of their keys end in these ids.
+        // The lock and election keys end in these lease ids.
         75 => Rule::OnLease(0x7d7b_a206_09a5_7638),
         77 => Rule::OnLease(0x7d7b_a206_09a5_763c),
         _ => Rule::Same,
     }
 }
 
-/// What 3.4 answers otherwise than the 3.5 that we answer like.
+/// Returns the rule for a capture of etcd 3.4. The coordinator follows 3.5 where they differ.
 fn older_rule(capture: &Capture) -> Rule {
     match capture.n {
         67 => Rule::Skip("3.4 has no /v3/auth/status"),
@@ -73,12 +73,12 @@ fn older_rule(capture: &Capture) -> Rule {
 }
 
 #[tokio::test]
-async fn a_real_etcd_answered_the_same() {
+async fn responses_match_etcd_3_5_captures() {
     replay(include_str!("../fixtures/etcd-3.5.1.jsonl"), rule).await;
 }
 
 #[tokio::test]
-async fn an_older_etcd_answered_the_same_values() {
+async fn response_values_match_etcd_3_4_captures() {
     replay(include_str!("../fixtures/etcd-3.4.23.jsonl"), older_rule).await;
 }
 
@@ -88,20 +88,20 @@ async fn replay(captures: &str, rule: impl Fn(&Capture) -> Rule) {
     for line in captures.lines() {
         let capture: Capture = serde_json::from_str(line).unwrap();
         match capture.n {
-            // Time passed between the grants and the keepalives, and between those and the look.
+            // In the capture, time passed before the keepalives and again before the TTL query.
             42 => server.clock.advance(Duration::from_millis(100)),
             46 => server.clock.advance(Duration::from_millis(500)),
             _ => {}
         }
         match rule(&capture) {
-            Rule::Skip(_why) => {}
+            Rule::Skip(_reason) => {}
             Rule::OnLease(id) => {
                 server.post("/v3/lease/grant", json!({ "TTL": 60, "ID": id })).await;
                 let body = capture.request.as_deref().unwrap();
                 let mut request: Value = serde_json::from_str(body).unwrap();
                 request["lease"] = json!(id);
-                let answer = server.post(&capture.path, request).await;
-                compare(&answer, &capture, &Rule::Same, &ours);
+                let response = server.post(&capture.path, request).await;
+                compare(&response, &capture, &Rule::Same, &ours);
             }
             Rule::Same if capture.left_open => compare_stream(&server, &capture, &ours).await,
             rule => compare(&send(&server, &capture).await, &capture, &rule, &ours),
@@ -109,9 +109,9 @@ async fn replay(captures: &str, rule: impl Fn(&Capture) -> Rule) {
     }
 }
 
-/// Users, roles, and who may do what: on another fresh server.
+/// Covers users, roles and permissions, on a fresh server.
 #[tokio::test]
-async fn a_real_etcd_with_users_answered_the_same() {
+async fn auth_responses_match_etcd_3_5_captures() {
     let server = Server::start().await;
     let ours = Ids::of(&server).await;
     let mut token = String::new();
@@ -126,15 +126,15 @@ async fn a_real_etcd_with_users_answered_the_same() {
         // 14: the token; 20: the lease's id; 22 and 23: names, addresses, sizes.
         match capture.n {
             18 | 19 => {
-                let mut lines = Lines::open(request).await;
-                let expected = ours.put_into(capture.response.trim_end());
+                let mut lines = StreamReader::open(request).await;
+                let expected = ours.substitute(capture.response.trim_end());
                 assert_eq!(lines.next().await, expected, "{}", capture.n);
             }
             14 | 20 | 22 | 23 => {
-                let answer = server.send(request).await;
-                compare(&answer, &capture, &Rule::Fields, &ours);
+                let response = server.send(request).await;
+                compare(&response, &capture, &Rule::Fields, &ours);
                 if capture.n == 14 {
-                    token = answer.json()["token"].as_str().unwrap().to_owned();
+                    token = response.json()["token"].as_str().unwrap().to_owned();
                 }
             }
             _ => compare(&server.send(request).await, &capture, &Rule::Same, &ours),
@@ -142,9 +142,9 @@ async fn a_real_etcd_with_users_answered_the_same() {
     }
 }
 
-async fn send(server: &Server, capture: &Capture) -> Answer {
+async fn send(server: &Server, capture: &Capture) -> Response {
     let mut body = capture.request.clone().unwrap_or_default();
-    // A lease id that the server chose: ask for that one.
+    // Request the lease id that etcd generated.
     if capture.path == "/v3/lease/grant" && !body.contains("ID") && capture.status == 200 {
         let response: Value = serde_json::from_str(&capture.response).unwrap();
         let mut request: Value = serde_json::from_str(&body).unwrap();
@@ -155,55 +155,57 @@ async fn send(server: &Server, capture: &Capture) -> Answer {
 }
 
 #[track_caller]
-fn compare(answer: &Answer, capture: &Capture, rule: &Rule, ours: &Ids) {
+fn compare(response: &Response, capture: &Capture, rule: &Rule, ours: &Ids) {
     let Capture { n, path, .. } = capture;
     let status = match (rule, capture.status) {
-        // 500: it is the caller's mistake each time.
+        // Every captured 500 is a client error, for which the coordinator returns 400.
         (Rule::Older, 412) | (_, 500) => 400,
         (_, status) => status,
     };
-    assert_eq!(answer.status, status, "{n} {path}: {}", answer.text());
+    assert_eq!(response.status, status, "{n} {path}: {}", response.text());
     match rule {
         Rule::Same => {
-            assert_eq!(answer.text(), ours.put_into(&capture.response), "{n} {path}");
+            assert_eq!(response.text(), ours.substitute(&capture.response), "{n} {path}");
             if let Some(content_type) = &capture.content_type {
-                assert_eq!(answer.header("content-type"), content_type, "{n} {path}");
+                assert_eq!(response.header("content-type"), content_type, "{n} {path}");
             }
         }
         Rule::StatusAndCode => {
             let code = |text: &str| serde_json::from_str::<Value>(text).ok()?["code"].as_u64();
             if let Some(expected) = code(&capture.response) {
-                assert_eq!(code(answer.text()), Some(expected), "{n} {path}");
+                assert_eq!(code(response.text()), Some(expected), "{n} {path}");
             }
         }
         Rule::Fields => {
             let expected: Value = serde_json::from_str(&capture.response).unwrap();
-            has_fields(&answer.json(), &expected, &format!("{n} {path}"));
+            assert_has_fields(&response.json(), &expected, &format!("{n} {path}"));
         }
         Rule::Older => {
-            let expected = ours.put_into(capture.response.trim_end());
-            match (serde_json::from_str(&expected), serde_json::from_str(answer.text())) {
-                (Ok(expected), Ok(ours)) => has_values(&ours, &expected, &format!("{n} {path}")),
-                _ => assert_eq!(answer.text().trim_end(), expected, "{n} {path}"),
+            let expected = ours.substitute(capture.response.trim_end());
+            match (serde_json::from_str(&expected), serde_json::from_str(response.text())) {
+                (Ok(expected), Ok(ours)) => {
+                    assert_has_values(&ours, &expected, &format!("{n} {path}"))
+                }
+                _ => assert_eq!(response.text().trim_end(), expected, "{n} {path}"),
             }
         }
         Rule::Skip(_) | Rule::OnLease(_) => unreachable!("these are not compared"),
     }
 }
 
-/// Every field of `expected` is there, with the same type.
+/// Asserts that `ours` has every field of `expected`, with the same type.
 #[track_caller]
-fn has_fields(ours: &Value, expected: &Value, at: &str) {
+fn assert_has_fields(ours: &Value, expected: &Value, at: &str) {
     match expected {
         Value::Object(fields) => {
             for (name, value) in fields {
                 let field = ours.get(name).unwrap_or_else(|| panic!("{at}: no {name} in {ours}"));
-                has_fields(field, value, &format!("{at}.{name}"));
+                assert_has_fields(field, value, &format!("{at}.{name}"));
             }
         }
         Value::Array(items) => {
             for (at_item, item) in items.iter().enumerate() {
-                has_fields(&ours[at_item], item, at);
+                assert_has_fields(&ours[at_item], item, at);
             }
         }
         Value::String(_) => assert!(ours.is_string(), "{at}: {ours}"),
@@ -213,36 +215,37 @@ fn has_fields(ours: &Value, expected: &Value, at: &str) {
     }
 }
 
-/// Every field of `expected` is there, with the same value.
+/// Asserts that `ours` has every field of `expected`, with the same value.
 #[track_caller]
-fn has_values(ours: &Value, expected: &Value, at: &str) {
+fn assert_has_values(ours: &Value, expected: &Value, at: &str) {
     match expected {
         Value::Object(fields) => {
             for (name, value) in fields {
                 let field = ours.get(name).unwrap_or_else(|| panic!("{at}: no {name} in {ours}"));
-                has_values(field, value, &format!("{at}.{name}"));
+                assert_has_values(field, value, &format!("{at}.{name}"));
             }
         }
         expected => assert_eq!(ours, expected, "{at}"),
     }
 }
 
-/// The messages of a stream that the client left open.
+/// Compares the messages of a stream that the client left open.
 async fn compare_stream(server: &Server, capture: &Capture, ours: &Ids) {
     let mut expected: Vec<String> = capture.response.lines().map(str::to_owned).collect();
     match capture.n {
         83 => {
-            // We always send the revision: clients died of a message without one.
+            // The coordinator always sends the revision, because some clients crash without it.
             expected[1] = expected[1].replace(r#""raft_term""#, r#""revision":"10","raft_term""#);
         }
-        // etcd's progress overtakes events there (its bug 15220); ours comes after them.
+        // etcd sends progress before the events here (etcd bug 15220); the coordinator sends it
+        // after them.
         85 => expected.swap(1, 2),
         _ => {}
     }
     let body = capture.request.clone().unwrap_or_default();
-    let mut lines = Lines::open(server.request("POST", &capture.path).body(body)).await;
+    let mut lines = StreamReader::open(server.request("POST", &capture.path).body(body)).await;
     for expected in expected {
-        assert_eq!(lines.next().await, ours.put_into(&expected), "{}", capture.n);
+        assert_eq!(lines.next().await, ours.substitute(&expected), "{}", capture.n);
     }
 }
 
@@ -261,7 +264,7 @@ impl Ids {
         Self { cluster: text("cluster_id"), member: text("member_id"), term: text("raft_term") }
     }
 
-    fn put_into(&self, response: &str) -> String {
+    fn substitute(&self, response: &str) -> String {
         let term = format!(r#""raft_term":"{}""#, self.term);
         response
             .replace("12101053776118486841", &self.cluster)

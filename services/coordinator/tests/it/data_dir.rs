@@ -59,13 +59,18 @@ impl Node {
         .await;
     }
 
-    async fn has(&self, key: &str) {
-        responds(&self.config, &format!("/v1/kv/{key}?consistency=serializable"), "stored").await;
+    async fn until_has_key(&self, key: &str) {
+        until_response_contains(
+            &self.config,
+            &format!("/v1/kv/{key}?consistency=serializable"),
+            "stored",
+        )
+        .await;
     }
 }
 
 /// Waits until the node's response to `path` contains `text`.
-async fn responds(config: &Config, path: &str, text: &str) {
+async fn until_response_contains(config: &Config, path: &str, text: &str) {
     eventually("the response has the expected text", async || {
         match reqwest::get(format!("http://{}{path}", config.base.listen)).await {
             Ok(response) => response.text().await.is_ok_and(|body| body.contains(text)),
@@ -77,7 +82,7 @@ async fn responds(config: &Config, path: &str, text: &str) {
 
 /// Starts a node on free ports and checks the error that it fails with. If the node has opened its
 /// log by then, the directory stays locked until the test ends.
-async fn assert_refused(config: Config, reason: &str) {
+async fn assert_start_fails(config: Config, reason: &str) {
     let error = try_start(config, Clock::system(), coordinator::start).await.err().unwrap();
     assert!(error.to_string().contains(reason), "expected {reason:?} in: {error}");
 }
@@ -93,7 +98,7 @@ async fn cluster(root: &TempDir) -> [Node; 3] {
     }
     join_all(nodes.iter_mut().map(Node::start)).await;
     nodes[0].put("first").await;
-    join_all(nodes.iter().map(|node| node.has("first"))).await;
+    join_all(nodes.iter().map(|node| node.until_has_key("first"))).await;
     nodes
 }
 
@@ -103,7 +108,7 @@ fn remove(dir: &Path, part: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn missing_part_is_refused_with_and_without_records() {
+async fn missing_part_is_rejected_with_and_without_records() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::new(&root, "n1");
     node.start().await;
@@ -124,13 +129,13 @@ async fn missing_part_is_refused_with_and_without_records() {
         for records in [&[][..], &RECORDS] {
             let config = node.copy(&format!("{number}-{}", records.len()));
             records.iter().chain([&part]).for_each(|part| remove(&config.base.data_dir, part));
-            assert_refused(config, &format!("`{part}` is missing")).await;
+            assert_start_fails(config, &format!("`{part}` is missing")).await;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn log_that_ends_before_snapshot_is_refused() {
+async fn log_that_ends_before_snapshot_is_rejected() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::new(&root, "n1");
     node.start().await;
@@ -143,11 +148,11 @@ async fn log_that_ends_before_snapshot_is_refused() {
     node.stop().await;
     remove(node.dir(), "wal");
     std::fs::rename(older.base.data_dir.join("wal"), node.dir().join("wal")).unwrap();
-    assert_refused(node.config, "its newest segment").await;
+    assert_start_fails(node.config, "its newest segment").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn contradicting_configuration_is_refused_and_own_configuration_still_starts() {
+async fn contradicting_configuration_is_rejected_and_own_configuration_still_starts() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::new(&root, "n1");
     node.config.cluster.snapshot_entries = 1000;
@@ -160,18 +165,18 @@ async fn contradicting_configuration_is_refused_and_own_configuration_still_star
     let peers = [("n1", "http://127.0.0.1:1"), ("n2", "http://127.0.0.1:9")];
     clustered.cluster.members.initial_peers = peers.map(|(n, u)| (n.into(), u.into())).into();
 
-    assert_refused(other_token, "different cluster.token").await;
+    assert_start_fails(other_token, "different cluster.token").await;
     let cases = [(renamed, "belongs to node n1"), (clustered, "also lists [n2]")];
     for (config, reason) in cases.clone() {
-        assert_refused(config, reason).await;
+        assert_start_fails(config, reason).await;
     }
     RECORDS.iter().for_each(|record| remove(node.dir(), record));
     for (mut config, reason) in cases {
         config.base.data_dir = node.copy(reason).base.data_dir;
-        assert_refused(config, reason).await;
+        assert_start_fails(config, reason).await;
     }
     node.start().await;
-    node.has("key").await;
+    node.until_has_key("key").await;
     assert!(RECORDS.iter().all(|record| node.dir().join(record).exists()));
 }
 
@@ -185,7 +190,7 @@ async fn older_copy_elects_no_leader_that_lacks_acknowledged_write() {
     // Only the first two nodes get this write, but the third has seen the second advance.
     for key in ["a", "b", "c"] {
         second.put(key).await;
-        third.has(key).await;
+        third.until_has_key(key).await;
     }
     third.stop().await;
     first.put("acknowledged").await;
@@ -195,11 +200,11 @@ async fn older_copy_elects_no_leader_that_lacks_acknowledged_write() {
     third.start().await;
     second.config = older.clone();
     let revive = async {
-        responds(&older, "/readyz?verbose", "members [n1]").await;
+        until_response_contains(&older, "/readyz?verbose", "members [n1]").await;
         first.start().await;
     };
     tokio::join!(second.start(), revive);
-    join_all([&first, &second, &third].map(|node| node.has("acknowledged"))).await;
+    join_all([&first, &second, &third].map(|node| node.until_has_key("acknowledged"))).await;
     first.stop().await;
     second.put("last").await;
 }
@@ -213,7 +218,7 @@ async fn copied_foreign_or_wiped_directory_stops_only_that_node() {
     third.stop().await;
     let copy = third.copy("copy");
     third.start().await;
-    assert_refused(copy, "is a copy of the directory of member n3").await;
+    assert_start_fails(copy, "is a copy of the directory of member n3").await;
 
     third.stop().await;
     let mut foreign = third.config.clone();
@@ -226,7 +231,7 @@ async fn copied_foreign_or_wiped_directory_stops_only_that_node() {
         query.send().await.unwrap().text().await.unwrap().contains(r#""has_leader":true"#)
     })
     .await;
-    assert_refused(foreign, "does not belong to the running cluster").await;
+    assert_start_fails(foreign, "does not belong to the running cluster").await;
 
     third.config.base.data_dir.set_file_name("wiped");
     third.config.cluster.members.initial_peers.clear();
@@ -272,6 +277,6 @@ async fn replacement_under_same_name_starts_while_peers_still_list_its_predecess
         .await;
         third.config.base.data_dir.set_file_name(format!("replacement-{round}"));
         third.start().await;
-        third.has("second").await;
+        third.until_has_key("second").await;
     }
 }

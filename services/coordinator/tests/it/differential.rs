@@ -1,20 +1,20 @@
-//! Random calls answered by us and by a real etcd, side by side.
+//! Differential tests that send the same random calls to the coordinator and to a real etcd.
 //!
-//! Needs the binary `etcd` (Debian: `etcd-server`) and says so when it is skipped.
+//! They need the `etcd` binary (Debian: `etcd-server`), and print a notice when they are skipped.
 
 use serde_json::{Value, json};
 use sim::Rng;
 
 use crate::server::Server;
 
-/// One random call: path and body.
+/// Returns the path and body of a random KV call.
 fn call(rng: &mut Rng, newest: u64) -> (&'static str, Value) {
     match rng.range(0..10) {
         0..=2 => ("/v3/kv/put", put(rng)),
         3..=5 => ("/v3/kv/range", range(rng, newest)),
         6 => ("/v3/kv/deleterange", delete(rng)),
         7 | 8 => ("/v3/kv/txn", txn(rng, newest, 2)),
-        // Etcd takes a compaction of revision 0 once; it means nothing.
+        // Revision 0 is excluded: etcd accepts that compaction once, and it has no effect.
         _ => ("/v3/kv/compaction", json!({ "revision": rng.range(1..newest + 2) })),
     }
 }
@@ -56,7 +56,8 @@ fn txn(rng: &mut Rng, newest: u64, depth: u32) -> Value {
     let compares: Vec<Value> = (0..rng.range(0..3)).map(|_| compare(rng, newest)).collect();
     let ops = |rng: &mut Rng| -> Vec<Value> {
         let mut ops: Vec<Value> = (0..rng.range(0..3)).map(|_| op(rng, newest, depth)).collect();
-        // Etcd lets a later nested transaction delete what an earlier one puts; we refuse it.
+        // etcd lets a nested transaction delete a key that an earlier one puts; the coordinator
+        // rejects that.
         if let [first, second] = &ops[..]
             && first["request_txn"].to_string().contains("request_put")
             && second["request_txn"].to_string().contains("request_delete_range")
@@ -85,7 +86,8 @@ fn op(rng: &mut Rng, newest: u64, depth: u32) -> Value {
         0 => json!({ "request_put": put(rng) }),
         1 => json!({ "request_range": range(rng, newest) }),
         2 => {
-            // Etcd does not see that a range without an end holds a key that is put; we refuse it.
+            // etcd misses the overlap of an open-ended delete with a put; the coordinator rejects
+            // it.
             let mut delete = delete(rng);
             if delete["range_end"] == "AA==" {
                 delete["range_end"] = json!("");
@@ -97,41 +99,42 @@ fn op(rng: &mut Rng, newest: u64, depth: u32) -> Value {
     }
 }
 
-/// Without what names the server, and in order.
-fn strip(value: &mut Value) {
+/// Removes the server's identity from a response and sorts its alarms.
+fn normalize(value: &mut Value) {
     match value {
         Value::Object(fields) => {
             for name in ["cluster_id", "member_id", "raft_term"] {
                 fields.remove(name);
             }
-            // Etcd lists them as its map happens to be.
+            // etcd lists alarms in map iteration order.
             if let Some(Value::Array(alarms)) = fields.get_mut("alarms") {
                 alarms.sort_by_key(Value::to_string);
             }
-            fields.values_mut().for_each(strip);
+            fields.values_mut().for_each(normalize);
         }
-        Value::Array(items) => items.iter_mut().for_each(strip),
+        Value::Array(items) => items.iter_mut().for_each(normalize),
         _ => {}
     }
 }
 
 #[tokio::test]
-async fn random_calls_are_answered_as_by_etcd() {
+async fn random_kv_calls_match_etcd() {
     for seed in sim::seeds(1) {
         let Some(etcd) = testkit::Server::etcd().await else {
             println!("skipped: there is no `etcd` on PATH (Debian: apt-get install etcd-server)");
             return;
         };
-        ask_both(&etcd, &Server::start().await, seed).await;
+        compare_random_calls(&etcd, &Server::start().await, seed).await;
     }
 }
 
-/// Users, roles and alarms: as random, in an order that makes most of them meet something.
+/// Returns a random user, role or alarm call. There are few names, so that most calls hit an
+/// existing object.
 fn administration(rng: &mut Rng) -> (&'static str, Value) {
     let name = |rng: &mut Rng| ["u", "v", "root"][rng.index(3)];
     let role = |rng: &mut Rng| ["r", "s", "root"][rng.index(3)];
     match rng.range(0..16) {
-        // The cheapest password: etcd takes a tenth of a second for each.
+        // etcd takes 100 ms to hash each password.
         0 => ("/v3/auth/user/add", json!({ "name": name(rng), "password": "p" })),
         1 => ("/v3/auth/user/delete", json!({ "name": name(rng) })),
         2 => ("/v3/auth/user/get", json!({ "name": name(rng) })),
@@ -152,7 +155,7 @@ fn administration(rng: &mut Rng) -> (&'static str, Value) {
             ("/v3/auth/role/revoke", body)
         }
         14 => {
-            // With two kinds at a time etcd forgets the older one: here CORRUPT has a test of its own.
+            // With two alarm types active, etcd forgets the older one. CORRUPT has its own test.
             let kind = "NOSPACE";
             let action = ["GET", "ACTIVATE", "DEACTIVATE", "DEACTIVATE"][rng.index(4)];
             let body = json!({ "action": action, "alarm": kind, "memberID": rng.range(0..3) });
@@ -162,8 +165,9 @@ fn administration(rng: &mut Rng) -> (&'static str, Value) {
     }
 }
 
-/// 3.4 answers alarms without a header, and code 9 with another status than 3.5.
-fn of_3_4(path: &str, status: u16, ours: &mut Value) -> u16 {
+/// Adapts a response to etcd 3.4, which omits the header of alarms and maps code 9 to 412. Returns
+/// the status.
+fn adapt_to_3_4(path: &str, status: u16, ours: &mut Value) -> u16 {
     if path == "/v3/maintenance/alarm"
         && let Some(fields) = ours.as_object_mut()
     {
@@ -173,7 +177,7 @@ fn of_3_4(path: &str, status: u16, ours: &mut Value) -> u16 {
 }
 
 #[tokio::test]
-async fn users_roles_and_alarms_are_kept_as_by_etcd() {
+async fn users_roles_and_alarms_match_etcd() {
     for seed in sim::seeds(1) {
         let Some(etcd) = testkit::Server::etcd().await else {
             println!("skipped: there is no `etcd` on PATH (Debian: apt-get install etcd-server)");
@@ -183,7 +187,7 @@ async fn users_roles_and_alarms_are_kept_as_by_etcd() {
             (Server::start().await, Rng::new(seed), reqwest::Client::new());
         for step in 0..300 {
             let (path, body) = match rng.chance(1, 4) {
-                // Etcd lets puts in nested transactions through when there is no space.
+                // No nested transactions: etcd allows their puts despite a NOSPACE alarm.
                 true => match call(&mut rng, 2) {
                     ("/v3/kv/txn", _) => ("/v3/kv/txn", txn(&mut rng, 2, 0)),
                     call => call,
@@ -194,20 +198,20 @@ async fn users_roles_and_alarms_are_kept_as_by_etcd() {
             let theirs = request.send().await.unwrap();
             let their_status = theirs.status().as_u16();
             let mut theirs: Value = serde_json::from_str(&theirs.text().await.unwrap()).unwrap();
-            let answer = server.post(path, body.clone()).await;
-            let mut ours = answer.json();
-            let our_status = of_3_4(path, answer.status, &mut ours);
-            strip(&mut ours);
-            strip(&mut theirs);
+            let response = server.post(path, body.clone()).await;
+            let mut ours = response.json();
+            let our_status = adapt_to_3_4(path, response.status, &mut ours);
+            normalize(&mut ours);
+            normalize(&mut theirs);
             let at = format!("seed {seed}, step {step}: {path} {body}");
             assert_eq!((our_status, &ours), (their_status, &theirs), "{at}");
         }
     }
 }
 
-/// A user's calls, with the rights of a few keys.
+/// Sends calls as a user with permissions on a few keys.
 #[tokio::test]
-async fn a_user_may_do_here_what_it_may_do_at_etcd() {
+async fn user_permissions_match_etcd() {
     for seed in sim::seeds(1) {
         let Some(etcd) = testkit::Server::etcd().await else {
             println!("skipped: there is no `etcd` on PATH (Debian: apt-get install etcd-server)");
@@ -216,7 +220,7 @@ async fn a_user_may_do_here_what_it_may_do_at_etcd() {
         let (server, mut rng) = (Server::start().await, Rng::new(seed));
         let mut sides = Vec::new();
         for url in [etcd.url().clone(), server.url("")] {
-            sides.push((url.clone(), token_of_a_user(&url).await));
+            sides.push((url.clone(), enable_auth_and_login(&url).await));
         }
         for step in 0..300 {
             let (path, body) = match rng.range(0..4) {
@@ -225,28 +229,30 @@ async fn a_user_may_do_here_what_it_may_do_at_etcd() {
                 2 => ("/v3/kv/deleterange", delete(&mut rng)),
                 _ => ("/v3/kv/txn", txn(&mut rng, 2, 0)),
             };
-            // Etcd lets a put in a transaction show what was there without asking who reads.
+            // etcd returns `prev_kv` for a put in a transaction without checking the read
+            // permission.
             let body: Value = serde_json::from_str(
                 &body.to_string().replace("\"prev_kv\":true", "\"prev_kv\":false"),
             )
             .unwrap();
-            let mut answers = Vec::new();
+            let mut responses = Vec::new();
             for (url, token) in &sides {
                 let request = reqwest::Client::new().post(format!("{url}{path}"));
                 let request = request.header("authorization", token).body(body.to_string());
-                let answer = request.send().await.unwrap();
-                let status = answer.status().as_u16();
-                let mut json: Value = serde_json::from_str(&answer.text().await.unwrap()).unwrap();
-                strip(&mut json);
-                answers.push((status, json));
+                let response = request.send().await.unwrap();
+                let status = response.status().as_u16();
+                let mut json: Value =
+                    serde_json::from_str(&response.text().await.unwrap()).unwrap();
+                normalize(&mut json);
+                responses.push((status, json));
             }
-            assert_eq!(answers[0], answers[1], "seed {seed}, step {step}: {path} {body}");
+            assert_eq!(responses[0], responses[1], "seed {seed}, step {step}: {path} {body}");
         }
     }
 }
 
-/// Turns authentication on, with a user that may read a to b and write aa to c.
-async fn token_of_a_user(url: &str) -> String {
+/// Enables authentication, and returns the token of a user that may read `a..b` and write `aa..c`.
+async fn enable_auth_and_login(url: &str) -> String {
     let perm = |kind, key, end| json!({ "permType": kind, "key": key, "range_end": end });
     let mut token = String::new();
     for (path, body) in [
@@ -263,15 +269,15 @@ async fn token_of_a_user(url: &str) -> String {
         ("authenticate", json!({ "name": "u", "password": "p" })),
     ] {
         let request = reqwest::Client::new().post(format!("{url}/v3/auth/{path}"));
-        let answer = request.body(body.to_string()).send().await.unwrap();
-        assert_eq!(answer.status(), 200, "{path}");
-        let answer: Value = serde_json::from_str(&answer.text().await.unwrap()).unwrap();
-        token = answer["token"].as_str().unwrap_or_default().to_owned();
+        let response = request.body(body.to_string()).send().await.unwrap();
+        assert_eq!(response.status(), 200, "{path}");
+        let response: Value = serde_json::from_str(&response.text().await.unwrap()).unwrap();
+        token = response["token"].as_str().unwrap_or_default().to_owned();
     }
     token
 }
 
-async fn ask_both(etcd: &testkit::Server, server: &Server, seed: u64) {
+async fn compare_random_calls(etcd: &testkit::Server, server: &Server, seed: u64) {
     let mut rng = Rng::new(seed);
     let http = reqwest::Client::new();
     let mut newest = 1;
@@ -283,8 +289,8 @@ async fn ask_both(etcd: &testkit::Server, server: &Server, seed: u64) {
         let mut theirs: Value = serde_json::from_str(&theirs.text().await.unwrap()).unwrap();
         let ours = server.post(path, body.clone()).await;
         let (our_status, mut ours) = (ours.status, ours.json());
-        strip(&mut ours);
-        strip(&mut theirs);
+        normalize(&mut ours);
+        normalize(&mut theirs);
         let at = format!("seed {seed}, step {step}: {path} {body}");
         assert_eq!((our_status, &ours), (their_status, &theirs), "{at}");
         if let Some(revision) = ours["header"]["revision"].as_str() {
@@ -293,9 +299,10 @@ async fn ask_both(etcd: &testkit::Server, server: &Server, seed: u64) {
     }
 }
 
-/// Calls that do not wait, on leases that both servers know: keys, revisions and refusals are the
-/// same. `l` is `bA==`, `l/64` is `bC82NA==`, `e/64` is `ZS82NA==`.
-fn line_calls() -> Vec<(&'static str, Value)> {
+/// Returns non-blocking lock and election calls. They use a fixed lease id, so keys, revisions and
+/// errors are equal on both servers. In base64, `l` is `bA==`, `l/64` is `bC82NA==` and `e/64` is
+/// `ZS82NA==`.
+fn lock_and_election_calls() -> Vec<(&'static str, Value)> {
     let leader = |rev: u64| json!({ "name": "ZQ==", "key": "ZS82NA==", "rev": rev, "lease": 100 });
     let campaign = |value: &str| json!({ "name": "ZQ==", "lease": 100, "value": value });
     let name = json!({ "name": "ZQ==" });
@@ -333,16 +340,16 @@ fn line_calls() -> Vec<(&'static str, Value)> {
 }
 
 #[tokio::test]
-async fn locks_and_elections_are_answered_as_by_etcd() {
+async fn locks_and_elections_match_etcd() {
     let Some(etcd) = testkit::Server::etcd().await else {
         println!("skipped: there is no `etcd` on PATH (Debian: apt-get install etcd-server)");
         return;
     };
     let (server, http) = (Server::start().await, reqwest::Client::new());
-    for (step, (path, body)) in line_calls().into_iter().enumerate() {
+    for (step, (path, body)) in lock_and_election_calls().into_iter().enumerate() {
         let request = http.post(format!("{}{path}", etcd.url())).body(body.to_string());
         let theirs = request.send().await.unwrap();
-        // What is the caller's mistake is no 5xx from us.
+        // etcd returns 500 for these client errors; the coordinator returns 400.
         let their_status = match theirs.status().as_u16() {
             500 => 400,
             status => status,
@@ -350,8 +357,8 @@ async fn locks_and_elections_are_answered_as_by_etcd() {
         let mut theirs: Value = serde_json::from_str(&theirs.text().await.unwrap()).unwrap();
         let ours = server.post(path, body.clone()).await;
         let (our_status, mut ours) = (ours.status, ours.json());
-        strip(&mut ours);
-        strip(&mut theirs);
+        normalize(&mut ours);
+        normalize(&mut theirs);
         assert_eq!((our_status, &ours), (their_status, &theirs), "step {step}: {path} {body}");
     }
 }

@@ -2,11 +2,11 @@
 
 use serde_json::{Value, json};
 
-use crate::server::{Answer, Server};
-use crate::stream::Lines;
+use crate::server::{Response, Server};
+use crate::stream::StreamReader;
 
 #[track_caller]
-fn assert_mentions(response: &Answer, expected: &str) {
+fn assert_mentions(response: &Response, expected: &str) {
     assert!(response.status >= 400 && response.text().contains(expected), "{}", response.text());
 }
 
@@ -18,7 +18,7 @@ async fn etcd_api_accepts_byte_order_mark() {
     assert_eq!(put.status, 200);
     assert_eq!(server.get("/v1/kv/a").await.text(), "b");
     let body = "\u{feff}{\"create_request\":{\"key\":\"YQ==\"}}";
-    let mut watch = Lines::open(server.request("POST", "/v3/watch").body(body)).await;
+    let mut watch = StreamReader::open(server.request("POST", "/v3/watch").body(body)).await;
     assert!(watch.next().await.contains("\"created\":true"));
 }
 

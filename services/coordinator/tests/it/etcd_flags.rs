@@ -14,9 +14,9 @@ async fn post(url: String, body: serde_json::Value) -> serde_json::Value {
     serde_json::from_str(&request.send().await.unwrap().text().await.unwrap()).unwrap()
 }
 
-/// As the tests of Patroni and the manuals of etcd start one.
+/// Uses the flags with which Patroni's tests and etcd's documentation start a server.
 #[tokio::test]
-async fn it_starts_where_an_etcd_is_started() {
+async fn etcd_command_line_starts_coordinator() {
     let dir = tempfile::tempdir().unwrap();
     let (client, peer) = (free_port(), free_port());
     let url = format!("http://127.0.0.1:{client}");
@@ -32,9 +32,9 @@ async fn it_starts_where_an_etcd_is_started() {
         .args(["--heartbeat-interval=50", "--election-timeout", "500"])
         .args(["--quota-backend-bytes=8388608", "--pre-vote", "--logger=zap"]);
     let process = start(command).await;
-    let said = process.log();
-    assert!(said.contains("--max-wals=3 is accepted but has no effect"), "{said}");
-    assert!(said.contains("10.9.9.9") && !said.contains("--name"), "{said}");
+    let log = process.log();
+    assert!(log.contains("--max-wals=3 is accepted but has no effect"), "{log}");
+    assert!(log.contains("10.9.9.9") && !log.contains("--name"), "{log}");
     let members = post(format!("{url}/v3/cluster/member/list"), serde_json::json!({})).await;
     assert_eq!(members["members"][0]["name"], "infra0");
     assert_eq!(members["members"][0]["clientURLs"][0], url);
@@ -44,7 +44,7 @@ async fn it_starts_where_an_etcd_is_started() {
 }
 
 #[tokio::test]
-async fn variables_of_an_etcd_count_and_flags_win() {
+async fn etcd_environment_variables_apply_and_flags_override_them() {
     let dir = tempfile::tempdir().unwrap();
     let (client, peer) = (free_port(), free_port());
     let mut command = command(dir.path());
@@ -61,7 +61,7 @@ async fn variables_of_an_etcd_count_and_flags_win() {
 }
 
 #[tokio::test]
-async fn a_request_that_a_flag_allows_meets_no_other_limit() {
+async fn max_request_bytes_flag_is_not_capped_by_other_limits() {
     let dir = tempfile::tempdir().unwrap();
     let (client, peer) = (free_port(), free_port());
     let mut command = command(dir.path());
@@ -79,7 +79,7 @@ async fn a_request_that_a_flag_allows_meets_no_other_limit() {
 }
 
 #[test]
-fn what_would_promise_too_much_is_refused() {
+fn unsupported_or_invalid_flags_fail_startup() {
     let dir = tempfile::tempdir().unwrap();
     for (arguments, text) in [
         (&["--cert-file", "c.pem", "--key-file", "k.pem"][..], "TLS"),
@@ -92,9 +92,9 @@ fn what_would_promise_too_much_is_refused() {
         (&["--no-such-flag"], "--no-such-flag"),
     ] {
         let output = command(dir.path()).args(arguments).output().unwrap();
-        let said = String::from_utf8_lossy(&output.stderr).into_owned();
+        let log = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!output.status.success(), "{arguments:?}");
-        assert!(said.contains(text), "{arguments:?}: {said}");
+        assert!(log.contains(text), "{arguments:?}: {log}");
     }
 }
 
@@ -102,10 +102,10 @@ fn what_would_promise_too_much_is_refused() {
 fn check_config_rejects_same_settings_as_startup() {
     let dir = tempfile::tempdir().unwrap();
     let run = |arguments: &[&str]| command(dir.path()).args(arguments).output().unwrap();
-    let founders = [("n1", "http://127.0.0.1:1"), ("n2", "http://127.0.0.1:2")];
-    let founders = founders.map(|(name, url)| (name.to_owned(), url.to_owned())).into();
+    let initial_peers = [("n1", "http://127.0.0.1:1"), ("n2", "http://127.0.0.1:2")];
+    let initial_peers = initial_peers.map(|(name, url)| (name.to_owned(), url.to_owned())).into();
     let (restored, snapshot) = (dir.path().join("restored"), bytes::Bytes::from_static(b"state"));
-    raft_node::plant(&restored, consensus::GroupId(1), ("n1".to_owned(), founders), snapshot)
+    raft_node::plant(&restored, consensus::GroupId(1), ("n1".to_owned(), initial_peers), snapshot)
         .unwrap();
     assert!(run(&["check-config", "--data-dir", "restored", "--node", "n1"]).status.success());
     let shared = r#"cluster.initial_peers={"n1":"http://127.0.0.1:1","n2":"http://127.0.0.1:1"}"#;

@@ -157,7 +157,7 @@ async fn flag_left_in_place_does_not_remove_new_members() {
 }
 
 #[tokio::test]
-async fn flag_is_refused_while_majority_is_reachable() {
+async fn flag_is_rejected_while_majority_is_reachable() {
     let (mut nodes, peers) = cluster(3).await;
     nodes[0].kill();
     nodes[2].kill();

@@ -1,4 +1,4 @@
-//! HTTP health checks, against instances that the tests play themselves.
+//! HTTP health checks, against fake service instances.
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -47,10 +47,10 @@ async fn failing_check_reports_reason_and_keeps_it_when_registered_again() {
         instances.push((path, port, reason, task));
     }
     for (path, port, reason, _task) in &instances {
-        server.until(path, |shown| shown.json()["reason"] == *reason).await;
+        server.until(path, |view| view.json()["reason"] == *reason).await;
         server.put(path, &registration(*port, 1).to_string()).await;
-        let shown = server.get(path).await.json();
-        assert_eq!((&shown["status"], &shown["reason"]), (&json!("failing"), &json!(reason)));
+        let view = server.get(path).await.json();
+        assert_eq!((&view["status"], &view["reason"]), (&json!("failing"), &json!(reason)));
     }
 }
 
@@ -59,7 +59,7 @@ async fn registering_again_keeps_health_unless_checked_endpoint_changes() {
     let (server, path) = (Server::start().await, "/v1/services/web/a");
     let (healthy, _task) = instance("HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").await;
     server.put(path, &registration(healthy, 3600).to_string()).await;
-    server.until(path, |shown| shown.json()["status"] == "passing").await;
+    server.until(path, |view| view.json()["status"] == "passing").await;
     let mut tagged = registration(healthy, 3600);
     tagged["tags"] = json!(["v2"]);
     server.put(path, &tagged.to_string()).await;

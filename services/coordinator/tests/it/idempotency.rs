@@ -1,21 +1,29 @@
-//! `Idempotency-Key`: a repetition answers what the first request was answered.
+//! `Idempotency-Key`: a retry gets the response of the original request.
 
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use crate::server::{Answer, Server};
+use crate::server::{Response, Server};
 
-async fn keyed(server: &Server, key: &str, method: &str, path: &str, body: &str) -> Answer {
-    keyed_if(server, key, (method, path, body), None).await
-}
-
-async fn keyed_if(
+async fn send_with_key(
     server: &Server,
     key: &str,
-    (method, path, body): (&str, &str, &str),
+    method: &str,
+    path: &str,
+    body: &str,
+) -> Response {
+    send_with_key_if_match(server, key, method, path, body, None).await
+}
+
+async fn send_with_key_if_match(
+    server: &Server,
+    key: &str,
+    method: &str,
+    path: &str,
+    body: &str,
     if_match: Option<&str>,
-) -> Answer {
+) -> Response {
     let mut request = server.request(method, path).header("idempotency-key", key);
     if let Some(tag) = if_match {
         request = request.header("if-match", tag);
@@ -23,17 +31,17 @@ async fn keyed_if(
     server.send(request.body(body.to_owned())).await
 }
 
-/// Status, body, and the headers that say what was done.
-fn shown(answer: &Answer) -> (u16, String, String, String) {
-    let header = |name| answer.header(name).to_owned();
-    (answer.status, answer.text().to_owned(), header("etag"), header("x-revision"))
+/// Returns the status, the body and the headers that a replayed response must reproduce.
+fn summary(response: &Response) -> (u16, String, String, String) {
+    let header = |name| response.header(name).to_owned();
+    (response.status, response.text().to_owned(), header("etag"), header("x-revision"))
 }
 
 async fn revision(server: &Server) -> u64 {
     server.get("/v1/cluster").await.json()["revision"].as_u64().unwrap()
 }
 
-/// Every write that would do something else the second time, in an order that makes it so.
+/// Returns every kind of write, ordered so that executing one twice would give a different result.
 fn writes() -> Vec<(&'static str, String, Value)> {
     let instance = json!({ "address": "h", "port": 80, "check": { "ttl_seconds": 60 } });
     let put = |key: &str| json!({ "put": { "key": key, "value": "v" } });
@@ -59,47 +67,47 @@ fn writes() -> Vec<(&'static str, String, Value)> {
 }
 
 #[tokio::test]
-async fn a_repetition_of_any_write_answers_the_first_result_also_after_a_restart() {
+async fn retry_of_any_write_replays_result_across_restart() {
     let mut server = Server::start().await;
     let mut first = Vec::new();
     for (at, (method, path, body)) in writes().iter().enumerate() {
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let answer = keyed(&server, &format!("k-{at}"), method, path, &body).await;
-        assert!(answer.status < 300 || at == 9, "{method} {path}: {}", answer.text());
-        first.push(shown(&answer));
+        let response = send_with_key(&server, &format!("k-{at}"), method, path, &body).await;
+        assert!(response.status < 300 || at == 9, "{method} {path}: {}", response.text());
+        first.push(summary(&response));
     }
-    assert_eq!(first[9].0, 404, "there was nothing left to deregister");
+    assert_eq!(first[9].0, 404, "the instance was already deregistered");
     let before = revision(&server).await;
     for _ in 0..2 {
         for (at, (method, path, body)) in writes().iter().enumerate() {
             let body = if body.is_null() { String::new() } else { body.to_string() };
-            let answer = keyed(&server, &format!("k-{at}"), method, path, &body).await;
+            let response = send_with_key(&server, &format!("k-{at}"), method, path, &body).await;
             if at == 9 {
-                assert_eq!(answer.status, 404, "its trace id is its own");
+                assert_eq!(response.status, 404, "the body differs by its trace id");
             } else {
-                assert_eq!(shown(&answer), first[at], "{method} {path}");
+                assert_eq!(summary(&response), first[at], "{method} {path}");
             }
         }
-        assert_eq!(revision(&server).await, before, "nothing was done again");
+        assert_eq!(revision(&server).await, before, "a retry was applied again");
         server.restart().await;
     }
 }
 
 #[tokio::test]
-async fn a_condition_that_failed_fails_again() {
+async fn failed_precondition_is_replayed() {
     let server = Server::start().await;
     server.put("/v1/kv/a", "1").await;
-    let write = ("PUT", "/v1/kv/a", "2");
-    keyed_if(&server, "k", write, Some("7")).await.is_problem(412, "precondition-failed");
-    let repeated = keyed_if(&server, "k", write, Some("7")).await;
-    repeated.is_problem(412, "precondition-failed");
-    assert_eq!(repeated.json()["current_revision"], 2);
+    let write = || send_with_key_if_match(&server, "k", "PUT", "/v1/kv/a", "2", Some("7"));
+    write().await.assert_problem(412, "precondition-failed");
+    let retry = write().await;
+    retry.assert_problem(412, "precondition-failed");
+    assert_eq!(retry.json()["current_revision"], 2);
 }
 
 #[tokio::test]
-async fn a_key_belongs_to_one_request() {
+async fn key_reused_for_other_request_returns_422() {
     let server = Server::start().await;
-    keyed(&server, "k", "PUT", "/v1/kv/a", "1").await;
+    send_with_key(&server, "k", "PUT", "/v1/kv/a", "1").await;
     for (method, path, body) in [
         ("PUT", "/v1/kv/a", "2"),
         ("PUT", "/v1/kv/b", "1"),
@@ -107,67 +115,69 @@ async fn a_key_belongs_to_one_request() {
         ("POST", "/v1/leases", r#"{"ttl_seconds":5}"#),
         ("PUT", "/v1/services/a/b", r#"{"address":"h","port":1}"#),
     ] {
-        let answer = keyed(&server, "k", method, path, body).await;
-        answer.is_problem(422, "idempotency-mismatch");
+        let response = send_with_key(&server, "k", method, path, body).await;
+        response.assert_problem(422, "idempotency-mismatch");
     }
     assert_eq!(server.get("/v1/kv/a").await.text(), "1");
-    server.get("/v1/kv/b").await.is_problem(404, "key-not-found");
+    server.get("/v1/kv/b").await.assert_problem(404, "key-not-found");
 }
 
 #[tokio::test]
-async fn a_key_is_free_again_when_its_window_is_over() {
+async fn key_is_reusable_after_window() {
     let server = Server::start().await;
-    keyed(&server, "k", "PUT", "/v1/kv/a", "1").await;
+    send_with_key(&server, "k", "PUT", "/v1/kv/a", "1").await;
     server.clock.advance(Duration::from_secs(299));
-    keyed(&server, "k", "PUT", "/v1/kv/a", "2").await.is_problem(422, "idempotency-mismatch");
+    send_with_key(&server, "k", "PUT", "/v1/kv/a", "2")
+        .await
+        .assert_problem(422, "idempotency-mismatch");
     server.clock.advance(Duration::from_secs(1));
-    assert_eq!(keyed(&server, "k", "PUT", "/v1/kv/a", "2").await.status, 200);
+    assert_eq!(send_with_key(&server, "k", "PUT", "/v1/kv/a", "2").await.status, 200);
     assert_eq!(server.get("/v1/kv/a").await.text(), "2");
 }
 
 #[tokio::test]
-async fn a_refused_request_may_succeed_with_the_same_key() {
+async fn rejected_request_can_succeed_with_same_key() {
     let server = Server::start().await;
     let path = "/v1/kv/a?lease=5";
-    keyed(&server, "k", "PUT", path, "1").await.is_problem(404, "lease-not-found");
+    send_with_key(&server, "k", "PUT", path, "1").await.assert_problem(404, "lease-not-found");
     server.post("/v1/leases", json!({ "ttl_seconds": 60, "id": "5" })).await;
-    assert_eq!(keyed(&server, "k", "PUT", path, "1").await.status, 201);
+    assert_eq!(send_with_key(&server, "k", "PUT", path, "1").await.status, 201);
 }
 
 #[tokio::test]
-async fn duplicates_in_flight_are_carried_out_once() {
+async fn concurrent_duplicates_are_applied_once() {
     let server = Server::start().await;
-    let send = || keyed(&server, "k", "PUT", "/v1/kv/a", "1");
-    let answers = futures_util::future::join_all((0..32).map(|_| send())).await;
-    for answer in &answers {
-        assert_eq!(shown(answer), shown(&answers[0]));
+    let send = || send_with_key(&server, "k", "PUT", "/v1/kv/a", "1");
+    let responses = futures_util::future::join_all((0..32).map(|_| send())).await;
+    for response in &responses {
+        assert_eq!(summary(response), summary(&responses[0]));
     }
-    assert_eq!((answers[0].status, revision(&server).await), (201, 2));
-    let grant = || keyed(&server, "l", "POST", "/v1/leases", r#"{"ttl_seconds":60}"#);
+    assert_eq!((responses[0].status, revision(&server).await), (201, 2));
+    let grant = || send_with_key(&server, "l", "POST", "/v1/leases", r#"{"ttl_seconds":60}"#);
     futures_util::future::join_all((0..32).map(|_| grant())).await;
     assert_eq!(server.get("/v1/leases").await.json()["leases"].as_array().unwrap().len(), 1);
 }
 
 #[tokio::test]
-async fn a_key_that_is_none_is_refused() {
+async fn empty_or_oversized_key_is_rejected() {
     let server = Server::start().await;
     for key in ["", &"k".repeat(256)] {
-        let answer = keyed(&server, key, "PUT", "/v1/kv/a", "1").await;
-        answer.is_problem(400, "invalid-request");
-        assert!(answer.text().contains("255"), "{}", answer.text());
+        let response = send_with_key(&server, key, "PUT", "/v1/kv/a", "1").await;
+        response.assert_problem(400, "invalid-request");
+        assert!(response.text().contains("255"), "{}", response.text());
     }
-    assert_eq!(keyed(&server, &"k".repeat(255), "PUT", "/v1/kv/a", "1").await.status, 201);
+    assert_eq!(send_with_key(&server, &"k".repeat(255), "PUT", "/v1/kv/a", "1").await.status, 201);
 }
 
 #[tokio::test]
-async fn an_answer_too_large_to_keep_is_not_given_twice_and_nothing_is_done_twice() {
+async fn retry_of_oversized_result_returns_409_and_is_not_reapplied() {
     let server = Server::start().await;
     server.put("/v1/kv/big", &"x".repeat(1 << 20)).await;
     let txn =
         json!({ "then": [{ "put": { "key": "b", "value": "v" } }, { "get": { "key": "big" } }] });
     let txn = txn.to_string();
-    assert_eq!(keyed(&server, "k", "POST", "/v1/txn", &txn).await.status, 200);
-    let repeated = keyed(&server, "k", "POST", "/v1/txn", &txn).await;
-    repeated.is_problem(409, "conflict");
-    assert_eq!((&repeated.json()["revision"], revision(&server).await), (&json!(3), 3));
+    assert_eq!(send_with_key(&server, "k", "POST", "/v1/txn", &txn).await.status, 200);
+    let retry = send_with_key(&server, "k", "POST", "/v1/txn", &txn).await;
+    retry.assert_problem(409, "conflict");
+    assert_eq!((&retry.json()["revision"], revision(&server).await), (&json!(3), 3));
 }

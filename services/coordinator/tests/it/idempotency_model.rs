@@ -1,4 +1,4 @@
-//! Requests with keys against a naive model: a list of everything that was ever answered.
+//! Property test of idempotency keys against a naive model: a list of every applied request.
 
 use bytes::Bytes;
 use coordinator::store::{
@@ -10,7 +10,7 @@ use proptest::prelude::*;
 struct Step {
     key: u8,
     fingerprint: u8,
-    /// The lease that the put asks for: only 0, none, exists.
+    /// The lease of the put. 0 means no lease; any other lease does not exist.
     lease: u8,
     wait_ms: u64,
     restart: bool,
@@ -29,7 +29,7 @@ fn step() -> impl Strategy<Value = Step> {
     )
 }
 
-struct Answered {
+struct Applied {
     at_ms: u64,
     key: u8,
     fingerprint: u8,
@@ -49,16 +49,19 @@ fn command(step: &Step) -> Command {
     }
 }
 
-/// The last answer under this key that is still remembered.
-fn first(answered: &[Answered], key: u8, now_ms: u64) -> Option<&Answered> {
-    answered.iter().rev().find(|one| one.key == key && now_ms < one.at_ms + REQUEST_WINDOW_MS)
+/// Returns the applied request with this key that is still within the window.
+fn find_original(applied: &[Applied], key: u8, now_ms: u64) -> Option<&Applied> {
+    applied
+        .iter()
+        .rev()
+        .find(|original| original.key == key && now_ms < original.at_ms + REQUEST_WINDOW_MS)
 }
 
 proptest! {
     #[test]
-    fn a_key_is_carried_out_once_per_window(steps in prop::collection::vec(step(), 1..80)) {
+    fn key_is_applied_once_per_window(steps in prop::collection::vec(step(), 1..80)) {
         let mut store = Store::default();
-        let (mut answered, mut now_ms) = (Vec::<Answered>::new(), 0);
+        let (mut applied, mut now_ms) = (Vec::<Applied>::new(), 0);
         for step in &steps {
             now_ms += step.wait_ms;
             if step.restart {
@@ -66,10 +69,10 @@ proptest! {
             }
             let before = store.revision().0;
             let reply = store.apply(Stamp { now_ms, quota_bytes: u64::MAX }, command(step));
-            match first(&answered, step.key, now_ms) {
-                Some(one) if one.fingerprint == step.fingerprint => {
+            match find_original(&applied, step.key, now_ms) {
+                Some(original) if original.fingerprint == step.fingerprint => {
                     let Reply::Txn(Ok(result)) = reply else { panic!("{reply:?}") };
-                    prop_assert_eq!(result.revision.0, one.revision);
+                    prop_assert_eq!(result.revision.0, original.revision);
                     prop_assert_eq!(store.revision().0, before);
                 }
                 Some(_) => {
@@ -79,7 +82,7 @@ proptest! {
                 None if step.lease == 0 => {
                     prop_assert_eq!(store.revision().0, before + 1);
                     let Step { key, fingerprint, .. } = *step;
-                    answered.push(Answered { at_ms: now_ms, key, fingerprint, revision: before + 1 });
+                    applied.push(Applied { at_ms: now_ms, key, fingerprint, revision: before + 1 });
                 }
                 None => {
                     prop_assert!(matches!(reply, Reply::Txn(Err(_))), "{:?}", reply);

@@ -1,11 +1,11 @@
-//! `/v1/kv` and `/v1/txn`.
+//! The native key-value API: `/v1/kv` and `/v1/txn`.
 
 use serde_json::{Value, json};
 
 use crate::server::Server;
 
 #[tokio::test]
-async fn a_value_comes_back_as_it_went_in() {
+async fn value_round_trips_unchanged() {
     let server = Server::start().await;
     let created = server.put("/v1/kv/a/b%20c", "blue").await;
     assert_eq!((created.status, created.header("etag")), (201, "\"2\""));
@@ -19,11 +19,11 @@ async fn a_value_comes_back_as_it_went_in() {
     let expected = json!({ "key": "a/b c", "value": "red", "create_revision": 2,
                            "mod_revision": 3, "version": 2 });
     assert_eq!(meta, expected);
-    server.get("/v1/kv/a").await.is_problem(404, "key-not-found");
+    server.get("/v1/kv/a").await.assert_problem(404, "key-not-found");
 }
 
 #[tokio::test]
-async fn any_bytes_are_a_key_and_a_value() {
+async fn keys_and_values_may_be_binary() {
     let server = Server::start().await;
     let body: Vec<u8> = (0..=255).collect();
     let put = server.send(server.request("PUT", "/v1/kv/%00%FF/").body(body.clone())).await;
@@ -38,32 +38,32 @@ async fn any_bytes_are_a_key_and_a_value() {
 }
 
 #[tokio::test]
-async fn conditions_decide_against_the_newest_revision() {
+async fn preconditions_compare_with_latest_revision() {
     let server = Server::start().await;
     let put = |name: &'static str, value: &'static str| {
         server.send(server.request("PUT", "/v1/kv/k").header(name, value).body("v"))
     };
-    put("if-match", "*").await.is_problem(412, "precondition-failed");
-    put("if-match", "\"7\"").await.is_problem(412, "precondition-failed");
+    put("if-match", "*").await.assert_problem(412, "precondition-failed");
+    put("if-match", "\"7\"").await.assert_problem(412, "precondition-failed");
     assert_eq!(put("if-none-match", "*").await.status, 201);
     let again = put("if-none-match", "*").await;
-    again.is_problem(412, "precondition-failed");
+    again.assert_problem(412, "precondition-failed");
     assert_eq!(again.json()["current_revision"], 2);
     assert_eq!(put("if-match", "\"2\"").await.status, 200);
-    put("if-match", "\"2\"").await.is_problem(412, "precondition-failed");
-    put("if-match", "x").await.is_problem(400, "invalid-request");
+    put("if-match", "\"2\"").await.assert_problem(412, "precondition-failed");
+    put("if-match", "x").await.assert_problem(400, "invalid-request");
 
     let delete = |revision: &'static str| {
         server.send(server.request("DELETE", "/v1/kv/k").header("if-match", revision))
     };
-    delete("2").await.is_problem(412, "precondition-failed");
+    delete("2").await.assert_problem(412, "precondition-failed");
     assert_eq!(delete("3").await.json(), json!({ "revision": 4, "deleted": 1 }));
     let gone = server.call("DELETE", "/v1/kv/k", "").await;
     assert_eq!(gone.json(), json!({ "revision": 4, "deleted": 0 }));
 }
 
 #[tokio::test]
-async fn a_reader_that_has_the_value_gets_304() {
+async fn matching_if_none_match_returns_304() {
     let server = Server::start().await;
     server.put("/v1/kv/k", "v").await;
     let read = |etag: &'static str| {
@@ -74,7 +74,7 @@ async fn a_reader_that_has_the_value_gets_304() {
 }
 
 #[tokio::test]
-async fn pages_show_one_revision_and_join() {
+async fn pages_at_one_revision_are_consistent() {
     let server = Server::start().await;
     for key in ["a", "p/1", "p/2", "p/3", "q"] {
         server.put(&format!("/v1/kv/{key}"), "v").await;
@@ -89,12 +89,12 @@ async fn pages_show_one_revision_and_join() {
     assert!(second.get("next").is_none());
     let now = server.get("/v1/kv?prefix=p/").await.json();
     assert_eq!(now, json!({ "revision": 7, "kvs": [] }));
-    server.get("/v1/kv?limit=0").await.is_problem(400, "invalid-request");
-    server.get("/v1/kv?revision=99").await.is_problem(416, "range-not-satisfiable");
+    server.get("/v1/kv?limit=0").await.assert_problem(400, "invalid-request");
+    server.get("/v1/kv?revision=99").await.assert_problem(416, "range-not-satisfiable");
 }
 
 #[tokio::test]
-async fn a_transaction_takes_one_branch_and_one_revision() {
+async fn transaction_applies_one_branch_in_one_revision() {
     let server = Server::start().await;
     let request = json!({
         "if": [{ "key": "leader", "exists": false }],
@@ -114,13 +114,13 @@ async fn a_transaction_takes_one_branch_and_one_revision() {
     assert_eq!(second["results"][0]["get"]["kvs"][0]["mod_revision"], 2);
 
     let twice = json!({ "then": [{ "put": { "key": "a", "value": "" } }, { "put": { "key": "a", "value": "" } }] });
-    server.post("/v1/txn", twice).await.is_problem(400, "invalid-request");
+    server.post("/v1/txn", twice).await.assert_problem(400, "invalid-request");
     let no_lease = json!({ "then": [{ "put": { "key": "a", "value": "", "lease": "9" } }] });
-    server.post("/v1/txn", no_lease).await.is_problem(404, "lease-not-found");
+    server.post("/v1/txn", no_lease).await.assert_problem(404, "lease-not-found");
 }
 
 #[tokio::test]
-async fn compacted_history_says_where_it_begins() {
+async fn read_of_compacted_revision_reports_oldest_revision() {
     let server = Server::start().await;
     for value in ["1", "2", "3"] {
         server.put("/v1/kv/k", value).await;
@@ -128,19 +128,19 @@ async fn compacted_history_says_where_it_begins() {
     let compacted = server.post("/v1/compact", json!({ "revision": 3 })).await.json();
     assert_eq!(compacted, json!({ "revision": 4, "compact_revision": 3 }));
     let read = server.get("/v1/kv/k?revision=2").await;
-    read.is_problem(410, "compacted");
+    read.assert_problem(410, "compacted");
     assert_eq!(read.json()["oldest_revision"], 3);
     assert_eq!(server.get("/v1/kv/k?revision=3").await.text(), "2");
-    server.post("/v1/compact", json!({ "revision": 3 })).await.is_problem(410, "compacted");
+    server.post("/v1/compact", json!({ "revision": 3 })).await.assert_problem(410, "compacted");
     server
         .post("/v1/compact", json!({ "revision": 9 }))
         .await
-        .is_problem(416, "range-not-satisfiable");
+        .assert_problem(416, "range-not-satisfiable");
 }
 
-/// Other commands have their turn between its parts.
+/// Compaction is split into several commands, so that other commands can run in between.
 #[tokio::test]
-async fn a_long_history_goes_in_parts_and_is_refused_as_a_whole() {
+async fn large_compaction_runs_in_batches_and_is_validated_first() {
     let server = Server::start().await;
     let index = async || {
         let status = server.post("/v3/maintenance/status", json!({})).await.json();
@@ -154,25 +154,25 @@ async fn a_long_history_goes_in_parts_and_is_refused_as_a_whole() {
     }
     let before = index().await;
     let future = server.post("/v1/compact", json!({ "revision": 9999 })).await;
-    future.is_problem(416, "range-not-satisfiable");
-    assert_eq!(server.get("/v1/kv/k?revision=2").await.text(), "1", "nothing is gone");
+    future.assert_problem(416, "range-not-satisfiable");
+    assert_eq!(server.get("/v1/kv/k?revision=2").await.text(), "1", "nothing was compacted");
     assert_eq!(index().await, before + 1);
     let compacted = server.post("/v1/compact", json!({ "revision": 2500 })).await.json();
     assert_eq!(compacted, json!({ "revision": 2601, "compact_revision": 2500 }));
-    assert_eq!(index().await, before + 4, "three commands for it");
-    server.get("/v1/kv/k?revision=2499").await.is_problem(410, "compacted");
+    assert_eq!(index().await, before + 4, "the compaction takes three commands");
+    server.get("/v1/kv/k?revision=2499").await.assert_problem(410, "compacted");
     assert_eq!(server.get("/v1/kv/k?revision=2500").await.status, 200);
 }
 
 #[tokio::test]
-async fn a_full_store_refuses_puts_and_names_the_way_out() {
+async fn full_store_rejects_puts_and_suggests_compaction() {
     let config = coordinator::Config { quota_bytes: 1 << 20, ..Default::default() };
-    let server = Server::with(config).await;
+    let server = Server::start_with(config).await;
     let value = "x".repeat(600 << 10);
     assert_eq!(server.put("/v1/kv/a", &value).await.status, 201);
-    let refused = server.put("/v1/kv/b", &value).await;
-    refused.is_problem(429, "limit-reached");
-    assert!(refused.text().contains("/v1/compact"));
+    let rejected = server.put("/v1/kv/b", &value).await;
+    rejected.assert_problem(429, "limit-reached");
+    assert!(rejected.text().contains("/v1/compact"));
     assert_eq!(server.get("/v1/kv/a").await.status, 200);
     assert_eq!(server.call("DELETE", "/v1/kv/a", "").await.json()["deleted"], 1);
     server.post("/v1/compact", json!({ "revision": 3 })).await;
@@ -182,7 +182,7 @@ async fn a_full_store_refuses_puts_and_names_the_way_out() {
 }
 
 #[tokio::test]
-async fn the_cluster_of_one_tells_the_truth() {
+async fn single_node_cluster_status_is_consistent() {
     let server = Server::start().await;
     server.put("/v1/kv/k", "v").await;
     let cluster = server.get("/v1/cluster").await.json();
@@ -196,7 +196,7 @@ async fn the_cluster_of_one_tells_the_truth() {
 }
 
 #[tokio::test]
-async fn trailing_slash_lists_keys_and_stays_part_of_a_key() {
+async fn trailing_slash_lists_keys_and_stays_part_of_key() {
     let server = Server::start().await;
     server.put("/v1/kv/dir/", "v").await;
     assert_eq!(server.get("/v1/kv/").await.json()["kvs"][0]["key"], "dir/");

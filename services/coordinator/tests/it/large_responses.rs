@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::server::Server;
-use crate::stream::Lines;
+use crate::stream::StreamReader;
 
 const KEYS: usize = 12;
 const VALUE_BYTES: usize = 400_000;
@@ -32,7 +32,7 @@ async fn large_txn_result_is_streamed_and_its_write_is_applied_once() {
     assert_eq!((response.status().as_u16(), response.content_length()), (200, None));
     assert!(response.chunk().await.unwrap().is_some());
     assert_eq!(server.get("/v1/kv/done").await.text(), "yes");
-    server.send(request()).await.is_problem(409, "conflict");
+    server.send(request()).await.assert_problem(409, "conflict");
 }
 
 #[tokio::test]
@@ -49,19 +49,19 @@ async fn large_revision_reaches_watchers_whole_and_in_order() {
         let mut create = range.clone();
         (create["start_revision"], create["fragment"]) = (json!(revision), json!(fragment));
         let body = json!({ "create_request": create }).to_string();
-        let mut watch = Lines::open(server.request("POST", "/v3/watch").body(body)).await;
+        let mut watch = StreamReader::open(server.request("POST", "/v3/watch").body(body)).await;
         assert_eq!(watch.message().await["created"], true);
-        let mut seen = 0;
-        while seen < KEYS {
+        let mut received = 0;
+        while received < KEYS {
             let message = watch.message().await;
-            seen += events(&message);
-            assert_eq!(message["fragment"] == true, seen < KEYS);
-            assert!(fragment || seen == KEYS);
+            received += events(&message);
+            assert_eq!(message["fragment"] == true, received < KEYS);
+            assert!(fragment || received == KEYS);
         }
     }
 
     let path = format!("/v1/watch?prefix=k/&prev=true&from_revision={revision}");
-    let mut watch = Lines::open(server.request("GET", &path)).await;
+    let mut watch = StreamReader::open(server.request("GET", &path)).await;
     for key in 0..KEYS {
         let event = watch.change().await;
         assert_eq!(event.data["key"], format!("k/{key:02}"));
@@ -74,7 +74,8 @@ async fn watch_stream_rejects_watches_beyond_its_key_budget() {
     let server = Server::start().await;
     // Each key is 900 kB.
     let create = json!({ "create_request": { "key": "AQEB".repeat(300_000) } }).to_string();
-    let mut watch = Lines::open(server.request("POST", "/v3/watch").body(create.repeat(5))).await;
+    let mut watch =
+        StreamReader::open(server.request("POST", "/v3/watch").body(create.repeat(5))).await;
     for is_rejected in [false, false, false, false, true] {
         assert_eq!(watch.message().await["canceled"] == true, is_rejected);
     }
@@ -85,7 +86,7 @@ async fn txn_with_too_many_objects_is_rejected_before_it_is_parsed() {
     let server = Server::start().await;
     let body = format!(r#"{{"if":[{}{{}}]}}"#, "{},".repeat(100_000));
     let rejected = server.call("POST", "/v1/txn", body.clone()).await;
-    rejected.is_problem(400, "invalid-request");
+    rejected.assert_problem(400, "invalid-request");
     assert!(rejected.text().contains("100000 JSON objects"), "{}", rejected.text());
     let rejected = server.call("POST", "/v3/kv/txn", body).await;
     assert!(rejected.text().contains("too many operations"), "{}", rejected.text());

@@ -37,7 +37,7 @@ async fn lease_expires_across_repeated_restarts() {
 async fn lease_expires_and_watch_survives_repeated_leader_changes() {
     let nodes = three_nodes().await;
     let watch = nodes[0].get("/v1/watch?key=k");
-    let mut watch = crate::stream::Lines::open(watch).await;
+    let mut watch = crate::stream::StreamReader::open(watch).await;
     let requested = Clock::system().now();
     let path = format!("/v1/leases/{}", nodes[0].grant(2).await);
     let mut leaders = ["a", "b", "c"].into_iter().cycle();

@@ -1,4 +1,4 @@
-//! Locks, on both faces: one line of waiters, whoever they speak to.
+//! Locks. Clients of the native and etcd-compatible APIs share one wait queue per lock.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use coordinator::Config;
 use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
-use crate::server::{Answer, Server};
+use crate::server::{Response, Server};
 
-async fn lock(server: &Server, name: &str, request: Value) -> Answer {
+async fn lock(server: &Server, name: &str, request: Value) -> Response {
     server.post(&format!("/v1/locks/{name}"), request).await
 }
 
-async fn unlock(server: &Server, name: &str, lease: &Value) -> Answer {
+async fn unlock(server: &Server, name: &str, lease: &Value) -> Response {
     let lease = lease.as_str().unwrap();
     server.call("DELETE", &format!("/v1/locks/{name}?lease={lease}"), "").await
 }
@@ -26,15 +26,15 @@ async fn until_waiting(server: &Server, name: &str, waiters: usize) {
     server.until(&path, |a| a.json()["waiters"].as_array().unwrap().len() == waiters).await;
 }
 
-async fn leases(server: &Server) -> usize {
+async fn lease_count(server: &Server) -> usize {
     server.get("/v1/leases").await.json()["leases"].as_array().unwrap().len()
 }
 
-/// Calls that are in progress, with what each was called.
+/// Concurrent requests, each with a label.
 #[derive(Default)]
-struct Calls(JoinSet<(&'static str, u16, Value)>);
+struct PendingCalls(JoinSet<(&'static str, u16, Value)>);
 
-impl Calls {
+impl PendingCalls {
     fn start(&mut self, name: &'static str, request: reqwest::RequestBuilder) {
         self.0.spawn(async move {
             let response = request.send().await.unwrap();
@@ -49,148 +49,154 @@ impl Calls {
 
     async fn next(&mut self) -> (&'static str, u16, Value) {
         let next = tokio::time::timeout(Duration::from_secs(10), self.0.join_next()).await;
-        next.expect("a call ends in time").unwrap().unwrap()
+        next.expect("a call completes in time").unwrap().unwrap()
     }
 }
 
 #[tokio::test]
-async fn a_lock_is_a_leased_key_with_a_fencing_token() {
+async fn lock_is_leased_key_with_fencing_token() {
     let server = Server::start().await;
-    let held = lock(&server, "jobs", json!({ "ttl_seconds": 30, "owner": "w-1" })).await;
-    assert_eq!(held.status, 200, "{}", held.text());
-    let held = held.json();
-    assert_eq!((&held["name"], &held["owner"]), (&json!("jobs"), &json!("w-1")));
-    assert_eq!(held["fencing_token"], 2);
-    let id: i64 = held["lease"].as_str().unwrap().parse().unwrap();
+    let acquired = lock(&server, "jobs", json!({ "ttl_seconds": 30, "owner": "w-1" })).await;
+    assert_eq!(acquired.status, 200, "{}", acquired.text());
+    let acquired = acquired.json();
+    assert_eq!((&acquired["name"], &acquired["owner"]), (&json!("jobs"), &json!("w-1")));
+    assert_eq!(acquired["fencing_token"], 2);
+    let id: i64 = acquired["lease"].as_str().unwrap().parse().unwrap();
     let key = server.get(&format!("/v1/kv/jobs/{id:x}?meta=true")).await.json();
     assert_eq!((&key["create_revision"], &key["value"]), (&json!(2), &json!("w-1")));
-    let shown = state(&server, "jobs").await;
-    let holder = json!({ "owner": "w-1", "lease": held["lease"], "fencing_token": 2,
+    let view = state(&server, "jobs").await;
+    let holder = json!({ "owner": "w-1", "lease": acquired["lease"], "fencing_token": 2,
                          "remaining_seconds": 30 });
-    assert_eq!((&shown["holder"], &shown["waiters"]), (&holder, &json!([])));
-    assert_eq!(unlock(&server, "jobs", &held["lease"]).await.json(), json!({ "revision": 3 }));
+    assert_eq!((&view["holder"], &view["waiters"]), (&holder, &json!([])));
+    assert_eq!(unlock(&server, "jobs", &acquired["lease"]).await.json(), json!({ "revision": 3 }));
     assert_eq!(state(&server, "jobs").await["holder"], Value::Null);
-    assert_eq!(leases(&server).await, 0, "the lease was made for the lock");
-    unlock(&server, "jobs", &held["lease"]).await.is_problem(404, "lock-not-found");
+    assert_eq!(lease_count(&server).await, 0, "unlock revokes the lock's implicit lease");
+    unlock(&server, "jobs", &acquired["lease"]).await.assert_problem(404, "lock-not-found");
 }
 
 #[tokio::test]
-async fn a_lock_that_is_held_is_not_waited_for_unless_asked() {
+async fn held_lock_fails_immediately_without_wait_seconds() {
     let server = Server::start().await;
-    let held = lock(&server, "a", json!({ "owner": "first" })).await.json();
-    let refused = lock(&server, "a", json!({})).await;
-    refused.is_problem(409, "held");
-    let problem = refused.json();
+    let acquired = lock(&server, "a", json!({ "owner": "first" })).await.json();
+    let rejected = lock(&server, "a", json!({})).await;
+    rejected.assert_problem(409, "held");
+    let problem = rejected.json();
     assert_eq!((&problem["holder"], &problem["fencing_token"]), (&json!("first"), &json!(2)));
-    assert_eq!((leases(&server).await, &state(&server, "a").await["waiters"]), (1, &json!([])));
-    assert_eq!(state(&server, "a").await["holder"]["lease"], held["lease"]);
-    // Another name is another lock, also one that begins alike.
+    assert_eq!(
+        (lease_count(&server).await, &state(&server, "a").await["waiters"]),
+        (1, &json!([]))
+    );
+    assert_eq!(state(&server, "a").await["holder"]["lease"], acquired["lease"]);
+    // A name that has another lock's name as its prefix is a separate lock.
     assert_eq!(lock(&server, "a%2Fb", json!({})).await.status, 200);
-    let nobody = server.call("POST", "/v1/locks/c", "").await.json();
-    assert_eq!(nobody["owner"], nobody["lease"], "without a name it is known by its lease");
+    let unnamed = server.call("POST", "/v1/locks/c", "").await.json();
+    assert_eq!(unnamed["owner"], unnamed["lease"], "the owner defaults to the lease id");
 }
 
 #[tokio::test]
-async fn waiters_have_their_turn_in_order_and_tokens_only_rise() {
+async fn waiters_acquire_in_order_with_increasing_tokens() {
     let server = Server::start().await;
-    let mut held = lock(&server, "a", json!({})).await.json();
-    let mut calls = Calls::default();
+    let mut acquired = lock(&server, "a", json!({})).await.json();
+    let mut calls = PendingCalls::default();
     let names = ["w-1", "w-2", "w-3", "w-4", "w-5"];
     for (at, name) in names.iter().enumerate() {
         let request = json!({ "wait_seconds": 60, "owner": name });
         calls.post(&server, name, "/v1/locks/a", &request);
         until_waiting(&server, "a", at + 1).await;
     }
-    let shown = state(&server, "a").await;
-    let owners: Vec<_> = shown["waiters"].as_array().unwrap().iter().map(|w| &w["owner"]).collect();
+    let view = state(&server, "a").await;
+    let owners: Vec<_> = view["waiters"].as_array().unwrap().iter().map(|w| &w["owner"]).collect();
     assert_eq!(owners, names);
-    let mut token = held["fencing_token"].as_u64().unwrap();
+    let mut token = acquired["fencing_token"].as_u64().unwrap();
     for expected in names {
-        unlock(&server, "a", &held["lease"]).await;
-        let (name, status, answer) = calls.next().await;
-        assert_eq!((name, status), (expected, 200), "{answer}");
-        let next = answer["fencing_token"].as_u64().unwrap();
+        unlock(&server, "a", &acquired["lease"]).await;
+        let (name, status, response) = calls.next().await;
+        assert_eq!((name, status), (expected, 200), "{response}");
+        let next = response["fencing_token"].as_u64().unwrap();
         assert!(token < next, "{token} {next}");
-        (token, held) = (next, answer);
+        (token, acquired) = (next, response);
     }
 }
 
 #[tokio::test]
-async fn a_lock_goes_on_when_its_owner_dies() {
+async fn lock_passes_to_waiter_when_holder_lease_expires() {
     let server = Server::start().await;
-    let dead = lock(&server, "a", json!({ "ttl_seconds": 10 })).await.json();
-    let mut calls = Calls::default();
+    let expired = lock(&server, "a", json!({ "ttl_seconds": 10 })).await.json();
+    let mut calls = PendingCalls::default();
     calls.post(&server, "heir", "/v1/locks/a", &json!({ "wait_seconds": 60, "ttl_seconds": 600 }));
     until_waiting(&server, "a", 1).await;
     server.clock.advance(Duration::from_secs(10));
-    let (_, status, heir) = calls.next().await;
+    let (_, status, successor) = calls.next().await;
     assert_eq!(status, 200);
-    assert!(dead["fencing_token"].as_u64() < heir["fencing_token"].as_u64());
-    unlock(&server, "a", &dead["lease"]).await.is_problem(404, "lock-not-found");
-    assert_eq!(state(&server, "a").await["holder"]["remaining_seconds"], 600, "counted from now");
+    assert!(expired["fencing_token"].as_u64() < successor["fencing_token"].as_u64());
+    unlock(&server, "a", &expired["lease"]).await.assert_problem(404, "lock-not-found");
+    assert_eq!(state(&server, "a").await["holder"]["remaining_seconds"], 600, "full TTL");
 }
 
 #[tokio::test]
-async fn a_waiter_that_hangs_up_or_gives_up_leaves_no_place_behind() {
+async fn disconnected_or_timed_out_waiter_leaves_wait_queue() {
     let server = Server::start().await;
-    let held = lock(&server, "a", json!({})).await.json();
+    let acquired = lock(&server, "a", json!({})).await.json();
     for (path, body) in [
         ("/v1/locks/a", json!({ "wait_seconds": 60 })),
         ("/v3/lock/lock", json!({ "name": "YQ==" })),
         ("/v3/election/campaign", json!({ "name": "YQ==", "value": "eA==" })),
     ] {
-        let mut calls = Calls::default();
+        let mut calls = PendingCalls::default();
         calls.post(&server, "impatient", path, &body);
         until_waiting(&server, "a", 1).await;
         drop(calls);
         until_waiting(&server, "a", 0).await;
     }
-    lock(&server, "a", json!({ "wait_seconds": 1 })).await.is_problem(409, "held");
+    lock(&server, "a", json!({ "wait_seconds": 1 })).await.assert_problem(409, "held");
     let late = server.request("POST", "/v1/locks/a").header("x-request-timeout", "300ms");
     let late = server.send(late.body(json!({ "wait_seconds": 60 }).to_string())).await;
-    late.is_problem(409, "held");
-    // It was answered in time: its place may go a moment later.
+    late.assert_problem(409, "held");
+    // The response meets the deadline, so the waiter may be removed slightly later.
     until_waiting(&server, "a", 0).await;
-    assert_eq!((leases(&server).await, &state(&server, "a").await["waiters"]), (1, &json!([])));
-    unlock(&server, "a", &held["lease"]).await;
+    assert_eq!(
+        (lease_count(&server).await, &state(&server, "a").await["waiters"]),
+        (1, &json!([]))
+    );
+    unlock(&server, "a", &acquired["lease"]).await;
     assert_eq!(lock(&server, "a", json!({})).await.status, 200);
 }
 
-/// A wait of an etcd lasts until its caller leaves, not until requests are given up.
+/// An etcd lock or campaign call waits until its client disconnects.
 #[tokio::test]
-async fn whoever_waits_as_with_an_etcd_waits_longer_than_a_request_may_take() {
+async fn etcd_lock_wait_is_exempt_from_request_timeout() {
     let mut config = Config::default();
     config.base.limits.request_timeout_seconds = 1;
-    let server = Server::with(config).await;
-    let mut held = Vec::new();
-    let mut calls = Calls::default();
+    let server = Server::start_with(config).await;
+    let mut acquired = Vec::new();
+    let mut calls = PendingCalls::default();
     for (name, path) in [
         ("l", "/v3/lock/lock"),
         ("m", "/v3beta/lock/lock"),
         ("e", "/v3/election/campaign"),
         ("f", "/v3beta/election/campaign"),
     ] {
-        held.push((name, lock(&server, name, json!({})).await.json()["lease"].take()));
+        acquired.push((name, lock(&server, name, json!({})).await.json()["lease"].take()));
         let lease = server.post("/v3/lease/grant", json!({ "TTL": 600 })).await.json()["ID"].take();
-        let ask = json!({ "name": base64(name), "lease": lease });
-        calls.post(&server, name, path, &ask);
+        let request = json!({ "name": base64(name), "lease": lease });
+        calls.post(&server, name, path, &request);
         until_waiting(&server, name, 1).await;
     }
-    // Begun later than those, and given up.
-    let unsaid = futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>();
-    let late = server.request("POST", "/v3/watch").body(reqwest::Body::wrap_stream(unsaid));
+    // This request starts after the waiters and times out, so their timeout would have passed too.
+    let stalled = futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>();
+    let late = server.request("POST", "/v3/watch").body(reqwest::Body::wrap_stream(stalled));
     assert_eq!(server.send(late).await.status, 504);
-    for (name, lease) in held {
+    for (name, lease) in acquired {
         assert_eq!(state(&server, name).await["waiters"].as_array().unwrap().len(), 1);
         unlock(&server, name, &lease).await;
-        let (turn, status, answer) = calls.next().await;
-        assert_eq!((turn, status), (name, 200), "{answer}");
+        let (label, status, response) = calls.next().await;
+        assert_eq!((label, status), (name, 200), "{response}");
     }
-    // Whoever has a deadline is told in time.
+    // A deadline set by the client still applies.
     let lease = server.post("/v3/lease/grant", json!({ "TTL": 600 })).await.json()["ID"].take();
     let late = server.request("POST", "/v3/lock/lock").header("x-request-timeout", "300ms");
-    let ask = json!({ "name": base64("l"), "lease": lease });
-    let late = server.send(late.body(ask.to_string())).await;
+    let request = json!({ "name": base64("l"), "lease": lease });
+    let late = server.send(late.body(request.to_string())).await;
     assert_eq!((late.status, &late.json()["code"]), (504, &json!(4)), "{}", late.text());
     until_waiting(&server, "l", 0).await;
 }
@@ -201,34 +207,34 @@ fn base64(text: &str) -> String {
 }
 
 #[tokio::test]
-async fn only_so_many_wait_and_who_does_not_wait_needs_no_room() {
-    let server = Server::with(Config { max_waiters: 2, ..Config::default() }).await;
-    let held = lock(&server, "a", json!({})).await.json();
-    let mut calls = Calls::default();
+async fn max_waiters_limits_only_waiting_requests() {
+    let server = Server::start_with(Config { max_waiters: 2, ..Config::default() }).await;
+    let acquired = lock(&server, "a", json!({})).await.json();
+    let mut calls = PendingCalls::default();
     calls.post(&server, "etcd", "/v3/lock/lock", &json!({ "name": "YQ==" }));
     until_waiting(&server, "a", 1).await;
     calls.post(&server, "native", "/v1/locks/a", &json!({ "wait_seconds": 60 }));
     until_waiting(&server, "a", 2).await;
-    let refused = server.post("/v3/lock/lock", json!({ "name": "YQ==" })).await;
-    assert_eq!((refused.status, &refused.json()["code"]), (429, &json!(8)));
-    assert_eq!(refused.json()["message"], "etcdserver: too many requests");
-    lock(&server, "a", json!({ "wait_seconds": 60 })).await.is_problem(503, "overloaded");
+    let rejected = server.post("/v3/lock/lock", json!({ "name": "YQ==" })).await;
+    assert_eq!((rejected.status, &rejected.json()["code"]), (429, &json!(8)));
+    assert_eq!(rejected.json()["message"], "etcdserver: too many requests");
+    lock(&server, "a", json!({ "wait_seconds": 60 })).await.assert_problem(503, "overloaded");
     until_waiting(&server, "a", 2).await;
-    lock(&server, "a", json!({})).await.is_problem(409, "held");
+    lock(&server, "a", json!({})).await.assert_problem(409, "held");
     assert_eq!(lock(&server, "b", json!({})).await.status, 200);
-    unlock(&server, "a", &held["lease"]).await;
+    unlock(&server, "a", &acquired["lease"]).await;
     assert_eq!(calls.next().await.0, "etcd");
-    // There is room again.
+    // The wait queue has capacity again.
     calls.post(&server, "second", "/v1/locks/a", &json!({ "wait_seconds": 60 }));
     until_waiting(&server, "a", 2).await;
 }
 
 #[tokio::test]
-async fn both_faces_see_one_line() {
+async fn both_apis_share_one_wait_queue() {
     let server = Server::start().await;
     let theirs = server.post("/v3/lock/lock", json!({ "name": "bA==" })).await.json();
-    lock(&server, "l", json!({})).await.is_problem(409, "held");
-    let mut calls = Calls::default();
+    lock(&server, "l", json!({})).await.assert_problem(409, "held");
+    let mut calls = PendingCalls::default();
     calls.post(&server, "native", "/v1/locks/l", &json!({ "wait_seconds": 60 }));
     until_waiting(&server, "l", 1).await;
     calls.post(&server, "etcd", "/v3/lock/lock", &json!({ "name": "bA==" }));
@@ -243,14 +249,14 @@ async fn both_faces_see_one_line() {
     assert_eq!(
         theirs["header"]["revision"],
         json!("8"),
-        "four places, one that was left, two unlocks"
+        "four waiters added, one removed, two unlocks"
     );
     assert_eq!(released["header"]["revision"], json!("9"));
     assert_eq!(state(&server, "l").await["holder"], Value::Null);
 }
 
 #[tokio::test]
-async fn a_lease_of_the_callers_own_gets_the_same_lock_again_and_outlives_it() {
+async fn lock_with_client_lease_is_reentrant_and_unlock_keeps_lease() {
     let server = Server::start().await;
     server.post("/v1/leases", json!({ "ttl_seconds": 60, "id": "9" })).await;
     let first = lock(&server, "a", json!({ "lease": "9" })).await.json();
@@ -259,20 +265,20 @@ async fn a_lease_of_the_callers_own_gets_the_same_lock_again_and_outlives_it() {
     assert_eq!(etcd["key"], json!("YS85"), "a/9");
     unlock(&server, "a", &json!("9")).await;
     assert_eq!(server.get("/v1/leases/9").await.status, 200);
-    lock(&server, "a", json!({ "lease": "8" })).await.is_problem(404, "lease-not-found");
+    lock(&server, "a", json!({ "lease": "8" })).await.assert_problem(404, "lease-not-found");
     let unknown = server.post("/v3/lock/lock", json!({ "name": "YQ==", "lease": 8 })).await;
     assert_eq!((unknown.status, &unknown.json()["code"]), (400, &json!(2)));
     assert_eq!(unknown.json()["message"], "etcdserver: requested lease not found");
 }
 
 #[tokio::test]
-async fn a_place_that_ends_while_its_owner_waits_is_said_to_have_ended() {
+async fn revoked_lease_of_waiter_fails_its_request() {
     let server = Server::start().await;
     lock(&server, "a", json!({})).await;
     for id in ["8", "9"] {
         server.post("/v1/leases", json!({ "ttl_seconds": 60, "id": id })).await;
     }
-    let mut calls = Calls::default();
+    let mut calls = PendingCalls::default();
     calls.post(&server, "native", "/v1/locks/a", &json!({ "wait_seconds": 60, "lease": "8" }));
     until_waiting(&server, "a", 1).await;
     server.call("DELETE", "/v1/leases/8", "").await;
@@ -287,101 +293,105 @@ async fn a_place_that_ends_while_its_owner_waits_is_said_to_have_ended() {
 }
 
 #[tokio::test]
-async fn the_lease_of_a_waiter_is_renewed_as_long_as_it_waits() {
+async fn lease_of_waiter_is_renewed_while_it_waits() {
     let server = Server::start().await;
     lock(&server, "a", json!({ "ttl_seconds": 600 })).await;
-    let mut calls = Calls::default();
+    let mut calls = PendingCalls::default();
     calls.post(&server, "waiter", "/v1/locks/a", &json!({ "wait_seconds": 60, "ttl_seconds": 3 }));
     until_waiting(&server, "a", 1).await;
     server.clock.advance(Duration::from_secs(2));
-    let renewed = |answer: &Answer| answer.json()["waiters"][0]["remaining_seconds"] == 3;
+    let renewed = |response: &Response| response.json()["waiters"][0]["remaining_seconds"] == 3;
     server.until("/v1/locks/a", renewed).await;
 }
 
 #[tokio::test]
-async fn a_drain_ends_every_wait() {
+async fn drain_ends_every_wait() {
     let mut config = Config::default();
     config.base.drain.delay_ms = 0;
-    let mut server = Server::with(config).await;
+    let mut server = Server::start_with(config).await;
     lock(&server, "a", json!({})).await;
-    let mut calls = Calls::default();
+    let mut calls = PendingCalls::default();
     calls.post(&server, "native", "/v1/locks/a", &json!({ "wait_seconds": 60 }));
     calls.post(&server, "etcd", "/v3/lock/lock", &json!({ "name": "YQ==" }));
     until_waiting(&server, "a", 2).await;
     server.drain().await;
     for _ in 0..2 {
-        let (name, status, answer) = calls.next().await;
-        assert_eq!(status, 503, "{answer}");
+        let (name, status, response) = calls.next().await;
+        assert_eq!(status, 503, "{response}");
         match name {
-            "native" => assert_eq!(answer["code"], "unavailable"),
-            _ => assert_eq!(answer["code"], 14, "{answer}"),
+            "native" => assert_eq!(response["code"], "unavailable"),
+            _ => assert_eq!(response["code"], 14, "{response}"),
         }
     }
     server.restart().await;
-    assert_eq!(state(&server, "a").await["waiters"], json!([]), "they had left their places");
+    assert_eq!(state(&server, "a").await["waiters"], json!([]), "the drain removed the waiters");
 }
 
 #[tokio::test]
-async fn a_lock_survives_a_restart_with_its_token() {
+async fn lock_and_fencing_token_survive_restart() {
     let mut server = Server::start().await;
-    let held = lock(&server, "a", json!({ "ttl_seconds": 60 })).await.json();
+    let acquired = lock(&server, "a", json!({ "ttl_seconds": 60 })).await.json();
     server.restart().await;
     let holder = state(&server, "a").await["holder"].take();
-    assert_eq!(holder["fencing_token"], held["fencing_token"]);
-    unlock(&server, "a", &held["lease"]).await;
-    assert_eq!(leases(&server).await, 0);
+    assert_eq!(holder["fencing_token"], acquired["fencing_token"]);
+    unlock(&server, "a", &acquired["lease"]).await;
+    assert_eq!(lease_count(&server).await, 0);
 }
 
-fn keyed(server: &Server, key: &str, request: &Value) -> reqwest::RequestBuilder {
+fn lock_request_with_key(server: &Server, key: &str, request: &Value) -> reqwest::RequestBuilder {
     let call = server.request("POST", "/v1/locks/a").header("idempotency-key", key);
     call.body(request.to_string())
 }
 
 #[tokio::test]
-async fn a_repeated_request_gets_the_same_lock() {
+async fn retry_with_idempotency_key_returns_same_lock() {
     let mut server = Server::start().await;
-    let ask = json!({ "ttl_seconds": 60 });
-    let first = server.send(keyed(&server, "k", &ask)).await.json();
+    let request = json!({ "ttl_seconds": 60 });
+    let first = server.send(lock_request_with_key(&server, "k", &request)).await.json();
     server.restart().await;
-    assert_eq!(server.send(keyed(&server, "k", &ask)).await.json(), first);
-    let other = server.send(keyed(&server, "k", &json!({ "ttl_seconds": 61 }))).await;
-    other.is_problem(422, "idempotency-mismatch");
-    // What it got has ended: it is told so, and not given a lock that it did not ask for again.
+    assert_eq!(server.send(lock_request_with_key(&server, "k", &request)).await.json(), first);
+    let other =
+        server.send(lock_request_with_key(&server, "k", &json!({ "ttl_seconds": 61 }))).await;
+    other.assert_problem(422, "idempotency-mismatch");
+    // After the unlock, a retry fails and does not acquire the lock again.
     unlock(&server, "a", &first["lease"]).await;
-    server.send(keyed(&server, "k", &ask)).await.is_problem(404, "lease-not-found");
+    server
+        .send(lock_request_with_key(&server, "k", &request))
+        .await
+        .assert_problem(404, "lease-not-found");
     assert_eq!(state(&server, "a").await["holder"], Value::Null);
 }
 
 #[tokio::test]
-async fn repeated_requests_wait_in_one_place_and_one_that_hangs_up_may_come_again() {
+async fn duplicate_requests_share_one_waiter_despite_disconnect() {
     let server = Server::start().await;
-    let held = lock(&server, "a", json!({})).await.json();
-    let ask = json!({ "wait_seconds": 60 });
-    let mut calls = Calls::default();
+    let acquired = lock(&server, "a", json!({})).await.json();
+    let request = json!({ "wait_seconds": 60 });
+    let mut calls = PendingCalls::default();
     for _ in 0..4 {
-        calls.start("same", keyed(&server, "k", &ask));
+        calls.start("same", lock_request_with_key(&server, "k", &request));
     }
     until_waiting(&server, "a", 1).await;
-    let mut gone = Calls::default();
-    gone.start("gone", keyed(&server, "k", &ask));
-    lock(&server, "a", json!({})).await.is_problem(409, "held");
+    let mut gone = PendingCalls::default();
+    gone.start("gone", lock_request_with_key(&server, "k", &request));
+    lock(&server, "a", json!({})).await.assert_problem(409, "held");
     drop(gone);
-    unlock(&server, "a", &held["lease"]).await;
+    unlock(&server, "a", &acquired["lease"]).await;
     let (_, status, first) = calls.next().await;
     assert_eq!(status, 200, "{first}");
     for _ in 0..3 {
         assert_eq!(calls.next().await, ("same", 200, first.clone()));
     }
-    assert_eq!(leases(&server).await, 1);
-    // Not had in time: nothing is remembered, and the same request may try again.
-    let ask = json!({ "wait_seconds": 0 });
-    server.send(keyed(&server, "l", &ask)).await.is_problem(409, "held");
+    assert_eq!(lease_count(&server).await, 1);
+    // A failed acquisition is not recorded, so a retry with the same key can succeed.
+    let request = json!({ "wait_seconds": 0 });
+    server.send(lock_request_with_key(&server, "l", &request)).await.assert_problem(409, "held");
     unlock(&server, "a", &first["lease"]).await;
-    assert_eq!(server.send(keyed(&server, "l", &ask)).await.status, 200);
+    assert_eq!(server.send(lock_request_with_key(&server, "l", &request)).await.status, 200);
 }
 
 #[tokio::test]
-async fn what_cannot_be_a_lock_is_refused() {
+async fn invalid_lock_request_is_rejected() {
     let server = Server::start().await;
     let long = "n".repeat(513);
     for (name, request) in [
@@ -393,12 +403,12 @@ async fn what_cannot_be_a_lock_is_refused() {
         ("a", json!({ "wait_seconds": 61 })),
         ("a", json!({ "owner": "o".repeat(1025) })),
     ] {
-        lock(&server, name, request).await.is_problem(400, "invalid-request");
+        lock(&server, name, request).await.assert_problem(400, "invalid-request");
     }
-    lock(&server, "a", json!({ "wait": 5 })).await.is_problem(400, "invalid-json");
+    lock(&server, "a", json!({ "wait": 5 })).await.assert_problem(400, "invalid-json");
     for query in ["", "?lease=", "?lease=0", "?lease=x", "?leese=1"] {
-        let answer = server.call("DELETE", &format!("/v1/locks/a{query}"), "").await;
-        answer.is_problem(400, "invalid-request");
+        let response = server.call("DELETE", &format!("/v1/locks/a{query}"), "").await;
+        response.assert_problem(400, "invalid-request");
     }
     let empty = server.post("/v3/lock/unlock", json!({})).await;
     assert_eq!((empty.status, &empty.json()["code"]), (400, &json!(2)));

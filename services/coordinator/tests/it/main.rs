@@ -1,5 +1,6 @@
-//! The service over real HTTP, each test on a server of its own.
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+//! Integration tests of the coordinator's native and etcd-compatible APIs. Each test starts its own
+//! servers.
+#![expect(clippy::unwrap_used, reason = "test helpers panic on failure, like tests")]
 
 mod auth;
 mod backup;

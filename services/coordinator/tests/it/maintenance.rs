@@ -1,4 +1,4 @@
-//! `/v3/maintenance/*` beyond what the captures and the differential test show.
+//! `/v3/maintenance/*` behaviour that the captures and the differential tests do not cover.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,21 +8,21 @@ use serde_json::{Value, json};
 use crate::server::Server;
 
 async fn call(server: &Server, path: &str, body: Value) -> Value {
-    let answer = server.post(&format!("/v3/maintenance/{path}"), body).await;
-    assert_eq!(answer.status, 200, "{path}: {}", answer.text());
-    answer.json()
+    let response = server.post(&format!("/v3/maintenance/{path}"), body).await;
+    assert_eq!(response.status, 200, "{path}: {}", response.text());
+    response.json()
 }
 
 #[tokio::test]
-async fn a_snapshot_stream_is_a_backup_with_its_checksum_last() {
+async fn snapshot_stream_is_backup_followed_by_checksum() {
     let server = Server::start().await;
     for at in 0..50 {
         server.put(&format!("/v1/kv/key{at}"), &"v".repeat(2000)).await;
     }
-    let answer = server.post("/v3/maintenance/snapshot", json!({})).await;
+    let response = server.post("/v3/maintenance/snapshot", json!({})).await;
     let (mut file, mut remaining) = (Vec::new(), u64::MAX);
     let mut blobs = Vec::new();
-    for line in answer.text().lines() {
+    for line in response.text().lines() {
         let message: Value = serde_json::from_str(line).unwrap();
         let result = &message["result"];
         assert!(result.get("header").is_none());
@@ -33,13 +33,13 @@ async fn a_snapshot_stream_is_a_backup_with_its_checksum_last() {
         blobs.push(blob.len());
         file.extend(blob);
     }
-    assert_eq!(blobs.pop(), Some(32), "the checksum comes alone");
+    assert_eq!(blobs.pop(), Some(32), "the checksum is a separate message");
     assert!(blobs[..blobs.len() - 1].iter().all(|len| *len == 32 << 10));
     assert_eq!((remaining, backup::read(&file).unwrap().revision().0), (0, 51));
 }
 
 #[tokio::test]
-async fn hashes_tell_equal_from_different() {
+async fn hashes_match_only_for_equal_stores() {
     let (one, two) = (Server::start().await, Server::start().await);
     for server in [&one, &two] {
         server.put("/v1/kv/a", "1").await;
@@ -61,7 +61,7 @@ async fn hashes_tell_equal_from_different() {
 }
 
 #[tokio::test]
-async fn downgrades_are_answered_and_refused() {
+async fn downgrade_requests_are_rejected() {
     let server = Server::start().await;
     for (action, version, code, text) in [
         ("VALIDATE", "3.4.0", 9, "etcdserver: not capable"),
@@ -71,21 +71,21 @@ async fn downgrades_are_answered_and_refused() {
         ("CANCEL", "", 9, "etcdserver: no inflight downgrade job"),
     ] {
         let body = json!({ "action": action, "version": version });
-        let answer = server.post("/v3/maintenance/downgrade", body).await;
-        assert_eq!(answer.status, 400, "{action} {version}");
-        assert_eq!(answer.json()["code"], code, "{action} {version}");
-        assert_eq!(answer.json()["message"], text, "{action} {version}");
+        let response = server.post("/v3/maintenance/downgrade", body).await;
+        assert_eq!(response.status, 400, "{action} {version}");
+        assert_eq!(response.json()["code"], code, "{action} {version}");
+        assert_eq!(response.json()["message"], text, "{action} {version}");
     }
 }
 
-/// The way out of a full store, without a restart and without taking anything down by hand.
+/// Recovery needs neither a restart nor a manual disarming of the alarm.
 #[tokio::test]
-async fn a_full_store_says_so_and_recovers_by_itself() {
-    let server = Server::with(Config { quota_bytes: 1 << 20, ..Config::default() }).await;
+async fn full_store_raises_alarm_and_clears_it_after_compaction() {
+    let server = Server::start_with(Config { quota_bytes: 1 << 20, ..Config::default() }).await;
     let big = "v".repeat(400_000);
     server.put("/v1/kv/a", &big).await;
     server.put("/v1/kv/b", &big).await;
-    server.put("/v1/kv/c", &big).await.is_problem(429, "limit-reached");
+    server.put("/v1/kv/c", &big).await.assert_problem(429, "limit-reached");
     assert_eq!(server.get("/health").await.status, 503);
     assert!(server.get("/health").await.text().contains("ALARM NOSPACE"));
     assert_eq!(server.get("/health?exclude=NOSPACE").await.status, 200);
@@ -93,7 +93,7 @@ async fn a_full_store_says_so_and_recovers_by_itself() {
     assert_eq!(alarms[0]["alarm"], "NOSPACE");
     let errors = call(&server, "status", json!({})).await["errors"].take();
     assert!(errors[0].as_str().unwrap().ends_with("alarm:NOSPACE "), "{errors}");
-    // Others go on meanwhile.
+    // Writes that fit still succeed.
     assert_eq!(server.put("/v1/kv/small", "v").await.status, 201);
     server.call("DELETE", "/v1/kv/a", "").await;
     let revision = server.get("/v1/cluster").await.json()["revision"].clone();
@@ -104,13 +104,13 @@ async fn a_full_store_says_so_and_recovers_by_itself() {
 }
 
 #[tokio::test]
-async fn history_alone_never_fills_the_store() {
-    let server = Server::with(Config { quota_bytes: 1 << 20, ..Config::default() }).await;
+async fn history_alone_never_fills_store() {
+    let server = Server::start_with(Config { quota_bytes: 1 << 20, ..Config::default() }).await;
     let value = "v".repeat(60_000);
     for _ in 0..60 {
-        let answer = server.put("/v1/kv/a", &value).await;
-        if answer.status == 429 {
-            // The node makes room by itself, a moment later.
+        let response = server.put("/v1/kv/a", &value).await;
+        if response.status == 429 {
+            // The node compacts its history automatically, slightly later.
             server.until("/health", |health| health.status == 200).await;
         }
     }
@@ -119,13 +119,13 @@ async fn history_alone_never_fills_the_store() {
 }
 
 #[tokio::test]
-async fn a_cluster_said_to_be_corrupt_changes_nothing_more() {
+async fn corrupt_alarm_blocks_writes() {
     let server = Server::start().await;
     server.put("/v1/kv/a", "1").await;
     call(&server, "alarm", json!({ "action": "ACTIVATE", "alarm": "CORRUPT" })).await;
     let put = server.post("/v3/kv/put", json!({ "key": "YQ==" })).await;
     assert_eq!((put.status, &put.json()["code"]), (500, &json!(15)));
-    server.put("/v1/kv/a", "2").await.is_problem(503, "unavailable");
+    server.put("/v1/kv/a", "2").await.assert_problem(503, "unavailable");
     assert_eq!(server.get("/v1/kv/a").await.text(), "1");
     assert!(server.get("/health").await.text().contains("ALARM CORRUPT"));
     call(&server, "alarm", json!({ "action": "DEACTIVATE", "alarm": "CORRUPT" })).await;

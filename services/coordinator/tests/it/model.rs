@@ -1,4 +1,4 @@
-//! The store against a naive one that keeps a whole copy of every revision.
+//! Property tests of the store against a naive model that keeps a full copy of every revision.
 
 use std::collections::BTreeMap;
 
@@ -21,7 +21,7 @@ enum Step {
         from: u8,
         to: u8,
     },
-    /// Puts the first key if the second one has this version, else deletes it.
+    /// Puts `key` if `other` has this version, and deletes it otherwise.
     PutIf {
         key: u8,
         other: u8,
@@ -72,9 +72,9 @@ fn key(key: u8) -> Bytes {
 type Row = (Bytes, u64, u64, u64, i64);
 type State = BTreeMap<Bytes, Row>;
 
-/// The obvious implementation.
+/// The reference implementation.
 struct Model {
-    /// What the store held at revision 1, 2, …
+    /// The full state at revisions 1, 2 and so on.
     revisions: Vec<State>,
     compacted: u64,
     /// Deadline and TTL.
@@ -106,10 +106,10 @@ impl Model {
         self.revisions.push(state);
     }
 
-    fn delete(&mut self, mut doomed: impl FnMut(&Bytes, &Row) -> bool) {
+    fn delete(&mut self, mut matches: impl FnMut(&Bytes, &Row) -> bool) {
         let mut state = self.state();
         let before = state.len();
-        state.retain(|key, row| !doomed(key, row));
+        state.retain(|key, row| !matches(key, row));
         if state.len() < before {
             self.revisions.push(state);
         }
@@ -159,11 +159,11 @@ impl Model {
             }
             Step::Wait { seconds } => self.now_ms += seconds * 1000,
             Step::Expire => {
-                let mut over: Vec<(u64, i64)> =
+                let mut expired: Vec<(u64, i64)> =
                     self.leases.iter().map(|(id, (deadline, _))| (*deadline, *id)).collect();
-                over.retain(|(deadline, _)| self.now_ms >= *deadline);
-                over.sort_unstable();
-                over.into_iter().for_each(|(_, id)| self.end_lease(id));
+                expired.retain(|(deadline, _)| self.now_ms >= *deadline);
+                expired.sort_unstable();
+                expired.into_iter().for_each(|(_, id)| self.end_lease(id));
             }
         }
     }
@@ -220,8 +220,8 @@ fn rows(store: &Store, revision: u64) -> State {
         .collect()
 }
 
-/// Every revision that can be read reads the same, and a watch tells the difference between each
-/// and the one before.
+/// Checks that every readable revision matches the model, and that watch events reproduce the
+/// changes between revisions.
 fn check(store: &Store, model: &Model) {
     assert_eq!(store.revision().0, model.newest());
     assert_eq!(store.mvcc.compacted().0, model.compacted);
@@ -241,7 +241,7 @@ fn check(store: &Store, model: &Model) {
             at += 1;
         }
         if record.is_delete() {
-            assert!(replayed.remove(&*record.key).is_some(), "a delete of something");
+            assert!(replayed.remove(&*record.key).is_some(), "the deleted key existed");
         } else {
             let lease = record.lease.0;
             let row = (
@@ -255,17 +255,17 @@ fn check(store: &Store, model: &Model) {
         }
     }
     assert_eq!(replayed, model.state(), "events up to now");
-    let left: BTreeMap<i64, u64> =
+    let deadlines: BTreeMap<i64, u64> =
         store.leases.by_deadline().map(|lease| (lease.id.0, lease.deadline_ms)).collect();
     let expected = model.leases.iter().map(|(id, (deadline, _))| (*id, *deadline)).collect();
-    assert_eq!(left, expected);
+    assert_eq!(deadlines, expected);
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn the_store_is_a_copy_of_every_revision(steps in prop::collection::vec(step(), 1..60)) {
+    fn store_matches_model_at_every_revision(steps in prop::collection::vec(step(), 1..60)) {
         let (mut store, mut model) = (Store::default(), Model::new());
         for step in &steps {
             model.step(step);
@@ -275,10 +275,10 @@ proptest! {
         }
     }
 
-    /// The log is the store: replayed from its bytes, or from a snapshot at any point and the
-    /// rest, it becomes the same, to the bit.
+    /// Replaying the encoded log on top of any snapshot, including the empty one, yields an
+    /// identical store.
     #[test]
-    fn a_replay_from_any_snapshot_gives_the_same_store(steps in prop::collection::vec(step(), 1..40)) {
+    fn replay_from_any_snapshot_yields_same_store(steps in prop::collection::vec(step(), 1..40)) {
         let mut store = Store::default();
         let (mut log, mut now_ms) = (Vec::new(), 0);
         let mut snapshots = vec![store.encode()];

@@ -5,11 +5,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::server::{Answer, Server};
+use crate::server::{Response, Server};
 
 const PATH: &str = "/v1/services/web/w";
 
-async fn patch(server: &Server, body: Value) -> Answer {
+async fn patch(server: &Server, body: Value) -> Response {
     let request = server.request("PATCH", PATH).body(body.to_string());
     server.send(request.header("content-type", "application/merge-patch+json")).await
 }
@@ -42,7 +42,7 @@ async fn patch_changes_only_given_fields_and_does_not_renew_lease() {
     assert_eq!(patch(&server, json!({ "port": 81 })).await.json()["revision"], 3);
     server.clock.advance(Duration::from_secs(5));
     server.until(PATH, |response| response.status == 404).await;
-    patch(&server, json!({ "port": 82 })).await.is_problem(404, "service-not-found");
+    patch(&server, json!({ "port": 82 })).await.assert_problem(404, "service-not-found");
 }
 
 #[tokio::test]
@@ -135,7 +135,7 @@ async fn patch_needs_write_permission_only() {
     }
     assert_eq!(server.post("/v3/auth/enable", json!({})).await.status, 200);
     let body = json!({ "port": 81, "check": { "ttl_seconds": 20 } });
-    patch(&server, body.clone()).await.is_problem(401, "unauthenticated");
+    patch(&server, body.clone()).await.assert_problem(401, "unauthenticated");
     for (user, path, status) in
         [("reader", PATH, 403), ("writer", PATH, 200), ("writer", "/v1/services/web/other", 403)]
     {
@@ -152,6 +152,9 @@ async fn member_patch_without_fields_changes_nothing() {
     let before = server.get("/v1/cluster").await.json()["members"][0].clone();
     let path = format!("/v1/cluster/members/{}", before["name"].as_str().unwrap());
     assert_eq!(server.call("PATCH", &path, "{}").await.json()["peer_url"], before["peer_url"]);
-    server.call("PATCH", &path, r#"{"peer_url":null}"#).await.is_problem(400, "invalid-json");
-    server.call("PATCH", "/v1/cluster/members/7", "{}").await.is_problem(404, "member-not-found");
+    server.call("PATCH", &path, r#"{"peer_url":null}"#).await.assert_problem(400, "invalid-json");
+    server
+        .call("PATCH", "/v1/cluster/members/7", "{}")
+        .await
+        .assert_problem(404, "member-not-found");
 }

@@ -8,7 +8,7 @@ use serde_json::json;
 use testkit::eventually;
 
 use crate::cluster_fixture::{Node, send, three_nodes};
-use crate::stream::Lines;
+use crate::stream::StreamReader;
 
 const ETCD_ERROR: &str = r#""message":"etcdserver: no leader""#;
 
@@ -22,11 +22,11 @@ fn typed_client(nodes: &[&Node]) -> Coordinator {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn streams_and_waits_end_with_no_leader_unless_etcd_client_did_not_ask() {
+async fn streams_and_waits_end_without_leader_unless_etcd_client_omits_hasleader() {
     let [mut a, mut b, mut c] = three_nodes().await;
     assert_eq!(send(a.post("/v1/locks/l", &json!({ "ttl_seconds": 600 }))).await.0, 200);
     let watch = json!({ "create_request": { "key": "aw==" } });
-    let mut plain = Lines::open(a.post("/v3/watch", &watch)).await;
+    let mut plain = StreamReader::open(a.post("/v3/watch", &watch)).await;
     assert_eq!(plain.message().await["created"], true);
     let mut typed = typed_client(&[&a]).watch(b"k", None).await.unwrap();
     let mut streams = Vec::new();

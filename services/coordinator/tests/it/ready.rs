@@ -1,38 +1,37 @@
-//! `/readyz` of a coordinator: what it asks, and what makes it fail.
-
-use std::time::Duration;
+//! The coordinator's readiness checks and metrics.
 
 use serde_json::{Value, json};
+use testkit::eventually;
 
 use crate::server::Server;
 
 #[tokio::test]
-async fn every_check_has_a_name_and_passes() {
+async fn every_named_check_passes() {
     let server = Server::start().await;
-    let answer = server.get("/readyz?verbose").await;
-    assert_eq!(answer.status, 200, "{}", answer.text());
+    let response = server.get("/readyz?verbose").await;
+    assert_eq!(response.status, 200, "{}", response.text());
     for name in ["data", "disk", "leader", "log", "started", "upkeep"] {
-        assert!(answer.text().contains(&format!("[+]{name} ok")), "{}", answer.text());
+        assert!(response.text().contains(&format!("[+]{name} ok")), "{}", response.text());
         assert_eq!(server.get(&format!("/readyz/{name}")).await.status, 200, "{name}");
     }
-    server.get("/readyz/nothing").await.is_problem(404, "not-found");
+    server.get("/readyz/nothing").await.assert_problem(404, "not-found");
 }
 
 #[tokio::test]
-async fn members_that_differ_are_not_ready_but_live() {
+async fn corrupt_alarm_fails_readiness_but_not_liveness() {
     let server = Server::start().await;
     let alarm = |action: &str| json!({ "action": action, "memberID": 1, "alarm": "CORRUPT" });
     server.post("/v3/maintenance/alarm", alarm("ACTIVATE")).await;
-    let failing = server.until("/readyz?verbose", |answer| answer.status == 503).await;
+    let failing = server.until("/readyz?verbose", |response| response.status == 503).await;
     assert!(failing.text().contains("[-]data failed: the CORRUPT alarm"), "{}", failing.text());
     assert_eq!(server.get("/livez").await.status, 200);
     server.post("/v3/maintenance/alarm", alarm("DEACTIVATE")).await;
-    server.until("/readyz", |answer| answer.status == 200).await;
+    server.until("/readyz", |response| response.status == 200).await;
 }
 
-/// What the operator looks at, under the names that dashboards know.
+/// The metrics include the etcd names that existing dashboards use.
 #[tokio::test]
-async fn metrics_count_what_happens() {
+async fn metrics_count_keys_leases_and_requests() {
     let server = Server::start().await;
     server.put("/v1/kv/a", "1").await;
     server.post("/v1/locks/l", json!({})).await;
@@ -50,16 +49,11 @@ async fn metrics_count_what_happens() {
         ("coordinator_requests_remembered", 1.0),
         ("coordinator_places_waiting", 0.0),
     ] {
-        let mut seen = Value::Null;
-        // Figures of the store are those of the last published state.
-        for _ in 0..100 {
-            let metrics = server.get("/metrics").await;
-            seen = value(metrics.text(), name);
-            if seen.as_f64() == Some(expected) {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(25)).await;
-        }
-        assert_eq!(seen.as_f64(), Some(expected), "{name}");
+        // The store's metrics reflect the last published state, which may lag.
+        eventually(&format!("{name} is {expected}"), async || {
+            let actual = value(server.get("/metrics").await.text(), name);
+            if actual.as_f64() == Some(expected) { Ok(()) } else { Err(actual) }
+        })
+        .await;
     }
 }

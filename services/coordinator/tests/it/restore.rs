@@ -10,7 +10,7 @@ use testkit::eventually;
 use crate::cluster_fixture::{Node, peers, send, start_all};
 use crate::process;
 use crate::server::Server;
-use crate::stream::Lines;
+use crate::stream::StreamReader;
 
 /// Saves the backup of a store with one key as `backup` in `dir`.
 async fn save_backup(dir: &Path) -> Server {
@@ -58,7 +58,7 @@ async fn restored_clusters_never_reuse_lease_id_or_fencing_token() {
         let lost_watch = format!("/v1/watch?prefix=&from_revision={}", last_token + 1);
         assert_eq!(send(nodes[0].get(&lost_watch)).await.0, 410);
         let etcd_watch = json!({ "create_request": { "key": "AA==", "start_revision": 4 } });
-        let mut lines = Lines::open(nodes[0].post("/v3/watch", &etcd_watch)).await;
+        let mut lines = StreamReader::open(nodes[0].post("/v3/watch", &etcd_watch)).await;
         assert_eq!(lines.message().await["created"], true);
         assert_eq!(lines.message().await["compact_revision"], "3");
         let (_, lock) = send(nodes[0].post("/v1/locks/job", &json!({ "ttl_seconds": 60 }))).await;

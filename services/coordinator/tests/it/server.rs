@@ -1,4 +1,5 @@
-//! A really started coordinator on a free port, with a directory and a clock of its own.
+//! A single coordinator under test, on a free port, with a temporary data directory and a manual
+//! clock.
 
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use testkit::eventually_within;
 
-/// Where every test's clock starts.
+/// The initial time of the manual clock.
 const START_MS: u64 = 1_700_000_000_000;
 
 pub(crate) struct Server {
@@ -21,14 +22,14 @@ pub(crate) struct Server {
     http: Client,
 }
 
-/// What a request was answered.
-pub(crate) struct Answer {
+/// A fully buffered HTTP response.
+pub(crate) struct Response {
     pub(crate) status: u16,
     pub(crate) headers: reqwest::header::HeaderMap,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
+impl Response {
     pub(crate) fn text(&self) -> &str {
         str::from_utf8(&self.body).unwrap()
     }
@@ -41,9 +42,9 @@ impl Answer {
         self.headers.get(name).map_or("", |value| value.to_str().unwrap())
     }
 
-    /// Checks that this is a problem document with this code.
+    /// Asserts that this is a problem document with this status and code.
     #[track_caller]
-    pub(crate) fn is_problem(&self, status: u16, code: &str) {
+    pub(crate) fn assert_problem(&self, status: u16, code: &str) {
         assert_eq!(self.status, status, "{}", String::from_utf8_lossy(&self.body));
         assert_eq!(self.header("content-type"), "application/problem+json");
         assert_eq!(self.json()["code"], code, "{}", self.text());
@@ -53,10 +54,10 @@ impl Answer {
 
 impl Server {
     pub(crate) async fn start() -> Self {
-        Self::with(Config::default()).await
+        Self::start_with(Config::default()).await
     }
 
-    pub(crate) async fn with(mut config: Config) -> Self {
+    pub(crate) async fn start_with(mut config: Config) -> Self {
         let dir = tempfile::tempdir().unwrap();
         config.base.data_dir = dir.path().to_owned();
         let clock = Clock::manual(START_MS);
@@ -64,7 +65,7 @@ impl Server {
         Self { running: Some(running), clock, config, dir, http: Client::new() }
     }
 
-    /// Ends the service without a drain and starts it again on the same directory.
+    /// Stops the server without a drain and starts it again on the same directory.
     pub(crate) async fn restart(&mut self) {
         if let Some(running) = self.running.take() {
             running.abort().await;
@@ -73,7 +74,7 @@ impl Server {
         self.running = Some(start.await.unwrap());
     }
 
-    /// Ends the service as SIGTERM does.
+    /// Stops the server gracefully, as SIGTERM does.
     pub(crate) async fn drain(&mut self) {
         if let Some(running) = self.running.take() {
             running.stop().await;
@@ -93,32 +94,32 @@ impl Server {
         self.http.request(method, self.url(path))
     }
 
-    pub(crate) async fn send(&self, request: RequestBuilder) -> Answer {
+    pub(crate) async fn send(&self, request: RequestBuilder) -> Response {
         let response = request.send().await.unwrap();
         let (status, headers) = (response.status().as_u16(), response.headers().clone());
-        Answer { status, headers, body: response.bytes().await.unwrap().to_vec() }
+        Response { status, headers, body: response.bytes().await.unwrap().to_vec() }
     }
 
-    pub(crate) async fn call(&self, method: &str, path: &str, body: impl Into<String>) -> Answer {
+    pub(crate) async fn call(&self, method: &str, path: &str, body: impl Into<String>) -> Response {
         let body: String = body.into();
         let request = self.request(method, path);
         self.send(if body.is_empty() { request } else { request.body(body) }).await
     }
 
-    pub(crate) async fn get(&self, path: &str) -> Answer {
+    pub(crate) async fn get(&self, path: &str) -> Response {
         self.call("GET", path, "").await
     }
 
-    pub(crate) async fn put(&self, path: &str, body: &str) -> Answer {
+    pub(crate) async fn put(&self, path: &str, body: &str) -> Response {
         self.call("PUT", path, body).await
     }
 
-    pub(crate) async fn post(&self, path: &str, body: Value) -> Answer {
+    pub(crate) async fn post(&self, path: &str, body: Value) -> Response {
         self.call("POST", path, body.to_string()).await
     }
 
     /// Polls `GET path` for at most 10 seconds, and returns the first response that `matches`.
-    pub(crate) async fn until(&self, path: &str, matches: impl Fn(&Answer) -> bool) -> Answer {
+    pub(crate) async fn until(&self, path: &str, matches: impl Fn(&Response) -> bool) -> Response {
         let check = async || Some(self.get(path).await).filter(&matches);
         eventually_within(Duration::from_secs(10), &format!("GET {path} matches"), check).await
     }

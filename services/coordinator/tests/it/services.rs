@@ -1,14 +1,14 @@
-//! `/v1/services`.
+//! Service discovery: `/v1/services` and `/v1/targets`.
 
 use std::time::Duration;
 
 use serde_json::json;
 
 use crate::server::Server;
-use crate::stream::Lines;
+use crate::stream::StreamReader;
 
 #[tokio::test]
-async fn an_instance_lives_as_long_as_its_heartbeats() {
+async fn instance_expires_without_heartbeats() {
     let server = Server::start().await;
     let path = "/v1/services/web/w-1";
     let request = json!({ "address": "10.0.0.1", "port": 80, "tags": ["a"], "meta": { "zone": "x" },
@@ -18,13 +18,13 @@ async fn an_instance_lives_as_long_as_its_heartbeats() {
     server.clock.advance(Duration::from_secs(9));
     assert_eq!(server.put(&format!("{path}/heartbeat"), "").await.status, 200);
     server.clock.advance(Duration::from_secs(9));
-    let shown = server.get("/v1/services/web?healthy=true").await.json();
-    assert_eq!(shown["instances"][0]["meta"]["zone"], "x");
-    assert_eq!(shown["instances"][0]["status"], "passing");
+    let view = server.get("/v1/services/web?healthy=true").await.json();
+    assert_eq!(view["instances"][0]["meta"]["zone"], "x");
+    assert_eq!(view["instances"][0]["status"], "passing");
     server.clock.advance(Duration::from_secs(2));
-    server.until("/v1/services/web", |answer| answer.json()["instances"] == json!([])).await;
+    server.until("/v1/services/web", |response| response.json()["instances"] == json!([])).await;
     let late = server.put(&format!("{path}/heartbeat"), "").await;
-    late.is_problem(404, "service-not-found");
+    late.assert_problem(404, "service-not-found");
 }
 
 #[tokio::test]
@@ -40,13 +40,13 @@ async fn registering_again_replaces_and_keeps_one_lease() {
     server.put("/v1/services/web/w", &request.to_string()).await;
     assert_eq!(server.get("/v1/leases").await.json()["leases"], json!([]));
     assert_eq!(server.get("/v1/services/web/w").await.json()["port"], 83);
-    server.put("/v1/services/web/w/heartbeat", "").await.is_problem(409, "conflict");
+    server.put("/v1/services/web/w/heartbeat", "").await.assert_problem(409, "conflict");
     assert_eq!(server.call("DELETE", "/v1/services/web/w", "").await.status, 200);
-    server.call("DELETE", "/v1/services/web/w", "").await.is_problem(404, "service-not-found");
+    server.call("DELETE", "/v1/services/web/w", "").await.assert_problem(404, "service-not-found");
 }
 
 #[tokio::test]
-async fn what_registered_through_etcd_shows_up_and_a_watch_begins_with_it() {
+async fn instance_registered_through_etcd_api_is_listed_and_watched() {
     let server = Server::start().await;
     // quartet/services/broker/b-1 = {"address":"127.0.0.1","port":7070}
     let put = json!({ "key": "cXVhcnRldC9zZXJ2aWNlcy9icm9rZXIvYi0x",
@@ -54,7 +54,7 @@ async fn what_registered_through_etcd_shows_up_and_a_watch_begins_with_it() {
     assert_eq!(server.post("/v3/kv/put", put).await.status, 200);
     let list = server.get("/v1/services").await.json();
     assert_eq!(list["services"], json!([{ "service": "broker", "instances": 1, "healthy": 1 }]));
-    let mut watch = Lines::open(server.request("GET", "/v1/services/broker/watch")).await;
+    let mut watch = StreamReader::open(server.request("GET", "/v1/services/broker/watch")).await;
     let put = watch.change().await;
     assert_eq!((put.id, &put.data["port"]), (Some(2), &json!(7070)));
     server.call("DELETE", "/v1/services/broker/b-1", "").await;
@@ -63,7 +63,7 @@ async fn what_registered_through_etcd_shows_up_and_a_watch_begins_with_it() {
 }
 
 #[tokio::test]
-async fn an_http_check_tells_the_living_from_the_dead() {
+async fn http_check_marks_instances_passing_or_failing() {
     let server = Server::start().await;
     let own = server.url("");
     let port: u16 = own.rsplit(':').next().unwrap().parse().unwrap();
@@ -73,16 +73,16 @@ async fn an_http_check_tells_the_living_from_the_dead() {
     };
     server.put("/v1/services/web/up", &register(port, "/livez")).await;
     server.put("/v1/services/web/down", &register(port, "/nothing-here")).await;
-    let status = |answer: &crate::server::Answer| answer.json()["status"].clone();
-    server.until("/v1/services/web/up", |answer| status(answer) == "passing").await;
-    server.until("/v1/services/web/down", |answer| status(answer) == "failing").await;
+    let status = |response: &crate::server::Response| response.json()["status"].clone();
+    server.until("/v1/services/web/up", |response| status(response) == "passing").await;
+    server.until("/v1/services/web/down", |response| status(response) == "failing").await;
     let healthy = server.get("/v1/services/web?healthy").await.json();
     assert_eq!(healthy["instances"].as_array().unwrap().len(), 1);
 }
 
-/// Keys put by hand are instances too, whatever they say.
+/// Keys written directly under the services prefix count as instances, whatever their values.
 #[tokio::test]
-async fn odd_values_do_not_end_the_checks() {
+async fn malformed_instances_do_not_stop_health_checks() {
     let server = Server::start().await;
     let port: u16 = server.url("").rsplit(':').next().unwrap().parse().unwrap();
     let endless = json!({ "http": "/livez", "interval_seconds": u64::MAX });
@@ -97,16 +97,16 @@ async fn odd_values_do_not_end_the_checks() {
     }
     let request = json!({ "address": "127.0.0.1", "port": port, "check": bad }).to_string();
     server.put("/v1/services/web/down", &request).await;
-    let status = |answer: &crate::server::Answer| answer.json()["status"].clone();
-    server.until("/v1/services/web/down", |answer| status(answer) == "failing").await;
-    // Another round of all of them, and still one is told from the other.
+    let status = |response: &crate::server::Response| response.json()["status"].clone();
+    server.until("/v1/services/web/down", |response| status(response) == "failing").await;
+    // The checks still work in the next round.
     let request = request.replace("/nothing-here", "/livez");
     server.put("/v1/services/web/down", &request).await;
-    server.until("/v1/services/web/down", |answer| status(answer) == "passing").await;
+    server.until("/v1/services/web/down", |response| status(response) == "passing").await;
 }
 
 #[tokio::test]
-async fn prometheus_finds_who_is_registered() {
+async fn targets_list_instances_for_prometheus() {
     let server = Server::start().await;
     for (path, address, meta) in [
         ("broker/b-1", "10.0.0.1", json!({ "scheme": "https" })),
@@ -124,7 +124,7 @@ async fn prometheus_finds_who_is_registered() {
     ]);
     assert_eq!(server.get("/v1/targets?service=broker").await.json(), brokers);
     assert_eq!(server.get("/v1/targets").await.json().as_array().unwrap().len(), 3);
-    server.get("/v1/targets?services=broker").await.is_problem(400, "invalid-request");
+    server.get("/v1/targets?services=broker").await.assert_problem(400, "invalid-request");
 }
 
 async fn register_tagged(server: &Server, path: &str, tags: &[&str]) {
@@ -138,15 +138,15 @@ async fn tag_filter_selects_instances_that_have_all_tags() {
     register_tagged(&server, "db/a", &["v1"]).await;
     register_tagged(&server, "web/b", &["v2", "eu west"]).await;
     register_tagged(&server, "web/c", &["v2"]).await;
-    let shown = server.get("/v1/services/web?tag=v2&healthy&tag=eu+west").await.json();
-    let instances = shown["instances"].as_array().unwrap();
+    let view = server.get("/v1/services/web?tag=v2&healthy&tag=eu+west").await.json();
+    let instances = view["instances"].as_array().unwrap();
     assert_eq!((instances.len(), &instances[0]["instance"]), (1, &json!("b")));
     let list = server.get("/v1/services?tag=v2&ignored=1").await.json();
     assert_eq!(list["services"], json!([{ "service": "web", "instances": 2, "healthy": 2 }]));
     let target = json!({ "targets": ["h:80"], "labels": { "node": "a", "service": "db" } });
     assert_eq!(server.get("/v1/targets?tag=v1").await.json(), json!([target]));
     assert_eq!(server.get("/v1/targets?tag=V1").await.json(), json!([]));
-    server.get("/v1/services/web?tag=").await.is_problem(400, "invalid-request");
+    server.get("/v1/services/web?tag=").await.assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]
@@ -155,7 +155,8 @@ async fn tagged_watch_reports_gained_tag_as_put_and_lost_tag_as_delete() {
     for (path, tag) in [("web/a", "v1"), ("web/a", "v1"), ("web/b", "v2"), ("web/c", "v1")] {
         register_tagged(&server, path, &[tag]).await;
     }
-    let mut watch = Lines::open(server.request("GET", "/v1/services/web/watch?tag=v2")).await;
+    let mut watch =
+        StreamReader::open(server.request("GET", "/v1/services/web/watch?tag=v2")).await;
     server.call("DELETE", "/v1/services/web/c", "").await;
     register_tagged(&server, "web/a", &["v2"]).await;
     register_tagged(&server, "web/b", &[]).await;

@@ -1,4 +1,4 @@
-//! Reading answers that do not end.
+//! A reader for streaming responses: etcd's JSON lines and SSE.
 
 use std::time::Duration;
 
@@ -6,17 +6,17 @@ use client::http::EventParser;
 use reqwest::{RequestBuilder, Response};
 use serde_json::Value;
 
-/// The longest wait for something that must come.
-const PATIENCE: Duration = Duration::from_secs(10);
+/// Timeout for the response head and for each chunk.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) struct Lines {
+pub(crate) struct StreamReader {
     response: Response,
     buffer: String,
 }
 
-impl Lines {
+impl StreamReader {
     pub(crate) async fn open(request: RequestBuilder) -> Self {
-        let response = tokio::time::timeout(PATIENCE, request.send()).await.unwrap().unwrap();
+        let response = tokio::time::timeout(READ_TIMEOUT, request.send()).await.unwrap().unwrap();
         assert_eq!(response.status(), 200);
         Self { response, buffer: String::new() }
     }
@@ -28,14 +28,14 @@ impl Lines {
                 self.buffer = rest.to_owned();
                 return line;
             }
-            let chunk = tokio::time::timeout(PATIENCE, self.response.chunk()).await;
-            let chunk = chunk.expect("something comes in time").unwrap();
-            let chunk = chunk.expect("the stream goes on");
+            let chunk = tokio::time::timeout(READ_TIMEOUT, self.response.chunk()).await;
+            let chunk = chunk.expect("a chunk arrives in time").unwrap();
+            let chunk = chunk.expect("the stream stays open");
             self.buffer.push_str(str::from_utf8(&chunk).unwrap());
         }
     }
 
-    /// One message of a `/v3` stream, without its header.
+    /// Reads one message of a `/v3` stream, and removes its header.
     pub(crate) async fn message(&mut self) -> Value {
         let mut value: Value = serde_json::from_str(&self.next().await).unwrap();
         if let Some(result) = value["result"].as_object_mut() {
@@ -58,7 +58,7 @@ impl Lines {
         }
     }
 
-    /// The next event that is no bookmark.
+    /// Reads the next event, skipping bookmarks.
     pub(crate) async fn change(&mut self) -> Event {
         loop {
             let event = self.event().await;

@@ -6,7 +6,7 @@ use chassis::testing::token_entry;
 use serde_json::{Value, json};
 use tempfile::NamedTempFile;
 
-use crate::server::{Answer, Server};
+use crate::server::{Response, Server};
 
 async fn start() -> (Server, NamedTempFile) {
     let tokens = [
@@ -19,11 +19,11 @@ async fn start() -> (Server, NamedTempFile) {
     std::fs::write(file.path(), tokens.concat()).unwrap();
     let mut config = coordinator::Config::default();
     config.auth.tokens_file = file.path().to_str().unwrap().to_owned();
-    (Server::with(config).await, file)
+    (Server::start_with(config).await, file)
 }
 
 /// Sends `"METHOD PATH"` with the token alone in `Authorization`, as etcd clients do.
-async fn send(server: &Server, token: &str, line: &str, body: &Value) -> Answer {
+async fn send(server: &Server, token: &str, line: &str, body: &Value) -> Response {
     let (method, path) = line.split_once(' ').unwrap();
     let request = server.request(method, path).json(body);
     server
@@ -34,8 +34,8 @@ async fn send(server: &Server, token: &str, line: &str, body: &Value) -> Answer 
 /// Enables etcd authentication with these users, all of which have the role `root`.
 async fn enable_users(server: &Server, users: &[&str]) {
     let ok = async |path: &str, body: Value| {
-        let answer = send(server, "admin", &format!("POST /v3/auth/{path}"), &body).await;
-        assert_eq!(answer.status, 200, "{path}: {}", answer.text());
+        let response = send(server, "admin", &format!("POST /v3/auth/{path}"), &body).await;
+        assert_eq!(response.status, 200, "{path}: {}", response.text());
     };
     for user in users {
         ok("user/add", json!({ "name": user, "password": "p" })).await;
@@ -134,12 +134,14 @@ async fn every_route_rejects_anonymous_client_with_and_without_users() {
             let path = pattern.replace(['{', '}'], "");
             for method in methods.as_object().unwrap().keys() {
                 let line = format!("{} {path}", method.to_uppercase());
-                let answer = send(&server, "", &line, &body).await;
+                let response = send(&server, "", &line, &body).await;
                 let is_rejected = match path.starts_with("/v3/") {
-                    true => answer.status == 400 && answer.text().contains("user name is empty"),
-                    false => answer.status == 401,
+                    true => {
+                        response.status == 400 && response.text().contains("user name is empty")
+                    }
+                    false => response.status == 401,
                 };
-                assert!(is_rejected, "{line}, users: {has_users}: {}", answer.text());
+                assert!(is_rejected, "{line}, users: {has_users}: {}", response.text());
             }
         }
     }
@@ -155,14 +157,14 @@ async fn idempotency_key_is_scoped_to_token_name_or_user() {
     enable_users(&server, &["root", "plain"]).await;
     let login = async |user: &str| {
         let body = json!({ "name": user, "password": "p" });
-        let answer = server.post("/v3/auth/authenticate", body).await;
-        answer.json()["token"].as_str().unwrap().to_owned()
+        let response = server.post("/v3/auth/authenticate", body).await;
+        response.json()["token"].as_str().unwrap().to_owned()
     };
     let grant = async |token: &str| {
         let request = server.request("POST", "/v1/leases").json(&json!({ "ttl_seconds": 60 }));
-        let answer = server.send(request.bearer_auth(token).header("idempotency-key", "k")).await;
-        assert_eq!(answer.status, 201, "{}", answer.text());
-        answer.json()["id"].to_string()
+        let response = server.send(request.bearer_auth(token).header("idempotency-key", "k")).await;
+        assert_eq!(response.status, 201, "{}", response.text());
+        response.json()["id"].to_string()
     };
     let first = [
         grant("plain").await,

@@ -4,19 +4,19 @@ use serde_json::json;
 use telemetry::testing::{RecordedSpan, record};
 use telemetry::trace::TraceContext;
 
-use crate::server::{Answer, Server};
+use crate::server::{Response, Server};
 
-/// The spans of the request that got `answer`. None of them may contain user data.
-fn spans_of(answer: &Answer) -> Vec<RecordedSpan> {
-    let context = format!("00-{}-00f067aa0ba902b7-01", answer.header("x-trace-id"));
+/// Returns the spans of the request behind `response`, and asserts that they contain no user data.
+fn spans_of(response: &Response) -> Vec<RecordedSpan> {
+    let context = format!("00-{}-00f067aa0ba902b7-01", response.header("x-trace-id"));
     let spans = record().trace(context.parse::<TraceContext>().unwrap().trace_id);
     assert!(!format!("{spans:?}").contains("sentinel"), "{spans:?}");
     spans
 }
 
 /// An attribute of the span with this name.
-fn attribute(answer: &Answer, name: &str, key: &str) -> String {
-    let spans = spans_of(answer);
+fn attribute(response: &Response, name: &str, key: &str) -> String {
+    let spans = spans_of(response);
     let span = spans.iter().find(|span| span.name == name);
     let value = span.and_then(|span| span.attributes.get(key));
     value.unwrap_or_else(|| panic!("no {key} on `{name}`: {spans:?}")).clone()

@@ -1,4 +1,4 @@
-//! What goes on by itself: mirrors, registrations, discovery.
+//! Background tasks of the etcd client: mirrors, registration and discovery.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,36 +14,36 @@ use tokio_util::task::TaskTracker;
 
 use super::{Server, put};
 
-/// What a process would have.
-pub(super) struct Process {
+/// The task tracker and shutdown token that a service would pass to its background tasks.
+pub(super) struct TaskGroup {
     pub(super) tasks: TaskTracker,
     pub(super) stop: CancellationToken,
 }
 
-impl Process {
+impl TaskGroup {
     pub(super) fn new() -> Self {
         Self { tasks: TaskTracker::new(), stop: CancellationToken::new() }
     }
 
-    pub(super) async fn end(self) {
+    pub(super) async fn shut_down(self) {
         self.stop.cancel();
         self.tasks.close();
         with_timeout("all tasks end", self.tasks.wait()).await;
     }
 }
 
-async fn with_timeout<T>(what: &str, future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(Duration::from_secs(30), future).await;
-    done.unwrap_or_else(|_| panic!("not in time: {what}"))
+    done.unwrap_or_else(|_| panic!("timed out waiting for: {description}"))
 }
 
 pub(super) async fn until<T>(
-    what: &str,
+    description: &str,
     source: &watch::Receiver<T>,
-    holds: impl FnMut(&T) -> bool,
+    condition: impl FnMut(&T) -> bool,
 ) {
     let mut source = source.clone();
-    with_timeout(what, source.wait_for(holds)).await.expect("its owner lives");
+    with_timeout(description, source.wait_for(condition)).await.expect("the sender is alive");
 }
 
 pub(super) fn config(instance: &str, port: u16) -> RegistrationConfig {
@@ -61,34 +61,35 @@ pub(super) fn config(instance: &str, port: u16) -> RegistrationConfig {
     }
 }
 
-pub(super) async fn mirror_survives_a_restart(mut server: Server) {
-    let process = Process::new();
+pub(super) async fn mirror_survives_server_restart(mut server: Server) {
+    let group = TaskGroup::new();
     let etcd = server.client();
     for number in 0..3 {
         etcd.put(&put(&format!("m/{number}"), "old")).await.unwrap();
     }
-    let mirror = Mirror::start(etcd.clone(), "m/", &process.tasks, process.stop.clone());
-    with_timeout("the first answer", mirror.ready()).await;
+    let mirror = Mirror::start(etcd.clone(), "m/", &group.tasks, group.stop.clone());
+    with_timeout("the mirror is ready", mirror.ready()).await;
     assert_eq!(mirror.snapshot().entries.len(), 3);
     etcd.put(&put("m/3", "new")).await.unwrap();
     let snapshots = mirror.watch();
-    until("the new key", &snapshots, |snapshot| snapshot.entries.contains_key(&b"m/3"[..])).await;
+    until("the new key arrives", &snapshots, |snapshot| snapshot.entries.contains_key(&b"m/3"[..]))
+        .await;
 
     server.process.kill().await;
-    until("it is noticed", &snapshots, |snapshot| !snapshot.connected).await;
+    until("the disconnect is detected", &snapshots, |snapshot| !snapshot.connected).await;
     assert_eq!(mirror.snapshot().entries.len(), 4, "the last known state stays");
     server.process.restart().await;
     server.client().delete(&DeleteRequest::key("m/0")).await.unwrap();
-    until("it goes on", &snapshots, |snapshot| {
+    until("the mirror resumes", &snapshots, |snapshot| {
         snapshot.connected && !snapshot.entries.contains_key(&b"m/0"[..])
     })
     .await;
     assert_eq!(mirror.snapshot().entries.len(), 3);
-    process.end().await;
+    group.shut_down().await;
 }
 
-pub(super) async fn registrations_come_and_go(mut server: Server) {
-    let (watcher, one, two) = (Process::new(), Process::new(), Process::new());
+pub(super) async fn discovery_follows_registrations(mut server: Server) {
+    let (watcher, one, two) = (TaskGroup::new(), TaskGroup::new(), TaskGroup::new());
     let discovery = Discovery::start(server.client(), &watcher.tasks, watcher.stop.clone());
     let endpoints = discovery.endpoints("shop");
     let ports = |ports: &[u16]| {
@@ -97,57 +98,56 @@ pub(super) async fn registrations_come_and_go(mut server: Server) {
             urls.iter().map(|url| url.port().unwrap()).collect::<Vec<_>>() == ports
         }
     };
-    let start = |process: &Process, name: &str, port| {
+    let start = |group: &TaskGroup, name: &str, port| {
         let config = config(name, port);
-        Registration::start(server.client(), config, &process.tasks, process.stop.clone())
+        Registration::start(server.client(), config, &group.tasks, group.stop.clone())
     };
     let first = start(&one, "a", 1001);
     start(&two, "b", 1002);
-    until("both are there", &endpoints, ports(&[1001, 1002])).await;
-    with_timeout("it says so", first.registered()).await;
+    until("both instances are discovered", &endpoints, ports(&[1001, 1002])).await;
+    with_timeout("the registration is reported", first.registered()).await;
 
     server.process.kill().await;
     let connected = |services: &Arc<Services>| services.connected;
-    until("it is noticed", &discovery.watch(), |services| !connected(services)).await;
+    until("the disconnect is detected", &discovery.watch(), |services| !connected(services)).await;
     assert_eq!(discovery.services().urls("shop").len(), 2, "the last good set stays");
     server.process.restart().await;
-    until("connected again", &discovery.watch(), connected).await;
-    until("both are there still", &endpoints, ports(&[1001, 1002])).await;
+    until("discovery reconnects", &discovery.watch(), connected).await;
+    until("both instances remain", &endpoints, ports(&[1001, 1002])).await;
 
-    one.end().await;
-    until("one left", &endpoints, ports(&[1002])).await;
+    one.shut_down().await;
+    until("one instance remains", &endpoints, ports(&[1002])).await;
     assert_eq!(*first.state().borrow(), RegistrationState::Ended);
-    two.end().await;
-    until("none is left", &endpoints, ports(&[])).await;
-    watcher.end().await;
+    two.shut_down().await;
+    until("no instance remains", &endpoints, ports(&[])).await;
+    watcher.shut_down().await;
 }
 
-pub(super) async fn a_lost_registration_comes_back(server: Server) {
-    let process = Process::new();
+pub(super) async fn lost_registration_is_restored(server: Server) {
+    let group = TaskGroup::new();
     let etcd = server.client();
     let config = config("a", 1001);
     let key = config.key();
-    let registration =
-        Registration::start(etcd.clone(), config, &process.tasks, process.stop.clone());
-    with_timeout("it is there", registration.registered()).await;
+    let registration = Registration::start(etcd.clone(), config, &group.tasks, group.stop.clone());
+    with_timeout("the instance is registered", registration.registered()).await;
     let before = etcd.get(key.as_bytes()).await.unwrap().unwrap();
-    // Its lease ends behind its back.
+    // Revoke the lease externally.
     etcd.revoke(before.lease).await.unwrap();
     let state = registration.state();
     until(
-        "a new lease",
+        "a new lease is granted",
         &state,
         |state| matches!(state, RegistrationState::Registered { lease } if *lease != before.lease),
     )
     .await;
-    // Somebody deletes the key: the lease alone is no registration.
+    // Delete the key externally. The registration must restore it although its lease is alive.
     etcd.delete(&DeleteRequest::key(key.as_bytes())).await.unwrap();
-    with_timeout("the key again", async {
+    with_timeout("the key is restored", async {
         while etcd.get(key.as_bytes()).await.unwrap().is_none() {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
     })
     .await;
-    process.end().await;
+    group.shut_down().await;
     assert_eq!(etcd.get(key.as_bytes()).await.unwrap(), None, "deregistered at the end");
 }

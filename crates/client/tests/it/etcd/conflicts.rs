@@ -7,10 +7,10 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 
 use super::Server;
-use super::background_tasks::{Process, config, until};
+use super::background_tasks::{TaskGroup, config, until};
 
 struct Member {
-    process: Process,
+    group: TaskGroup,
     registration: Registration,
     cluster_id: watch::Sender<Option<String>>,
     _listener: TcpListener,
@@ -21,11 +21,11 @@ impl Member {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let config = config(name, listener.local_addr().unwrap().port());
         let (cluster_id, id) = watch::channel(cluster.map(str::to_owned));
-        let process = Process::new();
-        let stop = process.stop.clone();
+        let group = TaskGroup::new();
+        let stop = group.stop.clone();
         let registration =
-            Registration::start_member(server.client(), config, id, &process.tasks, stop);
-        Self { process, registration, cluster_id, _listener: listener }
+            Registration::start_member(server.client(), config, id, &group.tasks, stop);
+        Self { group, registration, cluster_id, _listener: listener }
     }
 
     /// Waits until the node is registered (`None`) or rejected.
@@ -33,7 +33,7 @@ impl Member {
         let rejection = self.registration.rejection();
         tokio::select! {
             () = self.registered() => None,
-            () = until("it is rejected", &rejection, Option::is_some) => {
+            () = until("the registration is rejected", &rejection, Option::is_some) => {
                 rejection.borrow().as_ref().map(|it| it.kind)
             }
         }
@@ -42,7 +42,7 @@ impl Member {
     async fn registered(&self) {
         let is_registered =
             |it: &RegistrationState| matches!(it, RegistrationState::Registered { .. });
-        until("it is registered", &self.registration.state(), is_registered).await;
+        until("the instance is registered", &self.registration.state(), is_registered).await;
     }
 }
 
@@ -73,13 +73,13 @@ pub(super) async fn rejected_nodes_leave_incumbent_registration_unchanged(server
 
     let duplicate = Member::start(&server, "a", Some("one")).await;
     assert_eq!(duplicate.outcome().await, Some(RejectionKind::DuplicateName));
-    duplicate.process.end().await;
+    duplicate.group.shut_down().await;
 
     // This node learns its cluster only after it has registered.
     let late = Member::start(&server, "b", None).await;
     assert_eq!(late.outcome().await, None);
     late.cluster_id.send_replace(Some("two".to_owned()));
-    until("it is rejected", &late.registration.rejection(), Option::is_some).await;
+    until("the registration is rejected", &late.registration.rejection(), Option::is_some).await;
     assert_eq!(registered_keys(&server).await, before);
 
     late.cluster_id.send_replace(Some("one".to_owned()));

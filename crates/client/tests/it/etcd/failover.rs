@@ -5,19 +5,19 @@ use std::sync::Arc;
 use client::etcd::{DeleteRequest, Etcd, Mirror, Snapshot, WatchRequest};
 use testkit::{Link, Relay};
 
-use super::background_tasks::{Process, until};
+use super::background_tasks::{TaskGroup, until};
 use super::{Server, put};
-use crate::scripted_server::{Peer, ok};
+use crate::scripted_server::{ScriptedServer, ok};
 
 /// Breaks the first endpoint, then puts or deletes a key and waits until the mirror shows that.
 async fn mirror_fails_over(server: &Server, fault: Link, deletes: bool) {
     let prefix = format!("{fault:?}-{deletes}/");
     let (old, new) = (format!("{prefix}old"), format!("{prefix}new"));
     server.client().put(&put(&old, "1")).await.unwrap();
-    let (relay, process) = (Relay::start(Some(server.url().as_str())).await, Process::new());
+    let (relay, group) = (Relay::start(Some(server.url().as_str())).await, TaskGroup::new());
     let etcd = Etcd::new([relay.url.parse().unwrap(), server.url()]).unwrap();
-    let mirror = Mirror::start(etcd, prefix, &process.tasks, process.stop.clone());
-    until("it is connected", &mirror.watch(), |snapshot| snapshot.connected).await;
+    let mirror = Mirror::start(etcd, prefix, &group.tasks, group.stop.clone());
+    until("the mirror is connected", &mirror.watch(), |snapshot| snapshot.connected).await;
     relay.set(fault);
     if deletes {
         server.client().delete(&DeleteRequest::key(old)).await.unwrap();
@@ -27,7 +27,7 @@ async fn mirror_fails_over(server: &Server, fault: Link, deletes: bool) {
     let expected = if deletes { 0 } else { 2 };
     let is_current = |it: &Arc<Snapshot>| it.connected && it.entries.len() == expected;
     until("the change arrives", &mirror.watch(), is_current).await;
-    process.end().await;
+    group.shut_down().await;
 }
 
 async fn watch_on_frozen_endpoint_fails(server: &Server) {
@@ -61,7 +61,7 @@ pub(super) async fn unresponsive_endpoint_is_abandoned(server: Server) {
 
 #[tokio::test]
 async fn watch_request_requires_leader() {
-    let peer = Peer::start([ok("{}")]).await;
+    let peer = ScriptedServer::start([ok("{}")]).await;
     Etcd::new([peer.url()]).unwrap().watch(&WatchRequest::key(b"a", 0)).await.unwrap();
-    assert_eq!(peer.seen()[0].header("grpc-metadata-hasleader"), Some("true"));
+    assert_eq!(peer.received()[0].header("grpc-metadata-hasleader"), Some("true"));
 }

@@ -1,4 +1,5 @@
-//! The same questions to a real etcd and to our coordinator. Who is not installed is not asked.
+//! Runs the same etcd client tests against a real etcd and against the coordinator. A server whose
+//! binary is missing is skipped.
 
 mod auth;
 mod background_tasks;
@@ -15,11 +16,11 @@ use client::etcd::{
 use resilience::deadline::{Deadline, for_caller};
 use resilience::{Clock as _, SystemClock};
 
-use crate::scripted_server::{Peer, Step, answer_with, ok};
+use crate::scripted_server::{ScriptedServer, Step, ok, respond_with};
 use server::{Kind, Server};
 
-/// Runs `question` against each server that can be started here.
-macro_rules! ask {
+/// Defines a test of each named function for each kind of server.
+macro_rules! test_both_servers {
     ($($name:ident)+) => {
         mod real_etcd {
             $(#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -41,16 +42,16 @@ macro_rules! ask {
     };
 }
 
-ask! {
+test_both_servers! {
     keys_are_written_read_and_deleted
-    a_transaction_takes_one_of_two_branches
-    a_lease_takes_its_keys_with_it
-    a_watch_misses_nothing
-    mirror_survives_a_restart
-    registrations_come_and_go
-    a_lost_registration_comes_back
-    a_user_is_let_in_again_whenever_its_token_is_refused
-    a_registration_outlives_its_token
+    transaction_applies_one_branch
+    lease_revocation_deletes_its_keys
+    watch_delivers_past_and_live_events
+    mirror_survives_server_restart
+    discovery_follows_registrations
+    lost_registration_is_restored
+    client_logs_in_again_after_token_is_rejected
+    registration_outlives_its_token
     concurrent_clusters_register_exactly_one
     rejected_nodes_leave_incumbent_registration_unchanged
     unresponsive_endpoint_is_abandoned
@@ -61,12 +62,10 @@ use conflicts::{
 };
 use failover::unresponsive_endpoint_is_abandoned;
 
-use auth::{
-    a_registration_outlives_its_token, a_user_is_let_in_again_whenever_its_token_is_refused,
-};
+use auth::{client_logs_in_again_after_token_is_rejected, registration_outlives_its_token};
 
 use background_tasks::{
-    a_lost_registration_comes_back, mirror_survives_a_restart, registrations_come_and_go,
+    discovery_follows_registrations, lost_registration_is_restored, mirror_survives_server_restart,
 };
 
 fn put(key: &str, value: &str) -> PutRequest {
@@ -90,25 +89,25 @@ async fn keys_are_written_read_and_deleted(server: Server) {
     assert_eq!(binary.value, &[0, 1, 255][..]);
     assert_eq!(etcd.get(b"missing").await.unwrap(), None);
 
-    let then = RangeRequest::prefix(b"a/").revision(first.revision);
-    assert_eq!(etcd.range(&then).await.unwrap().count, 1);
+    let historical = RangeRequest::prefix(b"a/").revision(first.revision);
+    assert_eq!(etcd.range(&historical).await.unwrap().count, 1);
     assert_eq!(etcd.delete(&DeleteRequest::prefix(b"a/")).await.unwrap().deleted, 2);
     assert_eq!(etcd.delete(&DeleteRequest::key("a/1")).await.unwrap().deleted, 0);
     let future = RangeRequest::key("a/1").revision(1 << 40);
     assert_eq!(etcd.range(&future).await.unwrap_err().etcd_code(), Some(11));
 }
 
-async fn a_transaction_takes_one_of_two_branches(server: Server) {
+async fn transaction_applies_one_branch(server: Server) {
     let etcd = server.client();
-    let take = TxnRequest {
+    let acquire = TxnRequest {
         compare: vec![Compare::absent("leader")],
         success: vec![TxnOp::Put(put("leader", "me"))],
         failure: vec![TxnOp::Range(RangeRequest::key("leader"))],
     };
-    let first = etcd.txn(&take).await.unwrap();
+    let first = etcd.txn(&acquire).await.unwrap();
     assert!(first.succeeded);
     assert!(matches!(first.responses[..], [TxnResult::Put { .. }]));
-    let second = etcd.txn(&take).await.unwrap();
+    let second = etcd.txn(&acquire).await.unwrap();
     assert!(!second.succeeded);
     let [TxnResult::Range(range)] = &second.responses[..] else { panic!("{second:?}") };
     assert_eq!(range.kvs[0].value, "me");
@@ -124,7 +123,7 @@ async fn a_transaction_takes_one_of_two_branches(server: Server) {
     assert_eq!(etcd.get(b"leader").await.unwrap(), None);
 }
 
-async fn a_lease_takes_its_keys_with_it(server: Server) {
+async fn lease_revocation_deletes_its_keys(server: Server) {
     let etcd = server.client();
     let lease = etcd.grant(Duration::from_secs(60)).await.unwrap();
     assert_eq!(lease.ttl, Duration::from_secs(60));
@@ -139,7 +138,7 @@ async fn a_lease_takes_its_keys_with_it(server: Server) {
     assert_eq!(error.etcd_code(), Some(5), "{error}");
 }
 
-async fn a_watch_misses_nothing(server: Server) {
+async fn watch_delivers_past_and_live_events(server: Server) {
     let etcd = server.client();
     let before = etcd.put(&put("w/1", "a")).await.unwrap().revision;
     etcd.put(&put("other", "b")).await.unwrap();
@@ -150,47 +149,53 @@ async fn a_watch_misses_nothing(server: Server) {
     let mut created = 0;
     while events.len() < 4 {
         let next = tokio::time::timeout(Duration::from_secs(10), watch.next()).await;
-        let message = next.expect("in time").unwrap().expect("no end");
+        let message =
+            next.expect("a message arrives in time").unwrap().expect("the watch stays open");
         created += u32::from(message.created);
         events.extend(message.events);
     }
     assert_eq!(created, 1);
-    let seen: Vec<_> = events.iter().map(|event| (event.kind, &event.kv.key[..])).collect();
+    let changes: Vec<_> = events.iter().map(|event| (event.kind, &event.kv.key[..])).collect();
     let put = |key: &'static [u8]| (EventKind::Put, key);
     let delete = |key: &'static [u8]| (EventKind::Delete, key);
-    assert_eq!(seen, [put(b"w/1"), put(b"w/2"), delete(b"w/1"), delete(b"w/2")]);
+    assert_eq!(changes, [put(b"w/1"), put(b"w/2"), delete(b"w/1"), delete(b"w/2")]);
     assert_eq!(events[0].kv.mod_revision, before);
     assert_eq!(events[2].kv.mod_revision, events[3].kv.mod_revision, "one revision");
 }
 
-/// Code 14 and a dead node mean the same: ask the next one.
+/// The client tries the next endpoint after gRPC code 14 as well as after a connection failure.
 #[tokio::test]
-async fn a_node_that_is_away_is_passed_over() {
+async fn unavailable_endpoint_is_skipped() {
     let Some(server) = Server::start(Kind::Etcd).await else { return };
-    let nodes = [crate::scripted_server::nowhere().await, server.url()];
+    let nodes = [crate::scripted_server::closed_port_url().await, server.url()];
     let etcd = Etcd::new(nodes).unwrap();
     for number in 0..10 {
         etcd.put(&put("k", &number.to_string())).await.unwrap();
     }
     let no_leader =
         r#"{"error":"etcdserver: no leader","code":14,"message":"etcdserver: no leader"}"#;
-    let peer = Peer::start([answer_with(503, "", no_leader)]).await;
+    let peer = ScriptedServer::start([respond_with(503, "", no_leader)]).await;
     let etcd = Etcd::new([peer.url(), server.url()]).unwrap();
     for _ in 0..4 {
         assert_eq!(etcd.get(b"k").await.unwrap().unwrap().value, "9");
     }
 }
 
-/// To take a lease is three calls: if nodes took turns, one of them would always be lost.
+/// Acquiring a lease takes three calls. With round robin, one of them would always hit the
+/// unresponsive endpoint.
 #[tokio::test]
-async fn a_node_that_was_silent_is_left_alone() {
-    let well = async || Peer::start([ok("{}")]).await;
-    let nodes = [Peer::start([Step::Hang]).await, well().await, well().await];
-    let etcd = Etcd::new(nodes.iter().map(Peer::url)).unwrap();
+async fn unresponsive_endpoint_is_not_used_again() {
+    let healthy = async || ScriptedServer::start([ok("{}")]).await;
+    let nodes = [ScriptedServer::start([Step::Hang]).await, healthy().await, healthy().await];
+    let etcd = Etcd::new(nodes.iter().map(ScriptedServer::url)).unwrap();
     let mut failed = 0;
     for _ in 0..12 {
         let deadline = Deadline::after(SystemClock.now(), Duration::from_secs(1));
         failed += usize::from(for_caller(deadline, etcd.get(b"a")).await.is_err());
     }
-    assert!(failed <= 1, "{failed} calls failed, {} at the silent node", nodes[0].seen().len());
+    assert!(
+        failed <= 1,
+        "{failed} calls failed, {} at the unresponsive node",
+        nodes[0].received().len()
+    );
 }

@@ -11,7 +11,7 @@ use client::idempotency_key;
 use serde_json::json;
 use serde_json::value::to_raw_value;
 
-use super::in_time;
+use super::with_timeout;
 use crate::process::Service;
 
 const SUBSCRIPTION: Source<'static> = Source::Subscription { topic: "flights", name: "late" };
@@ -39,7 +39,7 @@ async fn topics_are_published_read_and_followed() {
     let payload = payload.idempotency_key(idempotency_key());
     let first = broker.publish("flights", Some("UA"), payload.clone()).await.unwrap();
     let again = broker.publish("flights", Some("UA"), payload).await.unwrap();
-    assert_eq!((first[0].first, &again), (0, &first), "the same answer, one message");
+    assert_eq!((first[0].first, &again), (0, &first), "the retry is deduplicated");
     broker.publish_batch("flights", &[line("a"), line("b")], None).await.unwrap();
 
     let page = broker.read("flights", &Read::earliest()).await.unwrap();
@@ -50,11 +50,11 @@ async fn topics_are_published_read_and_followed() {
 
     let mut stream = broker.stream("flights", &Read::earliest()).await.unwrap();
     for offset in 0..3 {
-        let message = in_time("a message", stream.next()).await.unwrap();
+        let message = with_timeout("a message", stream.next()).await.unwrap();
         assert_eq!(message.offset, offset);
     }
     broker.publish("flights", None, Payload::bytes("live")).await.unwrap();
-    assert_eq!(in_time("a live message", stream.next()).await.unwrap().offset, 3);
+    assert_eq!(with_timeout("a live message", stream.next()).await.unwrap().offset, 3);
     drop(stream);
 
     assert_eq!(broker.topics().await.unwrap().topics.len(), 1);
@@ -63,15 +63,15 @@ async fn topics_are_published_read_and_followed() {
 }
 
 #[tokio::test]
-async fn a_subscription_hands_out_and_settles() {
+async fn subscription_delivers_and_settles_messages() {
     let Some((_service, broker)) = start().await else { return };
     broker.put_topic("flights", &TopicSpec::default()).await.unwrap();
     let spec = SubscriptionSpec { start: Some("earliest".into()), ..SubscriptionSpec::default() };
     broker.put_subscription("flights", "late", &spec).await.unwrap();
     broker.publish_batch("flights", &[line("a"), line("b"), line("c")], None).await.unwrap();
 
-    let taken = broker.pull(SUBSCRIPTION, &pull(3)).await.unwrap().messages;
-    let ids: Vec<String> = taken.iter().map(|message| message.ack_id.clone()).collect();
+    let received = broker.pull(SUBSCRIPTION, &pull(3)).await.unwrap().messages;
+    let ids: Vec<String> = received.iter().map(|message| message.ack_id.clone()).collect();
     assert_eq!(ids.len(), 3);
     assert_eq!(broker.ack(SUBSCRIPTION, vec![ids[0].clone()]).await.unwrap().ok, 1);
     let twice = broker.ack(SUBSCRIPTION, vec![ids[0].clone()]).await.unwrap();
@@ -81,7 +81,7 @@ async fn a_subscription_hands_out_and_settles() {
     let nacked = broker.nack(SUBSCRIPTION, vec![ids[2].clone()], Some(Duration::ZERO)).await;
     assert_eq!(nacked.unwrap().ok, 1);
     let again = broker.pull(SUBSCRIPTION, &pull(3)).await.unwrap().messages;
-    assert_eq!((again.len(), again[0].delivery, &again[0].id), (1, 2, &taken[2].id));
+    assert_eq!((again.len(), again[0].delivery, &again[0].id), (1, 2, &received[2].id));
 
     broker.ack(SUBSCRIPTION, vec![again[0].ack_id.clone()]).await.unwrap();
     let stats = broker.subscription("flights", "late").await.unwrap().stats;
@@ -94,7 +94,7 @@ async fn a_subscription_hands_out_and_settles() {
 }
 
 #[tokio::test]
-async fn a_queue_orders_refuses_and_gives_up() {
+async fn queue_prioritizes_limits_and_dead_letters_messages() {
     let Some((_service, broker)) = start().await else { return };
     broker.put_queue("dead", &QueueSpec::default()).await.unwrap();
     let spec = QueueSpec {
@@ -114,9 +114,9 @@ async fn a_queue_orders_refuses_and_gives_up() {
 
     assert_eq!(broker.peek("jobs", Some(1)).await.unwrap().messages[0].priority, 9);
     let queue = Source::Queue("jobs");
-    let taken = broker.pull(queue, &pull(1)).await.unwrap().messages;
-    assert_eq!(taken[0].data.as_ref().map_or("none", |data| data.get()), r#""fast""#);
-    broker.nack(queue, vec![taken[0].ack_id.clone()], None).await.unwrap();
+    let received = broker.pull(queue, &pull(1)).await.unwrap().messages;
+    assert_eq!(received[0].data.as_ref().map_or("none", |data| data.get()), r#""fast""#);
+    broker.nack(queue, vec![received[0].ack_id.clone()], None).await.unwrap();
     let dead = broker.pull(Source::Queue("dead"), &pull(1)).await.unwrap().messages;
     assert_eq!(dead[0].dead_letter.as_ref().unwrap().reason, "max-deliveries");
     broker

@@ -6,7 +6,7 @@ use api::coordinator::{
 };
 use client::coordinator::{Condition, Coordinator, GetOptions, ListOptions, WatchItem};
 
-use super::in_time;
+use super::with_timeout;
 use crate::process::Service;
 
 #[tokio::test]
@@ -15,8 +15,8 @@ async fn keys_leases_and_transactions() {
     let coordinator = Coordinator::new(service.client());
     let lease = coordinator.grant(60).await.unwrap();
     let put = coordinator.put(b"a/1", "one", Some(lease.id), Condition::Absent).await.unwrap();
-    let refused = coordinator.put(b"a/1", "two", None, Condition::Absent).await.unwrap_err();
-    assert_eq!(&*refused.code, "precondition-failed");
+    let rejected = coordinator.put(b"a/1", "two", None, Condition::Absent).await.unwrap_err();
+    assert_eq!(&*rejected.code, "precondition-failed");
     let changed = Condition::Revision(put.revision);
     coordinator.put(b"a/1", "two", Some(lease.id), changed).await.unwrap();
     coordinator.put(&[b'a', b'/', 0xff], "x", None, Condition::None).await.unwrap();
@@ -60,26 +60,26 @@ async fn keys_leases_and_transactions() {
 }
 
 #[tokio::test]
-async fn a_watch_shows_the_past_and_the_present() {
+async fn watch_delivers_past_and_live_events() {
     let Some(service) = Service::start("coordinator", &[]).await else { return };
     let coordinator = Coordinator::new(service.client());
     let first = coordinator.put(b"w/1", "a", None, Condition::None).await.unwrap();
     let mut watch = coordinator.watch_prefix(b"w/", Some(first.revision)).await.unwrap();
     coordinator.delete(b"w/1", Condition::None).await.unwrap();
-    let mut seen = Vec::new();
-    while seen.len() < 2 {
-        match in_time("an event", watch.next()).await.unwrap() {
-            WatchItem::Put(event) => seen.push(("put", event.revision)),
-            WatchItem::Delete(event) => seen.push(("delete", event.revision)),
+    let mut events = Vec::new();
+    while events.len() < 2 {
+        match with_timeout("an event", watch.next()).await.unwrap() {
+            WatchItem::Put(event) => events.push(("put", event.revision)),
+            WatchItem::Delete(event) => events.push(("delete", event.revision)),
             WatchItem::Bookmark { .. } => (),
         }
     }
-    assert_eq!(seen, [("put", first.revision), ("delete", first.revision + 1)]);
+    assert_eq!(events, [("put", first.revision), ("delete", first.revision + 1)]);
     drop(watch);
 
     coordinator.compact(first.revision + 1).await.unwrap();
     let gone = match coordinator.watch(b"w/1", Some(1)).await {
-        Ok(mut watch) => in_time("an end", watch.next()).await.unwrap_err(),
+        Ok(mut watch) => with_timeout("the watch fails", watch.next()).await.unwrap_err(),
         Err(error) => error,
     };
     assert_eq!(&*gone.code, "compacted");
@@ -110,14 +110,14 @@ async fn services_are_registered_and_listed() {
 async fn locks_and_elections() {
     let Some(service) = Service::start("coordinator", &[]).await else { return };
     let coordinator = Coordinator::new(service.client());
-    let ask = LockRequest { ttl_seconds: Some(60), ..LockRequest::default() };
-    let first = coordinator.lock("jobs/a", &ask).await.unwrap();
-    let held = coordinator.lock("jobs/a", &ask).await.unwrap_err();
+    let request = LockRequest { ttl_seconds: Some(60), ..LockRequest::default() };
+    let first = coordinator.lock("jobs/a", &request).await.unwrap();
+    let held = coordinator.lock("jobs/a", &request).await.unwrap_err();
     assert_eq!(&*held.code, "held");
-    let wait = LockRequest { wait_seconds: Some(30), ..ask };
+    let wait = LockRequest { wait_seconds: Some(30), ..request };
     let waiting = coordinator.lock("jobs/a", &wait);
     let (second, released) = tokio::join!(waiting, async {
-        in_time("the second waits", async {
+        with_timeout("the second client is waiting", async {
             while coordinator.lock_state("jobs/a").await.unwrap().waiters.is_empty() {
                 tokio::time::sleep(std::time::Duration::from_millis(10)).await;
             }
@@ -133,8 +133,8 @@ async fn locks_and_elections() {
 
     let mut events = coordinator.observe("e").await.unwrap();
     assert_eq!(events.next().await.unwrap().event, "vacant");
-    let ask = CampaignRequest { value: Some("me".into()), ..CampaignRequest::default() };
-    let leader = coordinator.campaign("e", &ask).await.unwrap();
+    let request = CampaignRequest { value: Some("me".into()), ..CampaignRequest::default() };
+    let leader = coordinator.campaign("e", &request).await.unwrap();
     let event = events.next().await.unwrap();
     assert_eq!(serde_json::from_str::<Candidate>(&event.data).unwrap(), leader);
     assert_eq!(coordinator.election("e").await.unwrap().leader, Some(leader.clone()));

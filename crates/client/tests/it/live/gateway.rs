@@ -9,17 +9,17 @@ use client::gateway::{Gateway, RpcOptions};
 use client::http::{Client, Config};
 use serde_json::json;
 
-use super::in_time;
+use super::with_timeout;
 use crate::process::Service;
 
 #[tokio::test]
-async fn the_broker_is_found_and_called_through_the_gateway() {
+async fn gateway_discovers_and_proxies_broker() {
     let Some(coordinator) = Service::start("coordinator", &[]).await else { return };
-    let known = [("QUARTET_COORDINATOR__ENDPOINTS", format!("[\"{}\"]", coordinator.url()))];
-    let Some(_broker) = Service::start("broker", &known).await else { return };
-    let Some(service) = Service::start("gateway", &known).await else { return };
+    let environment = [("QUARTET_COORDINATOR__ENDPOINTS", format!("[\"{}\"]", coordinator.url()))];
+    let Some(_broker) = Service::start("broker", &environment).await else { return };
+    let Some(service) = Service::start("gateway", &environment).await else { return };
     let gateway = Gateway::new(service.client());
-    in_time("the broker is known", async {
+    with_timeout("the broker is discovered", async {
         let serves = |service: &api::gateway::ServiceView| service.service == "broker";
         while !gateway.services().await.unwrap().services.iter().any(serves) {
             tokio::time::sleep(Duration::from_millis(50)).await;
@@ -33,9 +33,9 @@ async fn the_broker_is_found_and_called_through_the_gateway() {
     broker.publish("t", None, Payload::bytes("through")).await.unwrap();
     assert_eq!(broker.read("t", &Read::earliest()).await.unwrap().messages.len(), 1);
     let mut stream = broker.stream("t", &Read::earliest()).await.unwrap();
-    in_time("the first", stream.next()).await.unwrap();
+    with_timeout("the stored message", stream.next()).await.unwrap();
     broker.publish("t", None, Payload::bytes("live")).await.unwrap();
-    assert_eq!(in_time("a live one", stream.next()).await.unwrap().offset, 1);
+    assert_eq!(with_timeout("a live message", stream.next()).await.unwrap().offset, 1);
 
     let data = json!({"n": 1});
     let echo = gateway.rpc("echo", Some(&data), &RpcOptions::default()).await.unwrap();

@@ -1,4 +1,5 @@
-//! The typed clients against the real services. What was not built is not asked.
+//! The typed clients against the real services. A test is skipped if its service has not been
+//! built.
 
 mod broker;
 mod coordinator;
@@ -7,7 +8,7 @@ mod replica;
 
 use std::time::Duration;
 
-async fn in_time<T>(what: &str, future: impl Future<Output = T>) -> T {
+async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(Duration::from_secs(30), future).await;
-    done.unwrap_or_else(|_| panic!("not in time: {what}"))
+    done.unwrap_or_else(|_| panic!("timed out waiting for: {description}"))
 }

@@ -4,7 +4,7 @@ use api::replica::{AckLevel, BatchRequest, Operation, Position, Role};
 use client::Outcome;
 use client::replica::{Condition, ReadOptions, Replica, WriteOptions};
 
-use super::in_time;
+use super::with_timeout;
 use crate::process::Service;
 
 fn if_version(version: Position) -> WriteOptions {
@@ -43,22 +43,23 @@ async fn keys_are_written_compared_read_and_listed() {
     let last = replica.delete(&[b'a', b'/', 0xff], &WriteOptions::default()).await.unwrap();
     assert_eq!(replica.get(&[b'a', b'/', 0xff], &ReadOptions::strong()).await.unwrap(), None);
 
-    // Acknowledged is not applied yet; digests are of what is.
+    // The digest covers applied writes, and an acknowledged write may not be applied yet, so pass
+    // its version.
     let digest = replica.digest(Some(last.version)).await.unwrap();
     let status = replica.replication().await.unwrap();
     assert_eq!((status.role, status.digest), (Role::Primary, digest.digest));
 }
 
 #[tokio::test]
-async fn a_keyed_write_is_done_once() {
+async fn write_with_idempotency_key_is_applied_once() {
     let Some(service) = Service::start("replica", &[]).await else { return };
     let replica = Replica::new(service.client());
     let idempotency_key = Some(client::idempotency_key());
     let options = WriteOptions { idempotency_key, ..WriteOptions::default() };
-    let first = in_time("a write", replica.put(b"n", "1", &options)).await.unwrap();
+    let first = with_timeout("a write", replica.put(b"n", "1", &options)).await.unwrap();
     replica.put(b"n", "2", &WriteOptions::default()).await.unwrap();
-    let repeated = replica.put(b"n", "1", &options).await.unwrap();
-    assert_eq!((repeated.version, repeated.replayed), (first.version, true));
+    let retry = replica.put(b"n", "1", &options).await.unwrap();
+    assert_eq!((retry.version, retry.replayed), (first.version, true));
     let now = replica.get(b"n", &ReadOptions::strong()).await.unwrap().unwrap();
     assert_eq!(&now.value[..], b"2");
 }

@@ -1,25 +1,25 @@
-//! Backups of several brokers, and the way from a restored broker back to a cluster.
+//! Backups of a cluster, and growing a restored broker back into a cluster.
 
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{SNAPSHOT, payloads, restore, restore_into};
-use crate::cluster_fixture::Trio;
+use crate::cluster_fixture::Cluster;
 use crate::server::{Broker, problem};
 
 /// Queues with one replica each, so that every broker hosts one of them.
 const UNREPLICATED: [&str; 3] = ["a", "b", "c"];
 
-async fn start_populated() -> Trio {
-    let trio = Trio::start().await;
+async fn start_populated() -> Cluster {
+    let cluster = Cluster::start().await;
     for queue in UNREPLICATED {
-        trio.put(0, &format!("/v1/queues/{queue}"), json!({ "replicas": 1 })).await;
+        cluster.put(0, &format!("/v1/queues/{queue}"), json!({ "replicas": 1 })).await;
     }
-    trio.put(0, "/v1/queues/shared", json!({})).await;
+    cluster.put(0, "/v1/queues/shared", json!({})).await;
     for queue in UNREPLICATED.into_iter().chain(["shared"]) {
-        trio.send_surely(0, &format!("/v1/queues/{queue}/messages"), queue).await;
+        cluster.send_retrying(0, &format!("/v1/queues/{queue}/messages"), queue).await;
     }
-    trio
+    cluster
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -30,7 +30,7 @@ async fn backup_has_remote_groups_and_restored_broker_grows_to_three() {
     let backup = response.bytes().await.unwrap();
     old.stop().await;
 
-    let mut new = Trio::start_alone_in(restore(&backup)).await;
+    let mut new = Cluster::start_alone_in(restore(&backup)).await;
     for queue in UNREPLICATED {
         assert_eq!(payloads(&new.get(0, &format!("/v1/queues/{queue}/peek")).await), [queue]);
     }
@@ -46,13 +46,13 @@ async fn backup_has_remote_groups_and_restored_broker_grows_to_three() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lone_survivor_gives_only_stale_backup_that_names_missing_groups() {
-    let mut trio = start_populated().await;
-    let survivor = trio.leader_of(0, "shared").await.unwrap();
-    for node in &mut trio.nodes {
+    let mut cluster = start_populated().await;
+    let survivor = cluster.leader_of(0, "shared").await;
+    for node in &mut cluster.nodes {
         node.kill().await;
     }
-    trio.nodes[survivor].start().await;
-    let get = |path: String| trio.request(survivor, Method::GET, &path).send();
+    cluster.nodes[survivor].start().await;
+    let get = |path: String| cluster.request(survivor, Method::GET, &path).send();
     let (current, stale) =
         tokio::join!(get(SNAPSHOT.to_owned()), get(format!("{SNAPSHOT}?stale=true")));
     let rejection = problem(current.unwrap(), 503).await;
@@ -63,7 +63,7 @@ async fn lone_survivor_gives_only_stale_backup_that_names_missing_groups() {
 
     let dir = tempfile::tempdir().unwrap();
     let report = restore_into(&stale.bytes().await.unwrap(), dir.path()).unwrap();
-    trio.stop().await;
+    cluster.stop().await;
     let restored = Broker::start_in(dir, broker::Config::default()).await;
     for queue in UNREPLICATED.into_iter().chain(["shared"]) {
         let is_missing = report.contains(&format!("queue `{queue}` is empty"));

@@ -10,7 +10,7 @@ use crate::server::{Broker, read};
 async fn fill(broker: &Broker, path: &str) {
     let body = "x".repeat(100_000);
     for _ in 0..180 {
-        assert_eq!(broker.raw(path, &[], &body).await.status(), 201);
+        assert_eq!(broker.post_raw(path, &[], &body).await.status(), 201);
     }
 }
 

@@ -18,23 +18,23 @@ async fn sqs(broker: &Broker, action: &str, body: Value) -> Value {
 }
 
 async fn post(broker: &Broker, path: &str, headers: &[(&str, &str)], body: &str) -> Value {
-    read(broker.raw(path, headers, body).await).await
+    read(broker.post_raw(path, headers, body).await).await
 }
 
 async fn populate(broker: &Broker) {
     broker.put("/v1/queues/dead", json!({})).await;
     broker.put("/v1/queues/jobs", json!({ "max_deliveries": 1, "dead_letter": "dead" })).await;
     broker.send("jobs", &["acked", "failed", "ready"]).await;
-    let taken = broker.take("/v1/queues/jobs/receive", 2, 0.0).await;
-    broker.settle("/v1/queues/jobs/ack", &taken[..1], json!({})).await;
-    broker.settle("/v1/queues/jobs/nack", &taken[1..], json!({})).await;
+    let received = broker.receive("/v1/queues/jobs/receive", 2, 0.0).await;
+    broker.settle("/v1/queues/jobs/ack", &received[..1], json!({})).await;
+    broker.settle("/v1/queues/jobs/nack", &received[1..], json!({})).await;
     broker.until("/v1/queues/jobs", |queue| queue["stats"]["dead_lettered"] == 1).await;
 
     broker.put("/v1/topics/events", json!({})).await;
     broker.put(SUBSCRIPTION, json!({})).await;
     post(broker, "/v1/topics/events/messages", &[], "first").await;
-    let taken = broker.take(&format!("{SUBSCRIPTION}/pull"), 1, 0.0).await;
-    broker.settle(&format!("{SUBSCRIPTION}/ack"), &taken, json!({})).await;
+    let received = broker.receive(&format!("{SUBSCRIPTION}/pull"), 1, 0.0).await;
+    broker.settle(&format!("{SUBSCRIPTION}/ack"), &received, json!({})).await;
     post(broker, "/v1/topics/events/messages", &[], "second").await;
 
     broker.put("/v1/topics/prices", json!({ "compact_by_key": true })).await;
@@ -47,9 +47,9 @@ async fn populate(broker: &Broker) {
 async fn assert_populated(broker: &Broker) {
     assert_eq!(payloads(&broker.get("/v1/queues/jobs/peek").await), ["ready"]);
     assert_eq!(broker.post("/v1/queues/dead/redrive", json!({})).await["moved"], 1);
-    assert_eq!(data(&broker.take("/v1/queues/jobs/receive", 9, 0.0).await), ["ready", "failed"]);
+    assert_eq!(data(&broker.receive("/v1/queues/jobs/receive", 9, 0.0).await), ["ready", "failed"]);
 
-    assert_eq!(data(&broker.take(&format!("{SUBSCRIPTION}/pull"), 9, 0.0).await), ["second"]);
+    assert_eq!(data(&broker.receive(&format!("{SUBSCRIPTION}/pull"), 9, 0.0).await), ["second"]);
     post(broker, "/v1/topics/events/messages", &[], "third").await;
     let events = broker.get("/v1/topics/events/messages?from=earliest").await;
     assert_eq!(payloads(&events), ["first", "second", "third"]);
@@ -70,7 +70,7 @@ async fn restored_broker_has_every_kind_of_state_after_restart() {
     broker.put("/v1/queues/later", json!({ "ack_deadline_seconds": 600 })).await;
     let send = "/v1/queues/later/messages";
     post(&broker, send, &[("x-dedup-id", "once")], "held").await;
-    let held = broker.take("/v1/queues/later/receive", 1, 0.0).await;
+    let held = broker.receive("/v1/queues/later/receive", 1, 0.0).await;
     post(&broker, send, &[("x-delay-ms", "600000")], "delayed").await;
     // Deliveries reach the log in batches, which a backup does not wait for.
     let restored = loop {
@@ -109,12 +109,12 @@ async fn continue_history(broker: &Broker, endpoint: &Endpoint) -> History {
     broker.send("q", &["job"]).await;
     let calls = endpoint.count() + 1;
     post(broker, "/v1/topics/t/messages", &[], "event").await;
-    let appended = broker.raw("/streams/s", &[("content-type", "text/plain")], "more").await;
+    let appended = broker.post_raw("/streams/s", &[("content-type", "text/plain")], "more").await;
     assert!(appended.status().is_success());
     let stream = broker.request(Method::GET, "/streams/s").send().await.unwrap();
     History {
-        job: broker.take("/v1/queues/q/receive", 1, 0.0).await,
-        event: broker.take("/v1/topics/t/subscriptions/pull/pull", 1, 0.0).await,
+        job: broker.receive("/v1/queues/q/receive", 1, 0.0).await,
+        event: broker.receive("/v1/topics/t/subscriptions/pull/pull", 1, 0.0).await,
         task: broker.post("/v1/queues/empty/redrives", json!({ "to": "q" })).await["id"].clone(),
         webhook_id: endpoint.calls(calls).await[calls - 1].header("webhook-id").to_owned(),
         etag: stream.headers()["etag"].to_str().unwrap().to_owned(),

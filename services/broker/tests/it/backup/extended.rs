@@ -19,6 +19,6 @@ async fn restore_keeps_drop_counters_and_redriven_messages_and_allows_redrive() 
     let stats = broker.get(SUBSCRIPTION).await["stats"].take();
     assert_eq!([&stats["lag"], &stats["dropped"]], [1, 1]);
     assert_eq!(broker.post("/v1/queues/dead/redrive", json!({})).await["moved"], 1);
-    assert_eq!(data(&broker.take(&format!("{SUBSCRIPTION}/pull"), 9, 0.0).await), ["a", "b"]);
+    assert_eq!(data(&broker.receive(&format!("{SUBSCRIPTION}/pull"), 9, 0.0).await), ["a", "b"]);
     broker.stop().await;
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{download, payloads, start_restored};
 use crate::server::{Broker, data, read};
-use crate::sse::listen;
+use crate::sse::subscribe;
 use crate::webhook_receiver::{Endpoint, OK};
 
 const MESSAGES: &str = "/v1/topics/t/messages";
@@ -29,9 +29,9 @@ fn next_offset(response: &Response) -> String {
 /// Writes `body` to both topics and the stream.
 async fn write(broker: &Broker, body: &str) -> Cursors {
     for path in [MESSAGES, "/v1/topics/compacted/messages"] {
-        read(broker.raw(path, &[("x-key", body)], body).await).await;
+        read(broker.post_raw(path, &[("x-key", body)], body).await).await;
     }
-    let appended = broker.raw(STREAM, &[("content-type", "text/plain")], body).await;
+    let appended = broker.post_raw(STREAM, &[("content-type", "text/plain")], body).await;
     let topic = broker.get("/v1/topics/t").await["partition_stats"][0]["next"].as_u64().unwrap();
     Cursors { topic, stream: next_offset(&appended) }
 }
@@ -74,7 +74,7 @@ async fn reader_with_offset_from_lost_history_gets_every_new_message() {
         assert_eq!(read_stream(&restored, &from).await.text().await.unwrap(), "");
         assert_eq!(read_stream(&restored, "offset=-1").await.text().await.unwrap(), "a");
 
-        let mut events = listen(&restored, &format!("?from={}", lost.topic)).await;
+        let mut events = subscribe(&restored, &format!("?from={}", lost.topic)).await;
         let (poll, stream_poll) =
             (format!("{page}&wait_seconds=30"), format!("{from}&live=long-poll"));
         let (polled, stream, new) = tokio::join!(
@@ -114,9 +114,9 @@ async fn assert_restored_with_two_gaps(backup: &[u8]) {
     for path in SUBSCRIPTIONS.map(|path| format!("/v1/topics/{path}")) {
         let lag = |subscription: Value| subscription["stats"]["lag"].clone();
         assert_eq!(lag(broker.get(&path).await), 3);
-        let taken = broker.take(&format!("{path}/pull"), 9, 0.0).await;
-        assert_eq!(data(&taken), ["a", "b", "c"]);
-        assert_eq!(broker.settle(&format!("{path}/ack"), &taken, json!({})).await, ["ok"; 3]);
+        let received = broker.receive(&format!("{path}/pull"), 9, 0.0).await;
+        assert_eq!(data(&received), ["a", "b", "c"]);
+        assert_eq!(broker.settle(&format!("{path}/ack"), &received, json!({})).await, ["ok"; 3]);
         assert_eq!(lag(broker.get(&path).await), 0);
     }
     let stream = read_stream(&broker, "offset=-1").await;
