@@ -4,7 +4,7 @@ use std::error::Error;
 use std::time::Duration;
 
 use client::http::{Client, Config, Path, Query};
-use client::webhook::{Caller, Reach};
+use client::webhook::{AddressPolicy, Caller};
 use client::{Outcome, Trust};
 use http::Method;
 use tokio::net::TcpListener;
@@ -15,7 +15,7 @@ use crate::scripted_server::{ScriptedServer, Step, client, ok, respond_with, web
 #[tokio::test]
 async fn redirect_is_returned_and_not_followed() {
     let target = ScriptedServer::start([ok("")]).await;
-    let caller = Caller::new(Reach::Loopback, Trust::default());
+    let caller = Caller::new(AddressPolicy::Loopback, Trust::default());
     for status in [302, 307] {
         let location = format!("location: {}\r\n", target.url());
         let peer = ScriptedServer::start([respond_with(status, &location, "")]).await;
@@ -34,7 +34,10 @@ async fn request_has_only_expected_headers_and_response_is_not_decompressed() {
     assert_eq!((reply.header("content-encoding"), &reply.body[..]), (Some("gzip"), &b"raw"[..]));
     let mut url = peer.url();
     url.set_username("user").unwrap();
-    Caller::new(Reach::Loopback, Trust::default()).post(webhook_request(url)).await.unwrap();
+    Caller::new(AddressPolicy::Loopback, Trust::default())
+        .post(webhook_request(url))
+        .await
+        .unwrap();
     let received = peer.received();
     assert_eq!(received[0].header_names(), ["accept", "host", "user-agent", "x-deadline-ms"]);
     assert_eq!(received[1].header_names(), ["accept", "content-length", "host", "user-agent"]);

@@ -82,17 +82,21 @@ impl Node {
     }
 
     pub(crate) async fn start(&mut self) {
-        let (config, clock) = (self.config(), self.clock.clone());
-        let running = chassis::testing::start_where_configured(config, clock, broker::start).await;
-        self.running = Some(running);
+        self.start_with(false).await;
+    }
+
+    async fn start_with(&mut self, force_new_cluster: bool) {
+        let mut options = chassis::testing::Options::of::<Config>();
+        options.clock = self.clock.clone();
+        options.use_configured_addresses = true;
+        options.extensions.force_new_cluster = force_new_cluster;
+        let running = chassis::testing::start_with(self.config(), options, broker::start).await;
+        self.running = Some(running.unwrap());
     }
 
     /// Starts the broker with `force_new_cluster`.
     pub(crate) async fn start_forced(&mut self) {
-        let force = |config: &mut Config| config.force_new_cluster = true;
-        let configure = std::mem::replace(&mut self.configure, force);
-        self.start().await;
-        self.configure = configure;
+        self.start_with(true).await;
     }
 
     /// Waits until the broker stops by itself, and returns the reason.

@@ -226,13 +226,13 @@ async fn failed_message_is_dead_lettered_and_redriven() {
     for delivery in 1..=2 {
         let received = broker.receive(RECEIVE, 1, 20.0).await;
         assert_eq!(received[0]["delivery"], delivery);
-        let reason = json!({ "reason": format!("try {delivery} was in vain") });
+        let reason = json!({ "reason": format!("try {delivery} failed") });
         assert_eq!(broker.settle(NACK, &received, reason).await, ["ok"]);
     }
     let dead = broker.receive("/v1/queues/dead/receive", 1, 20.0).await;
     assert_eq!(data(&dead), ["bad"]);
     let origin = &dead[0]["dead_letter"];
-    assert_eq!(origin["failure"], "try 2 was in vain");
+    assert_eq!(origin["failure"], "try 2 failed");
     assert_eq!((&origin["source"], &origin["deliveries"]), (&json!("queue/q"), &json!(2)));
     assert_eq!((&dead[0]["priority"], &dead[0]["attributes"]["a"]), (&json!(4), &json!("b")));
     // The source removes the message only after the dead-letter queue has stored it.

@@ -42,10 +42,10 @@ async fn token(server: &Server, name: &str) -> String {
 }
 
 /// Starts a server with authentication enabled and the users `root`, `reader` (reads `r/`),
-/// `writer` (writes `w/`) and `nobody` (no role).
+/// `writer` (writes `w/`) and `roleless` (no role).
 async fn start_with_users() -> Server {
     let server = Server::start().await;
-    for name in ["root", "reader", "writer", "nobody"] {
+    for name in ["root", "reader", "writer", "roleless"] {
         admin(&server, "", "user/add", json!({ "name": name, "password": "p" })).await;
     }
     for (role, kind, prefix) in [("reader", "READ", "r/"), ("writer", "WRITE", "w/")] {
@@ -63,7 +63,7 @@ async fn start_with_users() -> Server {
     server
 }
 
-/// Returns etcd API calls with the expected status for `root`, `reader`, `writer`, `nobody` and an
+/// Returns etcd API calls with the expected status for `root`, `reader`, `writer`, `roleless` and an
 /// anonymous client.
 fn etcd_matrix() -> Vec<(&'static str, Value, [u16; 5])> {
     let put = |key: &str| json!({ "key": b64(key), "value": b64("v") });
@@ -119,7 +119,11 @@ fn etcd_matrix() -> Vec<(&'static str, Value, [u16; 5])> {
         ("auth/role/get", json!({ "role": "writer" }), [200, 403, 200, 403, 400]),
         ("auth/user/add", json!({ "name": "reader", "password": "q" }), [400, 403, 403, 403, 400]),
         ("auth/role/add", json!({ "name": "root2" }), [200, 403, 403, 403, 400]),
-        ("auth/user/grant", json!({ "user": "nobody", "role": "none" }), [400, 403, 403, 403, 400]),
+        (
+            "auth/user/grant",
+            json!({ "user": "roleless", "role": "none" }),
+            [400, 403, 403, 403, 400],
+        ),
     ]
 }
 
@@ -170,7 +174,7 @@ async fn large_anonymous_etcd_request_is_rejected_before_body_is_read() {
 async fn each_user_gets_exactly_its_role_permissions() {
     let server = start_with_users().await;
     let mut tokens = Vec::new();
-    for name in ["root", "reader", "writer", "nobody"] {
+    for name in ["root", "reader", "writer", "roleless"] {
         tokens.push(token(&server, name).await);
     }
     tokens.push(String::new());

@@ -77,7 +77,7 @@ async fn invalid_membership_change_is_rejected_and_changes_nothing() {
     assert!(promote.text().contains("is unreachable"), "{}", promote.text());
     for (method, path, status, code) in [
         ("POST", "/v1/cluster/members/7/promote", 404, "member-not-found"),
-        ("POST", "/v1/cluster/members/nobody/promote", 404, "member-not-found"),
+        ("POST", "/v1/cluster/members/unknown/promote", 404, "member-not-found"),
         ("DELETE", "/v1/cluster/members/7", 404, "member-not-found"),
     ] {
         server.call(method, path, "").await.assert_problem(status, code);
