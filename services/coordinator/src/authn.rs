@@ -1,16 +1,16 @@
-//! Proving who somebody is: passwords in, tokens out.
+//! Password authentication: verifies a password and issues a token.
 //!
-//! A password is hashed with Argon2id, which costs memory and time on purpose. So hashing runs on
-//! threads of its own kind, a bounded number at once, and a password that was right a moment ago
-//! is not hashed again: the cache holds a keyed hash of what was verified, not the password, and
-//! an entry is void as soon as the user's password changes, because the stored hash is part of it.
+//! Passwords are hashed with Argon2id, which is deliberately slow and memory-hard. Hashing
+//! therefore runs on blocking threads with a concurrency limit, and verified credentials are
+//! cached. The cache holds keyed hashes, not passwords. They include the stored hash, so a password
+//! change invalidates them.
 
-use std::collections::HashMap;
+use std::collections::HashSet;
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use argon2::{Algorithm, Argon2, Params, Version};
-use chassis::auth::{Guesses, is_same};
+use chassis::auth::{AuthFailureLimit, constant_time_eq};
 use chassis::clock::Clock;
 use rand::Rng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
@@ -18,24 +18,24 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 
-use crate::coordinator::{CommandError, Coordinator, Failure};
+use crate::coordinator::Coordinator;
+use crate::error::{CommandError, Failure};
 use crate::store::{Actor, AuthCommand, AuthError, Caller, Command, PasswordHash, TokenDigest};
 
-/// What a new hash costs: 19 MiB and two passes, about 20 ms.
+/// Argon2id parameters for new hashes: 19 MiB and 2 passes, about 20 ms.
 const MEMORY_KIB: u32 = 19 * 1024;
 const PASSES: u32 = 2;
 const LANES: u32 = 1;
-/// Passwords hashed at a time, and waiting for it. Beyond that callers are told to slow down.
-const HASHING_MAX: usize = 2;
-const WAITING_MAX: usize = 64;
-/// Verified credentials that are remembered.
-const VERIFIED_MAX: usize = 4096;
-/// A longer one is no password.
+/// Limits on running and on pending hash computations. Further requests are rejected as overloaded.
+const MAX_RUNNING_HASHES: usize = 2;
+const MAX_PENDING_HASHES: usize = 64;
+/// Capacity of the cache of verified credentials.
+const MAX_VERIFIED: usize = 4096;
 pub(crate) const MAX_PASSWORD_BYTES: usize = 1024;
-/// A user that changes again and again while it authenticates is told so.
-const ATTEMPTS: usize = 3;
-/// Tokens noted as used by one command.
-const NOTED_MAX: usize = 256;
+/// Login attempts before a user that keeps changing is reported as an error.
+const MAX_ATTEMPTS: usize = 3;
+/// Tokens refreshed by one command.
+const MAX_REFRESHED: usize = 256;
 
 #[derive(Clone)]
 pub(crate) struct Authenticator(Arc<Inner>);
@@ -44,12 +44,13 @@ struct Inner {
     ttl_ms: u64,
     hashing: Arc<Semaphore>,
     waiting: Arc<Semaphore>,
-    /// Keys the fingerprints, so that they are of no use outside this process.
+    /// The key of the cache fingerprints, which makes them useless outside this process.
     secret: [u8; 32],
-    verified: Mutex<HashMap<[u8; 32], ()>>,
-    /// Compared with when there is no such user, so that an answer takes as long as for others.
-    nobody: PasswordHash,
-    guesses: Guesses,
+    verified: Mutex<HashSet<[u8; 32]>>,
+    /// Verified in place of an unknown user's hash, so that timing does not reveal which users
+    /// exist.
+    dummy_hash: PasswordHash,
+    failure_limit: AuthFailureLimit,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,54 +72,59 @@ impl Authenticator {
         let mut random = rand::rng();
         Self(Arc::new(Inner {
             ttl_ms,
-            hashing: Arc::new(Semaphore::new(HASHING_MAX)),
-            waiting: Arc::new(Semaphore::new(WAITING_MAX)),
+            hashing: Arc::new(Semaphore::new(MAX_RUNNING_HASHES)),
+            waiting: Arc::new(Semaphore::new(MAX_PENDING_HASHES)),
             secret: random.random(),
             verified: Mutex::default(),
-            nobody: PasswordHash {
+            dummy_hash: PasswordHash {
                 memory_kib: MEMORY_KIB,
                 passes: PASSES,
                 lanes: LANES,
                 salt: random.random(),
                 hash: random.random(),
             },
-            guesses: Guesses::new(clock),
+            failure_limit: AuthFailureLimit::new(clock),
         }))
     }
 
-    /// A hash of a new password, with a salt of its own.
+    /// Hashes a new password with a random salt.
     pub(crate) async fn hash(&self, password: String) -> Result<PasswordHash, Failure> {
         let salt = rand::rng().random();
-        let params = (MEMORY_KIB, PASSES, LANES);
-        let hash = self.argon2(params, salt, password).await?;
-        let (memory_kib, passes, lanes) = params;
-        Ok(PasswordHash { memory_kib, passes, lanes, salt, hash })
+        let params = PasswordHash {
+            memory_kib: MEMORY_KIB,
+            passes: PASSES,
+            lanes: LANES,
+            salt,
+            hash: [0; 32],
+        };
+        Ok(PasswordHash { hash: self.argon2(&params, password).await?, ..params })
     }
 
-    /// A token for whoever knows the password.
+    /// Verifies the password and issues a token.
     pub(crate) async fn authenticate(
         &self,
         coordinator: &Coordinator,
         from: Option<IpAddr>,
-        (name, password): (&str, &str),
+        name: &str,
+        password: &str,
     ) -> Result<String, AuthenticateError> {
-        // The password is what entitles to a token, not whatever token came with it.
+        // The password authorizes this command, not any token that the request carries.
         let coordinator = coordinator.acting_for(Actor::Caller(Caller::Node));
-        for _ in 0..ATTEMPTS {
+        for _ in 0..MAX_ATTEMPTS {
             let store = coordinator.snapshot().await?;
             if !store.auth.is_enabled() {
                 return Err(AuthenticateError::NotEnabled);
             }
             let user = store.auth.user(name);
-            let known = user.and_then(|user| user.password.as_ref());
-            let known = known.unwrap_or(&self.0.nobody);
-            // Only one that was right lately is looked at without a bound: all others may be guesses.
-            if !self.is_verified(known, password) && self.0.guesses.admit(from).is_err() {
+            let stored = user.and_then(|user| user.password.as_ref());
+            let stored = stored.unwrap_or(&self.0.dummy_hash);
+            // Cached credentials bypass the per-IP limit on failed attempts.
+            if !self.is_verified(stored, password) && self.0.failure_limit.admit(from).is_err() {
                 return Err(AuthenticateError::TooMany);
             }
-            let right = self.verify(known, password).await?;
-            let Some(user) = user.filter(|user| right && user.password.is_some()) else {
-                let _ = self.0.guesses.count(from);
+            let is_correct = self.verify(stored, password).await?;
+            let Some(user) = user.filter(|user| is_correct && user.password.is_some()) else {
+                let _ = self.0.failure_limit.count(from);
                 return Err(AuthenticateError::Failed);
             };
             let token = new_token(coordinator.applied_index());
@@ -133,7 +139,7 @@ impl Authenticator {
                 Err(CommandError::Refused(AuthError::NotEnabled)) => {
                     return Err(AuthenticateError::NotEnabled);
                 }
-                // The password or the user: look again.
+                // The user or the password has changed since the snapshot, so verify again.
                 Err(CommandError::Refused(_)) => {}
                 Err(CommandError::Failed(failure)) => return Err(failure.into()),
             }
@@ -141,62 +147,58 @@ impl Authenticator {
         Err(AuthenticateError::Changed)
     }
 
-    async fn verify(&self, known: &PasswordHash, password: &str) -> Result<bool, Failure> {
+    async fn verify(&self, stored: &PasswordHash, password: &str) -> Result<bool, Failure> {
         if password.len() > MAX_PASSWORD_BYTES {
             return Ok(false);
         }
-        let fingerprint = self.fingerprint(known, password);
-        if self.verified().contains_key(&fingerprint) {
+        let fingerprint = self.fingerprint(stored, password);
+        if self.verified().contains(&fingerprint) {
             return Ok(true);
         }
-        let params = (known.memory_kib, known.passes, known.lanes);
-        let hash = self.argon2(params, known.salt, password.to_owned()).await?;
-        let right = is_same(&hash, &known.hash);
-        if right {
+        let hash = self.argon2(stored, password.to_owned()).await?;
+        let is_correct = constant_time_eq(&hash, &stored.hash);
+        if is_correct {
             let mut verified = self.verified();
-            if verified.len() >= VERIFIED_MAX {
-                // Rare, and whoever comes again pays once.
+            if verified.len() >= MAX_VERIFIED {
+                // This is rare, and costs each client one more hash.
                 verified.clear();
             }
-            verified.insert(fingerprint, ());
+            verified.insert(fingerprint);
         }
-        Ok(right)
+        Ok(is_correct)
     }
 
-    /// Whether this password was right a moment ago.
-    fn is_verified(&self, known: &PasswordHash, password: &str) -> bool {
+    /// Returns true if these credentials are in the cache.
+    fn is_verified(&self, stored: &PasswordHash, password: &str) -> bool {
         password.len() <= MAX_PASSWORD_BYTES
-            && self.verified().contains_key(&self.fingerprint(known, password))
+            && self.verified().contains(&self.fingerprint(stored, password))
     }
 
-    fn verified(&self) -> std::sync::MutexGuard<'_, HashMap<[u8; 32], ()>> {
+    fn verified(&self) -> std::sync::MutexGuard<'_, HashSet<[u8; 32]>> {
         self.0.verified.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn fingerprint(&self, known: &PasswordHash, password: &str) -> [u8; 32] {
-        // All of fixed length but the last.
+    fn fingerprint(&self, stored: &PasswordHash, password: &str) -> [u8; 32] {
+        // Only the last input has a variable length, so the concatenation is unambiguous.
         Sha256::new()
             .chain_update(self.0.secret)
-            .chain_update(known.salt)
-            .chain_update(known.hash)
+            .chain_update(stored.salt)
+            .chain_update(stored.hash)
             .chain_update(password)
             .finalize()
             .into()
     }
 
-    async fn argon2(
-        &self,
-        (memory_kib, passes, lanes): (u32, u32, u32),
-        salt: [u8; 16],
-        password: String,
-    ) -> Result<[u8; 32], Failure> {
+    /// Hashes `password` with the salt and the cost parameters of `params`.
+    async fn argon2(&self, params: &PasswordHash, password: String) -> Result<[u8; 32], Failure> {
+        let PasswordHash { memory_kib, passes, lanes, salt, .. } = *params;
         let waiting = Arc::clone(&self.0.waiting).try_acquire_owned();
         let waiting = waiting.map_err(|_full| Failure::Overloaded)?;
         let hashing = Arc::clone(&self.0.hashing).acquire_owned().await;
         let hashing = hashing.map_err(|_closed| Failure::Stopped)?;
         let hashed = tokio::task::spawn_blocking(move || {
-            // Until it is done, also if nobody waits for it any more.
-            let _room = (waiting, hashing);
+            // Hold the permits until the hash is done, even if the request is cancelled.
+            let _permits = (waiting, hashing);
             let mut hash = [0; 32];
             let params = Params::new(memory_kib, passes, lanes, Some(hash.len()))?;
             Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into(
@@ -217,7 +219,7 @@ impl Authenticator {
     }
 }
 
-/// As etcd's look: letters and digits, a dot, a number. 142 bits of chance.
+/// Generates a token in etcd's format, `<alphanumeric>.<number>`, with 142 random bits.
 fn new_token(number: u64) -> String {
     let secret = Alphanumeric.sample_string(&mut rand::rng(), 24);
     format!("{secret}.{number}")
@@ -227,8 +229,9 @@ pub(crate) fn digest(token: &str) -> TokenDigest {
     TokenDigest(Sha256::digest(token).into())
 }
 
-/// Notes which tokens were used for reads; writes note it themselves.
-pub(crate) async fn note_uses(
+/// Extends the lifetime of the tokens that were used for reads. Writes do this when they are
+/// applied.
+pub(crate) async fn refresh_tokens(
     coordinator: Coordinator,
     mut used: mpsc::Receiver<TokenDigest>,
     stop: CancellationToken,
@@ -237,13 +240,13 @@ pub(crate) async fn note_uses(
         let mut tokens = Vec::new();
         tokio::select! {
             () = stop.cancelled() => return,
-            count = used.recv_many(&mut tokens, NOTED_MAX) => if count == 0 { return },
+            count = used.recv_many(&mut tokens, MAX_REFRESHED) => if count == 0 { return },
         }
         tokens.sort_unstable();
         tokens.dedup();
         let (store, now_ms) = (coordinator.recent().await, coordinator.now_ms());
-        // Many uses of one token come before the first is noted.
-        tokens.retain(|token| store.auth.is_worn(*token, now_ms));
+        // A token is often queued several times before its first refresh is applied.
+        tokens.retain(|token| store.auth.needs_refresh(*token, now_ms));
         if tokens.is_empty() {
             continue;
         }
@@ -261,7 +264,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn only_the_right_password_is_right_also_from_the_cache() {
+    async fn verify_accepts_only_correct_password_with_and_without_cache() {
         let authenticator = Authenticator::new(1000, Clock::system());
         let hash = authenticator.hash("secret".to_owned()).await.unwrap();
         for _ in 0..2 {
@@ -269,31 +272,31 @@ mod tests {
             assert!(!authenticator.verify(&hash, "Secret").await.unwrap());
         }
         let other = authenticator.hash("secret".to_owned()).await.unwrap();
-        assert_ne!(hash, other, "equal passwords must not show");
+        assert_ne!(hash, other, "each hash must have its own salt");
         assert_eq!(authenticator.verified().len(), 1);
         let long = "x".repeat(MAX_PASSWORD_BYTES + 1);
         assert!(!authenticator.verify(&hash, &long).await.unwrap());
     }
 
     #[tokio::test]
-    async fn whoever_hangs_up_does_not_make_room_for_more_hashing() {
+    async fn cancelled_request_keeps_permit_until_hash_finishes() {
         let authenticator = Authenticator::new(1000, Clock::system());
-        let room = || authenticator.0.hashing.available_permits();
+        let permits = || authenticator.0.hashing.available_permits();
         let mut hashing = Box::pin(authenticator.hash("secret".to_owned()));
-        assert!((&mut hashing).now_or_never().is_none(), "it has begun");
+        assert!((&mut hashing).now_or_never().is_none(), "hashing must be in progress");
         drop(hashing);
-        assert_eq!(room(), HASHING_MAX - 1);
+        assert_eq!(permits(), MAX_RUNNING_HASHES - 1);
         for _ in 0..400 {
-            if room() == HASHING_MAX {
+            if permits() == MAX_RUNNING_HASHES {
                 return;
             }
             tokio::time::sleep(std::time::Duration::from_millis(25)).await;
         }
-        panic!("the room was never given back");
+        panic!("the permit was never released");
     }
 
     #[test]
-    fn tokens_are_new_and_fit_a_header() {
+    fn tokens_are_unique_and_valid_in_headers() {
         let (one, two) = (new_token(7), new_token(7));
         assert_ne!(one, two);
         assert!(one.ends_with(".7") && one.bytes().all(|byte| byte.is_ascii_graphic()));

@@ -1,54 +1,62 @@
 //! Coordinator settings: `deploy/config/coordinator.toml`, then `QUARTET_*` variables, then flags.
 
 use chassis::auth::{Need, Rule, rule};
-use chassis::{Base, ServiceConfig, browser};
+use chassis::config::Extensions;
+use chassis::{Base, ServiceConfig, StartError, browser};
+use raft_node::{DataDir, Owner, Startup};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
-/// Every field has a default, so an empty file is a working single-node coordinator.
+use crate::state_machine::GROUP;
+
+/// Identifies a data directory as the coordinator's.
+pub(crate) const OWNER: Owner =
+    Owner { service: Config::SERVICE, group: GROUP, has_data_groups: false, oldest_commands: 1 };
+
+/// The coordinator's settings. Every field has a default, so an empty file gives a working single
+/// node.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
     #[serde(flatten)]
     pub base: Base,
-    /// Longest request that writes, in bytes: value, transaction, or `/v3` message.
+    /// Maximum size of a write in bytes: a value, a transaction or a `/v3` message.
     pub max_request_bytes: usize,
-    /// Comparisons, and operations per branch, that a transaction may have, nested ones included.
+    /// Maximum comparisons, and operations per branch, in a transaction, including nested ones.
     pub max_txn_ops: usize,
-    /// Callers that may wait in line for a lock or for leadership; the next one is told to come
-    /// later.
+    /// Maximum clients that wait on this node for a lock or an election. Further ones are rejected
+    /// as overloaded.
     pub max_waiters: usize,
-    /// What keys, values and history may take in memory. Beyond it, writes are refused with 429
-    /// until keys are deleted and history is compacted.
+    /// Memory limit for keys, values and history. Above it, writes are rejected with 429 until keys
+    /// are deleted and the history is compacted.
     pub quota_bytes: u64,
-    /// Revisions of history to keep; older ones are compacted by themselves. 0: keep all until
-    /// somebody compacts. When the quota is nearly used up, less is kept.
+    /// Revisions that automatic compaction retains; 0 retains all. Fewer are retained when the
+    /// quota is nearly exhausted.
     pub history_revisions: u64,
-    /// Seconds of history to keep; older revisions are compacted by themselves. 0: as many as
-    /// `history_revisions` says.
+    /// Seconds of history that automatic compaction retains. With 0, only `history_revisions`
+    /// applies.
     pub history_seconds: u64,
-    /// Who may use keys. Users and roles are kept in the store: POST /v3/auth/enable turns them on.
+    /// Authentication. Users and roles are in the store and are enabled with
+    /// `POST /v3/auth/enable`.
     pub auth: Auth,
     /// The equivalents of etcd's `--host-whitelist` and `--cors`.
     pub access: Access,
     /// HTTP health checks that run concurrently. A check counts only for its first 100 ms.
     pub max_concurrent_checks: usize,
-    /// Continue as the only member after the permanent loss of a majority.
-    pub force_new_cluster: bool,
-    /// Added to the revision by `force_new_cluster`, so that no revision is issued twice.
-    pub force_bump_revision: u64,
-    /// The nodes that make up the store together.
+
+    /// Raft cluster membership and log retention.
     pub cluster: Cluster,
 }
 
-/// Authentication of callers.
+/// The `[auth]` settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Auth {
-    /// File with tokens and what each is good for, which `quartet token` writes; read again when it changes.
-    /// They are good besides those that users of the store get for their password. Empty: only those are.
+    /// File of API tokens and their roles, as written by `quartet token`, and reloaded when it
+    /// changes. They are accepted in addition to the login tokens of the store's users. Empty: no
+    /// file.
     pub tokens_file: String,
-    /// A token that is not used for this long is worth nothing any more.
+    /// Idle time after which a login token expires.
     pub token_ttl_seconds: u64,
 }
 
@@ -58,10 +66,12 @@ impl Default for Auth {
     }
 }
 
-/// How long a message of an etcd may be that holds so many bytes: they come in base64, with names
-/// around them.
-pub(crate) const fn encoded_bytes(max_bytes: usize) -> usize {
-    max_bytes / 3 * 4 + (64 << 10)
+/// Settings for `--force-new-cluster`. They are an extension, because a new field in [`Config`]
+/// would break struct literals.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct RecoverySettings {
+    /// Added to the revision by a forced recovery, so that no revision is issued twice.
+    pub(crate) force_bump_revision: u64,
 }
 
 /// The equivalents of etcd's `--host-whitelist` and `--cors`. They add to the `[browser]` settings.
@@ -71,12 +81,12 @@ pub struct Access {
     /// Host names, without a port, that clients of any kind must use, except for probes, `/metrics`
     /// and `/docs`. With `*`, only browsers are restricted, by `browser.hosts`.
     pub hosts: Vec<String>,
-    /// Origins, such as `https://console.example.com`, whose pages may use what an etcd has:
-    /// `/v3`, `/health` and `/version`; `*`: any.
+    /// Origins, such as `https://console.example.com`, that may use the etcd-compatible API: `/v3`,
+    /// `/health` and `/version`. `*` allows any origin.
     pub origins: Vec<String>,
 }
 
-/// Stands for every host, or every origin.
+/// The wildcard for any host or origin.
 pub(crate) const ANY: &str = "*";
 
 impl Default for Access {
@@ -120,17 +130,17 @@ impl Access {
     }
 }
 
-/// How a cluster comes about, and how much of its log is kept.
+/// The `[cluster]` settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cluster {
-    /// What clusters of all services have in common.
+    /// The membership settings that all Raft-based services share.
     #[serde(flatten)]
     pub members: raft_node::Cluster,
-    /// Log entries between two snapshots; what is older leaves the log, and whoever lags behind it
-    /// gets the snapshot. One is also taken every 16 MiB of log.
+    /// Log entries between two snapshots. Older entries are compacted, and a follower that needs
+    /// them receives the snapshot. A snapshot is also taken after every 16 MiB of log.
     pub snapshot_entries: u64,
-    /// Members that are to stay learners.
+    /// Maximum number of permanent learners.
     pub max_learners: usize,
 }
 
@@ -162,8 +172,7 @@ impl Default for Config {
             auth: Auth::default(),
             access: Access::default(),
             max_concurrent_checks: 32,
-            force_new_cluster: false,
-            force_bump_revision: 1_000_000_000,
+
             cluster: Cluster::default(),
         }
     }
@@ -172,11 +181,12 @@ impl Default for Config {
 impl ServiceConfig for Config {
     const SERVICE: &'static str = "coordinator";
     const FORCE_NEW_CLUSTER: bool = true;
-    /// Its handlers judge key by key, and know users besides tokens.
+    /// The handlers authorize each key themselves, and accept the store's users as well as API
+    /// tokens.
     const RULES: &'static [Rule] = &[rule("*", Need::Own, Need::Own)];
     const HELP: &'static str =
         "The coordinator also accepts etcd's flags and ETCD_* environment variables.";
-    /// As etcd says it: scripts wait for these words.
+    /// Scripts wait for this etcd log message.
     const READY: &'static str = "ready to serve client requests";
 
     fn subcommands() -> Vec<clap::Command> {
@@ -206,16 +216,32 @@ impl ServiceConfig for Config {
         rules
     }
 
-    fn check_files(&self) -> Result<(), chassis::StartError> {
-        crate::cluster::member::check_data_dir(self).map(drop)
+    fn default_extensions() -> Extensions {
+        Extensions::default().with_service(&RecoverySettings { force_bump_revision: 1_000_000_000 })
+    }
+
+    fn validate_extensions(&self, extensions: &Extensions) -> Result<(), String> {
+        // Clients read revisions as JSON numbers, which are exact up to 2^53.
+        if extensions.service::<RecoverySettings>()?.force_bump_revision > 1_000_000_000_000 {
+            return Err("force_bump_revision must be at most 1000000000000".into());
+        }
+        Ok(())
+    }
+
+    fn check_files(&self) -> Result<(), StartError> {
+        let Base { data_dir, node, .. } = &self.base;
+        let cluster = &self.cluster.members;
+        // The peer and client URLs play no part in the check.
+        Startup::new(data_dir, GROUP, cluster, node, "", "").map_err(StartError::from_error)?;
+        DataDir::check(data_dir, OWNER, cluster, node).map(drop).map_err(StartError::from_error)
     }
 
     fn validate(&self) -> Result<(), String> {
-        // The log takes commands up to 16 MiB, and an encoded command is a little longer.
+        // The log accepts commands up to 16 MiB, and encoding adds some overhead.
         if !(1024..=8 << 20).contains(&self.max_request_bytes) {
             return Err("max_request_bytes must be between 1024 and 8388608".into());
         }
-        // Every key that is put is compared with every range that is deleted.
+        // Validation is quadratic: it compares every put with every deleted range.
         if !(1..=16_384).contains(&self.max_txn_ops) {
             return Err("max_txn_ops must be between 1 and 16384".into());
         }
@@ -226,10 +252,7 @@ impl ServiceConfig for Config {
             return Err("auth.token_ttl_seconds must be between 1 and 31536000".into());
         }
         self.access.validate()?;
-        // Clients read revisions as JSON numbers, which are exact up to 2^53.
-        if self.force_bump_revision > 1_000_000_000_000 {
-            return Err("force_bump_revision must be at most 1000000000000".into());
-        }
+
         self.cluster.validate(&self.base.node)?;
         if !(1..=Semaphore::MAX_PERMITS).contains(&self.max_waiters) {
             return Err(format!("max_waiters must be between 1 and {}", Semaphore::MAX_PERMITS));
@@ -246,18 +269,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_deployed_file_says_what_the_defaults_are() {
+    fn deployed_file_matches_defaults() {
         let file = include_str!("../../../deploy/config/coordinator.toml");
         chassis::testing::assert_default_file::<Config>(file);
     }
 
     #[test]
-    fn the_defaults_are_valid() {
+    fn defaults_are_valid() {
         assert_eq!(Config::default().validate(), Ok(()));
     }
 
     #[test]
-    fn a_cluster_names_this_node_and_leaves_time_for_heartbeats() {
+    fn cluster_validation_checks_peers_and_election_timeout() {
         let check = |toml: &str| chassis::config::parse::<Config>(toml).map_err(|e| e.to_string());
         let peers = "node = \"a\"\n[cluster.initial_peers]\n";
         assert!(check(&format!("{peers}a = \"http://127.0.0.1:1\"")).is_ok());
@@ -268,13 +291,13 @@ mod tests {
     }
 
     #[test]
-    fn names_and_origins_are_such() {
+    fn access_validation_rejects_malformed_hosts_and_origins() {
         let check = |hosts: &[&str], origins: &[&str]| {
             let owned = |list: &[&str]| list.iter().map(|text| (*text).to_owned()).collect();
             Access { hosts: owned(hosts), origins: owned(origins) }.validate()
         };
         assert_eq!(check(&["etcd-1", "::1"], &["https://a.example", "http://a:81"]), Ok(()));
-        assert_eq!(check(&["*"], &[]), Ok(()), "no page may");
+        assert_eq!(check(&["*"], &[]), Ok(()), "an empty origin list is valid");
         for hosts in [&[][..], &[""], &["http://a"], &["*.example"]] {
             assert!(check(hosts, &["*"]).unwrap_err().contains("access.hosts"), "{hosts:?}");
         }
@@ -284,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_cannot_work_is_named() {
+    fn invalid_limit_is_named_in_error() {
         let config = Config { max_request_bytes: 1, ..Config::default() };
         assert!(config.validate().unwrap_err().contains("max_request_bytes"));
     }

@@ -1,39 +1,42 @@
-//! The handle that every face works with: commands in, consistent snapshots out.
+//! The [`Coordinator`] handle, through which both APIs propose commands and read snapshots.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use consensus::{Index, NodeId};
-use raft_node::{Group, Leadership, ProposeError, QueryError};
+use consensus::Index;
+use raft_node::{Group, Leadership, ProposeError};
 use tokio::sync::{Notify, mpsc, watch};
 
+use crate::error::{CommandError, Failure};
 use crate::limits::Capacity;
 use crate::metrics::Metrics;
-use crate::state_machine::clock::Time;
+use crate::state_machine::clock::StoreClock;
 use crate::state_machine::pins::Pins;
-use crate::state_machine::{Machine, Newest, Outcome};
+use crate::state_machine::{Outcome, SharedStore, StoreMachine};
 use crate::store::{
     Access, Actor, AlarmKind, AuthCommand, AuthError, Caller, Command, Compacted, Denied,
     Deregistered, Enqueue, EnqueueError, GrantError, KeyRange, Lease, LeaseId, LeaseNotFound,
-    LeaseSeen, Place, RangeReads, Registered, Registration, RepeatError, Reply, Request, Revision,
-    RevisionError, Revoked, Snapshot, Stamp, Store, TokenDigest, Txn, TxnError, TxnResult,
+    LeaseSeen, RangeReads, Registered, Registration, Reply, Request, Revision, RevisionError,
+    Revoked, Snapshot, Stamp, Store, TokenDigest, Txn, TxnError, TxnResult, Waiter,
 };
 use crate::trace;
 
-/// How long a command may take. After that its outcome is unknown.
+/// After this time, the outcome of a command is unknown.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a write waits for a Raft snapshot to release memory, and how often it checks.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
-const MEMORY_POLL: Duration = Duration::from_millis(10);
-/// Revisions that one command forgets: a few milliseconds.
+const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// Revisions that one command compacts, which takes a few milliseconds.
 const COMPACTION_STEP: usize = 1000;
 
-/// Uses of tokens that wait to be noted.
-const USED_TOKENS_MAX: usize = 1024;
+/// Capacity of the queue of tokens to refresh.
+const MAX_USED_TOKENS: usize = 1024;
 
-/// Cheap to clone; all clones are one coordinator. Each acts for somebody: what it changes is
-/// judged by that, and who reads the store asks [`Coordinator::may_read`] first.
+/// A cheaply cloneable handle to the replicated store, which acts on behalf of one [`Actor`].
+///
+/// Commands are authorized automatically. Code that reads a snapshot must call
+/// [`Coordinator::may_read`] first.
 #[derive(Clone)]
 pub struct Coordinator {
     inner: Arc<Inner>,
@@ -47,124 +50,93 @@ impl std::fmt::Debug for Coordinator {
 }
 
 struct Inner {
-    group: Group<Machine>,
-    newest: Newest,
+    group: Group<StoreMachine>,
+    shared_store: SharedStore,
     published: watch::Receiver<Snapshot>,
-    /// Somebody watches who did not before.
+    /// Notified when a watcher subscribes.
     subscribed: Arc<Notify>,
-    time: Time,
+    clock: StoreClock,
     capacity: Capacity,
     metrics: Metrics,
     used_tokens: mpsc::Sender<TokenDigest>,
 }
 
-/// What every operation may meet, besides its own refusals.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Failure {
-    #[error("too many requests are pending on this node; retry with backoff")]
-    Overloaded,
-    #[error(
-        "the encoded request is {len} bytes, but the limit is {max}; split it or raise \
-         max_request_bytes"
-    )]
-    TooLarge { len: usize, max: usize },
-    #[error(
-        "the disk is full, so writes are rejected; delete keys and then compact the history with \
-         POST /v1/compact, or add free space"
-    )]
-    DiskFull,
-    #[error("the cluster has no leader; retry shortly")]
-    NoLeader,
-    #[error("this node is shutting down; retry shortly or use another node")]
-    Stopped,
-    #[error(
-        "a member runs an older release that does not support this request; upgrade all members, \
-         then retry"
-    )]
-    Outdated { member: NodeId },
-    #[error(
-        "the change may or may not have been applied; read the current state, or retry with the \
-         same Idempotency-Key if you sent one"
-    )]
-    Indeterminate,
-    #[error(transparent)]
-    NotRepeated(#[from] RepeatError),
-    #[error("{0}")]
-    Denied(Denied),
-}
-
-/// A command that was not carried out: refused by the state, or never got there.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum CommandError<E: std::error::Error> {
-    #[error("{0}")]
-    Refused(E),
-    #[error("{0}")]
-    Failed(#[from] Failure),
-}
-
 impl Coordinator {
     pub(crate) fn new(
-        (group, newest): (Group<Machine>, Newest),
-        (published, subscribed): (watch::Receiver<Snapshot>, Arc<Notify>),
-        time: Time,
+        group: Group<StoreMachine>,
+        shared_store: SharedStore,
+        published: watch::Receiver<Snapshot>,
+        subscribed: Arc<Notify>,
+        clock: StoreClock,
         capacity: Capacity,
         metrics: Metrics,
     ) -> (Self, mpsc::Receiver<TokenDigest>) {
-        let (used_tokens, used) = mpsc::channel(USED_TOKENS_MAX);
-        let inner =
-            Inner { group, newest, published, subscribed, time, capacity, metrics, used_tokens };
+        let (used_tokens, used) = mpsc::channel(MAX_USED_TOKENS);
+        let inner = Inner {
+            group,
+            shared_store,
+            published,
+            subscribed,
+            clock,
+            capacity,
+            metrics,
+            used_tokens,
+        };
         (Self { inner: Arc::new(inner), actor: Actor::Caller(Caller::Node) }, used)
     }
 
-    /// The same coordinator, acting for somebody.
+    /// Returns a handle that acts on behalf of `actor`.
     #[must_use]
     pub fn acting_for(&self, actor: Actor) -> Self {
         Self { inner: Arc::clone(&self.inner), actor }
     }
 
-    /// Whether anybody asks who somebody is.
+    /// Returns true if requests need credentials, because of the store's users or a tokens file.
     #[must_use]
-    pub fn asks(&self) -> bool {
+    pub fn requires_auth(&self) -> bool {
         self.is_auth_enabled() || !matches!(self.actor, Actor::Caller(_))
     }
 
-    /// Fails unless the caller may read every key of the range.
+    /// Fails unless the caller may read every key in the range.
     pub fn may_read(&self, store: &Store, range: &KeyRange) -> Result<(), Failure> {
-        self.judge(store, |now_ms| store.check_access(&self.actor, now_ms, Access::Read, range))
+        self.authorize(store, |now_ms| store.check_access(&self.actor, now_ms, Access::Read, range))
     }
 
-    /// Fails unless the caller may write every key of the range.
+    /// Fails unless the caller may write every key in the range.
     pub fn may_write(&self, store: &Store, range: &KeyRange) -> Result<(), Failure> {
-        self.judge(store, |now_ms| store.check_access(&self.actor, now_ms, Access::Write, range))
+        self.authorize(store, |now_ms| {
+            store.check_access(&self.actor, now_ms, Access::Write, range)
+        })
     }
 
-    /// Fails unless the caller may do everything.
+    /// Fails unless the caller is an administrator.
     pub fn may_administer(&self, store: &Store) -> Result<(), Failure> {
-        self.judge(store, |now_ms| store.check_root(&self.actor, now_ms))
+        self.authorize(store, |now_ms| store.check_root(&self.actor, now_ms))
     }
 
-    /// Fails unless the caller may do all that is in either branch.
+    /// Fails unless the caller may run both branches of the transaction.
     pub fn check_txn(&self, store: &Store, txn: &Txn) -> Result<(), Failure> {
-        self.judge(store, |now_ms| store.check_txn(&self.actor, now_ms, txn))
+        self.authorize(store, |now_ms| store.check_txn(&self.actor, now_ms, txn))
     }
 
-    /// The caller's user; `None` if nobody asks who is who.
+    /// Returns the caller's user name, or `None` if authentication is disabled or the caller is not
+    /// a user of the store.
     pub fn user<'a>(&self, store: &'a Store) -> Result<Option<&'a str>, Failure> {
         let user = store.auth.user_of(&self.actor, self.now_ms());
         user.map_err(Failure::Denied)
     }
 
-    fn judge(
+    fn authorize(
         &self,
         store: &Store,
-        judge: impl FnOnce(u64) -> Result<(), Denied>,
+        check: impl FnOnce(u64) -> Result<(), Denied>,
     ) -> Result<(), Failure> {
         let now_ms = self.now_ms();
-        judge(now_ms).map_err(Failure::Denied)?;
+        check(now_ms).map_err(Failure::Denied)?;
         if let Actor::Caller(Caller::Token(token)) = self.actor
-            && store.auth.is_worn(token, now_ms)
+            && store.auth.needs_refresh(token, now_ms)
         {
-            // If too many wait, the next use is noted.
+            // If the queue is full, a later use refreshes the token.
             let _full = self.inner.used_tokens.try_send(token);
         }
         Ok(())
@@ -178,41 +150,42 @@ impl Coordinator {
         }
     }
 
-    /// The newest state: whatever was answered before, by any member, is in it.
+    /// Returns a linearizable snapshot (ReadIndex): it includes every write that any member has
+    /// acknowledged.
     pub async fn snapshot(&self) -> Result<Snapshot, Failure> {
         self.inner.group.barrier().await?;
         Ok(self.recent().await)
     }
 
-    /// The state that this node has, without asking anybody: whatever it has answered itself is in
-    /// it, and it never goes back.
+    /// Returns this node's state without contacting the leader (a serializable read). It includes
+    /// every write that this node has acknowledged, and never goes back in time.
     pub async fn recent(&self) -> Snapshot {
-        self.inner.newest.current(&self.inner.group).await
+        self.inner.shared_store.current(&self.inner.group).await
     }
 
-    /// As [`recent`](Self::recent), where nothing can be awaited.
+    /// Like [`recent`](Self::recent), but blocks the thread while a command is being applied.
     #[must_use]
     pub fn recent_blocking(&self) -> Snapshot {
-        self.inner.newest.load()
+        self.inner.shared_store.load()
     }
 
-    /// As [`recent_blocking`](Self::recent_blocking), with the index of the last applied entry.
+    /// Like [`recent_blocking`](Self::recent_blocking), and also returns the last applied index.
     pub(crate) fn recent_with_index(&self) -> (Snapshot, Index) {
-        self.inner.newest.load_with_index(&self.inner.group)
+        self.inner.shared_store.load_with_index(&self.inner.group)
     }
 
-    /// 0 until the cluster is founded.
+    /// Returns the cluster ID, or 0 until the first leader has assigned it.
     #[must_use]
     pub fn cluster_id(&self) -> u64 {
-        self.inner.newest.cluster_id()
+        self.inner.shared_store.cluster_id()
     }
 
     #[must_use]
     pub fn is_auth_enabled(&self) -> bool {
-        self.inner.newest.is_auth_enabled()
+        self.inner.shared_store.is_auth_enabled()
     }
 
-    /// For watchers: woken when there is a newer state, but not for every single one.
+    /// Subscribes to new snapshots of the store. Several changes may be coalesced into one.
     #[must_use]
     pub fn subscribe(&self) -> watch::Receiver<Snapshot> {
         let receiver = self.inner.published.clone();
@@ -220,57 +193,57 @@ impl Coordinator {
         receiver
     }
 
-    /// The long-lived clones of the store.
+    /// Returns the registry of long-lived clones of the store.
     pub(crate) fn pins(&self) -> &Arc<Pins> {
-        self.inner.newest.pins()
+        self.inner.shared_store.pins()
     }
 
-    /// Whether this node's disk has room for a snapshot of the store.
+    /// Returns true if this node's disk has space for a snapshot of the store.
     pub(crate) fn has_disk_space(&self) -> bool {
-        self.inner.capacity.fits_snapshot(self.inner.newest.used_bytes())
+        self.inner.capacity.fits_snapshot(self.inner.shared_store.used_bytes())
     }
 
-    /// The store's clock.
+    /// Returns the time on the store's clock.
     #[must_use]
     pub fn now_ms(&self) -> u64 {
-        self.inner.time.follow(self.inner.newest.now_ms());
-        self.inner.time.now_ms()
+        self.inner.clock.follow(self.inner.shared_store.now_ms());
+        self.inner.clock.now_ms()
     }
 
-    /// The store's clock goes on, for this node leads.
-    pub(crate) fn begin_time(&self) {
-        self.inner.time.begin();
+    /// Starts the store's clock when this node becomes the leader.
+    pub(crate) fn start_clock(&self) {
+        self.inner.clock.start();
     }
 
-    /// Higher after every restart and every change of leadership.
+    /// Returns the Raft term, which increases with every election.
     #[must_use]
     pub fn term(&self) -> u64 {
         self.inner.group.term().0
     }
 
-    /// This node leads.
+    /// Returns true if this node is the leader.
     #[must_use]
     pub fn leads(&self) -> bool {
         self.inner.group.leadership().borrow().is_here
     }
 
-    /// Who leads, and every change of that.
+    /// Subscribes to leadership changes.
     pub(crate) fn leadership(&self) -> watch::Receiver<Leadership> {
         self.inner.group.leadership()
     }
 
-    /// Who leads, by member id; 0 is nobody known.
+    /// Returns the member ID of the leader, or 0 if none is known.
     #[must_use]
     pub fn leader(&self) -> u64 {
         self.inner.group.leadership().borrow().leader.map_or(0, |node| node.0)
     }
 
-    /// What consensus knows: members, positions.
+    /// Returns the Raft status: role, membership and log positions.
     pub async fn status(&self) -> Result<consensus::Status, Failure> {
         self.inner.group.status().await.map_err(|_stopped| Failure::Stopped)
     }
 
-    /// The last applied entry of the log.
+    /// Returns the index of the last applied log entry.
     #[must_use]
     pub fn applied_index(&self) -> u64 {
         self.inner.group.applied().borrow().0
@@ -286,18 +259,18 @@ impl Coordinator {
         &self.inner.metrics
     }
 
-    /// Makes one change on behalf of a request, which is carried out once however often it comes.
+    /// Prepares one change. With an idempotency key in `request`, it is applied at most once.
     #[must_use]
     pub const fn once(&self, request: Option<Request>) -> Change<'_> {
         Change { coordinator: self, request }
     }
 
-    /// As [`Change::txn`], for a caller that does not repeat itself.
+    /// Calls [`Change::txn`] without an idempotency key.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResult, CommandError<TxnError>> {
         self.once(None).txn(txn).await
     }
 
-    /// As [`Change::compact`].
+    /// Calls [`Change::compact`] without an idempotency key.
     pub async fn compact(
         &self,
         revision: Revision,
@@ -305,7 +278,7 @@ impl Coordinator {
         self.once(None).compact(revision).await
     }
 
-    /// As [`Change::grant`].
+    /// Calls [`Change::grant`] without an idempotency key.
     pub async fn grant(
         &self,
         id: LeaseId,
@@ -314,12 +287,12 @@ impl Coordinator {
         self.once(None).grant(id, ttl_seconds).await
     }
 
-    /// As [`Change::revoke`].
+    /// Calls [`Change::revoke`] without an idempotency key.
     pub async fn revoke(&self, id: LeaseId) -> Result<Revoked, CommandError<LeaseNotFound>> {
         self.once(None).revoke(id).await
     }
 
-    /// Answers once the renewal is durable: a TTL that was promised survives a crash.
+    /// Renews a lease. Returns once the renewal is durable, so the new TTL survives a crash.
     pub async fn keep_alive(&self, id: LeaseId) -> Result<Lease, CommandError<LeaseNotFound>> {
         let reply = self.propose(Command::KeepAlive { id }).await?;
         self.inner.metrics.leases_renewed.inc();
@@ -329,22 +302,26 @@ impl Coordinator {
         }
     }
 
-    /// Gives up a place in line, so that the request that asked for it may get another.
-    pub(crate) async fn leave(&self, place: &Place, request: Option<Bytes>) -> Result<(), Failure> {
-        let key = place.key.clone();
-        self.command(Command::Leave { key, token: place.token, request }).await
+    /// Removes a waiter. A retry with the idempotency key `request` then creates a new one.
+    pub(crate) async fn leave(
+        &self,
+        waiter: &Waiter,
+        request: Option<Bytes>,
+    ) -> Result<(), Failure> {
+        let key = waiter.key.clone();
+        self.command(Command::Leave { key, token: waiter.token, request }).await
     }
 
-    /// Ends those leases that are as they were seen and whose time is over.
+    /// Revokes the expired leases that have not been renewed since they were observed.
     pub(crate) async fn expire(&self, leases: Vec<LeaseSeen>) -> Result<Vec<LeaseId>, Failure> {
         match self.propose(Command::Expire { leases }).await? {
-            Reply::Expire(ended) => Ok(ended),
+            Reply::Expire(expired) => Ok(expired),
             reply => unexpected(&reply),
         }
     }
 
-    /// Raises an alarm or takes it down. False if it was so already.
-    pub(crate) async fn raise_alarm(
+    /// Activates or deactivates an alarm. Returns false if it already had that state.
+    pub(crate) async fn set_alarm(
         &self,
         member: u64,
         kind: AlarmKind,
@@ -356,7 +333,7 @@ impl Coordinator {
         }
     }
 
-    /// Carries out a command whose reply says nothing that the caller needs.
+    /// Proposes a command and discards its reply.
     pub(crate) async fn command(&self, command: Command) -> Result<(), Failure> {
         self.propose(command).await.map(|_reply| ())
     }
@@ -368,28 +345,30 @@ impl Coordinator {
     /// Waits until a Raft snapshot and the allocator have released enough compacted values.
     async fn wait_for_memory(&self) -> Result<(), Failure> {
         let released = async {
-            while self.inner.newest.is_over_memory_limit() {
-                tokio::time::sleep(MEMORY_POLL).await;
+            while self.inner.shared_store.is_over_memory_limit() {
+                tokio::time::sleep(MEMORY_POLL_INTERVAL).await;
             }
         };
         tokio::time::timeout(MEMORY_TIMEOUT, released).await.map_err(|_elapsed| Failure::Overloaded)
     }
 
     async fn execute(&self, command: Command) -> Result<Outcome, Failure> {
-        if self.inner.newest.is_over_memory_limit() && command.is_txn() && !command.is_freeing() {
+        if self.inner.shared_store.is_over_memory_limit()
+            && command.is_txn()
+            && !command.is_freeing()
+        {
             // Boxed, because few commands get here and the future of each would grow.
             Box::pin(self.wait_for_memory()).await?;
         }
         // A compaction makes the surcharge obsolete, and it would keep the NOSPACE alarm raised.
         let surcharge =
-            if command.is_compaction() { 0 } else { self.inner.newest.surcharge_bytes() };
+            if command.is_compaction() { 0 } else { self.inner.shared_store.surcharge_bytes() };
         let surcharge = surcharge.min(self.quota_bytes());
         let stamp = Stamp { now_ms: self.now_ms(), quota_bytes: self.quota_bytes() - surcharge };
         let caller = match &self.actor {
             Actor::Caller(caller) => *caller,
             actor => {
-                let judged = self.recent().await.check_command(actor, &command);
-                judged.map_err(Failure::Denied)?;
+                self.recent().await.check_command(actor, &command).map_err(Failure::Denied)?;
                 Caller::Node
             }
         };
@@ -409,7 +388,10 @@ impl Coordinator {
         if outcome.is_err() {
             self.inner.metrics.proposals_failed.inc();
         }
-        trace::finish(span, outcome.as_ref().map(|applied| &applied.reply.reply).map_err(|it| *it));
+        trace::finish(
+            span,
+            outcome.as_ref().map(|applied| &applied.reply.reply).map_err(|failure| *failure),
+        );
         let mut outcome = outcome?.reply;
         if let Some(full) = outcome.reply.no_space_mut() {
             full.used += surcharge;
@@ -422,7 +404,8 @@ impl Coordinator {
     }
 }
 
-/// One change. It is used up by making it: two changes under one key would answer for each other.
+/// One change with an optional idempotency key. Each method consumes it, because a second change
+/// under the same key would get the reply to the first.
 #[derive(Debug)]
 pub struct Change<'a> {
     coordinator: &'a Coordinator,
@@ -430,14 +413,14 @@ pub struct Change<'a> {
 }
 
 impl<'a> Change<'a> {
-    /// Whose state it changes.
+    /// Returns the coordinator that executes the change.
     #[must_use]
     pub const fn coordinator(&self) -> &'a Coordinator {
         self.coordinator
     }
 
-    /// Runs a transaction that [`Txn::check`] has passed. One that only reads takes no log entry
-    /// and reads anew when it is repeated.
+    /// Runs a transaction that has passed [`Txn::check`]. A read-only one takes no log entry, and a
+    /// retry reads again.
     pub async fn txn(self, txn: Txn) -> Result<TxnResult, CommandError<TxnError>> {
         let (mut result, mut reads) = self.txn_deferring(txn).await?;
         if !reads.is_complete() {
@@ -471,30 +454,29 @@ impl<'a> Change<'a> {
         self,
         revision: Revision,
     ) -> Result<Compacted, CommandError<RevisionError>> {
-        self.approach(revision).await?;
+        self.compact_in_steps(revision).await?;
         match self.propose(Command::Compact { revision }).await? {
             Reply::Compact(result) => result.map_err(CommandError::Refused),
             reply => unexpected(&reply),
         }
     }
 
-    /// Drops most of a long history beforehand, step by step: other commands would wait until all
-    /// of it is gone.
-    async fn approach(&self, revision: Revision) -> Result<(), Failure> {
+    /// Compacts most of a long history in steps, so that other commands can run in between.
+    async fn compact_in_steps(&self, revision: Revision) -> Result<(), Failure> {
         let store = self.coordinator.recent().await;
-        let (oldest, newest) = (store.mvcc.compacted(), store.revision());
-        // It keeps what it shows.
+        let (oldest, current) = (store.mvcc.compacted(), store.revision());
+        // The clone would keep the compacted history in memory.
         drop(store);
-        // What is refused as a whole must not be done in part.
-        let end = if revision <= newest { revision.0 } else { 0 };
+        // A compaction at a future revision is rejected, so no part of it may run.
+        let end = if revision <= current { revision.0 } else { 0 };
         for step in (oldest.0..end).step_by(COMPACTION_STEP).skip(1) {
-            // Refused if somebody else was faster.
+            // A concurrent compaction may have passed this step, so a rejection is ignored.
             self.coordinator.propose(Command::Compact { revision: Revision(step) }).await?;
         }
         Ok(())
     }
 
-    /// [`LeaseId::NONE`] lets the store choose.
+    /// Grants a lease. With [`LeaseId::NONE`], the store chooses the ID.
     pub async fn grant(
         self,
         id: LeaseId,
@@ -526,7 +508,7 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Removes one, and the lease `own` if it was made for it.
+    /// Removes a service instance, and the lease `own` if it was granted for that instance.
     pub(crate) async fn deregister(
         self,
         key: Bytes,
@@ -538,9 +520,12 @@ impl<'a> Change<'a> {
         }
     }
 
-    /// Takes a place in line.
-    pub(crate) async fn enqueue(self, ask: Enqueue) -> Result<Place, CommandError<EnqueueError>> {
-        match self.propose(Command::Enqueue(ask)).await? {
+    /// Joins the wait queue of a lock or an election.
+    pub(crate) async fn enqueue(
+        self,
+        enqueue: Enqueue,
+    ) -> Result<Waiter, CommandError<EnqueueError>> {
+        match self.propose(Command::Enqueue(enqueue)).await? {
             Reply::Enqueue(result) => result.map_err(CommandError::Refused),
             reply => unexpected(&reply),
         }
@@ -566,31 +551,7 @@ impl<'a> Change<'a> {
     }
 }
 
-/// The store answers each command in its own variant.
+/// Panics on a reply whose variant does not match the command, which is a bug in the store.
 fn unexpected(reply: &Reply) -> ! {
     unreachable!("the reply does not match the command: {reply:?}")
-}
-
-impl From<ProposeError> for Failure {
-    fn from(error: ProposeError) -> Self {
-        match error {
-            ProposeError::Overloaded => Self::Overloaded,
-            ProposeError::TooLarge { len, max } => Self::TooLarge { len, max },
-            ProposeError::DiskFull => Self::DiskFull,
-            ProposeError::NotLeader { .. } => Self::NoLeader,
-            ProposeError::Stopped => Self::Stopped,
-            ProposeError::Outdated { member } => Self::Outdated { member },
-            ProposeError::Indeterminate => Self::Indeterminate,
-        }
-    }
-}
-
-impl From<QueryError> for Failure {
-    fn from(error: QueryError) -> Self {
-        match error {
-            QueryError::NotLeader { .. } => Self::NoLeader,
-            QueryError::Overloaded => Self::Overloaded,
-            QueryError::Stopped => Self::Stopped,
-        }
-    }
 }

@@ -1,17 +1,83 @@
-//! Errors of the store and of the coordinator as problem documents.
+//! The errors of coordinator operations, and their mapping to problem
+//! details.
 
-use api::problem::Code;
-use chassis::auth::unauthenticated;
-use chassis::problem::Problem;
-use raft_node::MemberError;
-
-use crate::coordinator::{CommandError, Failure};
-use crate::locks::wait_queue::TurnError;
-use crate::registry::RegistryError;
 use crate::store::{
     Denied, EnqueueError, GrantError, HistoryCompacted, LeaseNotFound, NoSpace, RepeatError, Reply,
     RevisionError, TxnError, TxnInvalid,
 };
+use api::problem::Code;
+use chassis::auth::unauthenticated;
+use chassis::problem::Problem;
+use consensus::NodeId;
+use raft_node::{ProposeError, QueryError};
+
+/// An error that any operation can return, regardless of the state of the keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Failure {
+    #[error("too many requests are pending on this node; retry with backoff")]
+    Overloaded,
+    #[error(
+        "the encoded request is {len} bytes, but the limit is {max}; split it or raise \
+         max_request_bytes"
+    )]
+    TooLarge { len: usize, max: usize },
+    #[error(
+        "the disk is full, so writes are rejected; delete keys and then compact the history with \
+         POST /v1/compact, or add free space"
+    )]
+    DiskFull,
+    #[error("the cluster has no leader; retry shortly")]
+    NoLeader,
+    #[error("this node is shutting down; retry shortly or use another node")]
+    Stopped,
+    #[error(
+        "a member runs an older release that does not support this request; upgrade all members, \
+         then retry"
+    )]
+    Outdated { member: NodeId },
+    #[error(
+        "the change may or may not have been applied; read the current state, or retry with the \
+         same Idempotency-Key if you sent one"
+    )]
+    Indeterminate,
+    #[error(transparent)]
+    NotRepeated(#[from] RepeatError),
+    #[error("{0}")]
+    Denied(Denied),
+}
+
+/// The error of a command: the store rejected it with `E`, or it failed for a general reason.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CommandError<E: std::error::Error> {
+    #[error("{0}")]
+    Refused(E),
+    #[error("{0}")]
+    Failed(#[from] Failure),
+}
+
+impl From<ProposeError> for Failure {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::Overloaded => Self::Overloaded,
+            ProposeError::TooLarge { len, max } => Self::TooLarge { len, max },
+            ProposeError::DiskFull => Self::DiskFull,
+            ProposeError::NotLeader { .. } => Self::NoLeader,
+            ProposeError::Stopped => Self::Stopped,
+            ProposeError::Outdated { member } => Self::Outdated { member },
+            ProposeError::Indeterminate => Self::Indeterminate,
+        }
+    }
+}
+
+impl From<QueryError> for Failure {
+    fn from(error: QueryError) -> Self {
+        match error {
+            QueryError::NotLeader { .. } => Self::NoLeader,
+            QueryError::Overloaded => Self::Overloaded,
+            QueryError::Stopped => Self::Stopped,
+        }
+    }
+}
 
 impl From<Failure> for Problem {
     fn from(failure: Failure) -> Self {
@@ -39,50 +105,21 @@ impl From<Failure> for Problem {
     }
 }
 
-/// What the state refuses, with a code of its own.
-pub(crate) trait Refusal: std::error::Error + 'static {
+/// An error of the store that has its own problem code.
+pub(crate) trait ToProblem: std::error::Error + 'static {
     fn problem(&self) -> Problem;
 }
 
-pub(crate) fn refused<E: Refusal>(error: CommandError<E>) -> Problem {
-    match error {
-        CommandError::Refused(refusal) => refusal.problem(),
-        CommandError::Failed(failure) => failure.into(),
+impl<E: ToProblem> From<CommandError<E>> for Problem {
+    fn from(error: CommandError<E>) -> Self {
+        match error {
+            CommandError::Refused(error) => error.problem(),
+            CommandError::Failed(failure) => failure.into(),
+        }
     }
 }
 
-impl Refusal for MemberError {
-    fn problem(&self) -> Problem {
-        Problem::from_error(member_code(self), self)
-    }
-}
-
-pub(crate) const fn member_code(error: &MemberError) -> Code {
-    match error {
-        MemberError::Unknown { .. } | MemberError::NoSuchName { .. } => Code::MemberNotFound,
-        MemberError::Exists { .. }
-        | MemberError::UrlTaken { .. }
-        | MemberError::NameTaken { .. } => Code::AlreadyExists,
-        MemberError::BadUrl { .. } => Code::InvalidRequest,
-        MemberError::TooManyLearners { .. }
-        | MemberError::NotStarted { .. }
-        | MemberError::Unhealthy { .. }
-        | MemberError::Behind { .. } => Code::PreconditionFailed,
-        MemberError::NotLearner { .. }
-        | MemberError::LastVoter { .. }
-        | MemberError::InFlight
-        | MemberError::NotVoter { .. }
-        | MemberError::NotTaken { .. }
-        | MemberError::NotAdded { .. }
-        | MemberError::Claimed { .. }
-        | MemberError::OtherName { .. } => Code::Conflict,
-        MemberError::NoLeader => Code::NoLeader,
-        MemberError::Stopped => Code::Unavailable,
-        MemberError::Indeterminate => Code::Indeterminate,
-    }
-}
-
-impl Refusal for TxnError {
+impl ToProblem for TxnError {
     fn problem(&self) -> Problem {
         match self {
             Self::LeaseNotFound(error) => error.problem(),
@@ -93,7 +130,7 @@ impl Refusal for TxnError {
     }
 }
 
-impl Refusal for RevisionError {
+impl ToProblem for RevisionError {
     fn problem(&self) -> Problem {
         match self {
             Self::Compacted { oldest } => {
@@ -106,25 +143,25 @@ impl Refusal for RevisionError {
     }
 }
 
-impl Refusal for HistoryCompacted {
+impl ToProblem for HistoryCompacted {
     fn problem(&self) -> Problem {
         Problem::from_error(Code::Compacted, self).with("oldest_revision", self.oldest.0)
     }
 }
 
-impl Refusal for LeaseNotFound {
+impl ToProblem for LeaseNotFound {
     fn problem(&self) -> Problem {
         Problem::from_error(Code::LeaseNotFound, self)
     }
 }
 
-impl Refusal for NoSpace {
+impl ToProblem for NoSpace {
     fn problem(&self) -> Problem {
         Problem::from_error(Code::LimitReached, self)
     }
 }
 
-impl Refusal for GrantError {
+impl ToProblem for GrantError {
     fn problem(&self) -> Problem {
         match self {
             Self::Exists(_) => Problem::from_error(Code::AlreadyExists, self),
@@ -134,25 +171,13 @@ impl Refusal for GrantError {
     }
 }
 
-impl Refusal for TxnInvalid {
+impl ToProblem for TxnInvalid {
     fn problem(&self) -> Problem {
         Problem::from_error(Code::InvalidRequest, self)
     }
 }
 
-impl From<RegistryError> for Problem {
-    fn from(error: RegistryError) -> Self {
-        match &error {
-            RegistryError::NotFound { .. } => Self::from_error(Code::ServiceNotFound, &error),
-            RegistryError::NoHeartbeat { .. } => Self::from_error(Code::Conflict, &error),
-            RegistryError::Lease(error) => error.problem(),
-            RegistryError::Write(error) => error.problem(),
-            RegistryError::Failed(failure) => (*failure).into(),
-        }
-    }
-}
-
-impl Refusal for EnqueueError {
+impl ToProblem for EnqueueError {
     fn problem(&self) -> Problem {
         match self {
             Self::LeaseNotFound(error) => error.problem(),
@@ -161,31 +186,17 @@ impl Refusal for EnqueueError {
     }
 }
 
-impl TurnError {
-    /// The problem code of a failed wait for a lock or an election.
-    pub(crate) fn code(&self) -> Code {
-        match self {
-            Self::Refused(error) => error.problem().code(),
-            Self::Failed(failure) => Problem::from(*failure).code(),
-            Self::Held { .. } => Code::Held,
-            Self::Ended(_) => Code::LeaseNotFound,
-        }
-    }
-}
-
-impl Reply {
-    /// The problem for a command that the store rejected. Its detail has no key or value.
-    pub(crate) fn problem(&self) -> Option<Problem> {
-        Some(match self {
-            Self::Txn(Err(error)) => error.problem(),
-            Self::Compact(Err(error)) => error.problem(),
-            Self::Grant(Err(error)) | Self::Register(Err(error)) => error.problem(),
-            Self::Revoke(Err(error)) | Self::KeepAlive(Err(error)) => error.problem(),
-            Self::Enqueue(Err(error)) => error.problem(),
-            Self::Auth(Err(error)) => Problem::from_error(Code::InvalidRequest, error),
-            Self::NotRepeated(error) => Failure::from(*error).into(),
-            Self::Denied(denied) => Failure::Denied(*denied).into(),
-            _ => return None,
-        })
-    }
+/// Returns the problem for a command that the store rejected. Its detail has no key or value.
+pub(crate) fn reply_problem(reply: &Reply) -> Option<Problem> {
+    Some(match reply {
+        Reply::Txn(Err(error)) => error.problem(),
+        Reply::Compact(Err(error)) => error.problem(),
+        Reply::Grant(Err(error)) | Reply::Register(Err(error)) => error.problem(),
+        Reply::Revoke(Err(error)) | Reply::KeepAlive(Err(error)) => error.problem(),
+        Reply::Enqueue(Err(error)) => error.problem(),
+        Reply::Auth(Err(error)) => Problem::from_error(Code::InvalidRequest, error),
+        Reply::NotRepeated(error) => Failure::from(*error).into(),
+        Reply::Denied(denied) => Failure::Denied(*denied).into(),
+        _ => return None,
+    })
 }

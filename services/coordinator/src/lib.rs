@@ -1,121 +1,142 @@
-//! The coordinator service: linearizable keys, transactions, watches, leases, services.
-//!
-//! One revision orders everything. [`store`] is the deterministic state, changed only by commands
-//! that `raft-node` has made durable; [`Coordinator`] is the handle that turns calls into
-//! commands and hands out consistent snapshots; `handlers` speaks HTTP: the native face under
-//! `/v1`, and etcd's JSON gateway under `/v3` for whoever expects an etcd.
+//! The coordinator service: a linearizable key-value store with transactions, watches, leases,
+//! locks, elections and service discovery, replicated with Raft and compatible with etcd's JSON API.
 //!
 //! ```text
 //! handlers ─▶ Coordinator ─▶ raft_node::Group ─▶ log ─▶ state_machine ─▶ store
 //!     ▲                                                     │
-//!     └── snapshots (linearizable: query; watches: publish) ┘
+//!     └── snapshots (reads: ReadIndex; watches: notify) ────┘
 //! ```
 //!
-//! **Invariant:** nothing is answered before it is durable, and no reader sees what is not.
-//! **Invariant:** a watcher holds a revision and nothing else, so a slow one costs nothing.
-//! **Invariant:** a lease never ends before its TTL has passed since the last acknowledged
-//! renewal, restarts included; it may live longer by the time without a leader, and by the time
-//! that a lost leader had not logged yet.
-//! **Invariant:** a caller that waits for a lock or for leadership and goes away leaves no place
-//! in line behind; if the process ends first, the place ends with its lease.
-//! **Invariant:** with authentication on, what a request changes is judged where it is applied, and
-//! what it reads by the snapshot it reads; what forgets to say who asks may do nothing. See
-//! `docs/guides/coordinator/etcd-api.md`.
-//! **Invariant:** a node serves as the member that its data directory is, or not at all: one that
-//! was removed ends, one that lost its data comes back as a new learner.
+//! # Modules
+//!
+//! - [`store`]: the deterministic MVCC state, changed only by committed commands.
+//! - `state_machine`: applies the Raft log to the store and shares snapshots with readers.
+//! - `coordinator`: the [`Coordinator`] handle, which proposes commands and reads snapshots.
+//! - `error`, `limits`, `metrics`, `trace`: its errors, size limits, metrics and spans.
+//! - `watch`: notifies watchers and caches their encoded events.
+//! - `locks`: wait queues and observers for locks and elections.
+//! - `registry`, `health_checks`: service instances and their HTTP health checks.
+//! - `authn`: password verification and login tokens.
+//! - [`backup`]: the backup file format and its streaming.
+//! - `maintenance`: the leader's lease expiry and automatic compaction.
+//! - `cluster`: startup, bootstrap, disaster recovery and readiness of this member.
+//! - `handlers`: the native API under `/v1` and the etcd-compatible API under `/v3`.
+//! - `config`, `command_line`: the settings, etcd's flags and the `restore` subcommand.
+//! - `compat`: deprecated names.
+//!
+//! # Invariants
+//!
+//! - A write is neither acknowledged nor visible to readers before it is durable.
+//! - A watcher holds only a position in the history, so a slow one uses no extra memory.
+//! - A lease never expires before its TTL has passed since the last acknowledged renewal, even
+//!   across restarts. It may live longer, by the time without a leader and by the time that a
+//!   failed leader had not logged yet.
+//! - A client that disconnects while waiting for a lock or an election leaves no waiter behind. If
+//!   the node fails first, the waiter expires with its lease.
+//! - With authentication, a write is authorized when it is applied, and a read against the snapshot
+//!   that serves it. A handler that does not identify its client has no permissions. See
+//!   `docs/guides/coordinator/etcd-api.md`.
+//! - A node runs only as the member that its data directory identifies. A removed member exits, and
+//!   one that has lost its data rejoins as a new learner.
 
+pub mod backup;
 pub mod store;
 
 mod authn;
-pub mod backup;
+mod cluster;
+mod command_line;
+mod compat;
 mod config;
 mod coordinator;
-mod identity;
-mod maintenance;
-mod metrics;
-mod state_machine;
-mod trace;
-
-mod command_line;
-mod health_checks;
-mod limits;
-mod registry;
-
-mod cluster;
 mod error;
 mod handlers;
+mod health_checks;
+mod limits;
 mod locks;
+mod maintenance;
+mod metrics;
+mod registry;
+mod state_machine;
+mod trace;
 mod watch;
 
+use std::process::ExitCode;
 use std::sync::Arc;
 
 use chassis::{Context, Service, StartError};
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 use cluster::member::Member;
-pub use command_line::run;
 pub use config::Config;
-pub use coordinator::{CommandError, Coordinator, Failure};
-use identity::Identity;
-use maintenance::Upkeep;
-use maintenance::leader_init::Leading;
+pub use coordinator::Coordinator;
+pub use error::{CommandError, Failure};
+use limits::Capacity;
+use maintenance::leader_init::LeaderInit;
+use maintenance::{Maintenance, Retention};
 use metrics::Metrics;
-use state_machine::clock::Time;
+use state_machine::clock::StoreClock;
 
-/// Opens the log, replays it, and serves.
+/// Runs `quartet-coordinator` with the arguments and environment of the process.
+#[must_use]
+pub fn run() -> ExitCode {
+    command_line::run(|args| chassis::run_with_args(args, start))
+}
+
+/// Opens and replays the log, starts the background tasks, and returns the HTTP service.
 pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
-    // First of all, since calls are refused from the start.
-    let config = Arc::clone(&context.config);
-    context.faces.set(handlers::faces(&config));
-    context.bounds.set(handlers::BOUNDS);
-    let time = Time::new(context.clock.clone());
-    let member = Member::open(&context, &time).await?;
-    let (groups, group) = (member.groups.clone(), member.group.clone());
-    let newest = member.newest.clone();
-    time.follow(newest.load().now_ms());
-    let (publish, published) = watch::channel(newest.load());
-    let metrics = Metrics::new(&context.metrics);
-    let quota = config.quota_bytes;
-    let subscribed = Arc::new(Notify::new());
-    let watched = (published, Arc::clone(&subscribed));
-    let capacity = limits::Capacity { quota_bytes: quota, data_dir: config.base.data_dir.clone() };
-    let (coordinator, used_tokens) =
-        Coordinator::new((group.clone(), newest.clone()), watched, time, capacity, metrics);
-    Metrics::observe(&context.metrics, newest.clone(), group.leadership(), quota);
-    let mut leading = Leading::new(coordinator.clone());
-    if member.is_alone {
-        // Whoever is alone leads: what it has to do first is done before it serves.
-        leading.take_over_at_start().await?;
-    }
+    let config = &context.config;
+    // These come first, because the listener already rejects requests during startup.
+    context.faces.set(handlers::error_formats(config));
+    context.bounds.set(handlers::LIMIT_OVERRIDES);
 
-    let misplaced = member.monitor_data_dir(&context).await;
+    let clock = StoreClock::new(context.clock.clone());
+    let member = Member::open(&context, &clock).await?;
+    let Member { local, group, shared_store, is_standalone } = member.clone();
+    clock.follow(shared_store.load().now_ms());
+    let (publish, published) = tokio::sync::watch::channel(shared_store.load());
+    let subscribed = Arc::new(Notify::new());
+    let (coordinator, used_tokens) = Coordinator::new(
+        group.clone(),
+        shared_store.clone(),
+        published,
+        Arc::clone(&subscribed),
+        clock,
+        Capacity { quota_bytes: config.quota_bytes, data_dir: config.base.data_dir.clone() },
+        Metrics::new(&context.metrics),
+    );
+    Metrics::observe(
+        &context.metrics,
+        shared_store.clone(),
+        group.leadership(),
+        config.quota_bytes,
+    );
+    let mut leader_init = LeaderInit::new(coordinator.clone());
+    if is_standalone {
+        leader_init.take_over_at_start().await?;
+    }
+    let invalid_data_dir = member.monitor_data_dir().await;
 
     let stop = || context.stop.clone();
-    context.tasks.spawn(authn::note_uses(coordinator.clone(), used_tokens, stop()));
-    context.tasks.spawn(watch::notify::run(group, newest, subscribed, publish, stop()));
-    let upkeep = Upkeep {
+    context.tasks.spawn(authn::refresh_tokens(coordinator.clone(), used_tokens, stop()));
+    context.tasks.spawn(watch::notify::run(group, shared_store, subscribed, publish, stop()));
+    let maintenance = Maintenance {
         coordinator: coordinator.clone(),
-        history: maintenance::History::of(&config),
-        check: cluster::readiness::watch(&context, &groups, &coordinator),
-        leading,
+        retention: Retention::of(config),
+        check: cluster::readiness::register(&context, &local.groups, &coordinator),
+        leader_init,
     };
-    context.tasks.spawn(upkeep.run(stop()));
-    context.tasks.spawn(health_checks::run(
-        coordinator.clone(),
-        config.max_concurrent_checks,
-        stop(),
-    ));
+    context.tasks.spawn(maintenance.run(stop()));
+    let max_checks = config.max_concurrent_checks;
+    context.tasks.spawn(health_checks::run(coordinator.clone(), max_checks, stop()));
+    context.tasks.spawn(member.clone().step_down_on_drain(context.draining.clone()));
 
-    context.tasks.spawn(member.clone().leave(context.draining.clone()));
-
-    let removed = member.keep(&context);
-    let fenced = member.entrance.fenced(&groups);
-    let identity = Identity::new(&member);
-    let (failed, ended) = (groups.failed(), member.group.ended());
-    let app = handlers::App::new(coordinator, identity, groups, member.monitor(&context), &context);
-    let (public, front) = handlers::public(app);
+    let removed = member.maintain(&context);
+    let fenced = local.startup.fenced(&local.groups);
+    let (failed, ended) = (local.groups.failed(), member.group.ended());
+    let app = handlers::App::new(coordinator, &member, member.monitor(&context), &context);
+    let (public, fast_path) = handlers::public_routes(app);
     Ok(Service {
-        front,
+        front: fast_path,
         public,
         peer: None,
         openapi: handlers::openapi(),
@@ -130,7 +151,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
                 }
                 fenced = fenced => fenced.to_string(),
                 Ok(removed) = removed => removed.to_string(),
-                Ok(error) = misplaced => error.to_string(),
+                Ok(error) = invalid_data_dir => error.to_string(),
             }
         }),
     })

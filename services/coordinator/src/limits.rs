@@ -1,4 +1,4 @@
-//! Limits on the size of the store: the quota and the disk.
+//! Size limits: the store's quota, the free disk space and the length of an etcd request.
 //!
 //! Only a snapshot of the whole store lets the node compact its log. If the store outgrew the free
 //! disk space, deletes could no longer free any, so the node rejects puts before that happens.
@@ -11,6 +11,12 @@ use storage::snapshot::SnapshotStore;
 /// A store of this size fits into the node's [`SpaceReserve`], so the disk is not checked.
 const SMALL_STORE_BYTES: u64 = 16 << 20;
 
+/// Returns the maximum length of an etcd JSON request with `max_bytes` of keys and values, allowing
+/// for base64 and field names.
+pub(crate) const fn encoded_bytes(max_bytes: usize) -> usize {
+    max_bytes / 3 * 4 + (64 << 10)
+}
+
 /// The space that the store may use.
 #[derive(Clone, Debug)]
 pub(crate) struct Capacity {
@@ -19,7 +25,7 @@ pub(crate) struct Capacity {
 }
 
 impl Capacity {
-    /// Whether the disk has room for a snapshot of a store of `used_bytes`.
+    /// Returns true if the disk has space for a snapshot of a store of `used_bytes`.
     pub(crate) fn fits_snapshot(&self, used_bytes: u64) -> bool {
         if used_bytes <= SMALL_STORE_BYTES {
             return true;

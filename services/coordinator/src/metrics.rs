@@ -1,12 +1,13 @@
-//! Metrics, under the names that etcd dashboards know.
+//! Prometheus metrics. They use etcd's names where possible, so that etcd dashboards work.
 
 use raft_node::Leadership;
-use telemetry::metrics::{Counter, Registry};
+use telemetry::metrics::{Counter, Gauge, Registry};
 use tokio::sync::watch;
 
-use crate::state_machine::Newest;
+use crate::state_machine::SharedStore;
 use crate::store::{Op, Txn};
 
+/// The counters and gauges that request handlers and background tasks update.
 #[derive(Clone)]
 pub struct Metrics {
     pub(crate) puts: Counter,
@@ -18,10 +19,10 @@ pub struct Metrics {
     pub(crate) leases_renewed: Counter,
     pub(crate) leases_expired: Counter,
     pub(crate) proposals_failed: Counter,
-    pub(crate) places_waiting: telemetry::metrics::Gauge,
-    pub(crate) watch_streams: telemetry::metrics::Gauge,
-    pub(crate) watchers: telemetry::metrics::Gauge,
-    pub(crate) is_learner: telemetry::metrics::Gauge,
+    pub(crate) waiters: Gauge,
+    pub(crate) watch_streams: Gauge,
+    pub(crate) watchers: Gauge,
+    pub(crate) is_learner: Gauge,
 }
 
 impl Metrics {
@@ -51,7 +52,7 @@ impl Metrics {
             ),
             proposals_failed: registry
                 .counter("etcd_server_proposals_failed", "Proposals that failed or timed out."),
-            places_waiting: registry.gauge(
+            waiters: registry.gauge(
                 "coordinator_places_waiting",
                 "Clients waiting on this node for a lock or an election.",
             ),
@@ -64,10 +65,10 @@ impl Metrics {
         }
     }
 
-    /// Figures that are read when somebody asks for metrics.
+    /// Registers the gauges that are computed on each scrape.
     pub(crate) fn observe(
         registry: &Registry,
-        newest: Newest,
+        shared_store: SharedStore,
         leadership: watch::Receiver<Leadership>,
         quota_bytes: u64,
     ) {
@@ -104,7 +105,7 @@ impl Metrics {
             has_leader.set_count(u64::from(now.leader.is_some()));
             is_leader.set_count(u64::from(now.is_here));
             term.set_count(now.term.0);
-            let store = newest.load();
+            let store = shared_store.load();
             revision.set_count(store.revision().0);
             compacted.set_count(store.mvcc.compacted().0);
             keys.set_count(store.mvcc.live_keys());

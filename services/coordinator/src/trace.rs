@@ -4,12 +4,12 @@ use chassis::operation_span::{KEY, OperationSpan};
 use chassis::problem::Problem;
 use telemetry::trace::{self, Span, Value};
 
-use crate::coordinator::Failure;
+use crate::error::{Failure, reply_problem};
 use crate::store::{Command, KeyRange, Op, Reply, Txn};
 
 const SYSTEM: &str = "quartet.coordinator";
 
-/// The span of a command. Background commands, such as lease expiry, have none.
+/// Starts the span of a command. Background commands, such as lease expiry, have none.
 pub(crate) fn command(command: &Command) -> OperationSpan {
     OperationSpan::child(|| describe(command))
 }
@@ -45,7 +45,7 @@ fn describe_txn(txn: &Txn) -> Span {
     }
 }
 
-/// The span of acquiring a lock or winning an election, including the wait.
+/// Starts the span of acquiring a lock or winning an election, including the wait.
 pub(crate) fn acquire(name: &[u8]) -> OperationSpan {
     OperationSpan::child(|| with_key(operation("acquire"), name))
 }
@@ -70,7 +70,7 @@ pub(crate) fn finish(mut span: OperationSpan, outcome: Result<&Reply, Failure>) 
         recorded.set("quartet.revision", result.revision.0);
         recorded.set("quartet.txn.succeeded", result.succeeded);
     }
-    match outcome.map_or_else(|failure| Some(Problem::from(failure)), Reply::problem) {
+    match outcome.map_or_else(|failure| Some(Problem::from(failure)), reply_problem) {
         Some(problem) => span.fail(problem.code(), &problem.details().detail),
         None => span.succeed(),
     }

@@ -1,17 +1,15 @@
-//! Backups: the whole store at one revision as one file.
+//! Backups: one file with the whole store at one revision.
 //!
-//! Layout: the eight bytes of [`MAGIC`], the store as [`Store::encode`] writes it, and the
-//! SHA-256 of both, 32 bytes. `GET /v1/snapshot` sends the file, `/v3/maintenance/snapshot` the
-//! same bytes in messages, and `restore` reads it.
+//! Layout: the 8 bytes `QTCOORD1`, the output of [`Store::encode`], and the 32-byte SHA-256 of
+//! both. `GET /v1/snapshot` and `/v3/maintenance/snapshot` stream the file, and `restore` reads it.
 //!
-//! A backup is made from a clone of the store, a piece at a time: writes go on, and neither
-//! waits for a slow reader nor needs memory for a second copy.
+//! A backup is encoded in chunks from a clone of the store, so a slow client blocks no writes and
+//! the node needs no second copy in memory.
 //!
-//! **Invariant:** a backup that breaks off never looks complete: its checksum is missing.
+//! **Invariant:** an interrupted backup never looks complete, because it lacks the checksum.
 
 pub(crate) mod source;
 
-use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -20,42 +18,40 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::task::JoinError;
 
-use crate::coordinator::Failure;
+use crate::error::Failure;
 use crate::store::{Revision, Snapshot, SnapshotError, Store};
 
 const MAGIC: &[u8; 8] = b"QTCOORD1";
 const CHECKSUM_BYTES: usize = 32;
-/// How much a piece holds.
-const PIECE_BYTES: usize = 32 << 10;
-/// Pieces that wait for the reader.
-const PIECES_MAX: usize = 4;
-/// Backups that are read at the same time.
-const BACKUPS_MAX: usize = 4;
+const CHUNK_BYTES: usize = 32 << 10;
+/// Chunks buffered for the client.
+const MAX_BUFFERED_CHUNKS: usize = 4;
+/// Maximum concurrent backups per node.
+const MAX_BACKUPS: usize = 4;
 
 pub(crate) struct Backup {
     pub(crate) revision: Revision,
     pub(crate) checksum: [u8; CHECKSUM_BYTES],
     /// Bytes before the checksum.
     len: u64,
-    pieces: mpsc::Receiver<Bytes>,
+    chunks: mpsc::Receiver<Bytes>,
     permit: OwnedSemaphorePermit,
 }
 
-/// Room for the backups that are read at the same time: each holds a thread, and a clone for which
-/// the store copies what it changes.
+/// Limits concurrent backups. Each occupies a thread and a copy-on-write clone of the store.
 #[derive(Clone, Debug)]
 pub(crate) struct Backups(Arc<Semaphore>);
 
 impl Default for Backups {
     fn default() -> Self {
-        Self(Arc::new(Semaphore::new(BACKUPS_MAX)))
+        Self(Arc::new(Semaphore::new(MAX_BACKUPS)))
     }
 }
 
-/// Why no backup was begun.
+/// The reason why a backup could not start.
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum BackupRefused {
-    #[error("this node is already streaming {BACKUPS_MAX} backups; retry when one has finished")]
+pub(crate) enum BackupStartError {
+    #[error("this node is already streaming {MAX_BACKUPS} backups; retry when one has finished")]
     TooMany,
     #[error("cannot compute the size and checksum of the backup")]
     Failed(#[from] JoinError),
@@ -75,18 +71,18 @@ pub(crate) enum BackupRefused {
     Coordinator(#[from] Failure),
 }
 
-pub(crate) struct Piece {
+pub(crate) struct Chunk {
     pub(crate) bytes: Bytes,
-    /// What follows, without the checksum.
+    /// Bytes that follow this chunk, excluding the checksum.
     pub(crate) remaining: u64,
 }
 
-/// Ends a stream so that nobody takes it for whole.
+/// Aborts a stream, so that the client cannot mistake it for a complete backup.
 #[derive(Debug, thiserror::Error)]
 #[error("the backup stream was interrupted")]
 pub(crate) struct Interrupted;
 
-/// Why a file is no backup that can be used.
+/// The reason why a file is not a usable backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
     #[error("the file is not a coordinator backup")]
@@ -98,41 +94,41 @@ pub enum BackupError {
 }
 
 impl Backup {
-    /// Measures the backup, so that its length and checksum are known before its first byte.
+    /// Starts a backup. A first pass computes the length and checksum for the response headers.
     pub(crate) async fn start(
-        Backups(room): &Backups,
+        Backups(permits): &Backups,
         store: Snapshot,
-    ) -> Result<Self, BackupRefused> {
+    ) -> Result<Self, BackupStartError> {
         let permit =
-            Arc::clone(room).try_acquire_owned().map_err(|_full| BackupRefused::TooMany)?;
+            Arc::clone(permits).try_acquire_owned().map_err(|_full| BackupStartError::TooMany)?;
         let measured = Snapshot::clone(&store);
-        // The room is taken until it is measured, also if nobody waits for it any more.
+        // The task holds the permit, so it stays in use even if the request is cancelled.
         let measured = tokio::task::spawn_blocking(move || (measure(&measured), permit)).await?;
         let ((len, checksum), permit) = measured;
-        let (sender, pieces) = mpsc::channel(PIECES_MAX);
+        let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         let revision = store.revision();
         tokio::task::spawn_blocking(move || send(&store, &sender));
-        Ok(Self { revision, checksum, len, pieces, permit })
+        Ok(Self { revision, checksum, len, chunks, permit })
     }
 
-    /// Of the whole file.
+    /// Returns the length of the file, including the checksum.
     pub(crate) const fn len(&self) -> u64 {
         self.len + CHECKSUM_BYTES as u64
     }
 
-    /// The file; its last piece is the checksum.
-    pub(crate) fn pieces(self) -> impl Stream<Item = Result<Piece, Interrupted>> + Send {
-        let Self { checksum, len, pieces, permit, .. } = self;
-        stream::unfold(Some((pieces, len, permit)), move |state| async move {
-            let (mut pieces, left, permit) = state?;
-            match pieces.recv().await {
+    /// Streams the file. The last chunk is the checksum.
+    pub(crate) fn chunks(self) -> impl Stream<Item = Result<Chunk, Interrupted>> + Send {
+        let Self { checksum, len, chunks, permit, .. } = self;
+        stream::unfold(Some((chunks, len, permit)), move |state| async move {
+            let (mut chunks, left, permit) = state?;
+            match chunks.recv().await {
                 Some(bytes) => {
                     let remaining = left - bytes.len() as u64;
-                    Some((Ok(Piece { bytes, remaining }), Some((pieces, remaining, permit))))
+                    Some((Ok(Chunk { bytes, remaining }), Some((chunks, remaining, permit))))
                 }
                 None if left == 0 => {
                     let bytes = Bytes::copy_from_slice(&checksum);
-                    Some((Ok(Piece { bytes, remaining: 0 }), None))
+                    Some((Ok(Chunk { bytes, remaining: 0 }), None))
                 }
                 None => Some((Err(Interrupted), None)),
             }
@@ -157,30 +153,30 @@ fn measure(store: &Store) -> (u64, [u8; CHECKSUM_BYTES]) {
 }
 
 fn send(store: &Store, sender: &mpsc::Sender<Bytes>) {
-    let mut piece = Vec::with_capacity(PIECE_BYTES);
+    let mut chunk = Vec::with_capacity(CHUNK_BYTES);
     let outcome = write(store, |mut bytes| {
-        while piece.len() + bytes.len() >= PIECE_BYTES {
-            let (now, later) = bytes.split_at(PIECE_BYTES - piece.len());
-            piece.extend_from_slice(now);
-            bytes = later;
-            let full = std::mem::replace(&mut piece, Vec::with_capacity(PIECE_BYTES));
-            // The reader may have left.
-            sender.blocking_send(full.into()).map_err(|_| ControlFlow::<()>::Break(()))?;
+        while chunk.len() + bytes.len() >= CHUNK_BYTES {
+            let (head, tail) = bytes.split_at(CHUNK_BYTES - chunk.len());
+            chunk.extend_from_slice(head);
+            bytes = tail;
+            let full = std::mem::replace(&mut chunk, Vec::with_capacity(CHUNK_BYTES));
+            // Fails if the client has disconnected.
+            sender.blocking_send(full.into())?;
         }
-        piece.extend_from_slice(bytes);
-        Ok::<_, ControlFlow<()>>(())
+        chunk.extend_from_slice(bytes);
+        Ok::<_, mpsc::error::SendError<Bytes>>(())
     });
-    if outcome.is_ok() && !piece.is_empty() {
-        let _left = sender.blocking_send(piece.into());
+    if outcome.is_ok() && !chunk.is_empty() {
+        let _disconnected = sender.blocking_send(chunk.into());
     }
 }
 
-/// The store in a backup, once its checksum has been found right.
+/// Verifies the checksum of a backup file and decodes the store.
 pub fn read(file: &[u8]) -> Result<Store, BackupError> {
     if !file.starts_with(MAGIC) {
         return Err(BackupError::Foreign);
     }
-    let body = file.len().checked_sub(CHECKSUM_BYTES).filter(|at| MAGIC.len() <= *at);
+    let body = file.len().checked_sub(CHECKSUM_BYTES).filter(|at| *at >= MAGIC.len());
     let (body, checksum) = file.split_at(body.ok_or(BackupError::Checksum)?);
     if Sha256::digest(body)[..] != *checksum {
         return Err(BackupError::Checksum);
@@ -209,33 +205,33 @@ mod tests {
     async fn file(store: &Store) -> Vec<u8> {
         let backup = Backup::start(&Backups::default(), Arc::new(store.clone())).await.unwrap();
         let (len, mut file) = (backup.len(), Vec::new());
-        let mut pieces = std::pin::pin!(backup.pieces());
-        while let Some(piece) = pieces.next().await {
-            let piece = piece.unwrap();
-            assert!(piece.bytes.len() <= PIECE_BYTES);
-            file.extend_from_slice(&piece.bytes);
+        let mut chunks = std::pin::pin!(backup.chunks());
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.unwrap();
+            assert!(chunk.bytes.len() <= CHUNK_BYTES);
+            file.extend_from_slice(&chunk.bytes);
             let left = len - file.len() as u64;
-            assert_eq!(piece.remaining, left.saturating_sub(CHECKSUM_BYTES as u64));
+            assert_eq!(chunk.remaining, left.saturating_sub(CHECKSUM_BYTES as u64));
         }
         assert_eq!(file.len() as u64, len);
         file
     }
 
     #[tokio::test]
-    async fn a_few_backups_are_read_at_a_time() {
-        let (room, store) = (Backups::default(), Snapshot::default());
+    async fn concurrent_backups_are_limited() {
+        let (permits, store) = (Backups::default(), Snapshot::default());
         let mut open = Vec::new();
-        for _ in 0..BACKUPS_MAX {
-            open.push(Box::pin(Backup::start(&room, store.clone()).await.unwrap().pieces()));
+        for _ in 0..MAX_BACKUPS {
+            open.push(Box::pin(Backup::start(&permits, store.clone()).await.unwrap().chunks()));
         }
-        let refused = Backup::start(&room, store.clone()).await.err();
-        assert!(matches!(refused, Some(BackupRefused::TooMany)));
+        let rejected = Backup::start(&permits, store.clone()).await.err();
+        assert!(matches!(rejected, Some(BackupStartError::TooMany)));
         open.pop();
-        assert!(Backup::start(&room, store).await.is_ok());
+        assert!(Backup::start(&permits, store).await.is_ok());
     }
 
     #[tokio::test]
-    async fn a_backup_is_the_store() {
+    async fn backup_round_trips_store() {
         for keys in [0, 1, 32, 100] {
             let store = store(keys);
             let read = read(&file(&store).await).unwrap();
@@ -244,12 +240,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_damaged_backup_is_refused() {
+    async fn corrupt_backup_is_rejected() {
         let file = file(&store(3)).await;
         for at in [0, 8, 100, file.len() - 1] {
-            let mut damaged = file.clone();
-            damaged[at] ^= 1;
-            assert!(read(&damaged).is_err(), "byte {at}");
+            let mut corrupt = file.clone();
+            corrupt[at] ^= 1;
+            assert!(read(&corrupt).is_err(), "byte {at}");
         }
         for len in [0, 7, 8, 39, file.len() - 1] {
             assert!(read(&file[..len]).is_err(), "{len} bytes");

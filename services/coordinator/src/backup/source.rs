@@ -6,16 +6,17 @@ use consensus::{EntryKind, Index};
 use raft_node::{Groups, ReadError};
 use storage::Wal;
 
-use super::BackupRefused;
-use crate::cluster::member::GROUP;
-use crate::coordinator::{Coordinator, Failure};
+use super::BackupStartError;
+use crate::coordinator::Coordinator;
+use crate::error::Failure;
+use crate::state_machine::GROUP;
 use crate::state_machine::apply_entry;
 use crate::store::{Revision, Snapshot, Store};
 
 /// Payload bytes read from the log at a time.
 const READ_BYTES: usize = 4 << 20;
 
-/// How current a backup must be.
+/// The consistency of a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
     /// It contains every acknowledged write, which a quorum must confirm.
@@ -29,7 +30,7 @@ pub(crate) async fn select(
     coordinator: &Coordinator,
     groups: &Groups,
     freshness: Freshness,
-) -> Result<Snapshot, BackupRefused> {
+) -> Result<Snapshot, BackupStartError> {
     if freshness == Freshness::Stale {
         // Checked first as well, because replaying the log is expensive.
         coordinator.may_administer(&*coordinator.recent().await)?;
@@ -41,8 +42,8 @@ pub(crate) async fn select(
         }
     }
     let store = coordinator.snapshot().await.map_err(|failure| match (failure, freshness) {
-        (Failure::NoLeader, Freshness::Linearizable) => BackupRefused::NotCaughtUp,
-        (Failure::NoLeader, Freshness::Stale) => BackupRefused::NoData,
+        (Failure::NoLeader, Freshness::Linearizable) => BackupStartError::NotCaughtUp,
+        (Failure::NoLeader, Freshness::Stale) => BackupStartError::NoData,
         (failure, _) => failure.into(),
     })?;
     coordinator.may_administer(&store)?;
@@ -53,12 +54,12 @@ fn has_data(store: &Store) -> bool {
     store.revision() > Revision::FIRST || !store.leases.is_empty() || !store.auth.is_new()
 }
 
-/// The applied state. Without a leader, the rest of the log is applied to a private copy: a lost
-/// leader may have acknowledged those entries without reporting their commit to this node.
+/// Returns the applied state. Without a leader, the rest of the log is applied to a private copy: a
+/// lost leader may have acknowledged those entries without reporting their commit to this node.
 async fn local_state(
     coordinator: &Coordinator,
     groups: &Groups,
-) -> Result<Snapshot, BackupRefused> {
+) -> Result<Snapshot, BackupStartError> {
     if coordinator.leader() != 0 {
         return Ok(coordinator.recent().await);
     }

@@ -11,18 +11,21 @@
 
 use bytes::Bytes;
 use consensus::Membership;
-use raft_node::{Beginning, Groups, MemberInfo, SeedError};
+use raft_node::{Groups, ImportError, InitialMembership, MemberInfo};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::cluster::member::GROUP;
+use crate::state_machine::GROUP;
 use crate::store::Store;
 
 /// The version that a member announces if it takes part in this. No command has this version.
 pub(crate) const MEMBER_VERSION: u32 = 3;
 
-/// Writes the initial snapshot if `beginning` bootstraps a new cluster.
-pub(crate) async fn initialize(groups: &Groups, beginning: &Beginning) -> Result<(), SeedError> {
-    let Beginning::Met(members) = beginning else { return Ok(()) };
+/// Writes the initial snapshot if `initial` bootstraps a new cluster.
+pub(crate) async fn initialize(
+    groups: &Groups,
+    initial: &InitialMembership,
+) -> Result<(), ImportError> {
+    let InitialMembership::Met(members) = initial else { return Ok(()) };
     let Some(salt) = salt(members) else { return Ok(()) };
     let mut store = Store::default();
     store.leases.renew_ids(salt);
@@ -42,7 +45,8 @@ pub(crate) fn renew_restored(snapshot: Bytes, members: &Membership) -> Bytes {
     store.encode().into()
 }
 
-/// A random number that all initial members compute, or `None` if one of them would not.
+/// Returns a random number on which all initial members agree, or `None` if one of them would not
+/// compute it.
 fn salt(members: &Membership) -> Option<u64> {
     let mut infos = members.info.iter().map(|(_, info)| MemberInfo::decode(info));
     let is_supported = infos.all(|info| info.is_some_and(|info| info.commands >= MEMBER_VERSION));

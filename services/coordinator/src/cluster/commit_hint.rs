@@ -21,8 +21,8 @@ use consensus::{HardState, Index, NodeId, Term};
 use raft_node::{Group, Groups};
 use storage::Write;
 
-use crate::cluster::member::GROUP;
-use crate::state_machine::{LogPosition, Machine, Newest};
+use crate::state_machine::GROUP;
+use crate::state_machine::{LogPosition, SharedStore, StoreMachine};
 
 const FILE: &str = "commit-hint";
 const VERSION: u8 = 1;
@@ -50,7 +50,12 @@ pub(crate) async fn recover(data_dir: &Path, groups: &Groups) -> Option<Index> {
 }
 
 /// Keeps the hint at the last applied command until the group stops.
-pub(crate) async fn record(data_dir: PathBuf, node: NodeId, group: Group<Machine>, newest: Newest) {
+pub(crate) async fn record(
+    data_dir: PathBuf,
+    node: NodeId,
+    group: Group<StoreMachine>,
+    shared_store: SharedStore,
+) {
     let opened = File::options().write(true).create(true).truncate(false).open(data_dir.join(FILE));
     let file = match opened {
         Ok(file) => Arc::new(file),
@@ -59,8 +64,8 @@ pub(crate) async fn record(data_dir: PathBuf, node: NodeId, group: Group<Machine
     let mut applied = group.applied();
     applied.mark_changed();
     while applied.changed().await.is_ok() {
-        let (file, newest) = (Arc::clone(&file), newest.clone());
-        let write = move || match newest.last_command() {
+        let (file, shared_store) = (Arc::clone(&file), shared_store.clone());
+        let write = move || match shared_store.last_command() {
             Some(position) => file.write_all_at(&encode(node, position), 0),
             None => Ok(()),
         };

@@ -1,19 +1,20 @@
-//! `--force-new-cluster` for the coordinator.
+//! `--force-new-cluster`: continues as the only member after the permanent loss of a majority.
 
-use raft_node::{DataDirGuard, Entrance, ForceError, Groups};
+use chassis::{Context, StartError};
+use raft_node::LocalMember;
 
-use crate::config::Config;
-use crate::state_machine::{Machine, Newest};
+use crate::config::{Config, RecoverySettings};
+use crate::state_machine::{SharedStore, StoreMachine};
 use crate::store::{Restoring, Store};
 
 /// Executes the forced recovery, if the settings request one or one was interrupted.
 pub(crate) async fn recover(
-    config: &Config,
-    entrance: &Entrance,
-    groups: &Groups,
-    data_dir: &DataDirGuard,
-) -> Result<(), ForceError> {
-    let (survivor, bump_revision) = (groups.node().0, config.force_bump_revision);
+    context: &Context<Config>,
+    local: &LocalMember,
+) -> Result<(), StartError> {
+    let extensions = context.extensions();
+    let settings: RecoverySettings = extensions.service().map_err(StartError::new)?;
+    let (survivor, bump_revision) = (local.groups.node().0, settings.force_bump_revision);
     let fork = move |store: Store| {
         let (cluster_id, _) = uuid::Uuid::new_v4().as_u64_pair();
         let last_revision = store.revision().0;
@@ -23,8 +24,11 @@ pub(crate) async fn recover(
         tracing::warn!(last_revision, new_revision, "writes after the last revision are lost");
         store
     };
-    let machine = Machine::new(&Newest::new(config.quota_bytes));
-    let request = config.force_new_cluster.into();
-    let pending = entrance.recover(data_dir, request, machine, move |machine| machine.amend(fork));
-    pending.await?.map_or(Ok(()), |pending| pending.finish(groups))
+    let machine = StoreMachine::new(&SharedStore::new(context.config.quota_bytes));
+    let request = extensions.force_new_cluster.into();
+    let pending = local
+        .startup
+        .recover(&local.data_dir, request, machine, move |machine| machine.amend(fork));
+    let pending = pending.await.map_err(StartError::from_error)?;
+    pending.map_or(Ok(()), |pending| pending.finish(&local.groups)).map_err(StartError::from_error)
 }

@@ -1,8 +1,8 @@
-//! TODO
+//! Cluster membership of this node: startup, bootstrap, disaster recovery and readiness.
 
-pub(crate) mod bootstrap;
-pub(crate) mod commit_hint;
-pub(crate) mod force_new_cluster;
+mod bootstrap;
+mod commit_hint;
+mod force_new_cluster;
 pub(crate) mod member;
 pub(crate) mod quorum;
 pub(crate) mod readiness;

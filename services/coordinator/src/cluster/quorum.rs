@@ -10,7 +10,7 @@ use std::time::Duration;
 use raft_node::{Group, QueryError};
 use tokio::sync::watch;
 
-use crate::state_machine::Machine;
+use crate::state_machine::StoreMachine;
 
 /// Election timeouts without a successful probe after which the quorum counts as lost. An ordinary
 /// election takes between one and two.
@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub(crate) struct QuorumMonitor(watch::Sender<bool>);
 
 impl QuorumMonitor {
-    /// Whether the last probe failed.
+    /// Returns true if the last probe failed.
     pub(crate) fn is_lost(&self) -> bool {
         *self.0.borrow()
     }
@@ -39,7 +39,7 @@ impl QuorumMonitor {
     }
 
     /// Probes once per election timeout, and continuously while the quorum is lost.
-    pub(crate) async fn run(self, group: Group<Machine>, election_timeout: Duration) {
+    pub(crate) async fn run(self, group: Group<StoreMachine>, election_timeout: Duration) {
         let timeout = (election_timeout * ELECTION_TIMEOUTS).max(MIN_PROBE_TIMEOUT);
         loop {
             if !self.is_lost() {
@@ -63,7 +63,7 @@ impl QuorumMonitor {
 }
 
 /// Resolves after a successful barrier. Too many pending reads are no evidence of a lost quorum.
-async fn probe(group: &Group<Machine>) {
+async fn probe(group: &Group<StoreMachine>) {
     while !matches!(group.barrier().await, Ok(()) | Err(QueryError::Overloaded)) {
         tokio::time::sleep(RETRY_INTERVAL).await;
     }

@@ -1,4 +1,4 @@
-//! What `/readyz` asks of a coordinator besides that it has started and accepts requests.
+//! The coordinator's readiness checks for `/readyz`.
 
 use chassis::Context;
 use chassis::health::Check;
@@ -8,15 +8,15 @@ use crate::config::Config;
 use crate::coordinator::Coordinator;
 use crate::store::AlarmKind;
 
-/// Adds the checks. The one that is returned belongs to the upkeep of leases and history.
-pub(crate) fn watch(
+/// Registers the checks, and returns the one that the maintenance task updates.
+pub(crate) fn register(
     context: &Context<Config>,
     groups: &Groups,
     coordinator: &Coordinator,
 ) -> Check {
     let health = &context.health;
-    let of = coordinator.clone();
-    health.probe("leader", move || match of.leader() {
+    let handle = coordinator.clone();
+    health.probe("leader", move || match handle.leader() {
         0 => Err("no leader: this node cannot reach a quorum of members".into()),
         _ => Ok(()),
     });
@@ -25,22 +25,22 @@ pub(crate) fn watch(
         None => Ok(()),
         Some(error) => Err(error.to_string()),
     });
-    let (wal, of) = (groups.wal().clone(), coordinator.clone());
-    health.probe("disk", move || match wal.stats().disk_full || !of.has_disk_space() {
+    let (wal, handle) = (groups.wal().clone(), coordinator.clone());
+    health.probe("disk", move || match wal.stats().disk_full || !handle.has_disk_space() {
         false => Ok(()),
         true => {
             Err("the disk is full: writes are rejected; reads, deletes and compaction still work"
                 .into())
         }
     });
-    let of = coordinator.clone();
-    health.probe("data", move || match of.recent_blocking().has_alarm(AlarmKind::Corrupt) {
+    let handle = coordinator.clone();
+    health.probe("data", move || match handle.recent_blocking().has_alarm(AlarmKind::Corrupt) {
         false => Ok(()),
         true => {
             Err("the CORRUPT alarm is active: writes are rejected until it is deactivated".into())
         }
     });
-    let upkeep = health.check("upkeep", "starting");
-    upkeep.pass();
-    upkeep
+    let maintenance = health.check("upkeep", "starting");
+    maintenance.pass();
+    maintenance
 }

@@ -1,26 +1,26 @@
-//! Etcd's flags and variables in the words of our own settings.
+//! Translates etcd's flags and environment variables into native settings.
 //!
-//! A command line with any of them is one for an etcd: it gets etcd's defaults for the node's
-//! name and directory as well, and an address beyond this machine needs no `--insecure`, as etcd
-//! asks for none. What has no meaning here is taken and said so; what would promise a protection
-//! that is not there is refused. Our own flags go through as they are, also among etcd's.
+//! Any etcd flag also selects etcd's defaults for the node name and the data directory, and allows
+//! a non-loopback address without `--insecure`, as etcd does. A flag without an equivalent is
+//! accepted with a warning, except for TLS flags, where ignoring them would be unsafe. Native flags
+//! pass through unchanged and may be mixed with etcd's.
 
 use std::collections::BTreeMap;
 
-use chassis::Given;
+use chassis::ProcessArgs;
 use chassis::config::Limits;
 
-use crate::config::encoded_bytes;
+use crate::limits::encoded_bytes;
 
 use super::etcd_values::{self as values, ValueError};
 use super::etcd_warnings;
 
-/// A command line in our own words.
+/// A command line with only native flags.
 #[derive(Debug)]
 pub(super) struct Translated {
-    pub(super) given: Given,
-    /// What was left out, one line each.
-    pub(super) notes: Vec<String>,
+    pub(super) args: ProcessArgs,
+    /// Warnings about ignored flags and values.
+    pub(super) warnings: Vec<String>,
 }
 
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -46,8 +46,8 @@ pub(super) enum FlagError {
     Peers { own: String, name: String, listed: String },
 }
 
-/// Flags that say something to us.
-const KNOWN: &[&str] = &[
+/// Flags that have a native equivalent.
+const SUPPORTED: &[&str] = &[
     "name",
     "data-dir",
     "listen-client-urls",
@@ -75,7 +75,7 @@ const KNOWN: &[&str] = &[
     "host-whitelist",
 ];
 
-/// With a value, all of these ask for TLS.
+/// Flags that enable TLS unless their value is `false`.
 const TLS: &[&str] = &[
     "cert-file",
     "key-file",
@@ -97,7 +97,7 @@ const TLS: &[&str] = &[
     "peer-client-key-file",
 ];
 
-/// Flags of etcd 3.4 and 3.5 that are either given or not; `=false` takes them back.
+/// Boolean flags of etcd 3.4 and 3.5, whose value is optional.
 const SWITCHES: &[&str] = &[
     "client-cert-auth",
     "auto-tls",
@@ -137,7 +137,7 @@ const ALWAYS_ON: &[&str] = &[
     "strict-reconfig-check",
 ];
 
-/// The rest of etcd's flags, 3.4 and 3.5: taken, and without effect.
+/// The remaining flags of etcd 3.4 and 3.5, which are accepted and ignored.
 const IGNORED: &[&str] = &[
     "backend-batch-interval",
     "backend-batch-limit",
@@ -196,33 +196,33 @@ const IGNORED: &[&str] = &[
     "warning-unary-request-duration",
 ];
 
-/// Ours by the same name, with the same meaning: it alone makes no command line one for an etcd.
-const SHARED: &str = "data-dir";
+/// Also a native flag with the same meaning, so it does not select etcd's defaults by itself.
+const DATA_DIR: &str = "data-dir";
 /// Also a native flag, so it must not select etcd's default name and data directory.
 const FORCE_NEW_CLUSTER: &str = "force-new-cluster";
 
-/// Reads a command line that may be one for an etcd.
-pub(super) fn translate(given: Given) -> Result<Translated, FlagError> {
-    let Given { arguments, environment } = given;
+/// Replaces the etcd flags and variables in a command line with native flags.
+pub(super) fn translate(args: ProcessArgs) -> Result<Translated, FlagError> {
+    let ProcessArgs { arguments, environment } = args;
     let mut flags = from_environment(&environment);
-    let (mut ours, mut arguments) = (Vec::new(), arguments.into_iter().peekable());
-    ours.extend(arguments.next());
+    let (mut native, mut arguments) = (Vec::new(), arguments.into_iter().peekable());
+    native.extend(arguments.next());
     while let Some(argument) = arguments.next() {
         let Some((flag, value)) = etcd_flag(&argument) else {
-            ours.push(argument);
+            native.push(argument);
             continue;
         };
         let value = match value {
             Some(value) => value,
             None if SWITCHES.contains(&&*flag) => {
-                let said = arguments.next_if(|next| next == "true" || next == "false");
-                said.unwrap_or_else(|| "true".to_owned())
+                let explicit = arguments.next_if(|next| next == "true" || next == "false");
+                explicit.unwrap_or_else(|| "true".to_owned())
             }
             None => arguments.next().ok_or_else(|| FlagError::NoValue { flag: flag.clone() })?,
         };
         flags.insert(flag, value);
     }
-    let mut notes = etcd_warnings::unknown_variables(&environment, is_etcd);
+    let mut warnings = etcd_warnings::unknown_variables(&environment, is_etcd);
     if let Some(value) = flags.remove(FORCE_NEW_CLUSTER) {
         // Go's spellings of a boolean. The settings reject any other value.
         let value = match value.as_str() {
@@ -230,19 +230,19 @@ pub(super) fn translate(given: Given) -> Result<Translated, FlagError> {
             "0" | "f" | "F" | "FALSE" | "False" => "false",
             other => other,
         };
-        ours.extend(["--set".to_owned(), format!("force_new_cluster={value}")]);
+        native.extend(["--set".to_owned(), format!("force_new_cluster={value}")]);
     }
-    if flags.keys().any(|flag| flag != SHARED) {
-        notes.extend(etcd_warnings::overridden_settings(&flags, &ours, &environment));
-        ours.extend(settings(&flags, &mut notes)?);
-        notes.extend(etcd_warnings::unused_values(&flags));
-    } else if let Some(dir) = flags.get(SHARED) {
-        ours.extend(["--data-dir".to_owned(), dir.clone()]);
+    if flags.keys().any(|flag| flag != DATA_DIR) {
+        warnings.extend(etcd_warnings::overridden_settings(&flags, &native, &environment));
+        native.extend(settings(&flags, &mut warnings)?);
+        warnings.extend(etcd_warnings::unused_values(&flags));
+    } else if let Some(dir) = flags.get(DATA_DIR) {
+        native.extend(["--data-dir".to_owned(), dir.clone()]);
     }
-    Ok(Translated { given: Given { arguments: ours, environment }, notes })
+    Ok(Translated { args: ProcessArgs { arguments: native, environment }, warnings })
 }
 
-/// `--name=value`, `--name`, and Go's `-name`.
+/// Parses an etcd flag in the form `--name=value`, `--name` or Go's `-name`.
 fn etcd_flag(argument: &str) -> Option<(String, Option<String>)> {
     let text = argument.strip_prefix("--").or_else(|| argument.strip_prefix('-'))?;
     let (flag, value) = match text.split_once('=') {
@@ -254,10 +254,10 @@ fn etcd_flag(argument: &str) -> Option<(String, Option<String>)> {
 
 fn is_etcd(flag: &str) -> bool {
     flag == "config-file"
-        || [KNOWN, TLS, SWITCHES, IGNORED].iter().any(|flags| flags.contains(&flag))
+        || [SUPPORTED, TLS, SWITCHES, IGNORED].iter().any(|flags| flags.contains(&flag))
 }
 
-/// `ETCD_LISTEN_CLIENT_URLS` is `--listen-client-urls`.
+/// Converts variables to flags: `ETCD_LISTEN_CLIENT_URLS` becomes `--listen-client-urls`.
 fn from_environment(environment: &[(String, String)]) -> BTreeMap<String, String> {
     environment
         .iter()
@@ -267,10 +267,10 @@ fn from_environment(environment: &[(String, String)]) -> BTreeMap<String, String
         .collect()
 }
 
-/// The arguments that say the same to us.
+/// Returns the native arguments that are equivalent to `flags`.
 fn settings(
     flags: &BTreeMap<String, String>,
-    notes: &mut Vec<String>,
+    warnings: &mut Vec<String>,
 ) -> Result<Vec<String>, FlagError> {
     if flags.contains_key("config-file") {
         return Err(FlagError::File);
@@ -280,16 +280,17 @@ fn settings(
     settings.flag("node", name.to_owned());
     let dir = flags.get("data-dir").cloned().unwrap_or_else(|| format!("{name}.etcd"));
     settings.flag("data-dir", dir);
-    settings.listeners(notes)?;
+    settings.listeners(warnings)?;
     settings.cluster(name)?;
-    settings.limits(notes)?;
+    settings.limits(warnings)?;
     for (flag, value) in flags {
         if TLS.contains(&&**flag) && value != "false" {
             return Err(FlagError::Tls { flag: flag.clone() });
         }
-        let silent = KNOWN.contains(&&**flag) || (value == "false" && is_off_by_default(flag));
-        if !silent {
-            notes.push(format!("--{flag}={value} is accepted but has no effect"));
+        let is_expected =
+            SUPPORTED.contains(&&**flag) || (value == "false" && is_off_by_default(flag));
+        if !is_expected {
+            warnings.push(format!("--{flag}={value} is accepted but has no effect"));
         }
     }
     Ok(settings.arguments)
@@ -313,7 +314,7 @@ impl Settings<'_> {
         self.arguments.extend(["--set".to_owned(), format!("{key}={value}")]);
     }
 
-    /// Reads a flag, if it is given.
+    /// Parses the value of a flag, if it is set.
     fn read<T>(
         &self,
         flag: &str,
@@ -327,18 +328,20 @@ impl Settings<'_> {
         })
     }
 
-    fn listeners(&mut self, notes: &mut Vec<String>) -> Result<(), FlagError> {
-        let mut beyond = false;
-        for (flag, ours) in [("listen-client-urls", "listen"), ("listen-peer-urls", "peer-listen")]
+    fn listeners(&mut self, warnings: &mut Vec<String>) -> Result<(), FlagError> {
+        let mut is_exposed = false;
+        for (flag, native) in
+            [("listen-client-urls", "listen"), ("listen-peer-urls", "peer-listen")]
         {
             let Some(listen) = self.read(flag, values::listen)? else { continue };
-            beyond |= !listen.first.ip().is_loopback();
+            is_exposed |= !listen.first.ip().is_loopback();
             for other in listen.others {
-                notes.push(format!("--{flag}: ignoring {other}; only the first address is used"));
+                warnings
+                    .push(format!("--{flag}: ignoring {other}; only the first address is used"));
             }
-            self.flag(ours, listen.first.to_string());
+            self.flag(native, listen.first.to_string());
         }
-        if beyond {
+        if is_exposed {
             self.arguments.push("--insecure".to_owned());
         }
         if let Some(urls) = self.read("advertise-client-urls", values::urls)? {
@@ -382,15 +385,15 @@ impl Settings<'_> {
         Ok(())
     }
 
-    fn limits(&mut self, notes: &mut Vec<String>) -> Result<(), FlagError> {
+    fn limits(&mut self, warnings: &mut Vec<String>) -> Result<(), FlagError> {
         if let Some(quota) = self.read("quota-backend-bytes", values::quota)? {
             self.set("quota_bytes", &quota.to_string());
         }
         if let Some(max) = self.read("max-request-bytes", values::number)? {
             self.set("max_request_bytes", &max.to_string());
-            // An etcd has no other limit that a request could meet first.
+            // etcd has no separate body limit, so raise ours to fit.
             let body = usize::try_from(max).map_or(usize::MAX, encoded_bytes) as u64;
-            if Limits::default().max_body_bytes < body {
+            if body > Limits::default().max_body_bytes {
                 self.set("limits.max_body_bytes", &body.to_string());
             }
         }
@@ -407,18 +410,18 @@ impl Settings<'_> {
             Some("json") => self.set("log.format", "json"),
             Some("console") => self.set("log.format", "text"),
             Some(other) => {
-                notes.push(format!("--log-format={other} has no effect; use json or console"));
+                warnings.push(format!("--log-format={other} has no effect; use json or console"));
             }
             None => {}
         }
         let mode = self.flags.get("auto-compaction-mode").map_or("periodic", String::as_str);
         if let Some(retention) = self.flags.get("auto-compaction-retention") {
-            let kept = values::retention(mode, retention).map_err(|source| FlagError::Value {
+            let policy = values::retention(mode, retention).map_err(|source| FlagError::Value {
                 flag: "auto-compaction-retention".to_owned(),
                 value: retention.clone(),
                 source,
             })?;
-            match kept {
+            match policy {
                 values::Retention::Off => self.set("history_revisions", "0"),
                 values::Retention::Revisions(count) => {
                     self.set("history_revisions", &count.to_string());
@@ -440,7 +443,7 @@ impl Settings<'_> {
             self.set("browser.hosts", r#"["*"]"#);
         }
         if let Some(other) = self.flags.get("auth-token").filter(|value| *value != "simple") {
-            notes.push(format!(
+            warnings.push(format!(
                 "--auth-token={other} has no effect; tokens are always of the type simple"
             ));
         }

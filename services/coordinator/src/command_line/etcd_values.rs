@@ -1,4 +1,4 @@
-//! The values of etcd's flags.
+//! Parsers for the values of etcd's flags.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -30,7 +30,7 @@ pub(super) struct Listen {
     pub(super) others: Vec<String>,
 }
 
-/// History that is kept.
+/// The retention of automatic compaction.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Retention {
     Off,
@@ -38,12 +38,12 @@ pub(super) enum Retention {
     Seconds(u64),
 }
 
-/// The flag that a variable stands for: `ETCD_DATA_DIR` is `data-dir`.
+/// Returns the flag for a variable: `ETCD_DATA_DIR` becomes `data-dir`.
 pub(super) fn flag_of_variable(name: &str) -> Option<String> {
     Some(name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-"))
 }
 
-/// One URL or more, without paths.
+/// Parses a comma-separated list of URLs without paths.
 pub(super) fn urls(text: &str) -> Result<Vec<String>, ValueError> {
     text.split(',').map(|url| url_of(url.trim())).collect()
 }
@@ -68,7 +68,7 @@ fn url_with_tls(url: &str) -> Result<String, ValueError> {
     Ok(url.to_owned())
 }
 
-/// Host and port of a checked URL.
+/// Returns the host and port of a validated URL.
 pub(super) fn authority(url: &str) -> &str {
     url.strip_prefix("http://").unwrap_or(url)
 }
@@ -91,7 +91,7 @@ fn address(authority: &str) -> Result<SocketAddr, ValueError> {
     }
 }
 
-/// Name and peer URL of each member. Of several URLs the first counts.
+/// Parses `--initial-cluster` into member names and peer URLs. Only a member's first URL is used.
 pub(super) fn peers(text: &str) -> Result<BTreeMap<String, String>, ValueError> {
     parse_peers(text, url_of)
 }
@@ -101,7 +101,7 @@ pub(super) fn peers_with_tls(text: &str) -> Result<BTreeMap<String, String>, Val
     parse_peers(text, url_with_tls)
 }
 
-/// One warning for each URL in `--initial-cluster` that is not the first of its member.
+/// Returns a warning for each URL in `--initial-cluster` that is not the first of its member.
 pub(super) fn unused_peer_urls(text: &str) -> Vec<String> {
     let mut names = BTreeSet::new();
     let pairs = text.split(',').filter_map(|pair| pair.trim().split_once('='));
@@ -129,23 +129,24 @@ fn parse_peers(
     Ok(peers)
 }
 
-/// What may do something; nothing is anything.
+/// Parses an allowlist. As in etcd, an empty list allows everything.
 pub(super) fn allowed(text: &str) -> Vec<&str> {
     let named: Vec<_> = text.split(',').map(str::trim).filter(|name| !name.is_empty()).collect();
-    if named.is_empty() { vec![crate::config::ANY] } else { named }
+    if named.is_empty() { vec!["*"] } else { named }
 }
 
 pub(super) fn number(text: &str) -> Result<u64, ValueError> {
     text.parse().map_err(|_| ValueError::Number)
 }
 
-/// 0 is etcd's default of 2 GiB, less than that no limit. Ours has a least one.
+/// Parses `--quota-backend-bytes`. 0 means etcd's default of 2 GiB, a negative number means no
+/// limit, and a small quota is raised to our minimum.
 pub(super) fn quota(text: &str) -> Result<u64, ValueError> {
-    const LEAST: u64 = 1 << 20;
+    const MIN_BYTES: u64 = 1 << 20;
     match text.parse::<i64>().map_err(|_| ValueError::Number)? {
         0 => Ok(2 << 30),
         negative if negative < 0 => Ok(i64::MAX.unsigned_abs()),
-        quota => Ok(quota.unsigned_abs().max(LEAST)),
+        quota => Ok(quota.unsigned_abs().max(MIN_BYTES)),
     }
 }
 
@@ -156,7 +157,8 @@ pub(super) fn log_level(level: &str) -> &str {
     }
 }
 
-/// A number is revisions or hours, by the mode.
+/// Parses `--auto-compaction-retention`. Depending on the mode, a plain number is revisions or
+/// hours.
 pub(super) fn retention(mode: &str, text: &str) -> Result<Retention, ValueError> {
     match mode {
         "revision" | "1" => Ok(match number(text)? {
@@ -166,7 +168,7 @@ pub(super) fn retention(mode: &str, text: &str) -> Result<Retention, ValueError>
         "periodic" | "0" | "" => {
             let seconds = match text.parse::<u64>() {
                 Ok(hours) => hours.saturating_mul(3600),
-                Err(_) => time(text)?,
+                Err(_) => duration_seconds(text)?,
             };
             Ok(if seconds == 0 { Retention::Off } else { Retention::Seconds(seconds) })
         }
@@ -174,8 +176,8 @@ pub(super) fn retention(mode: &str, text: &str) -> Result<Retention, ValueError>
     }
 }
 
-/// Go's notation, in whole hours, minutes and seconds: `1h30m`.
-fn time(text: &str) -> Result<u64, ValueError> {
+/// Parses a Go duration of whole hours, minutes and seconds, such as `1h30m`, into seconds.
+fn duration_seconds(text: &str) -> Result<u64, ValueError> {
     let (mut seconds, mut rest) = (0_u64, text);
     while !rest.is_empty() {
         let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or(ValueError::Time)?;
@@ -198,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn urls_are_checked_and_bare() {
+    fn urls_are_validated_and_trimmed() {
         assert_eq!(urls("http://a:1/, http://b:2").unwrap(), ["http://a:1", "http://b:2"]);
         assert_eq!(urls("https://a:1"), Err(ValueError::Https));
         for bad in ["", "a:1", "http://a", "http://:1", "http://a:x", "http://a:1/v2"] {
@@ -207,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn one_listens_on_addresses() {
+    fn listen_requires_ip_address_or_localhost() {
         let both = listen("http://localhost:2379,http://10.0.0.1:2379").unwrap();
         assert_eq!(both.first, "127.0.0.1:2379".parse().unwrap());
         assert_eq!(both.others, ["http://10.0.0.1:2379"]);
@@ -216,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn history_is_kept_by_revisions_or_by_time() {
+    fn retention_is_revisions_or_duration() {
         assert_eq!(retention("revision", "1000"), Ok(Retention::Revisions(1000)));
         assert_eq!(retention("periodic", "2"), Ok(Retention::Seconds(7200)));
         assert_eq!(retention("periodic", "1h30m5s"), Ok(Retention::Seconds(5405)));
@@ -226,13 +228,13 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_nobody_is_one_of_everybody() {
+    fn empty_allowlist_allows_everything() {
         assert_eq!(allowed("a, b,"), ["a", "b"]);
         assert_eq!(allowed(""), ["*"]);
     }
 
     #[test]
-    fn a_quota_of_nothing_is_the_default_and_a_negative_one_none() {
+    fn quota_of_zero_is_default_and_negative_is_unlimited() {
         assert_eq!(quota("0"), Ok(2 << 30));
         assert_eq!(quota("-1"), Ok(i64::MAX as u64));
         assert_eq!(quota("5"), Ok(1 << 20));

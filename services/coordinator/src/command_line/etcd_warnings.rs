@@ -67,14 +67,14 @@ pub(super) fn overridden_settings(
 
 #[cfg(test)]
 mod tests {
-    use chassis::Given;
+    use chassis::ProcessArgs;
 
     use super::super::etcd::translate;
 
     fn warnings(arguments: &str, variable: &str) -> String {
         let arguments = format!("coordinator {arguments}").split(' ').map(str::to_owned).collect();
         let environment = vec![(variable.to_owned(), "x".to_owned())];
-        translate(Given { arguments, environment }).unwrap().notes.join("\n")
+        translate(ProcessArgs { arguments, environment }).unwrap().warnings.join("\n")
     }
 
     #[test]

@@ -1,7 +1,7 @@
-//! What the program was started for: to serve, or to bring a backup back.
+//! The command line of `quartet-coordinator`: the server, and the `restore` subcommand.
 //!
-//! Whoever has an etcd in a script or a unit file can put this program in its place: its flags
-//! and `ETCD_*` variables are understood, see [`etcd`].
+//! The server also accepts etcd's flags and `ETCD_*` variables (see [`etcd`]), so it can replace
+//! etcd in a script or a unit file.
 
 mod etcd;
 mod etcd_values;
@@ -10,24 +10,23 @@ pub(crate) mod restore;
 
 use std::process::ExitCode;
 
-use chassis::Given;
+use chassis::ProcessArgs;
 
-/// The command line cannot be used.
+/// The exit code for an invalid command line.
 const USAGE: u8 = 2;
 
-/// `main` of `quartet-coordinator`.
-#[must_use]
-pub fn run() -> ExitCode {
-    let given = Given::to_process();
-    if given.arguments.get(1).is_some_and(|first| first == "restore") {
-        return restore::run(given.arguments);
+/// Runs `restore`, or calls `serve` with the arguments after translating etcd's flags.
+pub(crate) fn run(serve: impl FnOnce(ProcessArgs) -> ExitCode) -> ExitCode {
+    let args = ProcessArgs::current();
+    if args.arguments.get(1).is_some_and(|first| first == "restore") {
+        return restore::run(args.arguments);
     }
-    match etcd::translate(given) {
+    match etcd::translate(args) {
         Ok(translated) => {
-            for note in &translated.notes {
-                telemetry::note!("quartet-coordinator: warning: {note}");
+            for warning in &translated.warnings {
+                telemetry::note!("quartet-coordinator: warning: {warning}");
             }
-            chassis::run_given(translated.given, crate::start)
+            serve(translated.args)
         }
         Err(error) => {
             telemetry::note!("quartet-coordinator: {error}");

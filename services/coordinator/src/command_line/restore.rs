@@ -1,4 +1,4 @@
-//! `quartet-coordinator restore`: a new data directory from a backup.
+//! `quartet-coordinator restore`: creates a data directory from a backup.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -12,7 +12,7 @@ use storage::data_dir::{DataDirError, RestoreTarget};
 use super::USAGE;
 use super::etcd_values::{self, ValueError};
 use crate::backup::{self, BackupError};
-use crate::cluster::member::GROUP;
+use crate::state_machine::GROUP;
 use crate::store::{Restoring, Revision, Store};
 
 /// The highest revision that a restored cluster may start at. etcd's API has signed revisions.
@@ -66,7 +66,7 @@ enum RestoreError {
     #[error(transparent)]
     Target(#[from] DataDirError),
     #[error("cannot initialize {}", dir.display())]
-    Seed { dir: PathBuf, source: raft_node::SeedError },
+    Import { dir: PathBuf, source: raft_node::ImportError },
     #[error("invalid --initial-cluster")]
     Peers(#[from] ValueError),
     #[error("invalid --initial-cluster: {0}")]
@@ -79,7 +79,7 @@ enum RestoreError {
     Runtime(#[source] std::io::Error),
 }
 
-/// The definition of `restore`, for the help, the man page and the completions.
+/// Returns the definition of `restore`, for the help, the man page and the completions.
 pub(crate) fn command() -> clap::Command {
     Options::command()
 }
@@ -118,7 +118,7 @@ pub(super) fn run(arguments: Vec<String>) -> ExitCode {
 
 fn restore(options: &Options) -> Result<(Store, Revision), RestoreError> {
     let dir = &options.data_dir;
-    let founders = options.founders()?;
+    let cluster = options.parse_cluster()?;
     if options.from.is_dir() {
         return Err(RestoreError::Directory { path: options.from.clone() });
     }
@@ -136,7 +136,7 @@ fn restore(options: &Options) -> Result<(Store, Revision), RestoreError> {
         return Err(RestoreError::Bump);
     }
     let mut store = backup.restored(Restoring {
-        cluster_id: cluster_id(options, founders.as_ref(), &checksum),
+        cluster_id: cluster_id(options, cluster.as_ref(), &checksum),
         bump_revision,
         mark_compacted: options.mark_compacted,
     });
@@ -144,37 +144,42 @@ fn restore(options: &Options) -> Result<(Store, Revision), RestoreError> {
         store.open_revision_gap();
     }
     let now_ms = Clock::system().unix_ms();
-    let failed = |source| RestoreError::Seed { dir: dir.clone(), source };
-    if let Some(founders) = founders {
+    let failed = |source| RestoreError::Import { dir: dir.clone(), source };
+    if let Some(InitialCluster { name, peers }) = cluster {
         // The members must agree on the time, so they extend the gap when they first start.
         raft_node::assign_timed_id(target.path(), now_ms).map_err(|error| failed(error.into()))?;
         let snapshot = store.encode().into();
-        raft_node::plant(target.path(), GROUP, founders, snapshot).map_err(failed)?;
+        raft_node::stage_restore(target.path(), GROUP, name, peers, snapshot).map_err(failed)?;
     } else {
         store.extend_revision_gap(now_ms);
         let snapshot = store.encode().into();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.map_err(RestoreError::Runtime)?;
-        runtime.block_on(raft_node::seed(target.path(), GROUP, snapshot)).map_err(failed)?;
+        runtime
+            .block_on(raft_node::restore_standalone(target.path(), GROUP, snapshot))
+            .map_err(failed)?;
     }
     target.commit()?;
     Ok((store, from))
 }
 
-/// Name and members, as the log's host takes them.
-type Founders = (String, BTreeMap<String, String>);
+/// This member's name and the peer URLs of all initial members.
+struct InitialCluster {
+    name: String,
+    peers: BTreeMap<String, String>,
+}
 
 impl Options {
-    fn founders(&self) -> Result<Option<Founders>, RestoreError> {
+    fn parse_cluster(&self) -> Result<Option<InitialCluster>, RestoreError> {
         let (Some(name), Some(list)) = (&self.name, &self.initial_cluster) else { return Ok(None) };
-        let founders = etcd_values::peers_with_tls(list)?;
-        if !founders.contains_key(name) {
+        let peers = etcd_values::peers_with_tls(list)?;
+        if !peers.contains_key(name) {
             return Err(RestoreError::NotListed { name: name.clone() });
         }
-        let cluster = raft_node::Cluster { initial_peers: founders, ..Default::default() };
+        let cluster = raft_node::Cluster { initial_peers: peers, ..Default::default() };
         let invalid = |reason: String| reason.replace("cluster.initial_peers: ", "");
         cluster.validate(name).map_err(invalid).map_err(RestoreError::Members)?;
-        Ok(Some((name.clone(), cluster.initial_peers)))
+        Ok(Some(InitialCluster { name: name.clone(), peers: cluster.initial_peers }))
     }
 
     /// Warnings about a successful restore of a backup at revision `from`.
@@ -199,13 +204,15 @@ impl Options {
 
 /// A random ID for a single node. Several members must write the same snapshot, so theirs is derived
 /// from what they share, and `bootstrap::renew_restored` makes it unique when they first start.
-fn cluster_id(options: &Options, founders: Option<&Founders>, backup: &[u8]) -> u64 {
-    let Some((_, founders)) = founders else { return uuid::Uuid::new_v4().as_u64_pair().0 };
+fn cluster_id(options: &Options, cluster: Option<&InitialCluster>, backup: &[u8]) -> u64 {
+    let Some(InitialCluster { peers, .. }) = cluster else {
+        return uuid::Uuid::new_v4().as_u64_pair().0;
+    };
     let mut hash = Sha256::new();
     hash.update(backup);
     hash.update(options.initial_cluster_token.as_bytes());
     hash.update([0]);
-    for (name, url) in founders {
+    for (name, url) in peers {
         hash.update(format!("{name}={url}\n"));
     }
     hash.update(options.bump_revision.unwrap_or(0).to_le_bytes());

@@ -1,4 +1,4 @@
-//! Who asks: credentials in `Authorization`, in every face the same.
+//! Authenticates requests by their `Authorization` header, in the same way for both APIs.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -14,23 +14,25 @@ use super::permissions::granted;
 use crate::authn;
 use crate::store::{Actor, Caller, Denied};
 
-/// The app, acting for whoever sent the request, who has passed the gate of the native face. Its
-/// handlers take this one instead of axum's: with that they act for nobody, who may do nothing once
-/// authentication is on. An extractor and no layer, because a layer costs every request two boxes.
-pub(super) struct State<T>(pub(super) T);
+/// Extractor that authenticates a native API request and yields the [`App`] acting for its client.
+///
+/// A handler that used axum's `State` instead would act anonymously, and so have no permissions
+/// once authentication is enabled. This is not a layer, because a layer would cost two allocations
+/// per request.
+pub(super) struct Authenticated(pub(super) App);
 
-impl FromRequestParts<App> for State<App> {
+impl FromRequestParts<App> for Authenticated {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, Problem> {
         let app = app.acting_for(actor(app, parts));
         let path = chassis::route(&parts.extensions).unwrap_or_default();
-        admit(&app, path).await?;
+        authorize_route(&app, path).await?;
         Ok(Self(app))
     }
 }
 
-/// Where a request comes from, for whoever counts guesses.
+/// The client's IP address, for limiting failed authentication attempts.
 pub(super) struct Peer(pub(super) Option<IpAddr>);
 
 impl FromRequestParts<App> for Peer {
@@ -49,7 +51,7 @@ pub(super) fn actor(app: &App, parts: &Parts) -> Actor {
         return Actor::Granted(Arc::new(granted(&bearer)));
     }
     let caller = caller(&parts.headers);
-    if !app.inner.wants_tokens {
+    if !app.inner.has_tokens_file {
         return Actor::Caller(caller);
     }
     match (caller, app.coordinator().is_auth_enabled()) {
@@ -60,8 +62,8 @@ pub(super) fn actor(app: &App, parts: &Parts) -> Actor {
     }
 }
 
-/// `Authorization: Bearer TOKEN`, or the token alone as clients of etcd send it. Another scheme is
-/// a token that nobody has.
+/// Accepts `Bearer TOKEN`, or a bare token as etcd clients send it. Any other scheme is treated as
+/// an unknown token.
 fn caller(headers: &HeaderMap) -> Caller {
     let Some(value) = headers.get(header::AUTHORIZATION) else { return Caller::Anonymous };
     let text = value.to_str().unwrap_or_default().trim();
@@ -75,12 +77,12 @@ fn caller(headers: &HeaderMap) -> Caller {
     Caller::Token(authn::digest(token))
 }
 
-/// What the native face answers without credentials also when authentication is on: it shows no
-/// key, and probes and clients of a cluster need it.
-const OPEN: &[&str] = &["/version", api::coordinator::CLUSTER];
+/// Routes that never need credentials. They reveal no keys, and probes and cluster clients depend
+/// on them.
+const PUBLIC_ROUTES: &[&str] = &["/version", api::coordinator::CLUSTER];
 
-/// What judges by itself, key by key. All else is for `root`.
-const JUDGED: &[&str] = &[
+/// Routes whose handlers authorize each key. All other routes require an administrator.
+const PER_KEY_ROUTES: &[&str] = &[
     api::coordinator::KEY,
     api::coordinator::KEYS,
     "/v1/kv/",
@@ -102,19 +104,21 @@ const JUDGED: &[&str] = &[
     api::coordinator::INSTANCE_HEARTBEAT,
 ];
 
-/// The gate of the native face: a path nobody thought of is closed and not open.
-async fn admit(app: &App, path: &str) -> Result<(), Problem> {
+/// Authorizes a native API route. Unlisted routes are denied by default.
+async fn authorize_route(app: &App, path: &str) -> Result<(), Problem> {
     let coordinator = app.coordinator();
     // The backup handler authorizes against the state that it returns, which may need no quorum.
     if path == api::coordinator::SNAPSHOT {
         return Ok(());
     }
-    // What is judged again below may be judged by an old state here.
-    if !coordinator.asks() && JUDGED.contains(&path) || OPEN.contains(&path) {
+    // The local auth state may be stale here, but the handler authorizes the request again.
+    if !coordinator.requires_auth() && PER_KEY_ROUTES.contains(&path)
+        || PUBLIC_ROUTES.contains(&path)
+    {
         return Ok(());
     }
     let store = coordinator.snapshot().await?;
-    if JUDGED.contains(&path) {
+    if PER_KEY_ROUTES.contains(&path) {
         coordinator.user(&store)?;
     } else {
         coordinator.may_administer(&store)?;
@@ -135,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_comes_alone_or_as_bearer() {
+    fn token_is_accepted_bare_or_as_bearer() {
         check("abc.1", Some("abc.1"));
         check("Bearer abc.1", Some("abc.1"));
         check("bearer  abc.1 ", Some("abc.1"));

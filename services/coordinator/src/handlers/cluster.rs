@@ -1,9 +1,10 @@
-//! `/v1/cluster`: who belongs to it, and changes of that.
+//! `/v1/cluster`: status and membership changes.
 
 use api::coordinator::{
     Cluster, Member, MemberAddRequest, MemberAdded, MemberMoveRequest, MemberRemoved, MemberRole,
     TransferRequest, Transferred,
 };
+use api::problem::Code;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::{delete, get, post};
@@ -13,8 +14,8 @@ use consensus::{NodeId, Status};
 use raft_node::{Changed, MemberError, MemberInfo, MemberList, MemberRequest, Members};
 use serde::Deserialize;
 
-use super::{App, State, member_start};
-use crate::error::Refusal as _;
+use super::{App, Authenticated, member_start};
+use crate::error::ToProblem;
 
 pub(super) fn router() -> Router<App> {
     Router::new()
@@ -33,7 +34,7 @@ pub(super) fn router() -> Router<App> {
         (status = 200, body = Cluster,
             description = "The members, the leader and the size of the store."),
     ))]
-pub(super) async fn show(State(app): State<App>) -> Result<Json<Cluster>, Problem> {
+pub(super) async fn show(Authenticated(app): Authenticated) -> Result<Json<Cluster>, Problem> {
     let coordinator = app.coordinator();
     let store = app.read(true).await?;
     let status = coordinator.status().await?;
@@ -70,16 +71,16 @@ pub(super) async fn show(State(app): State<App>) -> Result<Json<Cluster>, Proble
             have not started."),
     ))]
 pub(super) async fn add(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Json(request): Json<MemberAddRequest>,
 ) -> Result<(StatusCode, Json<MemberAdded>), Problem> {
     let MemberAddRequest { name, peer_url, learner } = request;
     let name = name.unwrap_or_default();
-    let (node, peer_urls) = (Members::draw(), vec![peer_url]);
-    let wish = MemberRequest::Add { node, name, peer_urls, votes: !learner };
-    let changed = ask(&app, &wish).await?;
-    let member = one(&app, &changed.list, node).await?;
-    let start = member_start::of(&member, &changed.list);
+    let (node, peer_urls) = (Members::new_id(), vec![peer_url]);
+    let change = MemberRequest::Add { node, name, peer_urls, votes: !learner };
+    let changed = change_members(&app, &change).await?;
+    let member = changed_member(&app, &changed.list, node).await?;
+    let start = member_start::instructions(&member, &changed.list);
     Ok((StatusCode::CREATED, Json(MemberAdded { member, start })))
 }
 
@@ -101,12 +102,12 @@ pub(super) async fn add(
             are reachable."),
     ))]
 pub(super) async fn promote(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(id): Path<String>,
 ) -> Result<Json<Member>, Problem> {
     let node = find(&app, &id).await?;
-    let changed = ask(&app, &MemberRequest::Promote { node }).await?;
-    Ok(Json(one(&app, &changed.list, node).await?))
+    let changed = change_members(&app, &MemberRequest::Promote { node }).await?;
+    Ok(Json(changed_member(&app, &changed.list, node).await?))
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -136,15 +137,15 @@ pub(super) struct RemoveParams {
             reachable."),
     ))]
 pub(super) async fn remove(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(id): Path<String>,
     Query(RemoveParams { force }): Query<RemoveParams>,
 ) -> Result<Json<MemberRemoved>, Problem> {
     let node = find(&app, &id).await?;
-    ask(&app, &MemberRequest::Remove { node, force }).await?;
+    change_members(&app, &MemberRequest::Remove { node, force }).await?;
     let status = app.coordinator().status().await?;
-    let left = list(&app, &status).into_iter().filter(|member| member.id != node.to_string());
-    Ok(Json(MemberRemoved { id: node.to_string(), members: left.collect() }))
+    let remaining = list(&app, &status).into_iter().filter(|member| member.id != node.to_string());
+    Ok(Json(MemberRemoved { id: node.to_string(), members: remaining.collect() }))
 }
 
 /// Update a member
@@ -165,7 +166,7 @@ pub(super) async fn remove(
         (status = 409, description = "`already-exists`: another member has this peer URL."),
     ))]
 pub(super) async fn relocate(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(id): Path<String>,
     patch: MergePatch,
 ) -> Result<Json<Member>, Problem> {
@@ -175,11 +176,11 @@ pub(super) async fn relocate(
     let current = list.member(node).map(|member| member.info.peer_url.clone()).unwrap_or_default();
     let MemberMoveRequest { peer_url } = patch.apply(&MemberMoveRequest { peer_url: current })?;
     if patch.document().get("peer_url").is_none() {
-        return Ok(Json(one(&app, &list, node).await?));
+        return Ok(Json(changed_member(&app, &list, node).await?));
     }
-    let wish = MemberRequest::Move { node, peer_urls: vec![peer_url] };
-    let changed = ask(&app, &wish).await?;
-    Ok(Json(one(&app, &changed.list, node).await?))
+    let change = MemberRequest::Move { node, peer_urls: vec![peer_url] };
+    let changed = change_members(&app, &change).await?;
+    Ok(Json(changed_member(&app, &changed.list, node).await?))
 }
 
 /// Transfer leadership
@@ -193,65 +194,94 @@ pub(super) async fn relocate(
             up."),
     ))]
 pub(super) async fn transfer(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Json(TransferRequest { to }): Json<TransferRequest>,
 ) -> Result<Json<Transferred>, Problem> {
     let to = find(&app, &to).await?;
-    let changed = ask(&app, &MemberRequest::Transfer { to }).await?;
+    let changed = change_members(&app, &MemberRequest::Transfer { to }).await?;
     let leader = changed.list.member(to).map(|member| member.info.name.clone());
     Ok(Json(Transferred { leader: leader.unwrap_or_default(), term: app.coordinator().term() }))
 }
 
-async fn ask(app: &App, wish: &MemberRequest) -> Result<Changed, Problem> {
-    let error = match app.members().ask(wish).await {
+impl ToProblem for MemberError {
+    fn problem(&self) -> Problem {
+        Problem::from_error(member_code(self), self)
+    }
+}
+
+const fn member_code(error: &MemberError) -> Code {
+    match error {
+        MemberError::Unknown { .. } | MemberError::NoSuchName { .. } => Code::MemberNotFound,
+        MemberError::Exists { .. }
+        | MemberError::UrlTaken { .. }
+        | MemberError::NameTaken { .. } => Code::AlreadyExists,
+        MemberError::BadUrl { .. } => Code::InvalidRequest,
+        MemberError::TooManyLearners { .. }
+        | MemberError::NotStarted { .. }
+        | MemberError::Unhealthy { .. }
+        | MemberError::Behind { .. } => Code::PreconditionFailed,
+        MemberError::NotLearner { .. }
+        | MemberError::LastVoter { .. }
+        | MemberError::InFlight
+        | MemberError::NotVoter { .. }
+        | MemberError::NotTaken { .. }
+        | MemberError::NotAdded { .. }
+        | MemberError::Claimed { .. }
+        | MemberError::OtherName { .. } => Code::Conflict,
+        MemberError::NoLeader => Code::NoLeader,
+        MemberError::Stopped => Code::Unavailable,
+        MemberError::Indeterminate => Code::Indeterminate,
+    }
+}
+
+async fn change_members(app: &App, change: &MemberRequest) -> Result<Changed, Problem> {
+    let error = match app.members().change(change).await {
         Ok(changed) => return Ok(changed),
         Err(error) => error,
     };
     let members = app.members().list().await.unwrap_or_default();
-    Err(Problem::new(crate::error::member_code(&error), error.describe(&members)))
+    Err(Problem::new(member_code(&error), error.describe(&members)))
 }
 
-/// The member of this id or name.
+/// Resolves a member name or ID.
 async fn find(app: &App, text: &str) -> Result<NodeId, Problem> {
     let list = app.members().list().await.map_err(|error| error.problem())?;
     let named = |name: &str| list.members.iter().find(|member| member.info.name == name);
     match (named(text), text.parse().map(NodeId)) {
         (Some(member), _) if !text.is_empty() => Ok(member.node),
-        // It may be newer than what this node knows: the leader judges.
+        // This node may not know a new member yet, so the leader validates the ID.
         (_, Ok(node)) => Ok(node),
         _ => Err(MemberError::NoSuchName { name: text.to_owned() }.problem()),
     }
 }
 
-/// A member after a change that this node may not have seen yet.
-async fn one(app: &App, list: &MemberList, node: NodeId) -> Result<Member, Problem> {
+/// Describes a member from the list that a change returned, which this node may not have applied
+/// yet.
+async fn changed_member(app: &App, list: &MemberList, node: NodeId) -> Result<Member, Problem> {
     let status = app.coordinator().status().await?;
     let entry = list.member(node).ok_or_else(|| MemberError::Unknown { node }.problem())?;
-    Ok(member(app, &status, (node, entry.info.clone(), entry.is_voter)))
+    Ok(member(app, &status, node, entry.info.clone(), entry.is_voter))
 }
 
 fn list(app: &App, status: &Status) -> Vec<Member> {
     let (_, membership) = &status.settled;
     let info = |node| membership.info.get(&node).and_then(|info| MemberInfo::decode(info));
-    let known = |node| (node, info(node).unwrap_or_default(), membership.is_voter(node));
-    membership.members().into_iter().map(|node| member(app, status, known(node))).collect()
+    let describe =
+        |node| member(app, status, node, info(node).unwrap_or_default(), membership.is_voter(node));
+    membership.members().into_iter().map(describe).collect()
 }
 
-/// One member, as far as this node knows it: a leader knows the others' positions.
-fn member(
-    app: &App,
-    status: &Status,
-    (node, info, is_voter): (NodeId, MemberInfo, bool),
-) -> Member {
-    let is_here = node.0 == app.identity().member_id;
+/// Describes a member from this node's view. Only the leader knows the positions of other members.
+fn member(app: &App, status: &Status, node: NodeId, info: MemberInfo, is_voter: bool) -> Member {
+    let is_local = node.0 == app.member_id();
     let role = match is_voter {
         _ if status.leader == Some(node) => MemberRole::Leader,
         true => MemberRole::Follower,
         false => MemberRole::Learner,
     };
     let peer = status.peers.iter().find(|peer| peer.node == node);
-    let applied = is_here.then(|| app.coordinator().applied_index());
-    let matched = match is_here {
+    let applied = is_local.then(|| app.coordinator().applied_index());
+    let matched = match is_local {
         true => Some(status.commit.0),
         false => peer.map(|peer| peer.matched.0.min(status.commit.0)),
     };
@@ -263,11 +293,11 @@ fn member(
         to_vote: info.is_to_vote,
         client_url: info.client_urls.into_iter().next().unwrap_or_default(),
         peer_url: info.peer_url,
-        reachable: if is_here { Some(true) } else { peer.map(|peer| peer.reachable) },
+        reachable: if is_local { Some(true) } else { peer.map(|peer| peer.reachable) },
         commit_index: matched,
         applied_index: applied,
         lag_entries: matched
             .map(|matched| status.commit.0.saturating_sub(applied.unwrap_or(matched))),
-        disk_bytes: is_here.then(|| app.groups().wal().stats().disk_bytes),
+        disk_bytes: is_local.then(|| app.groups().wal().stats().disk_bytes),
     }
 }

@@ -1,4 +1,4 @@
-//! `If-Match` and `If-None-Match` as comparisons.
+//! Converts `If-Match` and `If-None-Match` into transaction comparisons.
 
 use axum::http::{HeaderMap, HeaderName, header};
 use bytes::Bytes;
@@ -34,7 +34,7 @@ impl Condition {
         }
     }
 
-    /// Whether a reader says that it has this revision already.
+    /// Returns true if `If-None-Match` names the current revision.
     pub(super) fn is_unchanged(headers: &HeaderMap, current: Revision) -> bool {
         match tag(headers, header::IF_NONE_MATCH) {
             Ok(Some(Tag::Revision(revision))) => revision == current,
@@ -63,7 +63,7 @@ enum Tag {
     Revision(Revision),
 }
 
-/// One mod revision, with or without quotes, or `*`.
+/// Parses an entity tag: one mod revision, with or without quotes, or `*`.
 fn tag(headers: &HeaderMap, name: HeaderName) -> Result<Option<Tag>, Problem> {
     let Some(value) = headers.get(&name) else { return Ok(None) };
     let text = value.to_str().unwrap_or_default().trim();
@@ -89,7 +89,7 @@ mod tests {
     }
 
     #[test]
-    fn conditions_are_revisions_or_stars() {
+    fn condition_is_single_revision_or_wildcard() {
         check(header::IF_MATCH, "\"7\"", Some(Condition::At(Revision(7))));
         check(header::IF_MATCH, "7", Some(Condition::At(Revision(7))));
         check(header::IF_MATCH, "*", Some(Condition::Exists));

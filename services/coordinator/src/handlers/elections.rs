@@ -1,4 +1,4 @@
-//! `/v1/elections`.
+//! `/v1/elections`: leader elections for applications.
 
 use api::coordinator::{
     CAMPAIGN, CampaignRequest, Candidate, ELECTION, Election, LeaseId as WireLeaseId, OBSERVE,
@@ -12,17 +12,17 @@ use chassis::extract::{Json, Path};
 use chassis::problem::Problem;
 use chassis::sse;
 
-use super::idempotency::{IdempotencyKey, Once};
+use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
 use super::params::invalid;
 use super::quorum_loss;
 use super::wait_queue;
 use super::watch::json;
 use super::wire;
-use super::{App, State};
+use super::{App, Authenticated};
 use crate::locks::election_observer::{Observation, Observer};
-use crate::locks::wait_queue::TurnError;
-use crate::store::{Enqueue, Record, places};
+use crate::locks::wait_queue::AcquireError;
+use crate::store::{Enqueue, Record, waiter_keys};
 
 pub(super) fn router() -> Router<App> {
     Router::new()
@@ -54,27 +54,33 @@ pub(super) fn router() -> Router<App> {
             clients are already waiting."),
     ))]
 pub(super) async fn campaign(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(name): Path<String>,
     deadline: Option<Deadline>,
-    Once(once, request): Once<Option<Json<CampaignRequest>>>,
+    Idempotent(idempotency, request): Idempotent<Option<Json<CampaignRequest>>>,
 ) -> Result<Json<Candidate>, Problem> {
     let CampaignRequest { value, ttl_seconds, wait_seconds, lease } =
         request.map(|Json(request)| request).unwrap_or_default();
     let (lease, ttl_seconds) = wait_queue::lease(lease, ttl_seconds)?;
-    let patience = wait_queue::patience(wait_seconds, deadline)?;
-    let said = value.map(|value| value.decode()).transpose();
-    let said = said.map_err(|error| invalid(format!("value: {error}")))?.unwrap_or_default();
-    app.check_len(said.len())?;
-    let ask =
-        Enqueue { name: wait_queue::name(&name)?, value: said, lease, ttl_seconds, replace: true };
+    let limit = wait_queue::wait_limit(wait_seconds, deadline)?;
+    let decoded = value.map(|value| value.decode()).transpose();
+    let decoded = decoded.map_err(|error| invalid(format!("value: {error}")))?.unwrap_or_default();
+    app.check_len(decoded.len())?;
+    let enqueue = Enqueue {
+        name: wait_queue::name(&name)?,
+        value: decoded,
+        lease,
+        ttl_seconds,
+        replace: true,
+    };
     let problem = |error| wait_queue::problem("election", &name, &error);
-    let place = app.line().turn(once, ask, patience).await.map_err(problem)?.place;
-    let key = place.key.clone();
-    // This node has answered for the place, so it has the place: nothing can fail any more.
+    let waiter =
+        app.wait_queue().acquire(idempotency, enqueue, limit).await.map_err(problem)?.waiter;
+    let key = waiter.key.clone();
+    // This node has applied the waiter, so a local read finds it and cannot fail.
     let record = app.coordinator().recent().await.mvcc.get(&key).cloned();
-    let record = record.filter(|record| record.create_revision == place.token);
-    let record = record.ok_or_else(|| problem(TurnError::Ended(place.lease)))?;
+    let record = record.filter(|record| record.create_revision == waiter.token);
+    let record = record.ok_or_else(|| problem(AcquireError::Ended(waiter.lease)))?;
     Ok(Json(candidate(&name, &record)))
 }
 
@@ -88,15 +94,15 @@ pub(super) async fn campaign(
         (status = 200, body = Election, description = "The leader and the waiting candidates."),
     ))]
 pub(super) async fn show(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
     let key = wait_queue::name(&name)?;
     let store = app.coordinator().snapshot().await?;
-    app.coordinator().may_read(&store, &places(&key))?;
+    app.coordinator().may_read(&store, &waiter_keys(&key))?;
     let election = name.clone();
     let mut candidates =
-        store.mvcc.scan_line(&key).map(move |record| candidate(&election, &record));
+        store.mvcc.scan_wait_queue(&key).map(move |record| candidate(&election, &record));
     let leader = candidates.next();
     let head = Election { revision: store.revision().0, leader, candidates: Vec::new(), name };
     let mut body = JsonBody::default();
@@ -128,7 +134,7 @@ fn candidate(name: &str, record: &Record) -> Candidate {
             leader. `error` ends the stream when the node has lost the quorum."),
     ))]
 pub(super) async fn observe(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
     quorum_loss::check(&app)?;
@@ -142,7 +148,7 @@ pub(super) async fn observe(
                 json(&vacant).named("vacant")
             }
         };
-        Some((sse::Piece::from(event.id(revision)), (observer, name)))
+        Some((sse::Chunk::from(event.id(revision)), (observer, name)))
     });
     Ok(quorum_loss::event_stream(&app, events))
 }
@@ -165,11 +171,11 @@ pub(super) async fn observe(
             description = "`idempotency-mismatch`: the key was used for a different request."),
     ))]
 pub(super) async fn resign(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(name): Path<String>,
-    Once(once, Json(request)): Once<Json<ResignRequest>>,
+    Idempotent(idempotency, Json(request)): Idempotent<Json<ResignRequest>>,
 ) -> Result<Json<Released>, Problem> {
     let lease = wire::lease_id(Some(request.lease.0))?;
-    let revision = wait_queue::release(&app, once, &wait_queue::name(&name)?, lease).await?;
+    let revision = wait_queue::release(&app, idempotency, &wait_queue::name(&name)?, lease).await?;
     Ok(Json(Released { revision: revision.0 }))
 }

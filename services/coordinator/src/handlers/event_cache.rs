@@ -1,45 +1,43 @@
-//! One change is encoded once, also for watchers that are told different runs.
+//! Cache of individually encoded events, for watchers that cannot share whole chunks.
 //!
-//! Those with equal ranges share all they are told: see [`crate::watch::cache`]. Those with different ones,
-//! or with ids of their own in their messages, hear of the same change within the same few
-//! milliseconds all the same: what is alike for all of them is found here by whoever is not the
-//! first.
+//! Watchers with the same filter share chunks (see [`crate::watch::cache`]). Those with different
+//! ranges or watch IDs still send the same event within a few milliseconds of each other, so only
+//! the first one encodes it.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::store::Record;
 
-/// Changes that are remembered: about what thousands of changes a second make in the time that a
-/// crowd of watchers takes to hear of them.
+/// Enough for the changes that arrive, at thousands per second, while all watchers are notified.
 const SLOTS: usize = 512;
-/// Longer keys and values are encoded for each watcher: copying them costs as much. So all slots
-/// together take some 8 MiB at most.
-const RECORD_BYTES_MAX: usize = 4 << 10;
+/// Larger records are not cached, which limits the cache to about 8 MiB. Copying them costs as much
+/// as encoding them.
+const MAX_RECORD_BYTES: usize = 4 << 10;
 
 type Slot<T> = Mutex<Option<(Arc<Record>, T)>>;
 
-/// The newest changes as `T`. A slot holds the last one that came to it.
+/// A direct-mapped cache from records to their encoded form `T`.
 #[derive(Debug)]
-pub(super) struct Encoded<T>(Box<[Slot<T>]>);
+pub(super) struct EventCache<T>(Box<[Slot<T>]>);
 
-impl<T> Default for Encoded<T> {
+impl<T> Default for EventCache<T> {
     fn default() -> Self {
         Self((0..SLOTS).map(|_| Mutex::default()).collect())
     }
 }
 
-impl<T: Clone> Encoded<T> {
-    /// What `encode` makes of this record, made by this call or by an earlier one.
+impl<T: Clone> EventCache<T> {
+    /// Returns the cached encoding of `record`, or calls `encode` and caches the result.
     pub(super) fn get(&self, record: &Arc<Record>, encode: impl FnOnce() -> T) -> T {
-        if record.key.len() + record.value.len() > RECORD_BYTES_MAX {
+        if record.key.len() + record.value.len() > MAX_RECORD_BYTES {
             return encode();
         }
-        let place = record.mod_revision.0.wrapping_mul(31).wrapping_add(u64::from(record.order));
-        let slot = &self.0[place as usize % SLOTS];
-        // Held while encoding: whoever comes for the same change meanwhile would do it again.
+        let hash = record.mod_revision.0.wrapping_mul(31).wrapping_add(u64::from(record.order));
+        let slot = &self.0[hash as usize % SLOTS];
+        // Encode under the lock, so that concurrent watchers do not duplicate the work.
         let mut slot = slot.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some((of, encoded)) = &*slot
-            && Arc::ptr_eq(of, record)
+        if let Some((cached_record, encoded)) = &*slot
+            && Arc::ptr_eq(cached_record, record)
         {
             return encoded.clone();
         }
@@ -67,21 +65,21 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_encoded_once_and_never_taken_for_another() {
-        let encoded = Encoded::default();
-        let (first, same_place) = (record(1, 1), record(1 + SLOTS as u64, 1));
+    fn record_is_encoded_once_and_collisions_are_detected() {
+        let encoded = EventCache::default();
+        let (first, colliding) = (record(1, 1), record(1 + SLOTS as u64, 1));
         assert_eq!(encoded.get(&first, || 1), 1);
         assert_eq!(encoded.get(&first, || 2), 1);
-        assert_eq!(encoded.get(&same_place, || 3), 3);
+        assert_eq!(encoded.get(&colliding, || 3), 3);
         assert_eq!(encoded.get(&first, || 4), 4);
-        // As after a restore: the same place in another history.
+        // As after a restore: the same revision in a different history.
         assert_eq!(encoded.get(&record(1, 1), || 5), 5);
     }
 
     #[test]
-    fn long_values_are_not_kept() {
-        let encoded = Encoded::default();
-        let long = record(1, RECORD_BYTES_MAX);
+    fn large_values_are_not_cached() {
+        let encoded = EventCache::default();
+        let long = record(1, MAX_RECORD_BYTES);
         assert_eq!(encoded.get(&long, || 1), 1);
         assert_eq!(encoded.get(&long, || 2), 2);
     }

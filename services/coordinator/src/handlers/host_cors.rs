@@ -1,5 +1,8 @@
-//! Enforces `access.hosts` for all clients, and sets the CORS headers for `access.origins`. It is installed
-//! only if one of them is a list of names. [`chassis::browser`] has already rejected other origins.
+//! Host allowlist and CORS: enforces `access.hosts`, and sets the CORS headers for
+//! `access.origins`.
+//!
+//! The layer is installed only if one of them lists names. [`chassis::browser`] has already
+//! rejected other origins.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +18,7 @@ use chassis::problem::Problem;
 use super::etcd::cors;
 use crate::config::{self, ANY};
 
-/// What is restricted; `None` of a list is "any".
+/// The allowed hosts and origins. `None` allows any.
 #[derive(Debug)]
 pub(super) struct Access {
     hosts: Option<BTreeSet<String>>,
@@ -24,34 +27,34 @@ pub(super) struct Access {
 
 impl Access {
     /// Returns `None` if neither setting is a list of names.
-    pub(super) fn of(config: &config::Access) -> Option<Self> {
+    pub(super) fn from_config(config: &config::Access) -> Option<Self> {
         let is_restricted = |list: &[String]| list.iter().all(|name| name != ANY);
         let config::Access { hosts, origins, .. } = config;
         let access = Self {
-            hosts: is_restricted(hosts).then(|| hosts.iter().map(|host| bare(host)).collect()),
+            hosts: is_restricted(hosts).then(|| hosts.iter().map(|host| normalize(host)).collect()),
             origins: config.lists_origins().then(|| cors::policy(origins)),
         };
         (access.hosts.is_some() || access.origins.is_some()).then_some(access)
     }
 
-    fn knows(&self, host: &str) -> bool {
-        self.hosts.as_ref().is_none_or(|hosts| hosts.contains(&bare(host)))
+    fn allows(&self, host: &str) -> bool {
+        self.hosts.as_ref().is_none_or(|hosts| hosts.contains(&normalize(host)))
     }
 }
 
-/// A name as it is compared.
-fn bare(host: &str) -> String {
+/// Normalizes a host name for comparison.
+fn normalize(host: &str) -> String {
     host.trim_matches(['[', ']']).to_ascii_lowercase()
 }
 
-/// The name that a request calls this node by, without a port.
+/// Returns the host of a request, without the port.
 fn host(request: &Request) -> &str {
-    // HTTP/2 has it in the URI.
+    // HTTP/2 carries the authority in the URI.
     let authority = request.uri().authority().map(|authority| authority.as_str());
-    let named = || request.headers().get(header::HOST)?.to_str().ok();
-    let authority = authority.or_else(named).unwrap_or_default();
+    let host_header = || request.headers().get(header::HOST)?.to_str().ok();
+    let authority = authority.or_else(host_header).unwrap_or_default();
     match authority.rsplit_once(':') {
-        // The last colon of a bare IPv6 address is none before a port.
+        // The last colon of an IPv6 address without a port is not a port separator.
         Some((host, port))
             if !port.contains(']') && (host.ends_with(']') || !host.contains(':')) =>
         {
@@ -61,10 +64,9 @@ fn host(request: &Request) -> &str {
     }
 }
 
-/// The paths of an etcd.
-fn is_etcds(path: &str) -> bool {
+fn is_etcd_path(path: &str) -> bool {
     matches!(path, "/health" | "/version")
-        || ["/v3/", "/v3beta/"].iter().any(|face| path.starts_with(face))
+        || ["/v3/", "/v3beta/"].iter().any(|prefix| path.starts_with(prefix))
 }
 
 pub(super) async fn guard(
@@ -72,11 +74,11 @@ pub(super) async fn guard(
     request: Request,
     next: Next,
 ) -> Response {
-    let is_etcds = is_etcds(request.uri().path());
-    if !access.knows(host(&request)) {
-        return misdirected(host(&request), is_etcds);
+    let is_etcd = is_etcd_path(request.uri().path());
+    if !access.allows(host(&request)) {
+        return misdirected(host(&request), is_etcd);
     }
-    let Some(policy) = access.origins.as_ref().filter(|_| is_etcds) else {
+    let Some(policy) = access.origins.as_ref().filter(|_| is_etcd) else {
         return next.run(request).await;
     };
     let cors = policy.preflight_headers(request.headers());
@@ -85,10 +87,10 @@ pub(super) async fn guard(
     response
 }
 
-/// For etcd's paths in its own words: scripts look for them.
-fn misdirected(host: &str, is_etcds: bool) -> Response {
+/// Rejects an unknown host. The etcd-compatible API uses etcd's text, which scripts match.
+fn misdirected(host: &str, is_etcd: bool) -> Response {
     let host: String = host.chars().take(300).collect();
-    if !is_etcds {
+    if !is_etcd {
         let detail = format!(
             "the host name {host:?} is not allowed; use a name listed in access.hosts, or add this \
              one"
@@ -115,8 +117,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_compared_without_its_port() {
-        for (named, expected) in [
+    fn host_is_compared_without_port() {
+        for (authority, expected) in [
             ("a.example", "a.example"),
             ("A.example:2379", "a.example"),
             ("[::1]:2379", "::1"),
@@ -124,8 +126,8 @@ mod tests {
             ("::1", "::1"),
             ("", ""),
         ] {
-            let request = Request::builder().header(header::HOST, named).body(Body::empty());
-            assert_eq!(bare(host(&request.unwrap())), expected, "{named}");
+            let request = Request::builder().header(header::HOST, authority).body(Body::empty());
+            assert_eq!(normalize(host(&request.unwrap())), expected, "{authority}");
         }
         let request = Request::builder().uri("http://b.example:1/v3/kv/put").body(Body::empty());
         assert_eq!(host(&request.unwrap()), "b.example");
@@ -133,6 +135,6 @@ mod tests {
 
     #[test]
     fn default_settings_install_no_guard() {
-        assert!(Access::of(&config::Access::default()).is_none());
+        assert!(Access::from_config(&config::Access::default()).is_none());
     }
 }

@@ -1,7 +1,7 @@
-//! `Idempotency-Key`: a request that comes again is answered as it was the first time.
+//! The `Idempotency-Key` header: a retried request gets the response to the original one.
 //!
-//! It counts for everything that would do something else the second time. Keepalives and
-//! heartbeats are meant to be repeated and take no notice of it.
+//! It applies to every request that would have a different effect the second time. Keepalives and
+//! heartbeats are meant to be sent repeatedly and ignore it.
 //!
 //! With authentication, a key is scoped to the client's token name or user.
 
@@ -22,7 +22,7 @@ use crate::store;
 
 const IDEMPOTENCY_KEY: HeaderName = HeaderName::from_static(api::headers::IDEMPOTENCY_KEY);
 
-/// The `Idempotency-Key` header as an OpenAPI parameter. [`Once`] reads it.
+/// The `Idempotency-Key` header as an OpenAPI parameter. [`Idempotent`] reads it.
 #[derive(utoipa::IntoParams)]
 #[into_params(parameter_in = Header)]
 #[expect(dead_code, reason = "used only for the OpenAPI document")]
@@ -33,10 +33,10 @@ pub(super) struct IdempotencyKey {
     key: Option<String>,
 }
 
-/// The body of a request, with its name if it has one.
-pub(super) struct Once<T>(pub(super) Option<store::Request>, pub(super) T);
+/// Extracts the body of a request, with its idempotency key and fingerprint if it has a key.
+pub(super) struct Idempotent<T>(pub(super) Option<store::Request>, pub(super) T);
 
-impl<T: FromRequest<App, Rejection = Problem>> FromRequest<App> for Once<T> {
+impl<T: FromRequest<App, Rejection = Problem>> FromRequest<App> for Idempotent<T> {
     type Rejection = Problem;
 
     async fn from_request(request: Request, app: &App) -> Result<Self, Problem> {
@@ -63,7 +63,7 @@ fn key(headers: &HeaderMap) -> Result<Option<Bytes>, Problem> {
     Ok(Some(Bytes::copy_from_slice(key)))
 }
 
-/// The key to store for this client's `key`.
+/// Returns the stored form of this client's `key`.
 async fn scoped(app: &App, parts: &Parts, key: Bytes) -> Result<Bytes, Problem> {
     if let Some(principal) = chassis::Caller::of(&parts.extensions).principal() {
         return Ok(principal.scope(&key).into());
@@ -71,13 +71,14 @@ async fn scoped(app: &App, parts: &Parts, key: Bytes) -> Result<Bytes, Problem> 
     if !app.coordinator().is_auth_enabled() {
         return Ok(key);
     }
-    // Admission has read the current state, so the local one includes a token that was just issued.
+    // Authentication has done a linearizable read, so the local state includes a token that was
+    // just issued.
     let store = app.coordinator().recent().await;
     let user = app.coordinator().acting_for(actor(app, parts)).user(&store)?;
     Ok(user.map(|name| Principal::User(name).scope(&key).into()).unwrap_or(key))
 }
 
-/// What was asked: each part with its length in front. It is stored, so it stays as it is.
+/// Hashes the length-prefixed parts of a request. The result is stored, so this must not change.
 fn fingerprint(parts: &Parts, body: &[u8]) -> u128 {
     let condition = |name| parts.headers.get(name).map_or(&b""[..], |value| value.as_bytes());
     let target = parts.uri.path_and_query().map_or("", |target| target.as_str());
@@ -108,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn method_target_conditions_and_body_all_count() {
+    fn fingerprint_covers_method_target_conditions_and_body() {
         let first = fingerprint(&parts("PUT", "/v1/kv/a", None), b"1");
         assert_eq!(first, fingerprint(&parts("PUT", "/v1/kv/a", None), b"1"));
         for (method, target, tag, body) in [
@@ -124,9 +125,9 @@ mod tests {
         }
     }
 
-    /// Stored answers are found by it.
+    /// Cached replies in existing stores depend on this value.
     #[test]
-    fn the_fingerprint_is_stable() {
+    fn fingerprint_is_stable() {
         let fingerprint = fingerprint(&parts("PUT", "/v1/kv/a", Some("\"7\"")), b"body");
         assert_eq!(format!("{fingerprint:032x}"), "7c806a27911c19a787aafa9a8cb68265");
     }

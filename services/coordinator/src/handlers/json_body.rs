@@ -165,7 +165,8 @@ fn write(chunk: &mut Vec<u8>, value: &impl Serialize) {
     serde_json::to_writer(chunk, value).expect("serializing a response cannot fail");
 }
 
-/// Whether these records fit into one chunk. The hot paths then serialize the response directly.
+/// Returns true if these records fit into one chunk. The hot paths then serialize the response
+/// directly.
 pub(super) fn are_few(records: &[Arc<Record>]) -> bool {
     records_bytes(records) <= FIRST_CHUNK_BYTES
 }

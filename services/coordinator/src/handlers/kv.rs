@@ -1,4 +1,4 @@
-//! `/v1/kv`: raw values, for curl.
+//! `/v1/kv`: reads and writes keys, with raw values as bodies.
 
 use api::coordinator::{DeleteReply, KeyPage, PutReply, REVISION_HEADER};
 use api::problem::Code;
@@ -13,21 +13,21 @@ use chassis::{RouteTable, extract};
 use serde::Serialize;
 
 use super::condition::Condition;
-use super::idempotency::{IdempotencyKey, Once};
+use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
 use super::params::{Params, encode, invalid, key, quoted};
 use super::wire::{key_value, lease_id};
-use super::{App, State};
+use super::{App, Authenticated};
 use crate::coordinator::Change;
-use crate::error::{Refusal as _, refused};
+use crate::error::ToProblem as _;
 use crate::store::{Delete, KeyRange, Op, OpResult, PageLimit, Put, Revision, Txn, TxnResult};
 
 const REVISION: HeaderName = HeaderName::from_static(REVISION_HEADER);
 
-const PAGE_DEFAULT: usize = 100;
+const DEFAULT_PAGE_KEYS: usize = 100;
 const PAGE_MAX: usize = 10_000;
-/// Keys and values that one page may hold.
-const PAGE_BYTES: usize = 4 << 20;
+/// Maximum bytes of keys and values in one page.
+const MAX_PAGE_BYTES: usize = 4 << 20;
 
 pub(super) fn routes() -> RouteTable<App> {
     RouteTable::new()
@@ -65,7 +65,10 @@ pub(super) fn routes() -> RouteTable<App> {
         (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
         (status = 416, description = "The revision does not exist yet."),
     ))]
-pub(super) async fn read(State(app): State<App>, request: Request) -> Result<Response, Problem> {
+pub(super) async fn read(
+    Authenticated(app): Authenticated,
+    request: Request,
+) -> Result<Response, Problem> {
     let key = key(request.uri())?;
     let params = Params::parse(request.uri().query(), &["meta", "revision", "consistency"])?;
     let (meta, revision) = (params.flag("meta")?, revision(&params)?);
@@ -85,14 +88,14 @@ pub(super) async fn read(State(app): State<App>, request: Request) -> Result<Res
         let problem = Problem::new(Code::KeyNotFound, detail);
         return Ok(([(REVISION_HEADER, store.revision().to_string())], problem).into_response());
     };
-    let answer = Answer { now: store.revision(), tag: Some(record.mod_revision) };
+    let response = KvResponse { store_revision: store.revision(), etag: Some(record.mod_revision) };
     if Condition::is_unchanged(request.headers(), record.mod_revision) {
-        return Ok(answer.empty(StatusCode::NOT_MODIFIED));
+        return Ok(response.empty(StatusCode::NOT_MODIFIED));
     }
     if meta {
-        return Ok(answer.json(StatusCode::OK, &key_value(record, false)));
+        return Ok(response.json(StatusCode::OK, &key_value(record, false)));
     }
-    Ok(answer.value(&record.value))
+    Ok(response.value(&record.value))
 }
 
 /// Create or replace a key
@@ -128,16 +131,20 @@ pub(super) async fn read(State(app): State<App>, request: Request) -> Result<Res
             description = "`idempotency-mismatch`: the key was used for a different request."),
         (status = 429, description = "`limit-reached`: the store has reached `quota_bytes`."),
     ))]
-pub(super) async fn write(State(app): State<App>, request: Request) -> Result<Response, Problem> {
+pub(super) async fn write(
+    Authenticated(app): Authenticated,
+    request: Request,
+) -> Result<Response, Problem> {
     let key = key(request.uri())?;
     let params = Params::parse(request.uri().query(), &["lease"])?;
     let lease = lease_id(params.number("lease")?)?;
     let condition = Condition::from_headers(request.headers())?;
-    let Once(request, extract::Body(body)) = Once::from_request(request, &app).await?;
+    let Idempotent(idempotency, extract::Body(body)) =
+        Idempotent::from_request(request, &app).await?;
     app.check_len(body.len())?;
     let put = Put { key: key.clone(), value: Some(body), lease: Some(lease), previous: false };
     let result =
-        conditional(app.coordinator().once(request), &key, condition, Op::Put(put)).await?;
+        conditional(app.coordinator().once(idempotency), &key, condition, Op::Put(put)).await?;
     let Some(OpResult::Put { record, .. }) = result.results.first() else {
         unreachable!("a put operation returns a put result")
     };
@@ -148,8 +155,8 @@ pub(super) async fn write(State(app): State<App>, request: Request) -> Result<Re
         create_revision: record.create_revision.0,
         version: record.version,
     };
-    let answer = Answer { now: result.revision, tag: Some(record.mod_revision) };
-    Ok(answer.json(status, &reply))
+    let response = KvResponse { store_revision: result.revision, etag: Some(record.mod_revision) };
+    Ok(response.json(status, &reply))
 }
 
 /// Delete a key or a prefix
@@ -176,11 +183,14 @@ pub(super) async fn write(State(app): State<App>, request: Request) -> Result<Re
         (status = 422,
             description = "`idempotency-mismatch`: the key was used for a different request."),
     ))]
-pub(super) async fn remove(State(app): State<App>, request: Request) -> Result<Response, Problem> {
+pub(super) async fn remove(
+    Authenticated(app): Authenticated,
+    request: Request,
+) -> Result<Response, Problem> {
     let key = key(request.uri())?;
     let params = Params::parse(request.uri().query(), &["prefix"])?;
     let condition = Condition::from_headers(request.headers())?;
-    let Once(request, extract::Body(_)) = Once::from_request(request, &app).await?;
+    let Idempotent(idempotency, extract::Body(_)) = Idempotent::from_request(request, &app).await?;
     let range = match params.flag("prefix")? {
         true if condition != Condition::None => {
             return Err(invalid(
@@ -192,27 +202,27 @@ pub(super) async fn remove(State(app): State<App>, request: Request) -> Result<R
         false => KeyRange::One(key.clone()),
     };
     let delete = Op::Delete(Delete { range, previous: false });
-    let result = conditional(app.coordinator().once(request), &key, condition, delete).await?;
+    let result = conditional(app.coordinator().once(idempotency), &key, condition, delete).await?;
     let deleted = match result.results.first() {
         Some(OpResult::Delete { deleted, .. }) => *deleted,
         _ => 0,
     };
     let reply = DeleteReply { revision: result.revision.0, deleted };
-    Ok(Answer { now: result.revision, tag: None }.json(StatusCode::OK, &reply))
+    Ok(KvResponse { store_revision: result.revision, etag: None }.json(StatusCode::OK, &reply))
 }
 
-/// Runs `op` if the condition on `key` holds, else answers 412 with what is there.
+/// Runs `op` if the condition on `key` holds. Otherwise fails with 412 and the current revision.
 async fn conditional(
     change: Change<'_>,
     key: &Bytes,
     condition: Condition,
     op: Op,
 ) -> Result<TxnResult, Problem> {
-    let look = crate::store::RangeQuery::of(KeyRange::One(key.clone()));
-    // Without a condition nothing is read: it takes no permission to.
-    let failure = if condition == Condition::None { vec![] } else { vec![Op::Range(look)] };
+    let current_key = crate::store::RangeQuery::of(KeyRange::One(key.clone()));
+    // An unconditional write reads nothing, so it needs no read permission.
+    let failure = if condition == Condition::None { vec![] } else { vec![Op::Range(current_key)] };
     let txn = Txn { compares: condition.compares(key), success: vec![op], failure };
-    let result = change.txn(txn).await.map_err(refused)?;
+    let result = change.txn(txn).await?;
     if result.succeeded {
         return Ok(result);
     }
@@ -257,11 +267,14 @@ async fn conditional(
         (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
         (status = 416, description = "The revision does not exist yet."),
     ))]
-pub(super) async fn list(State(app): State<App>, request: Request) -> Result<Response, Problem> {
+pub(super) async fn list(
+    Authenticated(app): Authenticated,
+    request: Request,
+) -> Result<Response, Problem> {
     const KNOWN: &[&str] = &["prefix", "start", "limit", "keys_only", "revision", "consistency"];
     let params = Params::parse(request.uri().query(), KNOWN)?;
     let (revision, keys_only) = (revision(&params)?, params.flag("keys_only")?);
-    let keys @ 1..=PAGE_MAX = params.number("limit")?.unwrap_or(PAGE_DEFAULT) else {
+    let keys @ 1..=PAGE_MAX = params.number("limit")?.unwrap_or(DEFAULT_PAGE_KEYS) else {
         return Err(invalid(format!("limit must be between 1 and {PAGE_MAX}")));
     };
     let range = page_range(params.bytes("prefix").unwrap_or_default(), params.bytes("start"));
@@ -269,7 +282,7 @@ pub(super) async fn list(State(app): State<App>, request: Request) -> Result<Res
     let store = app.read(is_serializable(&params)?).await?;
     app.coordinator().may_read(&store, &range)?;
     app.coordinator().metrics().ranges.inc();
-    let limit = PageLimit { keys, bytes: PAGE_BYTES };
+    let limit = PageLimit { keys, bytes: MAX_PAGE_BYTES };
     let page =
         store.mvcc.page(&range, revision, limit, keys_only).map_err(|error| error.problem())?;
     let reply =
@@ -281,14 +294,14 @@ pub(super) async fn list(State(app): State<App>, request: Request) -> Result<Res
         body.text(r#","next":"#).value(&encode(&next));
     }
     body.text("}");
-    let now = [(REVISION, HeaderValue::from(store.revision().0))];
-    Ok((now, body.into_response(&app, store.revision())).into_response())
+    let store_revision = [(REVISION, HeaderValue::from(store.revision().0))];
+    Ok((store_revision, body.into_response(&app, store.revision())).into_response())
 }
 
-/// The keys of a prefix, from `start` on.
+/// Returns the keys with `prefix` from `start` on.
 fn page_range(prefix: Bytes, start: Option<Bytes>) -> KeyRange {
     let all = KeyRange::prefix(prefix);
-    let Some(start) = start.filter(|start| all.start() < start) else { return all };
+    let Some(start) = start.filter(|start| start > all.start()) else { return all };
     match all {
         KeyRange::Between { end, .. } => KeyRange::Between { start, end },
         KeyRange::From(_) | KeyRange::One(_) => KeyRange::From(start),
@@ -306,14 +319,15 @@ fn is_serializable(params: &Params) -> Result<bool, Problem> {
     Ok(params.choice("consistency", &["linearizable", "serializable"])? == "serializable")
 }
 
-/// What all answers have: the store's revision and, where there is one, the key's as a tag.
-struct Answer {
-    now: Revision,
-    tag: Option<Revision>,
+/// Builds a response with the store's revision in `x-revision` and the key's mod revision in
+/// `ETag`.
+struct KvResponse {
+    store_revision: Revision,
+    etag: Option<Revision>,
 }
 
-impl Answer {
-    /// Whatever a value holds, a browser must not run it.
+impl KvResponse {
+    /// Returns a raw value, with headers that keep a browser from executing it.
     fn value(&self, value: &Bytes) -> Response {
         let is_text = str::from_utf8(value).is_ok();
         let kind = if is_text { "text/plain; charset=utf-8" } else { "application/octet-stream" };
@@ -337,11 +351,11 @@ impl Answer {
     }
 
     fn with(&self, status: StatusCode, body: Body) -> Response {
-        let mut headers = HeaderMap::with_capacity(App::HEADERS);
-        headers.insert(REVISION, HeaderValue::from(self.now.0));
-        if let Some(revision) = self.tag {
-            let tag = HeaderValue::try_from(format!("\"{revision}\""));
-            headers.insert(header::ETAG, tag.expect("the ETag is valid ASCII"));
+        let mut headers = HeaderMap::with_capacity(App::HEADER_CAPACITY);
+        headers.insert(REVISION, HeaderValue::from(self.store_revision.0));
+        if let Some(revision) = self.etag {
+            let etag = HeaderValue::try_from(format!("\"{revision}\""));
+            headers.insert(header::ETAG, etag.expect("the ETag is valid ASCII"));
         }
         let mut response = Response::new(body);
         *response.status_mut() = status;

@@ -1,4 +1,4 @@
-//! `/v1/leases`.
+//! `/v1/leases`: grants, renews and revokes leases.
 
 use api::coordinator::{
     Lease, LeaseGrantRequest, LeaseId as WireLeaseId, LeaseList, LeaseRevoked, Text,
@@ -10,12 +10,12 @@ use axum::routing::{get, post, put};
 use chassis::extract::{Body, Json, Path};
 use chassis::problem::Problem;
 
-use super::idempotency::{IdempotencyKey, Once};
+use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
 use super::params::{invalid, quoted};
 use super::wire;
-use super::{App, State};
-use crate::error::{Refusal as _, refused};
+use super::{App, Authenticated};
+use crate::error::ToProblem as _;
 use crate::store::{LeaseId, LeaseNotFound, MAX_TTL_SECONDS};
 
 pub(super) fn router() -> Router<App> {
@@ -40,15 +40,15 @@ pub(super) fn router() -> Router<App> {
             description = "`idempotency-mismatch`: the key was used for a different request."),
     ))]
 pub(super) async fn grant(
-    State(app): State<App>,
-    Once(name, Json(request)): Once<Json<LeaseGrantRequest>>,
+    Authenticated(app): Authenticated,
+    Idempotent(idempotency, Json(request)): Idempotent<Json<LeaseGrantRequest>>,
 ) -> Result<(StatusCode, Json<Lease>), Problem> {
     if !(1..=MAX_TTL_SECONDS).contains(&request.ttl_seconds) {
         return Err(invalid(format!("ttl_seconds must be between 1 and {MAX_TTL_SECONDS}")));
     }
     let id = wire::lease_id(request.id.map(|id| id.0))?;
-    let grant = app.coordinator().once(name).grant(id, request.ttl_seconds);
-    let lease = grant.await.map_err(refused)?;
+    let grant = app.coordinator().once(idempotency).grant(id, request.ttl_seconds);
+    let lease = grant.await?;
     Ok((StatusCode::CREATED, Json(wire::renewed(&lease))))
 }
 
@@ -57,7 +57,7 @@ pub(super) async fn grant(
     responses(
         (status = 200, body = LeaseList, description = "All leases, ordered by expiry time."),
     ))]
-pub(super) async fn list(State(app): State<App>) -> Result<Response, Problem> {
+pub(super) async fn list(Authenticated(app): Authenticated) -> Result<Response, Problem> {
     let store = app.coordinator().snapshot().await?;
     let now_ms = app.coordinator().now_ms();
     let leases = store.leases.to_iter_by_deadline().map(move |lease| wire::lease(&lease, now_ms));
@@ -78,13 +78,13 @@ pub(super) async fn list(State(app): State<App>) -> Result<Response, Problem> {
         (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
     ))]
 pub(super) async fn show(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(id): Path<String>,
 ) -> Result<Response, Problem> {
     let id = parse(&id)?;
     let store = app.coordinator().snapshot().await?;
     let lease = store.leases.get(id).ok_or_else(|| LeaseNotFound(id).problem())?;
-    app.may_see_keys(&store, lease)?;
+    app.may_read_lease_keys(&store, lease)?;
     let head = Lease { keys: Some(Vec::new()), ..wire::lease(lease, app.coordinator().now_ms()) };
     let keys = lease.keys.clone().into_iter().map(|key| Text::from_bytes(&key));
     let mut body = JsonBody::default();
@@ -105,10 +105,10 @@ pub(super) async fn show(
         (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
     ))]
 pub(super) async fn keep_alive(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(id): Path<String>,
 ) -> Result<Json<Lease>, Problem> {
-    let lease = app.coordinator().keep_alive(parse(&id)?).await.map_err(refused)?;
+    let lease = app.coordinator().keep_alive(parse(&id)?).await?;
     Ok(Json(wire::renewed(&lease)))
 }
 
@@ -128,12 +128,12 @@ pub(super) async fn keep_alive(
             description = "`idempotency-mismatch`: the key was used for a different request."),
     ))]
 pub(super) async fn revoke(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(id): Path<String>,
-    Once(name, Body(_)): Once<Body>,
+    Idempotent(idempotency, Body(_)): Idempotent<Body>,
 ) -> Result<Json<LeaseRevoked>, Problem> {
     let id = parse(&id)?;
-    let revoked = app.coordinator().once(name).revoke(id).await.map_err(refused)?;
+    let revoked = app.coordinator().once(idempotency).revoke(id).await?;
     Ok(Json(LeaseRevoked { revision: revoked.revision.0, deleted: revoked.deleted }))
 }
 

@@ -1,4 +1,4 @@
-//! `/v1/locks`.
+//! `/v1/locks`: distributed locks with fencing tokens.
 
 use api::coordinator::{
     LOCK, LeaseId as WireLeaseId, Lock, LockPlace, LockRequest, LockState, Released,
@@ -12,13 +12,13 @@ use chassis::deadline::Deadline;
 use chassis::extract::{Body, Json, Path};
 use chassis::problem::Problem;
 
-use super::idempotency::{IdempotencyKey, Once};
+use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
 use super::params::{Params, invalid};
 use super::wait_queue;
 use super::wire;
-use super::{App, State};
-use crate::store::{Enqueue, Record, Store, places};
+use super::{App, Authenticated};
+use crate::store::{Enqueue, Record, Store, waiter_keys};
 
 const MAX_OWNER_BYTES: usize = 1024;
 
@@ -50,10 +50,10 @@ pub(super) fn router() -> Router<App> {
             clients are already waiting."),
     ))]
 pub(super) async fn acquire(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(name): Path<String>,
     deadline: Option<Deadline>,
-    Once(once, request): Once<Option<Json<LockRequest>>>,
+    Idempotent(idempotency, request): Idempotent<Option<Json<LockRequest>>>,
 ) -> Result<Json<Lock>, Problem> {
     let LockRequest { ttl_seconds, wait_seconds, owner, lease } =
         request.map(|Json(request)| request).unwrap_or_default();
@@ -62,13 +62,19 @@ pub(super) async fn acquire(
         return Err(invalid(format!("owner must be at most {MAX_OWNER_BYTES} bytes long")));
     }
     let (lease, ttl_seconds) = wait_queue::lease(lease, ttl_seconds)?;
-    let patience = wait_queue::patience(wait_seconds, deadline)?;
+    let limit = wait_queue::wait_limit(wait_seconds, deadline)?;
     let value = Bytes::from(owner.clone());
-    let ask = Enqueue { name: wait_queue::name(&name)?, value, lease, ttl_seconds, replace: false };
-    let turn = app.line().turn(once, ask, patience).await;
-    let place = turn.map_err(|error| wait_queue::problem("lock", &name, &error))?.place;
-    let owner = if owner.is_empty() { place.lease.to_string() } else { owner };
-    Ok(Json(Lock { name, lease: WireLeaseId(place.lease.0), fencing_token: place.token.0, owner }))
+    let enqueue =
+        Enqueue { name: wait_queue::name(&name)?, value, lease, ttl_seconds, replace: false };
+    let acquired = app.wait_queue().acquire(idempotency, enqueue, limit).await;
+    let waiter = acquired.map_err(|error| wait_queue::problem("lock", &name, &error))?.waiter;
+    let owner = if owner.is_empty() { waiter.lease.to_string() } else { owner };
+    Ok(Json(Lock {
+        name,
+        lease: WireLeaseId(waiter.lease.0),
+        fencing_token: waiter.token.0,
+        owner,
+    }))
 }
 
 /// Get a lock
@@ -81,22 +87,26 @@ pub(super) async fn acquire(
         (status = 200, body = LockState, description = "The holder and the waiters."),
     ))]
 pub(super) async fn show(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
     let key = wait_queue::name(&name)?;
     let store = app.coordinator().snapshot().await?;
-    app.coordinator().may_read(&store, &places(&key))?;
+    app.coordinator().may_read(&store, &waiter_keys(&key))?;
     let now_ms = app.coordinator().now_ms();
     let revision = store.revision();
-    let mut places = store.mvcc.scan_line(&key).map(move |record| place(&store, &record, now_ms));
-    let head = LockState { name, revision: revision.0, holder: places.next(), waiters: Vec::new() };
+    let mut waiters = store
+        .mvcc
+        .scan_wait_queue(&key)
+        .map(move |record| describe_waiter(&store, &record, now_ms));
+    let head =
+        LockState { name, revision: revision.0, holder: waiters.next(), waiters: Vec::new() };
     let mut body = JsonBody::default();
-    body.unclosed(&head, "]}").items(places).text("]}");
+    body.unclosed(&head, "]}").items(waiters).text("]}");
     Ok(body.into_response(&app, revision))
 }
 
-fn place(store: &Store, record: &Record, now_ms: u64) -> LockPlace {
+fn describe_waiter(store: &Store, record: &Record, now_ms: u64) -> LockPlace {
     let lease = store.leases.get(record.lease);
     LockPlace {
         owner: wait_queue::owner(record),
@@ -125,10 +135,10 @@ fn place(store: &Store, record: &Record, now_ms: u64) -> LockPlace {
             description = "`idempotency-mismatch`: the key was used for a different request."),
     ))]
 pub(super) async fn release(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(name): Path<String>,
     RawQuery(query): RawQuery,
-    Once(once, Body(_)): Once<Body>,
+    Idempotent(idempotency, Body(_)): Idempotent<Body>,
 ) -> Result<Json<Released>, Problem> {
     let lease = Params::parse(query.as_deref(), &["lease"])?.number("lease")?;
     let lease = lease.ok_or_else(|| {
@@ -137,6 +147,6 @@ pub(super) async fn release(
         )
     })?;
     let lease = wire::lease_id(Some(lease))?;
-    let revision = wait_queue::release(&app, once, &wait_queue::name(&name)?, lease).await?;
+    let revision = wait_queue::release(&app, idempotency, &wait_queue::name(&name)?, lease).await?;
     Ok(Json(Released { revision: revision.0 }))
 }

@@ -1,4 +1,4 @@
-//! How a node that was added is to be started.
+//! Builds the command line and the configuration file for starting a member that was just added.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -6,21 +6,24 @@ use std::fmt::Write as _;
 use api::coordinator::{Member, MemberStart};
 use raft_node::MemberList;
 
-/// What stands where the operator has to choose.
+/// Placeholder for a name that the operator must choose.
 const NAME: &str = "NAME";
 
-pub(super) fn of(member: &Member, list: &MemberList) -> MemberStart {
+pub(super) fn instructions(member: &Member, list: &MemberList) -> MemberStart {
     let name = if member.name.is_empty() { NAME } else { &member.name };
     let others = list.members.iter().filter(|other| other.node.to_string() != member.id);
     let others = others.filter(|other| !other.info.is_awaited && !other.info.peer_url.is_empty());
     let mut peers: BTreeMap<&str, &str> =
         others.map(|other| (other.info.name.as_str(), other.info.peer_url.as_str())).collect();
     peers.insert(name, &member.peer_url);
-    let port = authority(&member.peer_url);
-    MemberStart { command: command(name, port, &peers), config: config(name, port, &peers) }
+    let peer_listen = authority(&member.peer_url);
+    MemberStart {
+        command: command(name, peer_listen, &peers),
+        config: config(name, peer_listen, &peers),
+    }
 }
 
-/// Where it is reached is as a rule where it listens.
+/// Returns the host and port of the peer URL, which is usually also the listen address.
 fn authority(url: &str) -> &str {
     url.split_once("://").map_or(url, |(_, rest)| rest).trim_end_matches('/')
 }

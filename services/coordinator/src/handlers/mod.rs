@@ -1,4 +1,4 @@
-//! HTTP: the native face under `/v1`, and the face of an etcd under `/v3`.
+//! HTTP handlers: the native API under `/v1`, and the etcd-compatible API under `/v3` ([`etcd`]).
 
 mod audit;
 mod caller;
@@ -16,7 +16,7 @@ mod locks;
 mod member_start;
 mod object_limit;
 mod params;
-pub(crate) mod peers;
+
 mod permissions;
 mod quorum_loss;
 mod services;
@@ -29,15 +29,16 @@ mod wire;
 
 use std::sync::Arc;
 
-use api::coordinator::{Candidate, Instance, Op, OpResult, WatchEvent};
+use api::coordinator::latest::Instance;
+use api::coordinator::{Candidate, Op, OpResult, WatchEvent};
+use api::etcd::EncodedEvent;
 use api::problem::Code;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use axum::routing::get;
 use chassis::problem::Problem;
-use chassis::{Context, Front, RouteTable, sse};
+use chassis::{Context, FastPath, RouteTable, sse};
 use raft_node::{Groups, Members};
-use serde_json::value::RawValue;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -45,28 +46,28 @@ use utoipa::OpenApi as _;
 
 use crate::authn::Authenticator;
 use crate::backup::Backups;
-use crate::cluster::member::GROUP;
+use crate::cluster::member::Member;
 use crate::cluster::quorum::QuorumMonitor;
 use crate::config::Config;
-use crate::coordinator::{Coordinator, Failure};
-use crate::identity::Identity;
-use crate::locks::wait_queue::Line;
+use crate::coordinator::Coordinator;
+use crate::error::Failure;
+use crate::locks::wait_queue::WaitQueue;
+use crate::state_machine::GROUP;
 use crate::store::{Actor, Caller, KeyRange, Lease, Snapshot, Store};
-use crate::watch::cache::Runs;
-use caller::State;
-pub(crate) use etcd::{BOUNDS, faces};
-use event_cache::Encoded;
+use crate::watch::cache::WatchCache;
+use caller::Authenticated;
+pub(crate) use etcd::{LIMIT_OVERRIDES, error_formats};
+use event_cache::EventCache;
 use host_cors::Access;
 
-/// The etcd whose behaviour `/v3` shows. Clients parse both and decide by them what they may use.
+/// The etcd release that `/v3` emulates. Clients parse both versions for feature detection.
 const ETCD_VERSION: &str = "3.5.21";
 const ETCD_CLUSTER_VERSION: &str = "3.5.0";
 
-/// What handlers work with.
+/// The state of the handlers. Each request gets a clone that acts on behalf of its client.
 #[derive(Clone)]
 pub(crate) struct App {
     inner: Arc<Inner>,
-    /// Acts for whoever sent the request.
     coordinator: Coordinator,
     /// Set if streams and waits of this request end when the quorum is lost. That is always so in
     /// the native API; an etcd request must ask for it.
@@ -75,36 +76,35 @@ pub(crate) struct App {
 
 struct Inner {
     authenticator: Authenticator,
-    identity: Identity,
+    node_name: String,
     groups: Groups,
     quorum: QuorumMonitor,
-    /// Outlives the requests that put work there.
+    /// Tracks tasks that outlive their request.
     tasks: TaskTracker,
     draining: CancellationToken,
-    /// Room for those who wait in line.
+    /// Permits for clients that wait for a lock or an election.
     waiters: Arc<Semaphore>,
     max_request_bytes: usize,
     max_txn_ops: usize,
     access: Option<Arc<Access>>,
-    /// Whether this node wants a token also while the store knows no users.
-    wants_tokens: bool,
-    /// What watchers are told.
-    runs: Arc<Runs>,
+    /// True if a tokens file is configured, so that every client needs credentials.
+    has_tokens_file: bool,
+    watch_cache: Arc<WatchCache>,
     backups: Backups,
-    /// For `/v1/watch`.
-    encoded_sse: Arc<Encoded<sse::Encoded>>,
-    /// For `/v3/watch`.
-    encoded_etcd: Encoded<Arc<RawValue>>,
+    /// Encoded events for `/v1/watch`.
+    sse_events: Arc<EventCache<sse::Encoded>>,
+    /// Encoded events for `/v3/watch`.
+    etcd_events: EventCache<EncodedEvent>,
 }
 
 impl App {
-    /// Headers of an answer with those that the layers add: a map that has to grow is built twice.
-    const HEADERS: usize = 12;
+    /// Capacity of a response's header map. It includes the headers that the layers add, to avoid a
+    /// reallocation.
+    const HEADER_CAPACITY: usize = 12;
 
     pub(crate) fn new(
         coordinator: Coordinator,
-        identity: Identity,
-        groups: Groups,
+        member: &Member,
         quorum: QuorumMonitor,
         context: &Context<Config>,
     ) -> Self {
@@ -113,20 +113,20 @@ impl App {
                 context.config.auth.token_ttl_seconds * 1000,
                 context.clock.clone(),
             ),
-            identity,
-            groups,
+            node_name: member.local.startup.own().name.clone(),
+            groups: member.local.groups.clone(),
             quorum,
             tasks: context.tasks.clone(),
             draining: context.draining.clone(),
             waiters: Arc::new(Semaphore::new(context.config.max_waiters)),
             max_request_bytes: context.config.max_request_bytes,
             max_txn_ops: context.config.max_txn_ops,
-            access: Access::of(&context.config.access).map(Arc::new),
-            wants_tokens: !context.config.auth.tokens_file.is_empty(),
-            runs: Arc::default(),
+            access: Access::from_config(&context.config.access).map(Arc::new),
+            has_tokens_file: !context.config.auth.tokens_file.is_empty(),
+            watch_cache: Arc::default(),
             backups: Backups::default(),
-            encoded_sse: Arc::default(),
-            encoded_etcd: Encoded::default(),
+            sse_events: Arc::default(),
+            etcd_events: EventCache::default(),
         };
         let coordinator = coordinator.acting_for(Actor::Caller(Caller::Anonymous));
         Self { inner: Arc::new(inner), coordinator, requires_leader: true }
@@ -148,24 +148,24 @@ impl App {
         &self.coordinator
     }
 
-    fn identity(&self) -> &Identity {
-        &self.inner.identity
+    fn member_id(&self) -> u64 {
+        self.inner.groups.node().0
     }
 
     fn groups(&self) -> &Groups {
         &self.inner.groups
     }
 
-    /// Who belongs to the cluster, and changes of that.
+    /// Returns the handle for listing and changing the cluster's members.
     fn members(&self) -> Members {
         self.inner.groups.members(GROUP)
     }
 
-    /// Where callers wait for locks and for leadership.
-    fn line(&self) -> Line {
+    /// Returns the wait queue for this request's locks and elections.
+    fn wait_queue(&self) -> WaitQueue {
         let Inner { tasks, draining, waiters, .. } = &*self.inner;
         let quorum = self.requires_leader.then(|| self.quorum().clone());
-        Line::new(
+        WaitQueue::new(
             self.coordinator.clone(),
             tasks.clone(),
             draining.clone(),
@@ -182,16 +182,16 @@ impl App {
         &self.inner.draining
     }
 
-    fn runs(&self) -> &Arc<Runs> {
-        &self.inner.runs
+    fn watch_cache(&self) -> &Arc<WatchCache> {
+        &self.inner.watch_cache
     }
 
-    fn encoded_sse(&self) -> &Arc<Encoded<sse::Encoded>> {
-        &self.inner.encoded_sse
+    fn sse_events(&self) -> &Arc<EventCache<sse::Encoded>> {
+        &self.inner.sse_events
     }
 
-    fn encoded_etcd(&self) -> &Encoded<Arc<RawValue>> {
-        &self.inner.encoded_etcd
+    fn etcd_events(&self) -> &EventCache<EncodedEvent> {
+        &self.inner.etcd_events
     }
 
     fn max_request_bytes(&self) -> usize {
@@ -206,7 +206,7 @@ impl App {
         &self.inner.backups
     }
 
-    /// Refuses what a command cannot carry.
+    /// Rejects a payload above `max_request_bytes`.
     fn check_len(&self, len: usize) -> Result<(), Problem> {
         let max = self.max_request_bytes();
         if len <= max {
@@ -220,12 +220,15 @@ impl App {
     }
 
     /// Fails unless the caller may read every key of a lease.
-    fn may_see_keys(&self, store: &Store, lease: &Lease) -> Result<(), Failure> {
-        let keys = lease.keys.iter().map(|key| KeyRange::One(key.clone()));
-        keys.into_iter().try_for_each(|key| self.coordinator().may_read(store, &key))
+    fn may_read_lease_keys(&self, store: &Store, lease: &Lease) -> Result<(), Failure> {
+        lease
+            .keys
+            .iter()
+            .try_for_each(|key| self.coordinator().may_read(store, &KeyRange::One(key.clone())))
     }
 
-    /// The newest state, or for a serializable read what this node has.
+    /// Returns a snapshot of the store: the local one if `serializable`, otherwise a linearizable
+    /// one.
     async fn read(&self, serializable: bool) -> Result<Snapshot, Failure> {
         match serializable {
             true => Ok(self.coordinator().recent().await),
@@ -234,11 +237,11 @@ impl App {
     }
 }
 
-/// The router and the fast path of the public listener. If `[access]` lists names, there is no fast
-/// path, because every request must pass the access guard.
-pub(crate) fn public(app: App) -> (Router, Option<Front>) {
-    let administration = cluster::router().merge(txn::compaction());
-    let administration = administration.layer(from_fn_with_state(app.clone(), audit::note));
+/// Returns the router and the fast path of the public listener. If `[access]` lists names, there is
+/// no fast path, because every request must pass the access guard.
+pub(crate) fn public_routes(app: App) -> (Router, Option<FastPath>) {
+    let administration = cluster::router().merge(txn::compaction_router());
+    let administration = administration.layer(from_fn_with_state(app.clone(), audit::log));
     let native = RouteTable::new()
         .route("/version", get(version::version).options(etcd::preflight))
         .merge(kv::routes())
@@ -251,10 +254,10 @@ pub(crate) fn public(app: App) -> (Router, Option<Front>) {
         .merge(administration)
         .merge(snapshot::router());
     let access = app.inner.access.clone();
-    let (router, front) = native.merge(etcd::routes(&app)).with_state(app);
+    let (router, fast_path) = native.merge(etcd::routes(&app)).with_state(app);
     match access {
         Some(access) => (router.layer(from_fn_with_state(access, host_cors::guard)), None),
-        None => (router, Some(front)),
+        None => (router, Some(fast_path)),
     }
 }
 
@@ -325,6 +328,6 @@ struct Document;
 
 pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
-    document.merge(etcd::described());
+    document.merge(etcd::document());
     document
 }

@@ -1,4 +1,4 @@
-//! Keys in paths and parameters in queries: percent-encoded bytes, which need not be UTF-8.
+//! Parses keys in paths and query parameters. Both are percent-encoded bytes and need not be UTF-8.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -11,12 +11,12 @@ use bytes::Bytes;
 use chassis::problem::Problem;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
-/// The key in `/v1/kv/{key}`: everything behind the prefix, slashes included.
+/// Returns the key in `/v1/kv/{key}`: the whole rest of the path, including slashes.
 pub(super) fn key(uri: &Uri) -> Result<Bytes, Problem> {
     check_key(decode(uri.path().strip_prefix("/v1/kv/").unwrap_or_default(), false)?)
 }
 
-/// Refuses what cannot be a key of the native face.
+/// Rejects a key that is empty or too long for the native API.
 pub(super) fn check_key(key: Bytes) -> Result<Bytes, Problem> {
     match key.len() {
         0 => Err(invalid("the key must not be empty")),
@@ -25,17 +25,17 @@ pub(super) fn check_key(key: Bytes) -> Result<Bytes, Problem> {
     }
 }
 
-/// The parameters of a query. Unknown and repeated ones are refused.
+/// The parameters of a query. Unknown and duplicate ones are rejected.
 pub(super) struct Params(BTreeMap<String, Bytes>);
 
 impl Params {
-    pub(super) fn parse(query: Option<&str>, known: &[&str]) -> Result<Self, Problem> {
+    pub(super) fn parse(query: Option<&str>, allowed: &[&str]) -> Result<Self, Problem> {
         let mut params = BTreeMap::new();
         for pair in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()) {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            if !known.contains(&name) {
+            if !allowed.contains(&name) {
                 let shown: String = name.chars().take(60).collect();
-                let detail = format!("unknown parameter `{shown}`; {}", list(known));
+                let detail = format!("unknown parameter `{shown}`; {}", list(allowed));
                 return Err(invalid(detail));
             }
             if params.insert(name.to_owned(), decode(value, true)?).is_some() {
@@ -49,7 +49,7 @@ impl Params {
     /// any number of times. It must be among `known`.
     pub(super) fn parse_with_list(
         query: Option<&str>,
-        known: &[&str],
+        allowed: &[&str],
         repeatable: &str,
     ) -> Result<(Self, Vec<Bytes>), Problem> {
         let (mut others, mut values) = (Vec::new(), Vec::new());
@@ -59,14 +59,14 @@ impl Params {
                 _ => others.push(pair),
             }
         }
-        Ok((Self::parse(Some(&others.join("&")), known)?, values))
+        Ok((Self::parse(Some(&others.join("&")), allowed)?, values))
     }
 
     pub(super) fn bytes(&self, name: &str) -> Option<Bytes> {
         self.0.get(name).cloned()
     }
 
-    /// `true`, `false`, or just the name for `true`.
+    /// Parses a boolean. A name without a value means `true`.
     pub(super) fn flag(&self, name: &str) -> Result<bool, Problem> {
         match self.0.get(name).map(|value| &value[..]) {
             None | Some(b"false" | b"0") => Ok(false),
@@ -83,7 +83,7 @@ impl Params {
         })
     }
 
-    /// One of `choices`; the first when absent.
+    /// Parses one of `choices`. The first is the default.
     pub(super) fn choice<'a>(&self, name: &str, choices: &[&'a str]) -> Result<&'a str, Problem> {
         let Some(value) = self.0.get(name) else { return Ok(choices[0]) };
         choices.iter().find(|choice| choice.as_bytes() == value).copied().ok_or_else(|| {
@@ -92,15 +92,15 @@ impl Params {
     }
 }
 
-fn list(known: &[&str]) -> String {
-    if known.is_empty() {
+fn list(allowed: &[&str]) -> String {
+    if allowed.is_empty() {
         "this endpoint takes no parameters".into()
     } else {
-        format!("expected one of {}", known.join(", "))
+        format!("expected one of {}", allowed.join(", "))
     }
 }
 
-/// A key or name as it appears in an error message: quoted, and shortened if it is long.
+/// Formats a key or name for an error message: quoted, and shortened if it is long.
 pub(super) fn quoted(name: &[u8]) -> String {
     const MAX_BYTES: usize = 200;
     let ellipsis = if name.len() > MAX_BYTES { "..." } else { "" };
@@ -112,7 +112,7 @@ pub(super) fn invalid(detail: impl std::fmt::Display) -> Problem {
     Problem::new(Code::InvalidRequest, detail)
 }
 
-/// `form`: a plus is a blank, as in queries.
+/// Percent-decodes `text`. With `form`, a `+` is a space, as in a query.
 fn decode(text: &str, form: bool) -> Result<Bytes, Problem> {
     // `percent_decode_str` would keep a malformed escape as literal text.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
@@ -126,7 +126,7 @@ fn decode(text: &str, form: bool) -> Result<Bytes, Problem> {
     Ok(Cow::from(percent_decode_str(spaced.as_deref().unwrap_or(text))).into_owned().into())
 }
 
-/// The inverse, for `next`: safe in a query and in a path.
+/// Percent-encodes a key so that it is valid in both a query and a path.
 pub(super) fn encode(bytes: &[u8]) -> String {
     const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
         .remove(b'-')
@@ -144,26 +144,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_byte_survives_the_round_trip() {
+    fn every_byte_round_trips() {
         let all: Vec<u8> = (0..=255).collect();
         assert_eq!(decode(&encode(&all), true).unwrap(), all);
         assert_eq!(decode(&encode(&all), false).unwrap(), all);
     }
 
     #[test]
-    fn a_broken_escape_is_refused() {
+    fn malformed_escape_is_rejected() {
         for bad in ["%", "%4", "%zz", "a%+1", "%é"] {
             assert!(decode(bad, false).is_err(), "{bad}");
         }
     }
 
     #[test]
-    fn unknown_and_repeated_parameters_are_refused_by_name() {
-        let known = ["limit", "prefix"];
-        let error = Params::parse(Some("limt=5"), &known).err().unwrap();
+    fn unknown_and_duplicate_parameters_are_rejected() {
+        let allowed = ["limit", "prefix"];
+        let error = Params::parse(Some("limt=5"), &allowed).err().unwrap();
         assert!(error.details().detail.contains("expected one of limit, prefix"), "{error}");
-        assert!(Params::parse(Some("limit=5&limit=6"), &known).is_err());
-        let params = Params::parse(Some("limit=5&prefix=a+b%2Fc"), &known).unwrap();
+        assert!(Params::parse(Some("limit=5&limit=6"), &allowed).is_err());
+        let params = Params::parse(Some("limit=5&prefix=a+b%2Fc"), &allowed).unwrap();
         assert_eq!(params.number("limit").unwrap(), Some(5_u64));
         assert_eq!(params.bytes("prefix").unwrap(), "a b/c");
     }

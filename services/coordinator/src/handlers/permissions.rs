@@ -22,7 +22,8 @@ const INTERNAL: &[(&str, &str)] = &[
     ("quartet/wants/", "quartet/wants0"),
 ];
 
-/// The permissions of a token. Only `admin` or an internal prefix allows writes to [`INTERNAL`].
+/// Returns the permissions of a token. Only `admin` or an internal prefix allows writes to
+/// [`INTERNAL`].
 pub(super) fn granted(bearer: &chassis::Caller) -> Granted {
     let is_admin = bearer.has(Role::Admin);
     let prefixes = bearer.prefixes();

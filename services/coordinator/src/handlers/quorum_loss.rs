@@ -3,7 +3,7 @@
 use api::problem::{Code, ProblemDetails};
 use axum::response::Response;
 use chassis::problem::Problem;
-use chassis::sse::{self, Piece};
+use chassis::sse::{self, Chunk};
 use futures_util::{Stream, StreamExt as _, stream};
 
 use super::App;
@@ -20,9 +20,9 @@ pub(super) fn check(app: &App) -> Result<(), Problem> {
 /// Responds with server-sent `events`, which end with an `error` event if the quorum is lost.
 pub(super) fn event_stream(
     app: &App,
-    events: impl Stream<Item = Piece> + Send + 'static,
+    events: impl Stream<Item = Chunk> + Send + 'static,
 ) -> Response {
-    let error = || Piece::from(json(&ProblemDetails::new(Code::NoLeader, DETAIL)).named("error"));
+    let error = || Chunk::from(json(&ProblemDetails::new(Code::NoLeader, DETAIL)).named("error"));
     sse::response(interrupt(events, app.quorum().lost(), error), app.draining())
 }
 

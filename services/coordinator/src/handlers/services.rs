@@ -1,8 +1,9 @@
-//! `/v1/services`.
+//! `/v1/services`: service registration and discovery.
 
+use api::coordinator::latest::{Instance, ServiceInstances};
 use api::coordinator::{
-    Check, DeleteReply, Instance, InstanceStatus, InstanceValue, MAX_NAME_BYTES, RegisterRequest,
-    Registered, ServiceInstances, ServiceList, ServiceSummary, TargetGroup,
+    Check, DeleteReply, InstanceStatus, InstanceValue, MAX_NAME_BYTES, RegisterRequest, Registered,
+    ServiceList, ServiceSummary, TargetGroup,
 };
 use api::problem::Code;
 use axum::Router;
@@ -15,15 +16,16 @@ use chassis::extract::{Body, Json, MergePatch, Path};
 use chassis::problem::Problem;
 use chassis::sse::Event;
 
-use super::idempotency::{IdempotencyKey, Once};
+use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
 use super::params::{Params, invalid};
-use super::watch::{self, Told};
-use super::{App, State};
+use super::watch::{self, SseWatch};
+use super::{App, Authenticated};
+use crate::error::ToProblem as _;
 use crate::health_checks;
-use crate::registry::{self, InstanceName, has_tags};
+use crate::registry::{self, InstanceName, RegistryError, has_tags};
 use crate::store::{self, KeyRange, LeaseId, Record, WatchFilter};
-use crate::watch::cache::{Encoding, Form};
+use crate::watch::cache::{Encoding, WatchSpec};
 
 /// Compare-and-swap attempts of one `PATCH` before it reports a conflict.
 const MAX_UPDATE_ATTEMPTS: usize = 100;
@@ -49,7 +51,7 @@ pub(super) fn router() -> Router<App> {
         (status = 200, body = ServiceList, description = "Every service with its instance counts."),
     ))]
 pub(super) async fn list(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     // Other parameters are ignored, for compatibility.
@@ -104,7 +106,7 @@ fn params_and_tags(query: Option<&str>, known: &[&str]) -> Result<(Params, Vec<S
             description = "The instances. The list is empty for an unknown service."),
     ))]
 pub(super) async fn show(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(service): Path<String>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
@@ -137,7 +139,7 @@ pub(super) async fn show(
         (status = 200, body = Vec<TargetGroup>, description = "One target group per instance."),
     ))]
 pub(super) async fn targets(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let (params, tags) = params_and_tags(query.as_deref(), &["service", "tag"])?;
@@ -154,7 +156,7 @@ pub(super) async fn targets(
 
 fn target(instance: Instance) -> TargetGroup {
     let Instance { service, instance, address, port, meta, .. } = instance;
-    // A bare IPv6 address cannot have a port behind it.
+    // An IPv6 address needs brackets before a port.
     let is_bare = address.contains(':') && !address.starts_with('[');
     let host = if is_bare { format!("[{address}]") } else { address };
     let scheme = meta.get(api::gateway::SCHEME).map(|scheme| ("__scheme__", scheme.clone()));
@@ -179,10 +181,10 @@ fn target(instance: Instance) -> TargetGroup {
             description = "`service-not-found`: the instance is not registered or has expired."),
     ))]
 pub(super) async fn one(
-    State(app): State<App>,
-    Path(path): Path<(String, String)>,
+    Authenticated(app): Authenticated,
+    Path((service, instance)): Path<(String, String)>,
 ) -> Result<Json<Instance>, Problem> {
-    let name = instance_name(path)?;
+    let name = instance_name(service, instance)?;
     let key = name.key();
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_read(&store, &KeyRange::One(key.clone()))?;
@@ -212,14 +214,14 @@ pub(super) async fn one(
             description = "`idempotency-mismatch`: the key was used for a different request."),
     ))]
 pub(super) async fn register(
-    State(app): State<App>,
-    Path(path): Path<(String, String)>,
-    Once(request, Json(body)): Once<Json<RegisterRequest>>,
+    Authenticated(app): Authenticated,
+    Path((service, instance)): Path<(String, String)>,
+    Idempotent(idempotency, Json(body)): Idempotent<Json<RegisterRequest>>,
 ) -> Result<Json<Registered>, Problem> {
-    let name = instance_name(path)?;
+    let name = instance_name(service, instance)?;
     let value = instance_value(body)?;
     check_size(&app, &value)?;
-    let entry = registry::register(app.coordinator().once(request), &name, &value).await?;
+    let entry = registry::register(app.coordinator().once(idempotency), &name, &value).await?;
     let ttl_seconds = value.check.and_then(|check| check.ttl_seconds);
     Ok(Json(registered(name, entry, ttl_seconds)))
 }
@@ -250,11 +252,11 @@ pub(super) async fn register(
         (status = 413, description = "`too-large`: the data exceeds `max_request_bytes`."),
     ))]
 pub(super) async fn update(
-    State(app): State<App>,
-    Path(path): Path<(String, String)>,
+    Authenticated(app): Authenticated,
+    Path((service, instance)): Path<(String, String)>,
     patch: MergePatch,
 ) -> Result<Json<Registered>, Problem> {
-    let name = instance_name(path)?;
+    let name = instance_name(service, instance)?;
     let (coordinator, key) = (app.coordinator(), name.key());
     for _ in 0..MAX_UPDATE_ATTEMPTS {
         let store = coordinator.snapshot().await?;
@@ -280,6 +282,18 @@ pub(super) async fn update(
     Err(Problem::new(Code::Conflict, detail))
 }
 
+impl From<RegistryError> for Problem {
+    fn from(error: RegistryError) -> Self {
+        match &error {
+            RegistryError::NotFound { .. } => Self::from_error(Code::ServiceNotFound, &error),
+            RegistryError::NoHeartbeat { .. } => Self::from_error(Code::Conflict, &error),
+            RegistryError::Lease(error) => error.problem(),
+            RegistryError::Write(error) => error.problem(),
+            RegistryError::Failed(failure) => (*failure).into(),
+        }
+    }
+}
+
 fn check_size(app: &App, value: &InstanceValue) -> Result<(), Problem> {
     let texts = value.tags.iter().chain(value.meta.keys()).chain(value.meta.values());
     app.check_len(texts.map(String::len).sum())
@@ -302,10 +316,10 @@ fn check_size(app: &App, value: &InstanceValue) -> Result<(), Problem> {
         (status = 409, description = "`conflict`: the instance has no TTL check."),
     ))]
 pub(super) async fn heartbeat(
-    State(app): State<App>,
-    Path(path): Path<(String, String)>,
+    Authenticated(app): Authenticated,
+    Path((service, instance)): Path<(String, String)>,
 ) -> Result<Json<Registered>, Problem> {
-    let name = instance_name(path)?;
+    let name = instance_name(service, instance)?;
     let (entry, ttl_seconds) = registry::heartbeat(app.coordinator(), &name).await?;
     Ok(Json(registered(name, entry, Some(ttl_seconds))))
 }
@@ -327,12 +341,12 @@ pub(super) async fn heartbeat(
             description = "`idempotency-mismatch`: the key was used for a different request."),
     ))]
 pub(super) async fn deregister(
-    State(app): State<App>,
-    Path(path): Path<(String, String)>,
-    Once(request, Body(_)): Once<Body>,
+    Authenticated(app): Authenticated,
+    Path((service, instance)): Path<(String, String)>,
+    Idempotent(idempotency, Body(_)): Idempotent<Body>,
 ) -> Result<Json<DeleteReply>, Problem> {
-    let name = instance_name(path)?;
-    let revision = registry::deregister(app.coordinator().once(request), &name).await?;
+    let name = instance_name(service, instance)?;
+    let revision = registry::deregister(app.coordinator().once(idempotency), &name).await?;
     Ok(Json(DeleteReply { revision: revision.0, deleted: 1 }))
 }
 
@@ -359,7 +373,7 @@ pub(super) async fn deregister(
         (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
     ))]
 pub(super) async fn watch(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     Path(service): Path<String>,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
@@ -367,19 +381,21 @@ pub(super) async fn watch(
     let (params, tags) = params_and_tags(query.as_deref(), &["from_revision", "tag"])?;
     let range = registry::keys_of(Some(&name("service", service)?));
     let filter = WatchFilter { range, puts: true, deletes: true, previous: !tags.is_empty() };
-    let form = Form { filter, encoding: Encoding::Instance { tags: tags.clone() } };
-    let wanted = tags.clone();
-    let told = Told { form, encode: move |event: &store::Event| change(event, &wanted) };
+    let spec = WatchSpec { filter, encoding: Encoding::Instance { tags: tags.clone() } };
+    let required_tags = tags.clone();
+    let stream =
+        SseWatch { spec, encode: move |event: &store::Event| change(event, &required_tags) };
     let keep = |record: &Record| {
         tags.is_empty() || registry::instance(record).is_some_and(|it| has_tags(&it, &tags))
     };
     match watch::start(&params, &headers)? {
-        Some(from) => told.open(&app, Some(from)).await,
-        None => told.open_with_state(&app, keep).await,
+        Some(from) => stream.open(&app, Some(from)).await,
+        None => stream.open_with_state(&app, keep).await,
     }
 }
 
-/// The event for a change, as seen through a tag filter: an instance that loses a tag is deleted.
+/// Returns the event for a change under a tag filter. An instance that loses a tag is reported as
+/// deleted.
 fn change(event: &store::Event, tags: &[String]) -> Option<Event> {
     let record = &event.record;
     let matching = |record: &Record| registry::instance(record).filter(|it| has_tags(it, tags));
@@ -414,17 +430,17 @@ fn registered(
     Registered { service, instance, revision: entry.revision.0, ttl_seconds, lease }
 }
 
-fn instance_name((service, instance): (String, String)) -> Result<InstanceName, Problem> {
+fn instance_name(service: String, instance: String) -> Result<InstanceName, Problem> {
     Ok(InstanceName { service: name("service", service)?, instance: name("instance", instance)? })
 }
 
-fn name(what: &str, name: String) -> Result<String, Problem> {
+fn name(kind: &str, name: String) -> Result<String, Problem> {
     let allowed = |c: u8| c.is_ascii_alphanumeric() || b"._-:@".contains(&c);
     if (1..=MAX_NAME_BYTES).contains(&name.len()) && name.bytes().all(allowed) {
         return Ok(name);
     }
     let detail = format!(
-        "the {what} name must be 1 to {MAX_NAME_BYTES} characters long and contain only letters, \
+        "the {kind} name must be 1 to {MAX_NAME_BYTES} characters long and contain only letters, \
          digits and . _ - : @"
     );
     Err(invalid(detail))
@@ -440,14 +456,14 @@ fn instance_value(request: RegisterRequest) -> Result<InstanceValue, Problem> {
         return Err(invalid("port must be between 1 and 65535"));
     }
     if let Some(check) = &check {
-        check_check(check, &address, port)?;
+        validate_check(check, &address, port)?;
     }
     let has_http = check.as_ref().is_some_and(|check| check.http.is_some());
     let status = has_http.then_some(InstanceStatus::Unknown);
     Ok(InstanceValue { address, port, tags, meta, check, status })
 }
 
-fn check_check(check: &Check, address: &str, port: u16) -> Result<(), Problem> {
+fn validate_check(check: &Check, address: &str, port: u16) -> Result<(), Problem> {
     match (check.ttl_seconds, &check.http) {
         (Some(1..=86_400), None) if check.interval_seconds.is_none() => Ok(()),
         (Some(1..=86_400), None) => Err(invalid(
@@ -456,7 +472,7 @@ fn check_check(check: &Check, address: &str, port: u16) -> Result<(), Problem> {
         (Some(_), None) => Err(invalid("check.ttl_seconds must be between 1 and 86400")),
         (None, Some(http)) => {
             health_checks::url(address, port, http)
-                .map_err(|why| invalid(format!("check.http: {why}")))?;
+                .map_err(|reason| invalid(format!("check.http: {reason}")))?;
             match check.interval_seconds {
                 None | Some(1..=3600) => Ok(()),
                 Some(_) => Err(invalid("check.interval_seconds must be between 1 and 3600")),

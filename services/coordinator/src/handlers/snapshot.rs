@@ -1,4 +1,4 @@
-//! `/v1/snapshot`.
+//! `/v1/snapshot`: downloads a backup.
 
 use api::coordinator::REVISION_HEADER;
 use api::problem::Code;
@@ -12,9 +12,9 @@ use chassis::problem::Problem;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
 use super::params::Params;
-use super::{App, State};
+use super::{App, Authenticated};
 use crate::backup::source::{self, Freshness};
-use crate::backup::{Backup, BackupRefused, Interrupted, Piece};
+use crate::backup::{Backup, BackupStartError, Chunk, Interrupted};
 
 /// The SHA-256 of the backup, which also is its last 32 bytes.
 const CHECKSUM_HEADER: &str = "x-checksum-sha256";
@@ -49,7 +49,7 @@ pub(super) fn router() -> Router<App> {
             already streaming 4 backups."),
     ))]
 pub(super) async fn snapshot(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let backup = start(&app, freshness(query.as_deref())?).await?;
@@ -60,24 +60,26 @@ pub(super) async fn snapshot(
         (header::CONTENT_LENGTH, backup.len().to_string()),
         (header::CONTENT_DISPOSITION, name),
     ];
-    let ours = [(REVISION_HEADER, backup.revision.to_string()), (CHECKSUM_HEADER, checksum)];
-    let body = Body::from_stream(pieces(&app, backup).map_ok(|piece| piece.bytes));
-    Ok((headers, ours, body).into_response())
+    let backup_headers =
+        [(REVISION_HEADER, backup.revision.to_string()), (CHECKSUM_HEADER, checksum)];
+    let body = Body::from_stream(chunks(&app, backup).map_ok(|chunk| chunk.bytes));
+    Ok((headers, backup_headers, body).into_response())
 }
 
 /// Authorizes the caller and starts a backup.
-pub(super) async fn start(app: &App, freshness: Freshness) -> Result<Backup, BackupRefused> {
+pub(super) async fn start(app: &App, freshness: Freshness) -> Result<Backup, BackupStartError> {
     let store = source::select(app.coordinator(), app.groups(), freshness).await?;
     Backup::start(app.backups(), store).await
 }
 
-/// The contents of a backup. The stream fails if it keeps too much compacted history in memory.
-pub(super) fn pieces(
+/// Streams the contents of a backup. The stream fails if it keeps too much compacted history in
+/// memory.
+pub(super) fn chunks(
     app: &App,
     backup: Backup,
-) -> impl Stream<Item = Result<Piece, Interrupted>> + Send + use<> {
-    let pieces = app.coordinator().pins().abortable(backup.revision, backup.pieces());
-    pieces.map(|piece| piece.unwrap_or(Err(Interrupted)))
+) -> impl Stream<Item = Result<Chunk, Interrupted>> + Send + use<> {
+    let chunks = app.coordinator().pins().abortable(backup.revision, backup.chunks());
+    chunks.map(|chunk| chunk.unwrap_or(Err(Interrupted)))
 }
 
 /// Reads `stale` and `consistency`. Other parameters are ignored, for compatibility.
@@ -91,15 +93,15 @@ pub(super) fn freshness(query: Option<&str>) -> Result<Freshness, Problem> {
     Ok(if is_stale { Freshness::Stale } else { Freshness::Linearizable })
 }
 
-impl From<BackupRefused> for Problem {
-    fn from(refused: BackupRefused) -> Self {
-        match &refused {
-            BackupRefused::TooMany => Self::from_error(Code::Overloaded, &refused),
-            BackupRefused::NotCaughtUp | BackupRefused::NoData => {
-                Self::from_error(Code::NoLeader, &refused)
+impl From<BackupStartError> for Problem {
+    fn from(error: BackupStartError) -> Self {
+        match &error {
+            BackupStartError::TooMany => Self::from_error(Code::Overloaded, &error),
+            BackupStartError::NotCaughtUp | BackupStartError::NoData => {
+                Self::from_error(Code::NoLeader, &error)
             }
-            BackupRefused::Coordinator(failure) => (*failure).into(),
-            BackupRefused::Failed(_) | BackupRefused::Log(_) => Self::internal(&refused),
+            BackupStartError::Coordinator(failure) => (*failure).into(),
+            BackupStartError::Failed(_) | BackupStartError::Log(_) => Self::internal(&error),
         }
     }
 }

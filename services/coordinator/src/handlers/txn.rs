@@ -1,4 +1,4 @@
-//! `/v1/txn` and `/v1/compact`.
+//! `/v1/txn` and `/v1/compact`: transactions and manual compaction.
 
 use api::coordinator::{CompactReply, CompactRequest, REVISION_HEADER, TxnReply, TxnRequest};
 use axum::Router;
@@ -9,20 +9,20 @@ use chassis::extract::Json;
 use chassis::problem::Problem;
 use http::Method;
 
-use super::idempotency::{IdempotencyKey, Once};
+use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::{self, JsonBody};
 use super::object_limit::ObjectLimit;
 use super::params::invalid;
 use super::wire;
-use super::{App, State};
-use crate::error::{Refusal as _, refused};
+use super::{App, Authenticated};
+use crate::error::ToProblem as _;
 use crate::store::Revision;
 
 pub(super) fn routes() -> RouteTable<App> {
     RouteTable::new().fast(&Method::POST, api::coordinator::TXN, txn)
 }
 
-pub(super) fn compaction() -> Router<App> {
+pub(super) fn compaction_router() -> Router<App> {
     Router::new().route(api::coordinator::COMPACT, post(compact))
 }
 
@@ -49,8 +49,8 @@ pub(super) fn compaction() -> Router<App> {
         (status = 429, description = "`limit-reached`: the store has reached `quota_bytes`."),
     ))]
 pub(super) async fn txn(
-    State(app): State<App>,
-    Once(name, ObjectLimit(Json(request))): Once<ObjectLimit<Json<TxnRequest>>>,
+    Authenticated(app): Authenticated,
+    Idempotent(idempotency, ObjectLimit(Json(request))): Idempotent<ObjectLimit<Json<TxnRequest>>>,
 ) -> Result<Response, Problem> {
     if request == TxnRequest::default() {
         return Err(invalid(
@@ -63,15 +63,15 @@ pub(super) async fn txn(
     if txn.is_read_only() {
         chassis::budget::mark_read_only();
     }
-    let done = app.coordinator().once(name).txn_deferring(txn).await;
-    let (result, mut reads) = done.map_err(refused)?;
-    let now = [(REVISION_HEADER, result.revision.to_string())];
+    let done = app.coordinator().once(idempotency).txn_deferring(txn).await;
+    let (result, mut reads) = done?;
+    let headers = [(REVISION_HEADER, result.revision.to_string())];
     if json_body::is_small(&result, &reads) {
-        return Ok((now, Json(wire::txn_reply(&result))).into_response());
+        return Ok((headers, Json(wire::txn_reply(&result))).into_response());
     }
     let (mut body, revision) = (JsonBody::default(), result.revision);
     wire::stream_txn_reply(&mut body, result, &mut reads);
-    Ok((now, body.into_response(&app, revision)).into_response())
+    Ok((headers, body.into_response(&app, revision)).into_response())
 }
 
 /// Compact the history
@@ -90,10 +90,10 @@ pub(super) async fn txn(
             description = "`idempotency-mismatch`: the key was used for a different request."),
     ))]
 pub(super) async fn compact(
-    State(app): State<App>,
-    Once(name, Json(request)): Once<Json<CompactRequest>>,
+    Authenticated(app): Authenticated,
+    Idempotent(idempotency, Json(request)): Idempotent<Json<CompactRequest>>,
 ) -> Result<Json<CompactReply>, Problem> {
     let at = Revision(request.revision);
-    let done = app.coordinator().once(name).compact(at).await.map_err(refused)?;
+    let done = app.coordinator().once(idempotency).compact(at).await?;
     Ok(Json(CompactReply { revision: done.revision.0, compact_revision: done.compacted.0 }))
 }

@@ -1,11 +1,11 @@
-//! `GET /version`: ours, and what clients of an etcd look for.
+//! `GET /version`: the Quartet release, and the fields that etcd clients read.
 
 use axum::response::{IntoResponse as _, Response};
 use chassis::extract::Json;
 use serde::Serialize;
 
 use super::etcd::cors;
-use super::{App, ETCD_CLUSTER_VERSION, ETCD_VERSION, State};
+use super::{Authenticated, ETCD_CLUSTER_VERSION, ETCD_VERSION};
 
 /// Version information.
 #[derive(Serialize, utoipa::ToSchema)]
@@ -28,13 +28,13 @@ pub(super) struct Version {
         (status = 200, body = Version,
             description = "The Quartet release, and the etcd release that `/v3` follows."),
     ))]
-pub(super) async fn version(State(app): State<App>) -> Response {
+pub(super) async fn version(Authenticated(app): Authenticated) -> Response {
     let version = Version {
         etcdserver: ETCD_VERSION,
         etcdcluster: ETCD_CLUSTER_VERSION,
         service: "quartet-coordinator",
         version: chassis::VERSION,
-        node: app.identity().name.clone(),
+        node: app.inner.node_name.clone(),
     };
     cors::open(Json(version).into_response())
 }

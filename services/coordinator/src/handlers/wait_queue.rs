@@ -1,4 +1,4 @@
-//! What `/v1/locks` and `/v1/elections` have in common.
+//! Request parsing and error responses that `/v1/locks` and `/v1/elections` share.
 
 use std::time::Duration;
 
@@ -10,19 +10,19 @@ use chassis::problem::Problem;
 use super::App;
 use super::params::{invalid, quoted};
 use super::wire;
-use crate::error::{Refusal as _, refused};
-use crate::locks::wait_queue::{Patience, TurnError};
+use crate::error::ToProblem as _;
+use crate::locks::wait_queue::{AcquireError, WaitLimit};
 use crate::store::Request;
 use crate::store::{
-    Delete, KeyRange, LeaseId, MAX_TTL_SECONDS, Op, OpResult, Revision, Txn, place_key,
+    Delete, KeyRange, LeaseId, MAX_TTL_SECONDS, Op, OpResult, Revision, Txn, waiter_key,
 };
 
-/// What a lease that is made lasts, unless the caller says.
+/// The default TTL of a lease that the server grants for a waiter.
 const DEFAULT_TTL_SECONDS: u64 = 60;
 const MAX_WAIT_SECONDS: u64 = 60;
 const MAX_NAME_BYTES: usize = 512;
 
-/// The name of a lock or an election.
+/// Validates the name of a lock or an election.
 pub(super) fn name(name: &str) -> Result<Bytes, Problem> {
     match name.len() {
         1..=MAX_NAME_BYTES => Ok(Bytes::copy_from_slice(name.as_bytes())),
@@ -32,7 +32,7 @@ pub(super) fn name(name: &str) -> Result<Bytes, Problem> {
     }
 }
 
-/// On which lease a place is asked for, and how long one lasts that has to be made.
+/// Returns the waiter's lease, and the TTL to use if the server has to grant one.
 pub(super) fn lease(
     lease: Option<api::coordinator::LeaseId>,
     ttl_seconds: Option<u64>,
@@ -49,13 +49,13 @@ pub(super) fn lease(
     }
 }
 
-pub(super) fn patience(
+pub(super) fn wait_limit(
     wait_seconds: Option<u64>,
     deadline: Option<Deadline>,
-) -> Result<Patience, Problem> {
+) -> Result<WaitLimit, Problem> {
     match wait_seconds.unwrap_or(0) {
         wait @ 0..=MAX_WAIT_SECONDS => {
-            Ok(Patience::Bounded { wait: Duration::from_secs(wait), deadline })
+            Ok(WaitLimit::Bounded { wait: Duration::from_secs(wait), deadline })
         }
         _ => Err(invalid(format!(
             "wait_seconds must be at most {MAX_WAIT_SECONDS}; to wait longer, retry the request"
@@ -63,16 +63,16 @@ pub(super) fn patience(
     }
 }
 
-/// Gives up the place that a lease has, first in line or not.
+/// Removes the waiter of `lease`, whether or not it is the holder.
 pub(super) async fn release(
     app: &App,
     request: Option<Request>,
     name: &Bytes,
     lease: LeaseId,
 ) -> Result<Revision, Problem> {
-    let range = KeyRange::One(place_key(name, lease));
+    let range = KeyRange::One(waiter_key(name, lease));
     let delete = Txn::always(Op::Delete(Delete { range, previous: false }));
-    let result = app.coordinator().once(request).txn(delete).await.map_err(refused)?;
+    let result = app.coordinator().once(request).txn(delete).await?;
     match result.results.first() {
         Some(OpResult::Delete { deleted: 1.., .. }) => Ok(result.revision),
         _ => {
@@ -85,20 +85,20 @@ pub(super) async fn release(
     }
 }
 
-/// The error response for a failed wait. `kind` is `lock` or `election`.
-pub(super) fn problem(kind: &str, name: &str, error: &TurnError) -> Problem {
+/// Returns the error response for a failed wait. `kind` is `lock` or `election`.
+pub(super) fn problem(kind: &str, name: &str, error: &AcquireError) -> Problem {
     let subject = format!("{kind} {}", quoted(name.as_bytes()));
     match error {
-        TurnError::Refused(error) => error.problem(),
-        TurnError::Failed(failure) => (*failure).into(),
-        TurnError::Held { holder: Some(record) } if !record.value.is_empty() => {
+        AcquireError::Refused(error) => error.problem(),
+        AcquireError::Failed(failure) => (*failure).into(),
+        AcquireError::Held { holder: Some(record) } if !record.value.is_empty() => {
             let holder = quoted(&record.value);
             let detail =
                 format!("{subject} is held by {holder}; retry later or raise wait_seconds");
             held(detail, Some(record))
         }
-        TurnError::Held { holder } => held(format!("{subject} is {error}"), holder.as_deref()),
-        TurnError::Ended(_) => Problem::new(Code::LeaseNotFound, format!("{subject}: {error}")),
+        AcquireError::Held { holder } => held(format!("{subject} is {error}"), holder.as_deref()),
+        AcquireError::Ended(_) => Problem::new(Code::LeaseNotFound, format!("{subject}: {error}")),
     }
 }
 
@@ -108,7 +108,7 @@ fn held(detail: String, holder: Option<&crate::store::Record>) -> Problem {
     problem.with("holder", owner(record)).with("fencing_token", record.create_revision.0)
 }
 
-/// Who a place says its owner is; one without a word is known by its lease.
+/// Returns the owner of a waiter: its value, or its lease ID if the value is empty.
 pub(super) fn owner(record: &crate::store::Record) -> String {
     if record.value.is_empty() {
         return record.lease.to_string();

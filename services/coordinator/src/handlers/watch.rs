@@ -1,4 +1,4 @@
-//! `/v1/watch`: changes as server-sent events.
+//! `/v1/watch`: streams changes as server-sent events (SSE).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,19 +11,19 @@ use axum::response::Response;
 use axum::routing::get;
 use bytes::Bytes;
 use chassis::problem::Problem;
-use chassis::sse::{self, Event, Piece};
+use chassis::sse::{self, Chunk, Event};
 use futures_util::Stream;
 
 use super::params::{Params, check_key, invalid};
 use super::wire::{attached, key_value};
-use super::{App, State, quorum_loss};
-use crate::error::Refusal as _;
+use super::{App, Authenticated, quorum_loss};
+use crate::error::ToProblem as _;
 use crate::store::{self, Denied, KeyRange, Record, Revision, Store, WatchFilter};
-use crate::watch::cache::{Crowd, Encoding, Form};
-use crate::watch::watcher::{Reader, Seen, Watching};
+use crate::watch::cache::{CachedReader, Encoding, WatchSpec};
+use crate::watch::watcher::{Reader, WatchUpdate, Watcher};
 
-/// How often a quiet watch hears where the store is, if the store has moved.
-const BOOKMARK_PERIOD: Duration = Duration::from_secs(5);
+/// Minimum time between bookmarks, which report the store's progress to an idle watch.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) fn router() -> Router<App> {
     Router::new().route(api::coordinator::WATCH, get(watch))
@@ -53,7 +53,7 @@ pub(super) fn router() -> Router<App> {
         (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
     ))]
 pub(super) async fn watch(
-    State(app): State<App>,
+    Authenticated(app): Authenticated,
     RawQuery(query): RawQuery,
     headers: HeaderMap,
 ) -> Result<Response, Problem> {
@@ -71,45 +71,47 @@ pub(super) async fn watch(
     let previous = params.flag("prev")?;
     let from = start(&params, &headers)?;
     let filter = WatchFilter { range, puts: true, deletes: true, previous };
-    let encoded = Arc::clone(app.encoded_sse());
+    let encoded = Arc::clone(app.sse_events());
     let encode = move |event: &store::Event| {
         Some(match event.previous {
             None => encoded.get(&event.record, || put_or_delete(event).encode()).into(),
             Some(_) => put_or_delete(event),
         })
     };
-    let told = Told { form: Form { filter, encoding: Encoding::Change }, encode };
-    told.open(&app, from).await
+    let stream = SseWatch { spec: WatchSpec { filter, encoding: Encoding::Change }, encode };
+    stream.open(&app, from).await
 }
 
-/// `Last-Event-ID` wins: it is what a reconnecting client has really seen.
+/// Returns the first revision to report. `Last-Event-ID` overrides `from_revision`, because it is
+/// what a reconnecting client has received.
 pub(super) fn start(params: &Params, headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
-    let asked = params.number("from_revision")?.map(Revision);
-    if asked == Some(Revision(0)) {
+    let requested = params.number("from_revision")?.map(Revision);
+    if requested == Some(Revision(0)) {
         return Err(invalid("from_revision must be at least 1; omit it to watch only new changes"));
     }
-    let Some(seen) = sse::last_event_id(headers) else { return Ok(asked) };
-    match seen.parse::<u64>() {
-        Ok(seen) if seen < u64::MAX => Ok(Some(Revision(seen).next())),
+    let Some(last_id) = sse::last_event_id(headers) else { return Ok(requested) };
+    match last_id.parse::<u64>() {
+        Ok(last_id) if last_id < u64::MAX => Ok(Some(Revision(last_id).next())),
         _ => Err(invalid("Last-Event-ID must be a revision, as sent in the `id` of an event")),
     }
 }
 
-/// What the watchers of a stream are told.
-pub(super) struct Told<E> {
-    pub(super) form: Form,
-    /// May drop a change by answering `None`. The same for all of the form.
+/// The definition of an SSE watch stream.
+pub(super) struct SseWatch<E> {
+    pub(super) spec: WatchSpec,
+    /// Encodes an event, or returns `None` to skip it. It must be the same for all watches with
+    /// this spec.
     pub(super) encode: E,
 }
 
-impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> Told<E> {
-    /// Fails with 410 at once if history from there on is gone.
+impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> SseWatch<E> {
+    /// Streams the changes starting at `from`. Fails with 410 if that history is compacted.
     pub(super) async fn open(self, app: &App, from: Option<Revision>) -> Result<Response, Problem> {
         quorum_loss::check(app)?;
         let store = app.coordinator().snapshot().await?;
-        app.coordinator().may_read(&store, &self.form.filter.range)?;
+        app.coordinator().may_read(&store, &self.spec.filter.range)?;
         let from = from.unwrap_or(store.revision().next());
-        store.mvcc.check_watch(from).map_err(|gone| gone.problem())?;
+        store.mvcc.check_watch(from).map_err(|error| error.problem())?;
         Ok(self.stream(app, &store, Some(from), |_| false))
     }
 
@@ -121,11 +123,11 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> Told<E> {
     ) -> Result<Response, Problem> {
         quorum_loss::check(app)?;
         let store = app.coordinator().snapshot().await?;
-        app.coordinator().may_read(&store, &self.form.filter.range)?;
+        app.coordinator().may_read(&store, &self.spec.filter.range)?;
         Ok(self.stream(app, &store, None, keep))
     }
 
-    /// `None` begins with the records of `store` that `keep` accepts.
+    /// Without `from`, the stream starts with the records of `store` that `keep` accepts.
     fn stream(
         self,
         app: &App,
@@ -133,44 +135,46 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> Told<E> {
         from: Option<Revision>,
         keep: impl Fn(&Record) -> bool,
     ) -> Response {
-        let Self { form, encode } = self;
-        let one_by_one = encode.clone();
-        let encode = move |events: &[store::Event]| run(events, &encode);
-        let crowd = Crowd { runs: Arc::clone(app.runs()), form: Arc::new(form), encode };
+        let Self { spec, encode } = self;
+        let encode_one = encode.clone();
+        let encode = move |events: &[store::Event]| encode_revisions(events, &encode);
+        let reader =
+            CachedReader { cache: Arc::clone(app.watch_cache()), spec: Arc::new(spec), encode };
         let next = from.unwrap_or(store.revision().next());
-        let watching = Watching::new(app.coordinator(), store, crowd, next, BOOKMARK_PERIOD);
-        let watching = match from {
-            Some(_) => watching,
-            None => watching.beginning_with(store, keep),
+        let watcher = Watcher::new(app.coordinator(), store, reader, next, BOOKMARK_INTERVAL);
+        let watcher = match from {
+            Some(_) => watcher,
+            None => watcher.with_initial_state(store, keep),
         };
-        quorum_loss::event_stream(app, pieces(watching, one_by_one))
+        quorum_loss::event_stream(app, chunks(watcher, encode_one))
     }
 }
 
-/// Turns what is seen into events.
-fn pieces<R: Reader<Run = Bytes> + Send>(
-    watching: Watching<R>,
+/// Converts the updates of a watcher into SSE chunks.
+fn chunks<R: Reader<Chunk = Bytes> + Send>(
+    watcher: Watcher<R>,
     encode: impl Fn(&store::Event) -> Option<Event> + Send,
-) -> impl Stream<Item = Piece> + Send {
-    futures_util::stream::unfold(Some((watching, encode)), async |state| {
-        let (mut watching, encode) = state?;
-        let (piece, ended) = loop {
-            match watching.next().await? {
-                Seen::Run(run) => break (Piece::Written(run), false),
-                Seen::Change { event, completes } => {
+) -> impl Stream<Item = Chunk> + Send {
+    futures_util::stream::unfold(Some((watcher, encode)), async |state| {
+        let (mut watcher, encode) = state?;
+        let (chunk, ended) = loop {
+            match watcher.next().await? {
+                WatchUpdate::Encoded(bytes) => break (Chunk::Written(bytes), false),
+                WatchUpdate::Change { event, completes } => {
                     let Some(encoded) = with_id(&encode, &event, completes) else { continue };
                     break (encoded.into(), false);
                 }
-                Seen::Bookmark(revision) => break (bookmark(revision).into(), false),
-                Seen::Compacted(oldest) => break (compacted(oldest).into(), true),
-                Seen::Denied => break (denied().into(), true),
+                WatchUpdate::Bookmark(revision) => break (bookmark(revision).into(), false),
+                WatchUpdate::Compacted(oldest) => break (compacted(oldest).into(), true),
+                WatchUpdate::Denied => break (denied().into(), true),
             }
         };
-        Some((piece, (!ended).then_some((watching, encode))))
+        Some((chunk, (!ended).then_some((watcher, encode))))
     })
 }
 
-/// Resuming behind an id skips its revision, so only what completes one has an id.
+/// Encodes an event. Only the last event of a revision has an `id`, because a client that resumes
+/// skips the whole revision.
 fn with_id(
     encode: impl Fn(&store::Event) -> Option<Event>,
     event: &store::Event,
@@ -180,8 +184,11 @@ fn with_id(
     Some(if completes { encoded.id(event.record.mod_revision) } else { encoded })
 }
 
-/// Whole revisions, as they are written.
-fn run(events: &[store::Event], encode: impl Fn(&store::Event) -> Option<Event>) -> Bytes {
+/// Encodes the events of complete revisions as one chunk.
+fn encode_revisions(
+    events: &[store::Event],
+    encode: impl Fn(&store::Event) -> Option<Event>,
+) -> Bytes {
     let following = events.iter().skip(1).map(Some).chain([None]);
     sse::written(events.iter().zip(following).filter_map(|(event, following)| {
         let revision = event.record.mod_revision;

@@ -1,4 +1,4 @@
-//! Between the types of `api` and those of the store.
+//! Converts between the native API's JSON types and the store's types.
 
 use api::coordinator::{self as wire, KeyValue, Text};
 use bytes::Bytes;
@@ -26,7 +26,8 @@ pub(super) fn attached(lease: LeaseId) -> Option<wire::LeaseId> {
     (lease != LeaseId::NONE).then_some(wire::LeaseId(lease.0))
 }
 
-/// The lease a key shall have; none when not given. 0 would be none as well, so it is refused.
+/// Converts an optional lease ID. An explicit 0 is rejected, because the store reads it as no
+/// lease.
 pub(super) fn lease_id(id: Option<i64>) -> Result<LeaseId, Problem> {
     match id {
         Some(0) => Err(invalid("0 is not a valid lease ID; use another ID or omit it")),
@@ -34,7 +35,7 @@ pub(super) fn lease_id(id: Option<i64>) -> Result<LeaseId, Problem> {
     }
 }
 
-/// A lease without its keys.
+/// Converts a lease, without its keys.
 pub(super) fn lease(lease: &Lease, now_ms: u64) -> wire::Lease {
     wire::Lease {
         id: wire::LeaseId(lease.id.0),
@@ -44,14 +45,9 @@ pub(super) fn lease(lease: &Lease, now_ms: u64) -> wire::Lease {
     }
 }
 
-/// A lease that has just begun anew.
+/// Converts a lease that was just granted or renewed, and so has its full TTL left.
 pub(super) fn renewed(lease: &Lease) -> wire::Lease {
-    wire::Lease {
-        id: wire::LeaseId(lease.id.0),
-        ttl_seconds: lease.ttl_seconds,
-        remaining_seconds: lease.ttl_seconds,
-        keys: None,
-    }
+    wire::Lease { remaining_seconds: lease.ttl_seconds, ..self::lease(lease, 0) }
 }
 
 pub(super) fn txn(request: wire::TxnRequest) -> Result<Txn, Problem> {

@@ -15,22 +15,23 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
 use tokio_util::sync::CancellationToken;
 
-use crate::coordinator::{CommandError, Coordinator};
+use crate::coordinator::Coordinator;
+use crate::error::CommandError;
 use crate::registry;
 use crate::store::{BatchLimit, HistoryCompacted, Position, Record, Revision, Store, WatchFilter};
 use probe::{HttpClient, ProbeError};
 use schedule::{Probe, Schedule};
 
-/// Time between two checks when a registration does not say.
-pub(crate) const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
-const INTERVAL_MIN: Duration = Duration::from_secs(1);
-const INTERVAL_MAX: Duration = Duration::from_secs(3600);
-/// How often it is looked what there is to check.
-const PERIOD: Duration = Duration::from_secs(1);
-/// The longest an instance may take to answer; the interval if that is shorter.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The check interval for a registration that sets none.
+const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
+const MAX_INTERVAL: Duration = Duration::from_secs(3600);
+/// How often the leader polls the store for changed registrations.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The timeout of a probe, unless its interval is shorter.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where an instance is asked how it is: a path on itself, or a whole URL.
+/// Returns the URL to probe. `http` is a path on the instance or a complete URL.
 pub(crate) fn url(address: &str, port: u16, http: &str) -> Result<http::Uri, String> {
     let text = if http.starts_with('/') {
         let host = if address.contains(':') { format!("[{address}]") } else { address.to_owned() };
@@ -38,11 +39,11 @@ pub(crate) fn url(address: &str, port: u16, http: &str) -> Result<http::Uri, Str
     } else {
         http.to_owned()
     };
-    let wrong = || format!("`{http}` must be a path such as /health, or an http:// URL");
-    let uri: http::Uri = text.parse().map_err(|_| wrong())?;
+    let invalid = || format!("`{http}` must be a path such as /health, or an http:// URL");
+    let uri: http::Uri = text.parse().map_err(|_| invalid())?;
     let is_http =
         uri.scheme_str() == Some("http") && uri.host().is_some_and(|host| !host.is_empty());
-    if is_http { Ok(uri) } else { Err(wrong()) }
+    if is_http { Ok(uri) } else { Err(invalid()) }
 }
 
 /// An instance with an HTTP check, as it is stored.
@@ -61,7 +62,7 @@ pub(crate) async fn run(coordinator: Coordinator, max_slots: usize, stop: Cancel
     let client = probe::client();
     let mut checks = Checks { coordinator, schedule: Schedule::new(max_slots), next: None };
     let mut running = JoinSet::new();
-    let mut poll = tokio::time::interval(PERIOD);
+    let mut poll = tokio::time::interval(POLL_INTERVAL);
     poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         while let Some(probe) = checks.schedule.start(Instant::now()) {
@@ -104,7 +105,7 @@ impl Checks {
     }
 }
 
-/// Whether something about an instance has changed from this revision on.
+/// Returns true if any instance may have changed at or after `from`.
 fn has_changed(store: &Store, from: Revision) -> bool {
     let range = registry::keys_of(None);
     let filter = WatchFilter { range, puts: true, deletes: true, previous: false };
@@ -135,7 +136,7 @@ fn target(record: &Record) -> Option<Target> {
         key: record.key.to_bytes(),
         url,
         // A client that writes the key directly can store any interval.
-        interval: interval.clamp(INTERVAL_MIN, INTERVAL_MAX),
+        interval: interval.clamp(MIN_INTERVAL, MAX_INTERVAL),
         status: instance.status,
         reason: instance.reason,
         created: record.create_revision,
@@ -145,7 +146,7 @@ fn target(record: &Record) -> Option<Target> {
 
 /// Runs one probe and stores its result if that changes the health of the instance.
 async fn check(coordinator: Coordinator, client: HttpClient, mut probe: Probe) -> Probe {
-    let timeout = TIMEOUT.min(probe.target.interval);
+    let timeout = PROBE_TIMEOUT.min(probe.target.interval);
     probe.history.record(probe::probe(&client, probe.target.url.clone(), timeout).await);
     if probe.history.update_for(&probe.target).is_some()
         && let Err(error) = write(&coordinator, &probe).await
@@ -172,7 +173,8 @@ async fn write(
     Ok(())
 }
 
-/// `None` if the value is not a JSON object: a client that wrote it directly may have used an array.
+/// Returns `value` with the new health, or `None` if it is not a JSON object: a client that wrote
+/// it directly may have used an array.
 fn with_health(value: &[u8], result: Result<(), ProbeError>) -> Option<Bytes> {
     let mut value = chassis::extract::decode_json::<serde_json::Value>(value).ok()?;
     let fields = value.as_object_mut()?;
@@ -202,20 +204,20 @@ mod tests {
     }
 
     #[test]
-    fn instances_are_read_again_when_one_has_changed() {
+    fn has_changed_detects_only_instance_changes() {
         let mut store = Store::default();
         assert!(!has_changed(&store, Revision(1)));
         (0..5000).for_each(|_| put(&mut store, "other", ""));
         assert!(!has_changed(&store, Revision(1)));
-        let seen = store.revision().next();
+        let from = store.revision().next();
         put(&mut store, "quartet/services/a/b", "");
         put(&mut store, "other", "");
-        assert!(has_changed(&store, seen));
+        assert!(has_changed(&store, from));
         assert!(!has_changed(&store, store.revision()));
     }
 
     #[test]
-    fn an_interval_is_bounded_whoever_wrote_it() {
+    fn directly_written_interval_is_clamped() {
         for (written, bounded) in [("0", 1), ("7", 7), ("18446744073709551615", 3600)] {
             let check = format!(r#"{{"http":"/h","interval_seconds":{written}}}"#);
             let value = format!(r#"{{"address":"h","port":1,"check":{check}}}"#);
@@ -228,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_check_is_a_path_on_the_instance_or_an_http_url() {
+    fn check_url_is_path_on_instance_or_http_url() {
         let of = |address, http| url(address, 80, http).map(|uri| uri.to_string());
         assert_eq!(of("10.0.0.1", "/health").unwrap(), "http://10.0.0.1:80/health");
         assert_eq!(of("::1", "/").unwrap(), "http://[::1]:80/");

@@ -17,8 +17,8 @@ const MAX_BODY_BYTES: usize = 1 << 20;
 
 pub(super) type HttpClient = Client<HttpConnector, Empty<Bytes>>;
 
-/// Why a probe failed. The text is stored and shown to every reader of the instance, so it quotes
-/// neither the URL nor the response.
+/// The reason why a probe failed. The text is stored and shown to every reader of the instance, so
+/// it quotes neither the URL nor the response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ProbeError {
     #[error("HTTP status {}", .0.as_u16())]

@@ -15,7 +15,7 @@ use super::Target;
 use super::probe::ProbeError;
 
 const SLOT_TIME: Duration = Duration::from_millis(100);
-/// One failure may be an accident.
+/// A single failure may be transient.
 const FAILURES_UNTIL_FAILING: u32 = 2;
 /// A new reason replaces the stored one after this many identical failures in a row, so that
 /// alternating errors cause no writes.
@@ -32,7 +32,7 @@ enum Priority {
 impl Priority {
     const ALL: [Self; 3] = [Self::Responsive, Self::Undecided, Self::Hanging];
 
-    /// How many probes of this priority may be in flight for each slot.
+    /// Returns how many probes of this priority may be in flight per slot.
     const fn connections_per_slot(self) -> usize {
         match self {
             Self::Responsive => usize::MAX,
@@ -168,7 +168,7 @@ impl Schedule {
         Some(Probe { id, priority, target: check.target.clone(), history: check.history })
     }
 
-    /// When to call [`start`](Self::start) again, unless a probe finishes earlier.
+    /// Returns when to call [`start`](Self::start) again, unless a probe finishes earlier.
     pub(super) fn next_start(&self) -> Option<Instant> {
         let due =
             Priority::ALL.into_iter().filter_map(|priority| self.first_due(priority)).min()?;
@@ -182,7 +182,7 @@ impl Schedule {
         (self.in_flight[priority as usize] < limit).then_some(*due)
     }
 
-    /// Takes back a probe whose history includes its result.
+    /// Completes a probe whose history includes its result.
     pub(super) fn finish(&mut self, probe: &Probe, now: Instant) {
         self.slots.remove(&probe.id);
         self.in_flight[probe.priority as usize] -= 1;

@@ -1,4 +1,4 @@
-//! Following an election: who leads, and every change of that.
+//! Observes an election: reports the current leader and then every change.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -6,26 +6,27 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::coordinator::{Coordinator, Failure};
-use crate::store::{Record, Revision, Store, WatchFilter, places};
-use crate::watch::watcher::{Seen, Watching};
+use crate::coordinator::Coordinator;
+use crate::error::Failure;
+use crate::store::{Record, Revision, Store, WatchFilter, waiter_keys};
+use crate::watch::watcher::{WatchUpdate, Watcher};
 
-/// A watch that only wants changes asks for bookmarks so rarely.
-const BOOKMARK_PERIOD: Duration = Duration::from_secs(3600);
+/// The observer ignores bookmarks, so it requests them rarely.
+const BOOKMARK_INTERVAL: Duration = Duration::from_secs(3600);
 
 pub(crate) struct Observer {
     coordinator: Coordinator,
     name: Bytes,
-    watching: Watching<WatchFilter>,
-    /// Everybody in line, by the place in it.
-    line: BTreeMap<(Revision, Bytes), Arc<Record>>,
-    /// Where `line` was complete.
+    watcher: Watcher<WatchFilter>,
+    /// The candidates, ordered by create revision and key.
+    candidates: BTreeMap<(Revision, Bytes), Arc<Record>>,
+    /// The revision that `candidates` reflects.
     revision: Revision,
-    /// What was told last, if anything was: the leader's last change.
-    told: Option<Option<Revision>>,
+    /// The mod revision of the leader that was last reported. `None` before the first report.
+    reported: Option<Option<Revision>>,
 }
 
-/// Who leads at a revision.
+/// The leader of an election at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Observation {
     pub(crate) leader: Option<Arc<Record>>,
@@ -35,48 +36,47 @@ pub(crate) struct Observation {
 impl Observer {
     pub(crate) async fn open(coordinator: &Coordinator, name: Bytes) -> Result<Self, Failure> {
         let store = coordinator.snapshot().await?;
-        coordinator.may_read(&store, &places(&name))?;
+        coordinator.may_read(&store, &waiter_keys(&name))?;
         Ok(Self {
-            watching: watch(coordinator, &store, &name),
-            line: line(&store, &name),
+            watcher: watch(coordinator, &store, &name),
+            candidates: candidates(&store, &name),
             revision: store.revision(),
             coordinator: coordinator.clone(),
             name,
-            told: None,
+            reported: None,
         })
     }
 
-    /// What is now, then each change. `None` when the process stops, or the observer may not see
-    /// it any more.
+    /// Returns the current state on the first call, and then each change. Returns `None` when the
+    /// node stops or the client loses its permission.
     pub(crate) async fn next(&mut self) -> Option<Observation> {
         loop {
-            let leader = self.line.first_key_value().map(|(_, record)| Arc::clone(record));
+            let leader = self.candidates.first_key_value().map(|(_, record)| Arc::clone(record));
             let change = leader.as_ref().map(|leader| leader.mod_revision);
-            if self.told.replace(change) != Some(change) {
+            if self.reported.replace(change) != Some(change) {
                 return Some(Observation { leader, revision: self.revision });
             }
             self.read().await?;
         }
     }
 
-    /// Takes in the changes of one revision.
+    /// Applies the changes of the next revision.
     async fn read(&mut self) -> Option<()> {
         loop {
-            match self.watching.next().await? {
-                Seen::Change { event, completes } => {
-                    self.take(event.record);
+            match self.watcher.next().await? {
+                WatchUpdate::Change { event, completes } => {
+                    self.apply(event.record);
                     if completes {
                         return Some(());
                     }
                 }
-                Seen::Bookmark(_) => {}
-                // Whoever may not see it any more hears no more.
-                Seen::Denied => return None,
-                Seen::Compacted(_) => {
-                    // Overtaken by a compaction: what is now matters, not what was.
+                WatchUpdate::Bookmark(_) => {}
+                WatchUpdate::Denied => return None,
+                WatchUpdate::Compacted(_) => {
+                    // A compaction has overtaken the watch, so skip to the current state.
                     let store = self.coordinator.snapshot().await.ok()?;
-                    self.watching = watch(&self.coordinator, &store, &self.name);
-                    self.line = line(&store, &self.name);
+                    self.watcher = watch(&self.coordinator, &store, &self.name);
+                    self.candidates = candidates(&store, &self.name);
                     self.revision = store.revision();
                     return Some(());
                 }
@@ -84,22 +84,23 @@ impl Observer {
         }
     }
 
-    fn take(&mut self, record: Arc<Record>) {
+    fn apply(&mut self, record: Arc<Record>) {
         self.revision = record.mod_revision;
         if record.is_delete() {
-            self.line.retain(|(_, key), _| record.key != *key);
+            self.candidates.retain(|(_, key), _| record.key != *key);
         } else {
-            self.line.insert((record.create_revision, record.key.to_bytes()), record);
+            self.candidates.insert((record.create_revision, record.key.to_bytes()), record);
         }
     }
 }
 
-fn watch(coordinator: &Coordinator, store: &Store, name: &[u8]) -> Watching<WatchFilter> {
-    let filter = WatchFilter { range: places(name), puts: true, deletes: true, previous: false };
-    Watching::new(coordinator, store, filter, store.revision().next(), BOOKMARK_PERIOD)
+fn watch(coordinator: &Coordinator, store: &Store, name: &[u8]) -> Watcher<WatchFilter> {
+    let filter =
+        WatchFilter { range: waiter_keys(name), puts: true, deletes: true, previous: false };
+    Watcher::new(coordinator, store, filter, store.revision().next(), BOOKMARK_INTERVAL)
 }
 
-fn line(store: &Store, name: &[u8]) -> BTreeMap<(Revision, Bytes), Arc<Record>> {
-    let places = store.mvcc.line(name).into_iter();
-    places.map(|record| ((record.create_revision, record.key.to_bytes()), record)).collect()
+fn candidates(store: &Store, name: &[u8]) -> BTreeMap<(Revision, Bytes), Arc<Record>> {
+    let records = store.mvcc.wait_queue(name).into_iter();
+    records.map(|record| ((record.create_revision, record.key.to_bytes()), record)).collect()
 }

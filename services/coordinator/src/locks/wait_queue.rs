@@ -1,17 +1,17 @@
-//! Waiting in line for a lock or for leadership.
+//! Acquires a lock or wins an election by waiting in its FIFO wait queue.
 //!
-//! A place is taken by one command ([`store::Enqueue`]); whose turn it is, everybody sees in the
-//! keys. Whoever waits looks at the place right before its own, and nothing else, until that one
-//! is gone. A caller that leaves, for whatever reason, gives its place up.
-//!
-//! [`store::Enqueue`]: crate::store::Enqueue
+//! One [`Enqueue`] command creates the waiter's key. The waiter then watches only its immediate
+//! predecessor, until none is left. If the request ends for any reason before that, the waiter is
+//! removed.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::problem::Code;
 use bytes::Bytes;
 use chassis::deadline::Deadline;
 use chassis::long_poll;
+use chassis::problem::Problem;
 use telemetry::metrics::Gauge;
 use telemetry::trace::WithContext as _;
 use tokio::sync::{Semaphore, oneshot};
@@ -20,55 +20,57 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::cluster::quorum::QuorumMonitor;
-use crate::coordinator::{CommandError, Coordinator, Failure};
+use crate::coordinator::Coordinator;
+use crate::error::{CommandError, Failure, ToProblem as _};
 use crate::metrics::Metrics;
 use crate::store::{
-    Actor, Caller, Enqueue, EnqueueError, LeaseId, MAX_TTL_SECONDS, Place, Record, Request,
-    Revision,
+    Actor, Caller, Enqueue, EnqueueError, LeaseId, MAX_TTL_SECONDS, Record, Request, Revision,
+    Waiter,
 };
 
-/// How long a caller without a deadline is kept until its place is given up.
-const LEAVE_PATIENCE: Duration = Duration::from_secs(1);
-/// How long an endless wait goes on without a leader: several elections.
-const LEADER_PATIENCE: Duration = Duration::from_secs(10);
-/// Between two tries to renew a lease.
-const RENEW_RETRY: Duration = Duration::from_millis(200);
-/// How often giving up a place is tried. If it fails, the place ends with its lease.
+/// How long a request without a deadline waits for the removal of its waiter.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long an unlimited wait continues without a leader: enough for several elections.
+const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
+const RENEW_RETRY_INTERVAL: Duration = Duration::from_millis(200);
+/// Attempts to remove a waiter. If all fail, it expires with its lease.
 const LEAVE_ATTEMPTS: u32 = 5;
-const LEAVE_RETRY: Duration = Duration::from_millis(200);
+const LEAVE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Takes places for somebody and waits on them. What follows from having one, the node does
-/// itself: it was allowed when the place was taken, and a token may end while its owner waits.
+/// Enqueues a waiter for a client and waits until it is the head of the queue.
+///
+/// Only the enqueue is authorized as the client. Renewals and the removal run as the node, because
+/// the client's token may expire during the wait.
 #[derive(Clone, Debug)]
-pub(crate) struct Line {
+pub(crate) struct WaitQueue {
     coordinator: Coordinator,
     tasks: TaskTracker,
     draining: CancellationToken,
-    /// Of this node, for all who wait here.
-    room: Arc<Semaphore>,
+    /// Limits the number of waiting clients on this node.
+    permits: Arc<Semaphore>,
     /// If set, a wait fails when this node loses the quorum.
     quorum: Option<QuorumMonitor>,
 }
 
-/// How long a caller waits for its turn.
+/// How long a client waits.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Patience {
-    /// Until it comes or the caller leaves, on a lease that the caller renews, or nobody.
-    Endless,
-    /// At most so long. Meanwhile a lease that was made for the place is renewed.
+pub(crate) enum WaitLimit {
+    /// Until it acquires the lock or disconnects. The server does not renew the lease.
+    Unlimited,
+    /// At most `wait`. Meanwhile the server renews a lease that it granted for the waiter.
     Bounded { wait: Duration, deadline: Option<Deadline> },
 }
 
-/// A turn that has come.
+/// A waiter that has reached the head of its queue.
 #[derive(Clone, Debug)]
-pub(crate) struct Turn {
-    pub(crate) place: Place,
-    /// Where the store was when it came.
+pub(crate) struct Acquired {
+    pub(crate) waiter: Waiter,
+    /// The revision at which that was observed.
     pub(crate) revision: Revision,
 }
 
 #[derive(Debug, thiserror::Error)]
-pub(crate) enum TurnError {
+pub(crate) enum AcquireError {
     #[error("{0}")]
     Refused(EnqueueError),
     #[error("{0}")]
@@ -79,85 +81,86 @@ pub(crate) enum TurnError {
     Ended(LeaseId),
 }
 
-/// Gives its place up when it is dropped.
+/// Removes the waiter when it is dropped.
 #[derive(Debug)]
-struct Guard {
-    line: Line,
+struct WaiterGuard {
+    queue: WaitQueue,
     request: Option<Bytes>,
-    /// `None` once it is to be kept.
-    place: Option<Place>,
+    /// `None` once the guard is disarmed.
+    waiter: Option<Waiter>,
 }
 
-impl Line {
+impl WaitQueue {
     pub(crate) fn new(
         coordinator: Coordinator,
         tasks: TaskTracker,
         draining: CancellationToken,
-        room: Arc<Semaphore>,
+        permits: Arc<Semaphore>,
         quorum: Option<QuorumMonitor>,
     ) -> Self {
-        Self { coordinator, tasks, draining, room, quorum }
+        Self { coordinator, tasks, draining, permits, quorum }
     }
 
-    /// Takes a place and waits until it is the first one.
-    pub(crate) async fn turn(
+    /// Enqueues a waiter and waits until it is the head of the queue.
+    pub(crate) async fn acquire(
         &self,
         request: Option<Request>,
-        ask: Enqueue,
-        patience: Patience,
-    ) -> Result<Turn, TurnError> {
-        let mut span = crate::trace::acquire(&ask.name);
-        let turn = span.instrument(self.acquire(request, ask, patience)).await;
-        if let (Some(span), Ok(turn)) = (span.recorded(), &turn) {
-            span.set("quartet.lease.id", turn.place.lease.to_string());
-            span.set("quartet.fencing_token", turn.place.token.0);
+        params: Enqueue,
+        limit: WaitLimit,
+    ) -> Result<Acquired, AcquireError> {
+        let mut span = crate::trace::acquire(&params.name);
+        let result = span.instrument(self.enqueue_and_wait(request, params, limit)).await;
+        if let (Some(span), Ok(result)) = (span.recorded(), &result) {
+            span.set("quartet.lease.id", result.waiter.lease.to_string());
+            span.set("quartet.fencing_token", result.waiter.token.0);
         }
-        match &turn {
+        match &result {
             Ok(_) => span.succeed(),
             Err(error) => span.fail(error.code(), error),
         }
-        turn
+        result
     }
 
-    async fn acquire(
+    async fn enqueue_and_wait(
         &self,
         request: Option<Request>,
-        ask: Enqueue,
-        patience: Patience,
-    ) -> Result<Turn, TurnError> {
+        params: Enqueue,
+        limit: WaitLimit,
+    ) -> Result<Acquired, AcquireError> {
         let mut ended = None;
         loop {
-            let mut guard = self.enqueue(request.clone(), ask.clone()).await?;
-            let place = guard.place().clone();
-            if place.first && request.is_none() {
-                guard.keep();
-                return Ok(Turn { revision: place.revision, place });
+            let mut guard = self.enqueue(request.clone(), params.clone()).await?;
+            let waiter = guard.waiter().clone();
+            if waiter.first && request.is_none() {
+                guard.disarm();
+                return Ok(Acquired { revision: waiter.revision, waiter });
             }
-            match self.wait(&ask, &place, patience).await {
+            match self.wait(&params, &waiter, limit).await {
                 Ok(revision) => {
-                    guard.keep();
-                    return Ok(Turn { place, revision });
+                    guard.disarm();
+                    return Ok(Acquired { waiter, revision });
                 }
-                // Another call for the same request may just have given its place up: then this
-                // one gets a new place. If not, it is told that its lease has ended.
-                Err(TurnError::Ended(lease)) => {
-                    guard.keep();
-                    if request.is_none() || ended.replace(place.token) == Some(place.token) {
-                        return Err(TurnError::Ended(lease));
+                // A concurrent call with the same idempotency key may have removed the waiter, so
+                // enqueue again. Getting the same waiter back means that its lease has ended.
+                Err(AcquireError::Ended(lease)) => {
+                    guard.disarm();
+                    if request.is_none() || ended.replace(waiter.token) == Some(waiter.token) {
+                        return Err(AcquireError::Ended(lease));
                     }
                 }
                 Err(error) => {
-                    let is_partitioned = matches!(error, TurnError::Failed(Failure::NoLeader));
-                    if is_partitioned && ask.lease != LeaseId::NONE {
+                    let is_partitioned = matches!(error, AcquireError::Failed(Failure::NoLeader));
+                    if is_partitioned && params.lease != LeaseId::NONE {
                         // The client may acquire the lock with this lease through another node
                         // before the removal is committed. A removal that names a request, even an
                         // empty one, never releases a held lock.
                         guard.request.get_or_insert_default();
                     }
                     let leaving = guard.leave();
-                    // Whoever has a deadline is told in time, and the place goes behind its back.
-                    if !patience.has_deadline() {
-                        let _late = tokio::time::timeout(LEAVE_PATIENCE, leaving).await;
+                    // With a deadline, respond in time and let the removal finish in the
+                    // background.
+                    if !limit.has_deadline() {
+                        let _elapsed = tokio::time::timeout(LEAVE_TIMEOUT, leaving).await;
                     }
                     return Err(error);
                 }
@@ -165,20 +168,25 @@ impl Line {
         }
     }
 
-    /// Runs on a task of its own: a caller that goes away meanwhile leaves no place behind.
-    async fn enqueue(&self, request: Option<Request>, ask: Enqueue) -> Result<Guard, TurnError> {
-        let (reply, placed) = oneshot::channel();
-        let line = self.clone();
+    /// Enqueues on a separate task, so that a cancelled request cannot leak a waiter.
+    async fn enqueue(
+        &self,
+        request: Option<Request>,
+        params: Enqueue,
+    ) -> Result<WaiterGuard, AcquireError> {
+        let (reply, enqueued) = oneshot::channel();
+        let queue = self.clone();
         let enqueue = async move {
             let key = request.as_ref().map(|request| request.key.clone());
-            let place = line.coordinator.once(request).enqueue(ask).await;
-            let guarded = place.map(|place| Guard { line, request: key, place: Some(place) });
+            let waiter = queue.coordinator.once(request).enqueue(params).await;
+            let guarded =
+                waiter.map(|waiter| WaiterGuard { queue, request: key, waiter: Some(waiter) });
             let _ = reply.send(guarded);
         };
         self.tasks.spawn(enqueue.with_current_context());
-        match placed.await {
+        match enqueued.await {
             Ok(Ok(guard)) => Ok(guard),
-            Ok(Err(CommandError::Refused(refusal))) => Err(TurnError::Refused(refusal)),
+            Ok(Err(CommandError::Refused(error))) => Err(AcquireError::Refused(error)),
             Ok(Err(CommandError::Failed(failure))) => Err(failure.into()),
             Err(_ended) => Err(Failure::Indeterminate.into()),
         }
@@ -186,46 +194,47 @@ impl Line {
 
     async fn wait(
         &self,
-        ask: &Enqueue,
-        place: &Place,
-        patience: Patience,
-    ) -> Result<Revision, TurnError> {
-        let renewed = ask.lease == LeaseId::NONE && matches!(patience, Patience::Bounded { .. });
-        // However short the wait is: one look.
-        if let Some(revision) = self.look(&ask.name, place).await? {
-            if renewed {
-                self.renew(place.lease, ask.ttl_seconds).await?;
+        params: &Enqueue,
+        waiter: &Waiter,
+        limit: WaitLimit,
+    ) -> Result<Revision, AcquireError> {
+        let renews_lease =
+            params.lease == LeaseId::NONE && matches!(limit, WaitLimit::Bounded { .. });
+        // Check once even if the wait is zero.
+        if let Some(revision) = self.check_head(&params.name, waiter).await? {
+            if renews_lease {
+                self.renew(waiter.lease, params.ttl_seconds).await?;
             }
             return Ok(revision);
         }
-        let _room = match patience {
-            Patience::Bounded { wait: Duration::ZERO, .. } => None,
-            _ => Some(self.room.try_acquire().map_err(|_full| Failure::Overloaded)?),
+        let _permit = match limit {
+            WaitLimit::Bounded { wait: Duration::ZERO, .. } => None,
+            _ => Some(self.permits.try_acquire().map_err(|_full| Failure::Overloaded)?),
         };
-        let _waiting = Waiting::new(self.coordinator.metrics());
-        let came = async {
+        let _waiting = WaitingGauge::new(self.coordinator.metrics());
+        let reached_head = async {
             tokio::select! {
                 biased;
-                outcome = self.until_first(&ask.name, place) => outcome,
+                outcome = self.until_first(&params.name, waiter) => outcome,
                 () = self.quorum_lost() => Err(Failure::NoLeader.into()),
             }
         };
-        let outcome = match patience {
-            Patience::Endless => tokio::select! {
+        let outcome = match limit {
+            WaitLimit::Unlimited => tokio::select! {
                 biased;
-                outcome = long_poll::noted(came) => Some(outcome),
+                outcome = long_poll::mark(reached_head) => Some(outcome),
                 () = self.draining.cancelled() => None,
                 () = self.leaderless() => Some(Err(Failure::NoLeader.into())),
             },
-            Patience::Bounded { wait, deadline } => {
+            WaitLimit::Bounded { wait, deadline } => {
                 let event = async {
                     let revision = tokio::select! {
-                        outcome = came => outcome?,
-                        error = self.keep(place.lease, ask.ttl_seconds), if renewed => return Err(error),
+                        outcome = reached_head => outcome?,
+                        error = self.keep_renewing(waiter.lease, params.ttl_seconds), if renews_lease => return Err(error),
                     };
-                    if renewed {
-                        // The caller's time begins now.
-                        self.renew(place.lease, ask.ttl_seconds).await?;
+                    if renews_lease {
+                        // Give the client the full TTL from now on.
+                        self.renew(waiter.lease, params.ttl_seconds).await?;
                     }
                     Ok(revision)
                 };
@@ -236,51 +245,56 @@ impl Line {
             Some(outcome) => outcome,
             None if self.draining.is_cancelled() => Err(Failure::Stopped.into()),
             None => {
-                // What this node knows: asking the others takes time that the caller has not.
+                // Use the local state, because no time is left for a linearizable read.
                 let store = self.coordinator.recent().await;
-                let holds = store.mvcc.holds(&place.key, place.token);
-                if holds && store.mvcc.ahead(&ask.name, place.token).is_none() {
+                let holds = store.mvcc.holds(&waiter.key, waiter.token);
+                if holds && store.mvcc.ahead(&params.name, waiter.token).is_none() {
                     return Ok(store.revision());
                 }
-                Err(TurnError::Held { holder: store.mvcc.line(&ask.name).first().cloned() })
+                Err(AcquireError::Held {
+                    holder: store.mvcc.wait_queue(&params.name).first().cloned(),
+                })
             }
         }
     }
 
-    /// Whether it is the turn of this place, asked where everything that was answered is known.
-    async fn look(&self, name: &Bytes, place: &Place) -> Result<Option<Revision>, TurnError> {
+    /// Returns the revision if a linearizable read finds the waiter at the head of the queue.
+    async fn check_head(
+        &self,
+        name: &Bytes,
+        waiter: &Waiter,
+    ) -> Result<Option<Revision>, AcquireError> {
         let store = self.coordinator.snapshot().await?;
-        if !store.mvcc.holds(&place.key, place.token) {
-            return Err(TurnError::Ended(place.lease));
+        if !store.mvcc.holds(&waiter.key, waiter.token) {
+            return Err(AcquireError::Ended(waiter.lease));
         }
-        let is_first = store.mvcc.ahead(name, place.token).is_none();
+        let is_first = store.mvcc.ahead(name, waiter.token).is_none();
         Ok(is_first.then(|| store.revision()))
     }
 
-    async fn until_first(&self, name: &[u8], place: &Place) -> Result<Revision, TurnError> {
+    async fn until_first(&self, name: &[u8], waiter: &Waiter) -> Result<Revision, AcquireError> {
         let mut changes = self.coordinator.subscribe();
-        // What is published may be older than the place; what this node has is not.
+        // The published snapshot may predate the waiter, but the local state does not.
         let mut store = self.coordinator.recent().await;
         let mut ahead: Option<Arc<Record>> = None;
         loop {
-            if !store.mvcc.holds(&place.key, place.token) {
-                return Err(TurnError::Ended(place.lease));
+            if !store.mvcc.holds(&waiter.key, waiter.token) {
+                return Err(AcquireError::Ended(waiter.lease));
             }
-            let is_there =
-                |ahead: &Arc<Record>| store.mvcc.holds(&ahead.key, ahead.create_revision);
-            if !ahead.as_ref().is_some_and(is_there) {
-                ahead = store.mvcc.ahead(name, place.token);
+            let exists = |ahead: &Arc<Record>| store.mvcc.holds(&ahead.key, ahead.create_revision);
+            if !ahead.as_ref().is_some_and(exists) {
+                ahead = store.mvcc.ahead(name, waiter.token);
                 if ahead.is_none() {
                     return Ok(store.revision());
                 }
             }
-            let seen = store.revision();
-            // A clone that is held would keep compacted history in memory.
+            let checked = store.revision();
+            // The clone would keep compacted history in memory.
             drop(store);
             store = loop {
                 changes.changed().await.map_err(|_stopped| Failure::Stopped)?;
                 let newer = changes.borrow_and_update().clone();
-                if newer.revision() > seen {
+                if newer.revision() > checked {
                     break newer;
                 }
             };
@@ -294,21 +308,21 @@ impl Line {
         }
     }
 
-    /// Resolves when nobody has led for a while, as far as this node knows: the turn could come, or
-    /// the lease end, and it would not learn of it.
+    /// Resolves when this node has had no leader for [`NO_LEADER_TIMEOUT`]. It would then not learn
+    /// that the lock was acquired or that the lease has expired.
     async fn leaderless(&self) {
         let mut leadership = self.coordinator.leadership();
         loop {
-            let lost = leadership.wait_for(|known| known.leader.is_none()).await.is_ok();
-            let led = leadership.wait_for(|known| known.leader.is_some());
-            if !lost || tokio::time::timeout(LEADER_PATIENCE, led).await.is_err() {
+            let lost = leadership.wait_for(|state| state.leader.is_none()).await.is_ok();
+            let elected = leadership.wait_for(|state| state.leader.is_some());
+            if !lost || tokio::time::timeout(NO_LEADER_TIMEOUT, elected).await.is_err() {
                 return;
             }
         }
     }
 
-    /// Keeps a lease for as long as its caller is there. Answers when that is in vain.
-    async fn keep(&self, lease: LeaseId, ttl_seconds: u64) -> TurnError {
+    /// Renews the lease every third of its TTL, and returns only when that fails.
+    async fn keep_renewing(&self, lease: LeaseId, ttl_seconds: u64) -> AcquireError {
         let period = Duration::from_millis(ttl_seconds.saturating_mul(1000) / 3);
         loop {
             tokio::time::sleep(period).await;
@@ -318,75 +332,86 @@ impl Line {
         }
     }
 
-    /// Renews a lease. While the cluster does not answer the lease goes on, and so do the tries,
-    /// until its time would be over.
-    async fn renew(&self, lease: LeaseId, ttl_seconds: u64) -> Result<(), TurnError> {
+    /// Renews a lease. A lease does not expire while the cluster is unavailable, so this retries
+    /// for up to one TTL.
+    async fn renew(&self, lease: LeaseId, ttl_seconds: u64) -> Result<(), AcquireError> {
         let renewing = async {
             loop {
                 match self.renew_once(lease).await {
-                    Err(TurnError::Failed(failure)) if failure != Failure::Stopped => {
+                    Err(AcquireError::Failed(failure)) if failure != Failure::Stopped => {
                         tracing::debug!(%failure, %lease, "cannot renew the lease of a waiter");
-                        tokio::time::sleep(RENEW_RETRY).await;
+                        tokio::time::sleep(RENEW_RETRY_INTERVAL).await;
                     }
                     outcome => return outcome,
                 }
             }
         };
-        let over = Duration::from_secs(ttl_seconds.min(MAX_TTL_SECONDS));
-        let renewed = tokio::time::timeout(over, renewing).await;
-        renewed.unwrap_or(Err(Failure::Indeterminate.into()))
+        let ttl = Duration::from_secs(ttl_seconds.min(MAX_TTL_SECONDS));
+        tokio::time::timeout(ttl, renewing).await.unwrap_or(Err(Failure::Indeterminate.into()))
     }
 
-    fn node(&self) -> Coordinator {
+    fn as_node(&self) -> Coordinator {
         self.coordinator.acting_for(Actor::Caller(Caller::Node))
     }
 
-    async fn renew_once(&self, lease: LeaseId) -> Result<(), TurnError> {
-        match self.node().keep_alive(lease).await {
+    async fn renew_once(&self, lease: LeaseId) -> Result<(), AcquireError> {
+        match self.as_node().keep_alive(lease).await {
             Ok(_) => Ok(()),
-            Err(CommandError::Refused(_gone)) => Err(TurnError::Ended(lease)),
+            Err(CommandError::Refused(_not_found)) => Err(AcquireError::Ended(lease)),
             Err(CommandError::Failed(failure)) => Err(failure.into()),
         }
     }
 }
 
-/// Counted while it exists.
-struct Waiting(Gauge);
+/// Counts a waiting client in the gauge until it is dropped.
+struct WaitingGauge(Gauge);
 
-impl Waiting {
+impl WaitingGauge {
     fn new(metrics: &Metrics) -> Self {
-        metrics.places_waiting.inc();
-        Self(metrics.places_waiting.clone())
+        metrics.waiters.inc();
+        Self(metrics.waiters.clone())
     }
 }
 
-impl Drop for Waiting {
+impl Drop for WaitingGauge {
     fn drop(&mut self) {
         self.0.dec();
     }
 }
 
-impl Patience {
+impl AcquireError {
+    /// Returns the problem code, for the span.
+    fn code(&self) -> Code {
+        match self {
+            Self::Refused(error) => error.problem().code(),
+            Self::Failed(failure) => Problem::from(*failure).code(),
+            Self::Held { .. } => Code::Held,
+            Self::Ended(_) => Code::LeaseNotFound,
+        }
+    }
+}
+
+impl WaitLimit {
     const fn has_deadline(self) -> bool {
         matches!(self, Self::Bounded { deadline: Some(_), .. })
     }
 }
 
-impl Guard {
-    fn place(&self) -> &Place {
-        self.place
+impl WaiterGuard {
+    fn waiter(&self) -> &Waiter {
+        self.waiter
             .as_ref()
-            .expect("only `keep` and `leave` take the entry, and both consume the guard")
+            .expect("only `disarm` and `leave` take the entry, and both consume the guard")
     }
 
-    /// The caller has it now.
-    fn keep(mut self) {
-        self.place = None;
+    /// Keeps the waiter in the queue.
+    fn disarm(mut self) {
+        self.waiter = None;
     }
 
-    /// Gives the place up, also if nobody waits until that is done.
+    /// Starts removing the waiter. The removal continues if the returned future is dropped.
     fn leave(mut self) -> impl Future<Output = ()> {
-        let leaving = self.begin_leaving();
+        let leaving = self.spawn_leave();
         async move {
             if let Some(leaving) = leaving {
                 let _ended = leaving.await;
@@ -394,27 +419,27 @@ impl Guard {
         }
     }
 
-    fn begin_leaving(&mut self) -> Option<JoinHandle<()>> {
-        let place = self.place.take()?;
-        let (coordinator, request) = (self.line.node(), self.request.take());
-        let leave = async move { leave(&coordinator, place, request).await };
-        Some(self.line.tasks.spawn(leave.with_current_context()))
+    fn spawn_leave(&mut self) -> Option<JoinHandle<()>> {
+        let waiter = self.waiter.take()?;
+        let (coordinator, request) = (self.queue.as_node(), self.request.take());
+        let leave = async move { leave(&coordinator, waiter, request).await };
+        Some(self.queue.tasks.spawn(leave.with_current_context()))
     }
 }
 
-impl Drop for Guard {
+impl Drop for WaiterGuard {
     fn drop(&mut self) {
-        let _detached = self.begin_leaving();
+        let _detached = self.spawn_leave();
     }
 }
 
-async fn leave(coordinator: &Coordinator, place: Place, request: Option<Bytes>) {
+async fn leave(coordinator: &Coordinator, waiter: Waiter, request: Option<Bytes>) {
     for _ in 0..LEAVE_ATTEMPTS {
-        match coordinator.leave(&place, request.clone()).await {
+        match coordinator.leave(&waiter, request.clone()).await {
             Ok(()) => return,
             Err(Failure::Stopped) => break,
-            Err(_) => tokio::time::sleep(LEAVE_RETRY).await,
+            Err(_) => tokio::time::sleep(LEAVE_RETRY_INTERVAL).await,
         }
     }
-    tracing::warn!(lease = %place.lease, "cannot remove a waiter; it expires with its lease");
+    tracing::warn!(lease = %waiter.lease, "cannot remove a waiter; it expires with its lease");
 }

@@ -1,42 +1,44 @@
-//! What a leader does first in its term.
+//! The commands that a new leader proposes at the start of its term.
 
 use std::time::Duration;
 
 use chassis::StartError;
 
-use crate::coordinator::{Coordinator, Failure};
+use crate::coordinator::Coordinator;
+use crate::error::Failure;
 use crate::store::Command;
 
-/// How often a start tries its first command while the log makes room.
-const START_RETRY: Duration = Duration::from_millis(10);
+/// Delay between attempts to propose the first command at startup.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-pub(crate) struct Leading {
+pub(crate) struct LeaderInit {
     coordinator: Coordinator,
-    /// The term whose first duties are done.
+    /// The last term that was initialized.
     term: Option<u64>,
-    /// The store's time when those duties were done.
+    /// The time on the store's clock when that term was initialized.
     term_start_ms: u64,
 }
 
-impl Leading {
+impl LeaderInit {
     pub(crate) fn new(coordinator: Coordinator) -> Self {
         Self { coordinator, term: None, term_start_ms: 0 }
     }
 
-    /// The store's time at which this node's term as the leader began, or `None` if it does not lead.
+    /// Returns the store's time at the start of this node's term, or `None` if it is not the
+    /// leader.
     pub(crate) fn term_start_ms(&self) -> Option<u64> {
         self.coordinator.leads().then_some(self.term_start_ms)
     }
 
-    /// Says whether this node leads, after it has done what a new leader has to: the cluster gets
-    /// its id, and leases go on from the time that the log has seen.
+    /// Returns true if this node is the leader. Once per term, it first assigns the cluster ID if
+    /// there is none and resumes the leases from the last logged time.
     pub(crate) async fn lead(&mut self) -> Result<bool, Failure> {
         if !self.coordinator.leads() {
             return Ok(false);
         }
         let term = self.coordinator.term();
         if self.term != Some(term) {
-            self.coordinator.begin_time();
+            self.coordinator.start_clock();
             if self.coordinator.snapshot().await?.cluster_id() == 0 {
                 let (cluster_id, _) = uuid::Uuid::new_v4().as_u64_pair();
                 self.coordinator.command(Command::Found { cluster_id }).await?;
@@ -48,13 +50,14 @@ impl Leading {
         Ok(true)
     }
 
-    /// The same for a node that is alone, before it serves.
+    /// Waits until the only voter has become the leader and initialized its term.
     pub(crate) async fn take_over_at_start(&mut self) -> Result<(), StartError> {
         loop {
             match self.lead().await {
                 Ok(true) => return Ok(()),
-                // On a full disk the log looks for room before it gives out its reserve.
-                Ok(false) | Err(Failure::Overloaded) => tokio::time::sleep(START_RETRY).await,
+                // On a full disk, the log rejects commands while it checks for space before
+                // releasing its reserve.
+                Ok(false) | Err(Failure::Overloaded) => tokio::time::sleep(RETRY_INTERVAL).await,
                 Err(failure) => {
                     return Err(StartError::with_source("cannot write to the log", failure));
                 }

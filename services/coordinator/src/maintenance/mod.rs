@@ -1,4 +1,4 @@
-//! What the leader does by itself: ends leases, saves the time, forgets old history.
+//! The leader's maintenance task: lease expiry, clock ticks and automatic compaction.
 
 pub(crate) mod leader_init;
 
@@ -10,54 +10,56 @@ use consensus::RoleName;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::Config;
-use crate::coordinator::{CommandError, Coordinator, Failure};
-use crate::maintenance::leader_init::Leading;
+use crate::coordinator::Coordinator;
+use crate::error::{CommandError, Failure};
 use crate::store::{Command, Revision, Store};
+use leader_init::LeaderInit;
 
-/// Leases that one command ends.
-const EXPIRE_MAX: usize = 1000;
-/// The longest sleep: leases are looked at this often, also if nothing else happens.
-const PERIOD: Duration = Duration::from_millis(500);
-/// The shortest sleep.
-const MIN_PAUSE: Duration = Duration::from_millis(10);
+/// Maximum leases that one command expires.
+const MAX_EXPIRED: usize = 1000;
+/// Limits of the delay between two maintenance passes.
+const MAX_INTERVAL: Duration = Duration::from_millis(500);
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
 /// Limits of the interval at which an idle leader logs the time: see [`tick_interval_ms`].
 const MIN_TICK_MS: u64 = 100;
 const MAX_TICK_MS: u64 = 10_000;
-/// History kept when a fifth of the quota is left, and when a twentieth is.
-const HISTORY_UNDER_PRESSURE: u64 = 1000;
-const HISTORY_IN_NEED: u64 = 10;
-/// How finely a time is kept: the history kept is up to a tenth longer than asked for.
+/// Revisions retained above 80% and above 95% of the quota.
+const RETAINED_NEAR_QUOTA: u64 = 1000;
+const RETAINED_AT_QUOTA: u64 = 10;
+/// Samples per retention period. Time-based compaction therefore retains up to 10% extra.
 const SAMPLES: u64 = 10;
 
-/// How much history is kept.
+/// The retention policy of automatic compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct History {
-    /// 0: all.
+pub(crate) struct Retention {
+    /// 0 retains all revisions.
     revisions: u64,
-    /// 0: as many as `revisions` says.
+    /// With 0, only `revisions` applies.
     seconds: u64,
 }
 
-impl History {
+impl Retention {
     pub(crate) fn of(config: &Config) -> Self {
         Self { revisions: config.history_revisions, seconds: config.history_seconds }
     }
 }
 
-/// Where the store was when, since this node started.
+/// Samples of the time and revision since this node started, for time-based compaction.
 #[derive(Debug, Default)]
-struct Past(VecDeque<(u64, Revision)>);
+struct RevisionSamples(VecDeque<(u64, Revision)>);
 
-impl Past {
-    /// The newest revision that is at least `seconds` old.
+impl RevisionSamples {
+    /// Records a sample if one is due, and returns the newest revision that is at least `seconds`
+    /// old.
     fn revision(&mut self, seconds: u64, now_ms: u64, now: Revision) -> Option<Revision> {
-        let kept_ms = seconds.saturating_mul(1000);
+        let retention_ms = seconds.saturating_mul(1000);
         let newest = self.0.back().map(|(at_ms, _)| *at_ms);
-        if newest.is_none_or(|at_ms| at_ms + kept_ms / SAMPLES <= now_ms) {
+        if newest.is_none_or(|at_ms| at_ms + retention_ms / SAMPLES <= now_ms) {
             self.0.push_back((now_ms, now));
         }
         let mut old = None;
-        while let Some((_, revision)) = self.0.pop_front_if(|(at_ms, _)| *at_ms + kept_ms <= now_ms)
+        while let Some((_, revision)) =
+            self.0.pop_front_if(|(at_ms, _)| *at_ms + retention_ms <= now_ms)
         {
             old = Some(revision);
         }
@@ -65,61 +67,62 @@ impl Past {
     }
 }
 
-pub(crate) struct Upkeep {
+pub(crate) struct Maintenance {
     pub(crate) coordinator: Coordinator,
-    pub(crate) history: History,
-    /// Says in `/readyz` whether it works.
+    pub(crate) retention: Retention,
+    /// Reports failures in `/readyz`.
     pub(crate) check: Check,
-    pub(crate) leading: Leading,
+    pub(crate) leader_init: LeaderInit,
 }
 
-impl Upkeep {
+impl Maintenance {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        let (mut failing, mut past, mut warned) = (None, Past::default(), false);
+        let (mut failing, mut samples, mut warned) = (None, RevisionSamples::default(), false);
         let mut leadership = self.coordinator.leadership();
         loop {
             let quota = self.coordinator.quota_bytes();
             let store = self.coordinator.recent().await;
             warned = warn_of_quota(&store, quota, warned);
             drop(store);
-            self.note_role().await;
-            let outcome = self.round(&mut past).await.err();
+            self.update_role_metric().await;
+            let outcome = self.run_once(&mut samples).await.err();
             if failing != outcome {
                 self.report(outcome);
             }
             failing = outcome;
-            let pause = match failing {
-                Some(_) => PERIOD,
+            let delay = match failing {
+                Some(_) => MAX_INTERVAL,
                 None => {
                     let store = self.coordinator.recent().await;
-                    pause(&store, self.coordinator.now_ms(), self.leading.term_start_ms())
+                    delay(&store, self.coordinator.now_ms(), self.leader_init.term_start_ms())
                 }
             };
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
                 Ok(()) = leadership.changed() => {}
             }
         }
     }
 
-    async fn note_role(&self) {
-        // Whoever leads votes; for the others the driver knows.
-        let learns = !self.coordinator.leads()
+    async fn update_role_metric(&self) {
+        // The leader is a voter, so only other nodes need to query the Raft driver.
+        let is_learner = !self.coordinator.leads()
             && matches!(self.coordinator.status().await, Ok(status) if status.role == RoleName::Learner);
-        self.coordinator.metrics().is_learner.set_count(u64::from(learns));
+        self.coordinator.metrics().is_learner.set_count(u64::from(is_learner));
     }
 
-    /// Followers leave it to the leader.
-    async fn round(&mut self, past: &mut Past) -> Result<(), Failure> {
-        if !self.leading.lead().await? {
+    /// Runs one pass, if this node is the leader.
+    async fn run_once(&mut self, samples: &mut RevisionSamples) -> Result<(), Failure> {
+        if !self.leader_init.lead().await? {
             return Ok(());
         }
-        maintain_leases(&self.coordinator, self.leading.term_start_ms()).await?;
-        compact(&self.coordinator, self.history, past).await
+        maintain_leases(&self.coordinator, self.leader_init.term_start_ms()).await?;
+        compact(&self.coordinator, self.retention, samples).await
     }
 
-    /// A full disk lasts: it is said once, not twice a second.
+    /// Reports a change of health. A lasting failure, such as a full disk, is thus logged only
+    /// once.
     fn report(&self, outcome: Option<Failure>) {
         let Some(failure) = outcome else { return self.check.pass() };
         tracing::warn!(%failure, "lease expiry and compaction failed");
@@ -127,17 +130,17 @@ impl Upkeep {
     }
 }
 
-/// The time until the next lease expires or the next tick is due, at most [`PERIOD`].
+/// Returns the time until the next lease expires or the next tick is due, at most [`MAX_INTERVAL`].
 /// `term_start_ms` is `None` on a follower, which does neither.
-fn pause(store: &Store, now_ms: u64, term_start_ms: Option<u64>) -> Duration {
+fn delay(store: &Store, now_ms: u64, term_start_ms: Option<u64>) -> Duration {
     let next = store.leases.first_deadline_ms().zip(next_tick_ms(store, term_start_ms));
-    let Some((expiry_ms, tick_ms)) = next else { return PERIOD };
+    let Some((expiry_ms, tick_ms)) = next else { return MAX_INTERVAL };
     // A tick that is still overdue was slow, or was rejected by a full disk.
     let next_ms = expiry_ms.min(if tick_ms > now_ms { tick_ms } else { now_ms + MIN_TICK_MS });
-    Duration::from_millis(next_ms.saturating_sub(now_ms)).clamp(MIN_PAUSE, PERIOD)
+    Duration::from_millis(next_ms.saturating_sub(now_ms)).clamp(MIN_INTERVAL, MAX_INTERVAL)
 }
 
-/// When the leader must log the time unless another command does, or `None` without leases.
+/// Returns when the leader must log the time unless another command does, or `None` without leases.
 fn next_tick_ms(store: &Store, term_start_ms: Option<u64>) -> Option<u64> {
     let ttl_ms = store.leases.by_deadline().next()?.ttl_seconds.saturating_mul(1000);
     let term_age_ms = store.now_ms().saturating_sub(term_start_ms?);
@@ -151,11 +154,11 @@ fn tick_interval_ms(ttl_ms: u64, term_age_ms: u64) -> u64 {
     (ttl_ms.min(term_age_ms) / 10).clamp(MIN_TICK_MS, MAX_TICK_MS)
 }
 
-/// Says once that the store is nearly full, and once that it no longer is.
+/// Logs when usage crosses 80% of the quota in either direction. Returns true if it is above.
 fn warn_of_quota(store: &Store, quota_bytes: u64, warned: bool) -> bool {
     let used_bytes = store.charged_bytes();
-    let nearly = quota_bytes / 5 * 4 < used_bytes;
-    match (nearly, warned) {
+    let is_nearly_full = used_bytes > quota_bytes / 5 * 4;
+    match (is_nearly_full, warned) {
         (true, false) => tracing::warn!(
             used_bytes,
             quota_bytes,
@@ -167,7 +170,7 @@ fn warn_of_quota(store: &Store, quota_bytes: u64, warned: bool) -> bool {
         }
         _ => {}
     }
-    nearly
+    is_nearly_full
 }
 
 /// Revokes expired leases, or else logs the time if that is due.
@@ -176,12 +179,12 @@ async fn maintain_leases(
     term_start_ms: Option<u64>,
 ) -> Result<(), Failure> {
     let (store, now_ms) = (coordinator.recent().await, coordinator.now_ms());
-    let expired = store.leases.expired(now_ms, EXPIRE_MAX);
+    let expired = store.leases.expired(now_ms, MAX_EXPIRED);
     let tick_ms = next_tick_ms(&store, term_start_ms);
     drop(store);
     if !expired.is_empty() {
-        let ended = coordinator.expire(expired).await?;
-        coordinator.metrics().leases_expired.add(ended.len() as u64);
+        let revoked = coordinator.expire(expired).await?;
+        coordinator.metrics().leases_expired.add(revoked.len() as u64);
     } else if tick_ms.is_some_and(|due_ms| now_ms >= due_ms) {
         match coordinator.command(Command::Tick).await {
             // A tick is optional and must not prevent the compaction that frees space.
@@ -194,20 +197,20 @@ async fn maintain_leases(
 
 async fn compact(
     coordinator: &Coordinator,
-    history: History,
-    past: &mut Past,
+    retention: Retention,
+    samples: &mut RevisionSamples,
 ) -> Result<(), Failure> {
     let (store, now_ms) = (coordinator.recent().await, coordinator.now_ms());
-    let mut due = compaction(&store, history.revisions, coordinator.quota_bytes());
-    if history.seconds > 0 {
-        due = due.max(past.revision(history.seconds, now_ms, store.revision()));
+    let mut due = compaction_revision(&store, retention.revisions, coordinator.quota_bytes());
+    if retention.seconds > 0 {
+        due = due.max(samples.revision(retention.seconds, now_ms, store.revision()));
     }
-    let due = due.filter(|due| store.mvcc.compacted() < *due);
+    let due = due.filter(|due| *due > store.mvcc.compacted());
     // The clone would keep the compacted history in memory.
     drop(store);
     if let Some(revision) = due {
         match coordinator.compact(revision).await {
-            // Somebody else was faster.
+            // A rejection means that a client has already compacted further.
             Ok(_) | Err(CommandError::Refused(_)) => {}
             Err(CommandError::Failed(failure)) => return Err(failure),
         }
@@ -215,19 +218,19 @@ async fn compact(
     Ok(())
 }
 
-/// Where to compact, if it is time. A tenth more than asked for is kept, so that one compaction
-/// does for many writes.
-fn compaction(store: &Store, history: u64, quota_bytes: u64) -> Option<Revision> {
-    let keep = if quota_bytes / 20 * 19 < store.charged_bytes() {
-        HISTORY_IN_NEED
-    } else if quota_bytes / 5 * 4 < store.charged_bytes() {
-        HISTORY_UNDER_PRESSURE
-    } else if history == 0 {
+/// Returns the revision to compact at, if a compaction is due. The history may grow 10% beyond the
+/// retention, so that one compaction covers many writes.
+fn compaction_revision(store: &Store, retention: u64, quota_bytes: u64) -> Option<Revision> {
+    let keep = if store.charged_bytes() > quota_bytes / 20 * 19 {
+        RETAINED_AT_QUOTA
+    } else if store.charged_bytes() > quota_bytes / 5 * 4 {
+        RETAINED_NEAR_QUOTA
+    } else if retention == 0 {
         return None;
     } else {
-        history
+        retention
     };
-    let due = keep + keep / 10 < store.mvcc.history_len();
+    let due = store.mvcc.history_len() > keep + keep / 10;
     due.then(|| store.mvcc.revision_before(keep))
 }
 
@@ -248,35 +251,35 @@ mod tests {
     }
 
     #[test]
-    fn history_is_kept_to_what_was_asked_for() {
-        assert_eq!(compaction(&store(110), 100, u64::MAX), None);
-        assert_eq!(compaction(&store(111), 100, u64::MAX), Some(Revision(12)));
-        assert_eq!(compaction(&store(111), 0, u64::MAX), None);
+    fn compaction_retains_configured_revisions() {
+        assert_eq!(compaction_revision(&store(110), 100, u64::MAX), None);
+        assert_eq!(compaction_revision(&store(111), 100, u64::MAX), Some(Revision(12)));
+        assert_eq!(compaction_revision(&store(111), 0, u64::MAX), None);
     }
 
     #[test]
-    fn less_is_kept_when_the_quota_is_nearly_used_up() {
+    fn compaction_retains_less_near_quota() {
         let store = store(2000);
-        assert_eq!(compaction(&store, 0, store.used_bytes() * 2), None);
+        assert_eq!(compaction_revision(&store, 0, store.used_bytes() * 2), None);
         let (used, kept) = (store.used_bytes(), store.revision().0 - 1000);
-        assert_eq!(compaction(&store, 0, used + used / 10), Some(Revision(kept)));
+        assert_eq!(compaction_revision(&store, 0, used + used / 10), Some(Revision(kept)));
         let kept = store.revision().0 - 10;
-        assert_eq!(compaction(&store, 0, used), Some(Revision(kept)));
+        assert_eq!(compaction_revision(&store, 0, used), Some(Revision(kept)));
     }
 
     #[test]
-    fn a_time_is_kept_at_least_and_a_tenth_more_at_most() {
-        let mut past = Past::default();
+    fn time_retention_keeps_at_most_10_percent_extra() {
+        let mut samples = RevisionSamples::default();
         let mut compacted = 0;
         for second in 0..1000_u64 {
             let now = Revision(second + 1);
-            if let Some(revision) = past.revision(100, second * 1000, now) {
+            if let Some(revision) = samples.revision(100, second * 1000, now) {
                 compacted = revision.0;
             }
             let age = now.0 - compacted;
             assert!(age >= 100 || compacted == 0, "{second}: {age}");
             assert!(age <= 111 || second < 111, "{second}: {age}");
-            assert!(past.0.len() <= 11);
+            assert!(samples.0.len() <= 11);
         }
     }
 }

@@ -1,18 +1,20 @@
-//! Service instances: keys under `quartet/services/<service>/<instance>`.
+//! The service registry: instances are keys under `quartet/services/<service>/<instance>`.
 //!
-//! Whoever writes such a key through any face has registered an instance; what is here keeps the
-//! lease of those that send heartbeats, and reads the keys back.
+//! Writing such a key through either API registers an instance. This module manages the leases of
+//! instances that send heartbeats, and decodes the keys.
 
 mod update;
 
 pub(crate) use update::try_update;
 
-use api::coordinator::{Check, Instance, InstanceValue, SERVICE_PREFIX};
+use api::coordinator::latest::Instance;
+use api::coordinator::{Check, InstanceValue, SERVICE_PREFIX};
 use bytes::Bytes;
 use chassis::extract::strip_bom;
 use serde::Serialize;
 
-use crate::coordinator::{Change, CommandError, Coordinator, Failure};
+use crate::coordinator::{Change, Coordinator};
+use crate::error::{CommandError, Failure};
 use crate::store::{
     Compare, GrantError, KeyRange, LeaseId, LeaseNotFound, Op, Operand, Put, RangeQuery, RangeScan,
     Record, Registered, Registration, Relation, Revision, Store, Txn, TxnError,
@@ -35,7 +37,7 @@ pub(crate) enum RegistryError {
     Failed(#[from] Failure),
 }
 
-/// Names one instance. Both parts were checked.
+/// The validated service and instance name of an instance.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct InstanceName {
     pub(crate) service: String,
@@ -53,7 +55,7 @@ impl InstanceName {
     }
 }
 
-/// The keys of all services, or of one.
+/// Returns the key range of one service, or of all services.
 pub(crate) fn keys_of(service: Option<&str>) -> KeyRange {
     let prefix = match service {
         Some(service) => format!("{SERVICE_PREFIX}{service}/"),
@@ -62,7 +64,7 @@ pub(crate) fn keys_of(service: Option<&str>) -> KeyRange {
     KeyRange::prefix(prefix.into())
 }
 
-/// Reads a record as an instance; `None` for what somebody else put there.
+/// Decodes an instance. Returns `None` if a client has stored something else under the key.
 pub(crate) fn instance(record: &Record) -> Option<Instance> {
     let key = str::from_utf8(&record.key).ok()?;
     let (service, instance) = key.strip_prefix(SERVICE_PREFIX)?.split_once('/')?;
@@ -83,7 +85,7 @@ pub(crate) fn instance(record: &Record) -> Option<Instance> {
     })
 }
 
-/// The instances of one service, or of all, that have all of `tags`, in key order.
+/// Returns the instances of one service, or of all, that have all of `tags`, in key order.
 pub(crate) fn instances(
     store: &Store,
     service: Option<&str>,
@@ -120,7 +122,7 @@ fn encode(value: &InstanceValue, current: Option<Instance>) -> Vec<u8> {
     serde_json::to_vec(&stored).expect("serializing an instance cannot fail")
 }
 
-/// Writes an instance, under a lease if it shall send heartbeats.
+/// Registers an instance, with a lease if it has a TTL check.
 pub(crate) async fn register(
     change: Change<'_>,
     name: &InstanceName,
@@ -136,12 +138,12 @@ pub(crate) async fn register(
         own,
     };
     change.register(registration).await.map_err(|error| match error {
-        CommandError::Refused(refusal) => RegistryError::Lease(refusal),
+        CommandError::Refused(cause) => RegistryError::Lease(cause),
         CommandError::Failed(failure) => RegistryError::Failed(failure),
     })
 }
 
-/// Keeps an instance registered for another TTL.
+/// Renews the lease of an instance. Returns the registration and its TTL in seconds.
 pub(crate) async fn heartbeat(
     coordinator: &Coordinator,
     name: &InstanceName,
@@ -165,7 +167,7 @@ pub(crate) async fn heartbeat(
     }
 }
 
-/// Removes an instance now.
+/// Removes an instance immediately.
 pub(crate) async fn deregister(
     change: Change<'_>,
     name: &InstanceName,
@@ -175,18 +177,19 @@ pub(crate) async fn deregister(
     if deregistered.existed { Ok(deregistered.revision) } else { Err(name.not_found()) }
 }
 
-/// Puts a value if the key is still at `seen`. `lease: None` keeps the one it has.
+/// Puts a value if the key's mod revision is still `expected`. A `lease` of `None` keeps the
+/// current lease.
 pub(crate) async fn put_if(
     coordinator: &Coordinator,
     key: Bytes,
-    seen: Revision,
+    expected: Revision,
     value: Bytes,
     lease: Option<LeaseId>,
 ) -> Result<Option<Revision>, CommandError<TxnError>> {
     let unchanged = Compare {
         range: KeyRange::One(key.clone()),
         relation: Relation::Equal,
-        operand: Operand::Mod(seen.0.cast_signed()),
+        operand: Operand::Mod(expected.0.cast_signed()),
     };
     let put = Put { key, value: Some(value), lease, previous: false };
     let txn = Txn { compares: vec![unchanged], success: vec![Op::Put(put)], failure: vec![] };
@@ -201,7 +204,8 @@ async fn registered(
     Ok(coordinator.snapshot().await?.mvcc.get(&name.key()).and_then(|record| instance(record)))
 }
 
-/// The lease that was granted for the instance's TTL check. Any other lease belongs to the client.
+/// Returns the lease that was granted for the instance's TTL check. Any other lease belongs to the
+/// client.
 fn own_lease(instance: Option<&Instance>) -> LeaseId {
     let has_ttl = |it: &&Instance| it.check.as_ref().is_some_and(|it| it.ttl_seconds.is_some());
     instance.filter(has_ttl).and_then(|it| it.lease).map_or(LeaseId::NONE, |id| LeaseId(id.0))
@@ -226,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_wrote_is_an_instance_if_it_looks_like_one() {
+    fn directly_written_key_is_instance_if_well_formed() {
         let value = r#"{"address":"127.0.0.1","port":7070,"zone":"a"}"#;
         let found = instance(&record("quartet/services/broker/b-1", value)).unwrap();
         assert_eq!((found.service.as_str(), found.instance.as_str()), ("broker", "b-1"));

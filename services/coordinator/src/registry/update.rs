@@ -3,13 +3,15 @@
 //! **Invariant:** the instance keeps its lease unless its TTL changes, and its health status unless
 //! its HTTP check is added or removed. An update is not a heartbeat.
 
-use api::coordinator::{Check, Instance, InstanceStatus, InstanceValue};
+use api::coordinator::latest::Instance;
+use api::coordinator::{Check, InstanceStatus, InstanceValue};
 use bytes::Bytes;
 use chassis::extract::decode_json;
 use serde_json::{Map, Value, json};
 
 use super::{RegistryError, put_if};
-use crate::coordinator::{CommandError, Coordinator, Failure};
+use crate::coordinator::Coordinator;
+use crate::error::{CommandError, Failure};
 use crate::store::{
     Actor, Granted, KeyRange, LeaseId, Permission, PermissionKind, Record, Registered, TxnError,
 };

@@ -1,4 +1,4 @@
-//! The time that commands are stamped with.
+//! The store's clock, which timestamps commands and drives lease expiry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -8,58 +8,57 @@ use chassis::clock::Clock;
 
 use crate::store::Command;
 
-/// Milliseconds since the store began, as far as its leaders have counted them. Time in which
-/// nobody led is not counted.
+/// Milliseconds since the store was created, excluding time without a leader.
 ///
-/// It stands still until there is a stamp in the log or this node leads, goes on from the last
-/// stamp by the monotonic clock, and follows the stamps of others. So it is never ahead of the
-/// leader's, and no lease ends early because another node leads. No wall clock is read: those of the members differ, and the one that is ahead would end
-/// the leases of all. A log that was begun when stamps were wall time goes on from there.
+/// The clock is stopped until the log has a timestamp or this node becomes the leader. It then
+/// advances with the monotonic clock and catches up with the timestamps in the log. It is therefore
+/// never ahead of the leader's, and a leader change expires no lease early. Wall clocks are not
+/// used, because a member whose clock is ahead would expire all leases. A log whose timestamps
+/// started as wall time continues from there.
 ///
-/// **Invariant:** only leaders stamp. A follower that was restarted knows the last stamp, but not
-/// how long ago that was: what it passes on gets the leader's time ([`Time::adopt`]).
+/// **Invariant:** only the leader's timestamps reach the log. A restarted follower knows the last
+/// timestamp but not its age, so the leader restamps forwarded commands ([`StoreClock::adopt`]).
 #[derive(Clone, Debug)]
-pub(crate) struct Time(Arc<Inner>);
+pub(crate) struct StoreClock(Arc<Inner>);
 
 #[derive(Debug)]
 struct Inner {
     clock: Clock,
     start: Instant,
-    /// What the time was at the start, as is known by now. It was less than nothing if the store
-    /// began later.
+    /// The estimated store time at `start`. It is negative if the store was created later.
     start_ms: AtomicI64,
 }
 
-/// It stands still.
-const NOT_BEGUN: i64 = i64::MIN;
+/// The value of `start_ms` while the clock is stopped.
+const STOPPED: i64 = i64::MIN;
 
-impl Time {
+impl StoreClock {
     pub(crate) fn new(clock: Clock) -> Self {
-        let start_ms = AtomicI64::new(NOT_BEGUN);
+        let start_ms = AtomicI64::new(STOPPED);
         Self(Arc::new(Inner { start: clock.now(), start_ms, clock }))
     }
 
-    /// It is at least as late as somebody has stamped. 0 is nobody.
-    pub(crate) fn follow(&self, seen_ms: u64) {
-        if seen_ms > 0 {
-            let start_ms = seen_ms.cast_signed().saturating_sub(self.elapsed_ms());
+    /// Advances the clock to at least a logged timestamp. 0 means that there is none.
+    pub(crate) fn follow(&self, logged_ms: u64) {
+        if logged_ms > 0 {
+            let start_ms = logged_ms.cast_signed().saturating_sub(self.elapsed_ms());
             self.0.start_ms.fetch_max(start_ms, Ordering::Relaxed);
         }
     }
 
-    /// This node leads: it passes from now on.
-    pub(crate) fn begin(&self) {
+    /// Starts the clock, when this node becomes the leader.
+    pub(crate) fn start(&self) {
         self.follow(self.now_ms().max(1));
     }
 
     pub(crate) fn now_ms(&self) -> u64 {
         match self.0.start_ms.load(Ordering::Relaxed) {
-            NOT_BEGUN => 0,
+            STOPPED => 0,
             start_ms => (start_ms + self.elapsed_ms()).max(0).cast_unsigned(),
         }
     }
 
-    /// How commands that followers pass on get this leader's time.
+    /// Returns the hook that restamps forwarded commands with this leader's time.
     pub(crate) fn adopt(&self) -> raft_node::Adopt {
         let time = self.clone();
         raft_node::Adopt::new(move |command| Command::restamp(command, time.now_ms()))
@@ -78,9 +77,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_goes_on_behind_what_the_log_has_seen_and_never_back() {
+    fn clock_follows_log_and_never_goes_back() {
         let clock = Clock::manual(1_000_000);
-        let time = Time::new(clock.clone());
+        let time = StoreClock::new(clock.clone());
         time.follow(5_000);
         clock.advance(Duration::from_millis(250));
         assert_eq!(time.now_ms(), 5_250);
@@ -92,9 +91,9 @@ mod tests {
     }
 
     #[test]
-    fn it_is_not_ahead_of_a_leader_that_began_later() {
+    fn clock_is_not_ahead_of_leader_that_started_later() {
         let clock = Clock::manual(1_000_000);
-        let time = Time::new(clock.clone());
+        let time = StoreClock::new(clock.clone());
         clock.advance(Duration::from_secs(10));
         assert_eq!(time.now_ms(), 0);
         time.follow(0);
@@ -105,11 +104,11 @@ mod tests {
     }
 
     #[test]
-    fn it_passes_as_soon_as_this_node_leads() {
+    fn clock_runs_once_node_is_leader() {
         let clock = Clock::manual(1_000_000);
-        let time = Time::new(clock.clone());
+        let time = StoreClock::new(clock.clone());
         clock.advance(Duration::from_secs(10));
-        time.begin();
+        time.start();
         clock.advance(Duration::from_millis(20));
         assert_eq!(time.now_ms(), 21);
     }

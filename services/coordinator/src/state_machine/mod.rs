@@ -1,8 +1,8 @@
-//! The store as a replicated state machine, and as readers see it.
+//! The Raft state machine, and the snapshots of the store that readers get from it.
 //!
-//! The apply task is the only one that changes the store. Readers take clones, which are cheap and
-//! shared: one is made when the first reader comes after a change, and let go with the next change;
-//! for as long as a clone lives, each change copies what it touches.
+//! Only the apply task changes the store. The first reader after a change creates a clone, which
+//! later readers share until the next change. Clones are copy-on-write: while one exists, each
+//! change copies the nodes that it touches.
 
 pub(crate) mod clock;
 pub(crate) mod freed;
@@ -12,31 +12,33 @@ use std::io::{self, Read};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use consensus::{Index, Term};
+use consensus::{GroupId, Index, Term};
 use raft_node::{Encode, Entry, Group, RestoreError, SnapshotData, StateMachine};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::state_machine::freed::FreedMemory;
-use crate::state_machine::pins::Pins;
 use crate::store::{Command, RangeReads, Reply, Snapshot, SnapshotError, Store};
+use freed::FreedMemory;
+use pins::Pins;
 
+/// The coordinator's only Raft group.
+pub(crate) const GROUP: GroupId = GroupId(1);
 /// How often a Raft snapshot reports the memory that it has released.
 const RELEASE_STEP_BYTES: u64 = 1 << 20;
 
-/// The store, for any number of readers: never older than an answer that this node gave, and never
-/// going back.
+/// Read access to the applied store. It includes every write that this node has acknowledged, and
+/// never goes back in time.
 #[derive(Clone, Debug)]
-pub(crate) struct Newest(Arc<Shared>);
+pub(crate) struct SharedStore(Arc<Inner>);
 
 #[derive(Debug)]
-struct Shared {
+struct Inner {
     state: Mutex<State>,
-    /// Every answer of the etcd face names it.
+    /// Mirrors the store, because every etcd response includes it.
     cluster_id: AtomicU64,
-    /// Every request asks for it.
+    /// Mirrors the store, because every request reads it.
     auth_enabled: AtomicBool,
-    /// The last stamp, which every command goes on from.
+    /// The timestamp of the last command.
     now_ms: AtomicU64,
     used_bytes: AtomicU64,
     surcharge_bytes: AtomicU64,
@@ -54,7 +56,7 @@ struct Shared {
 #[derive(Debug, Default)]
 struct State {
     store: Store,
-    /// Of the store as it is now.
+    /// The cached clone of `store`, until the next change.
     snapshot: Option<Snapshot>,
     /// `None` if no command was applied since the store was loaded from a Raft snapshot.
     last_command: Option<LogPosition>,
@@ -69,10 +71,10 @@ pub(crate) struct LogPosition {
     pub(crate) term: Term,
 }
 
-impl Newest {
-    /// An empty store.
+impl SharedStore {
+    /// Creates an empty store.
     pub(crate) fn new(quota_bytes: u64) -> Self {
-        Self(Arc::new(Shared {
+        Self(Arc::new(Inner {
             state: Mutex::default(),
             cluster_id: AtomicU64::default(),
             auth_enabled: AtomicBool::default(),
@@ -88,19 +90,20 @@ impl Newest {
         }))
     }
 
-    /// Without holding up a thread while a command is applied, which may take long: behind it.
-    pub(crate) async fn current(&self, group: &Group<Machine>) -> Snapshot {
-        if let Some(newest) = self.try_load() {
-            return newest;
+    /// Returns the current store. If a command is being applied, this queues behind it instead of
+    /// blocking the thread.
+    pub(crate) async fn current(&self, group: &Group<StoreMachine>) -> Snapshot {
+        if let Some(store) = self.try_load() {
+            return store;
         }
-        match group.local(|machine| machine.newest()).await {
-            Ok(newest) => newest,
-            // Then nothing is being applied either.
+        match group.local(|machine| machine.0.lock().snapshot()).await {
+            Ok(store) => store,
+            // The group has stopped, so no command holds the lock.
             Err(_stopped) => self.load(),
         }
     }
 
-    /// `None` while a command is being applied or the store is a placeholder.
+    /// Returns `None` while a command is being applied or the store is a placeholder.
     fn try_load(&self) -> Option<Snapshot> {
         let mut state = match self.0.state.try_lock() {
             Ok(state) => state,
@@ -112,7 +115,7 @@ impl Newest {
 
     /// Waits until the store has discarded data, and returns a clone to replace older ones. It may
     /// be a placeholder, which is older than every store and has the cluster ID 0.
-    pub(crate) async fn replacement(&self, group: &Group<Machine>) -> Snapshot {
+    pub(crate) async fn replacement(&self, group: &Group<StoreMachine>) -> Snapshot {
         self.0.shrunk.notified().await;
         let state = self.0.state.try_lock().ok().map(|mut state| state.snapshot());
         match state {
@@ -127,13 +130,13 @@ impl Newest {
         self.0.lock().snapshot()
     }
 
-    /// The position of the last applied command. Blocks like [`load`](Self::load).
+    /// Returns the position of the last applied command. Blocks like [`load`](Self::load).
     pub(crate) fn last_command(&self) -> Option<LogPosition> {
         self.0.lock().last_command
     }
 
-    /// The store and the index of the last entry in it. Blocks like [`load`](Self::load).
-    pub(crate) fn load_with_index(&self, group: &Group<Machine>) -> (Snapshot, Index) {
+    /// Returns the store and the index of its last entry. Blocks like [`load`](Self::load).
+    pub(crate) fn load_with_index(&self, group: &Group<StoreMachine>) -> (Snapshot, Index) {
         let _installed = self.0.installing.lock().unwrap_or_else(PoisonError::into_inner);
         let mut state = self.0.lock();
         // The group reports its applied index only after a batch of commands.
@@ -175,7 +178,7 @@ impl Newest {
     }
 }
 
-impl Shared {
+impl Inner {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -195,7 +198,7 @@ impl Shared {
         drop(old);
     }
 
-    fn note(&self, store: &Store) {
+    fn update_mirrors(&self, store: &Store) {
         self.cluster_id.store(store.cluster_id(), Relaxed);
         self.auth_enabled.store(store.auth.is_enabled(), Relaxed);
         self.now_ms.store(store.now_ms(), Relaxed);
@@ -214,19 +217,20 @@ impl State {
     }
 }
 
+/// Applies the entries of the coordinator's Raft group to a [`SharedStore`].
 #[derive(Debug)]
-pub(crate) struct Machine(Arc<Shared>);
+pub(crate) struct StoreMachine(Arc<Inner>);
 
-impl Machine {
-    pub(crate) fn new(newest: &Newest) -> Self {
-        Self(Arc::clone(&newest.0))
+impl StoreMachine {
+    pub(crate) fn new(shared_store: &SharedStore) -> Self {
+        Self(Arc::clone(&shared_store.0))
     }
 
     /// Replaces the store outside the log. Only a machine that no group runs may do this.
     pub(crate) fn amend(&mut self, change: impl FnOnce(Store) -> Store) {
         let mut state = self.0.lock();
         let store = change(std::mem::take(&mut state.store));
-        self.0.note(&store);
+        self.0.update_mirrors(&store);
         state.store = store;
         state.snapshot = None;
     }
@@ -245,13 +249,9 @@ impl Machine {
             shared.replace(State { store, is_placeholder: true, ..State::default() });
         }
         let store = flatten(Store::decode_from(open()))?;
-        shared.note(&store);
+        shared.update_mirrors(&store);
         shared.replace(State { store, ..State::default() });
         Ok(())
-    }
-
-    fn newest(&self) -> Snapshot {
-        self.0.lock().snapshot()
     }
 }
 
@@ -268,7 +268,7 @@ pub(crate) fn apply_entry(
     entry: &Entry,
     prepare: impl FnOnce(&Command, &Store),
 ) -> Outcome {
-    // Skipping one would give another state than the members that could read it.
+    // Skipping an undecodable entry would diverge from the members that can decode it.
     let (stamp, caller, command) = Command::decode(&entry.payload)
         .unwrap_or_else(|error| panic!("cannot apply log entry {}: {error}", entry.index.0));
     prepare(&command, store);
@@ -277,7 +277,7 @@ pub(crate) fn apply_entry(
     Outcome { reply: store.apply_with(caller, stamp, command, &mut reads), reads }
 }
 
-impl StateMachine for Machine {
+impl StateMachine for StoreMachine {
     type Reply = Outcome;
 
     fn apply(&mut self, entry: &Entry) -> Outcome {
@@ -290,7 +290,7 @@ impl StateMachine for Machine {
                 (command.is_compaction() && !shared.pins.is_empty()).then(|| store.mvcc.clone());
         });
         state.last_command = Some(LogPosition { index: entry.index, term: entry.term });
-        shared.note(&state.store);
+        shared.update_mirrors(&state.store);
         drop(state);
         if let Reply::Compact(Ok(done)) = &outcome.reply {
             shared
@@ -348,43 +348,45 @@ mod tests {
     use crate::store::{LeaseId, Stamp};
 
     #[test]
-    fn readers_share_a_clone_until_the_next_change() {
-        let newest = Newest::new(u64::MAX);
-        let mut machine = Machine::new(&newest);
-        let first = newest.load();
-        assert!(Arc::ptr_eq(&first, &newest.load()));
+    fn readers_share_clone_until_next_change() {
+        let shared_store = SharedStore::new(u64::MAX);
+        let mut machine = StoreMachine::new(&shared_store);
+        let first = shared_store.load();
+        assert!(Arc::ptr_eq(&first, &shared_store.load()));
         machine.restore(&Store::default().encode()).unwrap();
-        assert!(!Arc::ptr_eq(&first, &newest.load()));
+        assert!(!Arc::ptr_eq(&first, &shared_store.load()));
     }
 
     #[test]
     fn large_store_is_hidden_during_install_and_kept_if_snapshot_is_invalid() {
-        let newest = Newest::new(1024);
-        let mut machine = Machine::new(&newest);
+        let shared_store = SharedStore::new(1024);
+        let mut machine = StoreMachine::new(&shared_store);
         let mut store = Store::default();
         let stamp = Stamp { now_ms: 0, quota_bytes: u64::MAX };
         store.apply(stamp, Command::Grant { id: LeaseId(1), ttl_seconds: 60 });
         let encoded = store.encode();
         machine.restore(&encoded).unwrap();
         assert!(machine.restore(&encoded[..encoded.len() - 1]).is_err());
-        assert_eq!(newest.try_load().unwrap().leases.len(), 1);
+        assert_eq!(shared_store.try_load().unwrap().leases.len(), 1);
 
-        let seen = std::cell::RefCell::new(Vec::new());
+        let observed = std::cell::RefCell::new(Vec::new());
         let open = || {
-            seen.borrow_mut().push((newest.try_load().is_some(), newest.load().leases.len()));
+            observed
+                .borrow_mut()
+                .push((shared_store.try_load().is_some(), shared_store.load().leases.len()));
             &encoded[..]
         };
         machine.install(open).unwrap();
-        assert_eq!(*seen.borrow(), [(true, 1), (false, 0)]);
-        assert_eq!(newest.try_load().unwrap().leases.len(), 1);
+        assert_eq!(*observed.borrow(), [(true, 1), (false, 0)]);
+        assert_eq!(shared_store.try_load().unwrap().leases.len(), 1);
     }
 
     #[test]
-    fn nobody_waits_for_a_command_without_wanting_to() {
-        let newest = Newest::new(u64::MAX);
-        let applying = newest.0.lock();
-        assert!(newest.try_load().is_none());
+    fn try_load_does_not_block_while_command_is_applied() {
+        let shared_store = SharedStore::new(u64::MAX);
+        let applying = shared_store.0.lock();
+        assert!(shared_store.try_load().is_none());
         drop(applying);
-        assert!(newest.try_load().is_some());
+        assert!(shared_store.try_load().is_some());
     }
 }

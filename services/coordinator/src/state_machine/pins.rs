@@ -140,7 +140,7 @@ impl Pins {
         });
     }
 
-    /// Whether a store of `store_bytes` and the pinned values exceed the limit.
+    /// Returns true if a store of `store_bytes` and the pinned values exceed the limit.
     pub(crate) fn is_over_limit(&self, store_bytes: u64) -> bool {
         let pinned = self.pinned_bytes.load(Relaxed);
         pinned > 0
@@ -148,8 +148,9 @@ impl Pins {
                 > self.limit_bytes.max(store_bytes + MIN_HEADROOM_BYTES)
     }
 
-    /// Whether the Raft snapshot in progress must be canceled. The threshold is above the one at
-    /// which writes wait, so this happens when the entries come from another node or from the log.
+    /// Returns true if the Raft snapshot in progress must be canceled. The threshold is above the
+    /// one at which writes wait, so this happens when the entries come from another node or from
+    /// the log.
     pub(crate) fn must_cancel_snapshot(&self, store_bytes: u64, now: Instant) -> bool {
         if !self.is_over_limit(store_bytes.saturating_sub(self.limit_bytes / 32)) {
             return false;

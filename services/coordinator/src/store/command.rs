@@ -1,8 +1,8 @@
-//! What is logged: one command per entry, in one versioned envelope.
+//! Commands and their encoding in the Raft log, one command per entry.
 //!
-//! Layout: one byte version, then postcard of the stamp, the caller (since version 2) and the
-//! command. A field or variant is only ever added at the end; anything else is a new version, and
-//! old ones stay readable, because logs outlive programs.
+//! Layout: a version byte, then the postcard encoding of the stamp, the caller (since version 2)
+//! and the command. Fields and variants may only be appended. Any other change needs a new version,
+//! and old versions must stay readable, because a log outlives the release that wrote it.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,16 +17,17 @@ use super::wait_queue::Enqueue;
 
 /// The next version is 4, because members announce 3 already: see `bootstrap::MEMBER_VERSION`.
 const VERSION: u8 = 2;
-/// Every release applies this one.
-const FIRST: u8 = 2;
+/// The newest version that every release can apply.
+const BASELINE_VERSION: u8 = 2;
 
+/// A change to the store, replicated through the Raft log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
     Txn(Txn),
     Compact {
         revision: Revision,
     },
-    /// [`LeaseId::NONE`] lets the store choose.
+    /// Grants a lease. With [`LeaseId::NONE`], the store chooses the ID.
     Grant {
         id: LeaseId,
         ttl_seconds: u64,
@@ -37,40 +38,41 @@ pub enum Command {
     KeepAlive {
         id: LeaseId,
     },
-    /// Ends those of these leases that nobody has renewed since they were seen.
+    /// Revokes each of these leases that has not been renewed since the leader observed it.
     Expire {
         leases: Vec<LeaseSeen>,
     },
-    /// A new process took over. The time since the last command counts for no lease.
+    /// Marks the start of a leader's term. The time since the previous command does not count
+    /// against any lease.
     Resume,
-    /// Nothing but the stamp: saves how much time has passed.
+    /// Records only the timestamp, so that the elapsed time survives a leader change.
     Tick,
     Alarm {
         member: u64,
         kind: AlarmKind,
         on: bool,
     },
-    /// Names the cluster, once.
+    /// Sets the cluster ID, unless it is set already.
     Found {
         cluster_id: u64,
     },
-    /// Carries out a command unless this request came before: then its first answer is given.
+    /// Executes a command at most once per idempotency key. A retry gets the cached reply.
     Once {
         request: Request,
         command: Box<Self>,
     },
     /// Writes a service instance together with its lease.
     Register(Registration),
-    /// Removes one, and the lease that its registration made.
+    /// Removes a service instance and the lease that was granted for it.
     Deregister {
         key: Bytes,
         own: LeaseId,
     },
     Auth(AuthCommand),
-    /// Takes a place in line.
+    /// Joins the wait queue of a lock or an election.
     Enqueue(Enqueue),
-    /// Gives one up on which nobody waits any more. The request that asked for it, if it has a
-    /// name, may then come again and get another.
+    /// Removes a waiter whose client has stopped waiting. `request` is the idempotency key that
+    /// created the waiter; a retry with that key then creates a new one.
     Leave {
         key: Bytes,
         token: Revision,
@@ -78,20 +80,22 @@ pub enum Command {
     },
 }
 
+/// The kind of an etcd alarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AlarmKind {
     NoSpace,
     Corrupt,
 }
 
-/// What the proposer adds to every command.
+/// The nondeterministic inputs of a command, which the proposer supplies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stamp {
-    /// Milliseconds on the leader's clock: see `time.rs`.
+    /// Milliseconds on the store's clock, which the leader advances.
     pub now_ms: u64,
     pub quota_bytes: u64,
 }
 
+/// The reason why a log entry is not a valid command.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     #[error(
@@ -109,7 +113,7 @@ impl Command {
     /// The newest version that this code writes and applies.
     pub const VERSION: u8 = VERSION;
 
-    /// What it does, for spans and metrics.
+    /// Returns the operation name for spans and metrics.
     #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
@@ -132,7 +136,7 @@ impl Command {
         }
     }
 
-    /// Whether it is a transaction, with or without an idempotency key.
+    /// Returns true for a transaction, with or without an idempotency key.
     pub(crate) fn is_txn(&self) -> bool {
         match self {
             Self::Once { command, .. } => command.is_txn(),
@@ -140,7 +144,7 @@ impl Command {
         }
     }
 
-    /// Whether it is a compaction, with or without an idempotency key.
+    /// Returns true for a compaction, with or without an idempotency key.
     pub(crate) fn is_compaction(&self) -> bool {
         match self {
             Self::Once { command, .. } => command.is_compaction(),
@@ -148,7 +152,8 @@ impl Command {
         }
     }
 
-    /// Whether it lets something go or a start needs it, so that a full disk takes it.
+    /// Returns true if the command is allowed on a full disk, because it reclaims space or startup
+    /// depends on it.
     #[must_use]
     pub fn is_freeing(&self) -> bool {
         match self {
@@ -179,13 +184,14 @@ impl Command {
             .into()
     }
 
-    /// The version that whoever applies this has to know; 0 if all do.
+    /// Returns the command version that a member must support to apply `bytes`, or 0 if every
+    /// release can.
     #[must_use]
     pub fn needed(bytes: &[u8]) -> u32 {
-        bytes.first().copied().filter(|version| *version > FIRST).map_or(0, u32::from)
+        bytes.first().copied().filter(|version| *version > BASELINE_VERSION).map_or(0, u32::from)
     }
 
-    /// The same command at another time. What is no command stays as it is.
+    /// Replaces the timestamp of an encoded command. Returns other input unchanged.
     #[must_use]
     pub fn restamp(bytes: Bytes, now_ms: u64) -> Bytes {
         let Some((version, body)) = bytes.split_first() else { return bytes };
@@ -201,7 +207,7 @@ impl Command {
 
     pub fn decode(bytes: &[u8]) -> Result<(Stamp, Caller, Self), DecodeError> {
         match bytes.split_first() {
-            // Nobody was asked for credentials then.
+            // Version 1 predates authentication.
             Some((1, body)) => postcard::from_bytes(body)
                 .map(|(stamp, command)| (stamp, Caller::Node, command))
                 .map_err(DecodeError::Malformed),
@@ -225,9 +231,8 @@ mod tests {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// Logs on disk hold these bytes: change them only together with `VERSION`.
     #[test]
-    fn a_command_keeps_all_but_its_time_when_it_is_stamped_anew() {
+    fn restamp_changes_only_timestamp() {
         let command = Command::Grant { id: LeaseId(7), ttl_seconds: 60 };
         for now_ms in [0, 5, u64::MAX] {
             let encoded = Command::restamp(command.encode(STAMP, Caller::Node), now_ms);
@@ -235,12 +240,13 @@ mod tests {
             assert_eq!(stamp, Stamp { now_ms, ..STAMP });
             assert_eq!((caller, decoded), (Caller::Node, command.clone()));
         }
-        let nothing = Bytes::from_static(&[VERSION, 0xff]);
-        assert_eq!(Command::restamp(nothing.clone(), 5), nothing);
+        let malformed = Bytes::from_static(&[VERSION, 0xff]);
+        assert_eq!(Command::restamp(malformed.clone(), 5), malformed);
     }
 
+    /// Existing logs contain these bytes: change them only together with `VERSION`.
     #[test]
-    fn the_encoding_is_stable() {
+    fn encoding_is_stable() {
         let put = Op::Put(Put {
             key: "k".into(),
             value: Some("v".into()),
@@ -256,7 +262,7 @@ mod tests {
             success: vec![put, Op::Range(RangeQuery::of(KeyRange::prefix("p".into())))],
             failure: vec![Op::Delete(Delete { range: KeyRange::all(), previous: true })],
         };
-        let seen = LeaseSeen { id: LeaseId(7), renewals: 2 };
+        let observed = LeaseSeen { id: LeaseId(7), renewals: 2 };
         let request = Request { key: "r".into(), fingerprint: 300 };
         let registration = Registration {
             key: "k".into(),
@@ -264,7 +270,7 @@ mod tests {
             ttl_seconds: Some(10),
             own: LeaseId(7),
         };
-        let ask = Enqueue {
+        let enqueue = Enqueue {
             name: "l".into(),
             value: "v".into(),
             lease: LeaseId::NONE,
@@ -281,7 +287,7 @@ mod tests {
             (Command::Grant { id: LeaseId(-1), ttl_seconds: 10 }, "02010a"),
             (Command::Revoke { id: LeaseId(1) }, "0302"),
             (Command::KeepAlive { id: LeaseId(1) }, "0402"),
-            (Command::Expire { leases: vec![seen] }, "05010e02"),
+            (Command::Expire { leases: vec![observed] }, "05010e02"),
             (Command::Resume, "06"),
             (Command::Tick, "07"),
             (Command::Alarm { member: 9, kind: AlarmKind::Corrupt, on: true }, "08090101"),
@@ -289,7 +295,7 @@ mod tests {
             (Command::Once { request, command: Box::new(Command::Tick) }, "0a0172ac0207"),
             (Command::Register(registration), "0b016b0176010a0e"),
             (Command::Deregister { key: "k".into(), own: LeaseId(7) }, "0c016b0e"),
-            (Command::Enqueue(ask), "0e016c0176003c01"),
+            (Command::Enqueue(enqueue), "0e016c0176003c01"),
             (
                 Command::Leave { key: "l/1".into(), token: Revision(4), request: None },
                 "0f036c2f310400",
@@ -306,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_an_error() {
+    fn decode_rejects_invalid_input() {
         assert!(matches!(Command::decode(b""), Err(DecodeError::Empty)));
         assert!(matches!(Command::decode(b"\x03\x00"), Err(DecodeError::Version(3))));
         let bytes = Command::Resume.encode(STAMP, Caller::Anonymous);

@@ -1,8 +1,8 @@
-//! Forgetting history.
+//! Compaction: discards the history before a revision.
 //!
-//! After a compaction at revision C every read at C or later and every watch from C or later
-//! still gives the same answer. Of a key's changes up to C only the last one stays; a deletion
-//! before C goes, one at exactly C stays for the watch that starts there.
+//! After a compaction at revision C, every read at C or later and every watch from C or later
+//! returns the same result as before. Of a key's changes up to C, only the last one is kept. A
+//! tombstone before C is removed; one at exactly C is kept for a watch that starts there.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,19 +10,19 @@ use super::footprint;
 use super::ids::Revision;
 use super::mvcc::{Mvcc, RevisionError};
 
-/// What became of a compaction.
+/// The result of a compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compacted {
-    /// Where the store was.
+    /// The current revision of the store.
     pub revision: Revision,
-    /// Where its history begins now.
+    /// The oldest revision that can still be read.
     pub compacted: Revision,
 }
 
 impl Mvcc {
     /// Drops history before `at`.
     pub fn compact(&mut self, at: Revision) -> Result<(), RevisionError> {
-        if self.revision < at {
+        if at > self.revision {
             return Err(RevisionError::Future { asked: at, newest: self.revision });
         }
         if at <= self.compacted {
@@ -41,7 +41,8 @@ impl Mvcc {
         Ok(())
     }
 
-    /// The revision and estimated memory of each value that a compaction at `at` would discard.
+    /// Returns the revision and estimated memory of each value that a compaction at `at` would
+    /// discard.
     pub(crate) fn superseded(&self, at: Revision) -> impl Iterator<Item = (Revision, u64)> {
         let changed = self.log.since(Revision::FIRST).take_while(move |(of, _)| *of <= at);
         changed
@@ -56,8 +57,8 @@ impl Mvcc {
         self.heap_bytes -= footprint::history(key.len(), history);
         while let Some(first) = history.first() {
             let superseded = history.get(1).is_some_and(|next| next.mod_revision <= at);
-            let gone = first.is_delete() && first.mod_revision < at;
-            if !superseded && !gone {
+            let is_old_tombstone = first.is_delete() && first.mod_revision < at;
+            if !superseded && !is_old_tombstone {
                 break;
             }
             freed += first.cost();
@@ -72,7 +73,7 @@ impl Mvcc {
         }
     }
 
-    /// How many revisions can still be read besides the newest.
+    /// Returns the number of readable revisions before the current one.
     #[must_use]
     pub fn history_len(&self) -> u64 {
         let gaps = &self.log.gaps;
@@ -80,12 +81,12 @@ impl Mvcc {
             .saturating_sub(gaps.ordinal(self.compacted.max(Revision::FIRST)))
     }
 
-    /// The revision that precedes the current one by `count` writes.
+    /// Returns the revision that precedes the current one by `count` writes.
     pub(crate) fn revision_before(&self, count: u64) -> Revision {
         self.log.gaps.revision(self.log.gaps.ordinal(self.revision).saturating_sub(count))
     }
 
-    /// Every change held, of live and of deleted keys.
+    /// Returns the number of retained changes, including tombstones.
     #[must_use]
     pub fn record_count(&self) -> usize {
         self.keys.iter().map(|(_, history)| history.len()).sum()
@@ -123,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_at_or_after_the_compaction_reads_the_same() {
+    fn compaction_preserves_reads_at_and_after_its_revision() {
         for at in 2..=6 {
             let (before, mut after) = (sample(), sample());
             after.compact(Revision(at)).unwrap();
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deletion_goes_with_the_next_compaction() {
+    fn tombstone_is_removed_by_next_compaction() {
         let mut mvcc = sample();
         mvcc.compact(Revision(5)).unwrap();
         assert!(mvcc.keys.contains_key(&b"a"[..]), "a watch from 5 must see the deletion");
@@ -152,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn compaction_goes_forward_and_not_beyond_now() {
+    fn compaction_rejects_future_and_compacted_revisions() {
         let mut mvcc = sample();
         assert!(matches!(mvcc.compact(Revision(7)), Err(RevisionError::Future { .. })));
         mvcc.compact(Revision(4)).unwrap();

@@ -27,8 +27,8 @@ pub(super) const LEASE_BYTES: u64 = 190;
 const UNCHARGED_BYTES: u64 = 1 << 20;
 
 impl Store {
-    /// What the store has used of its quota: [`used_bytes`](Self::used_bytes), or 7/8 of its
-    /// estimated heap memory if that is more.
+    /// Returns the quota usage: [`used_bytes`](Self::used_bytes), or 7/8 of the estimated heap
+    /// memory if that is more.
     #[must_use]
     pub fn charged_bytes(&self) -> u64 {
         let heap = self.mvcc.heap_bytes + self.mvcc.log.heap_bytes() + self.leases.heap_bytes();

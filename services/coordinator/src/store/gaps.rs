@@ -13,7 +13,7 @@ use super::ids::Revision;
 const FALLBACK_LEN: u64 = 1 << 32;
 /// Times below this one (the year 2005, in microseconds) come from a clock that was never set.
 const MIN_PLAUSIBLE_MICROS: u64 = 1 << 50;
-/// Keeps revisions far below the limit of etcd's signed integers, whatever the clock says.
+/// Keeps revisions far below the limit of etcd's signed integers, even if the clock is wrong.
 const MAX_PLAUSIBLE_MICROS: u64 = 1 << 61;
 
 /// The revisions strictly between `after` and `resume` do not exist.

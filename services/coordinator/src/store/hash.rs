@@ -1,4 +1,4 @@
-//! Checksums by which members find out that they differ.
+//! Checksums for detecting divergence between members.
 
 use std::convert::Infallible;
 
@@ -6,18 +6,19 @@ use super::Store;
 use super::ids::{KeyRange, Revision};
 use super::mvcc::{Mvcc, RevisionError};
 
-/// The keys as they were at one revision, in 32 bits.
+/// A CRC-32C of all keys at one revision, as in etcd's `HashKV`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeysHash {
     pub hash: u32,
-    /// What was hashed: the keys at this revision.
+    /// The revision at which the keys were hashed.
     pub revision: Revision,
-    /// Where the store was compacted to. Does not change the hash.
+    /// The revision of the last compaction. It does not affect the hash.
     pub compacted: Revision,
 }
 
 impl Store {
-    /// Over everything but secrets: equal on every member that has applied the same commands.
+    /// Returns a checksum of the whole store except secrets. It is equal on all members that have
+    /// applied the same commands.
     #[must_use]
     pub fn digest(&self) -> u32 {
         let mut hash = 0;
@@ -76,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn neither_later_writes_nor_compaction_change_the_hash_of_a_revision() {
+    fn hash_of_revision_survives_later_writes_and_compaction() {
         let mut store = Store::default();
         put(&mut store, "a", "1");
         put(&mut store, "b", "1");
@@ -86,14 +87,14 @@ mod tests {
         assert_eq!((at(&store, 2), at(&store, 4)), (two, four));
         store.mvcc.compact(Revision(4)).unwrap();
         assert_eq!(at(&store, 4), four);
-        let gone = store.mvcc.keys_hash(Some(Revision(2)));
-        assert!(matches!(gone, Err(RevisionError::Compacted { .. })));
+        let compacted = store.mvcc.keys_hash(Some(Revision(2)));
+        assert!(matches!(compacted, Err(RevisionError::Compacted { .. })));
         let future = store.mvcc.keys_hash(Some(Revision(6)));
         assert!(matches!(future, Err(RevisionError::Future { .. })));
     }
 
     #[test]
-    fn any_difference_shows() {
+    fn hash_detects_any_difference() {
         let (mut one, mut two) = (Store::default(), Store::default());
         put(&mut one, "a", "bc");
         put(&mut two, "ab", "c");

@@ -1,12 +1,11 @@
-//! Requests that carry an idempotency key: each is carried out once, and answered alike when it
-//! comes again.
+//! Idempotency keys: a request is applied once, and its retries get the cached reply.
 //!
-//! What a request was answered is part of the store: it is decided when its command is applied,
-//! so that duplicates in flight, restarts and a new leader change nothing. Only what was carried
-//! out is remembered. A refusal changed nothing, so its repetition may be carried out.
+//! The cache is replicated state that is updated when a command is applied, so it also covers
+//! concurrent duplicates, restarts and leader changes. Only successful commands are cached. A
+//! rejected one has changed nothing, so its retry may be executed.
 //!
-//! **Invariant:** within its window a key stands for one request, unless more keys or bytes came
-//! than [`MAX_REQUESTS`] and [`MAX_REQUEST_BYTES`] allow: then the oldest are forgotten early.
+//! **Invariant:** a key identifies one request for [`REQUEST_WINDOW_MS`], unless the cache exceeds
+//! [`MAX_REQUESTS`] or [`MAX_REQUEST_BYTES`] and evicts its oldest entries early.
 
 use std::sync::Arc;
 
@@ -20,31 +19,31 @@ use super::lease::Lease;
 use super::mvcc::{Record, record_cost};
 use super::registration::{Deregistered, Registered};
 use super::txn::{OpResult, TxnResult};
-use super::wait_queue::Place;
+use super::wait_queue::Waiter;
 use super::{Reply, Revoked};
 
-/// How long the answer to a request is remembered, in milliseconds.
+/// How long a reply stays cached, in milliseconds.
 pub const REQUEST_WINDOW_MS: u64 = 300_000;
-/// Most requests that are remembered at once.
+/// Maximum number of cached replies.
 pub const MAX_REQUESTS: usize = 100_000;
-/// What remembered requests may take in memory together.
+/// Maximum total size of the cached replies.
 pub const MAX_REQUEST_BYTES: u64 = 32 << 20;
-/// An answer that takes more is not kept, only that it was given.
-pub(super) const MAX_ANSWER_BYTES: u64 = 1 << 20;
+/// For a larger reply, the cache records only that the request was applied.
+pub(super) const MAX_REPLY_BYTES: u64 = 1 << 20;
 
-/// What an entry costs besides its key and the records of its answer.
+/// The size of a cache entry besides its key and records.
 const REQUEST_OVERHEAD_BYTES: u64 = 256;
 
-/// Names a request that may come again.
+/// Identifies a request that the client may retry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Request {
-    /// Chosen by the caller.
+    /// The client's idempotency key.
     pub key: Bytes,
-    /// A hash of what was asked, to tell a repetition from a mistake.
+    /// A hash of the request, which distinguishes a retry from a reuse of the key.
     pub fingerprint: u128,
 }
 
-/// A request with a known key that cannot be answered as the first one was.
+/// The reason why a known idempotency key does not get its original reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RepeatError {
     #[error(
@@ -59,9 +58,9 @@ pub enum RepeatError {
     AnswerTooLarge { revision: Revision },
 }
 
-/// What was answered, without what a repetition does not show.
+/// A successful [`Reply`], reduced to the data that a response needs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Answer {
+enum CachedReply {
     Txn(TxnResult),
     Compact(Compacted),
     Grant(Lease),
@@ -69,20 +68,21 @@ enum Answer {
     Register(Registered),
     Deregister(Deregistered),
     TooLarge { revision: Revision },
-    Enqueue(Place),
+    Enqueue(Waiter),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Remembered {
+pub(super) struct CacheEntry {
     request: Request,
     until_ms: u64,
-    answer: Answer,
+    cached: CachedReply,
 }
 
+/// The cache of replies, by idempotency key.
 #[derive(Clone, Debug, Default)]
 pub struct Requests {
-    /// With their number in the order they came.
-    by_key: OrdMap<Bytes, (u64, Arc<Remembered>)>,
+    /// Each entry with its insertion number.
+    by_key: OrdMap<Bytes, (u64, Arc<CacheEntry>)>,
     by_number: OrdMap<u64, Bytes>,
     bytes: u64,
 }
@@ -98,113 +98,112 @@ impl Requests {
         self.by_key.is_empty()
     }
 
-    /// What they take, in bytes, as [`MAX_REQUEST_BYTES`] counts it.
+    /// Returns the size that counts against [`MAX_REQUEST_BYTES`].
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The first answer, if the key is known.
-    pub(super) fn repeat(&self, request: &Request) -> Option<Reply> {
+    /// Returns the reply for a retry, if the key is known.
+    pub(super) fn lookup(&self, request: &Request) -> Option<Reply> {
         let (_, first) = self.by_key.get(&request.key)?;
         Some(if first.request.fingerprint == request.fingerprint {
-            first.answer.reply()
+            first.cached.reply()
         } else {
             Reply::NotRepeated(RepeatError::OtherRequest)
         })
     }
 
-    /// Keeps what was carried out.
-    pub(super) fn remember(&mut self, request: Request, reply: &Reply, now: Now) {
-        let Some(answer) = Answer::of(reply, now.revision) else { return };
-        self.push(Remembered { request, until_ms: now.ms + REQUEST_WINDOW_MS, answer });
+    /// Caches the reply if the command succeeded.
+    pub(super) fn insert(&mut self, request: Request, reply: &Reply, now: AppliedAt) {
+        let Some(cached) = CachedReply::of(reply, now.revision) else { return };
+        self.push(CacheEntry { request, until_ms: now.ms + REQUEST_WINDOW_MS, cached });
         while self.len() > MAX_REQUESTS || self.bytes > MAX_REQUEST_BYTES {
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
-    /// Forgets those whose window is over.
+    /// Evicts the entries whose window has passed.
     pub(super) fn expire(&mut self, now_ms: u64) {
         while self.oldest().is_some_and(|oldest| oldest.until_ms <= now_ms) {
-            self.forget_oldest();
+            self.evict_oldest();
         }
     }
 
-    /// Oldest first.
-    pub(super) fn image(&self) -> Vec<Arc<Remembered>> {
+    /// Returns the entries for a snapshot, oldest first.
+    pub(super) fn image(&self) -> Vec<Arc<CacheEntry>> {
         self.by_number
             .values()
-            .filter_map(|key| self.by_key.get(key).map(|(_, one)| Arc::clone(one)))
+            .filter_map(|key| self.by_key.get(key).map(|(_, entry)| Arc::clone(entry)))
             .collect()
     }
 
-    pub(super) fn from_image(image: Vec<Remembered>) -> Self {
+    pub(super) fn from_image(image: Vec<CacheEntry>) -> Self {
         let mut this = Self::default();
-        image.into_iter().for_each(|remembered| this.push(remembered));
+        image.into_iter().for_each(|entry| this.push(entry));
         this
     }
 
-    fn push(&mut self, remembered: Remembered) {
-        let key = remembered.request.key.clone();
+    fn push(&mut self, entry: CacheEntry) {
+        let key = entry.request.key.clone();
         let number = self.by_number.get_max().map_or(0, |(number, _)| number + 1);
-        self.bytes += remembered.cost();
+        self.bytes += entry.cost();
         self.by_number.insert(number, key.clone());
-        self.by_key.insert(key, (number, Arc::new(remembered)));
+        self.by_key.insert(key, (number, Arc::new(entry)));
     }
 
-    /// Forgets the request that asked for a place which is given up.
-    pub(super) fn forget_place(&mut self, key: &Bytes, token: Revision) {
-        let is_place =
-            |answer: &Answer| matches!(answer, Answer::Enqueue(place) if place.token == token);
-        if self.by_key.get(key).is_some_and(|(_, one)| is_place(&one.answer)) {
-            self.forget(key);
+    /// Evicts the request that created a waiter, after that waiter has left.
+    pub(super) fn evict_waiter(&mut self, key: &Bytes, token: Revision) {
+        let is_waiter = |cached: &CachedReply| matches!(cached, CachedReply::Enqueue(waiter) if waiter.token == token);
+        if self.by_key.get(key).is_some_and(|(_, entry)| is_waiter(&entry.cached)) {
+            self.evict(key);
         }
     }
 
-    fn forget_oldest(&mut self) {
+    fn evict_oldest(&mut self) {
         if let Some((_, key)) = self.by_number.get_min() {
             let key = key.clone();
-            self.forget(&key);
+            self.evict(&key);
         }
     }
 
-    fn forget(&mut self, key: &Bytes) {
-        if let Some((number, forgotten)) = self.by_key.remove(key) {
+    fn evict(&mut self, key: &Bytes) {
+        if let Some((number, evicted)) = self.by_key.remove(key) {
             self.by_number.remove(&number);
-            self.bytes -= forgotten.cost();
+            self.bytes -= evicted.cost();
         }
     }
 
-    fn oldest(&self) -> Option<&Arc<Remembered>> {
+    fn oldest(&self) -> Option<&Arc<CacheEntry>> {
         let (_, key) = self.by_number.get_min()?;
         self.by_key.get(key).map(|(_, oldest)| oldest)
     }
 }
 
-/// Where the store was when a request had been carried out.
+/// The time and revision of the store after a request was applied.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Now {
+pub(super) struct AppliedAt {
     pub(super) ms: u64,
     pub(super) revision: Revision,
 }
 
-impl Remembered {
+impl CacheEntry {
     fn cost(&self) -> u64 {
-        REQUEST_OVERHEAD_BYTES + self.request.key.len() as u64 + self.answer.cost()
+        REQUEST_OVERHEAD_BYTES + self.request.key.len() as u64 + self.cached.cost()
     }
 }
 
-impl Answer {
-    /// `None` for what was not carried out, and for commands that no caller repeats.
+impl CachedReply {
+    /// Returns `None` for a rejected command and for commands that take no idempotency key.
     fn of(reply: &Reply, revision: Revision) -> Option<Self> {
-        let answer = match reply {
-            Reply::Txn(Ok(result)) => Self::Txn(slim(result)),
+        let cached = match reply {
+            Reply::Txn(Ok(result)) => Self::Txn(strip_put_values(result)),
             Reply::Compact(Ok(compacted)) => Self::Compact(*compacted),
             Reply::Grant(Ok(lease)) => Self::Grant(lease.clone()),
             Reply::Revoke(Ok(revoked)) => Self::Revoke(*revoked),
             Reply::Register(Ok(registered)) => Self::Register(*registered),
             Reply::Deregister(deregistered) => Self::Deregister(*deregistered),
-            Reply::Enqueue(Ok(place)) => Self::Enqueue(place.clone()),
+            Reply::Enqueue(Ok(waiter)) => Self::Enqueue(waiter.clone()),
             Reply::Txn(Err(_))
             | Reply::Compact(Err(_))
             | Reply::Grant(Err(_))
@@ -219,8 +218,8 @@ impl Answer {
             | Reply::NotRepeated(_)
             | Reply::Done => return None,
         };
-        let is_small = answer.cost() <= MAX_ANSWER_BYTES;
-        Some(if is_small { answer } else { Self::TooLarge { revision } })
+        let is_small = cached.cost() <= MAX_REPLY_BYTES;
+        Some(if is_small { cached } else { Self::TooLarge { revision } })
     }
 
     fn reply(&self) -> Reply {
@@ -231,7 +230,7 @@ impl Answer {
             Self::Revoke(revoked) => Reply::Revoke(Ok(*revoked)),
             Self::Register(registered) => Reply::Register(Ok(*registered)),
             Self::Deregister(deregistered) => Reply::Deregister(*deregistered),
-            Self::Enqueue(place) => Reply::Enqueue(Ok(place.clone())),
+            Self::Enqueue(waiter) => Reply::Enqueue(Ok(waiter.clone())),
             Self::TooLarge { revision } => {
                 Reply::NotRepeated(RepeatError::AnswerTooLarge { revision: *revision })
             }
@@ -259,15 +258,15 @@ fn txn_cost(result: &TxnResult) -> u64 {
     result.results.iter().map(cost).sum()
 }
 
-/// Without the values that the caller sent itself: no answer shows them.
-fn slim(result: &TxnResult) -> TxnResult {
+/// Strips the values of puts, which no response includes.
+fn strip_put_values(result: &TxnResult) -> TxnResult {
     let slim_op = |result: &OpResult| match result {
         OpResult::Put { revision, record, previous } => OpResult::Put {
             revision: *revision,
             record: Arc::new(Record { value: Bytes::new(), ..Record::clone(record) }),
             previous: previous.clone(),
         },
-        OpResult::Txn(result) => OpResult::Txn(slim(result)),
+        OpResult::Txn(result) => OpResult::Txn(strip_put_values(result)),
         OpResult::Range(_) | OpResult::Delete { .. } => result.clone(),
     };
     TxnResult { results: result.results.iter().map(slim_op).collect(), ..*result }
@@ -279,7 +278,7 @@ mod tests {
     use super::super::range::RangeResult;
     use super::*;
 
-    const NOW: Now = Now { ms: 1_000, revision: Revision(7) };
+    const NOW: AppliedAt = AppliedAt { ms: 1_000, revision: Revision(7) };
 
     fn request(key: impl ToString, fingerprint: u128) -> Request {
         Request { key: key.to_string().into(), fingerprint }
@@ -311,84 +310,84 @@ mod tests {
     }
 
     #[test]
-    fn a_key_stands_for_one_request_until_its_window_is_over() {
+    fn key_identifies_one_request_until_window_passes() {
         let mut requests = Requests::default();
-        requests.remember(request("a", 1), &revoked(5), NOW);
-        assert_eq!(requests.repeat(&request("a", 1)), Some(revoked(5)));
+        requests.insert(request("a", 1), &revoked(5), NOW);
+        assert_eq!(requests.lookup(&request("a", 1)), Some(revoked(5)));
         let other = Some(Reply::NotRepeated(RepeatError::OtherRequest));
-        assert_eq!(requests.repeat(&request("a", 2)), other);
+        assert_eq!(requests.lookup(&request("a", 2)), other);
         requests.expire(NOW.ms + REQUEST_WINDOW_MS - 1);
         assert_eq!(requests.len(), 1);
         requests.expire(NOW.ms + REQUEST_WINDOW_MS);
-        assert_eq!((requests.repeat(&request("a", 1)), requests.bytes()), (None, 0));
+        assert_eq!((requests.lookup(&request("a", 1)), requests.bytes()), (None, 0));
     }
 
     #[test]
-    fn a_refusal_is_not_remembered() {
+    fn rejection_is_not_cached() {
         let mut requests = Requests::default();
-        let refused = Reply::Revoke(Err(super::super::LeaseNotFound(LeaseId(1))));
-        requests.remember(request("a", 1), &refused, NOW);
+        let rejected = Reply::Revoke(Err(super::super::LeaseNotFound(LeaseId(1))));
+        requests.insert(request("a", 1), &rejected, NOW);
         assert!(requests.is_empty());
     }
 
     #[test]
-    fn the_number_is_bounded() {
+    fn entry_count_is_limited() {
         let mut requests = Requests::default();
         for key in 0..MAX_REQUESTS + 10 {
-            requests.remember(request(key, 1), &revoked(5), NOW);
+            requests.insert(request(key, 1), &revoked(5), NOW);
         }
         assert_eq!(requests.len(), MAX_REQUESTS);
-        assert_eq!(requests.repeat(&request(9, 1)), None);
-        assert!(requests.repeat(&request(10, 1)).is_some());
+        assert_eq!(requests.lookup(&request(9, 1)), None);
+        assert!(requests.lookup(&request(10, 1)).is_some());
     }
 
     #[test]
-    fn the_bytes_are_bounded_and_the_oldest_goes_first() {
+    fn size_limit_evicts_oldest_first() {
         let mut requests = Requests::default();
         for key in 0..100 {
-            requests.remember(request(key, 1), &read(900 << 10), NOW);
+            requests.insert(request(key, 1), &read(900 << 10), NOW);
         }
         assert!(requests.bytes() <= MAX_REQUEST_BYTES);
         assert!((30..40).contains(&requests.len()), "{}", requests.len());
-        assert!(requests.repeat(&request(99, 1)).is_some());
+        assert!(requests.lookup(&request(99, 1)).is_some());
     }
 
     #[test]
-    fn an_answer_that_is_too_large_is_given_once() {
+    fn oversized_reply_is_not_returned_again() {
         let mut requests = Requests::default();
-        requests.remember(request("a", 1), &read(1 << 20), NOW);
-        let repeated = Reply::NotRepeated(RepeatError::AnswerTooLarge { revision: Revision(7) });
-        assert_eq!(requests.repeat(&request("a", 1)), Some(repeated));
+        requests.insert(request("a", 1), &read(1 << 20), NOW);
+        let expected = Reply::NotRepeated(RepeatError::AnswerTooLarge { revision: Revision(7) });
+        assert_eq!(requests.lookup(&request("a", 1)), Some(expected));
         assert!(requests.bytes() < 1000);
     }
 
     #[test]
-    fn a_place_that_is_given_up_is_forgotten_with_its_request() {
+    fn removed_waiter_evicts_its_request() {
         let mut requests = Requests::default();
-        let place = Place {
+        let waiter = Waiter {
             key: "l/1".into(),
             lease: LeaseId(1),
             token: Revision(5),
             revision: Revision(5),
             first: true,
         };
-        requests.remember(request("a", 1), &Reply::Enqueue(Ok(place)), NOW);
-        requests.forget_place(&"a".into(), Revision(4));
-        assert_eq!(requests.len(), 1, "another place");
-        requests.forget_place(&"a".into(), Revision(5));
+        requests.insert(request("a", 1), &Reply::Enqueue(Ok(waiter)), NOW);
+        requests.evict_waiter(&"a".into(), Revision(4));
+        assert_eq!(requests.len(), 1, "a different waiter must not evict it");
+        requests.evict_waiter(&"a".into(), Revision(5));
         assert_eq!((requests.len(), requests.bytes()), (0, 0));
-        requests.remember(request("b", 1), &revoked(5), NOW);
-        requests.forget_place(&"b".into(), Revision(5));
-        assert_eq!(requests.len(), 1, "no place at all");
+        requests.insert(request("b", 1), &revoked(5), NOW);
+        requests.evict_waiter(&"b".into(), Revision(5));
+        assert_eq!(requests.len(), 1, "only an enqueue request is evicted");
     }
 
     #[test]
-    fn an_image_keeps_order_and_size() {
+    fn image_preserves_order_and_size() {
         let mut requests = Requests::default();
         for key in ["b", "a", "c"] {
-            requests.remember(request(key, 1), &read(10), NOW);
+            requests.insert(request(key, 1), &read(10), NOW);
         }
-        let image = requests.image().iter().map(|one| Remembered::clone(one)).collect();
+        let image = requests.image().iter().map(|entry| CacheEntry::clone(entry)).collect();
         let restored = Requests::from_image(image);
         assert_eq!(restored.image(), requests.image());
         assert_eq!(restored.bytes(), requests.bytes());

@@ -1,4 +1,4 @@
-//! Names and positions: revisions, leases, ranges of keys.
+//! Revisions, lease IDs and key ranges.
 
 use std::fmt;
 use std::ops::Bound;
@@ -6,8 +6,8 @@ use std::ops::Bound;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A point in the store's history. An empty store is at revision 1; every transaction that
-/// changes something moves it by one.
+/// A point in the store's history. An empty store is at revision 1, and every transaction that
+/// changes a key increments it.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 pub struct Revision(pub u64);
 
 impl Revision {
-    /// Where an empty store is.
+    /// The revision of an empty store.
     pub const FIRST: Self = Self(1);
 
     #[must_use]
@@ -30,7 +30,7 @@ impl fmt::Display for Revision {
     }
 }
 
-/// Names a lease. [`LeaseId::NONE`] is no lease.
+/// Identifies a lease. [`LeaseId::NONE`] means no lease.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -47,27 +47,27 @@ impl fmt::Display for LeaseId {
     }
 }
 
-/// A set of neighbouring keys, in byte order.
+/// A contiguous range of keys, in byte order.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeyRange {
     One(Bytes),
-    /// `start <= key < end`; nothing when `end <= start`.
+    /// `start <= key < end`. Empty if `end <= start`.
     Between {
         start: Bytes,
         end: Bytes,
     },
-    /// Every key from here on.
+    /// This key and all greater ones.
     From(Bytes),
 }
 
 impl KeyRange {
-    /// Every key.
+    /// Returns the range of all keys.
     #[must_use]
     pub const fn all() -> Self {
         Self::From(Bytes::new())
     }
 
-    /// The keys that begin with `prefix`.
+    /// Returns the range of the keys that start with `prefix`.
     #[must_use]
     pub fn prefix(prefix: Bytes) -> Self {
         match after_prefix(&prefix) {
@@ -85,7 +85,7 @@ impl KeyRange {
         }
     }
 
-    /// True for a range that can hold no key at all.
+    /// Returns true if the range cannot contain any key.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         matches!(self, Self::Between { start, end } if end <= start)
@@ -101,7 +101,7 @@ impl KeyRange {
     pub(super) fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
         match self {
             Self::One(key) => (Bound::Included(&key[..]), Bound::Included(&key[..])),
-            // Nothing lies between a key and itself; a reversed pair would be a mistake of ours.
+            // Reversed bounds are invalid for a map, so use an empty range.
             Self::Between { start, end } if end <= start => {
                 (Bound::Included(&start[..]), Bound::Excluded(&start[..]))
             }
@@ -113,7 +113,8 @@ impl KeyRange {
     }
 }
 
-/// The first key behind all keys with this prefix; none behind `0xff…`.
+/// Returns the first key after all keys with this prefix, or `None` if the prefix consists only of
+/// `0xff` bytes.
 fn after_prefix(prefix: &[u8]) -> Option<Bytes> {
     let last = prefix.iter().rposition(|byte| *byte != 0xff)?;
     let mut end = prefix[..=last].to_vec();
@@ -126,14 +127,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_behind_its_last_key() {
+    fn prefix_range_ends_after_last_matching_key() {
         let range = KeyRange::prefix(Bytes::from_static(b"a/\xff"));
         assert!(range.contains(b"a/\xff") && range.contains(b"a/\xff\xff\xff"));
         assert!(!range.contains(b"a0") && !range.contains(b"a/\xfe"));
     }
 
     #[test]
-    fn a_prefix_of_nothing_but_ff_has_no_end() {
+    fn prefix_of_only_ff_bytes_has_no_end() {
         assert_eq!(
             KeyRange::prefix(Bytes::from_static(b"\xff\xff")),
             KeyRange::From(Bytes::from_static(b"\xff\xff"))

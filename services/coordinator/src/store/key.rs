@@ -1,7 +1,8 @@
-//! A key as the store holds it.
+//! The compact in-memory representation of a key.
 //!
-//! There are millions, and each is held twice, in its record and in the map: half the size of
-//! [`Bytes`], one allocation, and a clone is a count.
+//! A store has millions of keys and references each from its record and from the index. [`Key`] is
+//! half the size of [`Bytes`] and takes one allocation, and cloning it increments a reference
+//! count.
 
 use std::borrow::Borrow;
 use std::ops::Deref;
@@ -10,11 +11,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+/// An immutable, reference-counted key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Key(Arc<[u8]>);
 
 impl Key {
-    /// A copy that is handed out.
+    /// Copies the key into a [`Bytes`].
     #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(&self.0)
@@ -29,7 +31,6 @@ impl Deref for Key {
     }
 }
 
-/// Ordered and equal as their bytes are.
 impl Borrow<[u8]> for Key {
     fn borrow(&self) -> &[u8] {
         &self.0
@@ -54,7 +55,7 @@ impl From<&str> for Key {
     }
 }
 
-/// As that of [`Bytes`].
+/// Uses the same encoding as [`Bytes`].
 impl Serialize for Key {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_bytes(self)

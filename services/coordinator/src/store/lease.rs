@@ -1,10 +1,9 @@
-//! Leases: keys that go when their owner stops renewing.
+//! Leases: TTLs that delete their attached keys unless a client renews them.
 //!
-//! Time is what commands say it is. Every grant and keepalive is a command, so that the remaining
-//! time survives a crash; time in which no process ran is not counted (see
-//! [`Leases::shift`]).
+//! Time comes from command timestamps. Every grant and keepalive is a command, so the remaining
+//! time survives a crash. Time without a leader is not counted (see `Leases::shift`).
 //!
-//! **Invariant:** a lease never ends before its TTL has passed since the last acknowledged grant
+//! **Invariant:** a lease never expires before its TTL has passed since the last acknowledged grant
 //! or keepalive.
 
 use bytes::Bytes;
@@ -17,24 +16,25 @@ use super::ids::LeaseId;
 /// Longest TTL, in seconds.
 pub const MAX_TTL_SECONDS: u64 = 9_000_000_000;
 
-/// What a lease and each of its keys cost, as the quota counts it.
+/// The quota charge for one lease.
 const LEASE_COST_BYTES: u64 = 256;
 
+/// A lease and its attached keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Lease {
     pub id: LeaseId,
     pub ttl_seconds: u64,
-    /// When it ends, on the store's clock.
+    /// Expiry time on the store's clock.
     pub deadline_ms: u64,
-    /// Counts the keepalives, so that whoever wants it expired can say which state it saw.
+    /// Number of keepalives. An expiry command includes it, so that it cannot undo a later renewal.
     pub renewals: u64,
-    /// Filled from the records of a snapshot.
+    /// The attached keys. A snapshot omits them, because they follow from its records.
     #[serde(skip)]
     pub keys: OrdSet<Bytes>,
 }
 
 impl Lease {
-    /// What is left at `now_ms`, in whole seconds.
+    /// Returns the remaining time at `now_ms`, in whole seconds.
     #[must_use]
     pub const fn remaining_seconds(&self, now_ms: u64) -> u64 {
         self.deadline_ms.saturating_sub(now_ms) / 1000
@@ -45,6 +45,7 @@ impl Lease {
     }
 }
 
+/// The reason why a lease was not granted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GrantError {
     #[error("lease {0} already exists; choose another ID, or omit it to let the server choose")]
@@ -59,20 +60,21 @@ pub enum GrantError {
 #[error("lease {0} does not exist or has expired; grant a new one")]
 pub struct LeaseNotFound(pub LeaseId);
 
-/// A lease in the state somebody saw it in.
+/// An expired lease with the renewal count that the leader observed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseSeen {
     pub id: LeaseId,
     pub renewals: u64,
 }
 
+/// All leases, indexed by ID and by deadline.
 #[derive(Clone, Debug, Default)]
 pub struct Leases {
     by_id: OrdMap<LeaseId, Lease>,
     by_deadline: OrdSet<(u64, LeaseId)>,
     /// The counter that server-chosen IDs are derived from. See [`Leases::renew_ids`].
-    chosen: u64,
-    /// Those that end with their last key: each was made for one.
+    id_counter: u64,
+    /// Leases that were granted for one key and are revoked when their last key is deleted.
     scoped: OrdSet<LeaseId>,
     /// The estimated memory of the keys of all leases.
     keys_bytes: u64,
@@ -94,7 +96,7 @@ impl Leases {
         self.by_id.is_empty()
     }
 
-    /// All leases, the one that ends first first.
+    /// Returns all leases, earliest deadline first.
     pub fn by_deadline(&self) -> impl Iterator<Item = &Lease> {
         self.by_deadline.iter().filter_map(|(_, id)| self.by_id.get(id))
     }
@@ -110,13 +112,13 @@ impl Leases {
         self.by_id.len() as u64 * footprint::LEASE_BYTES + self.keys_bytes
     }
 
-    /// The moment the first lease ends, on the store's clock.
+    /// Returns the earliest deadline, on the store's clock.
     #[must_use]
     pub fn first_deadline_ms(&self) -> Option<u64> {
         self.by_deadline.get_min().map(|(deadline_ms, _)| *deadline_ms)
     }
 
-    /// Up to `max` leases whose time is over at `now_ms`.
+    /// Returns up to `max` leases that have expired at `now_ms`.
     #[must_use]
     pub fn expired(&self, now_ms: u64, max: usize) -> Vec<LeaseSeen> {
         self.by_deadline()
@@ -135,7 +137,7 @@ impl Leases {
     /// continue from the same state with different salts then choose different lease IDs.
     pub(crate) const fn renew_ids(&mut self, salt: u64) {
         // The top bit stays clear, so the counter cannot overflow.
-        self.chosen = mix(self.chosen ^ mix(salt)) >> 1;
+        self.id_counter = mix(self.id_counter ^ mix(salt)) >> 1;
     }
 
     /// Adds a lease; [`LeaseId::NONE`] lets the store choose the id.
@@ -151,14 +153,14 @@ impl Leases {
         if self.by_id.contains_key(&id) {
             return Err(GrantError::Exists(id));
         }
-        let id = if id == LeaseId::NONE { self.choose() } else { id };
+        let id = if id == LeaseId::NONE { self.generate_id() } else { id };
         let mut lease = Lease { id, ttl_seconds, deadline_ms: 0, renewals: 0, keys: OrdSet::new() };
         lease.renew(now_ms);
         self.insert(lease.clone());
         Ok(lease)
     }
 
-    /// Adds a lease for one key, with which it ends.
+    /// Grants a lease that is revoked when its last key is deleted.
     pub(super) fn grant_scoped(
         &mut self,
         ttl_seconds: u64,
@@ -214,7 +216,7 @@ impl Leases {
         }
     }
 
-    /// Moves every deadline into the future: nobody could renew while nobody ran.
+    /// Extends every deadline by a pause during which clients could not renew.
     pub(super) fn shift(&mut self, pause_ms: u64) {
         let leases: Vec<Lease> = self.by_id.values().cloned().collect();
         self.by_deadline = OrdSet::new();
@@ -225,11 +227,11 @@ impl Leases {
     }
 
     pub(super) fn image(&self) -> (u64, Vec<Lease>) {
-        (self.chosen, self.by_id.values().cloned().collect())
+        (self.id_counter, self.by_id.values().cloned().collect())
     }
 
-    pub(super) fn from_image(chosen: u64, leases: Vec<Lease>) -> Self {
-        let mut this = Self { chosen, ..Self::default() };
+    pub(super) fn from_image(id_counter: u64, leases: Vec<Lease>) -> Self {
+        let mut this = Self { id_counter, ..Self::default() };
         leases.into_iter().for_each(|lease| this.insert(lease));
         this
     }
@@ -247,12 +249,12 @@ impl Leases {
         self.by_id.insert(lease.id, lease);
     }
 
-    /// Spread over 52 bits, so that a chosen id is exact as a JSON number anywhere and unlikely
-    /// to meet one that a user made up; the same on every member.
-    fn choose(&mut self) -> LeaseId {
+    /// Generates an unused ID, the same on every member. IDs are spread over 52 bits, so they are
+    /// exact as JSON numbers and unlikely to collide with client-chosen ones.
+    fn generate_id(&mut self) -> LeaseId {
         loop {
-            self.chosen += 1;
-            let id = LeaseId((mix(self.chosen) >> 12).cast_signed());
+            self.id_counter += 1;
+            let id = LeaseId((mix(self.id_counter) >> 12).cast_signed());
             if id != LeaseId::NONE && !self.by_id.contains_key(&id) {
                 return id;
             }
@@ -260,7 +262,7 @@ impl Leases {
     }
 }
 
-/// The finalizer of splitmix64: a bijection that scatters neighbours.
+/// The splitmix64 finalizer: a bijection that scatters consecutive inputs.
 const fn mix(counter: u64) -> u64 {
     let mut x = counter.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -273,7 +275,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_one_that_ends_first_comes_first() {
+    fn leases_are_ordered_by_deadline() {
         let mut leases = Leases::default();
         for (id, ttl) in [(1, 30), (2, 10), (3, 20)] {
             leases.grant(LeaseId(id), ttl, 0).unwrap();
@@ -285,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn a_used_id_and_an_endless_ttl_are_refused() {
+    fn grant_rejects_used_id_and_excessive_ttl() {
         let mut leases = Leases::default();
         leases.grant(LeaseId(7), 10, 0).unwrap();
         assert_eq!(leases.grant(LeaseId(7), 10, 0), Err(GrantError::Exists(LeaseId(7))));
@@ -298,13 +300,13 @@ mod tests {
         let mut leases = Leases::default();
         for _ in 0..1000 {
             let lease = leases.grant(LeaseId::NONE, 10, 0).unwrap();
-            assert!(0 < lease.id.0 && lease.id.0 < 1 << 53);
+            assert!(lease.id.0 > 0 && lease.id.0 < 1 << 53);
         }
         assert_eq!(leases.len(), 1000);
     }
 
     #[test]
-    fn a_pause_does_not_count() {
+    fn pause_does_not_count_against_ttl() {
         let mut leases = Leases::default();
         leases.grant(LeaseId(1), 10, 0).unwrap();
         leases.shift(60_000);

@@ -33,7 +33,7 @@ impl Log {
         }
     }
 
-    /// A log with an empty element for each revision from `first` to `last`, both included.
+    /// Creates a log with an empty element for each revision from `first` to `last`, inclusive.
     pub(super) fn spanning(first: Revision, last: Revision, gaps: Gaps) -> Self {
         let ordinals = gaps.ordinal(first)..=gaps.ordinal(last);
         let first = gaps.revision(*ordinals.start());
@@ -60,7 +60,7 @@ impl Log {
         }
     }
 
-    /// The changes of `from` and all later revisions.
+    /// Returns the changes of `from` and all later revisions.
     pub(super) fn since(&self, from: Revision) -> impl Iterator<Item = (Revision, &Records)> {
         let from = from.max(self.first);
         let len = self.changes.len();
@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_read_from_any_revision_on() {
+    fn since_starts_at_any_revision() {
         let mut log = Log::new();
         assert!(since(&log, 0).is_empty());
         (2..=200).for_each(|revision| log.push(Revision(revision), changes(revision)));
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn after_everything_is_forgotten_it_begins_anywhere() {
+    fn emptied_log_resumes_at_any_revision() {
         let mut log = Log::new();
         log.push(Revision(2), changes(2));
         log.drop_before(Revision(1_000));
@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_put_back_in_any_order() {
+    fn insert_accepts_changes_in_any_order() {
         let mut log = Log::spanning(Revision(5), Revision(7), Gaps::default());
         for (revision, order) in [(7, 0), (5, 1), (4, 0), (5, 0), (6, 0), (8, 0)] {
             log.insert(record(revision, order));

@@ -1,13 +1,13 @@
-//! The coordinator's state: keys with history, leases, alarms. Pure.
+//! The deterministic MVCC store: keys with their history, leases, users and alarms.
 //!
-//! [`Store::apply`] takes one [`Command`] after the other and always gives the same result for
-//! the same commands: the store is what the log says. Cloning a store is O(1) and shares
-//! everything, so reads, watches and backups work on clones.
+//! [`Store::apply`] executes one [`Command`] at a time, and the same sequence of commands always
+//! produces the same state. Cloning a store is O(1) and shares all data, so reads, watches and
+//! backups work on clones.
 //!
-//! **Invariant:** nothing in here reads a clock, draws a random number or does I/O. Time comes
-//! in the stamp of each command and never goes back.
-//! **Invariant:** a command that is refused changes nothing but the time, and what is known about
-//! a lack of space.
+//! **Invariant:** this module reads no clock, generates no random numbers and does no I/O. Time
+//! comes from the [`Stamp`] of each command and never decreases.
+//!
+//! **Invariant:** a rejected command changes only the time and the out-of-space state.
 
 mod auth;
 mod command;
@@ -36,7 +36,7 @@ mod watch;
 
 use std::sync::Arc;
 
-use idempotency::Now;
+use idempotency::AppliedAt;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
 
@@ -62,29 +62,30 @@ pub(crate) use scan::{RangeReads, RangeRecords, RangeScan};
 pub use snapshot::SnapshotError;
 pub use txn::{Compare, Delete, Op, OpResult, Operand, Put, Relation, Txn, TxnError, TxnResult};
 pub use validate::TxnInvalid;
-pub use wait_queue::{Enqueue, EnqueueError, Place, place_key, places};
+pub use wait_queue::{Enqueue, EnqueueError, Waiter, waiter_key, waiter_keys};
 pub use watch::{Batch, Event, HistoryCompacted, WatchFilter};
 pub(crate) use watch::{BatchLimit, Position};
 
+/// The replicated state of a coordinator cluster.
 #[derive(Clone, Debug)]
 pub struct Store {
     pub mvcc: Mvcc,
     pub leases: Leases,
-    /// What was answered to requests that may come again.
+    /// Cached replies, by idempotency key.
     pub requests: Requests,
     pub auth: Auth,
     alarms: OrdSet<(u64, AlarmKind)>,
-    /// What the last write that found no space would have taken, while it still finds none.
+    /// Size of the last write that exceeded the quota, for as long as it still would.
     space_wanted: Option<u64>,
-    /// 0 until the cluster is founded.
+    /// 0 until the first leader has assigned the ID.
     cluster_id: u64,
-    /// The highest stamp seen.
+    /// The highest timestamp of any applied command.
     now_ms: u64,
-    /// In which the last command was made. 0: before terms were noted.
+    /// Raft term of the last command, or 0 if none was recorded.
     term: u64,
 }
 
-/// The answer to a command, in its own variant.
+/// The result of a command. Each kind of command has its own variant.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
     Txn(Result<TxnResult, TxnError>),
@@ -92,22 +93,22 @@ pub enum Reply {
     Grant(Result<Lease, GrantError>),
     Revoke(Result<Revoked, LeaseNotFound>),
     KeepAlive(Result<Lease, LeaseNotFound>),
-    /// The leases that ended.
+    /// The leases that expired.
     Expire(Vec<LeaseId>),
-    /// Whether anything changed.
+    /// True if the set of alarms changed.
     Alarm(bool),
     Register(Result<Registered, GrantError>),
     Deregister(Deregistered),
-    Enqueue(Result<Place, EnqueueError>),
-    /// The request came before and cannot be answered as it was then.
+    Enqueue(Result<Waiter, EnqueueError>),
+    /// The idempotency key is known, but the original reply cannot be returned.
     NotRepeated(RepeatError),
     Auth(Result<(), AuthError>),
-    /// The caller may not do this, or nobody may now.
+    /// The caller lacks permission, or the CORRUPT alarm blocks writes.
     Denied(Denied),
     Done,
 }
 
-/// A lease that ended, with its keys.
+/// The result of revoking a lease and deleting its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Revoked {
     pub revision: Revision,
@@ -139,7 +140,7 @@ impl Default for Store {
 }
 
 impl Store {
-    /// The time of the last command, in milliseconds since 1970.
+    /// Returns the time of the last command, in milliseconds on the store's clock.
     #[must_use]
     pub const fn now_ms(&self) -> u64 {
         self.now_ms
@@ -150,37 +151,38 @@ impl Store {
         self.mvcc.revision()
     }
 
-    /// Which cluster this is: chosen at random when it was founded, and never again.
+    /// Returns the cluster ID, which is randomly generated at bootstrap and by a restore.
     #[must_use]
     pub const fn cluster_id(&self) -> u64 {
         self.cluster_id
     }
 
-    /// Every alarm that somebody raised: the member it is about (0: none in particular), and what.
+    /// Returns the active alarms, each with its member ID (0 for no particular member).
     pub fn alarms(&self) -> impl Iterator<Item = (u64, AlarmKind)> {
         self.alarms.iter().copied()
     }
 
-    /// Whether somebody raised this alarm.
+    /// Returns true if an alarm of this kind is active for any member.
     #[must_use]
     pub fn has_alarm(&self, kind: AlarmKind) -> bool {
         self.alarms().any(|(_, raised)| raised == kind)
     }
 
-    /// A store without keys and leases that authorizes clients as this one does.
+    /// Returns a store without keys and leases that authorizes clients as this one does.
     pub(crate) fn placeholder(&self) -> Self {
         Self { auth: self.auth.clone(), now_ms: self.now_ms, ..Self::default() }
     }
 
-    /// This store without what must not be shown or compared.
+    /// Returns a clone without tokens and password hashes.
     fn without_secrets(&self) -> Self {
         Self { auth: self.auth.without_secrets(), ..self.clone() }
     }
 
-    /// Before each command: in which term it was made. The clock of a new leader may be ahead of
-    /// the old one's, and in between nobody could renew: leases go on from the last command.
+    /// Records the Raft term of the next command. On a term change, lease deadlines move by the
+    /// time since the last command: the new leader's clock may be ahead, and clients could not
+    /// renew during the election.
     pub fn enter_term(&mut self, term: u64, stamp: Stamp) {
-        // Not only later ones: a backup may have been made in a later term than the first one here.
+        // The term may also decrease, because a restored backup can come from a later term.
         if self.term != term {
             self.term = term;
             self.leases.shift(stamp.now_ms.saturating_sub(self.now_ms));
@@ -188,12 +190,12 @@ impl Store {
         }
     }
 
-    /// Carries out one command of the node itself.
+    /// Applies a command on behalf of the node itself.
     pub fn apply(&mut self, stamp: Stamp, command: Command) -> Reply {
         self.apply_for(Caller::Node, stamp, command)
     }
 
-    /// Carries out one command, if the caller may do that.
+    /// Authorizes a command for `caller` and applies it.
     pub fn apply_for(&mut self, caller: Caller, stamp: Stamp, command: Command) -> Reply {
         self.apply_with(caller, stamp, command, &mut RangeReads::collecting())
     }
@@ -212,28 +214,33 @@ impl Store {
         if let Err(denied) = self.authorize(caller, &command) {
             return Reply::Denied(denied);
         }
-        self.auth.note_use(caller, self.now_ms);
+        self.auth.record_use(caller, self.now_ms);
         let execution = Execution { stamp, paused_ms, reads };
         let mut reply = match command {
-            Command::Once { request, command } => self.once(execution, request, *command),
-            command => self.carry_out(execution, command),
+            Command::Once { request, command } => self.execute_once(execution, request, *command),
+            command => self.execute(execution, command),
         };
-        self.note_space(&mut reply, stamp.quota_bytes);
+        self.update_space_state(&mut reply, stamp.quota_bytes);
         reply
     }
 
-    fn once(&mut self, execution: Execution<'_>, request: Request, command: Command) -> Reply {
+    fn execute_once(
+        &mut self,
+        execution: Execution<'_>,
+        request: Request,
+        command: Command,
+    ) -> Reply {
         self.requests.expire(self.now_ms);
-        if let Some(first) = self.requests.repeat(&request) {
+        if let Some(first) = self.requests.lookup(&request) {
             return first;
         }
-        let reply = self.carry_out(execution, command);
-        let now = Now { ms: self.now_ms, revision: self.revision() };
-        self.requests.remember(request, &reply, now);
+        let reply = self.execute(execution, command);
+        let now = AppliedAt { ms: self.now_ms, revision: self.revision() };
+        self.requests.insert(request, &reply, now);
         reply
     }
 
-    fn carry_out(&mut self, execution: Execution<'_>, command: Command) -> Reply {
+    fn execute(&mut self, execution: Execution<'_>, command: Command) -> Reply {
         let Execution { stamp, paused_ms, .. } = execution;
         match command {
             Command::Txn(txn) => Reply::Txn(self.run(&txn, stamp.quota_bytes, execution.reads)),
@@ -254,7 +261,8 @@ impl Store {
                 let changed = if on {
                     self.alarms.insert(alarm).is_none()
                 } else {
-                    // Whoever takes it down wants to see whether it comes back.
+                    // Deactivating NOSPACE also clears the automatic out-of-space state, until the
+                    // next write is rejected.
                     self.space_wanted = self.space_wanted.filter(|_| kind != AlarmKind::NoSpace);
                     self.alarms.remove(&alarm).is_some()
                 };
@@ -266,12 +274,12 @@ impl Store {
                 }
                 Reply::Done
             }
-            // Nobody wraps a command twice.
-            Command::Once { command, .. } => self.carry_out(execution, *command),
+            // `Once` is never nested in practice.
+            Command::Once { command, .. } => self.execute(execution, *command),
             Command::Register(registration) => {
                 Reply::Register(self.register(registration, stamp.quota_bytes))
             }
-            Command::Enqueue(ask) => Reply::Enqueue(self.enqueue(ask, stamp.quota_bytes)),
+            Command::Enqueue(enqueue) => Reply::Enqueue(self.enqueue(enqueue, stamp.quota_bytes)),
             Command::Leave { key, token, request } => {
                 self.leave_for(key, token, request.as_ref());
                 Reply::Done
@@ -291,7 +299,7 @@ impl Store {
         self.leases.grant(id, ttl_seconds, self.now_ms)
     }
 
-    /// Ends a lease: its keys go in key order, in one revision.
+    /// Removes a lease and deletes its keys, in key order and in one revision.
     fn revoke(&mut self, id: LeaseId) -> Option<Revoked> {
         let lease = self.leases.remove(id)?;
         let mut writer = self.mvcc.write();
@@ -301,7 +309,8 @@ impl Store {
         Some(Revoked { revision: writer.finish(), deleted: lease.keys.len() as u64 })
     }
 
-    /// A lease whose time is over is not brought back: somebody may have seen its remaining time.
+    /// Renews a lease. An expired lease is revoked instead, because a client may already have seen
+    /// its remaining time run out.
     fn keep_alive(&mut self, id: LeaseId) -> Result<Lease, LeaseNotFound> {
         let lease = self.leases.get(id).ok_or(LeaseNotFound(id))?;
         if self.now_ms >= lease.deadline_ms {
@@ -311,20 +320,35 @@ impl Store {
         self.leases.keep_alive(id, self.now_ms).ok_or(LeaseNotFound(id))
     }
 
-    fn expire(&mut self, seen: &[LeaseSeen]) -> Vec<LeaseId> {
+    fn expire(&mut self, observed: &[LeaseSeen]) -> Vec<LeaseId> {
         let now_ms = self.now_ms;
-        let over = |store: &Self, seen: &LeaseSeen| {
-            store
-                .leases
-                .get(seen.id)
-                .is_some_and(|lease| lease.renewals == seen.renewals && now_ms >= lease.deadline_ms)
+        let is_expired = |store: &Self, observed: &LeaseSeen| {
+            store.leases.get(observed.id).is_some_and(|lease| {
+                lease.renewals == observed.renewals && now_ms >= lease.deadline_ms
+            })
         };
-        seen.iter()
-            .filter(|seen| over(self, seen) && self.revoke(seen.id).is_some())
-            .map(|seen| seen.id)
+        observed
+            .iter()
+            .filter(|observed| is_expired(self, observed) && self.revoke(observed.id).is_some())
+            .map(|observed| observed.id)
             .collect()
     }
 }
 
-/// A store that nobody changes any more.
+/// An immutable, shared view of the store.
 pub type Snapshot = Arc<Store>;
+
+#[deprecated(note = "use `Waiter`")]
+pub type Place = Waiter;
+
+#[deprecated(note = "use `waiter_keys`")]
+#[must_use]
+pub fn places(name: &[u8]) -> KeyRange {
+    waiter_keys(name)
+}
+
+#[deprecated(note = "use `waiter_key`")]
+#[must_use]
+pub fn place_key(name: &[u8], lease: LeaseId) -> bytes::Bytes {
+    waiter_key(name, lease)
+}

@@ -1,12 +1,13 @@
-//! Keys with their history: every change since the last compaction can be read again.
+//! Multi-version concurrency control (MVCC): every change since the last compaction stays readable.
 //!
-//! Two persistent structures hold the same records: by key (to read at any revision) and by
-//! revision (to watch). Cloning both is O(1), so a reader, a watcher and a backup each take a clone and
-//! never hold up a write.
+//! Two persistent data structures index the same records: one by key, for reads at any revision,
+//! and one by revision, for watches. Cloning both is O(1), so reads, watches and backups use clones
+//! and never block a write.
 //!
 //! **Invariant:** a key changes at most once per revision.
-//! **Invariant:** the log holds every revision from the compacted one to now, except those
-//! that a restore skipped (see [`Gaps`]).
+//!
+//! **Invariant:** the log holds every revision from the compacted one to the current one, except
+//! those that a restore skipped (see [`Gaps`]).
 
 use std::sync::Arc;
 
@@ -21,22 +22,22 @@ use super::key::Key;
 use super::log::Log;
 use super::records::Records;
 
-/// What one record costs besides its key and value: map nodes, counters, shared pointers.
+/// The quota charge per record besides its key and value: map nodes, counters and pointers.
 const RECORD_OVERHEAD_BYTES: u64 = 160;
 
-/// One change of one key: a value, or its deletion.
+/// One version of a key: a value or a tombstone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     pub key: Key,
-    /// Empty when deleted.
+    /// Empty in a tombstone.
     pub value: Bytes,
-    /// Where this life of the key began; 0 when deleted.
+    /// The revision at which the key was last created. 0 in a tombstone.
     pub create_revision: Revision,
     pub mod_revision: Revision,
-    /// Changes in this life of the key, from 1; 0 when deleted.
+    /// The number of writes since the key was created, starting at 1. 0 in a tombstone.
     pub version: u64,
     pub lease: LeaseId,
-    /// Place among the changes of its revision.
+    /// The index among the changes of its revision.
     pub order: u32,
 }
 
@@ -51,12 +52,12 @@ impl Record {
     }
 }
 
-/// What a record of these lengths counts towards the quota, in bytes.
+/// Returns the quota charge for a record with these lengths, in bytes.
 pub(super) const fn record_cost(key: usize, value: usize) -> u64 {
     key as u64 + value as u64 + RECORD_OVERHEAD_BYTES
 }
 
-/// The revision asked for cannot be read.
+/// The reason why a revision cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RevisionError {
     #[error(
@@ -67,15 +68,16 @@ pub enum RevisionError {
     Future { asked: Revision, newest: Revision },
 }
 
+/// The keys and their history.
 #[derive(Clone, Debug)]
 pub struct Mvcc {
     pub(super) revision: Revision,
-    /// 0 when nothing was compacted.
+    /// 0 if the store was never compacted.
     pub(super) compacted: Revision,
     /// All changes of each key that can still be read, oldest first.
     pub(super) keys: OrdMap<Key, Records>,
     pub(super) log: Log,
-    /// Keys that exist now.
+    /// The number of keys that currently exist.
     live: u64,
     pub(super) bytes: u64,
     /// The estimated memory of `keys` and its records.
@@ -100,34 +102,34 @@ impl Mvcc {
         self.revision
     }
 
-    /// Reads below this revision fail. 0 when nothing was compacted.
+    /// Returns the revision of the last compaction, or 0. Reads below it fail.
     #[must_use]
     pub const fn compacted(&self) -> Revision {
         self.compacted
     }
 
-    /// How many keys exist now.
+    /// Returns the number of keys that currently exist.
     #[must_use]
     pub const fn live_keys(&self) -> u64 {
         self.live
     }
 
-    /// What keys, values and history take, as the quota counts it.
+    /// Returns the quota charge for all keys, values and history.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Fails if history at `revision` is gone or has not happened. None is now.
+    /// Fails if `revision` is compacted or in the future. `None` means the current revision.
     pub fn check_revision(&self, revision: Option<Revision>) -> Result<(), RevisionError> {
         match revision {
-            Some(asked) if asked > self.revision => {
-                Err(RevisionError::Future { asked, newest: self.revision })
+            Some(at) if at > self.revision => {
+                Err(RevisionError::Future { asked: at, newest: self.revision })
             }
-            Some(asked) if asked < self.compacted => {
+            Some(at) if at < self.compacted => {
                 Err(RevisionError::Compacted { oldest: self.compacted })
             }
-            Some(asked) => match self.log.gaps.lost(asked, self.revision) {
+            Some(at) => match self.log.gaps.lost(at, self.revision) {
                 Some(oldest) => Err(RevisionError::Compacted { oldest }),
                 None => Ok(()),
             },
@@ -140,13 +142,13 @@ impl Mvcc {
         self.keys.get(key).and_then(|history| visible(history, None))
     }
 
-    /// The value of `key` as it was at `revision`, which the caller has checked.
+    /// Returns the record of `key` at `revision`, which the caller has checked.
     #[must_use]
     pub fn get_at(&self, key: &[u8], revision: Revision) -> Option<&Arc<Record>> {
         self.keys.get(key).and_then(|history| visible(history, Some(revision)))
     }
 
-    /// The keys of a range that existed at a checked `revision` (None: now), in key order.
+    /// Returns the keys in `range` at a checked `revision` (`None`: the current one), in key order.
     pub fn scan<'a>(
         &'a self,
         range: &'a KeyRange,
@@ -157,14 +159,14 @@ impl Mvcc {
             .filter_map(move |(_, history)| visible(history, revision))
     }
 
-    /// Begins the changes of the next revision.
+    /// Starts writing the next revision.
     pub(super) fn write(&mut self) -> Writer<'_> {
         let revision = self.log.gaps.next(self.revision);
         Writer { mvcc: self, revision, changes: Records::default() }
     }
 
-    /// Without records yet: those from a snapshot follow, `count` of them. `None` if they cannot
-    /// be so many as there have been revisions.
+    /// Creates an empty store into which `count` snapshot records will be loaded. Returns `None` if
+    /// `count` is too small for the range of revisions.
     pub(super) fn between(
         compacted: Revision,
         revision: Revision,
@@ -172,13 +174,13 @@ impl Mvcc {
         count: u64,
     ) -> Option<Self> {
         let first = compacted.max(Revision::FIRST.next());
-        // The one that was compacted may have no changes any more.
+        // The compacted revision itself may have no changes left.
         let is_plausible = gaps.ordinal(revision).saturating_sub(gaps.ordinal(first)) <= count;
         let log = is_plausible.then(|| Log::spanning(first, revision, gaps))?;
         Some(Self { revision, compacted, log, ..Self::new() })
     }
 
-    /// Puts back a record from a snapshot. Records of one key come oldest first.
+    /// Loads a record from a snapshot. The records of one key must arrive oldest first.
     pub(super) fn load(&mut self, mut record: Record) {
         if let Some((shared, _)) = self.keys.get_key_value(&*record.key) {
             record.key = shared.clone();
@@ -211,7 +213,7 @@ fn append(history: &mut Records, record: &Arc<Record>) -> u64 {
     footprint::record(record) + footprint::history(record.key.len(), history) - before
 }
 
-/// The last record not after `revision`, unless it is a deletion.
+/// Returns the last record at or before `revision`, unless it is a tombstone.
 pub(super) fn visible(history: &Records, revision: Option<Revision>) -> Option<&Arc<Record>> {
     let newest = history.last()?;
     let record = match revision {
@@ -221,8 +223,8 @@ pub(super) fn visible(history: &Records, revision: Option<Revision>) -> Option<&
     (!record.is_delete()).then_some(record)
 }
 
-/// Collects the changes of one revision. Readers of [`Mvcc`] through it see them at once; the
-/// revision itself moves in [`Writer::finish`], and only if anything changed.
+/// Collects the changes of one revision. Reads through `mvcc` see them immediately. The revision
+/// advances in [`Writer::finish`], and only if a key has changed.
 pub(super) struct Writer<'a> {
     pub(super) mvcc: &'a mut Mvcc,
     revision: Revision,
@@ -230,13 +232,13 @@ pub(super) struct Writer<'a> {
 }
 
 impl Writer<'_> {
-    /// The revision as seen from inside: the next one as soon as something has changed.
+    /// Returns the revision as the transaction sees it: the next one after its first change.
     pub(super) fn revision(&self) -> Revision {
         if self.changes.is_empty() { self.mvcc.revision } else { self.revision }
     }
 
-    /// Writes a value, and returns what it replaces and what is there now. `None` keeps the value
-    /// or the lease, if there is one. One descent in the map: this is what most commands are.
+    /// Writes a value and returns the previous and the new record. `None` keeps the existing value
+    /// or lease. This is the hot path, so an existing key takes a single map lookup.
     pub(super) fn put(
         &mut self,
         key: &[u8],
@@ -246,8 +248,8 @@ impl Writer<'_> {
         let (revision, order) = (self.revision, self.order());
         let (value, lease) = (value.into(), lease.into());
         let next = |key: Key, previous: Option<&Record>| {
-            let kept = |record: &Record| (record.value.clone(), record.lease);
-            let (old_value, old_lease) = previous.map_or_else(Default::default, kept);
+            let value_and_lease = |record: &Record| (record.value.clone(), record.lease);
+            let (old_value, old_lease) = previous.map_or_else(Default::default, value_and_lease);
             Arc::new(Record {
                 key,
                 value: value.unwrap_or(old_value),
@@ -260,9 +262,9 @@ impl Writer<'_> {
         };
         let (previous, record) = match self.mvcc.keys.get_mut(key) {
             Some(history) => {
-                let known = history.last().map_or_else(|| key.into(), |last| last.key.clone());
+                let shared_key = history.last().map_or_else(|| key.into(), |last| last.key.clone());
                 let previous = visible(history, None).cloned();
-                let record = next(known, previous.as_deref());
+                let record = next(shared_key, previous.as_deref());
                 self.mvcc.heap_bytes += append(history, &record);
                 (previous, record)
             }
@@ -274,11 +276,11 @@ impl Writer<'_> {
                 (None, record)
             }
         };
-        self.note(&record, previous.is_some());
+        self.record_change(&record, previous.is_some());
         (previous, record)
     }
 
-    /// Deletes every key of the range and returns what they were, in key order.
+    /// Deletes every key in the range and returns the previous records, in key order.
     pub(super) fn delete(&mut self, range: &KeyRange) -> Vec<Arc<Record>> {
         let previous: Vec<_> = self.mvcc.scan(range, None).cloned().collect();
         for record in &previous {
@@ -293,12 +295,12 @@ impl Writer<'_> {
             });
             let history = self.mvcc.keys.get_mut(&*record.key).expect("the key exists");
             self.mvcc.heap_bytes += append(history, &deletion);
-            self.note(&deletion, true);
+            self.record_change(&deletion, true);
         }
         previous
     }
 
-    /// Ends the revision and returns where the store is now.
+    /// Commits the changes and returns the revision of the store.
     pub(super) fn finish(self) -> Revision {
         if !self.changes.is_empty() {
             self.mvcc.revision = self.revision;
@@ -311,7 +313,7 @@ impl Writer<'_> {
         u32::try_from(self.changes.len()).expect("a transaction changes fewer than 2^32 keys")
     }
 
-    fn note(&mut self, record: &Arc<Record>, was_live: bool) {
+    fn record_change(&mut self, record: &Arc<Record>, was_live: bool) {
         self.mvcc.count(was_live, !record.is_delete());
         self.mvcc.bytes += record.cost();
         self.changes.push(Arc::clone(record));
@@ -335,11 +337,11 @@ mod tests {
     }
 
     #[test]
-    fn every_revision_can_be_read_again() {
+    fn every_revision_stays_readable() {
         let mut mvcc = Mvcc::new();
         let (one, two) = (put(&mut mvcc, "a", "1"), put(&mut mvcc, "a", "2"));
-        let gone = delete(&mut mvcc, "a");
-        assert_eq!((one, two, gone), (Revision(2), Revision(3), Revision(4)));
+        let deleted = delete(&mut mvcc, "a");
+        assert_eq!((one, two, deleted), (Revision(2), Revision(3), Revision(4)));
         assert!(mvcc.get_at(b"a", Revision::FIRST).is_none());
         assert_eq!(mvcc.get_at(b"a", one).unwrap().value, "1");
         assert_eq!(mvcc.get_at(b"a", two).unwrap().value, "2");
@@ -347,25 +349,25 @@ mod tests {
     }
 
     #[test]
-    fn a_new_life_of_a_key_begins_at_version_1() {
+    fn recreated_key_starts_at_version_1() {
         let mut mvcc = Mvcc::new();
         put(&mut mvcc, "a", "1");
         put(&mut mvcc, "a", "2");
         assert_eq!(mvcc.get(b"a").unwrap().version, 2);
         delete(&mut mvcc, "a");
-        let reborn = put(&mut mvcc, "a", "3");
+        let recreated = put(&mut mvcc, "a", "3");
         let record = mvcc.get(b"a").unwrap();
-        assert_eq!((record.version, record.create_revision), (1, reborn));
+        assert_eq!((record.version, record.create_revision), (1, recreated));
     }
 
     #[test]
-    fn deleting_nothing_does_not_move_the_revision() {
+    fn deleting_missing_key_keeps_revision() {
         let mut mvcc = Mvcc::new();
         assert_eq!(delete(&mut mvcc, "a"), Revision::FIRST);
     }
 
     #[test]
-    fn a_clone_does_not_see_later_writes() {
+    fn clone_does_not_see_later_writes() {
         let mut mvcc = Mvcc::new();
         put(&mut mvcc, "a", "1");
         let snapshot = mvcc.clone();

@@ -1,7 +1,7 @@
-//! How much the store may hold.
+//! The storage quota.
 //!
-//! The limit travels in every command, so all members refuse the same ones. Deletes, compaction
-//! and leases that end are never refused: they are the way out.
+//! Every command carries the quota in its stamp, so all members reject the same commands. Deletes,
+//! compactions and lease revocations are never rejected, because they reclaim space.
 
 use super::command::AlarmKind;
 use super::lease::GrantError;
@@ -15,15 +15,16 @@ use super::{Reply, Store};
     "the store is full: {used} of {quota} bytes used; raise `quota_bytes`, or delete unneeded keys \
      and compact the history with POST /v1/compact"
 )]
+/// The error for a write that would exceed the quota. All fields are in bytes.
 pub struct NoSpace {
     pub used: u64,
     pub quota: u64,
-    /// What did not fit.
+    /// The size of the rejected write.
     pub wanted: u64,
 }
 
 impl Store {
-    /// What counts towards the quota, in bytes.
+    /// Returns the replicated count of quota usage, in bytes.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
         self.mvcc.bytes + self.leases.cost()
@@ -37,18 +38,19 @@ impl Store {
         Ok(())
     }
 
-    /// Whether writes find no space: because somebody said so, or because the last one that did
-    /// not fit still would not. The latter ends by itself once enough was given back.
+    /// Returns true if the NOSPACE alarm is active, or if the last rejected write still would not
+    /// fit. The latter condition clears itself once enough space is reclaimed.
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
         self.space_wanted.is_some() || self.has_alarm(AlarmKind::NoSpace)
     }
 
-    /// Takes down what a command met, whether it was refused for space or made some.
-    pub(super) fn note_space(&mut self, reply: &mut Reply, quota: u64) {
-        let refused = reply.no_space_mut();
+    /// Updates the out-of-space state after a command that was rejected or may have reclaimed
+    /// space.
+    pub(super) fn update_space_state(&mut self, reply: &mut Reply, quota: u64) {
+        let rejected = reply.no_space_mut();
         let fits = |wanted: &u64| self.used_bytes().saturating_add(*wanted) <= quota;
-        let wanted = refused.map(|refused| refused.wanted).or(self.space_wanted);
+        let wanted = rejected.map(|rejected| rejected.wanted).or(self.space_wanted);
         self.space_wanted = wanted.filter(|wanted| !fits(wanted));
     }
 }
@@ -57,18 +59,18 @@ impl Reply {
     /// The error of a command that was rejected for lack of quota.
     pub(crate) const fn no_space_mut(&mut self) -> Option<&mut NoSpace> {
         match self {
-            Self::Txn(Err(TxnError::NoSpace(refused)))
-            | Self::Grant(Err(GrantError::NoSpace(refused)))
-            | Self::Register(Err(GrantError::NoSpace(refused)))
-            | Self::Enqueue(Err(EnqueueError::Grant(GrantError::NoSpace(refused)))) => {
-                Some(refused)
+            Self::Txn(Err(TxnError::NoSpace(rejected)))
+            | Self::Grant(Err(GrantError::NoSpace(rejected)))
+            | Self::Register(Err(GrantError::NoSpace(rejected)))
+            | Self::Enqueue(Err(EnqueueError::Grant(GrantError::NoSpace(rejected)))) => {
+                Some(rejected)
             }
             _ => None,
         }
     }
 }
 
-/// What the puts among these operations add; `None` if there are none.
+/// Returns the quota charge for the puts among `ops`, or `None` if there are none.
 pub(super) fn put_cost<'a>(ops: impl Iterator<Item = &'a Op>) -> Option<u64> {
     ops.filter_map(|op| match op {
         Op::Put(Put { key, value, .. }) => {
@@ -95,14 +97,14 @@ mod tests {
     }
 
     #[test]
-    fn the_alarm_stands_until_what_was_refused_would_fit() {
+    fn out_of_space_lasts_until_rejected_write_would_fit() {
         let mut store = Store::default();
         put(&mut store, "a", 1000);
         assert!(!store.is_out_of_space());
-        let refused = put(&mut store, "b", 1000);
-        assert!(matches!(refused, Reply::Txn(Err(TxnError::NoSpace(_)))));
+        let rejected = put(&mut store, "b", 1000);
+        assert!(matches!(rejected, Reply::Txn(Err(TxnError::NoSpace(_)))));
         assert!(store.is_out_of_space());
-        // Small writes go on meanwhile: nobody is read-only because somebody else was greedy.
+        // One oversized write must not make the store read-only for smaller ones.
         assert!(matches!(put(&mut store, "c", 1), Reply::Txn(Ok(_))));
         assert!(store.is_out_of_space());
         let delete = Delete { range: KeyRange::One("a".into()), previous: false };

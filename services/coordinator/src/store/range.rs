@@ -1,4 +1,4 @@
-//! Reading many keys: order, limits, filters, pages.
+//! Range reads with sorting, limits, filters and pagination.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::ids::{KeyRange, Revision};
 use super::mvcc::{Mvcc, Record, RevisionError};
 
+/// The sort order of a range read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SortOrder {
     #[default]
@@ -17,6 +18,7 @@ pub enum SortOrder {
     Descend,
 }
 
+/// The field by which a range read is sorted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SortTarget {
     #[default]
@@ -27,7 +29,7 @@ pub enum SortTarget {
     Value,
 }
 
-/// Keeps keys whose revisions lie between these; `None` does not limit.
+/// Inclusive bounds on the revisions of the returned keys. `None` means no bound.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevisionFilter {
     pub min_mod: Option<Revision>,
@@ -42,20 +44,20 @@ impl RevisionFilter {
     }
 
     pub(super) fn keeps(&self, record: &Record) -> bool {
-        self.min_mod.is_none_or(|min| min <= record.mod_revision)
+        self.min_mod.is_none_or(|min| record.mod_revision >= min)
             && self.max_mod.is_none_or(|max| record.mod_revision <= max)
-            && self.min_create.is_none_or(|min| min <= record.create_revision)
+            && self.min_create.is_none_or(|min| record.create_revision >= min)
             && self.max_create.is_none_or(|max| record.create_revision <= max)
     }
 }
 
-/// A read of a range, as etcd defines it.
+/// A range read, with the semantics of etcd's `RangeRequest`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeQuery {
     pub range: KeyRange,
-    /// `None` is now.
+    /// `None` reads the current revision.
     pub revision: Option<Revision>,
-    /// 0 is no limit.
+    /// 0 means no limit.
     pub limit: u64,
     pub order: SortOrder,
     pub target: SortTarget,
@@ -79,8 +81,8 @@ impl RangeQuery {
         }
     }
 
-    /// How many keys, in key order, are sorted. As in etcd, a sort target without an order applies
-    /// only to the first keys.
+    /// Returns how many keys, taken in key order, take part in the sort. As in etcd, a sort target
+    /// without an order applies only to the first keys.
     pub(super) fn candidates(&self) -> usize {
         match self.order {
             SortOrder::None if self.limit > 0 && !self.filter.is_set() => {
@@ -91,14 +93,15 @@ impl RangeQuery {
     }
 }
 
+/// The result of a [`RangeQuery`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RangeResult {
     /// The store's revision at the time of reading, also for a historical read.
     pub revision: Revision,
     pub records: Vec<Arc<Record>>,
-    /// The caller asked not to see the values.
+    /// True if the response must omit the values.
     pub keys_only: bool,
-    /// The limit cut the records.
+    /// True if the limit truncated the records.
     pub more: bool,
     /// Keys in the range, before limit and filters.
     pub count: u64,
@@ -112,7 +115,7 @@ pub struct Page {
     pub next: Option<Bytes>,
 }
 
-/// What fits into a page. At least one key always does.
+/// The size limit of a page. A page always has room for one key.
 #[derive(Clone, Copy, Debug)]
 pub struct PageLimit {
     pub keys: usize,
@@ -148,7 +151,7 @@ impl Mvcc {
         Ok(result)
     }
 
-    /// The keys from `range` that fit, and where the next page begins.
+    /// Returns the first keys of `range` that fit into `limit`, and the start of the next page.
     pub fn page(
         &self,
         range: &KeyRange,
@@ -161,7 +164,7 @@ impl Mvcc {
         let mut bytes = 0;
         for record in self.scan(range, revision) {
             bytes += record.key.len() + if keys_only { 0 } else { record.value.len() };
-            let full = limit.keys <= page.records.len() || limit.bytes < bytes;
+            let full = page.records.len() >= limit.keys || bytes > limit.bytes;
             if full && !page.records.is_empty() {
                 page.next = Some(record.key.to_bytes());
                 break;
@@ -217,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_cuts_after_sorting_and_count_does_not_see_it() {
+    fn limit_applies_after_sorting_and_not_to_count() {
         let query = RangeQuery {
             limit: 2,
             order: SortOrder::Descend,
@@ -229,14 +232,14 @@ mod tests {
     }
 
     #[test]
-    fn a_target_without_an_order_sorts_only_the_first_keys() {
+    fn sort_target_without_order_sorts_only_first_keys() {
         let query =
             RangeQuery { limit: 2, target: SortTarget::Value, ..RangeQuery::of(KeyRange::all()) };
         assert_eq!(keys(&four().range(&query).unwrap()), "cb");
     }
 
     #[test]
-    fn filters_come_before_the_limit_and_after_the_count() {
+    fn filters_apply_before_limit_and_not_to_count() {
         let filter = RevisionFilter { min_mod: Some(Revision(3)), ..RevisionFilter::default() };
         let query = RangeQuery { limit: 2, filter, ..RangeQuery::of(KeyRange::all()) };
         let result = four().range(&query).unwrap();
@@ -244,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reversed_range_is_empty() {
+    fn reversed_range_is_empty() {
         let range = KeyRange::Between { start: "c".into(), end: "a".into() };
         let result = four().range(&RangeQuery::of(range)).unwrap();
         assert_eq!((result.records.len(), result.count), (0, 0));
@@ -254,19 +257,19 @@ mod tests {
     fn pages_join_without_gap_or_overlap() {
         let mvcc = four();
         let mut range = KeyRange::all();
-        let mut seen = Vec::new();
+        let mut listed = Vec::new();
         loop {
             let limit = PageLimit { keys: 10, bytes: 4 };
             let page = mvcc.page(&range, None, limit, false).unwrap();
-            seen.extend(page.records.iter().map(|record| record.key.clone()));
+            listed.extend(page.records.iter().map(|record| record.key.clone()));
             let Some(next) = page.next else { break };
             range = KeyRange::From(next);
         }
-        assert_eq!(seen, ["a", "b", "c", "d"]);
+        assert_eq!(listed, ["a", "b", "c", "d"]);
     }
 
     #[test]
-    fn a_future_or_compacted_revision_is_an_error() {
+    fn future_or_compacted_revision_is_rejected() {
         let mut mvcc = four();
         mvcc.compact(Revision(3)).unwrap();
         let at = |revision| RangeQuery {

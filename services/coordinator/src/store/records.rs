@@ -1,7 +1,7 @@
-//! Records in an order: the changes of one key, or of one revision.
+//! A compact list of records: the changes of one key or of one revision.
 //!
-//! As a rule there is one, and there are millions of such lists. So the one costs a pointer and
-//! nothing else; more of them are a persistent vector, whose clone shares everything.
+//! A store has millions of these lists, and most have one element, which is stored inline as a
+//! pointer. Longer lists use a persistent vector, whose clones share their data.
 
 use std::sync::Arc;
 
@@ -72,8 +72,7 @@ impl Records {
         };
     }
 
-    /// Among the changes of one revision, which may be millions, in the order in which they were
-    /// made.
+    /// Inserts a change of one revision, sorted by [`Record::order`]. A revision may have millions.
     pub(super) fn insert_in_order(&mut self, record: Arc<Record>) {
         match self {
             Self::Many(records) => records.insert_ord_by_key(record, |other| other.order),
@@ -102,7 +101,7 @@ impl Records {
         first
     }
 
-    /// The last one not after `revision`, of the changes of one key.
+    /// Returns the last record at or before `revision`, in the history of one key.
     pub(super) fn at(&self, revision: Revision) -> Option<&Arc<Record>> {
         match self {
             Self::None => None,
@@ -137,9 +136,9 @@ mod tests {
     }
 
     proptest! {
-        /// A step pushes behind the last, or takes the first.
+        /// Each step pushes a record or pops the first one.
         #[test]
-        fn they_are_what_a_vector_is(steps in proptest::collection::vec(any::<bool>(), 0..40)) {
+        fn records_match_vec_model(steps in proptest::collection::vec(any::<bool>(), 0..40)) {
             let (mut records, mut model) = (Records::default(), Vec::new());
             for (revision, push) in (1..).zip(steps) {
                 if push {
@@ -156,7 +155,7 @@ mod tests {
                 prop_assert_eq!(number(records.first()), model.first().copied());
                 prop_assert_eq!(number(records.last()), model.last().copied());
                 for at in 0..2 * revision + 2 {
-                    let expected = model.iter().rev().find(|known| **known <= at).copied();
+                    let expected = model.iter().rev().find(|stored| **stored <= at).copied();
                     prop_assert_eq!(number(records.at(Revision(at))), expected);
                 }
             }
@@ -164,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn the_changes_of_a_revision_come_back_in_any_order() {
+    fn insert_in_order_sorts_changes_of_revision() {
         for orders in [[3, 1, 2, 4], [1, 2, 3, 4], [4, 3, 2, 1]] {
             let mut records = Records::default();
             for order in orders {
@@ -176,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_of_one_costs_two_words() {
+    fn list_takes_two_words() {
         assert_eq!(size_of::<Records>(), 16);
     }
 }

@@ -1,4 +1,4 @@
-//! Service instances: a key, and the lease that its heartbeats renew, changed together.
+//! Atomic registration of a service instance: its key and the lease that its heartbeats renew.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -8,26 +8,26 @@ use super::ids::{KeyRange, LeaseId, Revision};
 use super::lease::GrantError;
 use super::mvcc::record_cost;
 
-/// Writes an instance.
+/// A request to create or replace a service instance.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registration {
     pub key: Bytes,
     pub value: Bytes,
-    /// With one, the key gets a lease of this length.
+    /// If set, the key is attached to a lease with this TTL.
     pub ttl_seconds: Option<u64>,
-    /// The lease that an earlier registration made for this key, as the proposer saw it. It is
-    /// renewed or ended if nothing else has come to hang on it.
+    /// The lease of the previous registration, as the proposer read it. It is renewed or revoked if
+    /// no other key is attached to it.
     pub own: LeaseId,
 }
 
-/// What became of a registration.
+/// The result of a registration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registered {
     pub revision: Revision,
     pub lease: LeaseId,
 }
 
-/// What became of the end of one.
+/// The result of a deregistration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Deregistered {
     pub revision: Revision,
@@ -45,7 +45,7 @@ impl Store {
         let own = self.own_lease(&key, own);
         let lease = match ttl_seconds {
             None => LeaseId::NONE,
-            Some(ttl_seconds) => match self.renewed(own, ttl_seconds) {
+            Some(ttl_seconds) => match self.try_renew(own, ttl_seconds) {
                 Some(lease) => lease,
                 None => self.leases.grant(LeaseId::NONE, ttl_seconds, self.now_ms)?.id,
             },
@@ -69,15 +69,16 @@ impl Store {
         Deregistered { revision, existed: !previous.is_empty() }
     }
 
-    /// `seen`, if this key and nothing else hangs on it.
-    fn own_lease(&self, key: &Bytes, seen: LeaseId) -> LeaseId {
+    /// Returns `candidate` if `key` is its only key, and otherwise [`LeaseId::NONE`].
+    fn own_lease(&self, key: &Bytes, candidate: LeaseId) -> LeaseId {
         let own = |keys: &imbl::OrdSet<Bytes>| keys.len() == 1 && keys.contains(key);
-        let lease = self.leases.get(seen).filter(|lease| own(&lease.keys));
+        let lease = self.leases.get(candidate).filter(|lease| own(&lease.keys));
         lease.map_or(LeaseId::NONE, |lease| lease.id)
     }
 
-    /// A repeated registration goes on with its lease, so that repeating costs no new ones.
-    fn renewed(&mut self, own: LeaseId, ttl_seconds: u64) -> Option<LeaseId> {
+    /// Renews the existing lease if it has this TTL, so that registering again does not grant a new
+    /// one.
+    fn try_renew(&mut self, own: LeaseId, ttl_seconds: u64) -> Option<LeaseId> {
         let lease = self.leases.get(own)?;
         if lease.ttl_seconds != ttl_seconds || self.now_ms >= lease.deadline_ms {
             return None;
@@ -102,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn a_repeated_registration_keeps_its_lease_and_another_ttl_gets_a_new_one() {
+    fn reregistration_keeps_lease_unless_ttl_changes() {
         let mut store = Store::default();
         let first = register(&mut store, Some(10), LeaseId::NONE);
         let again = register(&mut store, Some(10), first.lease);
@@ -116,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_with_other_keys_is_left_alone() {
+    fn lease_with_other_keys_is_not_reused() {
         let mut store = Store::default();
         let first = register(&mut store, Some(10), LeaseId::NONE);
         store.leases.attach(first.lease, b"other");
@@ -126,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lease_goes_with_the_registration() {
+    fn deregistration_revokes_lease() {
         let mut store = Store::default();
         let registered = register(&mut store, Some(10), LeaseId::NONE);
         assert!(store.deregister("k".into(), registered.lease).existed);

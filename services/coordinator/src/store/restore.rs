@@ -5,15 +5,15 @@ use imbl::OrdSet;
 use super::Store;
 use super::ids::Revision;
 
-/// How a restored store differs from its backup.
+/// Options for restoring a store from a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Restoring {
-    /// The new cluster's id: nobody takes it for the one that was backed up.
+    /// The ID of the new cluster, which distinguishes it from the original one.
     pub cluster_id: u64,
-    /// Added to the revision, so that none is used a second time for something else. More than
-    /// was written since the backup.
+    /// Added to the revision, so that no revision is issued twice. It must exceed the number of
+    /// writes since the backup.
     pub bump_revision: u64,
-    /// Forget the history, so that whoever watches must read again what there is now.
+    /// If true, the history is discarded, so that watchers must read the current state again.
     pub mark_compacted: bool,
 }
 
@@ -42,31 +42,31 @@ impl Store {
         self.mvcc.log.gaps.extend(self.mvcc.revision, unix_ms);
     }
 
-    /// The same keys and users in a new cluster, with [renewed IDs](Self::renew_ids) and without
-    /// alarms. Leases continue with the time they had left.
+    /// Returns the same keys and users for a new cluster, with [renewed IDs](Self::renew_ids) and
+    /// without alarms. Leases keep their remaining time.
     #[must_use]
     pub fn restored(mut self, restoring: Restoring) -> Self {
         let Restoring { cluster_id, bump_revision, mark_compacted } = restoring;
         self.renew_ids(cluster_id);
         self.alarms = OrdSet::new();
         self.space_wanted = None;
-        // The old cluster may have carried out what came after the backup: it was not here.
+        // Cached replies describe the history of the original cluster.
         self.requests = super::Requests::default();
         self.mvcc.log.gaps.bump(self.mvcc.revision, bump_revision);
         self.mvcc.revision = Revision(self.mvcc.revision.0.saturating_add(bump_revision));
-        // A jump leaves no history that could be read through.
+        // The history cannot be read across a revision bump.
         if mark_compacted || bump_revision > 0 {
             let now = self.mvcc.revision;
-            // It may be there already; nothing is to do then.
+            // This fails only if the store is already compacted at this revision.
             let _compacted = self.mvcc.compact(now);
         }
         self
     }
 
-    /// The store with which the member `survivor` continues after the loss of a majority.
+    /// Returns the store with which the member `survivor` continues after the loss of a majority.
     ///
-    /// It differs from a restored store in two ways. Idempotency keys stay, because clients retry
-    /// the requests that were in flight, and so do the survivor's own alarms.
+    /// Unlike a restored store, it keeps the survivor's own alarms, and the idempotency keys,
+    /// because clients retry the requests that were in flight.
     #[must_use]
     pub fn forced(mut self, restoring: Restoring, survivor: u64) -> Self {
         let requests = std::mem::take(&mut self.requests);
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_stay_and_what_belonged_to_the_old_cluster_goes() {
+    fn restore_keeps_keys_and_drops_cluster_state() {
         let store = restore(0, false);
         assert_eq!((store.cluster_id(), store.alarms().count()), (2, 0));
         assert_eq!((store.revision(), store.mvcc.live_keys()), (Revision(3), 2));
@@ -174,13 +174,13 @@ mod tests {
     }
 
     #[test]
-    fn behind_a_jump_watchers_must_read_again() {
+    fn revision_bump_compacts_history_for_watchers() {
         let mut store = restore(1000, false);
         assert_eq!(store.revision(), Revision(1003));
         assert_eq!(store.mvcc.get(b"a").unwrap().mod_revision, Revision(2));
         let range = KeyRange::all();
         let filter = WatchFilter { range, puts: true, deletes: true, previous: false };
-        // Seen of the old cluster, after the backup: here that revision never was.
+        // A revision that the original cluster issued after the backup.
         let old = store.mvcc.events(Revision(50), &filter, 1000);
         assert_eq!(old, Err(HistoryCompacted { oldest: Revision(1003) }));
         store.apply(STAMP, put("c"));

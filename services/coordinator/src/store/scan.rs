@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::idempotency::MAX_ANSWER_BYTES;
+use super::idempotency::MAX_REPLY_BYTES;
 use super::ids::KeyRange;
 use super::mvcc::{Mvcc, Record, RevisionError, record_cost, visible};
 use super::range::{RangeQuery, RangeResult, SortOrder, SortTarget, compare};
@@ -19,7 +19,7 @@ use super::txn::{OpResult, TxnResult};
 const MAX_COLLECTED: usize = 8192;
 // A result with deferred reads is too large to cache for an idempotency key, as the complete result
 // is. Members that defer and members that do not therefore keep the same state.
-const _: () = assert!(MAX_COLLECTED as u64 * record_cost(0, 0) > MAX_ANSWER_BYTES);
+const _: () = assert!(MAX_COLLECTED as u64 * record_cost(0, 0) > MAX_REPLY_BYTES);
 
 /// Records read at a time in key order.
 const BATCH: usize = 1024;
@@ -63,8 +63,8 @@ impl RangeScan {
     fn batch_len(&self, is_key_order: bool) -> usize {
         let sorted = || MIN_SORTED_BATCH.max(self.mvcc.keys.len() / MAX_PASSES);
         // One record beyond the limit shows whether there are more.
-        let wanted = self.limit().saturating_add(1);
-        wanted.min(if is_key_order { BATCH } else { sorted() })
+        let max_records = self.limit().saturating_add(1);
+        max_records.min(if is_key_order { BATCH } else { sorted() })
     }
 
     fn limit(&self) -> usize {
@@ -189,9 +189,9 @@ impl RangeReads {
         }
         mvcc.check_revision(query.revision)?;
         let mut scan = RangeScan::new(mvcc, query.clone());
-        let wanted = if is_deferring { 0 } else { self.budget.saturating_add(1) };
-        let records: Vec<_> = scan.by_ref().take(wanted).collect();
-        let RangeTotals { more, count } = if records.len() < wanted {
+        let max_records = if is_deferring { 0 } else { self.budget.saturating_add(1) };
+        let records: Vec<_> = scan.by_ref().take(max_records).collect();
+        let RangeTotals { more, count } = if records.len() < max_records {
             self.budget -= records.len();
             self.complete += 1;
             scan.totals()
@@ -211,7 +211,7 @@ impl RangeReads {
         RangeRecords { collected: result.records.into_iter(), deferred, totals }
     }
 
-    /// Whether every result has all its records.
+    /// Returns true if no read was deferred.
     pub(crate) fn is_complete(&self) -> bool {
         self.deferred.is_empty()
     }

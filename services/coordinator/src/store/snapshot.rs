@@ -1,11 +1,13 @@
-//! The whole store as bytes, and back.
+//! The snapshot format of the store.
 //!
-//! Layout: one byte version, then postcard of [`Head`], the revision [`Gaps`] (version 3 only, which
-//! is written only while there are any), the number of records, each record (by
-//! key, the changes of one key oldest first), and (from version 2 on) postcard of a list of
-//! [`Section`]s. The log by revision and the keys of each lease are not written; they follow from
-//! the records. What the store learns to hold gets a section of its own, left out while it is
-//! empty, so that nothing that was written before changes its form.
+//! Layout: a version byte, then the postcard encoding of:
+//! 1. the [`Head`];
+//! 2. the revision [`Gaps`] (version 3 only, which is written only while there are any);
+//! 3. the number of records, and each record (by key, oldest first within a key);
+//! 4. a list of [`Section`]s (since version 2).
+//!
+//! The revision index and the keys of each lease are rebuilt from the records. New state gets a new
+//! section, omitted while it is empty, so that the encoding of existing state never changes.
 
 use std::convert::Infallible;
 use std::io::{self, Read};
@@ -28,26 +30,26 @@ use super::snapshot_input::SnapshotInput;
 const VERSION: u8 = 3;
 /// The version of a store without revision gaps. Every release reads it.
 const WITHOUT_GAPS: u8 = 2;
-/// Snapshots of this version end behind the records.
+/// The version whose snapshots end after the records.
 const WITHOUT_SECTIONS: u8 = 1;
 
-/// One thing the store holds besides head and records. Tags are never used again.
+/// An optional part of the snapshot. Tags are never reused.
 #[derive(Serialize, Deserialize)]
 struct Section {
     tag: u8,
-    /// Postcard of what the tag says.
+    /// The postcard encoding of the state that `tag` identifies.
     body: Bytes,
 }
 
-/// Requests that may come again.
+/// The idempotency cache.
 const REQUESTS: u8 = 1;
-/// Users, roles, tokens.
+/// Users, roles and tokens.
 const AUTH: u8 = 2;
-/// The write that found no space.
+/// The size of the last write that exceeded the quota.
 const SPACE: u8 = 3;
-/// Leases that end with their last key.
+/// The leases that are revoked with their last key.
 const SCOPED_LEASES: u8 = 4;
-/// In which term the last command was made.
+/// The Raft term of the last command.
 const TERM: u8 = 5;
 
 #[derive(Serialize, Deserialize)]
@@ -61,6 +63,7 @@ struct Head {
     alarms: Vec<(u64, AlarmKind)>,
 }
 
+/// The reason why a snapshot cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error(
@@ -79,11 +82,11 @@ pub enum SnapshotError {
 }
 
 impl Store {
-    /// Equal stores give equal bytes.
+    /// Encodes the store. Equal stores produce equal bytes.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        // What the quota counts is somewhat more than this takes, and untouched pages cost nothing:
-        // growing step by step would hold it twice.
+        // Quota usage slightly overestimates the size, and untouched pages cost nothing. Growing
+        // the buffer instead would briefly hold the data twice.
         let mut all = Vec::with_capacity(usize::try_from(self.used_bytes()).unwrap_or(0));
         let outcome: Result<(), Infallible> = self.encode_to(|bytes| {
             all.extend_from_slice(bytes);
@@ -93,7 +96,8 @@ impl Store {
         all
     }
 
-    /// As [`Store::encode`], a record at a time, so that nobody holds all of it.
+    /// Like [`Store::encode`], but passes one record at a time to `sink` instead of buffering the
+    /// snapshot.
     pub fn encode_to<E>(&self, mut sink: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         let mut buffer = self.encode_head();
         sink(&buffer)?;
@@ -125,7 +129,7 @@ impl Store {
         sink(&write(&self.sections(), Vec::new()))
     }
 
-    /// Everything that precedes the records.
+    /// Encodes everything that precedes the records.
     fn encode_head(&self) -> Vec<u8> {
         let gaps = &self.mvcc.log.gaps;
         let buffer = if gaps.is_empty() {
@@ -271,26 +275,25 @@ mod tests {
         bytes.iter().map(|byte| format!("{byte:02x}")).collect()
     }
 
-    /// What the first programs wrote: disks hold it.
     #[test]
-    fn no_lease_runs_between_two_leaders_whatever_their_clocks_say() {
+    fn lease_time_is_paused_across_leader_change() {
         let at = |now_ms| Stamp { now_ms, quota_bytes: u64::MAX };
         let mut store = Store::default();
         store.enter_term(1, at(1_000));
         let grant = Command::Grant { id: LeaseId(7), ttl_seconds: 2 };
         store.apply(at(1_000), grant);
-        // Whoever reads a snapshot knows in which term it was made.
+        // The term must survive a snapshot.
         let mut store = Store::decode(&store.encode()).unwrap();
         store.enter_term(1, at(1_500));
         store.apply(at(1_500), Command::Tick);
         store.enter_term(2, at(9_000));
         store.apply(at(9_000), Command::Tick);
-        let left = store.leases.get(LeaseId(7)).unwrap().deadline_ms - store.now_ms();
-        assert_eq!(left, 1_500);
+        let remaining_ms = store.leases.get(LeaseId(7)).unwrap().deadline_ms - store.now_ms();
+        assert_eq!(remaining_ms, 1_500);
     }
 
     #[test]
-    fn a_snapshot_of_version_1_is_read() {
+    fn version_1_snapshot_is_readable() {
         let mut store = Store::default();
         store.apply(STAMP, Command::Found { cluster_id: 3 });
         store.apply(STAMP, put("k"));
@@ -298,9 +301,10 @@ mod tests {
         assert_eq!(Store::decode(&old).unwrap().encode(), store.encode());
     }
 
-    /// Disks hold these bytes as well: see the layout above before changing any.
+    /// Existing snapshots contain these bytes. See the layout in the module doc before changing
+    /// any.
     #[test]
-    fn the_encoding_is_stable() {
+    fn encoding_is_stable() {
         let mut store = Store::default();
         let once = |key: &'static str, command| Command::Once {
             request: Request { key: key.into(), fingerprint: 9 },
@@ -343,17 +347,17 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_read_is_an_error() {
+    fn decode_rejects_invalid_input() {
         let encoded = Store::default().encode();
         for len in 1..encoded.len() {
-            let cut = Store::decode(&encoded[..len]);
-            assert!(matches!(cut, Err(SnapshotError::Malformed(_))), "{len}");
+            let truncated = Store::decode(&encoded[..len]);
+            assert!(matches!(truncated, Err(SnapshotError::Malformed(_))), "{len}");
         }
         assert!(matches!(Store::decode(&[]), Err(SnapshotError::Empty)));
         assert!(matches!(Store::decode(&[4]), Err(SnapshotError::Version(4))));
         let head = Head { revision: Revision(u64::MAX), ..Store::default().head() };
-        let endless = write(&(head, 0u64), vec![WITHOUT_GAPS]);
-        assert!(matches!(Store::decode(&endless), Err(SnapshotError::Inconsistent(_))));
+        let implausible = write(&(head, 0u64), vec![WITHOUT_GAPS]);
+        assert!(matches!(Store::decode(&implausible), Err(SnapshotError::Inconsistent(_))));
         let unknown = [&encoded[..encoded.len() - 1], &[1, 99, 0]].concat();
         assert!(matches!(Store::decode(&unknown), Err(SnapshotError::Section(99))));
     }

@@ -1,8 +1,9 @@
-//! Transactions: if all comparisons hold then these operations, else those.
+//! Transactions: if all comparisons hold, run the `success` operations, otherwise the `failure`
+//! ones.
 //!
-//! A single put or delete is a transaction without comparisons, so there is one way to change the
-//! store. Running one takes three steps: choose the branches (all comparisons, nested ones too,
-//! see the state before), check that nothing in them can fail, then execute.
+//! A single put or delete is a transaction without comparisons. Execution has three steps: choose
+//! the branches (all comparisons, including nested ones, see the initial state), check that no
+//! operation in them can fail, then execute them.
 
 use std::sync::Arc;
 
@@ -18,6 +19,7 @@ use super::quota::{NoSpace, put_cost};
 use super::range::{RangeQuery, RangeResult};
 use super::scan::RangeReads;
 
+/// An atomic if-then-else over keys, with the semantics of etcd's `TxnRequest`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Txn {
     pub compares: Vec<Compare>,
@@ -26,13 +28,13 @@ pub struct Txn {
 }
 
 impl Txn {
-    /// Does this, whatever the state.
+    /// Creates a transaction that runs `op` unconditionally.
     #[must_use]
     pub fn always(op: Op) -> Self {
         Self { compares: Vec::new(), success: vec![op], failure: Vec::new() }
     }
 
-    /// True if both branches only delete, or look: a full disk takes that.
+    /// Returns true if both branches only read or delete, which is allowed on a full disk.
     #[must_use]
     pub fn is_freeing(&self) -> bool {
         let freeing = |op: &Op| match op {
@@ -43,7 +45,7 @@ impl Txn {
         self.success.iter().chain(&self.failure).all(freeing)
     }
 
-    /// True if no branch changes anything, so that it can be answered from any snapshot.
+    /// Returns true if neither branch writes, so that the transaction can run on a snapshot.
     #[must_use]
     pub fn is_read_only(&self) -> bool {
         self.success.iter().chain(&self.failure).all(|op| match op {
@@ -54,15 +56,17 @@ impl Txn {
     }
 }
 
+/// A condition of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Compare {
-    /// Every key in it must satisfy; if there is none, a missing key must.
+    /// The comparison must hold for every key in the range. An empty range is compared as one
+    /// missing key.
     pub range: KeyRange,
     pub relation: Relation,
     pub operand: Operand,
 }
 
-/// Stored value, relation, operand: `stored > operand`.
+/// A comparison operator, with the stored value on the left: `stored > operand`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Relation {
     #[default]
@@ -72,7 +76,7 @@ pub enum Relation {
     NotEqual,
 }
 
-/// Signed, because clients may compare with a negative number; nothing stored is.
+/// The compared field and its operand. Numbers are signed because clients may send negative ones.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Operand {
     Version(i64),
@@ -82,6 +86,7 @@ pub enum Operand {
     Lease(LeaseId),
 }
 
+/// An operation in a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Op {
     Range(RangeQuery),
@@ -90,6 +95,7 @@ pub enum Op {
     Txn(Txn),
 }
 
+/// A write of one key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Put {
     pub key: Bytes,
@@ -97,26 +103,28 @@ pub struct Put {
     pub value: Option<Bytes>,
     /// `None` keeps the lease; the key must exist.
     pub lease: Option<LeaseId>,
-    /// Answer with what it replaced.
+    /// If true, the result includes the previous record.
     pub previous: bool,
 }
 
+/// A delete of a key range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delete {
     pub range: KeyRange,
-    /// Answer with what was deleted.
+    /// If true, the result includes the deleted records.
     pub previous: bool,
 }
 
+/// The result of a transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TxnResult {
     pub succeeded: bool,
-    /// The store's revision afterwards.
+    /// The revision of the store after the transaction.
     pub revision: Revision,
     pub results: Vec<OpResult>,
 }
 
-/// `revision` is the store's as this operation left it.
+/// The result of one operation. `revision` is that of the store after the operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum OpResult {
     Range(RangeResult),
@@ -125,7 +133,7 @@ pub enum OpResult {
     Txn(TxnResult),
 }
 
-/// Nothing was changed.
+/// The reason why a transaction was rejected. The store is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TxnError {
     #[error(transparent)]
@@ -171,7 +179,7 @@ impl Store {
         reads: &mut RangeReads,
     ) -> Result<TxnResult, TxnError> {
         debug_assert!(txn.is_read_only(), "a write needs a command");
-        // O(1): the clone shares everything, and nothing in it is changed.
+        // The clone is O(1), and a read-only transaction copies nothing.
         self.clone().run(txn, u64::MAX, reads)
     }
 
@@ -181,16 +189,17 @@ impl Store {
         quota: u64,
         reads: &mut RangeReads,
     ) -> Result<TxnResult, TxnError> {
-        // Who says that there is no space means every put, also one that would not be reached.
+        // The NOSPACE alarm rejects every transaction with a put, even in a branch that is not
+        // taken.
         if !txn.is_freeing() && self.has_alarm(AlarmKind::NoSpace) {
             self.check_space(0, quota)?;
         }
         let plan = self.plan(txn);
         self.check(&plan, quota)?;
         let Self { mvcc, leases, .. } = self;
-        let mut run = Run { writer: mvcc.write(), leases, reads, left: Vec::new() };
-        let mut result = run.plan(plan);
-        result.revision = run.finish();
+        let mut executor = Executor { writer: mvcc.write(), leases, reads, detached: Vec::new() };
+        let mut result = executor.plan(plan);
+        result.revision = executor.finish();
         Ok(result)
     }
 
@@ -253,7 +262,7 @@ impl Compare {
             Operand::Lease(operand) => record.map_or(LeaseId::NONE, |r| r.lease).cmp(operand),
             Operand::Value(operand) => match record {
                 Some(record) => record.value.cmp(operand),
-                // No value: not even different from another.
+                // As in etcd, every value comparison with a missing key is false, even `NotEqual`.
                 None => return false,
             },
         };
@@ -266,19 +275,20 @@ impl Compare {
     }
 }
 
-/// The third step. Everything has been checked.
-struct Run<'a> {
+/// Executes a plan that has passed all checks.
+struct Executor<'a> {
     writer: Writer<'a>,
     leases: &'a mut super::lease::Leases,
     reads: &'a mut RangeReads,
-    /// Keys as they were when they left their leases.
-    left: Vec<Arc<Record>>,
+    /// The previous records of the keys that must be detached from their leases.
+    detached: Vec<Arc<Record>>,
 }
 
-impl Run<'_> {
-    /// A lease that ends with its last key ends here: until now it could get another one.
+impl Executor<'_> {
+    /// Commits the revision. Keys are detached only now, so that a scoped lease survives if the
+    /// transaction attaches another key to it.
     fn finish(self) -> Revision {
-        for record in &self.left {
+        for record in &self.detached {
             self.leases.detach(record.lease, &record.key);
         }
         self.writer.finish()
@@ -318,12 +328,12 @@ impl Run<'_> {
     }
 
     fn put(&mut self, put: &Put) -> OpResult {
-        // Each key changes once, so what is kept is what the check saw.
+        // Each key changes at most once, so a kept value or lease is the one that was checked.
         let (previous, record) = self.writer.put(&put.key, put.value.clone(), put.lease);
         let lease = record.lease;
         self.leases.attach(lease, &put.key);
         if let Some(previous) = previous.as_ref().filter(|previous| previous.lease != lease) {
-            self.left.push(Arc::clone(previous));
+            self.detached.push(Arc::clone(previous));
         }
         OpResult::Put {
             revision: self.writer.revision(),
@@ -335,50 +345,50 @@ impl Run<'_> {
     fn delete(&mut self, range: &KeyRange) -> Vec<Arc<Record>> {
         let previous = self.writer.delete(range);
         let leased = previous.iter().filter(|record| record.lease != LeaseId::NONE);
-        self.left.extend(leased.cloned());
+        self.detached.extend(leased.cloned());
         previous
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Command, Enqueue, Place, Reply, Stamp};
+    use super::super::{Command, Enqueue, Reply, Stamp, Waiter};
     use super::*;
 
     fn apply(store: &mut Store, command: Command) -> Reply {
         store.apply(Stamp { now_ms: 0, quota_bytes: u64::MAX }, command)
     }
 
-    fn enqueue(store: &mut Store) -> Place {
-        let ask = Enqueue {
+    fn enqueue(store: &mut Store) -> Waiter {
+        let params = Enqueue {
             name: "l".into(),
             value: Bytes::new(),
             lease: LeaseId::NONE,
             ttl_seconds: 60,
             replace: false,
         };
-        match apply(store, Command::Enqueue(ask)) {
-            Reply::Enqueue(Ok(place)) => place,
+        match apply(store, Command::Enqueue(params)) {
+            Reply::Enqueue(Ok(waiter)) => waiter,
             reply => panic!("{reply:?}"),
         }
     }
 
-    /// Every lease that a key names exists and knows the key.
-    fn assert_leases_fit(store: &Store) {
+    /// Asserts that each key's lease exists and lists the key.
+    fn assert_leases_consistent(store: &Store) {
         for record in store.mvcc.scan(&KeyRange::all(), None) {
             let lease = (record.lease != LeaseId::NONE).then(|| store.leases.get(record.lease));
-            let fits =
+            let is_consistent =
                 lease.is_none_or(|lease| lease.is_some_and(|l| l.keys.contains(&*record.key)));
-            assert!(fits, "{record:?}");
+            assert!(is_consistent, "{record:?}");
         }
     }
 
     #[test]
-    fn a_lease_made_for_a_place_goes_on_with_a_key_that_takes_it_over() {
+    fn scoped_lease_survives_if_txn_attaches_another_key() {
         let mut store = Store::default();
-        let place = enqueue(&mut store);
+        let waiter = enqueue(&mut store);
         let delete =
-            Op::Delete(Delete { range: KeyRange::One(place.key.clone()), previous: false });
+            Op::Delete(Delete { range: KeyRange::One(waiter.key.clone()), previous: false });
         let put = |lease| {
             Op::Put(Put {
                 key: "other".into(),
@@ -387,12 +397,12 @@ mod tests {
                 previous: false,
             })
         };
-        let success = vec![delete, put(place.lease)];
+        let success = vec![delete, put(waiter.lease)];
         let txn = Txn { compares: vec![], success, failure: vec![] };
         assert!(matches!(apply(&mut store, Command::Txn(txn)), Reply::Txn(Ok(_))));
-        assert_leases_fit(&store);
+        assert_leases_consistent(&store);
         assert_eq!(store.leases.len(), 1);
         apply(&mut store, Command::Txn(Txn::always(put(LeaseId::NONE))));
-        assert!(store.leases.is_empty(), "with its last key it ends");
+        assert!(store.leases.is_empty(), "the lease must be revoked with its last key");
     }
 }

@@ -1,4 +1,4 @@
-//! What is wrong with a transaction whatever the state: checked before it becomes a command.
+//! Stateless validation of a transaction, before it is proposed.
 
 use std::collections::BTreeSet;
 
@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::ids::KeyRange;
 use super::txn::{Op, Operand, Txn};
 
+/// The reason why a transaction is invalid in any state of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TxnInvalid {
     #[error("the transaction contains an empty key")]
@@ -25,7 +26,7 @@ impl Txn {
     /// have `max_ops` entries.
     pub fn check(&self, max_ops: usize) -> Result<(), TxnInvalid> {
         check_shape(self, max_ops).map_err(|error| match error {
-            // A nested one does not know what the whole may have.
+            // The error must report the overall limit, not what remained for a nested transaction.
             TxnInvalid::TooManyOps { .. } => TxnInvalid::TooManyOps { max: max_ops },
             error => error,
         })?;
@@ -33,10 +34,8 @@ impl Txn {
         Changes::of(&self.failure)?;
         Ok(())
     }
-}
 
-impl Txn {
-    /// Bytes of all keys and values in it: what a caller can make as long as it likes.
+    /// Returns the total length of all keys and values in the transaction.
     #[must_use]
     pub fn payload_bytes(&self) -> usize {
         let compares = self.compares.iter().map(|compare| {
@@ -66,29 +65,29 @@ impl KeyRange {
     }
 }
 
-/// `room` is what the enclosing levels have left over.
-fn check_shape(txn: &Txn, room: usize) -> Result<(), TxnInvalid> {
+/// `remaining` is the part of the operation limit that the enclosing transactions have not used.
+fn check_shape(txn: &Txn, remaining: usize) -> Result<(), TxnInvalid> {
     let largest = txn.compares.len().max(txn.success.len()).max(txn.failure.len());
-    let Some(room) = room.checked_sub(largest) else {
-        return Err(TxnInvalid::TooManyOps { max: room });
+    let Some(remaining) = remaining.checked_sub(largest) else {
+        return Err(TxnInvalid::TooManyOps { max: remaining });
     };
-    if txn.compares.iter().any(|compare| is_unnamed(&compare.range)) {
+    if txn.compares.iter().any(|compare| is_empty_key(&compare.range)) {
         return Err(TxnInvalid::EmptyKey);
     }
     txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
-        Op::Range(query) if is_unnamed(&query.range) => Err(TxnInvalid::EmptyKey),
-        Op::Delete(delete) if is_unnamed(&delete.range) => Err(TxnInvalid::EmptyKey),
+        Op::Range(query) if is_empty_key(&query.range) => Err(TxnInvalid::EmptyKey),
+        Op::Delete(delete) if is_empty_key(&delete.range) => Err(TxnInvalid::EmptyKey),
         Op::Put(put) if put.key.is_empty() => Err(TxnInvalid::EmptyKey),
         Op::Range(_) | Op::Put(_) | Op::Delete(_) => Ok(()),
-        Op::Txn(txn) => check_shape(txn, room),
+        Op::Txn(txn) => check_shape(txn, remaining),
     })
 }
 
-fn is_unnamed(range: &KeyRange) -> bool {
+fn is_empty_key(range: &KeyRange) -> bool {
     matches!(range, KeyRange::One(key) if key.is_empty())
 }
 
-/// What a list of operations may change.
+/// The keys that a list of operations may change.
 #[derive(Default)]
 struct Changes {
     puts: BTreeSet<Bytes>,
@@ -115,14 +114,15 @@ impl Changes {
         Ok(all)
     }
 
-    /// Only one branch runs, so the two may repeat each other's keys. Stricter than etcd, which
-    /// takes a put in one nested transaction and a deletion of its key in a later one, and then has
-    /// two changes of one key at one revision.
+    /// Adds the changes of a nested transaction. Only one branch runs, so both may name the same
+    /// key.
+    ///
+    /// This is stricter than etcd, which accepts a put in one nested transaction and a delete of
+    /// that key in a later one, and then records two changes of one key at one revision.
     fn add_nested(&mut self, txn: &Txn) -> Result<(), TxnInvalid> {
         let then = Self::of(&txn.success)?;
         let otherwise = Self::of(&txn.failure)?;
         let deletes: Vec<KeyRange> = then.deletes.into_iter().chain(otherwise.deletes).collect();
-        // What an earlier nested transaction puts, a later one may not delete.
         if self.puts.iter().any(|key| deletes.iter().any(|range| range.contains(key))) {
             return Err(TxnInvalid::DuplicateKey);
         }
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_changes_once() {
+    fn txn_changing_key_twice_is_rejected() {
         for (ops, expected) in [
             (vec![put("a"), put("b")], Ok(())),
             (vec![put("a"), put("a")], Err(TxnInvalid::DuplicateKey)),
@@ -203,8 +203,8 @@ mod tests {
     }
 
     #[test]
-    fn an_empty_key_is_refused_at_any_depth() {
+    fn empty_key_is_rejected_at_any_depth() {
         assert_eq!(then(vec![either(vec![], vec![put("")])]).check(128), Err(TxnInvalid::EmptyKey));
-        assert_eq!(then(vec![delete("")]).check(128), Ok(()), "everything is a range, not a key");
+        assert_eq!(then(vec![delete("")]).check(128), Ok(()), "an empty prefix is a valid range");
     }
 }

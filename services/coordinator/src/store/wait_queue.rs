@@ -1,11 +1,10 @@
-//! Places in line: what locks and elections are made of.
+//! Wait queues for locks and elections, with the key layout of etcd's `concurrency` package.
 //!
-//! A place for a name is the key `name/<lease in hex>`. Whoever has the oldest one has its turn:
-//! it holds the lock, or leads. The revision at which its key was created is the fencing token,
-//! because a later turn always has a higher one. A place ends with its key: given up, or with its
-//! lease.
+//! A waiter for `name` is the key `name/<lease ID in hex>`. The waiter with the lowest create
+//! revision holds the lock or leads the election, and that revision is its fencing token. A waiter
+//! leaves the queue when its key is deleted, explicitly or with its lease.
 //!
-//! **Invariant:** every turn of a name has a higher token than the turns before it.
+//! **Invariant:** each holder of a name has a higher fencing token than all earlier holders.
 
 use std::sync::Arc;
 
@@ -20,33 +19,35 @@ use super::quota::NoSpace;
 use super::range::{RangeQuery, SortTarget};
 use super::scan::RangeScan;
 
-/// Asks for a place.
+/// A request to join a wait queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enqueue {
     pub name: Bytes,
-    /// What the place says about its owner.
+    /// The value of the waiter's key: the lock owner or the candidate's value.
     pub value: Bytes,
-    /// Whose place it is. With [`LeaseId::NONE`] a lease is made that ends with the place.
+    /// The waiter's lease. With [`LeaseId::NONE`], the store grants one that is revoked with the
+    /// waiter.
     pub lease: LeaseId,
-    /// How long a lease that is made lasts.
+    /// The TTL of a lease that the store grants.
     pub ttl_seconds: u64,
-    /// Whether a place that this lease has already gets the value.
+    /// If true and the lease already has a waiter, its value is replaced.
     pub replace: bool,
 }
 
-/// A place in line.
+/// An entry in a wait queue.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct Waiter {
     pub key: Bytes,
     pub lease: LeaseId,
     /// The fencing token.
     pub token: Revision,
-    /// Where the store was: at the token, or when an existing place was found.
+    /// The token for a new waiter, or the revision at which an existing one was found.
     pub revision: Revision,
-    /// Nobody was ahead.
+    /// True if the waiter was at the head of the queue.
     pub first: bool,
 }
 
+/// The reason why a client could not join a wait queue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EnqueueError {
     #[error(transparent)]
@@ -61,45 +62,45 @@ impl From<NoSpace> for EnqueueError {
     }
 }
 
-/// The keys of all places for a name.
+/// Returns the key range of all waiters for `name`.
 #[must_use]
-pub fn places(name: &[u8]) -> KeyRange {
+pub fn waiter_keys(name: &[u8]) -> KeyRange {
     KeyRange::prefix([name, b"/"].concat().into())
 }
 
-/// The key of the place that a lease has for a name.
+/// Returns the key of the waiter that `lease` has for `name`.
 #[must_use]
-pub fn place_key(name: &[u8], lease: LeaseId) -> Bytes {
+pub fn waiter_key(name: &[u8], lease: LeaseId) -> Bytes {
     let sign = if lease.0 < 0 { "-" } else { "" };
     let id = format!("/{sign}{:x}", lease.0.unsigned_abs());
     [name, id.as_bytes()].concat().into()
 }
 
 impl Mvcc {
-    /// Everybody in line, the first one first.
+    /// Returns all waiters for `name`, starting with the holder.
     #[must_use]
-    pub fn line(&self, name: &[u8]) -> Vec<Arc<Record>> {
-        let mut line: Vec<_> = self.scan(&places(name), None).cloned().collect();
-        // Two keys of one transaction share a revision; the sort leaves them in key order.
-        line.sort_by_key(|record| record.create_revision);
-        line
+    pub fn wait_queue(&self, name: &[u8]) -> Vec<Arc<Record>> {
+        let mut waiters: Vec<_> = self.scan(&waiter_keys(name), None).cloned().collect();
+        // Keys of one transaction share a revision; the stable sort leaves them in key order.
+        waiters.sort_by_key(|record| record.create_revision);
+        waiters
     }
 
-    /// As [`line`](Self::line), one batch at a time.
-    pub(crate) fn scan_line(&self, name: &[u8]) -> RangeScan {
-        let query = RangeQuery { target: SortTarget::Create, ..RangeQuery::of(places(name)) };
+    /// Like [`wait_queue`](Self::wait_queue), but reads one batch at a time.
+    pub(crate) fn scan_wait_queue(&self, name: &[u8]) -> RangeScan {
+        let query = RangeQuery { target: SortTarget::Create, ..RangeQuery::of(waiter_keys(name)) };
         RangeScan::new(self, query)
     }
 
-    /// Whoever stands right before the place with this token.
+    /// Returns the immediate predecessor of the waiter with this token.
     #[must_use]
     pub fn ahead(&self, name: &[u8], token: Revision) -> Option<Arc<Record>> {
-        let range = places(name);
+        let range = waiter_keys(name);
         let ahead = self.scan(&range, None).filter(|record| record.create_revision < token);
         ahead.max_by_key(|record| record.create_revision).cloned()
     }
 
-    /// Whether the place with this token is still there.
+    /// Returns true if the waiter with this key and token still exists.
     #[must_use]
     pub fn holds(&self, key: &[u8], token: Revision) -> bool {
         self.get(key).is_some_and(|record| record.create_revision == token)
@@ -107,48 +108,48 @@ impl Mvcc {
 }
 
 impl Store {
-    pub(super) fn enqueue(&mut self, ask: Enqueue, quota: u64) -> Result<Place, EnqueueError> {
-        if ask.lease != LeaseId::NONE && self.leases.get(ask.lease).is_none() {
-            return Err(LeaseNotFound(ask.lease).into());
+    pub(super) fn enqueue(&mut self, params: Enqueue, quota: u64) -> Result<Waiter, EnqueueError> {
+        if params.lease != LeaseId::NONE && self.leases.get(params.lease).is_none() {
+            return Err(LeaseNotFound(params.lease).into());
         }
         let before = self.revision();
-        let found = (ask.lease != LeaseId::NONE)
-            .then(|| place_key(&ask.name, ask.lease))
+        let existing = (params.lease != LeaseId::NONE)
+            .then(|| waiter_key(&params.name, params.lease))
             .and_then(|key| self.mvcc.get(&key).cloned());
-        let (key, lease, token) = match found {
+        let (key, lease, token) = match existing {
             Some(record) => {
-                if ask.replace && record.value != ask.value {
-                    self.check_space(record_cost(record.key.len(), ask.value.len()), quota)?;
-                    self.put_leased(&record.key, ask.value, ask.lease);
+                if params.replace && record.value != params.value {
+                    self.check_space(record_cost(record.key.len(), params.value.len()), quota)?;
+                    self.put_leased(&record.key, params.value, params.lease);
                 }
-                (place_key(&ask.name, ask.lease), ask.lease, record.create_revision)
+                (waiter_key(&params.name, params.lease), params.lease, record.create_revision)
             }
-            None => self.new_place(&ask, quota)?,
+            None => self.add_waiter(&params, quota)?,
         };
         let revision = before.max(token);
-        let first = self.mvcc.ahead(&ask.name, token).is_none();
-        Ok(Place { key, lease, token, revision, first })
+        let first = self.mvcc.ahead(&params.name, token).is_none();
+        Ok(Waiter { key, lease, token, revision, first })
     }
 
-    fn new_place(
+    fn add_waiter(
         &mut self,
-        ask: &Enqueue,
+        params: &Enqueue,
         quota: u64,
     ) -> Result<(Bytes, LeaseId, Revision), EnqueueError> {
-        // The longest key it can have.
-        let key_len = ask.name.len() + "/-".len() + 16;
-        self.check_space(record_cost(key_len, ask.value.len()), quota)?;
-        let lease = match ask.lease {
-            LeaseId::NONE => self.leases.grant_scoped(ask.ttl_seconds, self.now_ms)?.id,
+        // The lease ID may not be known yet, so assume the longest key.
+        let key_len = params.name.len() + "/-".len() + 16;
+        self.check_space(record_cost(key_len, params.value.len()), quota)?;
+        let lease = match params.lease {
+            LeaseId::NONE => self.leases.grant_scoped(params.ttl_seconds, self.now_ms)?.id,
             lease => lease,
         };
-        let key = place_key(&ask.name, lease);
-        let token = self.put_leased(&key, ask.value.clone(), lease);
+        let key = waiter_key(&params.name, lease);
+        let token = self.put_leased(&key, params.value.clone(), lease);
         Ok((key, lease, token))
     }
 
-    /// Gives up a place that `request` asked for. Another call for the same request may have been
-    /// told that its turn has come: a place that nobody is ahead of stays.
+    /// Removes a waiter that was created under the idempotency key `request`. The head of the queue
+    /// stays, because a concurrent retry may already have reported the lock as held.
     pub(super) fn leave_for(&mut self, key: Bytes, token: Revision, request: Option<&Bytes>) {
         let Some(request) = request else { return self.leave(key, token) };
         let slash = key.iter().rposition(|byte| *byte == b'/').unwrap_or_default();
@@ -156,23 +157,23 @@ impl Store {
             return;
         }
         self.leave(key, token);
-        self.requests.forget_place(request, token);
+        self.requests.evict_waiter(request, token);
     }
 
-    /// Gives up a place, unless it has ended already.
+    /// Removes a waiter if it still exists.
     pub(super) fn leave(&mut self, key: Bytes, token: Revision) {
         if !self.mvcc.holds(&key, token) {
             return;
         }
         let mut writer = self.mvcc.write();
-        let left = writer.delete(&KeyRange::One(key));
+        let deleted = writer.delete(&KeyRange::One(key));
         writer.finish();
-        for record in &left {
+        for record in &deleted {
             self.leases.detach(record.lease, &record.key);
         }
     }
 
-    /// Puts a key and hangs it on a lease that exists.
+    /// Puts a key and attaches it to an existing lease.
     pub(super) fn put_leased(&mut self, key: &[u8], value: Bytes, lease: LeaseId) -> Revision {
         let mut writer = self.mvcc.write();
         let (previous, _) = writer.put(key, value, lease);
@@ -194,16 +195,16 @@ mod tests {
         store.apply(Stamp { now_ms: store.now_ms(), quota_bytes: u64::MAX }, command)
     }
 
-    fn enqueue(store: &mut Store, lease: i64, value: &'static str, replace: bool) -> Place {
-        let ask = Enqueue {
+    fn enqueue(store: &mut Store, lease: i64, value: &'static str, replace: bool) -> Waiter {
+        let params = Enqueue {
             name: "l".into(),
             value: value.into(),
             lease: LeaseId(lease),
             ttl_seconds: 60,
             replace,
         };
-        match apply(store, Command::Enqueue(ask)) {
-            Reply::Enqueue(Ok(place)) => place,
+        match apply(store, Command::Enqueue(params)) {
+            Reply::Enqueue(Ok(waiter)) => waiter,
             reply => panic!("{reply:?}"),
         }
     }
@@ -217,63 +218,63 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_named_as_etcd_names_it() {
-        assert_eq!(place_key(b"l1", LeaseId(0x7d7b_a206_09a5_7638)), "l1/7d7ba20609a57638");
-        assert_eq!(place_key(b"", LeaseId(100)), "/64");
-        assert_eq!(place_key(b"l", LeaseId(-1)), "l/-1");
-        assert_eq!(place_key(b"l", LeaseId(i64::MIN)), "l/-8000000000000000");
+    fn waiter_key_matches_etcd_format() {
+        assert_eq!(waiter_key(b"l1", LeaseId(0x7d7b_a206_09a5_7638)), "l1/7d7ba20609a57638");
+        assert_eq!(waiter_key(b"", LeaseId(100)), "/64");
+        assert_eq!(waiter_key(b"l", LeaseId(-1)), "l/-1");
+        assert_eq!(waiter_key(b"l", LeaseId(i64::MIN)), "l/-8000000000000000");
     }
 
     #[test]
-    fn first_come_first_served_and_tokens_rise() {
+    fn waiters_are_fifo_with_increasing_tokens() {
         let mut store = Store::default();
-        let places: Vec<_> = (0..3).map(|_| enqueue(&mut store, 0, "", false)).collect();
+        let waiters: Vec<_> = (0..3).map(|_| enqueue(&mut store, 0, "", false)).collect();
         assert_eq!(
-            places.iter().map(|place| place.first).collect::<Vec<_>>(),
+            waiters.iter().map(|waiter| waiter.first).collect::<Vec<_>>(),
             [true, false, false]
         );
-        assert!(places.is_sorted_by(|a, b| a.token < b.token));
+        assert!(waiters.is_sorted_by(|a, b| a.token < b.token));
         let ahead = |store: &Store, at: usize| {
-            store.mvcc.ahead(b"l", places[at].token).map(|record| record.key.to_bytes())
+            store.mvcc.ahead(b"l", waiters[at].token).map(|record| record.key.to_bytes())
         };
-        assert_eq!(ahead(&store, 2), Some(places[1].key.clone()));
-        // Somebody in the middle gives up: that is nobody's turn.
-        store.leave(places[1].key.clone(), places[1].token);
-        assert_eq!(ahead(&store, 2), Some(places[0].key.clone()));
-        apply(&mut store, Command::Revoke { id: places[0].lease });
+        assert_eq!(ahead(&store, 2), Some(waiters[1].key.clone()));
+        // A waiter that leaves from the middle does not change the holder.
+        store.leave(waiters[1].key.clone(), waiters[1].token);
+        assert_eq!(ahead(&store, 2), Some(waiters[0].key.clone()));
+        apply(&mut store, Command::Revoke { id: waiters[0].lease });
         assert_eq!(ahead(&store, 2), None);
-        assert_eq!(store.mvcc.line(b"l")[0].key, places[2].key);
+        assert_eq!(store.mvcc.wait_queue(b"l")[0].key, waiters[2].key);
     }
 
     #[test]
-    fn a_lease_that_was_made_for_a_place_ends_with_it() {
+    fn scoped_lease_is_revoked_with_its_waiter() {
         let mut store = Store::default();
-        let place = enqueue(&mut store, 0, "", false);
-        let delete = Delete { range: KeyRange::One(place.key), previous: false };
+        let waiter = enqueue(&mut store, 0, "", false);
+        let delete = Delete { range: KeyRange::One(waiter.key), previous: false };
         apply(&mut store, Command::Txn(Txn::always(Op::Delete(delete))));
         assert!(store.leases.is_empty());
         grant(&mut store, 7);
-        let place = enqueue(&mut store, 7, "", false);
-        store.leave(place.key, place.token);
-        assert!(store.leases.get(LeaseId(7)).is_some(), "this one is the caller's");
+        let waiter = enqueue(&mut store, 7, "", false);
+        store.leave(waiter.key, waiter.token);
+        assert!(store.leases.get(LeaseId(7)).is_some(), "the client owns this lease");
     }
 
     #[test]
-    fn a_lease_has_one_place_which_may_get_another_value() {
+    fn lease_has_one_waiter_whose_value_can_be_replaced() {
         let mut store = Store::default();
         grant(&mut store, 7);
-        let place = enqueue(&mut store, 7, "a", false);
-        assert_eq!(enqueue(&mut store, 7, "b", false), place);
-        assert_eq!(store.mvcc.get(&place.key).unwrap().value, "a");
+        let waiter = enqueue(&mut store, 7, "a", false);
+        assert_eq!(enqueue(&mut store, 7, "b", false), waiter);
+        assert_eq!(store.mvcc.get(&waiter.key).unwrap().value, "a");
         let again = enqueue(&mut store, 7, "b", true);
-        assert_eq!((again.token, again.first), (place.token, true));
-        let record = store.mvcc.get(&place.key).unwrap();
+        assert_eq!((again.token, again.first), (waiter.token, true));
+        let record = store.mvcc.get(&waiter.key).unwrap();
         assert_eq!((&record.value[..], record.version), (&b"b"[..], 2));
         assert_eq!(store.leases.get(LeaseId(7)).unwrap().keys.len(), 1);
     }
 
     #[test]
-    fn whoever_left_does_not_take_the_next_place_away() {
+    fn stale_leave_does_not_remove_newer_waiter() {
         let mut store = Store::default();
         grant(&mut store, 7);
         let old = enqueue(&mut store, 7, "", false);
@@ -284,10 +285,10 @@ mod tests {
     }
 
     #[test]
-    fn one_of_two_calls_for_a_request_that_leaves_takes_no_turn_from_the_other() {
+    fn leave_with_idempotency_key_never_removes_holder() {
         let mut store = Store::default();
         let holder = enqueue(&mut store, 0, "", false);
-        let ask = Enqueue {
+        let params = Enqueue {
             name: "l".into(),
             value: Bytes::new(),
             lease: LeaseId::NONE,
@@ -296,42 +297,42 @@ mod tests {
         };
         let request = || Request { key: "r".into(), fingerprint: 1 };
         let once = |store: &mut Store| {
-            let command = Box::new(Command::Enqueue(ask.clone()));
+            let command = Box::new(Command::Enqueue(params.clone()));
             match apply(store, Command::Once { request: request(), command }) {
-                Reply::Enqueue(Ok(place)) => place,
+                Reply::Enqueue(Ok(waiter)) => waiter,
                 reply => panic!("{reply:?}"),
             }
         };
-        let place = once(&mut store);
-        assert_eq!(once(&mut store), place);
-        let leave = |place: &Place| {
-            let (key, token, request) = (place.key.clone(), place.token, Some("r".into()));
+        let waiter = once(&mut store);
+        assert_eq!(once(&mut store), waiter);
+        let leave = |waiter: &Waiter| {
+            let (key, token, request) = (waiter.key.clone(), waiter.token, Some("r".into()));
             Command::Leave { key, token, request }
         };
-        // While somebody is ahead, nobody can have been told anything.
-        apply(&mut store, leave(&place));
-        assert!(!store.mvcc.holds(&place.key, place.token));
+        // While it has a predecessor, no client can have been told that it holds the lock.
+        apply(&mut store, leave(&waiter));
+        assert!(!store.mvcc.holds(&waiter.key, waiter.token));
         let again = once(&mut store);
-        assert!(place.token < again.token);
+        assert!(waiter.token < again.token);
         apply(&mut store, Command::Revoke { id: holder.lease });
         apply(&mut store, leave(&again));
         assert!(store.mvcc.holds(&again.key, again.token));
-        assert_eq!(once(&mut store), again, "and a repeat finds it");
+        assert_eq!(once(&mut store), again, "a retry must find the same waiter");
     }
 
     #[test]
-    fn without_the_lease_or_without_space_there_is_no_place() {
+    fn enqueue_fails_without_lease_or_quota() {
         let mut store = Store::default();
-        let ask = |lease| Enqueue {
+        let params = |lease| Enqueue {
             name: "l".into(),
             value: Bytes::new(),
             lease: LeaseId(lease),
             ttl_seconds: 60,
             replace: false,
         };
-        let gone = Reply::Enqueue(Err(LeaseNotFound(LeaseId(9)).into()));
-        assert_eq!(apply(&mut store, Command::Enqueue(ask(9))), gone);
-        let full = store.apply(Stamp { now_ms: 0, quota_bytes: 100 }, Command::Enqueue(ask(0)));
+        let not_found = Reply::Enqueue(Err(LeaseNotFound(LeaseId(9)).into()));
+        assert_eq!(apply(&mut store, Command::Enqueue(params(9))), not_found);
+        let full = store.apply(Stamp { now_ms: 0, quota_bytes: 100 }, Command::Enqueue(params(0)));
         assert!(matches!(full, Reply::Enqueue(Err(EnqueueError::Grant(GrantError::NoSpace(_))))));
         assert_eq!((store.leases.len(), store.revision()), (0, Revision::FIRST));
     }

@@ -1,33 +1,34 @@
-//! Watching: reading the history forward.
+//! Reads watch events from the MVCC history.
 //!
-//! A watcher keeps nothing here but its next revision. Woken by a newer store, it reads what it
-//! missed from a clone; a slow one costs no memory, loses nothing, and holds up nobody. Only
-//! compaction can overtake it, and then it is told so.
+//! The store keeps no state per watcher. A watcher remembers its next revision and reads the events
+//! since then from a clone, so a slow watcher uses no memory, loses no events and blocks no writer.
+//! If a compaction overtakes it, it gets [`HistoryCompacted`].
 
 use std::sync::Arc;
 
 use super::ids::{KeyRange, Revision};
 use super::mvcc::{Mvcc, Record};
 
-/// Revisions looked at in one read, so that a watcher far behind lets others have their turn.
-const SCAN_MAX: usize = 4096;
-/// What an event counts towards [`BatchLimit::split_bytes`] besides its key and values.
+/// Revisions scanned per read, so that a lagging watcher does not starve the others.
+const MAX_SCANNED_REVISIONS: usize = 4096;
+/// The size that an event counts towards [`BatchLimit::split_bytes`] besides its key and values.
 const EVENT_BYTES: usize = 128;
 
-/// What a watcher wants to see.
+/// Selects the events of a watch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchFilter {
     pub range: KeyRange,
     pub puts: bool,
     pub deletes: bool,
-    /// Also what was there before each change.
+    /// If true, each event includes the previous record.
     pub previous: bool,
 }
 
+/// One change of a watched key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub record: Arc<Record>,
-    /// The value at the revision before, if it was asked for and is not compacted.
+    /// The previous record, if the filter requests it and it is not compacted.
     pub previous: Option<Arc<Record>>,
 }
 
@@ -35,9 +36,9 @@ pub struct Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     pub events: Vec<Event>,
-    /// Where to read on.
+    /// The revision at which the next read starts.
     pub next: Revision,
-    /// Of keys and values, those before a change included.
+    /// The total length of the keys and values, including previous values.
     pub bytes: usize,
 }
 
@@ -61,13 +62,13 @@ impl Position {
         Self { revision, change: 0 }
     }
 
-    /// Whether a part of the revision has been read.
+    /// Returns true if only a part of the revision has been read.
     pub(crate) const fn is_inside_revision(self) -> bool {
         self.change > 0
     }
 }
 
-/// Where a batch of events ends.
+/// The size limits of a batch of events.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct BatchLimit {
     /// The batch ends with the revision that reaches this many bytes of keys and values.
@@ -76,14 +77,14 @@ pub(crate) struct BatchLimit {
     pub(crate) split_bytes: usize,
 }
 
-/// The history the watcher needs is gone; it must read the keys anew.
+/// The error for a watch whose history is compacted. The client must read the keys again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the requested history was compacted, or lost in a restore; read the keys again, or watch from \
      revision {oldest}"
 )]
 pub struct HistoryCompacted {
-    /// A watch can start here.
+    /// The oldest revision at which a watch can start.
     pub oldest: Revision,
 }
 
@@ -112,10 +113,10 @@ impl Mvcc {
         let mut batch = Batch { events: Vec::new(), next: from.revision, bytes: 0 };
         let mut log = self.log.since(from.revision);
         let mut skipped = from.change;
-        for (revision, changes) in log.by_ref().take(SCAN_MAX) {
+        for (revision, changes) in log.by_ref().take(MAX_SCANNED_REVISIONS) {
             let (earlier_events, earlier_bytes) = (batch.events.len(), batch.bytes);
             let changes = (skipped..).zip(changes.iter_from(skipped));
-            for (change, record) in changes.filter(|(_, record)| filter.wants(record)) {
+            for (change, record) in changes.filter(|(_, record)| filter.matches(record)) {
                 let events = batch.events.len() - earlier_events;
                 if batch.bytes - earlier_bytes + events * EVENT_BYTES > limit.split_bytes {
                     if earlier_events == 0 {
@@ -139,7 +140,7 @@ impl Mvcc {
             }
         }
         if log.next().is_none() {
-            // Not every revision has changes: the first one has none, nor has a restored store.
+            // A revision can have no changes: the first one, or one that a restore has bumped.
             batch.next = batch.next.max(self.revision.next());
         }
         Ok(batch.ending_with_revision())
@@ -153,7 +154,7 @@ impl Mvcc {
         lost.max(compacted).map_or(Ok(()), |oldest| Err(HistoryCompacted { oldest }))
     }
 
-    /// The first change of a revision that can still be read.
+    /// Returns the first change of `revision`, unless it is compacted.
     pub(crate) fn first_change(&self, revision: Revision) -> Option<&Arc<Record>> {
         let (found, changes) = self.log.since(revision).next()?;
         changes.first().filter(|_| found == revision)
@@ -169,7 +170,7 @@ impl Mvcc {
 }
 
 impl WatchFilter {
-    fn wants(&self, record: &Record) -> bool {
+    fn matches(&self, record: &Record) -> bool {
         let kind = if record.is_delete() { self.deletes } else { self.puts };
         kind && self.range.contains(&record.key)
     }
@@ -212,14 +213,14 @@ mod tests {
     }
 
     #[test]
-    fn events_come_in_the_order_of_their_transaction() {
+    fn events_keep_transaction_order() {
         let batch = sample().events(Revision(1), &filter(KeyRange::all()), usize::MAX).unwrap();
         assert_eq!(names(&batch), [(2, "b"), (2, "a"), (3, "a"), (4, "a"), (4, "b")]);
         assert_eq!(batch.next, Revision(5));
     }
 
     #[test]
-    fn a_full_batch_ends_behind_a_whole_revision() {
+    fn full_batch_ends_at_revision_boundary() {
         let mvcc = sample();
         let batch = mvcc.events(Revision(2), &filter(KeyRange::all()), 1).unwrap();
         assert_eq!(names(&batch), [(2, "b"), (2, "a")]);
@@ -247,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_previous_value_is_the_one_of_the_revision_before() {
+    fn previous_value_comes_from_preceding_revision() {
         let batch = sample().events(Revision(3), &filter(KeyRange::One("a".into())), 100).unwrap();
         let previous: Vec<_> = batch
             .events
@@ -258,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_drops_its_kind_only() {
+    fn filter_drops_only_excluded_event_type() {
         let puts = WatchFilter { deletes: false, ..filter(KeyRange::all()) };
         assert_eq!(sample().events(Revision(3), &puts, 100).unwrap().events.len(), 1);
         let deletes = WatchFilter { puts: false, ..filter(KeyRange::all()) };
@@ -266,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_from_the_compacted_revision_sees_its_deletion() {
+    fn watch_from_compacted_revision_sees_its_delete() {
         let mut mvcc = sample();
         mvcc.compact(Revision(4)).unwrap();
         let batch = mvcc.events(Revision(4), &filter(KeyRange::all()), 100).unwrap();
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn revisions_without_a_change_are_passed() {
+    fn revisions_without_changes_are_skipped() {
         let all = filter(KeyRange::all());
         let nothing = Batch { events: vec![], next: Revision(2), bytes: 0 };
         assert_eq!(Mvcc::new().events(Revision(1), &all, 100), Ok(nothing));
@@ -287,11 +288,11 @@ mod tests {
         let batch = jumped.events(Revision(5), &all, 100).unwrap();
         assert_eq!((batch.events.len(), batch.next), (0, Revision(1001)));
         let full = jumped.events(Revision(4), &all, 1).unwrap();
-        assert_eq!(full.next, Revision(5), "whoever stopped early goes on from there");
+        assert_eq!(full.next, Revision(5), "a full batch must resume at the next revision");
     }
 
     #[test]
-    fn a_watch_of_the_future_waits_there() {
+    fn watch_from_future_revision_keeps_its_position() {
         let batch = sample().events(Revision(9), &filter(KeyRange::all()), 100).unwrap();
         assert_eq!(batch, Batch { events: vec![], next: Revision(9), bytes: 0 });
     }

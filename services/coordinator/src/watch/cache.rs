@@ -1,12 +1,10 @@
-//! What many watchers are told alike is read and encoded once, and sent to all from one place in
-//! memory.
+//! Cache of encoded watch events, so that watchers with the same filter share one encoding.
 //!
-//! A thousand watchers of one prefix are woken by the same store, have read equally far, and are
-//! told the same bytes. The first of them leaves these here; the others find them. Whoever is late
-//! finds several, one behind the other, and whoever reads what nobody else does finds nothing and
-//! reads for itself.
+//! A thousand watchers of one prefix wake up for the same snapshot, at the same position, and send
+//! the same bytes. The first one encodes a chunk of events and caches it for the others. A lagging
+//! watcher finds several consecutive chunks, and a watcher with a unique filter encodes its own.
 //!
-//! **Invariant:** a run is only given to who reads the history that it was made from.
+//! **Invariant:** a chunk is returned only for a store with the history that it was encoded from.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,48 +15,49 @@ use crate::store::{
     Batch, BatchLimit, Event, HistoryCompacted, Position, Record, Revision, Store, WatchFilter,
 };
 
-/// Bytes of keys and values read for one run; its last revision may exceed it.
-pub(crate) const RUN_BYTES: usize = 128 << 10;
+/// Bytes of keys and values read for one chunk. Its last revision may exceed this.
+pub(crate) const CHUNK_BYTES: usize = 128 << 10;
 /// A revision up to this size is read as a whole, because some etcd clients expect each watch
 /// message in one HTTP chunk.
 const WHOLE_REVISION_BYTES: usize = 4 << 20;
 /// The limit for the start of a revision, and for the rest of one that was split.
-const FIRST_BATCH: BatchLimit = BatchLimit { bytes: RUN_BYTES, split_bytes: WHOLE_REVISION_BYTES };
-const LATER_BATCH: BatchLimit = BatchLimit { bytes: RUN_BYTES, split_bytes: RUN_BYTES };
-/// What is longer is not encoded as a whole: a single revision may delete millions of keys.
-const BATCH_BYTES_MAX: usize = 4 * RUN_BYTES;
-const EVENTS_MAX: usize = 4096;
-/// Runs that are kept: some for each of many crowds, and few enough to look through.
-const KEPT_MAX: usize = 256;
-/// And their bytes, as encoded.
-const KEPT_BYTES_MAX: usize = 8 << 20;
+const FIRST_BATCH: BatchLimit =
+    BatchLimit { bytes: CHUNK_BYTES, split_bytes: WHOLE_REVISION_BYTES };
+const LATER_BATCH: BatchLimit = BatchLimit { bytes: CHUNK_BYTES, split_bytes: CHUNK_BYTES };
+/// Limits above which a batch is not encoded as one chunk: one revision may delete millions of
+/// keys.
+const MAX_BATCH_BYTES: usize = 4 * CHUNK_BYTES;
+const MAX_BATCH_EVENTS: usize = 4096;
+/// Maximum cached chunks: enough for many groups of watchers, and few enough for a linear search.
+const MAX_ENTRIES: usize = 256;
+/// Maximum total size of the cached chunks.
+const MAX_CACHE_BYTES: usize = 8 << 20;
 
-/// Watchers with equal forms are told the same bytes.
+/// The filter and encoding of a watch. Watchers with equal specs send the same bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Form {
-    // Compared first: the watches of one stream differ in nothing else.
+pub(crate) struct WatchSpec {
+    // Compared first, because the watches of one stream often differ only in this field.
     pub(crate) encoding: Encoding,
     pub(crate) filter: WatchFilter,
 }
 
-/// How a change is written.
+/// The wire format of events.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     /// Server-sent events of `/v1/watch`.
     Change,
     /// Server-sent events about the instances of a service that have all these tags.
     Instance { tags: Vec<String> },
-    /// Messages of the etcd face. They name the watch.
+    /// Messages of the etcd-compatible API, which include the watch ID.
     Message { watch_id: i64 },
 }
 
-/// What a watcher reads at once.
+/// The result of one read by a watcher.
 #[derive(Debug)]
 pub(crate) enum Read<R> {
-    /// All changes that watchers of one form see, up to the revision `next`. `last`: of the last
-    /// one.
-    Run { run: R, last: Revision, next: Revision },
-    /// Nothing to tell, or too much for one run. The next read starts at the position.
+    /// The encoded events before the revision `next`. `last` is the revision of the last event.
+    Encoded { chunk: R, last: Revision, next: Revision },
+    /// No events, or too many for one chunk. The next read starts at the position.
     Batch(Batch, Position),
 }
 
@@ -72,104 +71,104 @@ pub(crate) fn read_batch(
     store.mvcc.events_at(from, filter, limit)
 }
 
-/// A watcher among others of its form.
-pub(crate) struct Crowd<E> {
-    pub(crate) runs: Arc<Runs>,
-    pub(crate) form: Arc<Form>,
-    /// The same for all of the form.
+/// A watcher's access to the cache.
+pub(crate) struct CachedReader<E> {
+    pub(crate) cache: Arc<WatchCache>,
+    pub(crate) spec: Arc<WatchSpec>,
+    /// Must produce the same bytes for all watchers with this spec.
     pub(crate) encode: E,
 }
 
-/// The newest runs of all forms, oldest first.
+/// The most recent chunks of all specs, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Runs(Mutex<Kept>);
+pub(crate) struct WatchCache(Mutex<Contents>);
 
 #[derive(Debug, Default)]
-struct Kept {
-    runs: VecDeque<KeptRun>,
+struct Contents {
+    entries: VecDeque<CacheEntry>,
     bytes: usize,
 }
 
 #[derive(Debug)]
-struct KeptRun {
-    form: Arc<Form>,
+struct CacheEntry {
+    spec: Arc<WatchSpec>,
     from: Revision,
     encoded: Bytes,
     last: Revision,
     next: Revision,
-    /// A record of its last revision: who does not have this very one reads another history, or
-    /// less of it.
+    /// A record of the last revision. A store without this exact record has a different or a
+    /// shorter history.
     witness: Arc<Record>,
 }
 
-impl Runs {
-    /// What watchers of this form are told next; made by `encode` if nobody was told so before.
+impl WatchCache {
+    /// Returns the next events for `spec`. On a cache miss, it encodes them with `encode`.
     pub(crate) fn read(
         &self,
-        form: &Arc<Form>,
+        spec: &Arc<WatchSpec>,
         start: Position,
         store: &Store,
         encode: impl FnOnce(&[Event]) -> Bytes,
     ) -> Result<Read<Bytes>, HistoryCompacted> {
         let (from, is_resumed) = (start.revision, start.is_inside_revision());
-        if !is_resumed && let Some(run) = self.find(form, from, store) {
-            return Ok(run);
+        if !is_resumed && let Some(chunk) = self.find(spec, from, store) {
+            return Ok(chunk);
         }
-        let (batch, end) = read_batch(&form.filter, start, store)?;
+        let (batch, end) = read_batch(&spec.filter, start, store)?;
         let last = batch.events.last().map(|event| event.record.mod_revision);
         let witness = last.and_then(|last| store.mvcc.first_change(last)).cloned();
         let (Some(last), Some(witness)) = (last, witness) else {
             return Ok(Read::Batch(batch, end));
         };
         let is_split = is_resumed || end.is_inside_revision();
-        if is_split || batch.bytes > BATCH_BYTES_MAX || batch.events.len() > EVENTS_MAX {
+        if is_split || batch.bytes > MAX_BATCH_BYTES || batch.events.len() > MAX_BATCH_EVENTS {
             return Ok(Read::Batch(batch, end));
         }
-        // Not locked: two may encode the same at once, but nobody waits for long.
+        // Encode without the lock: two watchers may duplicate the work, but neither blocks the
+        // other.
         let encoded = encode(&batch.events);
-        let form = Arc::clone(form);
-        let run = KeptRun { form, from, encoded, last, next: batch.next, witness };
-        let read = run.read();
-        self.lock().keep(run);
+        let spec = Arc::clone(spec);
+        let entry = CacheEntry { spec, from, encoded, last, next: batch.next, witness };
+        let read = entry.read();
+        self.lock().insert(entry);
         Ok(read)
     }
 
-    fn find(&self, form: &Arc<Form>, from: Revision, store: &Store) -> Option<Read<Bytes>> {
+    fn find(&self, spec: &Arc<WatchSpec>, from: Revision, store: &Store) -> Option<Read<Bytes>> {
         if store.mvcc.check_watch(from).is_err() {
             return None;
         }
-        let kept = self.lock();
-        let is_next =
-            |kept: &&KeptRun| kept.from == from && kept.form == *form && kept.is_of(store);
-        kept.runs.iter().rev().find(is_next).map(KeptRun::read)
+        let is_next = |entry: &&CacheEntry| {
+            entry.from == from && entry.spec == *spec && entry.matches_history(store)
+        };
+        self.lock().entries.iter().rev().find(is_next).map(CacheEntry::read)
     }
 
-    fn lock(&self) -> MutexGuard<'_, Kept> {
+    fn lock(&self) -> MutexGuard<'_, Contents> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl KeptRun {
+impl CacheEntry {
     fn read(&self) -> Read<Bytes> {
-        Read::Run { run: self.encoded.clone(), last: self.last, next: self.next }
+        Read::Encoded { chunk: self.encoded.clone(), last: self.last, next: self.next }
     }
 
     fn bytes(&self) -> usize {
-        self.encoded.len() + self.form.filter.range.byte_len()
+        self.encoded.len() + self.spec.filter.range.byte_len()
     }
 
-    fn is_of(&self, store: &Store) -> bool {
-        let there = store.mvcc.first_change(self.last);
-        there.is_some_and(|there| Arc::ptr_eq(there, &self.witness))
+    fn matches_history(&self, store: &Store) -> bool {
+        store.mvcc.first_change(self.last).is_some_and(|record| Arc::ptr_eq(record, &self.witness))
     }
 }
 
-impl Kept {
-    fn keep(&mut self, run: KeptRun) {
-        self.bytes += run.bytes();
-        self.runs.push_back(run);
-        while self.runs.len() > KEPT_MAX || self.bytes > KEPT_BYTES_MAX {
-            let Some(oldest) = self.runs.pop_front() else { return };
+impl Contents {
+    fn insert(&mut self, entry: CacheEntry) {
+        self.bytes += entry.bytes();
+        self.entries.push_back(entry);
+        while self.entries.len() > MAX_ENTRIES || self.bytes > MAX_CACHE_BYTES {
+            let Some(oldest) = self.entries.pop_front() else { return };
             self.bytes -= oldest.bytes();
         }
     }
@@ -180,16 +179,16 @@ mod tests {
     use super::*;
     use crate::store::{Command, KeyRange, LeaseId, Op, Put, Stamp, Txn};
 
-    fn form(range: KeyRange, encoding: Encoding) -> Arc<Form> {
+    fn spec(range: KeyRange, encoding: Encoding) -> Arc<WatchSpec> {
         let filter = WatchFilter { range, puts: true, deletes: true, previous: false };
-        Arc::new(Form { filter, encoding })
+        Arc::new(WatchSpec { filter, encoding })
     }
 
-    fn everything() -> Arc<Form> {
-        form(KeyRange::all(), Encoding::Change)
+    fn everything() -> Arc<WatchSpec> {
+        spec(KeyRange::all(), Encoding::Change)
     }
 
-    /// A store in which each of these keys was put, from revision 2 on.
+    /// Returns a store with one put per key, starting at revision 2.
     fn store(keys: &[&'static str]) -> Store {
         let mut store = Store::default();
         keys.iter().for_each(|key| put(&mut store, key, "v"));
@@ -203,85 +202,97 @@ mod tests {
         store.apply(stamp, Command::Txn(Txn::always(Op::Put(put))));
     }
 
-    /// The keys that are told, and whether they were encoded for this call.
-    fn told(runs: &Runs, form: &Arc<Form>, from: u64, store: &Store) -> (String, u64, bool) {
+    /// Returns the keys that are read, the next revision, and whether this call encoded them.
+    fn read_keys(
+        cache: &WatchCache,
+        spec: &Arc<WatchSpec>,
+        from: u64,
+        store: &Store,
+    ) -> (String, u64, bool) {
         let mut encoded_now = false;
-        let read = runs.read(form, Position::start_of(Revision(from)), store, |events| {
+        let read = cache.read(spec, Position::start_of(Revision(from)), store, |events| {
             encoded_now = true;
             events.iter().flat_map(|event| event.record.key.to_vec()).collect()
         });
-        let Ok(Read::Run { run, next, .. }) = read else { panic!("no run, but {read:?}") };
-        (String::from_utf8(run.to_vec()).unwrap(), next.0, encoded_now)
+        let Ok(Read::Encoded { chunk, next, .. }) = read else {
+            panic!("expected a chunk, got {read:?}")
+        };
+        (String::from_utf8(chunk.to_vec()).unwrap(), next.0, encoded_now)
     }
 
     #[test]
-    fn a_run_is_encoded_once_for_all_who_have_read_as_far() {
-        let (runs, store) = (Runs::default(), store(&["a", "b", "c"]));
-        assert_eq!(told(&runs, &everything(), 2, &store), ("abc".into(), 5, true));
-        assert_eq!(told(&runs, &everything(), 2, &store), ("abc".into(), 5, false));
-        assert_eq!(told(&runs, &everything(), 3, &store), ("bc".into(), 5, true));
-        let other = form(KeyRange::One("b".into()), Encoding::Change);
-        assert_eq!(told(&runs, &other, 2, &store), ("b".into(), 5, true));
-        let other = form(KeyRange::all(), Encoding::Message { watch_id: 1 });
-        assert_eq!(told(&runs, &other, 2, &store), ("abc".into(), 5, true));
+    fn chunk_is_encoded_once_per_spec_and_position() {
+        let (cache, store) = (WatchCache::default(), store(&["a", "b", "c"]));
+        assert_eq!(read_keys(&cache, &everything(), 2, &store), ("abc".into(), 5, true));
+        assert_eq!(read_keys(&cache, &everything(), 2, &store), ("abc".into(), 5, false));
+        assert_eq!(read_keys(&cache, &everything(), 3, &store), ("bc".into(), 5, true));
+        let other = spec(KeyRange::One("b".into()), Encoding::Change);
+        assert_eq!(read_keys(&cache, &other, 2, &store), ("b".into(), 5, true));
+        let other = spec(KeyRange::all(), Encoding::Message { watch_id: 1 });
+        assert_eq!(read_keys(&cache, &other, 2, &store), ("abc".into(), 5, true));
     }
 
     #[test]
-    fn who_is_late_finds_one_run_behind_the_other() {
-        let (runs, mut store) = (Runs::default(), store(&["a"]));
-        assert_eq!(told(&runs, &everything(), 2, &store), ("a".into(), 3, true));
+    fn lagging_watcher_reads_consecutive_cached_chunks() {
+        let (cache, mut store) = (WatchCache::default(), store(&["a"]));
+        assert_eq!(read_keys(&cache, &everything(), 2, &store), ("a".into(), 3, true));
         put(&mut store, "b", "v");
-        assert_eq!(told(&runs, &everything(), 3, &store), ("b".into(), 4, true));
-        assert_eq!(told(&runs, &everything(), 2, &store), ("a".into(), 3, false));
-        assert_eq!(told(&runs, &everything(), 3, &store), ("b".into(), 4, false));
+        assert_eq!(read_keys(&cache, &everything(), 3, &store), ("b".into(), 4, true));
+        assert_eq!(read_keys(&cache, &everything(), 2, &store), ("a".into(), 3, false));
+        assert_eq!(read_keys(&cache, &everything(), 3, &store), ("b".into(), 4, false));
     }
 
     #[test]
-    fn a_run_of_a_newer_store_or_of_another_history_is_not_told() {
-        let (runs, older) = (Runs::default(), store(&["a"]));
+    fn chunk_of_newer_store_or_other_history_is_not_returned() {
+        let (cache, older) = (WatchCache::default(), store(&["a"]));
         let mut newer = older.clone();
         put(&mut newer, "b", "v");
-        assert_eq!(told(&runs, &everything(), 2, &newer), ("ab".into(), 4, true));
-        assert_eq!(told(&runs, &everything(), 2, &older), ("a".into(), 3, true));
+        assert_eq!(read_keys(&cache, &everything(), 2, &newer), ("ab".into(), 4, true));
+        assert_eq!(read_keys(&cache, &everything(), 2, &older), ("a".into(), 3, true));
         // As after a restore.
-        assert_eq!(told(&runs, &everything(), 2, &store(&["c", "d"])), ("cd".into(), 4, true));
+        assert_eq!(
+            read_keys(&cache, &everything(), 2, &store(&["c", "d"])),
+            ("cd".into(), 4, true)
+        );
     }
 
     #[test]
-    fn compacted_history_is_not_told_from_memory() {
-        let (runs, mut store) = (Runs::default(), store(&["a", "b"]));
-        told(&runs, &everything(), 2, &store);
+    fn compacted_history_is_not_served_from_cache() {
+        let (cache, mut store) = (WatchCache::default(), store(&["a", "b"]));
+        read_keys(&cache, &everything(), 2, &store);
         store.mvcc.compact(Revision(3)).unwrap();
-        let read = runs
-            .read(&everything(), Position::start_of(Revision(2)), &store, |_| panic!("it is gone"));
+        let read = cache.read(&everything(), Position::start_of(Revision(2)), &store, |_| {
+            panic!("the history is compacted")
+        });
         assert_eq!(read.unwrap_err().oldest, Revision(3));
     }
 
     #[test]
-    fn what_is_too_long_is_not_encoded_as_a_whole() {
-        let (runs, mut store) = (Runs::default(), Store::default());
-        put(&mut store, "a", vec![0; BATCH_BYTES_MAX]);
-        let read = runs
-            .read(&everything(), Position::start_of(Revision(2)), &store, |_| panic!("it is long"));
+    fn oversized_batch_is_not_encoded() {
+        let (cache, mut store) = (WatchCache::default(), Store::default());
+        put(&mut store, "a", vec![0; MAX_BATCH_BYTES]);
+        let read = cache.read(&everything(), Position::start_of(Revision(2)), &store, |_| {
+            panic!("the batch is too large")
+        });
         assert!(matches!(read, Ok(Read::Batch(batch, _)) if batch.events.len() == 1));
     }
 
     #[test]
-    fn what_is_kept_is_bounded_in_number_and_in_bytes() {
-        let (runs, store) = (Runs::default(), store(&["a"]));
-        for watch_id in 0..2 * KEPT_MAX as i64 {
-            told(&runs, &form(KeyRange::all(), Encoding::Message { watch_id }), 2, &store);
+    fn cache_is_limited_in_entries_and_bytes() {
+        let (cache, store) = (WatchCache::default(), store(&["a"]));
+        for watch_id in 0..2 * MAX_ENTRIES as i64 {
+            read_keys(&cache, &spec(KeyRange::all(), Encoding::Message { watch_id }), 2, &store);
         }
-        let kept = |runs: &Runs| {
-            let kept = runs.lock();
-            (kept.runs.len(), kept.bytes)
+        let usage = |cache: &WatchCache| {
+            let contents = cache.lock();
+            (contents.entries.len(), contents.bytes)
         };
-        assert_eq!(kept(&runs), (KEPT_MAX, KEPT_MAX));
-        let long = |_: &[Event]| Bytes::from(vec![0; KEPT_BYTES_MAX / 2]);
+        assert_eq!(usage(&cache), (MAX_ENTRIES, MAX_ENTRIES));
+        let long = |_: &[Event]| Bytes::from(vec![0; MAX_CACHE_BYTES / 2]);
         for _ in 0..3 {
-            let new = form(KeyRange::all(), Encoding::Instance { tags: Vec::new() });
-            runs.read(&new, Position::start_of(Revision(2)), &store, long).unwrap();
+            let new = spec(KeyRange::all(), Encoding::Instance { tags: Vec::new() });
+            cache.read(&new, Position::start_of(Revision(2)), &store, long).unwrap();
         }
-        assert!(kept(&runs).1 <= KEPT_BYTES_MAX);
+        assert!(usage(&cache).1 <= MAX_CACHE_BYTES);
     }
 }

@@ -1,4 +1,4 @@
-//! TODO
+//! Watches: the publication of snapshots, pull-based watchers, and the cache of encoded events.
 
 pub(crate) mod cache;
 pub(crate) mod notify;

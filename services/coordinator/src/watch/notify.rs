@@ -1,8 +1,8 @@
-//! Wakes the watchers.
+//! Publishes new snapshots of the store to the watchers, coalescing notifications under load.
 //!
-//! Waking a thousand watchers for every single change would cost more than the changes: the more
-//! there are, the more changes they see at once. The first change after a quiet time is published
-//! at once.
+//! Waking a thousand watchers for each change would cost more than applying it, so the delay
+//! between notifications grows with the number of watchers. The first change after an idle period
+//! is published immediately.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,63 +11,63 @@ use raft_node::Group;
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 
-use crate::state_machine::{Machine, Newest};
+use crate::state_machine::{SharedStore, StoreMachine};
 use crate::store::Snapshot;
 
-/// Time between two wake-ups for each watcher there is: several times what one of them costs, so
-/// that the wake-ups of a crowd take a small part of a core.
-const PAUSE_PER_WATCHER: Duration = Duration::from_micros(100);
-/// While nobody watches: as long as a clone of the store lives, each change copies what it touches.
-/// But what was published last must not keep for ever what has been deleted since.
-const UNWATCHED: Duration = Duration::from_secs(1);
-/// Below this, pausing would cost more than it saves.
-const PAUSE_MIN: Duration = Duration::from_millis(1);
-/// What a change may wait for because of all others that watch.
-const PAUSE_MAX: Duration = Duration::from_millis(40);
+/// Delay between notifications per watcher. It is several times the cost of a wakeup, so that
+/// wakeups use only a fraction of a core.
+const PER_WATCHER_DELAY: Duration = Duration::from_micros(100);
+/// Publish interval without watchers. Publishing is rare then, because writes copy the nodes that a
+/// clone shares. It does not stop, because the last clone would keep deleted data in memory.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// A shorter delay would cost more than it saves.
+const MIN_DELAY: Duration = Duration::from_millis(1);
+/// Upper limit of the latency that coalescing adds.
+const MAX_DELAY: Duration = Duration::from_millis(40);
 
 pub(crate) async fn run(
-    group: Group<Machine>,
-    newest: Newest,
+    group: Group<StoreMachine>,
+    shared_store: SharedStore,
     subscribed: Arc<Notify>,
     publish: watch::Sender<Snapshot>,
     stop: CancellationToken,
 ) {
     let mut applied = group.applied();
-    // Whatever was applied before the subscription counts as news.
+    // Publish whatever was applied before this task started.
     applied.mark_changed();
     loop {
         let changed = async {
             applied.changed().await.ok()?;
-            // One is there always: others are cloned from it.
+            // The coordinator always holds one receiver, from which the others are cloned.
             if publish.receiver_count() <= 1 {
                 tokio::select! {
                     () = subscribed.notified() => {}
-                    () = tokio::time::sleep(UNWATCHED) => {}
+                    () = tokio::time::sleep(IDLE_INTERVAL) => {}
                 }
             }
-            Some(newest.current(&group).await)
+            Some(shared_store.current(&group).await)
         };
         let store = tokio::select! {
             () = stop.cancelled() => None,
             store = changed => store,
             // The published clone must not keep compacted history in memory.
-            store = newest.replacement(&group) => Some(store),
+            store = shared_store.replacement(&group) => Some(store),
         };
         let Some(store) = store else { return };
         publish.send_replace(store);
-        if let Some(pause) = pause(publish.receiver_count()) {
+        if let Some(delay) = delay(publish.receiver_count()) {
             tokio::select! {
                 () = stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => {}
+                () = tokio::time::sleep(delay) => {}
             }
         }
     }
 }
 
-fn pause(watchers: usize) -> Option<Duration> {
+fn delay(watchers: usize) -> Option<Duration> {
     let watchers = u32::try_from(watchers).unwrap_or(u32::MAX);
-    let pause = PAUSE_PER_WATCHER.saturating_mul(watchers).min(PAUSE_MAX);
-    (pause >= PAUSE_MIN).then_some(pause)
+    let delay = PER_WATCHER_DELAY.saturating_mul(watchers).min(MAX_DELAY);
+    (delay >= MIN_DELAY).then_some(delay)
 }
 
 #[cfg(test)]
@@ -75,11 +75,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn few_watchers_see_each_change_and_many_see_several_at_once() {
-        assert_eq!(pause(0), None);
-        assert_eq!(pause(9), None);
-        assert_eq!(pause(10), Some(PAUSE_MIN));
-        assert_eq!(pause(1_000), Some(PAUSE_MAX));
-        assert_eq!(pause(usize::MAX), Some(PAUSE_MAX));
+    fn delay_grows_with_watcher_count_up_to_limit() {
+        assert_eq!(delay(0), None);
+        assert_eq!(delay(9), None);
+        assert_eq!(delay(10), Some(MIN_DELAY));
+        assert_eq!(delay(1_000), Some(MAX_DELAY));
+        assert_eq!(delay(usize::MAX), Some(MAX_DELAY));
     }
 }

@@ -1,4 +1,4 @@
-//! One watch outside a stream of the etcd face: it pulls events from published snapshots.
+//! A pull-based watcher for SSE streams and election observers. `/v3/watch` has its own.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -9,38 +9,38 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::coordinator::Coordinator;
-use crate::metrics::Metrics;
+
+use super::cache::{CachedReader, Read, read_batch};
 use crate::store::{
     Access, Event, HistoryCompacted, KeyRange, Position, Record, Revision, Rights, Snapshot, Store,
     WatchFilter,
 };
-use crate::watch::cache::{Crowd, Read, read_batch};
 
-/// What a watcher is told. `R`: many changes at once, if it takes them so.
+/// An update from a [`Watcher`]. `R` is its reader's type of encoded chunk.
 #[derive(Debug)]
-pub(crate) enum Seen<R> {
-    /// `completes`: the last change of its revision that this watch sees.
+pub(crate) enum WatchUpdate<R> {
+    /// One event. `completes` is true for the last event of its revision.
     Change { event: Event, completes: bool },
-    /// All changes of some revisions, encoded.
-    Run(R),
-    /// Everything up to here has been told.
+    /// The encoded events of one or more complete revisions.
+    Encoded(R),
+    /// All events up to this revision have been reported.
     Bookmark(Revision),
-    /// The watch fell behind a compaction and ends.
+    /// A compaction has overtaken the watch, which ends.
     Compacted(Revision),
-    /// The watcher may not see this any more, and the watch ends.
+    /// The client has lost its permission, and the watch ends.
     Denied,
 }
 
-/// How a watcher reads the history.
+/// The source from which a watcher reads the history.
 pub(crate) trait Reader {
-    type Run;
+    type Chunk;
     fn range(&self) -> &KeyRange;
-    fn read(&self, from: Position, store: &Store) -> Result<Read<Self::Run>, HistoryCompacted>;
+    fn read(&self, from: Position, store: &Store) -> Result<Read<Self::Chunk>, HistoryCompacted>;
 }
 
-/// Reads for itself, change by change.
+/// Reads individual events, without the cache.
 impl Reader for WatchFilter {
-    type Run = Infallible;
+    type Chunk = Infallible;
 
     fn range(&self) -> &KeyRange {
         &self.range
@@ -51,47 +51,47 @@ impl Reader for WatchFilter {
     }
 }
 
-/// Reads what others have read and encoded already.
-impl<E: Fn(&[Event]) -> Bytes> Reader for Crowd<E> {
-    type Run = Bytes;
+/// Reads encoded chunks through the cache.
+impl<E: Fn(&[Event]) -> Bytes> Reader for CachedReader<E> {
+    type Chunk = Bytes;
 
     fn range(&self) -> &KeyRange {
-        &self.form.filter.range
+        &self.spec.filter.range
     }
 
     fn read(&self, from: Position, store: &Store) -> Result<Read<Bytes>, HistoryCompacted> {
-        self.runs.read(&self.form, from, store, &self.encode)
+        self.cache.read(&self.spec, from, store, &self.encode)
     }
 }
 
-pub(crate) struct Watching<R> {
+pub(crate) struct Watcher<R> {
     changes: watch::Receiver<Snapshot>,
     reader: R,
-    /// The first change that was not read.
+    /// The position of the first unread change.
     next: Position,
-    /// Read and not told: one batch at most.
-    waiting: VecDeque<Event>,
-    /// Where the watcher knows the store to be.
-    told: Revision,
-    bookmark_period: Duration,
+    /// Events that were read but not yet reported: at most one batch.
+    pending: VecDeque<Event>,
+    /// The last revision that was reported to the client.
+    reported: Revision,
+    bookmark_interval: Duration,
     bookmark_at: Instant,
-    metrics: Metrics,
-    /// Who watches: it may outlive the token, but not the rights.
+
+    /// Acts for the client. A watch may outlive the client's token, but not its permissions.
     coordinator: Coordinator,
     user: Option<String>,
-    /// As of the last look.
+    /// The auth version at the last permission check.
     rights: Rights,
 }
 
-impl<R: Reader> Watching<R> {
-    /// `store` is where the caller was seen to have the right to watch: what is published may be
-    /// older, and know neither its token nor what it was granted.
+impl<R: Reader> Watcher<R> {
+    /// Starts a watch at `from`. `store` is the snapshot that authorized it; the published one may
+    /// be older and lack the client's token or permissions.
     pub(crate) fn new(
         coordinator: &Coordinator,
         store: &Store,
         reader: R,
         from: Revision,
-        bookmark_period: Duration,
+        bookmark_interval: Duration,
     ) -> Self {
         coordinator.metrics().watchers.inc();
         let changes = coordinator.subscribe();
@@ -102,55 +102,59 @@ impl<R: Reader> Watching<R> {
             changes,
             reader,
             next: Position::start_of(from),
-            waiting: VecDeque::new(),
-            // The first bookmark comes at once: it says from where the watch counts.
-            told: Revision(0),
-            bookmark_period,
+            pending: VecDeque::new(),
+            // The first bookmark is sent immediately, so that the client learns where the watch
+            // starts.
+            reported: Revision(0),
+            bookmark_interval,
             bookmark_at: Instant::now(),
-            metrics: coordinator.metrics().clone(),
         }
     }
 
-    /// Reports the records of `store` that `keep` accepts first, as if it had just been put. Oldest changes come first, so
-    /// that whoever resumes behind one of them misses nothing.
-    pub(crate) fn beginning_with(mut self, store: &Store, keep: impl Fn(&Record) -> bool) -> Self {
+    /// Starts with a put event for each current record that `keep` accepts. They are ordered by mod
+    /// revision, so that a client can resume after any of them without a gap.
+    pub(crate) fn with_initial_state(
+        mut self,
+        store: &Store,
+        keep: impl Fn(&Record) -> bool,
+    ) -> Self {
         let records = store.mvcc.scan(self.reader.range(), None);
         let mut records: Vec<_> = records.filter(|record| keep(record)).cloned().collect();
         records.sort_by_key(|record| record.mod_revision);
-        self.waiting = records.into_iter().map(|record| Event { record, previous: None }).collect();
+        self.pending = records.into_iter().map(|record| Event { record, previous: None }).collect();
         self
     }
 
-    /// `None` when the process stops.
-    pub(crate) async fn next(&mut self) -> Option<Seen<R::Run>> {
+    /// Returns the next update, or `None` when the node stops.
+    pub(crate) async fn next(&mut self) -> Option<WatchUpdate<R::Chunk>> {
         loop {
-            if let Some(change) = self.next_waiting() {
+            if let Some(change) = self.next_pending() {
                 return Some(change);
             }
             let store = self.changes.borrow_and_update().clone();
             if !self.is_allowed(&store) {
-                return Some(Seen::Denied);
+                return Some(WatchUpdate::Denied);
             }
             if self.next.revision <= store.revision() {
                 match self.read(&store) {
                     Ok(None) => {}
-                    Ok(Some(run)) => return Some(Seen::Run(run)),
-                    Err(compacted) => return Some(Seen::Compacted(compacted.oldest)),
+                    Ok(Some(chunk)) => return Some(WatchUpdate::Encoded(chunk)),
+                    Err(compacted) => return Some(WatchUpdate::Compacted(compacted.oldest)),
                 }
                 if self.next.revision <= store.revision() {
-                    // Far behind: others have their turn in between.
+                    // The watcher is lagging, so let other tasks run between batches.
                     tokio::task::yield_now().await;
                 }
                 continue;
             }
-            // A watch that waits for the future has not seen what lies before it.
-            let seen = Revision(self.next.revision.0 - 1);
-            if self.told < seen && seen <= store.revision() && self.bookmark_at <= Instant::now() {
-                self.tell(seen);
-                return Some(Seen::Bookmark(seen));
+            // A watch from a future revision sends no bookmark until the store gets there.
+            let read_up_to = Revision(self.next.revision.0 - 1);
+            let is_behind = self.reported < read_up_to && read_up_to <= store.revision();
+            if is_behind && Instant::now() >= self.bookmark_at {
+                self.mark_reported(read_up_to);
+                return Some(WatchUpdate::Bookmark(read_up_to));
             }
-            let is_behind = self.told < seen && seen <= store.revision();
-            // A clone that is held would keep compacted history in memory.
+            // The clone would keep compacted history in memory.
             drop(store);
             tokio::select! {
                 changed = self.changes.changed() => changed.ok()?,
@@ -159,29 +163,29 @@ impl<R: Reader> Watching<R> {
         }
     }
 
-    fn next_waiting(&mut self) -> Option<Seen<R::Run>> {
-        let event = self.waiting.pop_front()?;
+    fn next_pending(&mut self) -> Option<WatchUpdate<R::Chunk>> {
+        let event = self.pending.pop_front()?;
         let revision = event.record.mod_revision;
-        let following = self.waiting.front();
+        let following = self.pending.front();
         let completes = following
             .map_or(!self.next.is_inside_revision(), |next| revision < next.record.mod_revision);
         if completes {
-            self.tell(revision);
+            self.mark_reported(revision);
         }
-        Some(Seen::Change { event, completes })
+        Some(WatchUpdate::Change { event, completes })
     }
 
-    /// Reads on: a run to be told at once, or changes that wait.
-    fn read(&mut self, store: &Store) -> Result<Option<R::Run>, HistoryCompacted> {
+    /// Returns the next encoded chunk, or else adds the next batch to `pending`.
+    fn read(&mut self, store: &Store) -> Result<Option<R::Chunk>, HistoryCompacted> {
         match self.reader.read(self.next, store)? {
-            Read::Run { run, last, next } => {
+            Read::Encoded { chunk, last, next } => {
                 self.next = Position::start_of(next);
-                self.tell(last);
-                Ok(Some(run))
+                self.mark_reported(last);
+                Ok(Some(chunk))
             }
             Read::Batch(batch, end) => {
                 self.next = end;
-                self.waiting = batch.events.into();
+                self.pending = batch.events.into();
                 Ok(None)
             }
         }
@@ -204,14 +208,14 @@ impl<R: Reader> Watching<R> {
         }
     }
 
-    fn tell(&mut self, revision: Revision) {
-        self.told = revision;
-        self.bookmark_at = Instant::now() + self.bookmark_period;
+    fn mark_reported(&mut self, revision: Revision) {
+        self.reported = revision;
+        self.bookmark_at = Instant::now() + self.bookmark_interval;
     }
 }
 
-impl<R> Drop for Watching<R> {
+impl<R> Drop for Watcher<R> {
     fn drop(&mut self) {
-        self.metrics.watchers.dec();
+        self.coordinator.metrics().watchers.dec();
     }
 }

@@ -1,40 +1,39 @@
-//! `/v3/auth/*`.
+//! `/v3/auth/*`: login, users, roles and permissions.
+
+use api::etcd::{
+    AuthRequest, AuthStatusResponse, AuthenticateResponse, GrantPermissionRequest, HeaderOnly,
+    PasswordRequest, RevokePermissionRequest, RoleResponse, RolesResponse, Uint, UsersResponse,
+};
 
 use super::super::App;
 use super::super::caller::Peer;
 use super::EtcdError;
-use super::error;
-use super::maintenance::administered;
-use super::message::codec::Uint;
-use super::message::{
-    AuthRequest, AuthStatusResponse, AuthenticateResponse, GrantPermissionRequest, HeaderOnly,
-    PasswordRequest, PermissionMessage, RevokePermissionRequest, RoleResponse, RolesResponse,
-    UsersResponse,
-};
-use super::require_leader::Unguarded;
+use super::maintenance::admin_snapshot;
+use super::require_leader::EtcdClient;
 use super::response::{Message, Reply};
+use super::{convert, error};
 use crate::authn::{AuthenticateError, MAX_PASSWORD_BYTES};
 use crate::store::{AuthCommand, AuthError, PasswordHash};
 
-type Changed = Result<Reply<HeaderOnly>, EtcdError>;
+type ChangeResult = Result<Reply<HeaderOnly>, EtcdError>;
 
-async fn change(app: &App, command: AuthCommand) -> Changed {
+async fn change(app: &App, command: AuthCommand) -> ChangeResult {
     app.coordinator().auth(command).await?;
     Ok(Reply(HeaderOnly { header: app.header_now().await }))
 }
 
-pub(super) async fn enable(Unguarded(app): Unguarded) -> Changed {
+pub(super) async fn enable(EtcdClient(app): EtcdClient) -> ChangeResult {
     change(&app, AuthCommand::Enable).await
 }
 
-pub(super) async fn disable(Unguarded(app): Unguarded) -> Changed {
+pub(super) async fn disable(EtcdClient(app): EtcdClient) -> ChangeResult {
     change(&app, AuthCommand::Disable).await
 }
 
 pub(super) async fn status(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
 ) -> Result<Reply<AuthStatusResponse>, EtcdError> {
-    let store = administered(&app).await?;
+    let store = admin_snapshot(&app).await?;
     Ok(Reply(AuthStatusResponse {
         header: app.header(store.revision()),
         enabled: store.auth.is_enabled(),
@@ -43,53 +42,55 @@ pub(super) async fn status(
 }
 
 pub(super) async fn authenticate(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Peer(address): Peer,
     Message(request): Message<PasswordRequest>,
 ) -> Result<Reply<AuthenticateResponse>, EtcdError> {
     let PasswordRequest { name, password, .. } = request;
-    let known = (name.as_str(), password.as_str());
-    let token = app.authenticator().authenticate(app.coordinator(), address, known).await?;
+
+    let token =
+        app.authenticator().authenticate(app.coordinator(), address, &name, &password).await?;
     Ok(Reply(AuthenticateResponse { header: app.header_now().await, token }))
 }
 
 pub(super) async fn user_add(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<PasswordRequest>,
-) -> Changed {
+) -> ChangeResult {
     if request.name.is_empty() {
         return Err(error::USER_EMPTY);
     }
-    check_plain(&request)?;
+    reject_hashed_password(&request)?;
     let password = new_password(&app, request.password, request.options.no_password).await?;
     change(&app, AuthCommand::AddUser { name: request.name, password }).await
 }
 
 pub(super) async fn user_change_password(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<PasswordRequest>,
-) -> Changed {
-    check_plain(&request)?;
+) -> ChangeResult {
+    reject_hashed_password(&request)?;
     let password = new_password(&app, request.password, false).await?;
     change(&app, AuthCommand::SetPassword { name: request.name, password }).await
 }
 
-/// A hash of another kind is of no use here, and without a word the password would be empty.
-fn check_plain(request: &PasswordRequest) -> Result<(), EtcdError> {
+/// Rejects `hashedPassword`. Ignoring it would silently set an empty password.
+fn reject_hashed_password(request: &PasswordRequest) -> Result<(), EtcdError> {
     if request.hashed_password.is_empty() {
         return Ok(());
     }
     Err(EtcdError::malformed("hashedPassword is not supported; send password instead"))
 }
 
-/// Whoever may not set it does not make this node hash it.
+/// Hashes a password, after checking that the caller is an administrator, because hashing is
+/// expensive.
 async fn new_password(
     app: &App,
     password: String,
-    none: bool,
+    no_password: bool,
 ) -> Result<Option<PasswordHash>, EtcdError> {
-    administered(app).await?;
-    if none {
+    admin_snapshot(app).await?;
+    if no_password {
         return Ok(None);
     }
     if password.len() > MAX_PASSWORD_BYTES {
@@ -100,9 +101,9 @@ async fn new_password(
     Ok(Some(app.authenticator().hash(password).await?))
 }
 
-/// Everybody may look at themselves.
+/// A user may read itself without being an administrator.
 pub(super) async fn user_get(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<AuthRequest>,
 ) -> Result<Reply<RolesResponse>, EtcdError> {
     let store = app.coordinator().snapshot().await?;
@@ -115,44 +116,44 @@ pub(super) async fn user_get(
 }
 
 pub(super) async fn user_list(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
 ) -> Result<Reply<UsersResponse>, EtcdError> {
-    let store = administered(&app).await?;
+    let store = admin_snapshot(&app).await?;
     let users = store.auth.users().map(str::to_owned).collect();
     Ok(Reply(UsersResponse { header: app.header(store.revision()), users }))
 }
 
 pub(super) async fn user_delete(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<AuthRequest>,
-) -> Changed {
+) -> ChangeResult {
     change(&app, AuthCommand::DeleteUser { name: request.name }).await
 }
 
 pub(super) async fn user_grant(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(AuthRequest { user, role, .. }): Message<AuthRequest>,
-) -> Changed {
+) -> ChangeResult {
     change(&app, AuthCommand::GrantRole { user, role }).await
 }
 
 pub(super) async fn user_revoke(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(AuthRequest { name, role, .. }): Message<AuthRequest>,
-) -> Changed {
+) -> ChangeResult {
     change(&app, AuthCommand::RevokeRole { user: name, role }).await
 }
 
 pub(super) async fn role_add(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<AuthRequest>,
-) -> Changed {
+) -> ChangeResult {
     change(&app, AuthCommand::AddRole { name: request.name }).await
 }
 
-/// Everybody may look at their own roles.
+/// A user may read its own roles without being an administrator.
 pub(super) async fn role_get(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<AuthRequest>,
 ) -> Result<Reply<RoleResponse>, EtcdError> {
     let store = app.coordinator().snapshot().await?;
@@ -161,39 +162,39 @@ pub(super) async fn role_get(
         app.coordinator().may_administer(&store)?;
     }
     let role = store.auth.role(&request.role).ok_or(error::ROLE_NOT_FOUND)?;
-    let perm = role.iter().map(PermissionMessage::from).collect();
+    let perm = role.iter().map(convert::permission_message).collect();
     Ok(Reply(RoleResponse { header: app.header(store.revision()), perm }))
 }
 
 pub(super) async fn role_list(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
 ) -> Result<Reply<RolesResponse>, EtcdError> {
-    let store = administered(&app).await?;
+    let store = admin_snapshot(&app).await?;
     let roles = store.auth.roles().map(str::to_owned).collect();
     Ok(Reply(RolesResponse { header: app.header(store.revision()), roles }))
 }
 
 pub(super) async fn role_delete(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<AuthRequest>,
-) -> Changed {
+) -> ChangeResult {
     change(&app, AuthCommand::DeleteRole { name: request.role }).await
 }
 
 pub(super) async fn role_grant(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<GrantPermissionRequest>,
-) -> Changed {
-    let permission = request.perm.ok_or(error::PERMISSION_NOT_GIVEN)?.permission();
+) -> ChangeResult {
+    let permission = convert::permission(request.perm.ok_or(error::PERMISSION_NOT_GIVEN)?);
     change(&app, AuthCommand::GrantPermission { role: request.name, permission }).await
 }
 
 pub(super) async fn role_revoke(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<RevokePermissionRequest>,
-) -> Changed {
-    let role = request.role.clone();
-    change(&app, AuthCommand::RevokePermission { role, range: request.range() }).await
+) -> ChangeResult {
+    let range = convert::key_range(request.key.0, request.range_end.0);
+    change(&app, AuthCommand::RevokePermission { role: request.role, range }).await
 }
 
 impl From<AuthenticateError> for EtcdError {

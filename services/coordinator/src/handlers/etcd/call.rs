@@ -1,19 +1,19 @@
-//! A call, and the messages that it takes and answers: they are read off the signature of its
-//! handler, so that what `/openapi.json` says of them is true.
+//! Route definitions whose OpenAPI request and response types are inferred from the handler's
+//! signature, so that the two cannot disagree.
 
+use api::etcd::Empty;
 use axum::Extension;
 use axum::handler::Handler;
 use axum::routing::{MethodRouter, options, post};
 use chassis::RouteTable;
-use chassis::front::Answering;
+use chassis::fast_path::ResponseFuture;
 use http::Method;
 use utoipa::ToSchema;
 
 use super::super::caller::Peer;
 use super::super::{App, audit};
-use super::message::Empty;
 use super::openapi::Messages;
-use super::require_leader::Unguarded;
+use super::require_leader::EtcdClient;
 use super::response::{LargeReply, Message, Reply};
 use super::{EtcdError, Route, preflight};
 
@@ -24,7 +24,7 @@ pub(super) struct Call {
     pub(super) fast: Option<RouteTable<App>>,
 }
 
-/// Only POST; browsers may ask first.
+/// Defines a unary call: POST, and OPTIONS for CORS preflight.
 pub(super) fn call<H, T>(handler: H) -> Call
 where
     H: Handler<T, App> + Signature<T>,
@@ -34,10 +34,10 @@ where
     Call { method, messages: Messages::of::<H::Request, H::Response>, fast: None }
 }
 
-/// A hot call, given by its full path under `/v3`. The fast path does not write the audit log.
+/// Defines a hot call by its full path under `/v3`. The fast path does not write the audit log.
 pub(super) fn fast<H, T>(path: &'static str, handler: H) -> Route
 where
-    H: Handler<T, App, Future = Answering> + Signature<T>,
+    H: Handler<T, App, Future = ResponseFuture> + Signature<T>,
     T: 'static,
 {
     let routes = RouteTable::new().fast(&Method::POST, path, handler.clone());
@@ -45,63 +45,64 @@ where
     (path.trim_start_matches("/v3"), Call { fast, ..call(handler) })
 }
 
-/// A call with a stream of `Q` or of `R`, whose handler does not name them.
+/// Defines a streaming call with request `Q` and response `R`, which its handler's signature does
+/// not name.
 pub(super) fn stream<Q: ToSchema, R: ToSchema, T: 'static>(handler: impl Handler<T, App>) -> Call {
     let method = post(handler).options(preflight);
     Call { method, messages: Messages::streamed::<Q, R>, fast: None }
 }
 
-/// What a handler takes and answers. `T` is axum's name for its arguments.
+/// The request and response messages of a handler. `T` is axum's type for its extractors.
 pub(super) trait Signature<T> {
     type Request: ToSchema;
     type Response: ToSchema;
 }
 
-impl<F, Fut, M, R> Signature<(M, Unguarded)> for F
+impl<F, Fut, M, R> Signature<(M, EtcdClient)> for F
 where
-    F: Fn(Unguarded) -> Fut,
+    F: Fn(EtcdClient) -> Fut,
     Fut: Future<Output = Result<R, EtcdError>>,
-    R: Answer,
+    R: HandlerOutput,
 {
     type Request = Empty;
     type Response = R::Message;
 }
 
-impl<F, Fut, M, Q, R> Signature<(M, Unguarded, Message<Q>)> for F
+impl<F, Fut, M, Q, R> Signature<(M, EtcdClient, Message<Q>)> for F
 where
-    F: Fn(Unguarded, Message<Q>) -> Fut,
+    F: Fn(EtcdClient, Message<Q>) -> Fut,
     Fut: Future<Output = Result<R, EtcdError>>,
     Q: ToSchema,
-    R: Answer,
+    R: HandlerOutput,
 {
     type Request = Q;
     type Response = R::Message;
 }
 
-impl<F, Fut, M, Q, R> Signature<(M, Unguarded, Peer, Message<Q>)> for F
+impl<F, Fut, M, Q, R> Signature<(M, EtcdClient, Peer, Message<Q>)> for F
 where
-    F: Fn(Unguarded, Peer, Message<Q>) -> Fut,
+    F: Fn(EtcdClient, Peer, Message<Q>) -> Fut,
     Fut: Future<Output = Result<R, EtcdError>>,
     Q: ToSchema,
-    R: Answer,
+    R: HandlerOutput,
 {
     type Request = Q;
     type Response = R::Message;
 }
 
-/// What goes out: a message, and perhaps a word to the audit log.
-pub(super) trait Answer {
+/// A handler's return type, which wraps a response message.
+pub(super) trait HandlerOutput {
     type Message: ToSchema;
 }
 
-impl<T: ToSchema> Answer for Reply<T> {
+impl<T: ToSchema> HandlerOutput for Reply<T> {
     type Message = T;
 }
 
-impl<T: ToSchema> Answer for LargeReply<T> {
+impl<T: ToSchema> HandlerOutput for LargeReply<T> {
     type Message = T;
 }
 
-impl<T: ToSchema> Answer for (Option<Extension<audit::Look>>, Reply<T>) {
+impl<T: ToSchema> HandlerOutput for (Option<Extension<audit::ReadOnly>>, Reply<T>) {
     type Message = T;
 }

@@ -1,91 +1,88 @@
-//! `/v3/cluster/*`. Every new member begins as a learner, also where none was asked for: then it
-//! becomes a voter by itself, when it has caught up.
+//! `/v3/cluster/*`: membership. Every new member starts as a learner. Unless the client requested a
+//! learner, it is promoted automatically once it has caught up.
 
+use api::etcd::{
+    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
+    MemberRequest as MemberMessage, MemberUpdateRequest, Uint,
+};
 use consensus::NodeId;
 use raft_node::{Changed, MemberEntry, MemberError, MemberList, MemberRequest, Members};
 
 use super::super::App;
 use super::EtcdError;
 use super::error;
-use super::maintenance::administered;
-use super::message::codec::Uint;
-use super::message::{
-    Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
-    MemberRequest as MemberMessage, MemberUpdateRequest,
-};
-use super::require_leader::Unguarded;
+use super::maintenance::admin_snapshot;
+use super::require_leader::EtcdClient;
 use super::response::{Message, Reply};
 use crate::store::Revision;
 
-/// Clients replace their list of endpoints by what this answers.
+/// Lists the members. Clients replace their endpoints with the result.
 pub(super) async fn member_list(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<MemberListRequest>,
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
     if request.linearizable {
         app.coordinator().snapshot().await?;
     }
-    Ok(Reply(listed(&app, app.members().list().await?)))
+    Ok(Reply(list_response(&app, app.members().list().await?)))
 }
 
 pub(super) async fn member_add(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<MemberAddRequest>,
 ) -> Result<Reply<MemberAddResponse>, EtcdError> {
-    let (peer_urls, votes) = (request.peerURLs, !request.isLearner);
-    let (node, name) = (Members::draw(), String::new());
-    let wish = MemberRequest::Add { node, name, peer_urls, votes };
-    let list = change(&app, &wish).await?.list;
+    let (peer_urls, votes) = (request.peer_urls, !request.is_learner);
+    let (node, name) = (Members::new_id(), String::new());
+    let member_request = MemberRequest::Add { node, name, peer_urls, votes };
+    let list = change(&app, &member_request).await?.list;
     let added = list.member(node).cloned().ok_or(error::MEMBER_NOT_FOUND)?;
-    let MemberListResponse { header, members } = listed(&app, list);
-    Ok(Reply(MemberAddResponse { header, member: added.into(), members }))
+    let MemberListResponse { header, members } = list_response(&app, list);
+    Ok(Reply(MemberAddResponse { header, member: member(added), members }))
 }
 
 pub(super) async fn member_remove(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<MemberMessage>,
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
-    let wish = MemberRequest::Remove { node: NodeId(request.id.0), force: false };
-    Ok(Reply(listed(&app, change(&app, &wish).await?.list)))
+    let member_request = MemberRequest::Remove { node: NodeId(request.id.0), force: false };
+    Ok(Reply(list_response(&app, change(&app, &member_request).await?.list)))
 }
 
 pub(super) async fn member_update(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<MemberUpdateRequest>,
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
-    let (node, peer_urls) = (NodeId(request.id.0), request.peerURLs);
-    let wish = MemberRequest::Move { node, peer_urls };
-    Ok(Reply(listed(&app, change(&app, &wish).await?.list)))
+    let (node, peer_urls) = (NodeId(request.id.0), request.peer_urls);
+    let member_request = MemberRequest::Move { node, peer_urls };
+    Ok(Reply(list_response(&app, change(&app, &member_request).await?.list)))
 }
 
 pub(super) async fn member_promote(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<MemberMessage>,
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
-    let wish = MemberRequest::Promote { node: NodeId(request.id.0) };
-    Ok(Reply(listed(&app, change(&app, &wish).await?.list)))
+    let member_request = MemberRequest::Promote { node: NodeId(request.id.0) };
+    Ok(Reply(list_response(&app, change(&app, &member_request).await?.list)))
 }
 
-async fn change(app: &App, wish: &MemberRequest) -> Result<Changed, EtcdError> {
-    administered(app).await?;
-    Ok(app.members().ask(wish).await?)
+async fn change(app: &App, member_request: &MemberRequest) -> Result<Changed, EtcdError> {
+    admin_snapshot(app).await?;
+    Ok(app.members().change(member_request).await?)
 }
 
-fn listed(app: &App, list: MemberList) -> MemberListResponse {
-    // The cluster service says no revision.
+fn list_response(app: &App, list: MemberList) -> MemberListResponse {
+    // etcd's cluster responses have no revision.
     let header = app.header(Revision(0));
-    MemberListResponse { header, members: list.members.into_iter().map(Member::from).collect() }
+    MemberListResponse { header, members: list.members.into_iter().map(member).collect() }
 }
 
-impl From<MemberEntry> for Member {
-    fn from(entry: MemberEntry) -> Self {
-        Self {
-            id: Uint(entry.node.0),
-            peerURLs: entry.info.peer_urls(),
-            name: entry.info.name,
-            clientURLs: entry.info.client_urls,
-            isLearner: !entry.is_voter,
-        }
+fn member(entry: MemberEntry) -> Member {
+    Member {
+        id: Uint(entry.node.0),
+        peer_urls: entry.info.peer_urls(),
+        name: entry.info.name,
+        client_urls: entry.info.client_urls,
+        is_learner: !entry.is_voter,
     }
 }
 

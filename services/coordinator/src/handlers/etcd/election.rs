@@ -1,24 +1,24 @@
-//! `/v3/election/*`.
+//! `/v3/election/*`: etcd's election service.
 
+use api::etcd::{
+    Blob, CampaignRequest, CampaignResponse, HeaderOnly, Int, LeaderKey, LeaderRequest,
+    LeaderResponse, ProclaimRequest, ResignRequest,
+};
 use axum::response::Response;
 use bytes::Bytes;
 use futures_util::stream;
 
 use super::super::App;
 use super::EtcdError;
+use super::convert::key_value;
 use super::error::{self, GrpcCode};
 use super::lock::SESSION_TTL_SECONDS;
-use super::message::codec::{Blob, Int};
-use super::message::{
-    CampaignRequest, CampaignResponse, HeaderOnly, KeyValue, LeaderKey, LeaderRequest,
-    LeaderResponse, ProclaimRequest, ResignRequest,
-};
-use super::require_leader::{self, Unguarded};
+use super::require_leader::{self, EtcdClient};
 use super::response::{Message, Reply, chunk, endless};
 use crate::locks::election_observer::Observer;
-use crate::locks::wait_queue::Patience;
+use crate::locks::wait_queue::WaitLimit;
 use crate::store::{
-    Compare, Delete, Enqueue, KeyRange, LeaseId, Op, Operand, Put, Relation, Txn, places,
+    Compare, Delete, Enqueue, KeyRange, LeaseId, Op, Operand, Put, Relation, Txn, waiter_keys,
 };
 
 const NO_LEADER: EtcdError = EtcdError::new(GrpcCode::Unknown, "election: no leader");
@@ -26,38 +26,38 @@ const NOT_LEADER: EtcdError = EtcdError::new(GrpcCode::Unknown, "election: not l
 const NO_LEADER_FIELD: EtcdError =
     EtcdError::new(GrpcCode::Unknown, "\"leader\" field must be provided");
 
-/// Blocks until the caller leads. A candidate that exists gets the new value.
+/// Waits until the client is the leader. An existing candidate gets the new value.
 pub(super) async fn campaign(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<CampaignRequest>,
 ) -> Result<Reply<CampaignResponse>, EtcdError> {
     let CampaignRequest { name, lease, value } = request;
-    let ask = Enqueue {
+    let enqueue = Enqueue {
         name: name.0.clone(),
         value: value.0,
         lease: LeaseId(lease.0),
         ttl_seconds: SESSION_TTL_SECONDS,
         replace: true,
     };
-    let place = app.line().turn(None, ask, Patience::Endless).await?.place;
+    let waiter = app.wait_queue().acquire(None, enqueue, WaitLimit::Unlimited).await?.waiter;
     Ok(Reply(CampaignResponse {
-        // As of the candidacy, not of the victory.
-        header: app.header(place.revision),
+        // The header has the revision at which the candidate was enqueued.
+        header: app.header(waiter.revision),
         leader: LeaderKey {
             name,
-            key: Blob(place.key),
-            rev: Int(place.token.0.cast_signed()),
-            lease: Int(place.lease.0),
+            key: Blob(waiter.key),
+            rev: Int(waiter.token.0.cast_signed()),
+            lease: Int(waiter.lease.0),
         },
     }))
 }
 
 pub(super) async fn proclaim(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<ProclaimRequest>,
 ) -> Result<Reply<HeaderOnly>, EtcdError> {
     let leader = request.leader.ok_or(NO_LEADER_FIELD)?;
-    // Without a lease the key keeps the one it has.
+    // Without a lease, the key keeps its current one.
     let lease = Some(LeaseId(leader.lease.0)).filter(|lease| *lease != LeaseId::NONE);
     let key = leader.key.0.clone();
     let put = Op::Put(Put { key, value: Some(request.value.0), lease, previous: false });
@@ -68,9 +68,9 @@ pub(super) async fn proclaim(
     Ok(Reply(HeaderOnly { header: app.header(result.revision) }))
 }
 
-/// Whoever does not lead has resigned already.
+/// Resigns. This also succeeds for a client that is not the leader.
 pub(super) async fn resign(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<ResignRequest>,
 ) -> Result<Reply<HeaderOnly>, EtcdError> {
     let leader = request.leader.ok_or(NO_LEADER_FIELD)?;
@@ -80,7 +80,7 @@ pub(super) async fn resign(
     Ok(Reply(HeaderOnly { header: app.header(result.revision) }))
 }
 
-/// Does `op` if the key is still that of this leader.
+/// Returns a transaction that runs `op` only if the key still belongs to this leader.
 fn as_leader(leader: &LeaderKey, op: Op) -> Result<Txn, EtcdError> {
     if leader.key.0.is_empty() {
         return Err(error::EMPTY_KEY.as_unknown());
@@ -94,39 +94,39 @@ fn as_leader(leader: &LeaderKey, op: Op) -> Result<Txn, EtcdError> {
 }
 
 pub(super) async fn leader(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<LeaderRequest>,
 ) -> Result<Reply<LeaderResponse>, EtcdError> {
     let store = app.coordinator().snapshot().await?;
-    app.coordinator().may_read(&store, &places(&request.name.0))?;
-    let line = store.mvcc.line(&request.name.0);
-    let leader = line.first().ok_or(NO_LEADER)?;
+    app.coordinator().may_read(&store, &waiter_keys(&request.name.0))?;
+    let candidates = store.mvcc.wait_queue(&request.name.0);
+    let leader = candidates.first().ok_or(NO_LEADER)?;
     let header = app.header(store.revision());
-    Ok(Reply(LeaderResponse { header, kv: KeyValue::from(&**leader) }))
+    Ok(Reply(LeaderResponse { header, kv: key_value(leader) }))
 }
 
-/// The leader now, if there is one, then every new leader and every value that it proclaims.
+/// Streams the current leader, if there is one, then every new leader and proclaimed value.
 pub(super) async fn observe(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<LeaderRequest>,
 ) -> Result<Response, EtcdError> {
     let observer = Observer::open(app.coordinator(), request.name.0).await?;
-    let observing = Observing { app: app.clone(), observer, ended: false };
-    let messages = stream::unfold(observing, async |mut observing| {
-        let message = observing.next().await?;
-        Some((message, observing))
+    let state = ObserveStream { app: app.clone(), observer, ended: false };
+    let messages = stream::unfold(state, async |mut state| {
+        let message = state.next().await?;
+        Some((message, state))
     });
     Ok(endless(require_leader::guard(&app, messages)))
 }
 
-struct Observing {
+struct ObserveStream {
     app: App,
     observer: Observer,
     ended: bool,
 }
 
-impl Observing {
-    /// The next message; `None` behind the one that says the server stops.
+impl ObserveStream {
+    /// Returns the next message, or `None` after the final error.
     async fn next(&mut self) -> Option<Bytes> {
         while !self.ended {
             let observed = tokio::select! {
@@ -137,10 +137,10 @@ impl Observing {
                 self.ended = true;
                 return Some(error::STOPPED.streamed().into());
             };
-            // While nobody leads there is nothing to say.
+            // etcd sends nothing while there is no leader.
             if let Some(leader) = observed.leader {
                 let header = self.app.header(observed.revision);
-                return Some(chunk(LeaderResponse { header, kv: KeyValue::from(&*leader) }));
+                return Some(chunk(LeaderResponse { header, kv: key_value(&leader) }));
             }
         }
         None

@@ -1,10 +1,13 @@
-//! Errors as the etcd gateway writes them, in a form that clients of every version read.
+//! etcd's errors, in a JSON form that clients of every etcd version can parse.
 
 use std::borrow::Cow;
 use std::fmt::Display;
 
 use serde::de::DeserializeOwned;
 use serde_json::json;
+
+use crate::error::{CommandError, Failure};
+use crate::store::{Denied, GrantError, LeaseNotFound, RevisionError, TxnError, TxnInvalid};
 
 /// A gRPC status code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,8 +30,8 @@ pub(crate) enum GrpcCode {
 impl GrpcCode {
     pub(crate) const fn status(self) -> u16 {
         match self {
-            // Where etcd says `Unknown` the caller asked for what cannot be, and gets 500. From us it
-            // gets 400: whoever sees a 5xx takes a sound node for a broken one.
+            // etcd maps `Unknown` to 500, although it reports client errors with it. We use 400,
+            // because clients treat a 5xx as a sign of a failed node.
             Self::Unknown | Self::InvalidArgument | Self::FailedPrecondition | Self::OutOfRange => {
                 400
             }
@@ -58,7 +61,7 @@ impl GrpcCode {
     }
 }
 
-/// What a call under `/v3` answers when it fails. Clients compare the texts.
+/// The error of a `/v3` call. Clients match on the message text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EtcdError {
     pub(crate) code: GrpcCode,
@@ -87,19 +90,32 @@ impl EtcdError {
     }
 
     pub(crate) fn with_text(code: GrpcCode, text: impl Display) -> Self {
-        // A parser quotes what it met, and what it met may be long.
+        // A parse error can quote long input.
         let message: String = text.to_string().chars().take(300).collect();
         Self { code, message: Cow::Owned(message) }
     }
 
-    /// The body of a failed call.
+    /// Logs an unexpected error and hides its details from the client.
+    pub(crate) fn internal(error: &(dyn std::error::Error + 'static)) -> Self {
+        tracing::error!(error, "request failed");
+        Self::new(GrpcCode::Internal, "etcdserver: internal error")
+    }
+
+    /// Returns the error with the code `Unknown`, as etcd reports failures of locks, elections and
+    /// the first message of a stream. `Unavailable` is kept, so that the client retries.
+    pub(crate) fn as_unknown(&self) -> Self {
+        let code = if self.code == GrpcCode::Unavailable { self.code } else { GrpcCode::Unknown };
+        Self { code, message: self.message.clone() }
+    }
+
+    /// Returns the body of a failed unary call.
     pub(crate) fn unary(&self) -> Vec<u8> {
-        // Written by hand for the order of its fields, which tests of others compare.
+        // Formatted manually to keep etcd's field order, which client test suites compare.
         let message = json!(self.message);
         format!(r#"{{"error":{message},"code":{},"message":{message}}}"#, self.code as u8).into()
     }
 
-    /// The last message of a broken stream: the fields of 3.5 and of 3.6.
+    /// Returns the last message of a failed stream, with the fields of both etcd 3.5 and 3.6.
     pub(crate) fn streamed(&self) -> Vec<u8> {
         let (code, status, text) = (self.code as u8, self.code.status(), self.code.http_text());
         let message = json!(self.message);
@@ -172,9 +188,93 @@ errors! {
     STOPPED = Unavailable "etcdserver: server stopped";
     TIMED_OUT = Unavailable "etcdserver: request timed out";
     CANCELED = Canceled "etcdserver: request canceled";
-    /// Without a prefix: clients match the bare text.
+    /// This one has no `etcdserver:` prefix, because clients match the bare text.
     DEADLINE_EXCEEDED = DeadlineExceeded "context deadline exceeded";
     INVALID_AUTH_TOKEN = Unauthenticated "etcdserver: invalid auth token";
+}
+
+impl From<Failure> for EtcdError {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Overloaded => TOO_MANY_REQUESTS,
+            Failure::TooLarge { .. } => TOO_LARGE,
+            Failure::DiskFull => NO_SPACE,
+            Failure::NoLeader => NO_LEADER,
+            Failure::Stopped => STOPPED,
+            Failure::Outdated { .. } => Self::with_text(GrpcCode::FailedPrecondition, failure),
+            Failure::Indeterminate => TIMED_OUT,
+            Failure::NotRepeated(repeat) => {
+                unreachable!("the etcd-compatible API has no idempotency keys: {repeat}")
+            }
+            Failure::Denied(denied) => denied.into(),
+        }
+    }
+}
+
+impl<E: std::error::Error + Into<Self>> From<CommandError<E>> for EtcdError {
+    fn from(error: CommandError<E>) -> Self {
+        match error {
+            CommandError::Refused(rejection) => rejection.into(),
+            CommandError::Failed(failure) => failure.into(),
+        }
+    }
+}
+
+impl From<TxnError> for EtcdError {
+    fn from(error: TxnError) -> Self {
+        match error {
+            TxnError::LeaseNotFound(error) => error.into(),
+            TxnError::NothingToKeep => KEY_NOT_FOUND,
+            TxnError::Revision(error) => error.into(),
+            TxnError::NoSpace(_) => NO_SPACE,
+        }
+    }
+}
+
+impl From<Denied> for EtcdError {
+    fn from(denied: Denied) -> Self {
+        match denied {
+            Denied::NoToken | Denied::NoTokenOfFile => USER_EMPTY,
+            Denied::InvalidToken | Denied::NotInFile => INVALID_AUTH_TOKEN,
+            Denied::Forbidden => PERMISSION_DENIED,
+            Denied::Corrupt => CORRUPT,
+        }
+    }
+}
+
+impl From<TxnInvalid> for EtcdError {
+    fn from(error: TxnInvalid) -> Self {
+        match error {
+            TxnInvalid::EmptyKey => EMPTY_KEY,
+            TxnInvalid::TooManyOps { .. } => TOO_MANY_OPS,
+            TxnInvalid::DuplicateKey => DUPLICATE_KEY,
+        }
+    }
+}
+
+impl From<RevisionError> for EtcdError {
+    fn from(error: RevisionError) -> Self {
+        match error {
+            RevisionError::Compacted { .. } => COMPACTED,
+            RevisionError::Future { .. } => FUTURE_REVISION,
+        }
+    }
+}
+
+impl From<LeaseNotFound> for EtcdError {
+    fn from(LeaseNotFound(_): LeaseNotFound) -> Self {
+        LEASE_NOT_FOUND
+    }
+}
+
+impl From<GrantError> for EtcdError {
+    fn from(error: GrantError) -> Self {
+        match error {
+            GrantError::Exists(_) => LEASE_EXISTS,
+            GrantError::TtlTooLarge => TTL_TOO_LARGE,
+            GrantError::NoSpace(_) => NO_SPACE,
+        }
+    }
 }
 
 #[cfg(test)]
@@ -182,7 +282,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failed_call_has_the_fields_of_every_era() {
+    fn error_bodies_have_fields_of_all_etcd_versions() {
         let body = String::from_utf8(LEASE_NOT_FOUND.unary()).unwrap();
         assert_eq!(
             body,

@@ -1,4 +1,4 @@
-//! `GET /health`, as etcd answers it.
+//! `GET /health`, compatible with etcd's health endpoint.
 
 use std::time::Duration;
 
@@ -7,12 +7,12 @@ use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 
 use super::cors;
-use super::require_leader::Unguarded;
-use crate::coordinator::Failure;
+use super::require_leader::EtcdClient;
+use crate::error::Failure;
 use crate::store::{AlarmKind, Snapshot};
 
-/// Probes count no answer as a bad one, and rarely wait longer.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Probes treat a missing response as a failure, and rarely wait longer than this.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Check health
 ///
@@ -30,11 +30,11 @@ const PATIENCE: Duration = Duration::from_secs(2);
         (status = 503, body = String, content_type = "text/plain",
             description = "`health` is `false`, and `reason` gives the cause."),
     ))]
-pub(super) async fn health(Unguarded(app): Unguarded, RawQuery(query): RawQuery) -> Response {
+pub(super) async fn health(EtcdClient(app): EtcdClient, RawQuery(query): RawQuery) -> Response {
     let query = query.unwrap_or_default();
-    let local = asks(&query, "serializable=true");
-    let looked = tokio::time::timeout(PATIENCE, app.read(local)).await;
-    let reason = reason(&query, looked.unwrap_or(Err(Failure::NoLeader)));
+    let local = has_param(&query, "serializable=true");
+    let read = tokio::time::timeout(READ_TIMEOUT, app.read(local)).await;
+    let reason = reason(&query, read.unwrap_or(Err(Failure::NoLeader)));
     let plain = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
     if reason.is_empty() {
         return cors::open((plain, r#"{"health":"true","reason":""}"#).into_response());
@@ -43,17 +43,19 @@ pub(super) async fn health(Unguarded(app): Unguarded, RawQuery(query): RawQuery)
     cors::open((StatusCode::SERVICE_UNAVAILABLE, plain, body).into_response())
 }
 
-fn asks(query: &str, pair: &str) -> bool {
-    query.split('&').any(|asked| asked == pair)
+fn has_param(query: &str, pair: &str) -> bool {
+    query.split('&').any(|param| param == pair)
 }
 
-/// What is wrong; nothing if it is empty.
-fn reason(query: &str, looked: Result<Snapshot, Failure>) -> String {
-    match looked {
-        Ok(store) if store.is_out_of_space() && !asks(query, "exclude=NOSPACE") => {
+/// Returns etcd's reason for a failed check, or an empty string if the node is healthy.
+fn reason(query: &str, read: Result<Snapshot, Failure>) -> String {
+    match read {
+        Ok(store) if store.is_out_of_space() && !has_param(query, "exclude=NOSPACE") => {
             "ALARM NOSPACE".to_owned()
         }
-        Ok(store) if store.has_alarm(AlarmKind::Corrupt) && !asks(query, "exclude=CORRUPT") => {
+        Ok(store)
+            if store.has_alarm(AlarmKind::Corrupt) && !has_param(query, "exclude=CORRUPT") =>
+        {
             "ALARM CORRUPT".to_owned()
         }
         Ok(_) => String::new(),
@@ -73,7 +75,7 @@ mod tests {
     use crate::store::{Command, Stamp, Store};
 
     #[test]
-    fn a_reason_is_said_in_the_words_that_probes_look_for() {
+    fn reason_uses_etcd_texts() {
         let mut store = Store::default();
         assert_eq!(reason("", Ok(store.clone().into())), "");
         let (member, kind, on) = (1, AlarmKind::Corrupt, true);

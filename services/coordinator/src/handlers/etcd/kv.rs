@@ -1,21 +1,22 @@
-//! `/v3/kv/*`.
+//! `/v3/kv/*`: range reads, puts, deletes, transactions and compaction.
 
-use super::super::json_body::{self, JsonBody};
-use super::message::{
-    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderOnly, KeyValue, PutRequest,
+use api::etcd::{
+    CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderOnly, PutRequest,
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
-use super::require_leader::Unguarded;
+
+use super::super::json_body::{self, JsonBody};
+use super::require_leader::EtcdClient;
 use super::response::{LargeReply, Message, Reply};
-use super::{EtcdError, streamed};
+use super::{EtcdError, convert, streamed};
 use crate::store::{Op, OpResult, RangeReads, Txn};
 
 pub(super) async fn range(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<RangeRequest>,
 ) -> Result<LargeReply<RangeResponse>, EtcdError> {
     let serializable = request.serializable;
-    let query = request.query()?;
+    let query = convert::range_query(request)?;
     crate::trace::read(&query.range);
     chassis::budget::mark_read_only();
     let store = app.read(serializable).await?;
@@ -25,7 +26,7 @@ pub(super) async fn range(
     let result = reads.read(&store.mvcc, &query)?;
     let header = app.header(result.revision);
     if reads.is_complete() && json_body::are_few(&result.records) {
-        return Ok(LargeReply::small(RangeResponse::new(header, &result)));
+        return Ok(LargeReply::small(convert::range_response(header, &result)));
     }
     let mut body = JsonBody::default();
     streamed::range(&mut body, header, result, &mut reads);
@@ -33,23 +34,24 @@ pub(super) async fn range(
 }
 
 pub(super) async fn put(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<PutRequest>,
 ) -> Result<Reply<PutResponse>, EtcdError> {
-    let result = app.coordinator().txn(Txn::always(Op::Put(request.put()?))).await?;
+    let result = app.coordinator().txn(Txn::always(Op::Put(convert::put(request)?))).await?;
     let header = app.header(result.revision);
     let prev_kv = result.results.first().and_then(|result| match result {
-        OpResult::Put { previous, .. } => previous.as_deref().map(KeyValue::from),
+        OpResult::Put { previous, .. } => previous.as_deref().map(convert::key_value),
         OpResult::Range(_) | OpResult::Delete { .. } | OpResult::Txn(_) => None,
     });
     Ok(Reply(PutResponse { header, prev_kv }))
 }
 
 pub(super) async fn delete_range(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<DeleteRangeRequest>,
 ) -> Result<LargeReply<DeleteRangeResponse>, EtcdError> {
-    let mut result = app.coordinator().txn(Txn::always(Op::Delete(request.delete()?))).await?;
+    let mut result =
+        app.coordinator().txn(Txn::always(Op::Delete(convert::delete(request)?))).await?;
     let header = app.header(result.revision);
     let Some(OpResult::Delete { deleted, previous, .. }) = result.results.pop() else {
         unreachable!("a delete operation returns a delete result")
@@ -60,11 +62,11 @@ pub(super) async fn delete_range(
 }
 
 pub(super) async fn txn(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<TxnRequest>,
 ) -> Result<LargeReply<TxnResponse>, EtcdError> {
     let serializable = request.is_serializable();
-    let txn = request.txn()?;
+    let txn = convert::txn(request)?;
     txn.check(app.max_txn_ops())?;
     if txn.is_read_only() {
         chassis::budget::mark_read_only();
@@ -79,7 +81,7 @@ pub(super) async fn txn(
     };
     let (header, revision) = (app.header(result.revision), result.revision);
     if json_body::is_small(&result, &reads) {
-        return Ok(LargeReply::small(TxnResponse::new(header, &result)));
+        return Ok(LargeReply::small(convert::txn_response(header, &result)));
     }
     let mut body = JsonBody::default();
     streamed::txn(&mut body, header, result, &mut reads);
@@ -87,9 +89,9 @@ pub(super) async fn txn(
 }
 
 pub(super) async fn compaction(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<CompactionRequest>,
 ) -> Result<Reply<HeaderOnly>, EtcdError> {
-    app.coordinator().compact(request.revision()).await?;
+    app.coordinator().compact(convert::revision(request.revision).unwrap_or_default()).await?;
     Ok(Reply(HeaderOnly { header: app.header_now().await }))
 }

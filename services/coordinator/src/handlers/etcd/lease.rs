@@ -1,7 +1,10 @@
-//! `/v3/lease/*` and its second names under `/v3/kv/lease/`.
+//! `/v3/lease/*` and its aliases under `/v3/kv/lease/`.
 
-use std::collections::VecDeque;
-
+use api::etcd::{
+    Blob, HeaderOnly, Int, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse,
+    LeaseLeasesResponse, LeaseRequest, LeaseStatus, LeaseTimeToLiveRequest,
+    LeaseTimeToLiveResponse,
+};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -11,21 +14,16 @@ use super::super::App;
 use super::super::json_body::{Brackets, JsonBody};
 use super::EtcdError;
 use super::error;
-use super::message::codec::{Blob, Int};
-use super::message::{
-    HeaderOnly, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseLeasesResponse,
-    LeaseRequest, LeaseStatus, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-};
-use super::request_stream::Documents;
-use super::require_leader::{self, Unguarded};
+use super::request_stream::RequestStream;
+use super::require_leader::{self, EtcdClient};
 use super::response::{LargeReply, Message, Reply, chunk, live};
-use crate::coordinator::CommandError;
+use crate::error::CommandError;
 use crate::store::{LeaseId, Snapshot};
 
-/// What etcd raises shorter TTLs to, at its default election timeout.
+/// etcd's minimum TTL at its default election timeout. Shorter TTLs are raised to it.
 const MIN_TTL_SECONDS: i64 = 2;
 
-/// The current state, for any client with valid credentials.
+/// Returns a linearizable snapshot if the client has valid credentials.
 async fn authenticated(app: &App) -> Result<Snapshot, EtcdError> {
     let store = app.coordinator().snapshot().await?;
     app.coordinator().user(&store)?;
@@ -33,7 +31,7 @@ async fn authenticated(app: &App) -> Result<Snapshot, EtcdError> {
 }
 
 pub(super) async fn grant(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<LeaseGrantRequest>,
 ) -> Result<Reply<LeaseGrantResponse>, EtcdError> {
     let ttl = request.ttl.0.max(MIN_TTL_SECONDS).unsigned_abs();
@@ -44,10 +42,10 @@ pub(super) async fn grant(
 }
 
 pub(super) async fn revoke(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<LeaseRequest>,
 ) -> Result<Reply<HeaderOnly>, EtcdError> {
-    if app.coordinator().asks() {
+    if app.coordinator().requires_auth() {
         // The store checks only the lease's keys, and a lease may have none.
         authenticated(&app).await?;
     }
@@ -56,7 +54,7 @@ pub(super) async fn revoke(
 }
 
 pub(super) async fn time_to_live(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<LeaseTimeToLiveRequest>,
 ) -> Result<LargeReply<LeaseTimeToLiveResponse>, EtcdError> {
     let id = LeaseId(request.id.0);
@@ -75,7 +73,7 @@ pub(super) async fn time_to_live(
         response.ttl = Int(remaining.cast_signed());
         response.granted_ttl = Int(lease.ttl_seconds.cast_signed());
         if request.keys {
-            app.may_see_keys(&store, lease)?;
+            app.may_read_lease_keys(&store, lease)?;
             let (mut body, keys) = (JsonBody::default(), lease.keys.clone().into_iter().map(Blob));
             body.unclosed(&response, "}");
             body.optional_items(Brackets::array(r#","keys":["#), keys).text("}");
@@ -86,7 +84,7 @@ pub(super) async fn time_to_live(
 }
 
 pub(super) async fn leases(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
 ) -> Result<LargeReply<LeaseLeasesResponse>, EtcdError> {
     let store = authenticated(&app).await?;
     let leases =
@@ -97,68 +95,69 @@ pub(super) async fn leases(
     Ok(LargeReply::streamed(&app, store.revision(), body))
 }
 
-/// One answer per document, as they come; the response ends when the request does, because
-/// clients read to the end.
-pub(super) async fn keep_alive(Unguarded(app): Unguarded, request: Request) -> Response {
-    let mut documents = Documents::new(request.into_body(), app.max_request_bytes());
+/// Sends one response per request message. The response stream ends with the request stream,
+/// because clients read it to the end.
+pub(super) async fn keep_alive(EtcdClient(app): EtcdClient, request: Request) -> Response {
+    let mut documents = RequestStream::new(request.into_body(), app.max_request_bytes());
     let first = match documents.first::<LeaseRequest>(&app).await {
         Ok(first) => first,
         Err(error) => return error.into_response(),
     };
     // As in etcd, a renewal needs no user, but a node with a tokens file requires credentials. They
     // are checked once, because a stream may outlive the token of a user.
-    if app.inner.wants_tokens
+    if app.inner.has_tokens_file
         && let Err(error) = authenticated(&app).await
     {
         return error.into_response();
     }
-    let waiting = first.into_iter().collect();
-    let turns = KeepAlives { app: app.clone(), documents, waiting, ended: false };
-    let messages = stream::unfold(turns, async |mut turns| {
-        let answer = turns.next().await?;
-        Some((answer, turns))
+
+    let state = KeepAliveStream { app: app.clone(), documents, first, ended: false };
+    let messages = stream::unfold(state, async |mut state| {
+        let response = state.next().await?;
+        Some((response, state))
     });
     live(require_leader::guard(&app, messages))
 }
 
-struct KeepAlives {
+struct KeepAliveStream {
     app: App,
-    documents: Documents,
-    waiting: VecDeque<LeaseRequest>,
+    documents: RequestStream,
+    first: Option<LeaseRequest>,
     ended: bool,
 }
 
-impl KeepAlives {
+impl KeepAliveStream {
     async fn next(&mut self) -> Option<Bytes> {
         if self.ended {
             return None;
         }
-        let request = match self.waiting.pop_front() {
+        let request = match self.first.take() {
             Some(request) => Ok(Some(request)),
             None => tokio::select! {
                 () = self.app.draining().cancelled() => Err(error::STOPPED),
                 next = self.documents.next() => next,
             },
         };
-        let answer = match request {
-            Ok(Some(request)) => answer(&self.app, request).await,
+        let response = match request {
+            Ok(Some(request)) => renew(&self.app, request).await,
             Ok(None) => return None,
             Err(error) => Err(error),
         };
-        Some(answer.unwrap_or_else(|error| {
+        Some(response.unwrap_or_else(|error| {
             self.ended = true;
             error.streamed().into()
         }))
     }
 }
 
-async fn answer(app: &App, request: LeaseRequest) -> Result<Bytes, EtcdError> {
+async fn renew(app: &App, request: LeaseRequest) -> Result<Bytes, EtcdError> {
     let coordinator = app.coordinator();
-    // Read before the renewal: whoever sees a revocation must not see it undone by an older one.
+    // Read the revision before the renewal, so that a successful renewal never reports a revision
+    // later than the lease's revocation.
     let revision = coordinator.snapshot().await?.revision();
     let ttl = match coordinator.keep_alive(LeaseId(request.id.0)).await {
         Ok(lease) => lease.ttl_seconds,
-        Err(CommandError::Refused(_gone)) => 0,
+        Err(CommandError::Refused(_not_found)) => 0,
         Err(CommandError::Failed(failure)) => return Err(failure.into()),
     };
     let ttl = Int(ttl.cast_signed());

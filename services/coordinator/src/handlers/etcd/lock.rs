@@ -1,41 +1,44 @@
-//! `/v3/lock/*`.
+//! `/v3/lock/*`: etcd's lock service.
 //!
-//! These calls, and elections, are clients inside the server in etcd: whatever fails below them
-//! they report as unknown (2), in the words of what failed.
+//! etcd implements locks and elections with an in-process client, and so reports their failures
+//! with the code `Unknown` (2) and the text of the underlying error.
+
+use api::etcd::{Blob, HeaderOnly, LockRequest, LockResponse, UnlockRequest};
 
 use super::EtcdError;
 use super::error::{self, GrpcCode};
-use super::message::codec::Blob;
-use super::message::{HeaderOnly, LockRequest, LockResponse, UnlockRequest};
-use super::require_leader::Unguarded;
+use super::require_leader::EtcdClient;
 use super::response::{Message, Reply};
-use crate::locks::wait_queue::{Patience, TurnError};
+use crate::locks::wait_queue::{AcquireError, WaitLimit};
 use crate::store::{Delete, Enqueue, EnqueueError, KeyRange, LeaseId, Op, Txn};
 
-/// What a lease lasts that is made for a caller without one. Nobody renews it.
+/// The TTL of the lease that the server grants if the client passes none. It is not renewed.
 pub(super) const SESSION_TTL_SECONDS: u64 = 60;
 
 const SESSION_EXPIRED: EtcdError = EtcdError::new(GrpcCode::Unknown, "mutex: session is expired");
 
-/// Blocks until the lock is the caller's.
+/// Waits until the client holds the lock.
 pub(super) async fn lock(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<LockRequest>,
 ) -> Result<Reply<LockResponse>, EtcdError> {
-    let ask = Enqueue {
+    let enqueue = Enqueue {
         name: request.name.0,
         value: bytes::Bytes::new(),
         lease: LeaseId(request.lease.0),
         ttl_seconds: SESSION_TTL_SECONDS,
         replace: false,
     };
-    let turn = app.line().turn(None, ask, Patience::Endless).await?;
-    Ok(Reply(LockResponse { header: app.header(turn.revision), key: Blob(turn.place.key) }))
+    let acquired = app.wait_queue().acquire(None, enqueue, WaitLimit::Unlimited).await?;
+    Ok(Reply(LockResponse {
+        header: app.header(acquired.revision),
+        key: Blob(acquired.waiter.key),
+    }))
 }
 
-/// A plain delete: a lock that is not there is unlocked.
+/// Deletes the lock's key. This also succeeds if the key does not exist.
 pub(super) async fn unlock(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<UnlockRequest>,
 ) -> Result<Reply<HeaderOnly>, EtcdError> {
     if request.key.0.is_empty() {
@@ -46,16 +49,16 @@ pub(super) async fn unlock(
     Ok(Reply(HeaderOnly { header: app.header(result.revision) }))
 }
 
-impl From<TurnError> for EtcdError {
-    fn from(error: TurnError) -> Self {
+impl From<AcquireError> for EtcdError {
+    fn from(error: AcquireError) -> Self {
         match error {
-            TurnError::Refused(EnqueueError::LeaseNotFound(error)) => {
+            AcquireError::Refused(EnqueueError::LeaseNotFound(error)) => {
                 Self::from(error).as_unknown()
             }
-            TurnError::Refused(EnqueueError::Grant(error)) => Self::from(error),
-            TurnError::Failed(failure) => failure.into(),
-            TurnError::Held { .. } => error::DEADLINE_EXCEEDED,
-            TurnError::Ended(_) => SESSION_EXPIRED,
+            AcquireError::Refused(EnqueueError::Grant(error)) => Self::from(error),
+            AcquireError::Failed(failure) => failure.into(),
+            AcquireError::Held { .. } => error::DEADLINE_EXCEEDED,
+            AcquireError::Ended(_) => SESSION_EXPIRED,
         }
     }
 }

@@ -1,5 +1,10 @@
-//! `/v3/maintenance/*`.
+//! `/v3/maintenance/*`: status, alarms, hashes, backups and leadership transfer.
 
+use api::etcd::{
+    Alarm, AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, Blob, DowngradeAction,
+    DowngradeRequest, Empty, Enum, HashKvRequest, HashKvResponse, HashResponse, Int,
+    MoveLeaderRequest, SnapshotResponse, StatusResponse, Uint,
+};
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::RawQuery;
@@ -10,19 +15,15 @@ use raft_node::MemberRequest;
 
 use super::super::{App, ETCD_VERSION, audit, snapshot};
 use super::EtcdError;
-use super::error;
-use super::message::codec::{Blob, Enum, Int, Uint};
-use super::message::{
-    Alarm, AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, DowngradeAction,
-    DowngradeRequest, Empty, HashKvRequest, HashKvResponse, HashResponse, MoveLeaderRequest,
-    SnapshotResponse, StatusResponse,
-};
-use super::require_leader::Unguarded;
+use super::require_leader::EtcdClient;
 use super::response::{Message, Reply, chunk, success};
-use crate::backup::BackupRefused;
-use crate::store::{AlarmKind, Revision, Snapshot, Store};
+use super::{convert, error};
+use crate::backup::BackupStartError;
+use crate::store::{AlarmKind, Snapshot, Store};
 
-pub(super) async fn status(Unguarded(app): Unguarded) -> Result<Reply<StatusResponse>, EtcdError> {
+pub(super) async fn status(
+    EtcdClient(app): EtcdClient,
+) -> Result<Reply<StatusResponse>, EtcdError> {
     let store = app.read(true).await?;
     let applied = app.coordinator().applied_index();
     let group = app.coordinator().status().await?;
@@ -42,22 +43,22 @@ pub(super) async fn status(Unguarded(app): Unguarded) -> Result<Reply<StatusResp
 }
 
 pub(super) async fn alarm(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<AlarmRequest>,
-) -> Result<(Option<Extension<audit::Look>>, Reply<AlarmResponse>), EtcdError> {
+) -> Result<(Option<Extension<audit::ReadOnly>>, Reply<AlarmResponse>), EtcdError> {
     let (member, alarm) = (request.member_id.0, request.alarm.0);
-    let named = AlarmMember { member_id: Uint(member), alarm: Enum(alarm) };
-    let listed = match (request.action.0, alarm.kind()) {
+    let requested = AlarmMember { member_id: Uint(member), alarm: Enum(alarm) };
+    let listed = match (request.action.0, convert::alarm_kind(alarm)) {
         (AlarmAction::Get, _) => None,
         (AlarmAction::Activate, Some(kind)) => {
-            app.coordinator().raise_alarm(member, kind, true).await?;
-            Some(vec![named])
+            app.coordinator().set_alarm(member, kind, true).await?;
+            Some(vec![requested])
         }
         (AlarmAction::Deactivate, Some(kind)) => {
-            let changed = app.coordinator().raise_alarm(member, kind, false).await?;
-            Some(if changed { vec![named] } else { Vec::new() })
+            let changed = app.coordinator().set_alarm(member, kind, false).await?;
+            Some(if changed { vec![requested] } else { Vec::new() })
         }
-        // `NONE` is no alarm: there is nothing to change.
+        // The type `NONE` changes nothing.
         (AlarmAction::Activate | AlarmAction::Deactivate, None) => Some(Vec::new()),
     };
     if let Some(alarms) = listed {
@@ -66,39 +67,40 @@ pub(super) async fn alarm(
     let store = app.coordinator().snapshot().await?;
     let alarms = alarms(&app, &store, alarm);
     let listed = Reply(AlarmResponse { header: app.header(store.revision()), alarms });
-    Ok((Some(Extension(audit::Look)), listed))
+    Ok((Some(Extension(audit::ReadOnly)), listed))
 }
 
-/// What was raised, and what this node finds itself. `Alarm::None` lists every kind.
-fn alarms(app: &App, store: &Store, wanted: Alarm) -> Vec<AlarmMember> {
-    let found = (store.is_out_of_space() && !store.has_alarm(AlarmKind::NoSpace))
-        .then(|| (app.identity().member_id, AlarmKind::NoSpace));
+/// Returns the active alarms, including this node's automatic NOSPACE. `Alarm::None` lists every
+/// kind.
+fn alarms(app: &App, store: &Store, filter: Alarm) -> Vec<AlarmMember> {
+    let automatic = (store.is_out_of_space() && !store.has_alarm(AlarmKind::NoSpace))
+        .then(|| (app.member_id(), AlarmKind::NoSpace));
     store
         .alarms()
-        .chain(found)
+        .chain(automatic)
         .map(|(member, kind)| AlarmMember {
             member_id: Uint(member),
-            alarm: Enum(Alarm::from(kind)),
+            alarm: Enum(convert::alarm(kind)),
         })
-        .filter(|member| wanted == Alarm::None || wanted == member.alarm.0)
+        .filter(|member| filter == Alarm::None || filter == member.alarm.0)
         .collect()
 }
 
-/// Memory is given back as it becomes free: there is nothing to do.
-pub(super) async fn defragment(Unguarded(app): Unguarded) -> Result<Reply<Empty>, EtcdError> {
-    administered(&app).await?;
+/// Does nothing, because the store does not fragment.
+pub(super) async fn defragment(EtcdClient(app): EtcdClient) -> Result<Reply<Empty>, EtcdError> {
+    admin_snapshot(&app).await?;
     Ok(Reply(Empty {}))
 }
 
-/// The newest state, for whoever may do everything.
-pub(super) async fn administered(app: &App) -> Result<Snapshot, EtcdError> {
+/// Returns a linearizable snapshot if the caller is an administrator.
+pub(super) async fn admin_snapshot(app: &App) -> Result<Snapshot, EtcdError> {
     let store = app.coordinator().snapshot().await?;
     app.coordinator().may_administer(&store)?;
     Ok(store)
 }
 
-pub(super) async fn hash(Unguarded(app): Unguarded) -> Result<Reply<HashResponse>, EtcdError> {
-    let store = administered(&app).await?;
+pub(super) async fn hash(EtcdClient(app): EtcdClient) -> Result<Reply<HashResponse>, EtcdError> {
+    let store = admin_snapshot(&app).await?;
     let header = app.header(store.revision());
     let hash = tokio::task::spawn_blocking(move || store.digest())
         .await
@@ -107,13 +109,13 @@ pub(super) async fn hash(Unguarded(app): Unguarded) -> Result<Reply<HashResponse
 }
 
 pub(super) async fn hash_kv(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<HashKvRequest>,
 ) -> Result<Reply<HashKvResponse>, EtcdError> {
-    let store = administered(&app).await?;
+    let store = admin_snapshot(&app).await?;
     let header = app.header(store.revision());
-    let revision = u64::try_from(request.revision.0).ok().filter(|revision| *revision > 0);
-    let hashed = tokio::task::spawn_blocking(move || store.mvcc.keys_hash(revision.map(Revision)))
+    let revision = convert::revision(request.revision);
+    let hashed = tokio::task::spawn_blocking(move || store.mvcc.keys_hash(revision))
         .await
         .map_err(|error| EtcdError::internal(&error))??;
     Ok(Reply(HashKvResponse {
@@ -127,45 +129,43 @@ pub(super) async fn hash_kv(
 /// Streams a backup for `quartet-coordinator restore`. Unlike etcd, which returns any member's
 /// local state, it needs a quorum unless the query has `stale=true`.
 pub(super) async fn snapshot(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     RawQuery(query): RawQuery,
 ) -> Result<Response, EtcdError> {
     let started = snapshot::start(&app, snapshot::freshness(query.as_deref())?).await;
-    let backup = started.map_err(|refused| match refused {
-        BackupRefused::TooMany => error::TOO_MANY_REQUESTS,
-        BackupRefused::NotCaughtUp | BackupRefused::NoData => {
-            let text = format!("{}: {refused}", error::NO_LEADER.message);
+    let backup = started.map_err(|cause| match cause {
+        BackupStartError::TooMany => error::TOO_MANY_REQUESTS,
+        BackupStartError::NotCaughtUp | BackupStartError::NoData => {
+            let text = format!("{}: {cause}", error::NO_LEADER.message);
             EtcdError::with_text(error::NO_LEADER.code, text)
         }
-        BackupRefused::Coordinator(failure) => failure.into(),
-        BackupRefused::Failed(_) | BackupRefused::Log(_) => EtcdError::internal(&refused),
+        BackupStartError::Coordinator(failure) => failure.into(),
+        BackupStartError::Failed(_) | BackupStartError::Log(_) => EtcdError::internal(&cause),
     })?;
-    let messages = snapshot::pieces(&app, backup).map(|piece| {
-        let piece = piece?;
-        let (remaining_bytes, blob) = (Uint(piece.remaining), Blob(piece.bytes));
+    let messages = snapshot::chunks(&app, backup).map(|part| {
+        let part = part?;
+        let (remaining_bytes, blob) = (Uint(part.remaining), Blob(part.bytes));
         Ok::<_, crate::backup::Interrupted>(chunk(SnapshotResponse { remaining_bytes, blob }))
     });
     Ok(success(Body::from_stream(messages)).into_response())
 }
 
 pub(super) async fn transfer_leadership(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<MoveLeaderRequest>,
 ) -> Result<Reply<Empty>, EtcdError> {
-    administered(&app).await?;
+    admin_snapshot(&app).await?;
     let to = NodeId(request.target_id.0);
-    match app.members().ask(&MemberRequest::Transfer { to }).await {
-        Ok(_changed) => Ok(Reply(Empty {})),
-        Err(error) => Err(error.into()),
-    }
+    app.members().change(&MemberRequest::Transfer { to }).await?;
+    Ok(Reply(Empty {}))
 }
 
-/// There is no older format of ours that a running cluster could go back to.
+/// Always fails, because there is no older format to downgrade to.
 pub(super) async fn downgrade(
-    Unguarded(app): Unguarded,
+    EtcdClient(app): EtcdClient,
     Message(request): Message<DowngradeRequest>,
 ) -> Result<Reply<Empty>, EtcdError> {
-    administered(&app).await?;
+    admin_snapshot(&app).await?;
     if request.action.0 == DowngradeAction::Cancel {
         return Err(error::NO_DOWNGRADE);
     }

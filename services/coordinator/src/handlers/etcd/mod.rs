@@ -1,18 +1,19 @@
-//! The face of an etcd: its v3 JSON gateway under `/v3` (and `/v3beta`), and `/health`.
+//! The etcd-compatible API: etcd's v3 JSON gateway under `/v3` and `/v3beta`, and `/health`.
 //!
-//! Byte-compatible with what clients look at: no field that is zero, 64-bit integers as strings,
-//! errors with the codes and texts of etcd, streams of one JSON document per chunk. Requests are
-//! never refused for their content type.
+//! Responses match etcd's byte for byte where clients depend on it: zero fields are omitted, 64-bit
+//! integers are strings, errors have etcd's codes and texts, and a stream sends one JSON document
+//! per chunk. The content type of a request is ignored. The messages are in [`api::etcd`].
 //!
-//! Stricter than etcd: a transaction in which one nested transaction puts a key and a later one
-//! deletes it is refused as a duplicate key, for a key changes once per revision. A password that
-//! is hashed already (`hashedPassword`) is refused, for nobody could log in with it here.
+//! It is stricter than etcd in two cases. A key changes once per revision, so a put in one nested
+//! transaction and a delete of that key in a later one is rejected as a duplicate key.
+//! `hashedPassword` is rejected, because this server cannot verify etcd's hashes.
 //!
-//! **Invariant:** no answer in here is a problem document.
+//! **Invariant:** this API never responds with a problem document.
 
 mod auth;
 mod call;
 mod cluster;
+mod convert;
 pub(super) mod cors;
 mod election;
 mod error;
@@ -21,7 +22,6 @@ mod kv;
 mod lease;
 mod lock;
 mod maintenance;
-mod message;
 mod openapi;
 mod operation_docs;
 mod rejection;
@@ -33,44 +33,44 @@ mod streamed;
 mod watch;
 mod watcher;
 
+use api::etcd::{
+    Empty, LeaderRequest, LeaderResponse, LeaseKeepAliveResponse, LeaseRequest, SnapshotResponse,
+    WatchRequest, WatchResponse,
+};
 use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use chassis::RouteTable;
-use chassis::bounds::Own;
+use chassis::limit_overrides::LimitOverride;
 
 use super::{App, audit};
 use call::{Call, call, fast, stream};
 pub(crate) use error::EtcdError;
-use message::{
-    Empty, LeaderRequest, LeaderResponse, LeaseKeepAliveResponse, LeaseRequest, SnapshotResponse,
-    WatchRequest, WatchResponse,
-};
-pub(super) use openapi::described;
-pub(crate) use rejection::faces;
+pub(super) use openapi::document;
+pub(crate) use rejection::error_formats;
 
-/// Streams of requests, each of which is bounded, and waits that end with the caller, its lease or
-/// the drain.
-pub(crate) const BOUNDS: &[(&str, Own)] = &[
-    ("/v3/watch", Own::Length),
-    ("/v3beta/watch", Own::Length),
-    ("/v3/lease/keepalive", Own::Length),
-    ("/v3beta/lease/keepalive", Own::Length),
-    ("/v3/lock/lock", Own::Time),
-    ("/v3beta/lock/lock", Own::Time),
-    ("/v3/election/campaign", Own::Time),
-    ("/v3beta/election/campaign", Own::Time),
+/// Routes that are exempt from a chassis limit. Request streams limit each message instead of the
+/// body. Waits end with the client, its lease or the drain instead of the request timeout.
+pub(crate) const LIMIT_OVERRIDES: &[(&str, LimitOverride)] = &[
+    ("/v3/watch", LimitOverride::Length),
+    ("/v3beta/watch", LimitOverride::Length),
+    ("/v3/lease/keepalive", LimitOverride::Length),
+    ("/v3beta/lease/keepalive", LimitOverride::Length),
+    ("/v3/lock/lock", LimitOverride::Time),
+    ("/v3beta/lock/lock", LimitOverride::Time),
+    ("/v3/election/campaign", LimitOverride::Time),
+    ("/v3beta/election/campaign", LimitOverride::Time),
 ];
 
-/// Whole paths rather than nested ones: nesting takes every request apart and puts it together
-/// again.
+/// Registers each route by its full path, because a nested router rewrites the URI of every
+/// request.
 pub(crate) fn routes(app: &App) -> RouteTable<App> {
     let health = get(health::health).options(preflight).fallback(health::only_get);
     let routes = RouteTable::new().route("/health", health);
     calls().fold(routes, |routes, (path, Call { method, fast, .. })| {
         let method = match AUDITED.contains(&path) {
-            true => method.layer(from_fn_with_state(app.clone(), audit::note)),
+            true => method.layer(from_fn_with_state(app.clone(), audit::log)),
             false => method,
         };
         let routes = routes.route(&format!("/v3beta{path}"), method.clone());
@@ -81,7 +81,7 @@ pub(crate) fn routes(app: &App) -> RouteTable<App> {
     })
 }
 
-/// What only administrators do, and what changes something.
+/// The administrative calls that change state.
 const AUDITED: &[&str] = &[
     "/kv/compaction",
     "/cluster/member/add",
@@ -109,10 +109,10 @@ const AUDITED: &[&str] = &[
 type Route = (&'static str, Call);
 
 fn calls() -> impl Iterator<Item = Route> {
-    [keys(), cluster_calls(), turns(), users()].into_iter().flatten()
+    [kv_calls(), cluster_calls(), lock_calls(), auth_calls()].into_iter().flatten()
 }
 
-fn keys() -> Vec<Route> {
+fn kv_calls() -> Vec<Route> {
     vec![
         fast("/v3/kv/range", kv::range),
         fast("/v3/kv/put", kv::put),
@@ -149,7 +149,7 @@ fn cluster_calls() -> Vec<Route> {
     ]
 }
 
-fn turns() -> Vec<Route> {
+fn lock_calls() -> Vec<Route> {
     vec![
         ("/lock/lock", call(lock::lock)),
         ("/lock/unlock", call(lock::unlock)),
@@ -161,7 +161,7 @@ fn turns() -> Vec<Route> {
     ]
 }
 
-fn users() -> Vec<Route> {
+fn auth_calls() -> Vec<Route> {
     vec![
         ("/auth/enable", call(auth::enable)),
         ("/auth/disable", call(auth::disable)),
@@ -183,7 +183,7 @@ fn users() -> Vec<Route> {
     ]
 }
 
-/// A browser asks first whether a page may.
+/// Responds to a CORS preflight request.
 pub(super) async fn preflight() -> Response {
     cors::open(StatusCode::OK.into_response())
 }

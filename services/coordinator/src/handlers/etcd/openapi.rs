@@ -1,4 +1,4 @@
-//! What `/openapi.json` says of this face: every one of its calls, with its messages.
+//! The OpenAPI description of the etcd-compatible API.
 
 use utoipa::ToSchema;
 use utoipa::openapi::path::{HttpMethod, Operation};
@@ -12,11 +12,11 @@ use super::operation_docs::{OPERATION_DOCS, OperationDoc};
 use super::{calls, health};
 
 const TAG: &str = "etcd";
-/// The native face has messages of the same names: those of this one begin with this.
-const OURS: &str = "Etcd";
+/// Prefix of this API's schema names, because the native API has types of the same names.
+const SCHEMA_PREFIX: &str = "Etcd";
 const SCHEMAS: &str = "#/components/schemas/";
 
-/// The schemas of a call, and which of them are its request and its response.
+/// The schemas of a call, and the names of its request and response.
 pub(super) struct Messages {
     schemas: Vec<(String, RefOr<Schema>)>,
     request: String,
@@ -31,7 +31,7 @@ impl Messages {
         Self { schemas, request, response, is_stream: false }
     }
 
-    /// The answer is lines, each with an `R` or with the failure that ends them.
+    /// Describes a call whose response is a stream of lines, each with an `R` or a final error.
     pub(super) fn streamed<Q: ToSchema, R: ToSchema>() -> Self {
         let Self { mut schemas, request, response: result, .. } = Self::of::<Q, R>();
         let failure = add::<StreamFailure>(&mut schemas);
@@ -57,7 +57,10 @@ fn add<T: ToSchema>(schemas: &mut Vec<(String, RefOr<Schema>)>) -> String {
 
 /// An error in the format of etcd's JSON gateway.
 #[derive(ToSchema)]
-#[expect(dead_code, reason = "it is written by hand, for the order of its fields")]
+#[expect(
+    dead_code,
+    reason = "only a schema: the JSON is formatted manually to keep etcd's field order"
+)]
 struct Failure {
     /// Same as `message`, for older clients.
     error: String,
@@ -69,7 +72,10 @@ struct Failure {
 
 /// The error that ends a stream, with the fields of both etcd 3.5 and 3.6.
 #[derive(ToSchema)]
-#[expect(dead_code, reason = "it is written by hand, for the order of its fields")]
+#[expect(
+    dead_code,
+    reason = "only a schema: the JSON is formatted manually to keep etcd's field order"
+)]
 struct StreamFailure {
     /// gRPC status code.
     grpc_code: u32,
@@ -83,8 +89,8 @@ struct StreamFailure {
     message: String,
 }
 
-/// The paths under `/v3`. Those under `/v3beta` are the same.
-pub(in crate::handlers) fn described() -> OpenApi {
+/// Describes the paths under `/v3`. Those under `/v3beta` are identical and are omitted.
+pub(in crate::handlers) fn document() -> OpenApi {
     let mut paths = PathsBuilder::new().path_from::<health::__path_health>().build();
     let mut schemas = Vec::new();
     add::<Failure>(&mut schemas);
@@ -98,23 +104,25 @@ pub(in crate::handlers) fn described() -> OpenApi {
     }
     let mut document = OpenApi::new(Info::default(), paths);
     let mut components = Components::new();
-    components.schemas = schemas.into_iter().map(renamed).collect();
+    components.schemas =
+        schemas.into_iter().map(|(name, schema)| add_prefix(&name, schema)).collect();
     document.components = Some(components);
     document
 }
 
 fn operation(messages: &Messages, doc: Option<&OperationDoc>) -> Operation {
-    let content = |name: &str| Content::new(Some(Ref::from_schema_name(format!("{OURS}{name}"))));
+    let content =
+        |name: &str| Content::new(Some(Ref::from_schema_name(format!("{SCHEMA_PREFIX}{name}"))));
     let response = |description: &str, name: &str| {
         Response::builder().description(description).content(JSON, content(name)).build()
     };
-    let answer = if messages.is_stream {
+    let success = if messages.is_stream {
         "A stream of JSON documents, one per line. In HTTP/1.1, each is one chunk."
     } else {
         "The request succeeded."
     };
     let responses = Responses::builder()
-        .response("200", response(answer, &messages.response))
+        .response("200", response(success, &messages.response))
         .response("default", response("An error with a gRPC status code.", "Failure"));
     let mut request = content(&messages.request);
     request.example = doc.and_then(|doc| serde_json::from_str(doc.example).ok());
@@ -129,10 +137,10 @@ fn operation(messages: &Messages, doc: Option<&OperationDoc>) -> Operation {
 
 const JSON: &str = "application/json";
 
-fn renamed((name, schema): (String, RefOr<Schema>)) -> (String, RefOr<Schema>) {
+fn add_prefix(name: &str, schema: RefOr<Schema>) -> (String, RefOr<Schema>) {
     let text = serde_json::to_string(&schema).unwrap_or_default();
-    let text = text.replace(SCHEMAS, &format!("{SCHEMAS}{OURS}"));
-    (format!("{OURS}{name}"), serde_json::from_str(&text).unwrap_or(schema))
+    let text = text.replace(SCHEMAS, &format!("{SCHEMAS}{SCHEMA_PREFIX}"));
+    (format!("{SCHEMA_PREFIX}{name}"), serde_json::from_str(&text).unwrap_or(schema))
 }
 
 #[cfg(test)]
@@ -155,8 +163,8 @@ mod tests {
     }
 
     #[test]
-    fn every_call_is_described_with_its_messages() {
-        let document = serde_json::to_value(described()).unwrap();
+    fn every_call_is_described_with_its_schemas() {
+        let document = serde_json::to_value(document()).unwrap();
         let schemas = &document["components"]["schemas"];
         for (path, ..) in calls() {
             let call = &document["paths"][format!("/v3{path}")]["post"];
@@ -173,8 +181,8 @@ mod tests {
         assert!(document["paths"]["/health"]["get"].is_object());
         let mut found = BTreeSet::new();
         refs(&document, &mut found);
-        let is_there = |to: &String| schemas[to.strip_prefix(SCHEMAS).unwrap()].is_object();
-        let missing: Vec<_> = found.iter().filter(|to| !is_there(to)).collect();
+        let is_defined = |to: &String| schemas[to.strip_prefix(SCHEMAS).unwrap()].is_object();
+        let missing: Vec<_> = found.iter().filter(|to| !is_defined(to)).collect();
         assert!(missing.is_empty(), "{missing:?}");
         let key = &schemas["EtcdPutRequest"]["properties"]["key"];
         assert_eq!(key["$ref"], format!("{SCHEMAS}EtcdBlob"));

@@ -1,10 +1,11 @@
-//! What is refused before a handler runs, or while its body is read, in the form of this face.
+//! Renders the chassis's rejections as etcd errors. They occur before a handler runs or while it
+//! reads the body.
 
 use api::problem::{Code, ProblemDetails};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use chassis::budget;
-use chassis::faces::Render;
+use chassis::error_formats::Render;
 use chassis::problem::Problem;
 
 use super::cors;
@@ -12,9 +13,9 @@ use super::error::{self, EtcdError, GrpcCode};
 use super::response::{METHOD_NOT_ALLOWED, NOT_FOUND, text};
 use crate::config::Config;
 
-/// Where problems look like an etcd's. What is refused before it is known whose page asks is shown
-/// to none, unless it is to all.
-pub(crate) fn faces(config: &Config) -> [(&'static str, Render); 2] {
+/// Returns the error format for each etcd path prefix. An early rejection precedes the origin
+/// check, so it allows cross-origin reads only if `access.origins` lists no specific origins.
+pub(crate) fn error_formats(config: &Config) -> [(&'static str, Render); 2] {
     let is_open = !config.access.lists_origins();
     let render = if is_open { render } else { |details: &_| cors::closed(render(details)) };
     [("/v3", render), ("/v3beta", render)]
@@ -45,7 +46,7 @@ impl From<&ProblemDetails> for EtcdError {
                 Self::with_text(GrpcCode::Unavailable, &details.detail)
             }
             Some(Code::Overloaded | Code::RateLimited) => error::TOO_MANY_REQUESTS,
-            // All calls are POST, so the caller's time being over leaves the outcome open.
+            // Every call is a POST, so an expired deadline leaves the outcome unknown.
             Some(Code::DeadlineExceeded | Code::Indeterminate) => error::DEADLINE_EXCEEDED,
             Some(Code::RequestTimeout | Code::Cancelled) => error::CANCELED,
             Some(Code::NoLeader) => error::NO_LEADER,
@@ -67,12 +68,12 @@ mod tests {
 
     #[track_caller]
     fn check(code: Code, status: u16, grpc: GrpcCode) {
-        let error = EtcdError::from(&ProblemDetails::new(code, "why"));
+        let error = EtcdError::from(&ProblemDetails::new(code, "detail"));
         assert_eq!((error.code, error.code.status()), (grpc, status), "{code}");
     }
 
     #[test]
-    fn node_trouble_is_5xx_and_the_callers_is_4xx() {
+    fn server_errors_are_5xx_and_client_errors_are_4xx() {
         check(Code::TooLarge, 400, GrpcCode::InvalidArgument);
         check(Code::InvalidRequest, 400, GrpcCode::InvalidArgument);
         check(Code::Overloaded, 429, GrpcCode::ResourceExhausted);

@@ -13,7 +13,7 @@ use chassis::extract::Body;
 use super::super::App;
 use super::super::caller::actor;
 use super::EtcdError;
-use crate::coordinator::Failure;
+use crate::error::Failure;
 
 pub(super) async fn read(request: Request, app: &App) -> Result<Bytes, EtcdError> {
     if request.body().size_hint().exact().is_some_and(|len| len <= SMALL_BYTES) {
@@ -37,7 +37,7 @@ async fn read_large(request: Request, app: &App) -> Result<Bytes, EtcdError> {
 
 async fn authenticate(app: &App) -> Result<(), Failure> {
     let coordinator = app.coordinator();
-    if coordinator.asks() {
+    if coordinator.requires_auth() {
         let store = coordinator.snapshot().await?;
         coordinator.user(&store)?;
     }

@@ -14,10 +14,11 @@ use super::error::{self, EtcdError};
 
 const HEADER: &str = "grpc-metadata-hasleader";
 
-/// The app, acting for the sender of an etcd request. The handler authorizes the request.
-pub(super) struct Unguarded(pub(super) App);
+/// Extractor that yields the [`App`] acting for the client of an etcd request. It enforces
+/// `hasleader` but authorizes nothing; the handler must do that.
+pub(super) struct EtcdClient(pub(super) App);
 
-impl FromRequestParts<App> for Unguarded {
+impl FromRequestParts<App> for EtcdClient {
     type Rejection = EtcdError;
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, EtcdError> {

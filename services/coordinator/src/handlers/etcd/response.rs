@@ -1,10 +1,11 @@
-//! Requests in, replies and errors out, as the gateway does it.
+//! Decodes requests and encodes responses and streams, as etcd's gRPC gateway does.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::time::Duration;
 
+use api::etcd::{Header, Int, Streamed, Uint};
 use axum::body::Body;
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
@@ -21,15 +22,11 @@ use super::super::json_body::JsonBody;
 use super::super::object_limit::has_too_many_objects;
 use super::cors;
 use super::error::{self, EtcdError};
-use super::message::Header;
-use super::message::codec::{Int, Uint};
-use crate::config::encoded_bytes;
-use crate::coordinator::{CommandError, Failure};
-use crate::store::{
-    Denied, GrantError, LeaseNotFound, Revision, RevisionError, TxnError, TxnInvalid,
-};
+use crate::limits::encoded_bytes;
+use crate::store::Revision;
 
-/// The message of a call. No body is an empty message; what follows the first document is ignored.
+/// Extracts the request message. An empty body is the default message, and anything after the first
+/// JSON document is ignored.
 pub(super) struct Message<T>(pub(super) T);
 
 impl<T: DeserializeOwned + Default> FromRequest<App> for Message<T> {
@@ -37,7 +34,7 @@ impl<T: DeserializeOwned + Default> FromRequest<App> for Message<T> {
 
     async fn from_request(request: Request, app: &App) -> Result<Self, EtcdError> {
         let body = super::request_body::read(request, app).await?;
-        if encoded_bytes(app.max_request_bytes()) < body.len() {
+        if body.len() > encoded_bytes(app.max_request_bytes()) {
             return Err(error::TOO_LARGE);
         }
         if has_too_many_objects(&body) {
@@ -54,15 +51,15 @@ fn first_document<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, EtcdE
     first.map_err(|error| EtcdError::invalid_json::<T>(body, &error))
 }
 
-/// Bytes that most replies have room in, so that they are written without being moved.
-const MOST_REPLIES: usize = 1024;
+/// Initial buffer size, which is enough for most responses.
+const BODY_CAPACITY: usize = 1024;
 
-/// The reply of a call.
+/// The response of a unary call.
 pub(super) struct Reply<T>(pub(super) T);
 
 impl<T: Serialize> IntoResponse for Reply<T> {
     fn into_response(self) -> Response {
-        let mut body = Vec::with_capacity(MOST_REPLIES);
+        let mut body = Vec::with_capacity(BODY_CAPACITY);
         match serde_json::to_writer(&mut body, &self.0) {
             Ok(()) => success(body.into()),
             Err(error) => EtcdError::internal(&error).into_response(),
@@ -70,7 +67,7 @@ impl<T: Serialize> IntoResponse for Reply<T> {
     }
 }
 
-/// A reply of type `T` that is streamed if it is large.
+/// A response of type `T` that is streamed if it is large.
 pub(super) struct LargeReply<T>(Response, PhantomData<fn() -> T>);
 
 impl<T: Serialize> LargeReply<T> {
@@ -113,45 +110,45 @@ impl IntoResponse for EtcdError {
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// The gateway says so of what is behind it.
-const BEHIND: (HeaderName, HeaderValue) = (
+/// The header in which etcd's gateway reports the content type of its gRPC backend.
+const GRPC_CONTENT_TYPE: (HeaderName, HeaderValue) = (
     HeaderName::from_static("grpc-metadata-content-type"),
     HeaderValue::from_static("application/grpc"),
 );
 
 pub(super) fn success(body: Body) -> Response {
     let mut response = Response::new(body);
-    let mut headers = HeaderMap::with_capacity(App::HEADERS);
+    let mut headers = HeaderMap::with_capacity(App::HEADER_CAPACITY);
     headers.insert(header::CONTENT_TYPE, JSON);
-    headers.insert(BEHIND.0, BEHIND.1);
+    headers.insert(GRPC_CONTENT_TYPE.0, GRPC_CONTENT_TYPE.1);
     *response.headers_mut() = headers;
     cors::open(response)
 }
 
-/// A space comes after this much silence: JSON skips it, a caller that is gone is noticed by it, and
-/// what is in between keeps the stream open.
-const SILENCE_MAX: Duration = chassis::sse::KEEP_ALIVE;
+/// An idle stream sends a space at this interval. JSON parsers skip it, it keeps proxies from
+/// closing the stream, and it detects a disconnected client.
+const KEEP_ALIVE_INTERVAL: Duration = chassis::sse::KEEP_ALIVE;
 
-/// The same for whoever watches, for as long as they want.
+/// Like [`live`], for a stream that stays open until the client closes it.
 pub(super) fn endless(messages: impl Stream<Item = Bytes> + Send + 'static) -> Response {
     let mut response = live(messages);
     response.extensions_mut().insert(Endless);
     response
 }
 
-/// Messages as they come.
+/// Streams messages as they are produced.
 pub(super) fn live(messages: impl Stream<Item = Bytes> + Send + 'static) -> Response {
-    success(Body::from_stream(filled(messages, SILENCE_MAX)))
+    success(Body::from_stream(with_keep_alive(messages, KEEP_ALIVE_INTERVAL)))
 }
 
-fn filled(
+fn with_keep_alive(
     messages: impl Stream<Item = Bytes> + Send + 'static,
-    silence_max: Duration,
+    interval: Duration,
 ) -> impl Stream<Item = Result<Bytes, Infallible>> + Send + 'static {
     stream::unfold(Box::pin(messages), move |mut messages| async move {
-        let message = match tokio::time::timeout(silence_max, messages.next()).await {
+        let message = match tokio::time::timeout(interval, messages.next()).await {
             Ok(message) => message?,
-            Err(_silence) => Bytes::from_static(b" "),
+            Err(_elapsed) => Bytes::from_static(b" "),
         };
         Some((Ok(message), messages))
     })
@@ -164,10 +161,10 @@ pub(super) fn text(status: StatusCode, text: &'static str) -> Response {
     cors::open((status, [("x-content-type-options", "nosniff")], text).into_response())
 }
 
-/// A stream's message: one document, one line, one chunk.
+/// Encodes one stream message as one line, to be sent as one chunk.
 pub(super) fn chunk<T: Serialize>(result: T) -> Bytes {
-    let mut line = serde_json::to_vec(&super::message::Streamed { result })
-        .expect("serializing a message cannot fail");
+    let mut line =
+        serde_json::to_vec(&Streamed { result }).expect("serializing a message cannot fail");
     line.push(b'\n');
     line.into()
 }
@@ -176,110 +173,16 @@ impl App {
     pub(super) fn header(&self, revision: Revision) -> Header {
         Header {
             cluster_id: Uint(self.coordinator().cluster_id()),
-            member_id: Uint(self.identity().member_id),
+            member_id: Uint(self.member_id()),
             revision: Int(revision.0.cast_signed()),
             raft_term: Uint(self.coordinator().term()),
         }
     }
-}
 
-impl App {
-    /// For what was done here just now: this node has it, so nothing can fail any more.
+    /// Returns a header with the local revision, for a change that this node has just applied.
+    /// Unlike a linearizable read, this cannot fail.
     pub(super) async fn header_now(&self) -> Header {
         self.header(self.coordinator().recent().await.revision())
-    }
-}
-
-impl EtcdError {
-    pub(super) fn internal(error: &(dyn std::error::Error + 'static)) -> Self {
-        tracing::error!(error, "request failed");
-        Self::new(error::GrpcCode::Internal, "etcdserver: internal error")
-    }
-}
-
-impl From<Failure> for EtcdError {
-    fn from(failure: Failure) -> Self {
-        match failure {
-            Failure::Overloaded => error::TOO_MANY_REQUESTS,
-            Failure::TooLarge { .. } => error::TOO_LARGE,
-            Failure::DiskFull => error::NO_SPACE,
-            Failure::NoLeader => error::NO_LEADER,
-            Failure::Stopped => error::STOPPED,
-            Failure::Outdated { .. } => {
-                Self::with_text(error::GrpcCode::FailedPrecondition, failure)
-            }
-            Failure::Indeterminate => error::TIMED_OUT,
-            Failure::NotRepeated(repeat) => {
-                unreachable!("the etcd-compatible API has no idempotency keys: {repeat}")
-            }
-            Failure::Denied(denied) => denied.into(),
-        }
-    }
-}
-
-impl<E: std::error::Error + Into<Self>> From<CommandError<E>> for EtcdError {
-    fn from(error: CommandError<E>) -> Self {
-        match error {
-            CommandError::Refused(refusal) => refusal.into(),
-            CommandError::Failed(failure) => failure.into(),
-        }
-    }
-}
-
-impl From<TxnError> for EtcdError {
-    fn from(error: TxnError) -> Self {
-        match error {
-            TxnError::LeaseNotFound(error) => error.into(),
-            TxnError::NothingToKeep => error::KEY_NOT_FOUND,
-            TxnError::Revision(error) => error.into(),
-            TxnError::NoSpace(_) => error::NO_SPACE,
-        }
-    }
-}
-
-impl From<Denied> for EtcdError {
-    fn from(denied: Denied) -> Self {
-        match denied {
-            Denied::NoToken | Denied::NoTokenOfFile => error::USER_EMPTY,
-            Denied::InvalidToken | Denied::NotInFile => error::INVALID_AUTH_TOKEN,
-            Denied::Forbidden => error::PERMISSION_DENIED,
-            Denied::Corrupt => error::CORRUPT,
-        }
-    }
-}
-
-impl From<TxnInvalid> for EtcdError {
-    fn from(error: TxnInvalid) -> Self {
-        match error {
-            TxnInvalid::EmptyKey => error::EMPTY_KEY,
-            TxnInvalid::TooManyOps { .. } => error::TOO_MANY_OPS,
-            TxnInvalid::DuplicateKey => error::DUPLICATE_KEY,
-        }
-    }
-}
-
-impl From<RevisionError> for EtcdError {
-    fn from(error: RevisionError) -> Self {
-        match error {
-            RevisionError::Compacted { .. } => error::COMPACTED,
-            RevisionError::Future { .. } => error::FUTURE_REVISION,
-        }
-    }
-}
-
-impl From<LeaseNotFound> for EtcdError {
-    fn from(LeaseNotFound(_): LeaseNotFound) -> Self {
-        error::LEASE_NOT_FOUND
-    }
-}
-
-impl From<GrantError> for EtcdError {
-    fn from(error: GrantError) -> Self {
-        match error {
-            GrantError::Exists(_) => error::LEASE_EXISTS,
-            GrantError::TtlTooLarge => error::TTL_TOO_LARGE,
-            GrantError::NoSpace(_) => error::NO_SPACE,
-        }
     }
 }
 
@@ -290,17 +193,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_quiet_stream_says_now_and_then_that_it_is_there() {
+    async fn idle_stream_sends_keep_alive_spaces() {
         let messages = stream::iter([Bytes::from_static(b"{}\n")]).chain(stream::pending());
-        let mut filled = Box::pin(filled(messages, Duration::from_millis(1)));
+        let mut body = Box::pin(with_keep_alive(messages, Duration::from_millis(1)));
         for expected in ["{}\n", " ", " "] {
-            let Ok(message) = filled.next().await.unwrap();
+            let Ok(message) = body.next().await.unwrap();
             assert_eq!(message, expected);
         }
     }
 
     #[test]
-    fn a_message_of_the_limit_fits_in_base64() {
+    fn encoded_bytes_covers_base64_of_limit() {
         let max: usize = 1536 << 10;
         assert!(max.div_ceil(3) * 4 + 1000 < encoded_bytes(max));
     }

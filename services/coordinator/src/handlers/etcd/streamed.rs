@@ -2,10 +2,11 @@
 
 use std::sync::Arc;
 
+use api::etcd::{DeleteRangeResponse, Header, HeaderOnly, Int};
+
 use super::super::json_body::{Brackets, JsonBody};
-use super::message::codec::Int;
-use super::message::{DeleteRangeResponse, Header, HeaderOnly, KeyValue, TxnResponse};
-use crate::store::{OpResult, RangeReads, RangeRecords, RangeResult, Record, Revision, TxnResult};
+use super::convert::{self, nested_header};
+use crate::store::{OpResult, RangeReads, RangeRecords, RangeResult, Record, TxnResult};
 
 pub(super) fn range(
     body: &mut JsonBody,
@@ -23,7 +24,7 @@ pub(super) fn range(
             chunk.extend(format!(r#","count":"{}""#, totals.count).bytes());
         }
     };
-    let convert = move |record: Arc<Record>| KeyValue::of(&record, keys_only);
+    let convert = move |record: Arc<Record>| convert::range_key_value(&record, keys_only);
     body.unclosed(&HeaderOnly { header }, "}");
     body.list(Brackets::array(r#","kvs":["#), reads.records(result), convert, finish).text("}");
 }
@@ -36,7 +37,7 @@ pub(super) fn delete(
 ) {
     let deleted = Int(deleted.cast_signed());
     body.unclosed(&DeleteRangeResponse { header, deleted, prev_kvs: Vec::new() }, "}");
-    let previous = previous.into_iter().map(|record| KeyValue::from(&*record));
+    let previous = previous.into_iter().map(|record| convert::key_value(&record));
     body.optional_items(Brackets::array(r#","prev_kvs":["#), previous).text("}");
 }
 
@@ -48,7 +49,7 @@ pub(super) fn txn(
 ) {
     let results = std::mem::take(&mut result.results);
     let end = if results.is_empty() { "}" } else { "]}" };
-    body.unclosed(&TxnResponse::new(header, &result), "}");
+    body.unclosed(&convert::txn_response(header, &result), "}");
     for (at, result) in results.into_iter().enumerate() {
         body.text(if at == 0 { r#","responses":[{"# } else { ",{" });
         op(body, result, reads);
@@ -58,22 +59,24 @@ pub(super) fn txn(
 }
 
 fn op(body: &mut JsonBody, result: OpResult, reads: &mut RangeReads) {
-    let nested = |revision: Revision| Header {
-        revision: Int(revision.0.cast_signed()),
-        ..Header::default()
-    };
     match result {
         OpResult::Range(result) => {
-            range(body.text(r#""response_range":"#), nested(result.revision), result, reads);
+            range(body.text(r#""response_range":"#), nested_header(result.revision), result, reads);
         }
         OpResult::Put { revision, previous, .. } => {
-            body.text(r#""response_put":"#).unclosed(&HeaderOnly { header: nested(revision) }, "}");
+            body.text(r#""response_put":"#)
+                .unclosed(&HeaderOnly { header: nested_header(revision) }, "}");
             // A list of at most one item, so that the value is encoded only when it is sent.
-            let previous = previous.into_iter().map(|record| KeyValue::from(&*record));
+            let previous = previous.into_iter().map(|record| convert::key_value(&record));
             body.optional_items(Brackets::field(r#","prev_kv":"#), previous).text("}");
         }
         OpResult::Delete { revision, deleted, previous } => {
-            delete(body.text(r#""response_delete_range":"#), nested(revision), deleted, previous);
+            delete(
+                body.text(r#""response_delete_range":"#),
+                nested_header(revision),
+                deleted,
+                previous,
+            );
         }
         OpResult::Txn(result) => {
             txn(body.text(r#""response_txn":"#), Header::default(), result, reads);
@@ -92,7 +95,7 @@ mod tests {
         reads.complete(&mut complete);
         let (result, mut reads) = sample_txn();
         txn(&mut body, Header::default(), result, &mut reads);
-        let expected = serde_json::to_string(&TxnResponse::new(Header::default(), &complete));
+        let expected = serde_json::to_string(&convert::txn_response(Header::default(), &complete));
         assert!(body.into_text() == expected.unwrap());
     }
 }

@@ -1,16 +1,17 @@
-//! `/v3/watch`: a stream that carries any number of watches.
+//! `/v3/watch`: a bidirectional stream that multiplexes many watches.
 //!
-//! The stream pulls: it reads what each watch has missed from the newest store, one bounded batch
-//! per watch and turn, and sends nothing while the caller does not read. Nothing is queued per
-//! watch.
+//! The stream pulls events from the latest snapshot, one limited batch per watch in round-robin
+//! order. It queues nothing per watch and reads nothing while the client does not, which gives
+//! backpressure.
 //!
-//! **Invariant:** a progress message never overtakes an event: it is sent once every watch of the
-//! stream has seen the store it names.
+//! **Invariant:** a progress response never overtakes an event. It is sent only after every watch
+//! of the stream has reached its revision.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
 use std::time::Duration;
 
+use api::etcd::{Int, WatchCreateRequest, WatchRequest, WatchResponse};
 use axum::extract::Request;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
@@ -20,34 +21,32 @@ use tokio::time::Interval;
 
 use super::super::App;
 use super::error;
-use super::message::codec::Int;
-use super::message::{WatchCreateRequest, WatchRequest, WatchResponse};
-use super::request_stream::Documents;
-use super::require_leader::{self, Unguarded};
+use super::request_stream::RequestStream;
+use super::require_leader::{self, EtcdClient};
 use super::response::{chunk, endless};
 use super::watcher::Watcher;
 use super::{EtcdError, error::GrpcCode};
 use crate::store::{Access, HistoryCompacted, Revision, Rights, Snapshot, Store};
 
-/// Watches that one stream may carry.
+/// Maximum watches per stream.
 const MAX_WATCHES: usize = 10_000;
-/// Total length of the keys that the watches of one stream may name.
+/// Maximum total length of the keys that the watches of one stream name.
 const MAX_KEY_BYTES: usize = 4 << 20;
-/// How often a quiet watch with `progress_notify` hears where the store is.
-const PROGRESS_PERIOD: Duration = Duration::from_secs(600);
+/// Interval of progress notifications for an idle watch with `progress_notify`.
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
-pub(super) async fn watch(Unguarded(app): Unguarded, request: Request) -> Response {
-    let mut documents = Documents::new(request.into_body(), app.max_request_bytes());
+pub(super) async fn watch(EtcdClient(app): EtcdClient, request: Request) -> Response {
+    let mut documents = RequestStream::new(request.into_body(), app.max_request_bytes());
     let first = match documents.first::<WatchRequest>(&app).await {
         Ok(first) => first,
         Err(error) => return error.into_response(),
     };
-    let mut watches = Watches::new(app.clone(), documents);
-    let begun = match first {
+    let mut watches = WatchStream::new(app.clone(), documents);
+    let started = match first {
         Some(first) => watches.handle(first).await,
         None => Ok(()),
     };
-    if let Err(error) = begun {
+    if let Err(error) = started {
         return error.into_response();
     }
     let messages = stream::unfold(watches, async |mut watches| {
@@ -57,39 +56,40 @@ pub(super) async fn watch(Unguarded(app): Unguarded, request: Request) -> Respon
     endless(require_leader::guard(&app, messages))
 }
 
-struct Watches {
+struct WatchStream {
     app: App,
-    /// `None` when the request has ended, which does not end the stream.
-    documents: Option<Documents>,
+    /// `None` after the request body has ended. The response stream continues.
+    documents: Option<RequestStream>,
     watchers: BTreeMap<i64, Watcher>,
     /// Total length of the keys in `watchers`.
     key_bytes: usize,
     changes: watch::Receiver<Snapshot>,
-    /// Messages that are made but not sent: one turn's at most.
+    /// Encoded messages that are not sent yet, from at most one batch.
     output: VecDeque<Bytes>,
-    /// Somebody asked for progress when the store was here.
-    progress_asked: Option<Revision>,
+    /// The revision of the store when the client requested progress.
+    progress_requested: Option<Revision>,
     progress: Interval,
-    /// Whose turn it was.
-    turn: i64,
+    /// The ID of the watch that read last.
+    last_read_id: i64,
     next_id: i64,
     ended: bool,
-    /// Whose token opened the stream: it may outlive the token, but not the rights.
+    /// The user that opened the stream. The stream may outlive the user's token, but not its
+    /// permissions.
     user: Option<String>,
-    /// As of the last look; `None` before the first.
+    /// The auth version at the last permission check.
     rights: Option<Rights>,
 }
 
-/// Etcd tells the same to those without a token.
+/// Returns etcd's error for a denied watch, which it also uses for a missing token.
 fn denied() -> EtcdError {
     const TEXT: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     EtcdError::new(GrpcCode::PermissionDenied, TEXT)
 }
 
-impl Watches {
-    fn new(app: App, documents: Documents) -> Self {
+impl WatchStream {
+    fn new(app: App, documents: RequestStream) -> Self {
         app.coordinator().metrics().watch_streams.inc();
-        let first = tokio::time::Instant::now() + PROGRESS_PERIOD;
+        let first = tokio::time::Instant::now() + PROGRESS_INTERVAL;
         Self {
             user: None,
             rights: None,
@@ -99,15 +99,15 @@ impl Watches {
             watchers: BTreeMap::new(),
             key_bytes: 0,
             output: VecDeque::new(),
-            progress_asked: None,
-            progress: tokio::time::interval_at(first, PROGRESS_PERIOD),
-            turn: -1,
+            progress_requested: None,
+            progress: tokio::time::interval_at(first, PROGRESS_INTERVAL),
+            last_read_id: -1,
             next_id: 0,
             ended: false,
         }
     }
 
-    /// The next message, `None` at the end of the stream.
+    /// Returns the next message, or `None` at the end of the stream.
     async fn next(&mut self) -> Option<Bytes> {
         loop {
             if let Some(message) = self.output.pop_front() {
@@ -120,15 +120,15 @@ impl Watches {
             if self.continue_revision(&store) {
                 continue;
             }
-            self.look_at_rights(&store);
-            let behind = self.take_turn(&store);
+            self.recheck_permissions(&store);
+            let behind = self.read_next_watch(&store);
             if !behind {
-                self.answer_progress(&store);
+                self.send_requested_progress(&store);
             }
-            // A clone that is held would keep compacted history in memory.
+            // The clone would keep compacted history in memory.
             drop(store);
             if self.output.is_empty() {
-                let outcome = if behind { self.look_up().await } else { self.wait().await };
+                let outcome = if behind { self.poll_request().await } else { self.wait().await };
                 if let Err(error) = outcome {
                     self.output.push_back(error.streamed().into());
                     self.ended = true;
@@ -141,11 +141,11 @@ impl Watches {
     ///
     /// A message that has begun cannot be canceled, so the stream ends if the rest is compacted.
     fn continue_revision(&mut self, store: &Store) -> bool {
-        let watcher = self.watchers.get_mut(&self.turn);
+        let watcher = self.watchers.get_mut(&self.last_read_id);
         let Some(watcher) = watcher.filter(|watcher| watcher.is_inside_revision()) else {
             return false;
         };
-        let parts = (!watcher.has_seen(store)).then(|| watcher.read(&self.app, store));
+        let parts = (!watcher.is_caught_up(store)).then(|| watcher.read(&self.app, store));
         match parts {
             Some(Ok(parts)) => self.output.extend(parts),
             Some(Err(HistoryCompacted { .. })) | None => self.ended = true,
@@ -153,13 +153,13 @@ impl Watches {
         true
     }
 
-    /// Lets the next watch that is behind read a batch. False if none is behind.
-    fn take_turn(&mut self, store: &Store) -> bool {
-        let after = self.watchers.range((Bound::Excluded(self.turn), Bound::Unbounded));
-        let before = self.watchers.range(..=self.turn);
-        let behind = after.chain(before).find(|(_, watcher)| !watcher.has_seen(store));
+    /// Reads a batch for the next lagging watch. Returns false if all are caught up.
+    fn read_next_watch(&mut self, store: &Store) -> bool {
+        let after = self.watchers.range((Bound::Excluded(self.last_read_id), Bound::Unbounded));
+        let before = self.watchers.range(..=self.last_read_id);
+        let behind = after.chain(before).find(|(_, watcher)| !watcher.is_caught_up(store));
         let Some((&id, _)) = behind else { return false };
-        self.turn = id;
+        self.last_read_id = id;
         let Some(watcher) = self.watchers.get_mut(&id) else { return false };
         match watcher.read(&self.app, store) {
             Ok(messages) => self.output.extend(messages),
@@ -175,8 +175,8 @@ impl Watches {
         true
     }
 
-    fn answer_progress(&mut self, store: &Store) {
-        if self.progress_asked.take_if(|asked| *asked <= store.revision()).is_some() {
+    fn send_requested_progress(&mut self, store: &Store) {
+        if self.progress_requested.take_if(|requested| *requested <= store.revision()).is_some() {
             self.output.push_back(chunk(WatchResponse {
                 header: self.app.header(store.revision()),
                 watch_id: Int(-1),
@@ -185,8 +185,8 @@ impl Watches {
         }
     }
 
-    /// Between two turns: other tasks first, then requests that are there already.
-    async fn look_up(&mut self) -> Result<(), EtcdError> {
+    /// Between two batches, yields to other tasks and handles a request that has already arrived.
+    async fn poll_request(&mut self) -> Result<(), EtcdError> {
         tokio::task::yield_now().await;
         if self.app.draining().is_cancelled() {
             return Err(error::STOPPED);
@@ -198,7 +198,7 @@ impl Watches {
         }
     }
 
-    /// Until there is a newer store, a request, or the end.
+    /// Waits for a newer snapshot, a request, a progress tick or the drain.
     async fn wait(&mut self) -> Result<(), EtcdError> {
         let documents = &mut self.documents;
         let request = async {
@@ -227,26 +227,26 @@ impl Watches {
 
     async fn handle(&mut self, request: WatchRequest) -> Result<(), EtcdError> {
         if let Some(create) = request.create_request {
-            let now = self.app.coordinator().snapshot().await?;
-            self.create(create, &now);
+            let store = self.app.coordinator().snapshot().await?;
+            self.create(create, &store);
         } else if let Some(cancel) = request.cancel_request {
             self.cancel(cancel.watch_id.0);
         } else if request.progress_request.is_some() {
-            self.progress_asked = Some(self.app.coordinator().snapshot().await?.revision());
+            self.progress_requested = Some(self.app.coordinator().snapshot().await?.revision());
         }
         Ok(())
     }
 
-    /// Events never travel in the message that says the watch exists.
-    fn create(&mut self, request: WatchCreateRequest, now: &Store) {
-        let header = self.app.header(now.revision());
-        let message = match self.try_create(request, now) {
+    /// Creates a watch. As in etcd, the `created` response carries no events.
+    fn create(&mut self, request: WatchCreateRequest, store: &Store) {
+        let header = self.app.header(store.revision());
+        let message = match self.try_create(request, store) {
             Ok(id) => {
                 WatchResponse { header, watch_id: Int(id), created: true, ..Default::default() }
             }
             Err(error) => WatchResponse {
                 header,
-                // As etcd 3.5 leaves it out there.
+                // etcd 3.5 omits the watch ID if permission is denied.
                 watch_id: Int(if error == denied() { 0 } else { -1 }),
                 created: true,
                 canceled: true,
@@ -257,7 +257,7 @@ impl Watches {
         self.output.push_back(chunk(message));
     }
 
-    fn try_create(&mut self, request: WatchCreateRequest, now: &Store) -> Result<i64, EtcdError> {
+    fn try_create(&mut self, request: WatchCreateRequest, store: &Store) -> Result<i64, EtcdError> {
         if self.watchers.len() >= MAX_WATCHES {
             return Err(error::TOO_MANY_REQUESTS);
         }
@@ -269,16 +269,16 @@ impl Watches {
             }
             id => id,
         };
-        let watcher = Watcher::new(id, request, now.revision())?;
+        let watcher = Watcher::new(id, request, store.revision())?;
         if self.key_bytes + watcher.range().byte_len() > MAX_KEY_BYTES {
             return Err(error::TOO_MANY_REQUESTS);
         }
         if self.user.is_none() {
-            let user = self.app.coordinator().user(now).ok().flatten();
+            let user = self.app.coordinator().user(store).ok().flatten();
             self.user = user.map(str::to_owned);
         }
-        self.look_at_rights(now);
-        if !self.may_watch(&watcher, now) {
+        self.recheck_permissions(store);
+        if !self.may_watch(&watcher, store) {
             return Err(denied());
         }
         self.key_bytes += watcher.range().byte_len();
@@ -287,7 +287,6 @@ impl Watches {
         Ok(id)
     }
 
-    /// Who watched before rights were taken back does not see what comes after.
     fn may_watch(&self, watcher: &Watcher, store: &Store) -> bool {
         match &self.user {
             Some(user) => store.auth.check_user(user, Access::Read, watcher.range()).is_ok(),
@@ -295,11 +294,11 @@ impl Watches {
         }
     }
 
-    /// Ends the watches that users, roles or permissions no longer allow.
-    fn look_at_rights(&mut self, store: &Store) {
+    /// Cancels the watches that the user is no longer permitted to have.
+    fn recheck_permissions(&mut self, store: &Store) {
         let rights = store.auth.rights();
-        // What is published may be older than what a watch was allowed by.
-        if self.rights.is_some_and(|seen| rights == seen || rights.precede(seen)) {
+        // The published snapshot may be older than the one that authorized a watch.
+        if self.rights.is_some_and(|checked| rights == checked || rights.precede(checked)) {
             return;
         }
         self.rights = Some(rights);
@@ -348,7 +347,7 @@ impl Watches {
         true
     }
 
-    /// Called while no watch is behind.
+    /// Sends progress notifications to idle watches. Call it only while all watches are caught up.
     fn notify_progress(&mut self) {
         let store = self.changes.borrow().clone();
         // The placeholder that is published while a Raft snapshot is installed has no revision.
@@ -357,14 +356,14 @@ impl Watches {
         }
         for watcher in self.watchers.values_mut() {
             let quiet = !std::mem::take(&mut watcher.active);
-            if watcher.progress_notify && quiet && watcher.has_seen(&store) {
+            if watcher.progress_notify && quiet && watcher.is_caught_up(&store) {
                 self.output.push_back(chunk(watcher.message(&self.app, &store)));
             }
         }
     }
 }
 
-impl Drop for Watches {
+impl Drop for WatchStream {
     fn drop(&mut self) {
         let metrics = self.app.coordinator().metrics();
         metrics.watch_streams.dec();

@@ -1,42 +1,40 @@
-//! One watch of a stream.
+//! One watch of a `/v3/watch` stream.
 
 use std::sync::Arc;
 
+use api::etcd::{EncodedEvent, FilterType, Int, WatchCreateRequest, WatchResponse};
 use bytes::Bytes;
 
 use super::super::App;
 use super::EtcdError;
+use super::convert::{self, encode_event, key_range};
 use super::error::GrpcCode;
-use super::message::codec::Int;
-use super::message::{
-    EncodedEvent, FilterType, WatchCreateRequest, WatchResponse, encode_event, key_range,
-};
 use super::response::chunk;
 use crate::store::{Event, HistoryCompacted, KeyRange, Position, Revision, Store, WatchFilter};
-use crate::watch::cache::{Encoding, Form, Read};
+use crate::watch::cache::{Encoding, Read, WatchSpec};
 
-/// With `fragment`, messages are cut at about this size.
+/// With `fragment`, messages are split at about this size.
 const FRAGMENT_BYTES: usize = 1 << 20;
 
 pub(super) struct Watcher {
     id: i64,
-    form: Arc<Form>,
+    spec: Arc<WatchSpec>,
     /// The first change that has not been read.
     next: Position,
     fragment: bool,
     pub(super) progress_notify: bool,
-    /// Whether anything was sent since the last progress notification.
+    /// True if events were sent since the last progress notification.
     pub(super) active: bool,
 }
 
 impl Watcher {
-    /// `now` is the store's revision when the watch was asked for.
+    /// Creates a watch. `now` is the store's revision when the client requested it.
     pub(super) fn new(
         id: i64,
         request: WatchCreateRequest,
         now: Revision,
     ) -> Result<Self, EtcdError> {
-        // No key is the first possible one.
+        // As in etcd, an empty key means the smallest possible key.
         let key = request.key.0;
         let key = if key.is_empty() { Bytes::from_static(b"\0") } else { key };
         let range = key_range(key, request.range_end.0);
@@ -51,11 +49,13 @@ impl Watcher {
             deletes: !without(FilterType::NoDelete),
             previous: request.prev_kv,
         };
-        let start = u64::try_from(request.start_revision.0).ok().filter(|start| *start > 0);
+
         Ok(Self {
             id,
-            form: Arc::new(Form { filter, encoding: Encoding::Message { watch_id: id } }),
-            next: Position::start_of(start.map_or(now.next(), Revision)),
+            spec: Arc::new(WatchSpec { filter, encoding: Encoding::Message { watch_id: id } }),
+            next: Position::start_of(
+                convert::revision(request.start_revision).unwrap_or(now.next()),
+            ),
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             active: false,
@@ -63,28 +63,28 @@ impl Watcher {
     }
 
     pub(super) fn range(&self) -> &KeyRange {
-        &self.form.filter.range
+        &self.spec.filter.range
     }
 
-    /// Returns whether the watch has read all of `store`. A watch that starts in a lost history has
+    /// Returns true if the watch has read all of `store`. A watch that starts in a lost history has
     /// not, so that its next read cancels it.
-    pub(super) fn has_seen(&self, store: &Store) -> bool {
+    pub(super) fn is_caught_up(&self, store: &Store) -> bool {
         store.revision() < self.next.revision && store.mvcc.check_watch(self.next.revision).is_ok()
     }
 
-    /// The messages for the next events, if there are any.
+    /// Returns the messages for the next events, if there are any.
     pub(super) fn read(
         &mut self,
         app: &App,
         store: &Store,
     ) -> Result<Vec<Bytes>, HistoryCompacted> {
-        let encode = |events: &[Event]| self.tell(app, store, events, false);
-        // What goes into one run needs no fragments.
-        match app.runs().read(&self.form, self.next, store, encode)? {
-            Read::Run { run, next, .. } => {
+        let encode = |events: &[Event]| self.encode_message(app, store, events, false);
+        // A cached chunk is smaller than a fragment.
+        match app.watch_cache().read(&self.spec, self.next, store, encode)? {
+            Read::Encoded { chunk, next, .. } => {
                 self.next = Position::start_of(next);
                 self.active = true;
-                Ok(vec![run])
+                Ok(vec![chunk])
             }
             Read::Batch(batch, end) => {
                 let start = std::mem::replace(&mut self.next, end);
@@ -94,7 +94,7 @@ impl Watcher {
         }
     }
 
-    /// Whether only a part of a revision has been sent. The stream must send the rest next.
+    /// Returns true if only a part of a revision has been sent. The stream must send the rest next.
     pub(super) const fn is_inside_revision(&self) -> bool {
         self.next.is_inside_revision()
     }
@@ -111,7 +111,7 @@ impl Watcher {
         let last = parts.len() - 1;
         let continues = |at| at < last || self.is_inside_revision();
         let parts = parts.into_iter().enumerate();
-        parts.map(|(at, events)| self.tell(app, store, events, continues(at))).collect()
+        parts.map(|(at, events)| self.encode_message(app, store, events, continues(at))).collect()
     }
 
     /// Without `fragment`, a revision is one message. If it is read in several batches, each
@@ -127,7 +127,7 @@ impl Watcher {
             part.extend_from_slice(END);
             Bytes::from(part)
         } else {
-            self.tell(app, store, events, false)
+            self.encode_message(app, store, events, false)
         };
         if self.is_inside_revision() {
             part.truncate(part.len() - END.len());
@@ -135,7 +135,7 @@ impl Watcher {
         part
     }
 
-    fn tell(&self, app: &App, store: &Store, events: &[Event], fragment: bool) -> Bytes {
+    fn encode_message(&self, app: &App, store: &Store, events: &[Event], fragment: bool) -> Bytes {
         chunk(WatchResponse {
             events: events.iter().map(|event| encoded(app, event)).collect(),
             fragment,
@@ -143,7 +143,7 @@ impl Watcher {
         })
     }
 
-    /// A message about this watch that says nothing yet.
+    /// Returns an empty response for this watch.
     pub(super) fn message(&self, app: &App, store: &Store) -> WatchResponse {
         WatchResponse {
             header: app.header(store.revision()),
@@ -155,12 +155,12 @@ impl Watcher {
 
 fn encoded(app: &App, event: &Event) -> EncodedEvent {
     match event.previous {
-        None => app.encoded_etcd().get(&event.record, || encode_event(event)),
+        None => app.etcd_events().get(&event.record, || encode_event(event)),
         Some(_) => encode_event(event),
     }
 }
 
-/// Cuts events into parts of about `limit` bytes, one event at least.
+/// Splits events into parts of about `limit` bytes, each with at least one event.
 fn split(events: &[Event], limit: usize) -> Vec<&[Event]> {
     let mut parts = Vec::new();
     let (mut from, mut bytes) = (0, 0);
@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_stay_below_the_limit_and_hold_at_least_one_event() {
+    fn split_respects_limit_and_yields_no_empty_part() {
         let events: Vec<_> = [4, 4, 4, 20, 1].into_iter().map(event).collect();
         let parts: Vec<usize> = split(&events, 8).iter().map(|part| part.len()).collect();
         assert_eq!(parts, [2, 1, 1, 1]);

@@ -1,4 +1,4 @@
-//! Who may do what.
+//! Authorization of commands and reads.
 
 use std::sync::Arc;
 
@@ -8,44 +8,45 @@ use super::super::Store;
 use super::super::command::{AlarmKind, Command};
 use super::super::ids::{KeyRange, LeaseId};
 use super::super::txn::{Op, Txn};
-use super::super::wait_queue::places;
+use super::super::wait_queue::waiter_keys;
 use super::permission::{Access, Permission, cover};
 use super::token::TokenDigest;
 use super::{Auth, ROOT};
 
-/// On whose behalf something is done.
+/// The identity that is logged with a command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Caller {
-    /// A request without credentials. What forgets to say who asks is this, and gets nothing.
+    /// A request without credentials. It is the default, so code that omits the caller gets no
+    /// permissions.
     #[default]
     Anonymous,
     Token(TokenDigest),
-    /// The node itself, in its own duties.
+    /// The node itself, for internal commands.
     Node,
 }
 
-/// Whose rights count.
+/// The identity against which a request is authorized.
 #[derive(Clone, Debug)]
 pub enum Actor {
-    /// As the store knows its users.
+    /// A caller whose permissions are in the store.
     Caller(Caller),
-    /// Somebody this node vouches for, by a token of its own.
+    /// A client with a token from this node's tokens file.
     Granted(Arc<Granted>),
-    /// Nobody, where this node wants to know who asks.
+    /// A client without the credentials that this node requires.
     Refused(Denied),
 }
 
-/// What somebody may do whom the store need not know.
+/// The permissions of a client that is not a user of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Granted {
-    /// Who it is, for the log.
+    /// The token name, for logs.
     pub name: String,
-    /// Everything.
+    /// If true, the client has every permission.
     pub is_root: bool,
     pub permissions: Vec<Permission>,
 }
 
-/// Nothing was done.
+/// The reason why a request was denied. The store is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Denied {
     #[error(
@@ -55,7 +56,7 @@ pub enum Denied {
     NoToken,
     #[error("the token is unknown or has expired; authenticate again")]
     InvalidToken,
-    /// Only a file says whose tokens are good.
+    /// The request has no token, and only tokens from the tokens file are accepted.
     #[error("authentication is required; send `Authorization: Bearer TOKEN`")]
     NoTokenOfFile,
     #[error(
@@ -75,12 +76,12 @@ pub enum Denied {
     Corrupt,
 }
 
-/// What a caller turned out to be.
+/// An [`Actor`] after its token has been resolved.
 #[derive(Clone, Copy, Debug)]
 enum Identity<'a> {
-    /// Nobody asks, or the node itself acts.
+    /// Authentication is disabled, or the node itself is acting.
     Unlimited,
-    Nobody,
+    Anonymous,
     User(&'a str),
     Granted(&'a Granted),
 }
@@ -100,32 +101,33 @@ impl Auth {
         }
         match caller {
             Caller::Node => Ok(Identity::Unlimited),
-            Caller::Anonymous => Ok(Identity::Nobody),
+            Caller::Anonymous => Ok(Identity::Anonymous),
             Caller::Token(token) => {
                 self.tokens.user(token, now_ms).map(Identity::User).ok_or(Denied::InvalidToken)
             }
         }
     }
 
-    /// The user behind a token that is worth something; `None`: nobody asks, or it is no user of the store.
+    /// Returns the user of a valid token. Returns `None` if authentication is disabled or the actor
+    /// is not a user of the store.
     pub fn user_of(&self, actor: &Actor, now_ms: u64) -> Result<Option<&str>, Denied> {
         let Actor::Caller(caller) = actor else {
             return self.identify_actor(actor, now_ms).map(|_| None);
         };
         match self.identify(*caller, now_ms)? {
             Identity::Unlimited | Identity::Granted(_) => Ok(None),
-            Identity::Nobody => Err(Denied::NoToken),
+            Identity::Anonymous => Err(Denied::NoToken),
             Identity::User(name) => Ok(Some(name)),
         }
     }
 
-    /// Whether a token was used long enough ago that this use must be noted.
+    /// Returns true if the token has aged enough that a use should extend its lifetime.
     #[must_use]
-    pub fn is_worn(&self, token: TokenDigest, now_ms: u64) -> bool {
-        self.tokens.is_worn(token, now_ms)
+    pub fn needs_refresh(&self, token: TokenDigest, now_ms: u64) -> bool {
+        self.tokens.needs_refresh(token, now_ms)
     }
 
-    /// Fails unless this user may have this access to every key of the range.
+    /// Fails unless the user has `access` to every key in the range.
     pub fn check_user(&self, user: &str, access: Access, range: &KeyRange) -> Result<(), Denied> {
         let user = self.users.get(user).ok_or(Denied::Forbidden)?;
         if user.roles.contains(ROOT) {
@@ -153,7 +155,7 @@ impl Auth {
     ) -> Result<(), Denied> {
         match identity {
             Identity::Unlimited => Ok(()),
-            Identity::Nobody => Err(Denied::NoToken),
+            Identity::Anonymous => Err(Denied::NoToken),
             Identity::User(name) => self.check_user(name, access, range),
             Identity::Granted(granted) => granted.check(access, range),
         }
@@ -162,7 +164,7 @@ impl Auth {
     fn check_root(&self, identity: Identity<'_>) -> Result<(), Denied> {
         match identity {
             Identity::Unlimited => Ok(()),
-            Identity::Nobody => Err(Denied::NoToken),
+            Identity::Anonymous => Err(Denied::NoToken),
             Identity::User(name) if self.is_root(name) => Ok(()),
             Identity::Granted(granted) if granted.is_root => Ok(()),
             Identity::User(_) | Identity::Granted(_) => Err(Denied::Forbidden),
@@ -180,7 +182,7 @@ impl Granted {
 }
 
 impl Store {
-    /// Fails unless the caller may have this access to every key of the range.
+    /// Fails unless the actor has `access` to every key in the range.
     pub fn check_access(
         &self,
         actor: &Actor,
@@ -191,13 +193,13 @@ impl Store {
         self.auth.check(self.auth.identify_actor(actor, now_ms)?, access, range)
     }
 
-    /// Fails unless the caller may do everything.
+    /// Fails unless the actor is an administrator.
     pub fn check_root(&self, actor: &Actor, now_ms: u64) -> Result<(), Denied> {
         self.auth.check_root(self.auth.identify_actor(actor, now_ms)?)
     }
 
-    /// Fails unless the caller may do all that is in either branch: which one is taken must tell
-    /// nobody more than reading would.
+    /// Fails unless the actor may run both branches, so that the choice of branch reveals nothing
+    /// that it could not read.
     pub fn check_txn(&self, actor: &Actor, now_ms: u64, txn: &Txn) -> Result<(), Denied> {
         match self.auth.identify_actor(actor, now_ms)? {
             Identity::Unlimited => Ok(()),
@@ -205,16 +207,16 @@ impl Store {
         }
     }
 
-    /// Judges a command before it is carried out, at the time it is applied.
+    /// Authorizes a command while it is applied.
     pub(in crate::store) fn authorize(
         &self,
         caller: Caller,
         command: &Command,
     ) -> Result<(), Denied> {
-        if caller != Caller::Node && self.is_frozen_for(command) {
+        if caller != Caller::Node && self.is_blocked_by_alarm(command) {
             return Err(Denied::Corrupt);
         }
-        // Clients renew leases without credentials: it gives nothing but time.
+        // As in etcd, a keepalive needs no credentials: it only extends a lease.
         if !self.auth.enabled
             || caller == Caller::Node
             || matches!(command, Command::KeepAlive { .. })
@@ -224,10 +226,10 @@ impl Store {
         self.authorize_as(self.auth.identify(caller, self.now_ms)?, command)
     }
 
-    /// Judges a command of somebody the log does not know, by the state before it: the node vouches for it
-    /// then.
+    /// Authorizes a command before it is proposed, for an actor that the log cannot represent. The
+    /// node then proposes the command as [`Caller::Node`].
     pub fn check_command(&self, actor: &Actor, command: &Command) -> Result<(), Denied> {
-        if self.is_frozen_for(command) {
+        if self.is_blocked_by_alarm(command) {
             return Err(Denied::Corrupt);
         }
         self.authorize_as(self.auth.identify_actor(actor, self.now_ms)?, command)
@@ -238,15 +240,15 @@ impl Store {
             self.auth.check(identity, Access::Write, &KeyRange::One(key.clone()))
         };
         match command {
-            // The first answer is for whoever might have been given it.
+            // A cached reply needs the same permissions as the original request.
             Command::Once { command, .. } => self.authorize_as(identity, command),
             Command::Register(registration) => key(&registration.key),
-            // Whoever stands in line learns whether others do.
-            Command::Enqueue(ask) => {
-                let places = places(&ask.name);
-                self.auth.check(identity, Access::Write, &places)?;
-                self.auth.check(identity, Access::Read, &places)?;
-                self.authorize_lease(identity, ask.lease)
+            // A waiter learns whether there are other waiters, so it also needs read access.
+            Command::Enqueue(enqueue) => {
+                let range = waiter_keys(&enqueue.name);
+                self.auth.check(identity, Access::Write, &range)?;
+                self.auth.check(identity, Access::Read, &range)?;
+                self.authorize_lease(identity, enqueue.lease)
             }
             Command::Deregister { key: instance, own } => {
                 key(instance)?;
@@ -254,12 +256,12 @@ impl Store {
             }
             Command::Txn(txn) => self.authorize_txn(identity, txn),
             Command::Revoke { id } => self.authorize_lease(identity, *id),
-            // A lease without keys is nobody's.
+            // A lease without keys needs no permission.
             Command::Grant { .. } | Command::KeepAlive { .. } => Ok(()),
             Command::Compact { .. } | Command::Alarm { .. } | Command::Auth(_) => {
                 self.auth.check_root(identity)
             }
-            // The node's own duties.
+            // Only the node itself may propose these.
             Command::Expire { .. }
             | Command::Resume
             | Command::Tick
@@ -268,8 +270,9 @@ impl Store {
         }
     }
 
-    /// While members may differ, nothing is added to the difference.
-    fn is_frozen_for(&self, command: &Command) -> bool {
+    /// Returns true if the CORRUPT alarm blocks the command, which keeps members from diverging
+    /// further.
+    fn is_blocked_by_alarm(&self, command: &Command) -> bool {
         let changes = matches!(
             command,
             Command::Txn(_)
@@ -300,7 +303,8 @@ impl Store {
                 if put.previous {
                     self.auth.check(identity, Access::Read, &range)?;
                 }
-                // Whoever holds the lease decides when the key goes, and others see its keys.
+                // Attaching a key affects the lease: its holder can delete the key, and others can
+                // list it.
                 self.authorize_lease(identity, put.lease.unwrap_or_default())
             }
             Op::Delete(delete) => {
@@ -314,7 +318,7 @@ impl Store {
         }
     }
 
-    /// A lease is its keys': ending it deletes them.
+    /// Requires write access to all keys of the lease, because revoking it deletes them.
     fn authorize_lease(&self, identity: Identity<'_>, id: LeaseId) -> Result<(), Denied> {
         let Some(lease) = self.leases.get(id) else { return Ok(()) };
         lease.keys.iter().try_for_each(|key| {

@@ -1,4 +1,4 @@
-//! What changes users, roles, permissions and tokens, and why it may be refused.
+//! Commands that change users, roles, permissions and tokens, and their errors.
 
 use serde::{Deserialize, Serialize};
 
@@ -6,7 +6,7 @@ use super::super::ids::KeyRange;
 use super::permission::Permission;
 use super::token::TokenDigest;
 
-/// What an Argon2id password hash consists of. Made and compared outside.
+/// An Argon2id password hash with its parameters. The store neither computes nor verifies it.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordHash {
     pub memory_kib: u32,
@@ -22,6 +22,7 @@ impl std::fmt::Debug for PasswordHash {
     }
 }
 
+/// A change to the authentication state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AuthCommand {
     Enable,
@@ -59,20 +60,20 @@ pub enum AuthCommand {
         role: String,
         range: KeyRange,
     },
-    /// Somebody has given the password that was set at this revision.
+    /// Issues a token, unless the password has changed since `password_revision`.
     Issue {
         user: String,
         password_revision: u64,
         token: TokenDigest,
         ttl_ms: u64,
     },
-    /// These were used.
+    /// Extends the lifetime of tokens that were used for reads.
     Refresh {
         tokens: Vec<TokenDigest>,
     },
 }
 
-/// Nothing was changed.
+/// The reason why an [`AuthCommand`] was rejected. The store is unchanged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     #[error("authentication is not enabled")]

@@ -1,11 +1,10 @@
-//! Users, roles, permissions and tokens, as etcd knows them.
+//! Role-based access control (RBAC), as in etcd: users, roles, permissions and tokens.
 //!
-//! Everything in here is replicated: whether authentication is on, who may do what, and which
-//! tokens are worth something. A write is judged when it is applied, by the state it meets, so a
-//! right that was taken back is gone for every write behind it in the log. A read is judged by the
-//! snapshot that answers it.
+//! All of this state is replicated. A write is authorized when it is applied, so revoking a
+//! permission affects every later write in the log. A read is authorized against the snapshot that
+//! serves it.
 //!
-//! **Invariant:** no password and no token is in here, only what can tell whether one is right.
+//! **Invariant:** the store contains only hashes of passwords and tokens.
 
 mod authorize;
 mod command;
@@ -25,21 +24,24 @@ use token::{Token, Tokens};
 
 use super::ids::KeyRange;
 
-/// The user without whom authentication cannot be turned on, and the role that may do everything.
+/// The name of the user that must exist to enable authentication, and of the role that has every
+/// permission.
 pub(super) const ROOT: &str = "root";
 
+/// The authentication and authorization state.
 #[derive(Clone, Debug)]
 pub struct Auth {
     enabled: bool,
     /// Counts the changes of users, roles and permissions.
     revision: u64,
     users: OrdMap<String, User>,
-    /// By name. Sorted by the first key of each range; of equal ones, the older comes first.
+    /// The permissions of each role, sorted by the start of their range and then by age.
     roles: OrdMap<String, Vec<Permission>>,
     tokens: Tokens,
 }
 
-/// Changes whenever somebody may do more or less.
+/// The version of the authorization state. It changes whenever any client's permissions may have
+/// changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rights {
     enabled: bool,
@@ -47,7 +49,7 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// Whether these were in force before the others were.
+    /// Returns true if this version is older than `others`.
     #[must_use]
     pub const fn precede(self, others: Self) -> bool {
         self.revision < others.revision
@@ -56,14 +58,14 @@ impl Rights {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
-    /// `None`: nobody can authenticate as this user.
+    /// `None` if the user cannot authenticate with a password.
     pub password: Option<PasswordHash>,
     /// The auth revision at which the password was set.
     pub password_revision: u64,
     pub roles: BTreeSet<String>,
 }
 
-/// As part of a snapshot.
+/// The form of [`Auth`] in a snapshot.
 #[derive(Serialize, Deserialize)]
 pub(super) struct AuthImage {
     enabled: bool,
@@ -106,7 +108,7 @@ impl Auth {
         self.users.get(name)
     }
 
-    /// In the order of their names.
+    /// Returns the user names in sorted order.
     pub fn users(&self) -> impl Iterator<Item = &str> {
         self.users.keys().map(String::as_str)
     }
@@ -116,7 +118,7 @@ impl Auth {
         self.roles.get(name).map(Vec::as_slice)
     }
 
-    /// In the order of their names.
+    /// Returns the role names in sorted order.
     pub fn roles(&self) -> impl Iterator<Item = &str> {
         self.roles.keys().map(String::as_str)
     }
@@ -147,7 +149,7 @@ impl Auth {
                 self.revoke_permission(&role, &range)?;
             }
             AuthCommand::Issue { user, password_revision, token, ttl_ms } => {
-                return self.issue(user, password_revision, token, (ttl_ms, now_ms));
+                return self.issue(user, password_revision, token, ttl_ms, now_ms);
             }
             AuthCommand::Refresh { tokens } => {
                 tokens.into_iter().for_each(|token| self.tokens.refresh(token, now_ms));
@@ -200,10 +202,10 @@ impl Auth {
         Ok(())
     }
 
-    /// False if the user had it already.
+    /// Returns false if the user already has the role.
     fn grant_role(&mut self, user: &str, role: String) -> Result<bool, AuthError> {
         let granted = self.users.get_mut(user).ok_or(AuthError::UserNotFound)?;
-        // The role of that name may do everything, whether it was added or not.
+        // The root role can be granted without having been added.
         if role != ROOT && !self.roles.contains_key(&role) {
             return Err(AuthError::RoleNotFound);
         }
@@ -248,21 +250,22 @@ impl Auth {
         Ok(())
     }
 
-    /// Another kind for the same range replaces what was granted.
+    /// Grants a permission, replacing an existing one for the same range.
     fn grant_permission(&mut self, role: &str, permission: Permission) -> Result<(), AuthError> {
         let granted = self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?;
-        if let Some(same) = granted.iter_mut().find(|known| known.range == permission.range) {
+        if let Some(same) = granted.iter_mut().find(|existing| existing.range == permission.range) {
             same.kind = permission.kind;
             return Ok(());
         }
-        let at = granted.partition_point(|known| known.range.start() <= permission.range.start());
+        let at =
+            granted.partition_point(|existing| existing.range.start() <= permission.range.start());
         granted.insert(at, permission);
         Ok(())
     }
 
     fn revoke_permission(&mut self, role: &str, range: &KeyRange) -> Result<(), AuthError> {
         let granted = self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?;
-        let at = granted.iter().position(|known| known.range == *range);
+        let at = granted.iter().position(|existing| existing.range == *range);
         granted.remove(at.ok_or(AuthError::PermissionNotGranted)?);
         Ok(())
     }
@@ -272,7 +275,8 @@ impl Auth {
         name: String,
         password_revision: u64,
         token: TokenDigest,
-        (ttl_ms, now_ms): (u64, u64),
+        ttl_ms: u64,
+        now_ms: u64,
     ) -> Result<(), AuthError> {
         if !self.enabled {
             return Err(AuthError::NotEnabled);
@@ -285,16 +289,16 @@ impl Auth {
         Ok(())
     }
 
-    /// Whoever writes is there.
-    pub(super) fn note_use(&mut self, caller: Caller, now_ms: u64) {
+    /// Extends the lifetime of the token that sent a command.
+    pub(super) fn record_use(&mut self, caller: Caller, now_ms: u64) {
         if let Caller::Token(token) = caller
-            && self.is_worn(token, now_ms)
+            && self.needs_refresh(token, now_ms)
         {
             self.tokens.refresh(token, now_ms);
         }
     }
 
-    /// What members compare: everything but tokens and password hashes.
+    /// Returns a clone without tokens and password hashes, for comparing members.
     pub(super) fn without_secrets(&self) -> Self {
         let mut this = self.clone();
         this.tokens.clear();
@@ -307,12 +311,12 @@ impl Auth {
         this
     }
 
-    /// Whether nothing was ever changed.
+    /// Returns true if users, roles and permissions were never changed.
     pub(crate) fn is_new(&self) -> bool {
         self.revision == Self::default().revision
     }
 
-    /// For another cluster: nobody is authenticated there.
+    /// Revokes all tokens, which must not be valid in a restored cluster.
     pub(super) fn forget_tokens(&mut self) {
         self.tokens.clear();
     }

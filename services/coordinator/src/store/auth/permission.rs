@@ -1,10 +1,11 @@
-//! Permissions: which keys a role may read or write.
+//! Permissions on key ranges.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::super::ids::KeyRange;
 
+/// The operations that a permission allows.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PermissionKind {
     #[default]
@@ -13,13 +14,14 @@ pub enum PermissionKind {
     ReadWrite,
 }
 
-/// What somebody wants to do with keys.
+/// The access that a request needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
     Read,
     Write,
 }
 
+/// A role's permission on a key range.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permission {
     pub kind: PermissionKind,
@@ -36,25 +38,24 @@ impl Permission {
     }
 }
 
-/// Whether these ranges together hold every key of `wanted`. Neighbours add up: `a..b` and `b..c`
-/// cover `a..c`.
-pub(super) fn cover<'a>(ranges: impl Iterator<Item = &'a KeyRange>, wanted: &KeyRange) -> bool {
-    let (start, end) = match wanted {
-        KeyRange::One(key) => {
-            let mut ranges = ranges;
-            return ranges.any(|range| range.contains(key));
-        }
+/// Returns true if the union of `ranges` contains every key of `requested`. For example, `a..b` and
+/// `b..c` cover `a..c`.
+pub(super) fn cover<'a>(
+    mut ranges: impl Iterator<Item = &'a KeyRange>,
+    requested: &KeyRange,
+) -> bool {
+    let (start, end) = match requested {
+        KeyRange::One(key) => return ranges.any(|range| range.contains(key)),
         KeyRange::Between { start, end } => (start, Some(end)),
         KeyRange::From(start) => (start, None),
     };
-    // No key is asked for. Etcd wants a right to the first one nevertheless.
+    // etcd requires a permission on the start key even if the range is empty.
     if end.is_some_and(|end| end <= start) {
-        let mut ranges = ranges;
         return ranges.any(|range| range.contains(start));
     }
     let mut spans: Vec<_> = ranges.filter(|range| !range.is_empty()).map(span).collect();
     spans.sort_unstable_by(|a, b| a.0.cmp(&b.0));
-    // Everything before here is covered.
+    // All requested keys before `at` are covered.
     let mut at = start.clone();
     for (from, to) in spans {
         if at < from {
@@ -69,7 +70,7 @@ pub(super) fn cover<'a>(ranges: impl Iterator<Item = &'a KeyRange>, wanted: &Key
     false
 }
 
-/// First key and the key behind the last one.
+/// Returns the first key and the exclusive end.
 fn span(range: &KeyRange) -> (Bytes, Option<Bytes>) {
     match range {
         KeyRange::One(key) => {
@@ -92,12 +93,12 @@ mod tests {
     }
 
     #[track_caller]
-    fn check(ranges: &[KeyRange], wanted: &KeyRange, expected: bool) {
-        assert_eq!(cover(ranges.iter(), wanted), expected, "{wanted:?} by {ranges:?}");
+    fn check(ranges: &[KeyRange], requested: &KeyRange, expected: bool) {
+        assert_eq!(cover(ranges.iter(), requested), expected, "{requested:?} by {ranges:?}");
     }
 
     #[test]
-    fn neighbours_add_up_and_gaps_do_not() {
+    fn adjacent_ranges_combine_and_gaps_do_not() {
         check(&[between("b", "c"), between("a", "b")], &between("a", "c"), true);
         check(&[between("a", "b"), between("c", "d")], &between("a", "d"), false);
         check(&[between("a", "b"), KeyRange::One("b".into())], &between("a", "b\0"), true);
@@ -109,7 +110,7 @@ mod tests {
         check(&[between("b", "d")], &between("d", "b"), false);
     }
 
-    /// Keys of up to two letters out of two: few enough to ask for each.
+    /// Keys of up to 2 bytes from an alphabet of 2, so that ranges often overlap.
     fn key() -> impl Strategy<Value = Bytes> {
         proptest::collection::vec(0_u8..2, 1..3).prop_map(Bytes::from)
     }
@@ -123,21 +124,20 @@ mod tests {
     }
 
     proptest! {
-        /// Never more than the ranges give: a covered range has no key that none of them has.
         #[test]
-        fn what_is_covered_is_in_one_of_them(
+        fn every_covered_key_is_in_some_range(
             ranges in proptest::collection::vec(range(), 0..4),
-            wanted in range(),
-            asked in key(),
+            requested in range(),
+            sample in key(),
         ) {
-            if cover(ranges.iter(), &wanted) && wanted.contains(&asked) {
-                prop_assert!(ranges.iter().any(|range| range.contains(&asked)));
+            if cover(ranges.iter(), &requested) && requested.contains(&sample) {
+                prop_assert!(ranges.iter().any(|range| range.contains(&sample)));
             }
         }
 
         #[test]
-        fn a_range_covers_itself(wanted in range()) {
-            prop_assert!(wanted.is_empty() || cover([&wanted].into_iter(), &wanted));
+        fn range_covers_itself(requested in range()) {
+            prop_assert!(requested.is_empty() || cover([&requested].into_iter(), &requested));
         }
     }
 }

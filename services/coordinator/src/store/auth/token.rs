@@ -1,14 +1,13 @@
-//! Tokens: who has proved to be whom, and until when.
+//! Login tokens with a sliding expiry.
 //!
-//! They are part of the replicated state, so that every member knows every token, and one that is
-//! taken back is void everywhere at once. (Signed ones would need no state, but could neither live
-//! longer with use, as clients of etcd expect, nor be taken back.) Only the SHA-256 of a token is
-//! kept: whoever reads a log or a backup cannot use it.
+//! Tokens are replicated, so every member accepts them and a revocation takes effect everywhere.
+//! Signed tokens would need no state, but could be neither revoked nor extended by use, which etcd
+//! clients expect. Only the SHA-256 of a token is stored, so a log or a backup does not reveal it.
 
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
 
-/// Tokens that one user may have; a new one ends the one that was not used for the longest time.
+/// Maximum tokens per user. A new token evicts the least recently used one.
 const TOKENS_PER_USER_MAX: usize = 1000;
 
 /// The SHA-256 of a token.
@@ -36,14 +35,14 @@ pub(super) struct Tokens {
 }
 
 impl Tokens {
-    /// The user, while the token lives.
+    /// Returns the token's user, unless the token has expired.
     pub(super) fn user(&self, digest: TokenDigest, now_ms: u64) -> Option<&str> {
         let token = self.by_digest.get(&digest)?;
         (now_ms < token.deadline_ms).then_some(&*token.user)
     }
 
-    /// Whether a fifth of its life is over, so that a use of it is worth a note.
-    pub(super) fn is_worn(&self, digest: TokenDigest, now_ms: u64) -> bool {
+    /// Returns true if over 20% of the TTL has passed, so that a use should extend the lifetime.
+    pub(super) fn needs_refresh(&self, digest: TokenDigest, now_ms: u64) -> bool {
         self.by_digest.get(&digest).is_some_and(|token| {
             token.deadline_ms.saturating_sub(now_ms) < token.ttl_ms - token.ttl_ms / 5
         })
@@ -60,7 +59,7 @@ impl Tokens {
         self.insert(digest, Token { user, deadline_ms, ttl_ms });
     }
 
-    /// It was used: it lives its full time again.
+    /// Resets the lifetime of a valid token to its full TTL.
     pub(super) fn refresh(&mut self, digest: TokenDigest, now_ms: u64) {
         if self.user(digest, now_ms).is_some()
             && let Some(mut token) = self.remove(digest)
@@ -70,7 +69,7 @@ impl Tokens {
         }
     }
 
-    /// None of this user's tokens is worth anything any more.
+    /// Revokes all tokens of a user.
     pub(super) fn revoke(&mut self, user: &str) {
         for (_, digest) in self.by_user.remove(user).into_iter().flatten() {
             self.by_digest.remove(&digest);
@@ -131,20 +130,20 @@ mod tests {
     }
 
     #[test]
-    fn a_token_lives_as_long_as_it_is_used() {
+    fn token_stays_valid_while_it_is_used() {
         let mut tokens = Tokens::default();
         tokens.issue(digest(1), "u".into(), TTL_MS, 0);
         assert_eq!(tokens.user(digest(1), TTL_MS - 1), Some("u"));
-        assert!(!tokens.is_worn(digest(1), TTL_MS / 5));
-        assert!(tokens.is_worn(digest(1), TTL_MS / 5 + 1));
+        assert!(!tokens.needs_refresh(digest(1), TTL_MS / 5));
+        assert!(tokens.needs_refresh(digest(1), TTL_MS / 5 + 1));
         tokens.refresh(digest(1), TTL_MS - 1);
         assert_eq!(tokens.user(digest(1), 2 * TTL_MS - 2), Some("u"));
         tokens.refresh(digest(1), 2 * TTL_MS);
-        assert_eq!(tokens.user(digest(1), 2 * TTL_MS), None, "a dead one is not brought back");
+        assert_eq!(tokens.user(digest(1), 2 * TTL_MS), None, "an expired token stays expired");
     }
 
     #[test]
-    fn one_user_cannot_fill_the_store_with_tokens() {
+    fn tokens_per_user_are_limited() {
         let mut tokens = Tokens::default();
         tokens.issue(digest(0), "other".into(), TTL_MS, 0);
         for number in 1..=TOKENS_PER_USER_MAX as u64 + 1 {
