@@ -43,7 +43,6 @@ pub struct Config {
     pub access: Access,
     /// HTTP health checks that run concurrently. A check counts only for its first 100 ms.
     pub max_concurrent_checks: usize,
-
     /// Raft cluster membership and log retention.
     pub cluster: Cluster,
 }
@@ -96,8 +95,9 @@ impl Default for Access {
 }
 
 impl Access {
-    /// Returns true if the CORS headers of the etcd-compatible API depend on the request's origin. With an
-    /// empty list they are the same as etcd's, because the chassis rejects every other origin.
+    /// Returns true if the CORS headers of the etcd-compatible API depend on the request's origin.
+    /// With an empty list they are the same as etcd's, because the chassis rejects every other
+    /// origin.
     pub(crate) fn lists_origins(&self) -> bool {
         !self.origins.is_empty() && self.origins.iter().all(|origin| origin != ANY)
     }
@@ -172,7 +172,6 @@ impl Default for Config {
             auth: Auth::default(),
             access: Access::default(),
             max_concurrent_checks: 32,
-
             cluster: Cluster::default(),
         }
     }
@@ -252,7 +251,6 @@ impl ServiceConfig for Config {
             return Err("auth.token_ttl_seconds must be between 1 and 31536000".into());
         }
         self.access.validate()?;
-
         self.cluster.validate(&self.base.node)?;
         if !(1..=Semaphore::MAX_PERMITS).contains(&self.max_waiters) {
             return Err(format!("max_waiters must be between 1 and {}", Semaphore::MAX_PERMITS));

@@ -1,15 +1,15 @@
-//! The errors of coordinator operations, and their mapping to problem
-//! details.
+//! The errors of coordinator operations, and their mapping to problem details.
 
-use crate::store::{
-    Denied, EnqueueError, GrantError, HistoryCompacted, LeaseNotFound, NoSpace, RepeatError, Reply,
-    RevisionError, TxnError, TxnInvalid,
-};
 use api::problem::Code;
 use chassis::auth::unauthenticated;
 use chassis::problem::Problem;
 use consensus::NodeId;
 use raft_node::{ProposeError, QueryError};
+
+use crate::store::{
+    Denied, EnqueueError, GrantError, HistoryCompacted, LeaseNotFound, NoSpace, RepeatError, Reply,
+    RevisionError, TxnError, TxnInvalid,
+};
 
 /// An error that any operation can return, regardless of the state of the keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]

@@ -1,5 +1,6 @@
 //! The coordinator service: a linearizable key-value store with transactions, watches, leases,
-//! locks, elections and service discovery, replicated with Raft and compatible with etcd's JSON API.
+//! locks, elections and service discovery, replicated with Raft and compatible with etcd's JSON
+//! API.
 //!
 //! ```text
 //! handlers ─▶ Coordinator ─▶ raft_node::Group ─▶ log ─▶ state_machine ─▶ store
@@ -112,7 +113,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     );
     let mut leader_init = LeaderInit::new(coordinator.clone());
     if is_standalone {
-        leader_init.take_over_at_start().await?;
+        leader_init.initialize_at_start().await?;
     }
     let invalid_data_dir = member.monitor_data_dir().await;
 

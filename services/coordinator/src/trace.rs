@@ -50,7 +50,8 @@ pub(crate) fn acquire(name: &[u8]) -> OperationSpan {
     OperationSpan::child(|| with_key(operation("acquire"), name))
 }
 
-/// Describes a read on the request's server span. A read takes no log entry and has no span of its own.
+/// Describes a read on the request's server span. A read takes no log entry and has no span of its
+/// own.
 pub(crate) fn read(range: &KeyRange) {
     if !trace::is_recorded() {
         return;

@@ -7,8 +7,9 @@
 //!
 //! Layout: version (1 byte), node ID, index and term (8 bytes each), CRC-32C (4 bytes); big-endian.
 //!
-//! **Invariant:** a hint is used only if this node wrote it and its log has an entry with that index
-//! and term. By the Log Matching Property (Raft §5.3), the log is then committed up to that entry.
+//! **Invariant:** a hint is used only if this node wrote it and its log has an entry with that
+//! index and term. By the Log Matching Property (Raft §5.3), the log is then committed up to that
+//! entry.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt as _;

@@ -165,7 +165,8 @@ fn raft_config(context: &Context<Config>, clock: &StoreClock) -> raft_node::Conf
     settings
 }
 
-/// Passes the readiness check once this node has applied every write acknowledged before it started.
+/// Passes the readiness check once this node has applied every write acknowledged before it
+/// started.
 async fn catch_up(
     group: Group<StoreMachine>,
     store: SharedStore,

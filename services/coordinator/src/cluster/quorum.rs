@@ -15,7 +15,8 @@ use crate::state_machine::StoreMachine;
 /// Election timeouts without a successful probe after which the quorum counts as lost. An ordinary
 /// election takes between one and two.
 const ELECTION_TIMEOUTS: u32 = 4;
-/// Lower limit of that time, so that a short election timeout does not turn a slow disk into a loss.
+/// Lower limit of that time, so that a short election timeout does not turn a slow disk into a
+/// loss.
 const MIN_PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 

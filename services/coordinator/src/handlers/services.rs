@@ -81,8 +81,11 @@ fn summaries(instances: impl Iterator<Item = Instance>) -> impl Iterator<Item = 
 }
 
 /// Parses a query and its `tag` parameters.
-fn params_and_tags(query: Option<&str>, known: &[&str]) -> Result<(Params, Vec<String>), Problem> {
-    let (params, tags) = Params::parse_with_list(query, known, "tag")?;
+fn params_and_tags(
+    query: Option<&str>,
+    allowed: &[&str],
+) -> Result<(Params, Vec<String>), Problem> {
+    let (params, tags) = Params::parse_with_list(query, allowed, "tag")?;
     let text = |tag: Bytes| match String::from_utf8(tag.into()) {
         Ok(tag) if !tag.is_empty() => Ok(tag),
         _ => Err(invalid("the parameter `tag` must be UTF-8 and not empty; omit it to match all")),

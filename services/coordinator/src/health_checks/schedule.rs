@@ -1,8 +1,9 @@
 //! Decides which health check starts next, and what its result means. It does no I/O.
 //!
-//! A probe occupies one of `max_concurrent_checks` slots for at most [`SLOT_TIME`], so probes that
-//! hang do not keep others from starting. Instances that respond have priority over new ones, and
-//! those over instances that keep timing out. The last two also have a limit on open connections.
+//! A probe occupies one of `max_concurrent_checks` slots for at most [`SLOT_TIMEOUT`], so probes
+//! that hang do not keep others from starting. Instances that respond have priority over new ones,
+//! and those over instances that keep timing out. The last two also have a limit on open
+//! connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,7 +15,7 @@ use tokio::time::Instant;
 use super::Target;
 use super::probe::ProbeError;
 
-const SLOT_TIME: Duration = Duration::from_millis(100);
+const SLOT_TIMEOUT: Duration = Duration::from_millis(100);
 /// A single failure may be transient.
 const FAILURES_UNTIL_FAILING: u32 = 2;
 /// A new reason replaces the stored one after this many identical failures in a row, so that
@@ -163,7 +164,7 @@ impl Schedule {
         self.next_id += 1;
         let id = self.next_id;
         (check.probe, check.due) = (Some(id), now + check.target.interval);
-        self.slots.insert(id, now + SLOT_TIME);
+        self.slots.insert(id, now + SLOT_TIMEOUT);
         self.in_flight[priority as usize] += 1;
         Some(Probe { id, priority, target: check.target.clone(), history: check.history })
     }
@@ -230,7 +231,7 @@ mod tests {
         schedule.set_targets(targets(), start);
         let (mut hanging, mut responded) = (0, Vec::new());
         for step in 0..=30 {
-            let now = start + SLOT_TIME * step;
+            let now = start + SLOT_TIMEOUT * step;
             while let Some(probe) = schedule.start(now) {
                 if probe.target.key == "0" {
                     responded.push(step);

@@ -32,7 +32,7 @@ impl LeaderInit {
 
     /// Returns true if this node is the leader. Once per term, it first assigns the cluster ID if
     /// there is none and resumes the leases from the last logged time.
-    pub(crate) async fn lead(&mut self) -> Result<bool, Failure> {
+    pub(crate) async fn ensure_initialized(&mut self) -> Result<bool, Failure> {
         if !self.coordinator.leads() {
             return Ok(false);
         }
@@ -51,9 +51,9 @@ impl LeaderInit {
     }
 
     /// Waits until the only voter has become the leader and initialized its term.
-    pub(crate) async fn take_over_at_start(&mut self) -> Result<(), StartError> {
+    pub(crate) async fn initialize_at_start(&mut self) -> Result<(), StartError> {
         loop {
-            match self.lead().await {
+            match self.ensure_initialized().await {
                 Ok(true) => return Ok(()),
                 // On a full disk, the log rejects commands while it checks for space before
                 // releasing its reserve.

@@ -114,7 +114,7 @@ impl Maintenance {
 
     /// Runs one pass, if this node is the leader.
     async fn run_once(&mut self, samples: &mut RevisionSamples) -> Result<(), Failure> {
-        if !self.leader_init.lead().await? {
+        if !self.leader_init.ensure_initialized().await? {
             return Ok(());
         }
         maintain_leases(&self.coordinator, self.leader_init.term_start_ms()).await?;
@@ -261,10 +261,10 @@ mod tests {
     fn compaction_retains_less_near_quota() {
         let store = store(2000);
         assert_eq!(compaction_revision(&store, 0, store.used_bytes() * 2), None);
-        let (used, kept) = (store.used_bytes(), store.revision().0 - 1000);
-        assert_eq!(compaction_revision(&store, 0, used + used / 10), Some(Revision(kept)));
-        let kept = store.revision().0 - 10;
-        assert_eq!(compaction_revision(&store, 0, used), Some(Revision(kept)));
+        let (used, oldest) = (store.used_bytes(), store.revision().0 - 1000);
+        assert_eq!(compaction_revision(&store, 0, used + used / 10), Some(Revision(oldest)));
+        let oldest = store.revision().0 - 10;
+        assert_eq!(compaction_revision(&store, 0, used), Some(Revision(oldest)));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// mimalloc's `purge_delay`, plus the time in which readers drop their clones of the store.
-const RESIDENT_FOR: Duration = Duration::from_millis(1250);
+const PURGE_DELAY: Duration = Duration::from_millis(1250);
 /// The limit exceeds the quota by 1/16, and at least by this much.
 const MIN_HEADROOM_BYTES: u64 = 8 << 20;
 
@@ -54,7 +54,7 @@ impl FreedMemory {
     fn update(&self, now: Instant, added: Option<Compaction>) -> u64 {
         let mut recent = self.recent.lock().unwrap_or_else(PoisonError::into_inner);
         recent.extend(added);
-        recent.retain(|compaction| now < compaction.at + RESIDENT_FOR);
+        recent.retain(|compaction| now < compaction.at + PURGE_DELAY);
         let total = recent.iter().map(|compaction| compaction.freed_bytes).sum();
         self.total_bytes.store(total, Relaxed);
         total

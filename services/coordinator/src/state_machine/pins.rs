@@ -22,7 +22,7 @@ const MIN_HEADROOM_BYTES: u64 = 8 << 20;
 /// A response that pins less than this is never aborted.
 const MIN_ABORTED_BYTES: u64 = 1 << 20;
 /// Raft snapshots are canceled for at most this long. Then one finishes, so that the log shrinks.
-const MAX_CANCEL_TIME: Duration = Duration::from_secs(60);
+const CANCEL_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The long-lived clones of one store.
 #[derive(Debug)]
@@ -156,7 +156,7 @@ impl Pins {
             return false;
         }
         let mut first = self.first_canceled.lock().unwrap_or_else(PoisonError::into_inner);
-        now < *first.get_or_insert(now) + MAX_CANCEL_TIME
+        now < *first.get_or_insert(now) + CANCEL_TIMEOUT
     }
 
     pub(crate) fn note_snapshot_finished(&self) {
@@ -296,9 +296,9 @@ mod tests {
         assert!(pins.is_over_limit(slightly_over));
         assert!(!pins.must_cancel_snapshot(slightly_over, now));
         assert!(pins.must_cancel_snapshot(QUOTA, now));
-        assert!(!pins.must_cancel_snapshot(QUOTA, now + MAX_CANCEL_TIME));
+        assert!(!pins.must_cancel_snapshot(QUOTA, now + CANCEL_TIMEOUT));
         pins.note_snapshot_finished();
-        assert!(pins.must_cancel_snapshot(QUOTA, now + MAX_CANCEL_TIME));
+        assert!(pins.must_cancel_snapshot(QUOTA, now + CANCEL_TIMEOUT));
     }
 
     #[test]

@@ -260,7 +260,7 @@ fn txn_cost(result: &TxnResult) -> u64 {
 
 /// Strips the values of puts, which no response includes.
 fn strip_put_values(result: &TxnResult) -> TxnResult {
-    let slim_op = |result: &OpResult| match result {
+    let strip = |result: &OpResult| match result {
         OpResult::Put { revision, record, previous } => OpResult::Put {
             revision: *revision,
             record: Arc::new(Record { value: Bytes::new(), ..Record::clone(record) }),
@@ -269,7 +269,7 @@ fn strip_put_values(result: &TxnResult) -> TxnResult {
         OpResult::Txn(result) => OpResult::Txn(strip_put_values(result)),
         OpResult::Range(_) | OpResult::Delete { .. } => result.clone(),
     };
-    TxnResult { results: result.results.iter().map(slim_op).collect(), ..*result }
+    TxnResult { results: result.results.iter().map(strip).collect(), ..*result }
 }
 
 #[cfg(test)]

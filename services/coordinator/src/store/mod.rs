@@ -76,7 +76,7 @@ pub struct Store {
     pub auth: Auth,
     alarms: OrdSet<(u64, AlarmKind)>,
     /// Size of the last write that exceeded the quota, for as long as it still would.
-    space_wanted: Option<u64>,
+    rejected_bytes: Option<u64>,
     /// 0 until the first leader has assigned the ID.
     cluster_id: u64,
     /// The highest timestamp of any applied command.
@@ -131,7 +131,7 @@ impl Default for Store {
             requests: Requests::default(),
             auth: Auth::default(),
             alarms: OrdSet::new(),
-            space_wanted: None,
+            rejected_bytes: None,
             cluster_id: 0,
             now_ms: 0,
             term: 0,
@@ -263,7 +263,8 @@ impl Store {
                 } else {
                     // Deactivating NOSPACE also clears the automatic out-of-space state, until the
                     // next write is rejected.
-                    self.space_wanted = self.space_wanted.filter(|_| kind != AlarmKind::NoSpace);
+                    self.rejected_bytes =
+                        self.rejected_bytes.filter(|_| kind != AlarmKind::NoSpace);
                     self.alarms.remove(&alarm).is_some()
                 };
                 Reply::Alarm(changed)

@@ -42,16 +42,16 @@ impl Store {
     /// fit. The latter condition clears itself once enough space is reclaimed.
     #[must_use]
     pub fn is_out_of_space(&self) -> bool {
-        self.space_wanted.is_some() || self.has_alarm(AlarmKind::NoSpace)
+        self.rejected_bytes.is_some() || self.has_alarm(AlarmKind::NoSpace)
     }
 
     /// Updates the out-of-space state after a command that was rejected or may have reclaimed
     /// space.
     pub(super) fn update_space_state(&mut self, reply: &mut Reply, quota: u64) {
         let rejected = reply.no_space_mut();
-        let fits = |wanted: &u64| self.used_bytes().saturating_add(*wanted) <= quota;
-        let wanted = rejected.map(|rejected| rejected.wanted).or(self.space_wanted);
-        self.space_wanted = wanted.filter(|wanted| !fits(wanted));
+        let fits = |bytes: &u64| self.used_bytes().saturating_add(*bytes) <= quota;
+        let bytes = rejected.map(|rejected| rejected.wanted).or(self.rejected_bytes);
+        self.rejected_bytes = bytes.filter(|bytes| !fits(bytes));
     }
 }
 

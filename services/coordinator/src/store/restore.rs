@@ -49,7 +49,7 @@ impl Store {
         let Restoring { cluster_id, bump_revision, mark_compacted } = restoring;
         self.renew_ids(cluster_id);
         self.alarms = OrdSet::new();
-        self.space_wanted = None;
+        self.rejected_bytes = None;
         // Cached replies describe the history of the original cluster.
         self.requests = super::Requests::default();
         self.mvcc.log.gaps.bump(self.mvcc.revision, bump_revision);

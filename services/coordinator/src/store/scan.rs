@@ -203,7 +203,8 @@ impl RangeReads {
         Ok(RangeResult { revision, records, keys_only, more, count })
     }
 
-    /// Joins a result with its deferred part. Pass the results in the order in which they were read.
+    /// Joins a result with its deferred part. Pass the results in the order in which they were
+    /// read.
     pub(crate) fn records(&mut self, result: RangeResult) -> RangeRecords {
         let deferred = if self.complete > 0 { None } else { self.deferred.pop_front() };
         self.complete = self.complete.saturating_sub(1);

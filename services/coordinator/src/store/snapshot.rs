@@ -162,8 +162,8 @@ impl Store {
         if !self.auth.is_new() {
             sections.push(section(AUTH, write(&self.auth.image(), Vec::new())));
         }
-        if let Some(wanted) = self.space_wanted {
-            sections.push(section(SPACE, write(&wanted, Vec::new())));
+        if let Some(bytes) = self.rejected_bytes {
+            sections.push(section(SPACE, write(&bytes, Vec::new())));
         }
         let scoped = self.leases.scoped();
         if !scoped.is_empty() {
@@ -179,7 +179,7 @@ impl Store {
         match section.tag {
             REQUESTS => self.requests = Requests::from_image(read(&section.body)?),
             AUTH => self.auth = Auth::from_image(read(&section.body)?),
-            SPACE => self.space_wanted = Some(read(&section.body)?),
+            SPACE => self.rejected_bytes = Some(read(&section.body)?),
             SCOPED_LEASES => self.leases.set_scoped(read(&section.body)?),
             TERM => self.term = read(&section.body)?,
             tag => return Err(SnapshotError::Section(tag)),

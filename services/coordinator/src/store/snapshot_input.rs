@@ -44,8 +44,8 @@ impl<R: Read> SnapshotInput<R> {
     /// Returns false at the end of the input.
     fn read_more(&mut self) -> bool {
         self.buffer.drain(..std::mem::take(&mut self.decoded));
-        let wanted = READ_BYTES.max(self.buffer.len()) as u64;
-        match self.reader.by_ref().take(wanted).read_to_end(&mut self.buffer) {
+        let max_bytes = READ_BYTES.max(self.buffer.len()) as u64;
+        match self.reader.by_ref().take(max_bytes).read_to_end(&mut self.buffer) {
             Ok(read) => read > 0,
             Err(error) => {
                 self.error = Some(error);
