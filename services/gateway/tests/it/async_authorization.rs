@@ -22,9 +22,12 @@ struct Fixture {
 impl Fixture {
     async fn start(tokens: &[String]) -> Self {
         let queues = Mutex::new(Queues::default());
-        let broker = Backend::start(move |seen| queues.lock().unwrap().answer(seen)).await;
-        let replica = Backend::start(|seen| {
-            Reply::ok(&format!("seen:{}", seen.header("authorization").concat().replace(' ', "-")))
+        let broker = Backend::start(move |received| queues.lock().unwrap().respond(received)).await;
+        let replica = Backend::start(|received| {
+            Reply::ok(&format!(
+                "seen:{}",
+                received.header("authorization").concat().replace(' ', "-")
+            ))
         })
         .await;
         let dir = tempfile::tempdir().unwrap();
@@ -74,8 +77,8 @@ impl Fixture {
 
     /// The first call as the gateway stored it.
     fn stored(&self) -> Value {
-        let seen = self.broker.seen();
-        let sent = seen.iter().find(|it| it.request_line().contains("/quartet.rpc/messages"));
+        let received = self.broker.received();
+        let sent = received.iter().find(|it| it.request_line().contains("/quartet.rpc/messages"));
         serde_json::from_slice(&sent.unwrap().body).unwrap()
     }
 }
@@ -121,7 +124,7 @@ async fn forged_or_modified_call_fails_without_reaching_service() {
         assert_eq!(send.json(&call).send().await.unwrap().status(), 200);
         assert_eq!(fixture.result(&id, "qt_root").await["code"], "unauthenticated");
     }
-    assert!(fixture.replica.seen().iter().all(|it| !it.request_line().contains("salary")));
+    assert!(fixture.replica.received().iter().all(|it| !it.request_line().contains("salary")));
 }
 
 #[tokio::test]

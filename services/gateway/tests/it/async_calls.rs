@@ -1,4 +1,4 @@
-//! Calls that are answered later, over a broker that a test is.
+//! Asynchronous calls (`Prefer: respond-async`), against a fake broker.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -9,33 +9,34 @@ use sha2::{Digest as _, Sha256};
 use testkit::eventually;
 
 use crate::span_details::Traced;
-use crate::support::backend::Seen;
+use crate::support::backend::RecordedRequest;
 use crate::support::{Backend, Reply, gateway, gateway_with, http, problem};
 
-/// As much of a broker as calls need: queues that hand out each message once.
+/// The subset of the broker API that asynchronous calls use. A message is redelivered only after a
+/// nack.
 #[derive(Default)]
 pub(crate) struct Queues {
     by_name: BTreeMap<String, Vec<Stored>>,
-    echoes: usize,
+    acks: usize,
 }
 
 struct Stored {
     id: String,
     body: String,
     attributes: Value,
-    taken: bool,
+    in_flight: bool,
     deliveries: u32,
 }
 
 impl Queues {
-    pub(crate) fn answer(&mut self, seen: &Seen) -> Reply {
-        let line = seen.request_line();
+    pub(crate) fn respond(&mut self, received: &RecordedRequest) -> Reply {
+        let line = received.request_line();
         let target = line.split(' ').nth(1).unwrap();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let mut parts = path.trim_start_matches("/v1/queues/").split('/');
-        let (name, what) = (parts.next().unwrap().to_owned(), parts.next());
-        let body = String::from_utf8(seen.body.clone()).unwrap();
-        if what.is_none() {
+        let (name, operation) = (parts.next().unwrap().to_owned(), parts.next());
+        let body = String::from_utf8(received.body.clone()).unwrap();
+        if operation.is_none() {
             self.by_name.entry(name).or_default();
             return Reply::ok("{}");
         }
@@ -43,18 +44,20 @@ impl Queues {
             let missing = r#"{"code":"queue-not-found","type":"","title":"","status":404,"detail":"none","trace_id":""}"#;
             return Reply::status("404 Not Found", missing);
         };
-        match what.unwrap() {
+        match operation.unwrap() {
             "messages" => {
-                let id = seen.header("x-dedup-id")[0].to_owned();
-                assert_eq!(seen.header("x-correlation-id"), [&id]);
-                assert_eq!(seen.header("content-type"), ["application/json"]);
-                let is_known = queue.iter().any(|stored| stored.id == id);
-                if !is_known {
-                    let attributes = attributes(seen);
-                    queue.push(Stored { id, body, attributes, taken: false, deliveries: 0 });
+                let id = received.header("x-dedup-id")[0].to_owned();
+                assert_eq!(received.header("x-correlation-id"), [&id]);
+                assert_eq!(received.header("content-type"), ["application/json"]);
+                let is_duplicate = queue.iter().any(|stored| stored.id == id);
+                if !is_duplicate {
+                    let attributes = attributes(received);
+                    queue.push(Stored { id, body, attributes, in_flight: false, deliveries: 0 });
                 }
-                let known = u8::from(is_known);
-                Reply::ok(&json!({ "count": 1, "ids": ["1"], "deduplicated": known }).to_string())
+                let deduplicated = u8::from(is_duplicate);
+                Reply::ok(
+                    &json!({ "count": 1, "ids": ["1"], "deduplicated": deduplicated }).to_string(),
+                )
             }
             "peek" => {
                 let id = query.trim_start_matches("correlation_id=");
@@ -70,10 +73,10 @@ impl Queues {
                 Reply::ok(&json!({ "messages": messages }).to_string())
             }
             "receive" => {
-                let next = queue.iter_mut().find(|stored| !stored.taken);
+                let next = queue.iter_mut().find(|stored| !stored.in_flight);
                 let messages: Vec<_> = next
                     .map(|stored| {
-                        stored.taken = true;
+                        stored.in_flight = true;
                         stored.deliveries += 1;
                         let data: Value = serde_json::from_str(&stored.body).unwrap();
                         json!({ "id": "1", "ack_id": stored.id, "delivery": stored.deliveries,
@@ -86,13 +89,13 @@ impl Queues {
                 Reply::ok(&json!({ "messages": messages }).to_string())
             }
             "nack" => {
-                let refused = queue.iter_mut().filter(|stored| body.contains(&stored.id));
-                refused.for_each(|stored| stored.taken = false);
+                let rejected = queue.iter_mut().filter(|stored| body.contains(&stored.id));
+                rejected.for_each(|stored| stored.in_flight = false);
                 Reply::ok("{}")
             }
             "ack" => {
                 queue.retain(|stored| !body.contains(&stored.id));
-                self.echoes += 1;
+                self.acks += 1;
                 Reply::ok("{}")
             }
             other => panic!("{other}"),
@@ -100,18 +103,18 @@ impl Queues {
     }
 }
 
-fn attributes(seen: &Seen) -> Value {
-    let fields =
-        seen.head.lines().filter_map(|line| line.strip_prefix("x-attr-")?.split_once(": "));
-    let context = seen.header("traceparent").into_iter().map(|value| ("traceparent", value));
-    fields.chain(context).map(|(name, value)| (name.to_owned(), Value::from(value))).collect()
+fn attributes(received: &RecordedRequest) -> Value {
+    let headers =
+        received.head.lines().filter_map(|line| line.strip_prefix("x-attr-")?.split_once(": "));
+    let context = received.header("traceparent").into_iter().map(|value| ("traceparent", value));
+    headers.chain(context).map(|(name, value)| (name.to_owned(), Value::from(value))).collect()
 }
 
 #[tokio::test]
-async fn a_call_is_answered_later_and_once_under_its_key() {
+async fn async_call_with_idempotency_key_runs_once_and_result_can_be_polled() {
     let queues = Arc::new(Mutex::new(Queues::default()));
     let shared = queues.clone();
-    let broker = Backend::start(move |seen| shared.lock().unwrap().answer(seen)).await;
+    let broker = Backend::start(move |received| shared.lock().unwrap().respond(received)).await;
     let gateway = gateway(&[&broker]).await;
     let url = format!("{}/v1/rpc", gateway.url);
     let call = |key: &'static str, method: &str| {
@@ -133,36 +136,36 @@ async fn a_call_is_answered_later_and_once_under_its_key() {
     let other = other.headers()["location"].to_str().unwrap().to_owned();
     assert_ne!(other, location);
 
-    let answer = async |path: String| {
-        eventually("it is answered", async || {
-            let answer = http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
-            let status = answer.status();
-            let answer: Value = answer.json().await.unwrap();
+    let response = async |path: String| {
+        eventually("the call has completed", async || {
+            let response = http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
+            let status = response.status();
+            let response: Value = response.json().await.unwrap();
             match status.as_u16() {
-                200 => Some(answer),
+                200 => Some(response),
                 202 => {
-                    assert_eq!(answer["status"], "pending");
+                    assert_eq!(response["status"], "pending");
                     None
                 }
-                other => panic!("{other}: {answer}"),
+                other => panic!("{other}: {response}"),
             }
         })
         .await
     };
-    let echoed = answer(location).await;
+    let echoed = response(location).await;
     assert_eq!((&echoed["id"], &echoed["data"]["a"]), (&json!(7), &json!(1)));
-    assert_eq!(answer(other).await["code"], "method-not-found");
-    // Those two and no third.
-    eventually("both are settled", async || (queues.lock().unwrap().echoes == 2).then_some(()))
+    assert_eq!(response(other).await["code"], "method-not-found");
+    // The duplicate must not have become a third call.
+    eventually("both calls are acked", async || (queues.lock().unwrap().acks == 2).then_some(()))
         .await;
     gateway.stop().await;
 }
 
 #[tokio::test]
-async fn a_key_is_for_one_call_of_one_caller() {
+async fn idempotency_key_is_scoped_to_caller_and_method() {
     let queues = Arc::new(Mutex::new(Queues::default()));
     let shared = queues.clone();
-    let broker = Backend::start(move |seen| shared.lock().unwrap().answer(seen)).await;
+    let broker = Backend::start(move |received| shared.lock().unwrap().respond(received)).await;
     let file = tempfile::NamedTempFile::new().unwrap();
     let token = |name: &str| {
         let digest = Sha256::digest(name).into_iter().map(|byte| format!("{byte:02x}"));
@@ -174,36 +177,36 @@ async fn a_key_is_for_one_call_of_one_caller() {
         config.auth.tokens_file = file.path().to_str().unwrap().to_owned();
     })
     .await;
-    let call = async |who: &str, method: &str, data: u8| {
-        let request = http().post(format!("{}/v1/rpc", gateway.url)).bearer_auth(who);
+    let call = async |caller: &str, method: &str, data: u8| {
+        let request = http().post(format!("{}/v1/rpc", gateway.url)).bearer_auth(caller);
         let request = request.header("prefer", "respond-async").header("idempotency-key", "k");
         request.json(&json!({ "method": method, "data": data })).send().await.unwrap()
     };
-    let location = |answer: &reqwest::Response| answer.headers()["location"].clone();
+    let location = |response: &reqwest::Response| response.headers()["location"].clone();
     let first = call("ann", "echo", 1).await;
     assert_eq!(first.status(), 202);
     assert_eq!(location(&call("ann", "echo", 1).await), location(&first));
-    let refuse = async || {
-        let refused = call("ann", "echo", 2).await;
-        assert_eq!(refused.status(), 422);
-        let problem = problem(refused).await;
+    let assert_mismatch = async || {
+        let rejected = call("ann", "echo", 2).await;
+        assert_eq!(rejected.status(), 422);
+        let problem = problem(rejected).await;
         assert_eq!(problem.code, "idempotency-mismatch");
         assert!(problem.detail.contains("different data"), "{}", problem.detail);
     };
-    refuse().await;
+    assert_mismatch().await;
     for other in [call("ann", "none", 2).await, call("bob", "echo", 2).await] {
         assert_eq!(other.status(), 202);
         assert_ne!(location(&other), location(&first));
     }
-    eventually("all are settled", async || (queues.lock().unwrap().echoes == 3).then_some(()))
+    eventually("all calls are acked", async || (queues.lock().unwrap().acks == 3).then_some(()))
         .await;
-    // The answer still knows.
-    refuse().await;
+    // The mismatch is still detected from the stored result.
+    assert_mismatch().await;
     gateway.stop().await;
 }
 
 #[tokio::test]
-async fn a_call_that_cannot_be_stored_is_refused() {
+async fn call_that_cannot_be_stored_is_rejected() {
     let none = gateway(&[]).await;
     let url = format!("{}/v1/rpc", none.url);
     let call =
@@ -221,11 +224,11 @@ async fn a_call_that_cannot_be_stored_is_refused() {
 }
 
 #[tokio::test]
-async fn an_answer_is_sent_until_it_is_taken() {
+async fn callback_is_signed_and_retried_until_accepted() {
     let queues = Arc::new(Mutex::new(Queues::default()));
     let shared = queues.clone();
-    let broker = Backend::start(move |seen| shared.lock().unwrap().answer(seen)).await;
-    let shop = Backend::start(|seen| match seen.index {
+    let broker = Backend::start(move |received| shared.lock().unwrap().respond(received)).await;
+    let shop = Backend::start(|received| match received.index {
         0 => Reply::status("500 No", ""),
         _ => Reply::ok("thanks"),
     })
@@ -238,28 +241,30 @@ async fn an_answer_is_sent_until_it_is_taken() {
     };
     let synchronous = call(shop.url.clone()).send().await.unwrap();
     assert!(problem(synchronous).await.detail.contains("respond-async"));
-    let nowhere = call("ftp://a".into()).header("prefer", "respond-async").send().await.unwrap();
-    assert!(problem(nowhere).await.detail.contains("callback"));
+    let unsupported =
+        call("ftp://a".into()).header("prefer", "respond-async").send().await.unwrap();
+    assert!(problem(unsupported).await.detail.contains("callback"));
     let stored = call(format!("{}/answers", shop.url)).header("prefer", "respond-async");
     let stored = stored.send().await.unwrap();
     assert_eq!(stored.status(), 202);
     let stored: Value = stored.json().await.unwrap();
     let secret = sign::parse(stored["callback_secret"].as_str().unwrap()).unwrap();
-    eventually("it is sent twice", async || (shop.seen().len() == 2).then_some(())).await;
-    for seen in shop.seen() {
-        let at = seen.header("webhook-timestamp")[0].parse().unwrap();
+    eventually("the callback is sent twice", async || (shop.received().len() == 2).then_some(()))
+        .await;
+    for received in shop.received() {
+        let at = received.header("webhook-timestamp")[0].parse().unwrap();
         let signed = (stored["id"].as_str().unwrap(), at);
-        let signature = sign::signature(std::iter::once(&secret[..]), signed, &seen.body);
-        assert_eq!(seen.header("webhook-signature"), [signature]);
-        assert_eq!(seen.header("webhook-id"), [signed.0]);
-        assert_eq!(seen.request_line(), "POST /answers HTTP/1.1");
-        let answer: Value = serde_json::from_slice(&seen.body).unwrap();
+        let signature = sign::signature(std::iter::once(&secret[..]), signed, &received.body);
+        assert_eq!(received.header("webhook-signature"), [signature]);
+        assert_eq!(received.header("webhook-id"), [signed.0]);
+        assert_eq!(received.request_line(), "POST /answers HTTP/1.1");
+        let response: Value = serde_json::from_slice(&received.body).unwrap();
         assert_eq!(
-            (&answer["id"], &answer["data"], &answer["status"]),
+            (&response["id"], &response["data"], &response["status"]),
             (&json!(7), &json!(1), &json!("ok"))
         );
     }
-    eventually("all is settled", async || {
+    eventually("the callback is acked", async || {
         let queues = queues.lock().unwrap();
         queues.by_name["quartet.rpc.callbacks"].is_empty().then_some(())
     })
@@ -268,19 +273,19 @@ async fn an_answer_is_sent_until_it_is_taken() {
 }
 
 #[tokio::test]
-async fn answers_are_not_sent_into_the_site() {
+async fn callback_to_reserved_address_is_rejected() {
     let gateway = gateway(&[]).await;
     let call = json!({ "method": "echo", "callback": "http://169.254.169.254/latest" });
     let request = http().post(format!("{}/v1/rpc", gateway.url)).header("prefer", "respond-async");
-    let refused = request.json(&call).send().await.unwrap();
-    assert_eq!(refused.status(), 400);
-    assert!(problem(refused).await.detail.contains("reserved address"));
+    let rejected = request.json(&call).send().await.unwrap();
+    assert_eq!(rejected.status(), 400);
+    assert!(problem(rejected).await.detail.contains("reserved address"));
 }
 
 #[tokio::test]
 async fn asynchronous_call_continues_its_trace_and_polls_are_untraced() {
     let queues = Mutex::new(Queues::default());
-    let broker = Backend::start(move |seen| queues.lock().unwrap().answer(seen)).await;
+    let broker = Backend::start(move |received| queues.lock().unwrap().respond(received)).await;
     let gateway = gateway(&[&broker]).await;
     let call = http().post(format!("{}/v1/rpc", gateway.url)).header("prefer", "respond-async");
     let traced = Traced::send(call.json(&json!({ "method": "echo" })), 1).await;
@@ -293,8 +298,8 @@ async fn asynchronous_call_continues_its_trace_and_polls_are_untraced() {
     let span = |name: &str| spans.iter().find(|span| span.name == name).unwrap();
     assert_eq!(span("echo").parent, Some(span("process quartet.rpc").context.span_id));
 
-    let seen = broker.seen();
-    let request = |path: &str| seen.iter().find(|it| it.request_line().contains(path)).unwrap();
+    let received = broker.received();
+    let request = |path: &str| received.iter().find(|it| it.request_line().contains(path)).unwrap();
     assert_eq!(request("/receive").header("tracestate"), ["quartet=untraced"]);
     let ack = span("POST /v1/queues/{queue}/ack").context.span_id;
     assert_eq!(request("/ack").header("traceparent"), [format!("00-{trace_id}-{ack}-03")]);

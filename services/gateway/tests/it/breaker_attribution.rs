@@ -8,7 +8,7 @@ use gateway::Config;
 use serde_json::json;
 
 use crate::routes::{get, shop};
-use crate::support::raw::{Raw, status};
+use crate::support::raw::{RawClient, status};
 use crate::support::{Backend, Reply, gateway_with, http, upstream};
 
 async fn breaker(gateway: &Running<Config>, service: &str) -> BreakerState {
@@ -25,7 +25,7 @@ async fn fragile(backend: &Backend) -> Running<Config> {
 }
 
 async fn hanging() -> Backend {
-    Backend::early(|_| Reply::Hang(Arc::default())).await
+    Backend::start_early(|_| Reply::Hang(Arc::default())).await
 }
 
 #[tokio::test]
@@ -47,7 +47,7 @@ async fn route_timeout_counts_for_hanging_endpoint_but_not_for_slow_upload() {
         json!({"consecutive_failures": 1, "open_min_ms": 600_000, "open_max_ms": 600_000});
     let policy = json!({"timeout_ms": 800, "retries": 0, "breaker": settings});
     let (_etcd, gateway) = shop(&backend, json!({"policy": policy})).await;
-    let mut raw = Raw::connect(&gateway.url).await;
+    let mut raw = RawClient::connect(&gateway.url).await;
     raw.send("POST /shop HTTP/1.1\r\nhost: localhost\r\ncontent-length: 9\r\n\r\nx").await;
     assert_eq!(status(&raw.read_head().await), 504);
     assert_eq!(breaker(&gateway, "route:shop").await, BreakerState::Closed);
@@ -65,7 +65,7 @@ async fn retried_request_counts_once() {
     .await;
     get(&gateway, "/broker/x").send().await.unwrap();
     assert_eq!(
-        (backend.seen().len(), breaker(&gateway, "broker").await),
+        (backend.received().len(), breaker(&gateway, "broker").await),
         (3, BreakerState::Closed)
     );
     get(&gateway, "/broker/x").send().await.unwrap();
@@ -89,9 +89,9 @@ async fn quartet_503_counts_only_while_node_is_starting() {
 
 #[tokio::test]
 async fn connection_closed_during_upload_is_not_counted() {
-    let backend = Backend::early(|_| Reply::ThenClose(Vec::new())).await;
+    let backend = Backend::start_early(|_| Reply::ThenClose(Vec::new())).await;
     let gateway = fragile(&backend).await;
-    let mut raw = Raw::connect(&gateway.url).await;
+    let mut raw = RawClient::connect(&gateway.url).await;
     raw.send("POST /broker/x HTTP/1.1\r\nhost: localhost\r\ncontent-length: 99999\r\n\r\nx").await;
     assert_eq!(status(&raw.read_head().await), 504);
     assert_eq!(breaker(&gateway, "broker").await, BreakerState::Closed);

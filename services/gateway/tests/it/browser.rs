@@ -21,7 +21,7 @@ async fn get(gateway: &Running<Config>, path: &str, headers: &[(&str, &str)]) ->
 
 /// The checks that the gateway reported with the most recent request.
 fn last_checked(backend: &Backend) -> String {
-    backend.seen().last().unwrap().header(CHECKED).concat()
+    backend.received().last().unwrap().header(CHECKED).concat()
 }
 
 #[tokio::test]
@@ -33,7 +33,7 @@ async fn other_origin_and_rebound_host_reach_neither_api_nor_service() {
         let rebound = [BROWSER, ("host", "other.example")];
         assert_eq!(get(&gateway, path, &rebound).await.status(), 421, "{path}");
     }
-    assert!(backend.seen().is_empty());
+    assert!(backend.received().is_empty());
     let link = [("sec-fetch-site", "cross-site"), ("sec-fetch-mode", "navigate")];
     for path in ["/ui/login", "/broker/docs"] {
         assert_eq!(get(&gateway, path, &link).await.status(), 200, "{path}");

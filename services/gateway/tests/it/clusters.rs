@@ -29,7 +29,7 @@ async fn assert_only_serves(gateway: &Running<Config>, cluster: &str) {
 }
 
 #[tokio::test]
-async fn static_endpoints_of_two_clusters_serve_only_the_first() {
+async fn static_endpoints_of_two_clusters_serve_only_first() {
     let (first, second) = (node("one").await, node("two").await);
     let gateway = support::gateway(&[&first, &second]).await;
     assert_only_serves(&gateway, "one").await;
@@ -46,7 +46,7 @@ async fn static_endpoints_of_two_clusters_serve_only_the_first() {
     for _ in 0..20 {
         assert_ne!(text(&gateway, "/broker/x").await, "two");
     }
-    assert!(second.seen().is_empty());
+    assert!(second.received().is_empty());
 }
 
 #[tokio::test]

@@ -1,4 +1,4 @@
-//! `/v1/rpc`, `/v1/methods`, `/v1/routes`: what is called by name.
+//! The gateway's own API: `/v1/rpc`, `/v1/methods` and `/v1/routes`.
 
 use api::gateway::{MethodList, RouteList, RpcResponse, RpcStatus};
 use chassis::testing::Running;
@@ -20,9 +20,9 @@ async fn send(
 }
 
 async fn rpc(gateway: &Running<Config>, call: &str) -> (u16, RpcResponse) {
-    let answer = send(gateway, "POST", "/v1/rpc", call).await;
-    let status = answer.status().as_u16();
-    let text = answer.text().await.unwrap();
+    let response = send(gateway, "POST", "/v1/rpc", call).await;
+    let status = response.status().as_u16();
+    let text = response.text().await.unwrap();
     (status, serde_json::from_str(&text).unwrap_or_else(|error| panic!("{error}: {text}")))
 }
 
@@ -31,17 +31,17 @@ fn data(response: &RpcResponse) -> &str {
 }
 
 #[tokio::test]
-async fn echo_answers_what_it_is_given() {
+async fn echo_returns_its_data_verbatim() {
     let gateway = gateway(&[]).await;
-    let answer = send(
+    let response = send(
         &gateway,
         "POST",
         "/v1/rpc",
         r#"{"id":"7","method":"echo","data":{"n": 1.00, "s":"ü"}}"#,
     )
     .await;
-    assert_eq!(answer.status(), 200);
-    let text = answer.text().await.unwrap();
+    assert_eq!(response.status(), 200);
+    let text = response.text().await.unwrap();
     assert!(
         text.starts_with(
             r#"{"id":"7","status":"ok","data":{"n": 1.00, "s":"ü"},"error":null,"timestamp":"20"#
@@ -53,17 +53,17 @@ async fn echo_answers_what_it_is_given() {
 }
 
 #[tokio::test]
-async fn an_unknown_method_is_not_found() {
+async fn unknown_method_returns_404() {
     let gateway = gateway(&[]).await;
-    let (status, answer) = rpc(&gateway, r#"{"id":"1","method":"nope"}"#).await;
-    assert_eq!((status, answer.status), (404, RpcStatus::Error));
-    let error = answer.error.unwrap();
+    let (status, response) = rpc(&gateway, r#"{"id":"1","method":"nope"}"#).await;
+    assert_eq!((status, response.status), (404, RpcStatus::Error));
+    let error = response.error.unwrap();
     assert!(error.starts_with("method nope not found"), "{error}");
-    assert_eq!(answer.code.as_deref(), Some("method-not-found"));
+    assert_eq!(response.code.as_deref(), Some("method-not-found"));
 }
 
 #[tokio::test]
-async fn what_cannot_be_read_is_a_problem_that_says_what_to_do() {
+async fn malformed_call_returns_problem_with_detail() {
     let gateway = gateway(&[]).await;
     for (body, status, code) in [
         ("", 400, "invalid-json"),
@@ -76,9 +76,9 @@ async fn what_cannot_be_read_is_a_problem_that_says_what_to_do() {
         (r#"{"method":"echo","dta":1}"#, 400, "invalid-json"),
         ("\u{0}\u{1}", 400, "invalid-json"),
     ] {
-        let answer = send(&gateway, "POST", "/v1/rpc", body).await;
-        assert_eq!(answer.status(), status, "{body:?}");
-        let problem = problem(answer).await;
+        let response = send(&gateway, "POST", "/v1/rpc", body).await;
+        assert_eq!(response.status(), status, "{body:?}");
+        let problem = problem(response).await;
         assert_eq!(problem.code, code, "{body:?}");
         assert!(!problem.detail.is_empty());
         assert!(!problem.detail.contains("Rpc"), "{}", problem.detail);
@@ -101,7 +101,7 @@ async fn what_cannot_be_read_is_a_problem_that_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn a_call_with_data_that_does_not_fit_says_what_fits() {
+async fn invalid_data_for_built_in_method_returns_400() {
     let gateway = gateway(&[]).await;
     for call in [
         r#"{"method":"kv.get"}"#,
@@ -112,22 +112,22 @@ async fn a_call_with_data_that_does_not_fit_says_what_fits() {
         r#"{"method":"queue.send","data":{"data":1}}"#,
         r#"{"method":"topic.publish","data":"x"}"#,
     ] {
-        let (status, answer) = rpc(&gateway, call).await;
-        assert_eq!((status, answer.status), (400, RpcStatus::Error), "{call}");
-        assert_eq!(answer.code.as_deref(), Some("invalid-request"), "{call}");
+        let (status, response) = rpc(&gateway, call).await;
+        assert_eq!((status, response.status), (400, RpcStatus::Error), "{call}");
+        assert_eq!(response.code.as_deref(), Some("invalid-request"), "{call}");
     }
-    let (status, answer) = rpc(&gateway, r#"{"method":"kv.get","data":{"key":"k"}}"#).await;
-    assert_eq!((status, answer.code.as_deref()), (503, Some("no-endpoint")));
+    let (status, response) = rpc(&gateway, r#"{"method":"kv.get","data":{"key":"k"}}"#).await;
+    assert_eq!((status, response.code.as_deref()), (503, Some("no-endpoint")));
 }
 
 #[tokio::test]
 async fn built_in_methods_call_their_services() {
-    let broker = Backend::start(|seen| match seen.request_line().contains("/queues/") {
+    let broker = Backend::start(|received| match received.request_line().contains("/queues/") {
         true => json(201, r#"{"count":1,"ids":["a"],"deduplicated":0}"#),
         false => json(201, r#"[{"partition":0,"count":1,"first":4,"last":4}]"#),
     })
     .await;
-    let replica = Backend::start(|seen| match seen.request_line().starts_with("PUT") {
+    let replica = Backend::start(|received| match received.request_line().starts_with("PUT") {
         true => Reply::Bytes(
             b"HTTP/1.1 200 OK\r\netag: \"3\"\r\nx-session: 1:3\r\nx-acked-by: 2\r\n\
               content-length: 0\r\n\r\n"
@@ -147,24 +147,24 @@ async fn built_in_methods_call_their_services() {
     })
     .await;
     let call = r#"{"method":"queue.send","data":{"queue":"jobs","data":{"n":1},"priority":7}}"#;
-    let (status, answer) = rpc(&gateway, call).await;
-    assert_eq!((status, data(&answer)), (200, r#"{"count":1,"ids":["a"],"deduplicated":0}"#));
+    let (status, response) = rpc(&gateway, call).await;
+    assert_eq!((status, data(&response)), (200, r#"{"count":1,"ids":["a"],"deduplicated":0}"#));
     let call = r#"{"method":"topic.publish","data":{"topic":"t","data":"x","key":"k"}}"#;
-    let (status, answer) = rpc(&gateway, call).await;
-    assert_eq!((status, answer.status), (200, RpcStatus::Ok));
-    let seen = broker.seen();
-    assert_eq!(seen[0].request_line(), "POST /v1/queues/jobs/messages HTTP/1.1");
-    assert_eq!(seen[0].body, br#"{"data":{"n":1},"priority":7}"#);
-    assert_eq!(seen[0].header("content-type"), ["application/x-ndjson"]);
-    assert_eq!(seen[1].body, br#"{"data":"x","key":"k"}"#);
+    let (status, response) = rpc(&gateway, call).await;
+    assert_eq!((status, response.status), (200, RpcStatus::Ok));
+    let received = broker.received();
+    assert_eq!(received[0].request_line(), "POST /v1/queues/jobs/messages HTTP/1.1");
+    assert_eq!(received[0].body, br#"{"data":{"n":1},"priority":7}"#);
+    assert_eq!(received[0].header("content-type"), ["application/x-ndjson"]);
+    assert_eq!(received[1].body, br#"{"data":"x","key":"k"}"#);
 
     let call = r#"{"method":"kv.put","data":{"key":"a b","value":"blue"}}"#;
-    let (status, answer) = rpc(&gateway, call).await;
+    let (status, response) = rpc(&gateway, call).await;
     assert_eq!(status, 200);
-    assert!(data(&answer).contains(r#""acked_by":2"#), "{}", data(&answer));
-    let seen = replica.seen();
-    assert_eq!(seen[0].request_line(), "PUT /v1/kv/a%20b HTTP/1.1");
-    assert_eq!(seen[0].body, b"blue");
+    assert!(data(&response).contains(r#""acked_by":2"#), "{}", data(&response));
+    let received = replica.received();
+    assert_eq!(received[0].request_line(), "PUT /v1/kv/a%20b HTTP/1.1");
+    assert_eq!(received[0].body, b"blue");
 }
 
 fn json(status: u16, body: &str) -> Reply {
@@ -179,7 +179,7 @@ fn json(status: u16, body: &str) -> Reply {
 }
 
 #[tokio::test]
-async fn a_services_problem_becomes_the_calls_error() {
+async fn service_problem_becomes_call_error() {
     let broker = Backend::start(|_| {
         let body = r#"{"type":"urn:quartet:problem:queue-full","title":"t","status":429,
                        "detail":"receive some first","code":"queue-full"}"#;
@@ -195,28 +195,28 @@ async fn a_services_problem_becomes_the_calls_error() {
     .await;
     let gateway = gateway(&[&broker]).await;
     let call = r#"{"id":1,"method":"queue.send","data":{"queue":"q","data":1}}"#;
-    let answer = send(&gateway, "POST", "/v1/rpc", call).await;
-    assert_eq!(answer.status(), 429);
-    assert_eq!(answer.headers()["retry-after"], "3");
-    let answer: RpcResponse = serde_json::from_str(&answer.text().await.unwrap()).unwrap();
-    assert_eq!(answer.status, RpcStatus::Error);
-    assert_eq!(answer.error.as_deref(), Some("receive some first"));
-    assert_eq!(answer.code.as_deref(), Some("queue-full"));
-    assert_eq!(broker.seen().len(), 1, "a send without a key is not repeated");
+    let response = send(&gateway, "POST", "/v1/rpc", call).await;
+    assert_eq!(response.status(), 429);
+    assert_eq!(response.headers()["retry-after"], "3");
+    let response: RpcResponse = serde_json::from_str(&response.text().await.unwrap()).unwrap();
+    assert_eq!(response.status, RpcStatus::Error);
+    assert_eq!(response.error.as_deref(), Some("receive some first"));
+    assert_eq!(response.code.as_deref(), Some("queue-full"));
+    assert_eq!(broker.received().len(), 1, "a send without a key is not retried");
 }
 
 #[tokio::test]
-async fn a_service_that_knows_no_problems_is_not_said_to_be_broken() {
+async fn plain_404_from_service_is_reported_as_not_found() {
     let broker = Backend::start(|_| Reply::status("404 Not Found", "no such thing")).await;
     let gateway = gateway(&[&broker]).await;
     let call = r#"{"method":"queue.send","data":{"queue":"q","data":1}}"#;
-    let (status, answer) = rpc(&gateway, call).await;
-    assert_eq!((status, answer.code.as_deref()), (404, Some("not-found")));
-    assert_eq!(data(&answer), r#""no such thing""#);
+    let (status, response) = rpc(&gateway, call).await;
+    assert_eq!((status, response.code.as_deref()), (404, Some("not-found")));
+    assert_eq!(data(&response), r#""no such thing""#);
 }
 
 #[tokio::test]
-async fn a_registered_method_is_durable_shared_and_removable() {
+async fn registered_method_is_durable_shared_and_removable() {
     let etcd = FakeEtcd::start().await;
     let backend = Backend::start(|_| json(200, r#"{"price": 1.50}"#)).await;
     etcd.register("pricing", "pricing-1", &backend.url);
@@ -226,22 +226,22 @@ async fn a_registered_method_is_durable_shared_and_removable() {
     assert_eq!(created.status(), 201);
     assert!(etcd.get("quartet/methods/price").unwrap().contains("/v1/price/{sku}"));
     let call = r#"{"id":"1","method":"price","data":{"sku":"a/b","currency":"EUR"}}"#;
-    let (status, answer) = rpc(&one, call).await;
-    assert_eq!((status, data(&answer)), (200, r#"{"price": 1.50}"#));
-    let seen = backend.only();
-    assert_eq!(seen.request_line(), "GET /v1/price/a%2Fb?currency=EUR HTTP/1.1");
-    eventually("the other gateway has it too", async || {
+    let (status, response) = rpc(&one, call).await;
+    assert_eq!((status, data(&response)), (200, r#"{"price": 1.50}"#));
+    let received = backend.only_request();
+    assert_eq!(received.request_line(), "GET /v1/price/a%2Fb?currency=EUR HTTP/1.1");
+    eventually("the other gateway has the method", async || {
         (rpc(&two, call).await.0 == 200).then_some(())
     })
     .await;
-    // Whoever carries a call out can tell a repeat from another one.
+    // The idempotency key is forwarded, so that the service can detect retries.
     for _ in 0..2 {
         let call = http().post(format!("{}/v1/rpc", one.url)).header("idempotency-key", "k");
         let call = call
             .header("content-type", "application/json")
             .body(r#"{"method":"price","data":{"sku":"a"}}"#);
         assert_eq!(call.send().await.unwrap().status(), 200);
-        assert_eq!(backend.seen().last().unwrap().header("idempotency-key"), ["k"]);
+        assert_eq!(backend.received().last().unwrap().header("idempotency-key"), ["k"]);
     }
     let list = http().get(format!("{}/v1/methods", two.url)).send().await.unwrap();
     let list: MethodList = serde_json::from_str(&list.text().await.unwrap()).unwrap();
@@ -254,7 +254,7 @@ async fn a_registered_method_is_durable_shared_and_removable() {
 }
 
 #[tokio::test]
-async fn methods_and_routes_that_cannot_be_are_refused() {
+async fn invalid_methods_and_routes_are_rejected() {
     let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
     let long = "n".repeat(129);
@@ -276,26 +276,26 @@ async fn methods_and_routes_that_cannot_be_are_refused() {
         ("/v1/routes/r", r#"{"match":{"path_prefix":"/broker"},"service":"s"}"#, 400),
         ("/v1/routes/r", r#"{"match":{"path_prefix":"/a"},"endpoints":["ftp://x"]}"#, 400),
     ] {
-        let answer = send(&gateway, "PUT", path, body).await;
-        assert_eq!(answer.status(), status, "{path} {body}");
-        assert!(!problem(answer).await.detail.is_empty(), "{path} {body}");
+        let response = send(&gateway, "PUT", path, body).await;
+        assert_eq!(response.status(), status, "{path} {body}");
+        assert!(!problem(response).await.detail.is_empty(), "{path} {body}");
     }
 }
 
 #[tokio::test]
-async fn without_a_coordinator_nothing_can_be_registered() {
+async fn registration_without_coordinator_returns_503() {
     let gateway = gateway(&[]).await;
-    let answer =
+    let response =
         send(&gateway, "PUT", "/v1/methods/m", r#"{"service":"broker","path":"/x"}"#).await;
-    assert_eq!(answer.status(), 503);
-    let problem = problem(answer).await;
+    assert_eq!(response.status(), 503);
+    let problem = problem(response).await;
     assert!(problem.detail.contains("coordinator.endpoints"), "{}", problem.detail);
     let list = http().get(format!("{}/v1/methods", gateway.url)).send().await.unwrap();
     assert_eq!(list.status(), 200);
 }
 
 #[tokio::test]
-async fn routes_take_effect_at_once_and_end_at_once() {
+async fn routes_take_effect_and_are_removed_immediately() {
     let etcd = FakeEtcd::start().await;
     let (shop, own) = (Backend::always("shop").await, Backend::always("own").await);
     etcd.register("shop", "shop-1", &shop.url);
@@ -311,11 +311,11 @@ async fn routes_take_effect_at_once_and_end_at_once() {
     let text = async |path: &str| send(&gateway, "GET", path, "").await.text().await.unwrap();
     assert_eq!(text("/shop/a?b").await, "shop");
     assert_eq!(text("/shop/own/c").await, "own");
-    assert_eq!(shop.only().request_line(), "GET /a?b HTTP/1.1");
-    assert_eq!(own.only().request_line(), "GET /shop/own/c HTTP/1.1");
-    // What an upstream might resolve differently is not passed on.
+    assert_eq!(shop.only_request().request_line(), "GET /a?b HTTP/1.1");
+    assert_eq!(own.only_request().request_line(), "GET /shop/own/c HTTP/1.1");
+    // Paths that an upstream might normalize differently are not forwarded.
     for bad in ["/shop//x", "/shop/%2fown", "/shop/a%00"] {
-        let mut raw = crate::support::raw::Raw::connect(&gateway.url).await;
+        let mut raw = crate::support::raw::RawClient::connect(&gateway.url).await;
         raw.send(crate::support::raw::get(bad, "")).await;
         assert_eq!(crate::support::raw::status(&raw.read_to_end().await), 400, "{bad}");
     }
@@ -328,18 +328,18 @@ async fn routes_take_effect_at_once_and_end_at_once() {
 }
 
 #[tokio::test]
-async fn a_route_to_the_gateway_itself_does_not_go_round_forever() {
+async fn route_to_gateway_itself_is_detected_as_loop() {
     let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
     let route = format!(r#"{{"match":{{"path_prefix":"/loop"}},"endpoints":["{}"]}}"#, gateway.url);
     assert_eq!(send(&gateway, "PUT", "/v1/routes/loop", &route).await.status(), 201);
-    let answer = send(&gateway, "POST", "/loop", "x").await;
-    assert_eq!(answer.status(), 502);
-    assert!(problem(answer).await.detail.contains("routing loop"));
+    let response = send(&gateway, "POST", "/loop", "x").await;
+    assert_eq!(response.status(), 502);
+    assert!(problem(response).await.detail.contains("routing loop"));
 }
 
 #[tokio::test]
-async fn the_description_names_every_path() {
+async fn openapi_document_lists_every_path() {
     let gateway = gateway(&[]).await;
     let text = http().get(format!("{}/openapi.json", gateway.url)).send().await.unwrap();
     let document: serde_json::Value = serde_json::from_str(&text.text().await.unwrap()).unwrap();
@@ -361,10 +361,10 @@ async fn the_description_names_every_path() {
 }
 
 #[tokio::test]
-async fn a_batch_is_answered_in_its_order() {
-    let replica = Backend::start(|seen| {
-        let key = seen.request_line().split(' ').nth(1).unwrap().to_owned();
-        assert!(seen.header("idempotency-key")[0].starts_with("b."), "{}", seen.head);
+async fn batch_responses_keep_request_order() {
+    let replica = Backend::start(|received| {
+        let key = received.request_line().split(' ').nth(1).unwrap().to_owned();
+        assert!(received.header("idempotency-key")[0].starts_with("b."), "{}", received.head);
         Reply::ok(&key)
     })
     .await;
@@ -383,39 +383,42 @@ async fn a_batch_is_answered_in_its_order() {
         let request = http().post(format!("{}/v1/rpc", gateway.url)).header("idempotency-key", "b");
         request.header("content-type", "application/json").body(text).send().await.unwrap()
     };
-    let answer = batch(format!("[{}]", calls.join(","))).await;
-    assert_eq!(answer.status(), 200);
-    let answers: Vec<RpcResponse> = serde_json::from_str(&answer.text().await.unwrap()).unwrap();
-    assert_eq!(answers.len(), 41);
-    for (place, answer) in answers[..40].iter().enumerate() {
-        assert_eq!(serde_json::to_string(&answer.id).unwrap(), place.to_string());
-        assert!(data(answer).contains(&format!("/k{place}")), "{}", data(answer));
+    let response = batch(format!("[{}]", calls.join(","))).await;
+    assert_eq!(response.status(), 200);
+    let responses: Vec<RpcResponse> =
+        serde_json::from_str(&response.text().await.unwrap()).unwrap();
+    assert_eq!(responses.len(), 41);
+    for (index, response) in responses[..40].iter().enumerate() {
+        assert_eq!(serde_json::to_string(&response.id).unwrap(), index.to_string());
+        assert!(data(response).contains(&format!("/k{index}")), "{}", data(response));
     }
-    assert_eq!(answers[40].code.as_deref(), Some("method-not-found"));
+    assert_eq!(responses[40].code.as_deref(), Some("method-not-found"));
     for bad in [format!("[{}]", vec![call(1); 101].join(",")), "[[1]]".into(), "[7]".into()] {
         assert_eq!(problem(batch(bad).await).await.code, "invalid-json");
     }
 }
 
 #[tokio::test]
-async fn data_that_does_not_fit_its_schema_reaches_nobody() {
+async fn data_that_violates_schema_does_not_reach_service() {
     let etcd = FakeEtcd::start().await;
     let pricing = Backend::always("1").await;
     etcd.register("pricing", "one", &pricing.url);
     let gateway = discovery::gateway(&etcd).await;
     let method =
         |schema: &str| format!(r#"{{"service":"pricing","path":"/p","data_schema":{schema}}}"#);
-    let refused = send(&gateway, "PUT", "/v1/methods/price", &method(r#"{"type":"x"}"#)).await;
-    assert_eq!(refused.status(), 400);
-    assert!(problem(refused).await.detail.contains("data_schema/type"));
+    let rejected = send(&gateway, "PUT", "/v1/methods/price", &method(r#"{"type":"x"}"#)).await;
+    assert_eq!(rejected.status(), 400);
+    assert!(problem(rejected).await.detail.contains("data_schema/type"));
     let schema = r#"{"type":"object","required":["sku"]}"#;
     let stored = send(&gateway, "PUT", "/v1/methods/price", &method(schema)).await;
     assert_eq!(stored.status(), 201);
-    let (status, answer) = rpc(&gateway, r#"{"method":"price","data":{"sk":1}}"#).await;
-    assert_eq!((status, answer.code.as_deref()), (400, Some("invalid-request")));
-    assert!(answer.error.unwrap().contains("sku"));
-    assert!(pricing.seen().is_empty());
+    let (status, response) = rpc(&gateway, r#"{"method":"price","data":{"sk":1}}"#).await;
+    assert_eq!((status, response.code.as_deref()), (400, Some("invalid-request")));
+    assert!(response.error.unwrap().contains("sku"));
+    assert!(pricing.received().is_empty());
     let call = r#"{"method":"price","data":{"sku":"a"}}"#;
-    eventually("a call that fits", async || (rpc(&gateway, call).await.0 == 200).then_some(()))
-        .await;
+    eventually("a valid call succeeds", async || {
+        (rpc(&gateway, call).await.0 == 200).then_some(())
+    })
+    .await;
 }

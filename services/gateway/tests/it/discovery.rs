@@ -1,4 +1,4 @@
-//! Endpoints that register, leave and come back.
+//! Service discovery: endpoints that register, deregister and return.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -7,7 +7,7 @@ use chassis::testing::Running;
 use gateway::Config;
 use testkit::{FakeEtcd, eventually};
 
-use crate::support::{Backend, PATIENCE, Reply, http, problem, upstream};
+use crate::support::{Backend, REQUEST_TIMEOUT, Reply, http, problem, upstream};
 
 pub(crate) async fn gateway(etcd: &FakeEtcd) -> Running<Config> {
     let mut config = Config::default();
@@ -23,22 +23,22 @@ pub(crate) async fn gateway(etcd: &FakeEtcd) -> Running<Config> {
 }
 
 async fn get(gateway: &Running<Config>, path: &str) -> (u16, String) {
-    let answer = http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
-    (answer.status().as_u16(), answer.text().await.unwrap())
+    let response = http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
+    (response.status().as_u16(), response.text().await.unwrap())
 }
 
 #[tokio::test]
-async fn instances_are_called_as_soon_as_they_register_and_until_they_leave() {
+async fn instances_get_traffic_from_registration_until_deregistration() {
     let etcd = FakeEtcd::start().await;
     let (one, two) = (Backend::always("one").await, Backend::always("two").await);
     etcd.register("broker", "broker-1", &one.url);
     let gateway = gateway(&etcd).await;
-    eventually("the first is found", async || {
+    eventually("the first instance is discovered", async || {
         (get(&gateway, "/broker/x").await == (200, "one".to_owned())).then_some(())
     })
     .await;
     etcd.register("broker", "broker-2", &two.url);
-    eventually("the second is found", async || {
+    eventually("the second instance is discovered", async || {
         (get(&gateway, "/broker/x").await.1 == "two").then_some(())
     })
     .await;
@@ -49,12 +49,12 @@ async fn instances_are_called_as_soon_as_they_register_and_until_they_leave() {
     let (_, services) = get(&gateway, "/v1/services").await;
     let services: api::gateway::ServiceList = serde_json::from_str(&services).unwrap();
     assert!(services.connected);
-    let broker = services.services.iter().find(|known| known.service == "broker").unwrap();
+    let broker = services.services.iter().find(|entry| entry.service == "broker").unwrap();
     assert_eq!(broker.instances.len(), 2);
     assert_eq!(broker.instances[0].port, one.address.port());
 
     etcd.delete("quartet/services/broker/broker-1");
-    eventually("the first is left", async || {
+    eventually("the first instance is removed", async || {
         (upstream(&gateway, "broker").await.endpoints.len() == 1).then_some(())
     })
     .await;
@@ -62,14 +62,14 @@ async fn instances_are_called_as_soon_as_they_register_and_until_they_leave() {
         assert_eq!(get(&gateway, "/broker/x").await.1, "two");
     }
     etcd.delete("quartet/services/broker/broker-2");
-    eventually("nobody is left", async || {
+    eventually("no instance remains", async || {
         (get(&gateway, "/broker/x").await.0 == 503).then_some(())
     })
     .await;
 }
 
 #[tokio::test]
-async fn instances_of_its_own_zone_are_called_while_they_are_there() {
+async fn instances_in_own_zone_are_preferred_while_registered() {
     let etcd = FakeEtcd::start().await;
     let (near, far) = (Backend::always("near").await, Backend::always("far").await);
     for (name, backend) in [("near", &near), ("far", &far)] {
@@ -83,7 +83,7 @@ async fn instances_of_its_own_zone_are_called_while_they_are_there() {
     config.base.data_dir = std::path::PathBuf::new();
     config.base.zone = "near".to_owned();
     let gateway = chassis::testing::start(config, gateway::start).await;
-    eventually("both are found", async || {
+    eventually("both instances are discovered", async || {
         (upstream(&gateway, "broker").await.endpoints.len() == 2).then_some(())
     })
     .await;
@@ -91,14 +91,14 @@ async fn instances_of_its_own_zone_are_called_while_they_are_there() {
         assert_eq!(get(&gateway, "/broker/x").await.1, "near");
     }
     etcd.delete("quartet/services/broker/near");
-    eventually("the far one is called", async || {
+    eventually("the other zone gets traffic", async || {
         (get(&gateway, "/broker/x").await.1 == "far").then_some(())
     })
     .await;
 }
 
 #[tokio::test]
-async fn an_instance_that_registers_again_is_not_held_to_its_past() {
+async fn reregistered_instance_starts_with_closed_breaker() {
     let etcd = FakeEtcd::start().await;
     let broken = Backend::start(|_| Reply::status("503 Service Unavailable", "")).await;
     let address = broken.address;
@@ -121,16 +121,16 @@ async fn an_instance_that_registers_again_is_not_held_to_its_past() {
     .await;
     let url = broken.url.clone();
     drop(broken);
-    let _again = Backend::again(address, |_| Reply::ok("well")).await;
+    let _again = Backend::restart_at(address, |_| Reply::ok("well")).await;
     etcd.register("broker", "broker-1", &url);
-    eventually("it is called again", async || {
+    eventually("the instance gets traffic again", async || {
         (get(&gateway, "/broker/x").await == (200, "well".to_owned())).then_some(())
     })
     .await;
 }
 
 #[tokio::test]
-async fn without_its_coordinator_a_gateway_goes_on_with_what_it_knows() {
+async fn gateway_keeps_serving_after_losing_coordinator() {
     let etcd = FakeEtcd::start().await;
     let backend = Backend::always("ok").await;
     etcd.register("broker", "broker-1", &backend.url);
@@ -139,10 +139,12 @@ async fn without_its_coordinator_a_gateway_goes_on_with_what_it_knows() {
         r#"{"service":"broker","path":"/known","http_method":"GET"}"#,
     );
     let gateway = gateway(&etcd).await;
-    eventually("it is found", async || (get(&gateway, "/broker/x").await.0 == 200).then_some(()))
-        .await;
+    eventually("the instance is discovered", async || {
+        (get(&gateway, "/broker/x").await.0 == 200).then_some(())
+    })
+    .await;
     drop(etcd);
-    eventually("the loss is noticed", async || {
+    eventually("the gateway reports the lost coordinator", async || {
         get(&gateway, "/v1/services").await.1.contains(r#""connected":false"#).then_some(())
     })
     .await;
@@ -157,13 +159,13 @@ async fn without_its_coordinator_a_gateway_goes_on_with_what_it_knows() {
         .put(format!("{}/v1/methods/new", gateway.url))
         .body(r#"{"service":"broker","path":"/x"}"#)
         .header("content-type", "application/json")
-        .timeout(PATIENCE * 2);
-    let refused = put.send().await.unwrap();
-    assert!(matches!(refused.status().as_u16(), 503 | 504), "{refused:?}");
+        .timeout(REQUEST_TIMEOUT * 2);
+    let rejected = put.send().await.unwrap();
+    assert!(matches!(rejected.status().as_u16(), 503 | 504), "{rejected:?}");
 }
 
 #[tokio::test]
-async fn a_gateway_that_knows_nothing_yet_is_not_ready() {
+async fn gateway_is_not_ready_before_first_coordinator_sync() {
     let mut config = Config::default();
     config.base.coordinator.endpoints = vec!["http://127.0.0.1:9".to_owned()];
     let gateway = chassis::testing::start(config, gateway::start).await;
@@ -174,7 +176,7 @@ async fn a_gateway_that_knows_nothing_yet_is_not_ready() {
 }
 
 #[tokio::test]
-async fn every_address_of_a_name_is_an_endpoint() {
+async fn dns_name_resolves_to_endpoints() {
     let backend = Backend::always("named").await;
     let port = backend.address.port();
     let directory = tempfile::tempdir().unwrap();
@@ -186,7 +188,7 @@ async fn every_address_of_a_name_is_an_endpoint() {
         config.routes_file = file.to_string_lossy().into_owned();
     })
     .await;
-    eventually("the name is looked up", async || {
+    eventually("the name is resolved", async || {
         (get(&gateway, "/shop").await == (200, "named".to_owned())).then_some(())
     })
     .await;
@@ -195,8 +197,8 @@ async fn every_address_of_a_name_is_an_endpoint() {
     assert!(endpoints.iter().any(|endpoint| endpoint.endpoint == expected), "{endpoints:?}");
 }
 
-/// With a coordinator at `etcd`, and what it keeps in `directory`.
-async fn in_directory(etcd: &str, directory: &Path, backend: &Backend) -> Running<Config> {
+/// Starts a gateway that uses the coordinator at `etcd` and keeps its cache in `directory`.
+async fn gateway_in(etcd: &str, directory: &Path, backend: &Backend) -> Running<Config> {
     crate::support::gateway_with(&[], |config| {
         config.base.coordinator.endpoints = vec![etcd.to_owned()];
         config.base.data_dir = directory.to_owned();
@@ -208,47 +210,49 @@ async fn in_directory(etcd: &str, directory: &Path, backend: &Backend) -> Runnin
 }
 
 #[tokio::test]
-async fn a_gateway_that_starts_without_the_coordinator_goes_on_with_what_it_knew() {
+async fn gateway_started_without_coordinator_serves_from_disk_cache() {
     let directory = tempfile::tempdir().unwrap();
     let (etcd, backend) = (FakeEtcd::start().await, Backend::always("ok").await);
     etcd.register("broker", "broker-1", &backend.url);
     etcd.put("quartet/methods/list", r#"{"service":"broker","path":"/x"}"#);
     etcd.put("quartet/routes/shop", r#"{"match":{"path_prefix":"/shop"},"service":"broker"}"#);
     let serves = async |gateway: &Running<Config>| {
-        eventually("all of it serves", async || {
+        eventually("the method and both routes serve", async || {
             let call = http().post(format!("{}/v1/rpc", gateway.url));
             let call = call.json(&serde_json::json!({"method": "list"})).send().await.unwrap();
-            let asked = [get(gateway, "/shop").await.0, get(gateway, "/broker/x").await.0];
-            (asked == [200, 200] && call.status() == 200).then_some(())
+            let statuses = [get(gateway, "/shop").await.0, get(gateway, "/broker/x").await.0];
+            (statuses == [200, 200] && call.status() == 200).then_some(())
         })
         .await;
-        eventually("it is ready", async || (get(gateway, "/readyz").await.0 == 200).then_some(()))
-            .await;
+        eventually("the gateway is ready", async || {
+            (get(gateway, "/readyz").await.0 == 200).then_some(())
+        })
+        .await;
     };
-    let gateway = in_directory(&etcd.url, directory.path(), &backend).await;
+    let gateway = gateway_in(&etcd.url, directory.path(), &backend).await;
     serves(&gateway).await;
     gateway.stop().await;
     let url = etcd.url.clone();
     drop(etcd);
-    serves(&in_directory(&url, directory.path(), &backend).await).await;
+    serves(&gateway_in(&url, directory.path(), &backend).await).await;
 }
 
 #[tokio::test]
-async fn what_is_not_known_yet_is_not_said_to_be_missing() {
+async fn unknown_route_before_first_sync_returns_503_not_404() {
     let directory = tempfile::tempdir().unwrap();
     let before = r#"{"broker":{"up_ms":5000,"seen_ms":1}}"#;
     std::fs::write(directory.path().join("availability.json"), before).unwrap();
     let backend = Backend::always("ok").await;
-    let gateway = in_directory("http://127.0.0.1:9", directory.path(), &backend).await;
+    let gateway = gateway_in("http://127.0.0.1:9", directory.path(), &backend).await;
     for path in ["/shop", "/broker/x"] {
-        let answer = http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
-        assert_eq!(answer.status(), 503, "{path}");
-        assert!(answer.headers().contains_key("retry-after"));
-        let problem = problem(answer).await;
+        let response = http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
+        assert_eq!(response.status(), 503, "{path}");
+        assert!(response.headers().contains_key("retry-after"));
+        let problem = problem(response).await;
         assert_eq!(problem.code, "unavailable");
         assert!(problem.detail.contains("coordinator"), "{}", problem.detail);
     }
-    let broker = eventually("somebody was looked at twice", async || {
+    let broker = eventually("availability has been sampled twice", async || {
         let (_, list) = get(&gateway, "/v1/availability").await;
         let list: api::gateway::AvailabilityList = serde_json::from_str(&list).unwrap();
         let [broker, _coordinator, fixed] = list.services.try_into().ok()?;

@@ -1,4 +1,4 @@
-//! HTTP/2 on both sides, as gRPC needs it: messages and trailers both ways, many calls on few connections.
+//! gRPC over HTTP/2 on both sides: streaming, trailers and multiplexing.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -22,12 +22,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Barrier, mpsc};
 
 use crate::support::backend::spawn;
-use crate::support::raw::{Raw, status};
+use crate::support::raw::{RawClient, status};
 use crate::support::{Backend, gateway_with, http, http2, upstream};
 
 type Body = UnsyncBoxBody<Bytes, Infallible>;
 
-/// A gRPC server that returns each message, and counts its connections.
+/// A gRPC server that echoes each message and counts its connections.
 struct Echo {
     url: String,
     connections: Arc<AtomicUsize>,
@@ -38,7 +38,8 @@ impl Echo {
         Self::serve(200, Arc::new(Barrier::new(1))).await
     }
 
-    /// Takes so many calls at once on each connection, and answers once `all` are there.
+    /// Allows `streams` concurrent calls per connection, and responds once enough calls have
+    /// reached the barrier `all`.
     async fn serve(streams: u32, all: Arc<Barrier>) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -48,7 +49,7 @@ impl Echo {
             while let Ok((stream, _)) = listener.accept().await {
                 count.fetch_add(1, SeqCst);
                 let all = Arc::clone(&all);
-                let answer = service_fn(move |request| {
+                let service = service_fn(move |request| {
                     let all = Arc::clone(&all);
                     async move {
                         all.wait().await;
@@ -58,7 +59,7 @@ impl Echo {
                 spawn(async move {
                     let mut http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                     let http = http.max_concurrent_streams(streams);
-                    let _ = http.serve_connection(TokioIo::new(stream), answer).await;
+                    let _ = http.serve_connection(TokioIo::new(stream), service).await;
                 });
             }
         });
@@ -74,8 +75,8 @@ async fn echo(request: Request<Incoming>) -> Result<Response<Body>, Infallible> 
     );
     let mut response =
         Response::builder().header("content-type", "application/grpc").header("x-host", host);
-    if let Some(left) = request.headers().get("grpc-timeout") {
-        response = response.header("x-left", left);
+    if let Some(remaining) = request.headers().get("grpc-timeout") {
+        response = response.header("x-left", remaining);
     }
     let message = request.into_body().collect().await.unwrap().to_bytes();
     let trailers = async {
@@ -118,7 +119,7 @@ fn streamed(gateway: &Running<Config>, path: &str, messages: Body) -> Request<Bo
     request.header("content-type", "application/grpc+proto").body(messages).unwrap()
 }
 
-/// Messages that come when they are sent.
+/// Returns a streaming request body and the sender that feeds it.
 fn messages() -> (mpsc::Sender<&'static str>, Body) {
     let (sender, mut receiver) = mpsc::channel(1);
     let messages = futures_util::stream::poll_fn(move |cx| receiver.poll_recv(cx));
@@ -128,26 +129,26 @@ fn messages() -> (mpsc::Sender<&'static str>, Body) {
 }
 
 #[tokio::test]
-async fn a_call_passes_with_its_trailers() {
+async fn call_is_forwarded_with_trailers() {
     let echo = Echo::start().await;
     let gateway = start(&echo.url).await;
     let mut client = connect(&gateway).await;
-    let answer =
+    let response =
         client.send_request(call(&gateway, "/replica/pkg.Service/Call", "hello")).await.unwrap();
-    assert_eq!(answer.headers()["x-host"], gateway.context.listen.to_string().as_str());
-    let answer = answer.into_body().collect().await.unwrap();
-    assert_eq!(answer.trailers().unwrap()["grpc-status"], "0");
-    assert_eq!(answer.to_bytes(), "hello");
+    assert_eq!(response.headers()["x-host"], gateway.context.listen.to_string().as_str());
+    let response = response.into_body().collect().await.unwrap();
+    assert_eq!(response.trailers().unwrap()["grpc-status"], "0");
+    assert_eq!(response.to_bytes(), "hello");
 }
 
-/// Makes so many calls at once.
+/// Makes `count` concurrent calls.
 async fn call_all(gateway: &Running<Config>, count: usize) {
     let client = connect(gateway).await;
     let calls = (0..count).map(|number| {
         let (mut client, call) = (client.clone(), call(gateway, "/replica/x", &number.to_string()));
         async move {
-            let answer = client.send_request(call).await.unwrap().into_body().collect().await;
-            assert_eq!(answer.unwrap().to_bytes(), number.to_string());
+            let response = client.send_request(call).await.unwrap().into_body().collect().await;
+            assert_eq!(response.unwrap().to_bytes(), number.to_string());
         }
     });
     join_all(calls).await;
@@ -163,7 +164,7 @@ async fn many_calls_share_few_connections() {
 }
 
 #[tokio::test]
-async fn p4_no_connection_has_more_calls_than_its_endpoint_takes() {
+async fn p4_max_concurrent_streams_of_endpoint_is_respected() {
     let echo = Echo::serve(10, Arc::new(Barrier::new(80))).await;
     let gateway = start(&echo.url).await;
     call_all(&gateway, 80).await;
@@ -171,7 +172,7 @@ async fn p4_no_connection_has_more_calls_than_its_endpoint_takes() {
 }
 
 #[tokio::test]
-async fn connections_are_there_before_the_first_call() {
+async fn pool_opens_minimum_connections_before_first_call() {
     let echo = Echo::start().await;
     let gateway = start_with(&echo.url, |config| {
         config.pool.min_open = 2;
@@ -179,7 +180,7 @@ async fn connections_are_there_before_the_first_call() {
     })
     .await;
     let open = async || (echo.connections.load(SeqCst) == 2).then_some(());
-    eventually("both are open", open).await;
+    eventually("both connections are open", open).await;
     call_all(&gateway, 1).await;
     assert_eq!(echo.connections.load(SeqCst), 2);
 }
@@ -194,8 +195,9 @@ fn frame(kind: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     [&[0, 0, length, kind, flags], &stream.to_be_bytes()[..], payload].concat()
 }
 
-/// Answers the first request with `refusal`, and all others with 200.
-async fn refuse_once(refusal: fn(u32) -> Vec<u8>) -> String {
+/// Starts an HTTP/2 server that responds to the first request with the frame from `reject`, and to
+/// all others with 200.
+async fn reject_once(reject: fn(u32) -> Vec<u8>) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     let requests = Arc::new(AtomicUsize::new(0));
@@ -212,12 +214,12 @@ async fn refuse_once(refusal: fn(u32) -> Vec<u8>) -> String {
                     let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
                     stream.read_exact(&mut payload).await?;
                     let id = u32::from_be_bytes(id);
-                    let answer = match kind {
-                        HEADERS if requests.fetch_add(1, SeqCst) == 0 => refusal(id),
+                    let response = match kind {
+                        HEADERS if requests.fetch_add(1, SeqCst) == 0 => reject(id),
                         HEADERS => frame(HEADERS, id, &[0x88]),
                         _ => continue,
                     };
-                    stream.write_all(&answer).await?;
+                    stream.write_all(&response).await?;
                 }
             };
             spawn(async move {
@@ -229,17 +231,18 @@ async fn refuse_once(refusal: fn(u32) -> Vec<u8>) -> String {
 }
 
 #[tokio::test]
-async fn what_an_endpoint_has_not_begun_with_is_repeated_and_no_failure() {
-    let refusals: [fn(u32) -> Vec<u8>; 2] = [
+async fn unprocessed_stream_is_retried_without_counting_failure() {
+    let rejections: [fn(u32) -> Vec<u8>; 2] = [
         |id| frame(RST_STREAM, id, &7_u32.to_be_bytes()),
-        // It has processed none: the last one is number 0.
+        // A last stream ID of 0 means that the server has processed no stream.
         |_| frame(GOAWAY, 0, &[0; 8]),
     ];
-    for refusal in refusals {
-        let gateway = start(&refuse_once(refusal).await).await;
+    for reject in rejections {
+        let gateway = start(&reject_once(reject).await).await;
         for _ in 0..2 {
-            let answer = http2().post(format!("{}/replica/x", gateway.url)).body("b").send().await;
-            assert_eq!(answer.unwrap().status(), 200);
+            let response =
+                http2().post(format!("{}/replica/x", gateway.url)).body("b").send().await;
+            assert_eq!(response.unwrap().status(), 200);
         }
         let endpoint = &upstream(&gateway, "replica").await.endpoints[0];
         assert_eq!((endpoint.failures, endpoint.breaker), (0, BreakerState::Closed));
@@ -247,10 +250,10 @@ async fn what_an_endpoint_has_not_begun_with_is_repeated_and_no_failure() {
 }
 
 #[tokio::test]
-async fn b2_a_stream_may_be_long_and_pause() {
+async fn b2_grpc_stream_is_exempt_from_body_limit_and_timeouts() {
     let (echo, plain) = (Echo::start().await, Backend::always("").await);
     let gateway = start_with(&echo.url, |config| {
-        let broker = config.upstreams.get_mut("broker").expect("it is there");
+        let broker = config.upstreams.get_mut("broker").expect("the upstream is configured");
         broker.endpoints = vec![plain.url.clone()];
         config.base.limits.max_body_bytes = 10;
         config.base.limits.body_timeout_seconds = 1;
@@ -259,23 +262,24 @@ async fn b2_a_stream_may_be_long_and_pause() {
     .await;
     let (sender, messages) = messages();
     let mut client = connect(&gateway).await;
-    let answer = client.send_request(streamed(&gateway, "/replica/x", messages));
-    let speak = async {
+    let response = client.send_request(streamed(&gateway, "/replica/x", messages));
+    let send_messages = async {
         sender.send("more than ").await.unwrap();
-        // Whoever does not stream is given up, although it began later.
-        let mut raw = Raw::connect(&gateway.url).await;
+        // An ordinary request that starts later times out first, which shows that the timeouts have
+        // passed.
+        let mut raw = RawClient::connect(&gateway.url).await;
         raw.send("POST /broker/x HTTP/1.1\r\nhost: a\r\ncontent-length: 5\r\n\r\n").await;
         assert_ne!(status(&raw.read_head().await), 200);
         sender.send("10 bytes").await.unwrap();
         drop(sender);
     };
-    let (answer, ()) = tokio::join!(answer, speak);
-    let answer = answer.unwrap().into_body().collect().await.unwrap();
-    assert_eq!(answer.to_bytes(), "more than 10 bytes");
+    let (response, ()) = tokio::join!(response, send_messages);
+    let response = response.unwrap().into_body().collect().await.unwrap();
+    assert_eq!(response.to_bytes(), "more than 10 bytes");
 }
 
 #[tokio::test]
-async fn a_call_is_told_what_is_left_and_given_up_after_that() {
+async fn grpc_timeout_is_propagated_and_enforced() {
     let echo = Echo::start().await;
     let gateway = start(&echo.url).await;
     let mut client = connect(&gateway).await;
@@ -283,29 +287,29 @@ async fn a_call_is_told_what_is_left_and_given_up_after_that() {
         call.headers_mut().insert("grpc-timeout", limit.parse().unwrap());
         call
     };
-    let answer =
+    let response =
         client.send_request(timed(call(&gateway, "/replica/x", "m"), "60S")).await.unwrap();
-    let left = answer.headers()["x-left"].to_str().unwrap();
-    let left: u32 = left.strip_suffix('m').unwrap().parse().unwrap();
-    assert!((1..60_000).contains(&left), "{left}");
-    // Its end never comes, so there is no answer.
+    let remaining = response.headers()["x-left"].to_str().unwrap();
+    let remaining: u32 = remaining.strip_suffix('m').unwrap().parse().unwrap();
+    assert!((1..60_000).contains(&remaining), "{remaining}");
+    // The request body never ends, so the server never responds.
     let (_sender, messages) = messages();
     let late = timed(streamed(&gateway, "/replica/x", messages), "200m");
-    let answer = client.send_request(late).await.unwrap();
-    assert_eq!(answer.headers()["grpc-status"], "4", "{answer:?}");
+    let response = client.send_request(late).await.unwrap();
+    assert_eq!(response.headers()["grpc-status"], "4", "{response:?}");
 }
 
 #[tokio::test]
-async fn a_refusal_is_a_grpc_status() {
+async fn gateway_rejection_is_returned_as_grpc_status() {
     let echo = Echo::start().await;
     let gateway = start(&echo.url).await;
     let mut client = connect(&gateway).await;
-    let answer = client.send_request(call(&gateway, "/nowhere", "")).await.unwrap();
+    let response = client.send_request(call(&gateway, "/nowhere", "")).await.unwrap();
     assert_eq!(
-        (answer.status().as_u16(), &answer.headers()["grpc-status"]),
+        (response.status().as_u16(), &response.headers()["grpc-status"]),
         (200, &"12".parse().unwrap())
     );
-    let reason = answer.headers()["grpc-message"].to_str().unwrap();
+    let reason = response.headers()["grpc-message"].to_str().unwrap();
     assert!(reason.starts_with("no route matches /nowhere"), "{reason}");
     let plain = http().post(format!("{}/nowhere", gateway.url)).send().await.unwrap();
     assert_eq!(plain.status(), 404);

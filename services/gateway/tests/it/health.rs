@@ -1,4 +1,4 @@
-//! What the gateway finds out about endpoints by itself, and remembers.
+//! Active health checks, availability records and access log sampling.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -11,17 +11,17 @@ use testkit::eventually;
 use crate::support::{Backend, Reply, gateway_with, http, upstream};
 
 async fn availability(gateway: &Running<Config>) -> Option<AvailabilityView> {
-    let answer = http().get(format!("{}/v1/availability", gateway.url)).send().await.unwrap();
-    let list: AvailabilityList = serde_json::from_str(&answer.text().await.unwrap()).unwrap();
+    let response = http().get(format!("{}/v1/availability", gateway.url)).send().await.unwrap();
+    let list: AvailabilityList = serde_json::from_str(&response.text().await.unwrap()).unwrap();
     list.services.into_iter().find(|service| service.service == "broker")
 }
 
 #[tokio::test]
-async fn who_says_that_it_is_unwell_is_left_alone_until_it_is_well() {
-    let is_well = Arc::new(AtomicBool::new(false));
-    let says = Arc::clone(&is_well);
-    let one = Backend::start(move |seen| {
-        match seen.request_line().contains("/healthz") && !says.load(SeqCst) {
+async fn endpoint_failing_health_check_is_ejected_until_it_recovers() {
+    let is_healthy = Arc::new(AtomicBool::new(false));
+    let health = Arc::clone(&is_healthy);
+    let one = Backend::start(move |received| {
+        match received.request_line().contains("/healthz") && !health.load(SeqCst) {
             true => Reply::status("503 Service Unavailable", ""),
             false => Reply::ok("one"),
         }
@@ -29,38 +29,39 @@ async fn who_says_that_it_is_unwell_is_left_alone_until_it_is_well() {
     .await;
     let two = Backend::always("two").await;
     let gateway = gateway_with(&[&one, &two], |config| {
-        let broker = config.upstreams.get_mut("broker").expect("it is there");
+        let broker = config.upstreams.get_mut("broker").expect("the upstream is configured");
         broker.health_path = "/healthz".into();
     })
     .await;
-    let unwell = async || {
+    let ejected = async || {
         let endpoints = upstream(&gateway, "broker").await.endpoints;
         endpoints.into_iter().find(|endpoint| endpoint.health == EndpointHealth::Ejected)
     };
-    let found = eventually("it is found out", unwell).await;
+    let found = eventually("the health check fails", ejected).await;
     assert_eq!(found.endpoint, one.url);
     assert_eq!(
         found.last_failure.as_deref(),
         Some("health check GET /healthz returned 503 Service Unavailable")
     );
     for _ in 0..10 {
-        let answer = http().get(format!("{}/broker/x", gateway.url)).send().await.unwrap();
-        assert_eq!(answer.text().await.unwrap(), "two");
+        let response = http().get(format!("{}/broker/x", gateway.url)).send().await.unwrap();
+        assert_eq!(response.text().await.unwrap(), "two");
     }
-    is_well.store(true, SeqCst);
-    eventually("it is well again", async || unwell().await.is_none().then_some(())).await;
+    is_healthy.store(true, SeqCst);
+    eventually("the endpoint is healthy again", async || ejected().await.is_none().then_some(()))
+        .await;
 }
 
 #[tokio::test]
-async fn outages_are_recorded_and_outlive_the_gateway() {
+async fn outages_are_recorded_and_survive_restart() {
     let directory = tempfile::tempdir().unwrap();
     let backend = Backend::always("").await;
     let address = backend.address;
     let in_directory = |config: &mut Config| config.base.data_dir = directory.path().to_owned();
     let gateway = gateway_with(&[&backend], in_directory).await;
     let until = async |gateway: &Running<Config>, available| {
-        eventually("the record says so", async || {
-            // Only who is called is missed.
+        eventually("the availability record is updated", async || {
+            // Without health checks, only a request reveals an outage.
             let _ = http().get(format!("{}/broker/x", gateway.url)).send().await.unwrap();
             availability(gateway).await.filter(|service| service.available == available)
         })
@@ -70,20 +71,20 @@ async fn outages_are_recorded_and_outlive_the_gateway() {
     drop(backend);
     let down = until(&gateway, false).await;
     assert_eq!((down.outages, &down.last_outages[0].until), (1, &None));
-    let backend = Backend::again(address, |_| Reply::ok("")).await;
+    let backend = Backend::restart_at(address, |_| Reply::ok("")).await;
     let up = until(&gateway, true).await;
     assert!(up.last_outages[0].until.is_some(), "{up:?}");
     gateway.stop().await;
     let gateway = gateway_with(&[&backend], in_directory).await;
-    let known = availability(&gateway).await.unwrap();
-    assert_eq!((known.outages, &known.last_outages), (1, &up.last_outages));
+    let restored = availability(&gateway).await.unwrap();
+    assert_eq!((restored.outages, &restored.last_outages), (1, &up.last_outages));
 }
 
 #[tokio::test]
-async fn requests_are_written_down_and_failures_always() {
+async fn access_log_always_records_failures_despite_sampling() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("access.log");
-    let backend = Backend::start(|seen| match seen.request_line().contains("/bad") {
+    let backend = Backend::start(|received| match received.request_line().contains("/bad") {
         true => Reply::status("500 Internal Server Error", ""),
         false => Reply::ok(""),
     })
@@ -96,25 +97,25 @@ async fn requests_are_written_down_and_failures_always() {
     for path in ["/broker/good", "/broker/bad?secret=1", "/nowhere", "/replica/x"] {
         http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
     }
-    let lines = eventually("they are written", async || {
+    let lines = eventually("the failures are logged", async || {
         let text = std::fs::read_to_string(&file).unwrap();
         let lines: Vec<serde_json::Value> =
             text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
         (lines.len() >= 2).then_some(lines)
     })
     .await;
-    let said = |line: usize, name: &str| lines[line][name].as_str().map(str::to_owned);
+    let field = |line: usize, name: &str| lines[line][name].as_str().map(str::to_owned);
     assert_eq!(
-        (said(0, "path").as_deref(), &lines[0]["status"]),
+        (field(0, "path").as_deref(), &lines[0]["status"]),
         (Some("/broker/bad"), &500.into())
     );
-    assert_eq!(said(0, "endpoint").unwrap(), backend.address.to_string());
+    assert_eq!(field(0, "endpoint").unwrap(), backend.address.to_string());
     assert_eq!(
-        (said(0, "service").as_deref(), said(0, "method").as_deref()),
+        (field(0, "service").as_deref(), field(0, "method").as_deref()),
         (Some("broker"), Some("GET"))
     );
     assert_eq!(
-        (said(1, "code").as_deref(), &lines[1]["status"]),
+        (field(1, "code").as_deref(), &lines[1]["status"]),
         (Some("no-endpoint"), &503.into())
     );
 }

@@ -1,18 +1,18 @@
-//! Hosts that routes name: there they may take what is the gateway's own elsewhere.
+//! Host-based routes, which may take over the gateway's own paths on their host.
 
 use chassis::testing::Running;
 use gateway::Config;
 
 use crate::support::{Backend, gateway_with, http};
 
-async fn ask(gateway: &Running<Config>, host: &str, path: &str) -> (u16, String) {
-    let answer = http().get(format!("{}{path}", gateway.url)).header("host", host);
-    let answer = answer.send().await.unwrap();
-    (answer.status().as_u16(), answer.text().await.unwrap())
+async fn get(gateway: &Running<Config>, host: &str, path: &str) -> (u16, String) {
+    let response = http().get(format!("{}{path}", gateway.url)).header("host", host);
+    let response = response.send().await.unwrap();
+    (response.status().as_u16(), response.text().await.unwrap())
 }
 
 #[tokio::test]
-async fn a_route_takes_paths_of_the_gateway_on_a_host_of_its_own() {
+async fn host_route_overrides_gateway_paths_only_on_its_host() {
     let (broker, products) = (Backend::always("broker").await, Backend::always("products").await);
     let directory = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| {
@@ -30,21 +30,24 @@ async fn a_route_takes_paths_of_the_gateway_on_a_host_of_its_own() {
         config.auth.tokens_file = write("tokens.toml", "token = []\n");
     })
     .await;
-    // Nobody needs one of the gateway's tokens for what it passes on.
+    // Proxied requests need none of the gateway's tokens.
     for path in ["/v1/products", "/v1/routes", "/v1/rpc"] {
         for host in ["api.example.com", "Api.Example.com:8080", "api.example.com."] {
-            let answer = ask(&gateway, host, path).await;
-            assert_eq!(answer, (200, "products".to_owned()), "{host} {path}");
+            let response = get(&gateway, host, path).await;
+            assert_eq!(response, (200, "products".to_owned()), "{host} {path}");
         }
         let line = format!("GET {path} HTTP/1.1");
-        assert!(products.seen().iter().any(|seen| seen.request_line() == line), "{path}");
+        assert!(
+            products.received().iter().any(|received| received.request_line() == line),
+            "{path}"
+        );
     }
-    // It has asked for no more.
-    assert_eq!(ask(&gateway, "api.example.com", "/broker/x").await, (200, "broker".to_owned()));
-    assert_eq!(ask(&gateway, "api.example.com", "/livez").await.0, 200);
-    assert_eq!(ask(&gateway, "api.example.com", "/%76%33/x").await.0, 404);
-    assert_eq!(ask(&gateway, "gw.example.com", "/broker/x").await, (200, "broker".to_owned()));
-    assert_eq!(ask(&gateway, "gw.example.com", "/livez").await.0, 200);
-    assert_eq!(ask(&gateway, "gw.example.com", "/v1/routes").await.0, 401);
-    assert_eq!(ask(&gateway, "gw.example.com", "/v1/products").await.0, 404);
+    // Paths outside the route's prefix still belong to the gateway.
+    assert_eq!(get(&gateway, "api.example.com", "/broker/x").await, (200, "broker".to_owned()));
+    assert_eq!(get(&gateway, "api.example.com", "/livez").await.0, 200);
+    assert_eq!(get(&gateway, "api.example.com", "/%76%33/x").await.0, 404);
+    assert_eq!(get(&gateway, "gw.example.com", "/broker/x").await, (200, "broker".to_owned()));
+    assert_eq!(get(&gateway, "gw.example.com", "/livez").await.0, 200);
+    assert_eq!(get(&gateway, "gw.example.com", "/v1/routes").await.0, 401);
+    assert_eq!(get(&gateway, "gw.example.com", "/v1/products").await.0, 404);
 }

@@ -31,5 +31,5 @@ async fn bare_service_prefix_redirects_only_browsers() {
     let browser = request().header("accept", "text/html").send().await.unwrap();
     assert_eq!(browser.headers()["location"], "/broker/");
     assert_eq!(request().send().await.unwrap().status(), 200);
-    assert_eq!(backend.only().request_line(), "GET / HTTP/1.1");
+    assert_eq!(backend.only_request().request_line(), "GET / HTTP/1.1");
 }

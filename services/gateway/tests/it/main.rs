@@ -1,8 +1,9 @@
-//! The gateway as its clients and upstreams meet it: real sockets on both sides.
+//! Integration tests of the gateway, with real sockets on the client side and the upstream side.
 //!
-//! Tests named after a row of the proxy checklist (`f1_…`, `h2_…`) say what that row demands.
+//! A prefix such as `f1_` or `h2_` names the row of `docs/design/proxy-checklist.md` that the test
+//! covers.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+#![expect(clippy::unwrap_used, reason = "a test helper fails by panicking")]
 
 mod support;
 

@@ -1,4 +1,4 @@
-//! What is written down and counted of each request, and for whom.
+//! Access log entries and per-route metrics.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,10 +10,11 @@ use testkit::eventually;
 use tokio::sync::Notify;
 
 use crate::support::backend::response;
-use crate::support::raw::{Raw, exchange, get, status};
+use crate::support::raw::{RawClient, exchange, get, status};
 use crate::support::{Backend, Reply, gateway_with, http, http2};
 
-/// A gateway with an access log and these routes, in TOML. It trusts what we say of others.
+/// Starts a gateway with an access log and `routes` (TOML), which treats the test as a trusted
+/// proxy.
 async fn gateway(backend: &Backend, routes: &str) -> (Running<Config>, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
     let file = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
@@ -28,19 +29,19 @@ async fn gateway(backend: &Backend, routes: &str) -> (Running<Config>, tempfile:
     (gateway, directory)
 }
 
-/// The lines of the access log, as soon as there are so many.
+/// Waits until the access log has at least `count` lines, and returns them.
 async fn lines(directory: &tempfile::TempDir, count: usize) -> Vec<Value> {
     let file: PathBuf = directory.path().join("access.log");
     eventually("all lines are written", async || {
         let text = std::fs::read_to_string(&file).unwrap();
         let lines: Vec<_> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-        (count <= lines.len()).then_some(lines)
+        (lines.len() >= count).then_some(lines)
     })
     .await
 }
 
 #[tokio::test]
-async fn h6_clients_behind_a_trusted_proxy_are_told_apart() {
+async fn h6_clients_behind_trusted_proxy_are_distinguished() {
     let backend = Backend::always("ok").await;
     let route = r#"
         [routes.shop]
@@ -49,32 +50,33 @@ async fn h6_clients_behind_a_trusted_proxy_are_told_apart() {
         policy = { rate_limit = { requests = 1, per_seconds = 60, by = "client" } }
     "#;
     let (gateway, directory) = gateway(&backend, route).await;
-    // What stands before the first address that is nobody's proxy is that client's own word.
+    // The client is the rightmost untrusted address. Anything to its left is supplied by that
+    // client and is ignored.
     for (hops, expected) in [
         ("192.0.2.1", 200),
         ("192.0.2.2, 127.0.0.9", 200),
         ("192.0.2.3, 192.0.2.1", 429),
         ("192.0.2.4, 192.0.2.2", 429),
     ] {
-        let said = format!("x-forwarded-for: {hops}\r\nx-forwarded-proto: https\r\n");
-        let answer = exchange(&gateway.url, get("/shop", &said)).await;
-        assert_eq!(status(&answer), expected, "{hops}");
+        let headers = format!("x-forwarded-for: {hops}\r\nx-forwarded-proto: https\r\n");
+        let response = exchange(&gateway.url, get("/shop", &headers)).await;
+        assert_eq!(status(&response), expected, "{hops}");
     }
-    let seen = &backend.seen()[1];
-    assert_eq!(seen.header("x-forwarded-for"), ["192.0.2.2, 127.0.0.9, 127.0.0.1"]);
-    assert_eq!(seen.header("x-forwarded-proto"), ["https"]);
+    let received = &backend.received()[1];
+    assert_eq!(received.header("x-forwarded-for"), ["192.0.2.2, 127.0.0.9, 127.0.0.1"]);
+    assert_eq!(received.header("x-forwarded-proto"), ["https"]);
     let lines = lines(&directory, 4).await;
     let clients: Vec<_> = lines.iter().map(|line| line["client"].as_str().unwrap()).collect();
     assert_eq!(clients, ["192.0.2.1", "192.0.2.2", "192.0.2.1", "192.0.2.2"]);
 }
 
 async fn metrics(gateway: &Running<Config>) -> String {
-    let answer = http().get(format!("{}/metrics", gateway.url)).send().await.unwrap();
-    answer.text().await.unwrap()
+    let response = http().get(format!("{}/metrics", gateway.url)).send().await.unwrap();
+    response.text().await.unwrap()
 }
 
 #[tokio::test]
-async fn each_route_has_its_own_numbers_and_its_refusals() {
+async fn each_route_has_own_duration_and_problem_series() {
     let backend = Backend::always("ok").await;
     let routes = r#"
         [routes.cards]
@@ -103,9 +105,9 @@ async fn each_route_has_its_own_numbers_and_its_refusals() {
     let routes: Vec<_> = lines.iter().map(|line| &line["route"]).collect();
     assert_eq!(routes, [&json!("cards"), &json!("cards"), &json!("cash"), &Value::Null]);
 
-    // Who is gone makes room for others.
+    // The series of a deleted route are removed.
     std::fs::write(directory.path().join("routes.toml"), "").unwrap();
-    eventually("its numbers are forgotten", async || {
+    eventually("the route's series are removed", async || {
         let metrics = self::metrics(&gateway).await;
         (!metrics.contains("{route=\"")).then_some(())
     })
@@ -113,17 +115,18 @@ async fn each_route_has_its_own_numbers_and_its_refusals() {
 }
 
 #[tokio::test]
-async fn b4_a_client_that_leaves_is_written_down() {
+async fn b4_client_disconnect_is_logged_and_counted() {
     let backend = Backend::start(|_| Reply::Hang(Arc::new(Notify::new()))).await;
     let route = "[routes.slow]\nmatch = { path_prefix = \"/slow\" }\nservice = \"pay\"\n";
     let (gateway, directory) = gateway(&backend, route).await;
-    let mut raw = Raw::connect(&gateway.url).await;
+    let mut raw = RawClient::connect(&gateway.url).await;
     raw.send("GET /slow/x HTTP/1.1\r\nhost: gw.test\r\n\r\n").await;
-    eventually("it has arrived", async || (backend.seen().len() == 1).then_some(())).await;
+    eventually("the request has arrived", async || (backend.received().len() == 1).then_some(()))
+        .await;
     drop(raw);
     let line = &lines(&directory, 1).await[0];
-    let said = (&line["path"], &line["status"], &line["code"], &line["route"]);
-    assert_eq!(said, (&json!("/slow/x"), &json!(499), &json!("cancelled"), &json!("slow")));
+    let logged = (&line["path"], &line["status"], &line["code"], &line["route"]);
+    assert_eq!(logged, (&json!("/slow/x"), &json!(499), &json!("cancelled"), &json!("slow")));
     let metrics = metrics(&gateway).await;
     for line in [
         r#"gateway_route_duration_seconds_count{route="slow",outcome="left"} 1"#,
@@ -134,7 +137,7 @@ async fn b4_a_client_that_leaves_is_written_down() {
 }
 
 #[tokio::test]
-async fn calls_by_name_are_written_down() {
+async fn rpc_calls_are_logged_with_method_name() {
     let backend = Backend::always("ok").await;
     let (gateway, directory) = gateway(&backend, "").await;
     for (method, expected) in [("echo", 200), ("none", 404)] {
@@ -143,13 +146,13 @@ async fn calls_by_name_are_written_down() {
     }
     let lines = lines(&directory, 2).await;
     for (line, (called, status)) in lines.iter().zip([("echo", 200), ("none", 404)]) {
-        let said = (&line["path"], &line["call"], &line["status"]);
-        assert_eq!(said, (&json!("/v1/rpc"), &json!(called), &json!(status)));
+        let logged = (&line["path"], &line["call"], &line["status"]);
+        assert_eq!(logged, (&json!("/v1/rpc"), &json!(called), &json!(status)));
     }
 }
 
 #[tokio::test]
-async fn the_host_of_http2_is_written_down() {
+async fn http2_authority_is_logged_as_host() {
     let backend = Backend::always("ok").await;
     let (gateway, directory) = gateway(&backend, "").await;
     http2().get(format!("{}/broker/x", gateway.url)).send().await.unwrap();
@@ -158,7 +161,7 @@ async fn the_host_of_http2_is_written_down() {
 }
 
 #[tokio::test]
-async fn an_answer_that_is_only_a_head_has_ended() {
+async fn head_response_is_logged_as_complete() {
     let backend = Backend::always("ok").await;
     let (gateway, directory) = gateway(&backend, "").await;
     http().head(format!("{}/v1/upstreams", gateway.url)).send().await.unwrap();
@@ -166,16 +169,16 @@ async fn an_answer_that_is_only_a_head_has_ended() {
 }
 
 #[tokio::test]
-async fn an_answer_is_written_down_when_it_has_ended() {
+async fn response_is_logged_when_its_body_ends() {
     let (go, rest) = (Arc::new(Notify::new()), Arc::new(Notify::new()));
-    let (began, ends) = (Arc::clone(&go), Arc::clone(&rest));
-    let backend = Backend::start(move |seen| {
-        if !seen.request_line().contains("/slow") {
+    let (first_gate, last_gate) = (Arc::clone(&go), Arc::clone(&rest));
+    let backend = Backend::start(move |received| {
+        if !received.request_line().contains("/slow") {
             return Reply::ok("ok");
         }
         let mut first = response("200 OK", "0123456789");
         let last = first.split_off(first.len() - 6);
-        Reply::Pieces(vec![(first, Arc::clone(&began)), (last, Arc::clone(&ends))])
+        Reply::Chunks(vec![(first, Arc::clone(&first_gate)), (last, Arc::clone(&last_gate))])
     })
     .await;
     let (gateway, directory) = gateway(&backend, "").await;
@@ -187,19 +190,19 @@ async fn an_answer_is_written_down_when_it_has_ended() {
     rest.notify_one();
     assert_eq!(slow.text().await.unwrap(), "0123456789");
 
-    // The next one leaves in the middle.
+    // The next client disconnects in the middle of the body.
     go.notify_one();
-    let mut raw = Raw::connect(&gateway.url).await;
+    let mut raw = RawClient::connect(&gateway.url).await;
     raw.send("GET /broker/slow HTTP/1.1\r\nhost: gw.test\r\n\r\n").await;
     raw.read_until("0123").await;
     drop(raw);
     let lines = lines(&directory, 3).await;
     assert_eq!(lines[2]["code"], "cancelled");
-    let said = lines.iter().map(|line| (&line["path"], &line["status"], &line["bytes"]));
+    let logged = lines.iter().map(|line| (&line["path"], &line["status"], &line["bytes"]));
     let expected = [("/broker/quick", 200, 2), ("/broker/slow", 200, 10), ("/broker/slow", 200, 4)];
     let expected = expected.map(|(path, status, bytes)| (json!(path), json!(status), json!(bytes)));
     assert!(
-        said.eq(expected.iter().map(|(path, status, bytes)| (path, status, bytes))),
+        logged.eq(expected.iter().map(|(path, status, bytes)| (path, status, bytes))),
         "{lines:?}"
     );
 }
@@ -207,11 +210,11 @@ async fn an_answer_is_written_down_when_it_has_ended() {
 #[tokio::test]
 async fn request_in_flight_does_not_restore_series_of_deleted_route() {
     let release = Arc::new(Notify::new());
-    let held = Arc::clone(&release);
-    let backend = Backend::start(move |seen| {
-        if seen.request_line().contains("/slow") {
+    let gate = Arc::clone(&release);
+    let backend = Backend::start(move |received| {
+        if received.request_line().contains("/slow") {
             let failure = response("503 Service Unavailable", "");
-            return Reply::Pieces(vec![(failure, Arc::clone(&held))]);
+            return Reply::Chunks(vec![(failure, Arc::clone(&gate))]);
         }
         Reply::ok("ok")
     })
@@ -220,12 +223,15 @@ async fn request_in_flight_does_not_restore_series_of_deleted_route() {
     crate::routes::get(&gateway, "/shop").send().await.unwrap();
     let changed = json!({"policy": {"retries": 0}});
     crate::routes::put(&gateway, "shop", &backend, changed).await;
-    let kept = r#"gateway_route_duration_seconds_count{route="shop",outcome="2xx"} 1"#;
-    assert!(metrics(&gateway).await.contains(kept));
+    let series = r#"gateway_route_duration_seconds_count{route="shop",outcome="2xx"} 1"#;
+    assert!(metrics(&gateway).await.contains(series));
 
     let slow = http().post(format!("{}/shop/slow", gateway.url)).send();
     let delete = async {
-        eventually("it has arrived", async || (backend.seen().len() == 2).then_some(())).await;
+        eventually("the request has arrived", async || {
+            (backend.received().len() == 2).then_some(())
+        })
+        .await;
         http().delete(format!("{}/v1/routes/shop", gateway.url)).send().await.unwrap();
         let is_gone = async || (!metrics(&gateway).await.contains("shop\"")).then_some(());
         eventually("the series are removed", is_gone).await;

@@ -11,7 +11,7 @@ use telemetry::trace::TraceContext;
 use testkit::eventually;
 use tokio::sync::Notify;
 
-use crate::support::raw::{Raw, exchange, get, status};
+use crate::support::raw::{RawClient, exchange, get, status};
 use crate::support::{Backend, Reply, gateway_with, http2};
 
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\npart\r\n";
@@ -26,13 +26,14 @@ struct Fixture {
 impl Fixture {
     async fn start(change: impl FnOnce(&mut Config)) -> Self {
         let _ = record();
-        let backend = Backend::early(|seen| match seen.request_line().split(' ').nth(1) {
-            Some("/shop/truncated") => Reply::ThenClose(CHUNKED.into()),
-            Some("/shop/unfinished") => Reply::Bytes(CHUNKED.into()),
-            Some("/shop/complete") => Reply::Bytes(format!("{CHUNKED}0\r\n\r\n").into()),
-            _ => Reply::Hang(Arc::new(Notify::new())),
-        })
-        .await;
+        let backend =
+            Backend::start_early(|received| match received.request_line().split(' ').nth(1) {
+                Some("/shop/truncated") => Reply::ThenClose(CHUNKED.into()),
+                Some("/shop/unfinished") => Reply::Bytes(CHUNKED.into()),
+                Some("/shop/complete") => Reply::Bytes(format!("{CHUNKED}0\r\n\r\n").into()),
+                _ => Reply::Hang(Arc::new(Notify::new())),
+            })
+            .await;
         let directory = tempfile::tempdir().unwrap();
         let file = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
         let routes = format!(
@@ -53,11 +54,11 @@ impl Fixture {
     }
 
     /// Sends a request and waits until the backend has received it.
-    async fn hold(&self, request: &str) -> Raw {
-        let before = self.backend.seen().len();
-        let mut raw = Raw::connect(&self.gateway.url).await;
+    async fn hold(&self, request: &str) -> RawClient {
+        let before = self.backend.received().len();
+        let mut raw = RawClient::connect(&self.gateway.url).await;
         raw.send(request).await;
-        let arrived = async || (self.backend.seen().len() > before).then_some(());
+        let arrived = async || (self.backend.received().len() > before).then_some(());
         eventually("the request reaches the backend", arrived).await;
         raw
     }

@@ -17,7 +17,7 @@ async fn t3_encoded_slash_passes_unless_decoding_changes_route() {
     }
     for (index, good) in ["/shop/@a%2Fb", "/shop/@a%2fb?c", "/shop/q/%2F/x"].iter().enumerate() {
         assert_eq!(status(&exchange(&gateway.url, raw::get(good, "")).await), 200, "{good}");
-        assert_eq!(backend.seen()[index].request_line(), format!("GET {good} HTTP/1.1"));
+        assert_eq!(backend.received()[index].request_line(), format!("GET {good} HTTP/1.1"));
     }
 }
 
@@ -48,9 +48,9 @@ async fn h6_strip_prefix_replaces_forwarded_prefix_of_client() {
     for path in ["/shop/x", "/other/x"] {
         get(&gateway, path).header("x-forwarded-prefix", "/forged").send().await.unwrap();
     }
-    let seen = backend.seen();
-    assert_eq!(seen[0].header("x-forwarded-prefix"), ["/shop"]);
-    assert!(seen[1].header("x-forwarded-prefix").is_empty());
+    let received = backend.received();
+    assert_eq!(received[0].header("x-forwarded-prefix"), ["/shop"]);
+    assert!(received[1].header("x-forwarded-prefix").is_empty());
 }
 
 #[tokio::test]
@@ -61,7 +61,10 @@ async fn h6_forwarded_prefix_is_kept_only_from_trusted_proxy() {
             gateway_with(&[&backend], |it| it.trusted_proxies = vec![trusted.into()]).await;
         let send = |path| get(&gateway, path).header("x-forwarded-prefix", "/api").send();
         send("/broker/x").await.unwrap();
-        assert_eq!(backend.only().header("x-forwarded-prefix"), [format!("{outer}/broker")]);
+        assert_eq!(
+            backend.only_request().header("x-forwarded-prefix"),
+            [format!("{outer}/broker")]
+        );
         let index: Value = send("/").await.unwrap().json().await.unwrap();
         assert_eq!(index["links"]["docs"], format!("{outer}/docs"));
     }

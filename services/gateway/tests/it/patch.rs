@@ -124,7 +124,7 @@ async fn proxied_patch_passes_cors_and_reaches_upstream() {
     });
     assert_eq!(allowed.await, "PATCH");
     assert_eq!(send(&gateway, Method::PATCH, "/shop/1", json!({"a": null})).await.0, 200);
-    let seen = backend.only();
-    assert_eq!(seen.request_line(), "PATCH /shop/1 HTTP/1.1");
-    assert_eq!(seen.header("content-type"), ["application/merge-patch+json"]);
+    let received = backend.only_request();
+    assert_eq!(received.request_line(), "PATCH /shop/1 HTTP/1.1");
+    assert_eq!(received.header("content-type"), ["application/merge-patch+json"]);
 }

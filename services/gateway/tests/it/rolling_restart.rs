@@ -1,4 +1,4 @@
-//! Row E5: gateways are replaced while they are in use.
+//! Rolling restart of gateways under load (row E5 of the proxy checklist).
 
 use std::sync::RwLock;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -10,23 +10,23 @@ use testkit::eventually;
 
 use crate::support::{Backend, gateway_with, http};
 
-/// As long as balancers have to notice that a gateway is about to end.
-const NOTICE_MS: u64 = 1000;
+/// Time for load balancers to notice that a gateway is draining.
+const DRAIN_DELAY_MS: u64 = 1000;
 
 async fn start(backend: &Backend) -> Running<Config> {
-    gateway_with(&[backend], |config| config.base.drain.delay_ms = NOTICE_MS).await
+    gateway_with(&[backend], |config| config.base.drain.delay_ms = DRAIN_DELAY_MS).await
 }
 
-/// Sends one request after another to a gateway that says that it is ready, as a balancer does.
-async fn use_them(urls: &RwLock<Vec<String>>, done: &AtomicBool) -> usize {
+/// Sends requests to a ready gateway until `done`, as a load balancer would. Returns their number.
+async fn send_until_done(urls: &RwLock<Vec<String>>, done: &AtomicBool) -> usize {
     let client = http();
     let mut served = 0;
     while !done.load(SeqCst) {
-        let ready = eventually("one is ready", async || {
+        let ready = eventually("a gateway is ready", async || {
             let urls = urls.read().unwrap().clone();
             for url in urls {
                 let probe = client.get(format!("{url}/readyz")).send().await;
-                if probe.is_ok_and(|answer| answer.status() == 200) {
+                if probe.is_ok_and(|response| response.status() == 200) {
                     return Some(url);
                 }
             }
@@ -34,15 +34,18 @@ async fn use_them(urls: &RwLock<Vec<String>>, done: &AtomicBool) -> usize {
         });
         let url = format!("{}/broker/x", ready.await);
         let request = if served % 2 == 0 { client.get(url) } else { client.post(url).body("b") };
-        let answer = request.send().await.unwrap();
-        assert_eq!((answer.status().as_u16(), answer.text().await.unwrap().as_str()), (200, "ok"));
+        let response = request.send().await.unwrap();
+        assert_eq!(
+            (response.status().as_u16(), response.text().await.unwrap().as_str()),
+            (200, "ok")
+        );
         served += 1;
     }
     served
 }
 
 #[tokio::test]
-async fn e5_gateways_are_replaced_in_turn_and_no_request_fails() {
+async fn e5_rolling_restart_fails_no_request() {
     let backend = Backend::always("ok").await;
     let mut current = start(&backend).await;
     let urls = RwLock::new(vec![current.url.clone()]);
@@ -56,7 +59,11 @@ async fn e5_gateways_are_replaced_in_turn_and_no_request_fails() {
         }
         done.store(true, SeqCst);
     };
-    let clients = join_all((0..8).map(|_| use_them(&urls, &done)));
+    let clients = join_all((0..8).map(|_| send_until_done(&urls, &done)));
     let (served, ()) = tokio::join!(clients, replace);
-    assert_eq!(served.iter().sum::<usize>(), backend.seen().len(), "each was served once");
+    assert_eq!(
+        served.iter().sum::<usize>(),
+        backend.received().len(),
+        "each request is served once"
+    );
 }

@@ -1,4 +1,5 @@
-//! What a user's route can do beyond leading somewhere.
+//! Policies of user routes: rewrites, redirects, CORS, rate limits, traffic splitting, mirroring,
+//! hedging and compression.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
@@ -15,7 +16,7 @@ use crate::span_details::Traced;
 use crate::support::raw::{self, exchange};
 use crate::support::{Backend, Reply, gateway_with, http, problem, upstream};
 
-/// A gateway with one route for `/shop` to `backend`, changed by `spec`.
+/// Starts a gateway with one route from `/shop` to `backend`, with the additional fields of `spec`.
 pub(crate) async fn shop(backend: &Backend, spec: Value) -> (FakeEtcd, Running<Config>) {
     let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
@@ -31,9 +32,9 @@ pub(crate) async fn put(gateway: &Running<Config>, name: &str, backend: &Backend
     }
     let url = format!("{}/v1/routes/{name}", gateway.url);
     let request = http().put(url).header("content-type", "application/json");
-    let answer = request.body(spec.to_string()).send().await.unwrap();
-    let status = answer.status();
-    assert!(status.is_success(), "{status}: {}", answer.text().await.unwrap());
+    let response = request.body(spec.to_string()).send().await.unwrap();
+    let status = response.status();
+    assert!(status.is_success(), "{status}: {}", response.text().await.unwrap());
 }
 
 pub(crate) fn get(gateway: &Running<Config>, path: &str) -> reqwest::RequestBuilder {
@@ -41,7 +42,7 @@ pub(crate) fn get(gateway: &Running<Config>, path: &str) -> reqwest::RequestBuil
 }
 
 #[tokio::test]
-async fn path_host_and_fields_are_rewritten() {
+async fn path_host_and_headers_are_rewritten() {
     let backend = Backend::start(|_| {
         let head = "HTTP/1.1 200 OK\r\nserver: secret\r\ncontent-length: 2\r\n\r\nok";
         Reply::Bytes(head.as_bytes().to_vec())
@@ -54,47 +55,47 @@ async fn path_host_and_fields_are_rewritten() {
         "response_headers": {"remove": ["server"], "set": {"cache-control": "no-store"}},
     });
     let (_etcd, gateway) = shop(&backend, json!({"rewrite": rewrite})).await;
-    let answer = get(&gateway, "/shop/cart?a=b").header("x-debug", "1").send().await.unwrap();
-    assert_eq!(answer.headers()["cache-control"], "no-store");
-    assert!(!answer.headers().contains_key("server"));
-    let seen = backend.only();
-    assert_eq!(seen.request_line(), "GET /v2/cart?a=b HTTP/1.1");
-    assert_eq!(seen.header("host"), ["inner.example"]);
-    assert_eq!(seen.header("x-via"), ["shop"]);
-    assert!(seen.header("x-debug").is_empty());
+    let response = get(&gateway, "/shop/cart?a=b").header("x-debug", "1").send().await.unwrap();
+    assert_eq!(response.headers()["cache-control"], "no-store");
+    assert!(!response.headers().contains_key("server"));
+    let received = backend.only_request();
+    assert_eq!(received.request_line(), "GET /v2/cart?a=b HTTP/1.1");
+    assert_eq!(received.header("host"), ["inner.example"]);
+    assert_eq!(received.header("x-via"), ["shop"]);
+    assert!(received.header("x-debug").is_empty());
 }
 
 #[tokio::test]
-async fn a_redirect_is_answered_here() {
-    let backend = Backend::always("never asked").await;
+async fn redirect_does_not_reach_upstream() {
+    let backend = Backend::always("unused").await;
     let redirect = json!({"redirect": {"scheme": "https", "host": "new.example", "status": 308}});
     let (_etcd, gateway) = shop(&backend, redirect).await;
-    let answer = get(&gateway, "/shop/cart?a=b").send().await.unwrap();
-    assert_eq!(answer.status(), StatusCode::PERMANENT_REDIRECT);
-    assert_eq!(answer.headers()["location"], "https://new.example/shop/cart?a=b");
-    assert!(backend.seen().is_empty());
+    let response = get(&gateway, "/shop/cart?a=b").send().await.unwrap();
+    assert_eq!(response.status(), StatusCode::PERMANENT_REDIRECT);
+    assert_eq!(response.headers()["location"], "https://new.example/shop/cart?a=b");
+    assert!(backend.received().is_empty());
 }
 
 #[tokio::test]
-async fn pages_of_other_origins_are_let_in_by_name() {
+async fn cors_allows_only_listed_origins() {
     let backend = Backend::always("ok").await;
     let cors = json!({"cors": {"origins": ["https://a.example"], "expose": ["etag"]}});
     let (_etcd, gateway) = shop(&backend, cors).await;
-    let ask = async |origin: &str| {
+    let send = async |origin: &str| {
         let url = format!("{}/shop/x", gateway.url);
         let request = http().request(http::Method::OPTIONS, url).header("origin", origin);
         request.header("access-control-request-method", "PUT").send().await.unwrap()
     };
-    let allowed = ask("https://a.example").await;
+    let allowed = send("https://a.example").await;
     assert_eq!(allowed.status(), StatusCode::NO_CONTENT);
     assert_eq!(allowed.headers()["access-control-allow-origin"], "https://a.example");
     assert_eq!(allowed.headers()["access-control-allow-methods"], "PUT");
-    assert!(!ask("https://b.example").await.headers().contains_key("access-control-allow-origin"));
-    assert!(backend.seen().is_empty(), "preflights end here");
-    let answer =
+    assert!(!send("https://b.example").await.headers().contains_key("access-control-allow-origin"));
+    assert!(backend.received().is_empty(), "preflights are not forwarded");
+    let response =
         get(&gateway, "/shop/x").header("origin", "https://a.example").send().await.unwrap();
-    assert_eq!(answer.headers()["access-control-allow-origin"], "https://a.example");
-    assert_eq!(answer.headers()["access-control-expose-headers"], "etag");
+    assert_eq!(response.headers()["access-control-allow-origin"], "https://a.example");
+    assert_eq!(response.headers()["access-control-expose-headers"], "etag");
 }
 
 #[tokio::test]
@@ -116,66 +117,72 @@ async fn options_that_is_not_preflight_reaches_upstream_with_current_cors_policy
 }
 
 #[tokio::test]
-async fn who_asks_too_often_is_told_when_to_come_back() {
+async fn exceeded_rate_limit_returns_429_with_retry_after() {
     let backend = Backend::always("ok").await;
     let limit = json!({"requests": 2, "per_seconds": 3600, "by": {"header": "x-user"}});
     let spec = json!({"policy": {"rate_limit": limit}});
     let (_etcd, gateway) = shop(&backend, spec.clone()).await;
-    let ask =
+    let send =
         async |user: &str| get(&gateway, "/shop").header("x-user", user).send().await.unwrap();
-    assert_eq!(ask("ann").await.headers()["ratelimit-policy"], "\"route\";q=2;w=3600");
-    assert_eq!(ask("ann").await.status(), StatusCode::OK);
-    let refused = ask("ann").await;
-    assert_eq!(refused.status(), StatusCode::TOO_MANY_REQUESTS);
-    let wait: u64 = refused.headers()["retry-after"].to_str().unwrap().parse().unwrap();
+    assert_eq!(send("ann").await.headers()["ratelimit-policy"], "\"route\";q=2;w=3600");
+    assert_eq!(send("ann").await.status(), StatusCode::OK);
+    let rejected = send("ann").await;
+    assert_eq!(rejected.status(), StatusCode::TOO_MANY_REQUESTS);
+    let wait: u64 = rejected.headers()["retry-after"].to_str().unwrap().parse().unwrap();
     assert!((1..=1800).contains(&wait), "{wait}");
-    assert_eq!(problem(refused).await.code, "rate-limited");
-    assert_eq!(ask("bob").await.status(), StatusCode::OK);
-    // A change of another route leaves the limit as it is.
+    assert_eq!(problem(rejected).await.code, "rate-limited");
+    assert_eq!(send("bob").await.status(), StatusCode::OK);
+    // Changing another route does not reset the limit.
     put(&gateway, "other", &backend, json!({"match": {"path_prefix": "/other"}})).await;
-    assert_eq!(ask("ann").await.status(), StatusCode::TOO_MANY_REQUESTS);
+    assert_eq!(send("ann").await.status(), StatusCode::TOO_MANY_REQUESTS);
 }
 
 #[tokio::test]
-async fn gateways_share_a_rate_by_what_their_clients_ask_for() {
+async fn shared_rate_limit_is_split_between_gateways_by_demand() {
     let backend = Backend::always("ok").await;
     let limit = json!({"requests": 1000, "per_seconds": 3600, "by": "all", "shared": true});
     let (etcd, gateway) = shop(&backend, json!({"policy": {"rate_limit": limit}})).await;
-    // How many more requests it would let through now.
-    let left = async || {
-        let answer = get(&gateway, "/shop").send().await.unwrap();
-        let left = answer.headers()["ratelimit"].to_str().unwrap().split([';', '=']).nth(2);
-        left.unwrap().parse::<u32>().unwrap()
+    // Returns the remaining quota from the `RateLimit` header.
+    let remaining = async || {
+        let response = get(&gateway, "/shop").send().await.unwrap();
+        let remaining = response.headers()["ratelimit"].to_str().unwrap().split([';', '=']).nth(2);
+        remaining.unwrap().parse::<u32>().unwrap()
     };
-    assert_eq!(left().await, 999, "it is alone");
+    assert_eq!(remaining().await, 999, "a single gateway has the full quota");
     etcd.register("gateway", "gateway-1", &gateway.url);
     etcd.register("gateway", "gateway-2", "http://127.0.0.1:9");
-    eventually("half of it is the other one's", async || (left().await < 500).then_some(())).await;
-    eventually("the other one can know what is wanted here", async || {
-        left().await;
-        let wants = etcd.get("quartet/wants/gateway-1")?;
-        (wants == r#"{"shop":1.0}"#).then_some(())
+    eventually("the other gateway gets half of the quota", async || {
+        (remaining().await < 500).then_some(())
+    })
+    .await;
+    eventually("the gateway publishes its demand", async || {
+        remaining().await;
+        let demand = etcd.get("quartet/wants/gateway-1")?;
+        (demand == r#"{"shop":1.0}"#).then_some(())
     })
     .await;
 }
 
 #[tokio::test]
-async fn a_full_route_refuses_and_the_others_go_on() {
+async fn route_at_concurrency_limit_does_not_affect_other_routes() {
     let release = Arc::new(Notify::new());
-    let held = Arc::clone(&release);
+    let gate = Arc::clone(&release);
     let slow = Backend::start(move |_| {
-        let answer = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok".to_vec();
-        Reply::Pieces(vec![(answer, Arc::clone(&held))])
+        let response = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok".to_vec();
+        Reply::Chunks(vec![(response, Arc::clone(&gate))])
     })
     .await;
     let (_etcd, gateway) = shop(&slow, json!({"policy": {"max_in_flight": 1}})).await;
     let quick = Backend::always("quick").await;
     put(&gateway, "other", &quick, json!({"match": {"path_prefix": "/other"}})).await;
     let others = async {
-        eventually("the first is there", async || (slow.seen().len() == 1).then_some(())).await;
-        let refused = get(&gateway, "/shop").send().await.unwrap();
-        assert_eq!(refused.status(), StatusCode::SERVICE_UNAVAILABLE);
-        assert_eq!(problem(refused).await.code, "overloaded");
+        eventually("the first request has arrived", async || {
+            (slow.received().len() == 1).then_some(())
+        })
+        .await;
+        let rejected = get(&gateway, "/shop").send().await.unwrap();
+        assert_eq!(rejected.status(), StatusCode::SERVICE_UNAVAILABLE);
+        assert_eq!(problem(rejected).await.code, "overloaded");
         assert_eq!(get(&gateway, "/other").send().await.unwrap().status(), StatusCode::OK);
         release.notify_one();
     };
@@ -184,7 +191,7 @@ async fn a_full_route_refuses_and_the_others_go_on() {
 }
 
 #[tokio::test]
-async fn a_canary_gets_its_share_or_those_who_ask_for_it() {
+async fn canary_is_selected_by_header_or_weight() {
     let (old, new) = (Backend::always("old").await, Backend::always("new").await);
     let (etcd, gateway) = shop(&old, json!({})).await;
     etcd.register("canary", "canary-1", &new.url);
@@ -198,15 +205,15 @@ async fn a_canary_gets_its_share_or_those_who_ask_for_it() {
     assert_eq!(text(get(&gateway, "/shop")).await, "old");
     let split = json!([{"service": "canary", "weight": 100}]);
     put(&gateway, "shop", &old, json!({"policy": {"split": split}})).await;
-    eventually("both answer", async || {
-        let mut answers = Vec::new();
+    eventually("both versions get traffic", async || {
+        let mut responses = Vec::new();
         for _ in 0..20 {
-            answers.push(text(get(&gateway, "/shop")).await);
+            responses.push(text(get(&gateway, "/shop")).await);
         }
-        (answers.contains(&"old".into()) && answers.contains(&"new".into())).then_some(())
+        (responses.contains(&"old".into()) && responses.contains(&"new".into())).then_some(())
     })
     .await;
-    // With a hash each user stays with one of them.
+    // Consistent hashing keeps each user on one side of the split.
     let policy = json!({"split": split, "balance": "consistent_hash", "hash_header": "x-user"});
     put(&gateway, "shop", &old, json!({"policy": policy})).await;
     for user in ["ann", "bob", "cleo"] {
@@ -218,25 +225,28 @@ async fn a_canary_gets_its_share_or_those_who_ask_for_it() {
 }
 
 #[tokio::test]
-async fn a_mirror_gets_a_copy_and_delays_nobody() {
+async fn mirror_receives_copy_without_affecting_response() {
     let (real, copy) = (Backend::always("real").await, Backend::always("copy").await);
     let (etcd, gateway) = shop(&real, json!({"policy": {"mirror": {"service": "next"}}})).await;
     etcd.register("next", "next-1", &copy.url);
     let url = format!("{}/shop/x?y", gateway.url);
-    eventually("a copy arrives", async || {
-        let answer = http().post(&url).body("order").send().await.unwrap();
-        assert_eq!(answer.text().await.unwrap(), "real");
-        (!copy.seen().is_empty()).then_some(())
+    eventually("a mirrored request arrives", async || {
+        let response = http().post(&url).body("order").send().await.unwrap();
+        assert_eq!(response.text().await.unwrap(), "real");
+        (!copy.received().is_empty()).then_some(())
     })
     .await;
-    let seen = copy.seen().remove(0);
-    assert_eq!(seen.request_line(), "POST /shop/x?y HTTP/1.1");
-    assert_eq!((seen.body.as_slice(), seen.header("x-mirrored")), (&b"order"[..], vec!["true"]));
-    assert!(real.seen()[0].header("x-mirrored").is_empty());
+    let received = copy.received().remove(0);
+    assert_eq!(received.request_line(), "POST /shop/x?y HTTP/1.1");
+    assert_eq!(
+        (received.body.as_slice(), received.header("x-mirrored")),
+        (&b"order"[..], vec!["true"])
+    );
+    assert!(real.received()[0].header("x-mirrored").is_empty());
 }
 
 #[tokio::test]
-async fn a_request_that_takes_long_is_overtaken() {
+async fn slow_request_is_hedged() {
     let is_stuck = Arc::new(AtomicBool::new(false));
     let (stuck, never) = (Arc::clone(&is_stuck), Arc::new(Notify::new()));
     let one = Backend::start(move |_| match stuck.load(SeqCst) {
@@ -247,14 +257,14 @@ async fn a_request_that_takes_long_is_overtaken() {
     let two = Backend::always("quick").await;
     let policy = json!({"hedge": true, "balance": "round_robin"});
     let (_etcd, gateway) = shop(&one, json!({"policy": policy})).await;
-    let ask = async || {
-        let answer = get(&gateway, "/shop").send().await.unwrap();
-        assert_eq!(answer.text().await.unwrap(), "quick");
+    let send = async || {
+        let response = get(&gateway, "/shop").send().await.unwrap();
+        assert_eq!(response.text().await.unwrap(), "quick");
     };
-    // That takes one period of ten seconds.
-    eventually("it is known how long answers take", async || {
+    // The hedge delay is known after one 10-second window.
+    eventually("the hedge delay is known", async || {
         for _ in 0..20 {
-            ask().await;
+            send().await;
         }
         upstream(&gateway, "route:shop").await.hedge_after_ms
     })
@@ -272,18 +282,21 @@ async fn a_request_that_takes_long_is_overtaken() {
     assert!(has("quartet.attempt.cancelled") && has("quartet.attempt.reason"), "{attempts:?}");
     assert!(attempts.iter().all(|span| !span.failed), "{attempts:?}");
     let stuck = upstream(&gateway, "route:shop").await.endpoints;
-    assert!(stuck.iter().all(|endpoint| endpoint.failures == 0), "nobody failed: {stuck:?}");
+    assert!(
+        stuck.iter().all(|endpoint| endpoint.failures == 0),
+        "a hedged attempt is not a failure: {stuck:?}"
+    );
 }
 
 #[tokio::test]
-async fn answers_are_compressed_for_whoever_takes_that() {
+async fn response_is_compressed_if_client_accepts_gzip() {
     use std::io::Read as _;
 
     let page = "0123456789".repeat(1_000);
     let backend = {
         let page = page.clone();
-        Backend::start(move |seen| {
-            let kind = if seen.request_line().contains("photo") { "image/png" } else { "text/html" };
+        Backend::start(move |received| {
+            let kind = if received.request_line().contains("photo") { "image/png" } else { "text/html" };
             let head = format!(
                 "HTTP/1.1 200 OK\r\ncontent-type: {kind}\r\netag: \"1\"\r\ncontent-length: {}\r\n\r\n",
                 page.len()
@@ -298,22 +311,22 @@ async fn answers_are_compressed_for_whoever_takes_that() {
         (&plain.headers()["etag"], plain.content_length()),
         (&"\"1\"".parse().unwrap(), Some(10_000))
     );
-    let ask = async |path: &str| {
+    let send = async |path: &str| {
         get(&gateway, path).header("accept-encoding", "gzip").send().await.unwrap()
     };
-    assert!(!ask("/shop/photo").await.headers().contains_key("content-encoding"));
-    let answer = ask("/shop").await;
-    assert_eq!(answer.headers()["content-encoding"], "gzip");
-    assert_eq!(answer.headers()["vary"], "accept-encoding");
-    assert_eq!(answer.headers()["etag"], "W/\"1\"");
-    let body = answer.bytes().await.unwrap();
+    assert!(!send("/shop/photo").await.headers().contains_key("content-encoding"));
+    let response = send("/shop").await;
+    assert_eq!(response.headers()["content-encoding"], "gzip");
+    assert_eq!(response.headers()["vary"], "accept-encoding");
+    assert_eq!(response.headers()["etag"], "W/\"1\"");
+    let body = response.bytes().await.unwrap();
     assert!(body.len() < 1_000, "{}", body.len());
     let mut text = String::new();
     flate2::read::GzDecoder::new(&body[..]).read_to_string(&mut text).unwrap();
     assert_eq!(text, page);
 }
 
-/// A gateway with these routes in its file, behind a proxy on this machine.
+/// Starts a gateway with `routes` in its routes file, which treats the test as a trusted proxy.
 async fn with_file(routes: &str) -> (tempfile::TempDir, Running<Config>) {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("routes.toml");
@@ -327,7 +340,7 @@ async fn with_file(routes: &str) -> (tempfile::TempDir, Running<Config>) {
 }
 
 #[tokio::test]
-async fn an_escape_leads_past_no_route() {
+async fn percent_encoding_cannot_bypass_route() {
     let (all, admin) = (Backend::always("all").await, Backend::always("admin").await);
     let (_file, gateway) = with_file(&format!(
         "[routes.all]\nmatch.path_prefix = \"/\"\nendpoints = [\"{}\"]\n\
@@ -336,23 +349,23 @@ async fn an_escape_leads_past_no_route() {
     ))
     .await;
     for path in ["/admin/~ann", "/%61dmin/%7eann", "/adm%69n/%7Eann"] {
-        let answer = get(&gateway, &format!("{path}/%c3%a4%2B?%61")).send().await.unwrap();
-        assert_eq!(answer.text().await.unwrap(), "admin", "{path}");
+        let response = get(&gateway, &format!("{path}/%c3%a4%2B?%61")).send().await.unwrap();
+        assert_eq!(response.text().await.unwrap(), "admin", "{path}");
     }
-    for seen in admin.seen() {
-        assert_eq!(seen.request_line(), "GET /admin/~ann/%C3%A4%2B?%61 HTTP/1.1");
+    for received in admin.received() {
+        assert_eq!(received.request_line(), "GET /admin/~ann/%C3%A4%2B?%61 HTTP/1.1");
     }
     for (path, status) in
         [("/%76%31/routes", 404), ("/%62roker/x", 404), ("/%6%31dmin", 400), ("/a%", 400)]
     {
-        let answer = exchange(&gateway.url, raw::get(path, "")).await;
-        assert_eq!(raw::status(&answer), status, "{path}: {answer}");
+        let response = exchange(&gateway.url, raw::get(path, "")).await;
+        assert_eq!(raw::status(&response), status, "{path}: {response}");
     }
-    assert!(all.seen().is_empty());
+    assert!(all.received().is_empty());
 }
 
 #[tokio::test]
-async fn who_is_where_a_redirect_leads_is_served() {
+async fn redirect_is_skipped_when_request_is_already_at_target() {
     let shop = Backend::always("shop").await;
     let (_file, gateway) = with_file(&format!(
         "[routes.shop]\nmatch.host = \"shop.example\"\nendpoints = [\"{}\"]\n\
@@ -361,7 +374,7 @@ async fn who_is_where_a_redirect_leads_is_served() {
         shop.url
     ))
     .await;
-    let ask = async |scheme: &str, host: &str| {
+    let send = async |scheme: &str, host: &str| {
         let request = get(&gateway, "/cart?a=b").header("host", host);
         request.header("x-forwarded-proto", scheme).send().await.unwrap()
     };
@@ -369,13 +382,13 @@ async fn who_is_where_a_redirect_leads_is_served() {
         ("http", "shop.example:8080", "https://shop.example/cart?a=b"),
         ("https", "www.shop.example", "https://shop.example/cart?a=b"),
     ] {
-        assert_eq!(ask(scheme, host).await.headers()["location"], location);
+        assert_eq!(send(scheme, host).await.headers()["location"], location);
     }
-    assert_eq!(ask("https", "shop.example").await.text().await.unwrap(), "shop");
+    assert_eq!(send("https", "shop.example").await.text().await.unwrap(), "shop");
 }
 
 #[tokio::test]
-async fn a_preflight_finds_the_route_of_the_fields_that_it_announces() {
+async fn preflight_matches_route_by_requested_headers() {
     let backend = Backend::always("ok").await;
     let (_file, gateway) = with_file(&format!(
         "[routes.new]\nmatch = {{ path_prefix = \"/shop\", headers = {{ x-canary = \"yes\" }} }}\n\
@@ -383,30 +396,30 @@ async fn a_preflight_finds_the_route_of_the_fields_that_it_announces() {
         backend.url
     ))
     .await;
-    let ask = async |fields: &str| {
+    let send = async |headers: &str| {
         let request = http().request(http::Method::OPTIONS, format!("{}/shop", gateway.url));
         let request = request.header("access-control-request-method", "GET");
-        let request = request.header("access-control-request-headers", fields);
+        let request = request.header("access-control-request-headers", headers);
         request.header("origin", "https://a.example").send().await.unwrap().status()
     };
-    assert_eq!(ask("x-other, X-Canary").await, StatusCode::NO_CONTENT);
-    assert_eq!(ask("x-other").await, StatusCode::NOT_FOUND);
+    assert_eq!(send("x-other, X-Canary").await, StatusCode::NO_CONTENT);
+    assert_eq!(send("x-other").await, StatusCode::NOT_FOUND);
 }
 
 #[tokio::test]
-async fn a_name_without_an_address_is_named() {
+async fn unresolvable_dns_name_returns_503_naming_setting() {
     let (_file, gateway) =
         with_file("[routes.shop]\nmatch.path_prefix = \"/shop\"\ndns = \"nowhere.invalid:80\"\n")
             .await;
-    let answer = get(&gateway, "/shop").send().await.unwrap();
-    assert_eq!(answer.status(), StatusCode::SERVICE_UNAVAILABLE);
-    let problem = problem(answer).await;
+    let response = get(&gateway, "/shop").send().await.unwrap();
+    assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
+    let problem = problem(response).await;
     assert_eq!(problem.code, "no-endpoint");
     assert!(problem.detail.contains("`dns`"), "{}", problem.detail);
 }
 
 #[tokio::test]
-async fn what_would_have_no_effect_is_refused_and_serves_where_it_was_stored() {
+async fn ineffective_setting_is_rejected_but_already_stored_route_serves() {
     let backend = Backend::always("ok").await;
     let (etcd, gateway) = shop(&backend, json!({})).await;
     let spec = json!({
@@ -415,12 +428,12 @@ async fn what_would_have_no_effect_is_refused_and_serves_where_it_was_stored() {
         "policy": {"hash_header": "x-user"},
     });
     let url = format!("{}/v1/routes/old", gateway.url);
-    let refused = http().put(url).json(&spec).send().await.unwrap();
-    assert_eq!(refused.status(), StatusCode::BAD_REQUEST);
-    assert!(problem(refused).await.detail.contains("consistent_hash"));
-    // An older gateway took it.
+    let rejected = http().put(url).json(&spec).send().await.unwrap();
+    assert_eq!(rejected.status(), StatusCode::BAD_REQUEST);
+    assert!(problem(rejected).await.detail.contains("consistent_hash"));
+    // An older gateway accepted and stored this route.
     etcd.put("quartet/routes/old", &spec.to_string());
-    eventually("it serves", async || {
+    eventually("the route serves", async || {
         (get(&gateway, "/old").send().await.unwrap().status() == 200).then_some(())
     })
     .await;
@@ -443,5 +456,5 @@ async fn trailing_slash_is_ignored_on_own_paths_and_kept_on_proxied_paths() {
     for path in ["/ui/", "/docs/", "/v1/routes/", "/shop/cart/"] {
         assert_eq!(get(&gateway, path).send().await.unwrap().status(), 200, "{path}");
     }
-    assert_eq!(backend.only().request_line(), "GET /shop/cart/ HTTP/1.1");
+    assert_eq!(backend.only_request().request_line(), "GET /shop/cart/ HTTP/1.1");
 }

@@ -1,4 +1,4 @@
-//! Routes that stand in a file.
+//! Routes from the routes file, and its reloading.
 
 use std::path::Path;
 
@@ -22,12 +22,12 @@ async fn status(gateway: &Running<Config>, path: &str) -> u16 {
 }
 
 async fn metrics(gateway: &Running<Config>) -> String {
-    let answer = http().get(format!("{}/metrics", gateway.url)).send().await.unwrap();
-    answer.text().await.unwrap()
+    let response = http().get(format!("{}/metrics", gateway.url)).send().await.unwrap();
+    response.text().await.unwrap()
 }
 
 #[tokio::test]
-async fn a_changed_file_takes_effect_and_a_wrong_one_does_not() {
+async fn valid_file_change_is_applied_and_invalid_one_is_ignored() {
     let backend = Backend::always("ok").await;
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("routes.toml");
@@ -37,12 +37,14 @@ async fn a_changed_file_takes_effect_and_a_wrong_one_does_not() {
     assert_eq!(status(&gateway, "/old").await, 200);
 
     write(&path, "/new", &backend);
-    eventually("the new route", async || (status(&gateway, "/new").await == 200).then_some(()))
-        .await;
+    eventually("the new route serves", async || {
+        (status(&gateway, "/new").await == 200).then_some(())
+    })
+    .await;
     assert_eq!(status(&gateway, "/old").await, 404);
 
     std::fs::write(&path, "[routes.shop]\nservice = 7").unwrap();
-    eventually("the mistake is known", async || {
+    eventually("the file is reported as invalid", async || {
         metrics(&gateway).await.contains("gateway_routes_file_valid 0").then_some(())
     })
     .await;
@@ -52,7 +54,7 @@ async fn a_changed_file_takes_effect_and_a_wrong_one_does_not() {
     let listed = listed.text().await.unwrap();
     assert!(listed.contains(r#""name":"shop","source":"file""#), "{listed}");
     let url = format!("{}/v1/routes/shop", gateway.url);
-    let refused = http().delete(url).send().await.unwrap();
-    assert_eq!(refused.status(), 409);
-    assert!(problem(refused).await.detail.contains("routes file"));
+    let rejected = http().delete(url).send().await.unwrap();
+    assert_eq!(rejected.status(), 409);
+    assert!(problem(rejected).await.detail.contains("routes file"));
 }

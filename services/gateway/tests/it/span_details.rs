@@ -67,7 +67,10 @@ async fn proxied_request_is_named_by_operation_and_keeps_trace_flags() {
     assert_eq!(traced.server().name, "POST /broker/v1/topics/{topic}/messages");
     assert_eq!(client.name, "POST /v1/topics/{topic}/messages");
     let TraceContext { trace_id, span_id, .. } = client.context;
-    assert_eq!(backend.only().header("traceparent"), [format!("00-{trace_id}-{span_id}-03")]);
+    assert_eq!(
+        backend.only_request().header("traceparent"),
+        [format!("00-{trace_id}-{span_id}-03")]
+    );
 
     let sqs = post(&gateway, "/broker/").header("x-amz-target", "AmazonSQS.SendMessage");
     for span in Traced::send(sqs, 2).await.spans {
@@ -202,6 +205,6 @@ async fn health_check_is_marked_untraced() {
         config.upstreams.get_mut("broker").unwrap().health_path = "/healthz".into();
     })
     .await;
-    let check = eventually("a check has arrived", async || backend.seen().pop()).await;
+    let check = eventually("a check has arrived", async || backend.received().pop()).await;
     assert_eq!(check.header("tracestate"), ["quartet=untraced"]);
 }

@@ -1,4 +1,5 @@
-//! Methods and routes in the coordinator that something else wrote than a gateway of this version.
+//! Methods and routes that were written to the coordinator by another client or another gateway
+//! version.
 
 use chassis::testing::Running;
 use gateway::Config;
@@ -13,8 +14,8 @@ async fn status(gateway: &Running<Config>, path: &str) -> u16 {
 }
 
 async fn json_of(gateway: &Running<Config>, path: &str) -> Value {
-    let answer = http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
-    serde_json::from_str(&answer.text().await.unwrap()).unwrap()
+    let response = http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
+    serde_json::from_str(&response.text().await.unwrap()).unwrap()
 }
 
 fn route(backend: &Backend) -> Value {
@@ -22,7 +23,7 @@ fn route(backend: &Backend) -> Value {
 }
 
 #[tokio::test]
-async fn a_route_that_cannot_be_used_leaves_the_last_good_one() {
+async fn invalid_stored_route_keeps_last_valid_version() {
     let backend = Backend::always("ok").await;
     let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
@@ -35,18 +36,18 @@ async fn a_route_that_cannot_be_used_leaves_the_last_good_one() {
         route[name] = value;
         route.to_string()
     };
-    for (bad, why) in [
+    for (bad, cause) in [
         ("garbage".to_owned(), "expected value"),
         (with("policy", json!({"timeout_ms": 0})), "policy.timeout_ms"),
         (with("match", json!({})), "match needs"),
-        // Without its condition the route would take what is not meant for it.
+        // Ignoring an unknown condition would make the route match too many requests.
         (with("match", json!({"path_prefix": "/shop", "new_condition": "x"})), "new_condition"),
     ] {
         etcd.put("quartet/routes/shop", &bad);
-        let list = eventually("it is refused", async || {
+        let list = eventually("the route is reported as invalid", async || {
             let list = json_of(&gateway, "/v1/routes").await;
-            let said = list["refused"]["shop"].as_str().unwrap_or_default();
-            said.contains(why).then_some(list)
+            let reason = list["refused"]["shop"].as_str().unwrap_or_default();
+            reason.contains(cause).then_some(list)
         })
         .await;
         assert_eq!(list["routes"][0]["match"]["path_prefix"], "/shop", "{bad}");
@@ -57,12 +58,15 @@ async fn a_route_that_cannot_be_used_leaves_the_last_good_one() {
     assert!(metrics.contains(r#"gateway_documents_refused{kind="routes"} 1"#), "{metrics}");
 
     etcd.delete("quartet/routes/shop");
-    eventually("it is gone", async || (status(&gateway, "/shop").await == 404).then_some(())).await;
+    eventually("the route is removed", async || {
+        (status(&gateway, "/shop").await == 404).then_some(())
+    })
+    .await;
     assert_eq!(json_of(&gateway, "/v1/routes").await, json!({"routes": []}));
 }
 
 #[tokio::test]
-async fn what_a_newer_gateway_adds_is_left_out() {
+async fn unknown_fields_from_newer_gateway_are_ignored() {
     let backend = Backend::always("7").await;
     let etcd = FakeEtcd::start().await;
     let gateway = discovery::gateway(&etcd).await;
@@ -70,16 +74,17 @@ async fn what_a_newer_gateway_adds_is_left_out() {
     newer["new_field"] = json!(true);
     newer["policy"] = json!({"retries": 1, "new_field": {"a": [1]}});
     etcd.put("quartet/routes/shop", &newer.to_string());
-    eventually("it serves", async || (status(&gateway, "/shop").await == 200).then_some(())).await;
+    eventually("the route serves", async || (status(&gateway, "/shop").await == 200).then_some(()))
+        .await;
     etcd.register("pricing", "one", &backend.url);
     let method = json!({"service": "pricing", "path": "/p", "new_field": 1});
     etcd.put("quartet/methods/price", &method.to_string());
-    eventually("the method answers", async || {
+    eventually("the method can be called", async || {
         let call = http().post(format!("{}/v1/rpc", gateway.url)).json(&json!({"method": "price"}));
         (call.send().await.unwrap().status() == 200).then_some(())
     })
     .await;
-    // Whoever writes one here is told of a mistake.
+    // The API itself still rejects unknown fields.
     let url = format!("{}/v1/routes/shop", gateway.url);
     assert_eq!(http().put(url).json(&newer).send().await.unwrap().status(), 400);
 }

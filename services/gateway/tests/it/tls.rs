@@ -1,4 +1,4 @@
-//! HTTPS on both sides: clients that are proved to, endpoints that have to prove who they are.
+//! TLS termination, and TLS with certificate verification to upstreams.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use tokio_rustls::TlsConnector;
 use crate::support::backend::{Backend, spawn};
 use crate::support::gateway_with;
 
-/// A certificate of 127.0.0.1 that nobody has signed but its owner, in a folder of its own.
+/// A self-signed certificate for 127.0.0.1, in a temporary directory.
 struct Certificate {
     dir: tempfile::TempDir,
     der: CertificateDer<'static>,
@@ -29,23 +29,23 @@ struct Certificate {
 impl Certificate {
     fn new() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-        std::fs::write(dir.path().join("cert.pem"), made.cert.pem()).unwrap();
-        std::fs::write(dir.path().join("key.pem"), made.signing_key.serialize_pem()).unwrap();
-        Self { dir, der: made.cert.der().clone() }
+        let generated = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
+        std::fs::write(dir.path().join("cert.pem"), generated.cert.pem()).unwrap();
+        std::fs::write(dir.path().join("key.pem"), generated.signing_key.serialize_pem()).unwrap();
+        Self { dir, der: generated.cert.der().clone() }
     }
 
     fn file(&self, name: &str) -> String {
         Path::join(self.dir.path(), name).to_str().unwrap().to_owned()
     }
 
-    fn shown_by(&self, config: &mut Config) {
+    fn configure(&self, config: &mut Config) {
         config.base.tls.certificate_file = self.file("cert.pem");
         config.base.tls.key_file = self.file("key.pem");
     }
 }
 
-/// A gateway on `https` in front of `inner`, which is on `https` as well.
+/// Starts an HTTPS gateway in front of `inner`, which also serves HTTPS.
 async fn outer(
     inner: &Running<Config>,
     certificate: &Certificate,
@@ -53,8 +53,8 @@ async fn outer(
     ca_file: String,
 ) -> Running<Config> {
     gateway_with(&[], |config| {
-        certificate.shown_by(config);
-        let broker = config.upstreams.get_mut("broker").expect("it is there");
+        certificate.configure(config);
+        let broker = config.upstreams.get_mut("broker").expect("the upstream is configured");
         broker.endpoints = vec![format!("https://{}", inner.context.listen)];
         broker.protocol = protocol;
         config.pool.ca_file = ca_file;
@@ -62,14 +62,15 @@ async fn outer(
     .await
 }
 
-/// Two gateways take a prefix off each.
+/// Each of the two gateways strips one prefix.
 const PATH: &str = "/broker/broker/x";
 
-/// Asks over TLS.
-async fn ask(
+/// Sends a GET over TLS, negotiating `version` with ALPN.
+async fn get(
     gateway: &Running<Config>,
     certificate: &Certificate,
-    (version, path): (Version, &str),
+    version: Version,
+    path: &str,
 ) -> Response<Incoming> {
     let mut roots = RootCertStore::empty();
     roots.add(certificate.der.clone()).unwrap();
@@ -106,48 +107,48 @@ async fn ask(
 }
 
 #[tokio::test]
-async fn both_sides_speak_tls_and_either_version_of_http() {
+async fn tls_on_both_sides_works_with_http1_and_http2() {
     let certificate = Certificate::new();
     let backend = Backend::always("hello").await;
-    let inner = gateway_with(&[&backend], |config| certificate.shown_by(config)).await;
+    let inner = gateway_with(&[&backend], |config| certificate.configure(config)).await;
     for (protocol, version) in
         [(Protocol::Http1, Version::HTTP_2), (Protocol::Http2, Version::HTTP_11)]
     {
         let outer = outer(&inner, &certificate, protocol, certificate.file("cert.pem")).await;
-        let answer = ask(&outer, &certificate, (version, PATH)).await;
-        assert_eq!((answer.status().as_u16(), answer.version()), (200, version));
-        assert_eq!(answer.into_body().collect().await.unwrap().to_bytes(), "hello");
+        let response = get(&outer, &certificate, version, PATH).await;
+        assert_eq!((response.status().as_u16(), response.version()), (200, version));
+        assert_eq!(response.into_body().collect().await.unwrap().to_bytes(), "hello");
     }
-    for seen in backend.seen() {
-        assert_eq!(seen.header("x-forwarded-proto"), ["https"], "{}", seen.head);
-        assert_eq!(seen.header("host"), ["gw.test"], "{}", seen.head);
+    for received in backend.received() {
+        assert_eq!(received.header("x-forwarded-proto"), ["https"], "{}", received.head);
+        assert_eq!(received.header("host"), ["gw.test"], "{}", received.head);
     }
 }
 
 #[tokio::test]
-async fn an_endpoint_that_does_not_prove_who_it_is_gets_nothing() {
+async fn upstream_with_untrusted_certificate_receives_no_request() {
     let certificate = Certificate::new();
     let backend = Backend::always("hello").await;
-    let inner = gateway_with(&[&backend], |config| certificate.shown_by(config)).await;
+    let inner = gateway_with(&[&backend], |config| certificate.configure(config)).await;
     let outer = outer(&inner, &certificate, Protocol::Http1, String::new()).await;
-    let answer = ask(&outer, &certificate, (Version::HTTP_11, PATH)).await;
-    assert_eq!(answer.status(), 502);
-    let told = answer.into_body().collect().await.unwrap().to_bytes();
-    let told = String::from_utf8_lossy(&told);
-    assert!(told.contains("TLS") && !told.contains("retry"), "{told}");
-    assert_eq!(backend.seen().len(), 0);
-    // Why is the operator's business.
-    let known = ask(&outer, &certificate, (Version::HTTP_11, "/v1/upstreams")).await;
-    let known = known.into_body().collect().await.unwrap().to_bytes();
-    let known = String::from_utf8_lossy(&known);
-    assert!(known.contains("TLS handshake failed: invalid peer certificate"), "{known}");
+    let response = get(&outer, &certificate, Version::HTTP_11, PATH).await;
+    assert_eq!(response.status(), 502);
+    let body = response.into_body().collect().await.unwrap().to_bytes();
+    let body = String::from_utf8_lossy(&body);
+    assert!(body.contains("TLS") && !body.contains("retry"), "{body}");
+    assert_eq!(backend.received().len(), 0);
+    // The cause is reported only to the operator.
+    let upstreams = get(&outer, &certificate, Version::HTTP_11, "/v1/upstreams").await;
+    let upstreams = upstreams.into_body().collect().await.unwrap().to_bytes();
+    let upstreams = String::from_utf8_lossy(&upstreams);
+    assert!(upstreams.contains("TLS handshake failed: invalid peer certificate"), "{upstreams}");
 }
 
 #[tokio::test]
-async fn clients_that_speak_only_the_first_version_are_served() {
+async fn http_1_0_client_is_served_over_tls() {
     let certificate = Certificate::new();
     let backend = Backend::always("hello").await;
-    let gateway = gateway_with(&[&backend], |config| certificate.shown_by(config)).await;
-    let answer = ask(&gateway, &certificate, (Version::HTTP_10, "/broker/x")).await;
-    assert_eq!(answer.status(), 200);
+    let gateway = gateway_with(&[&backend], |config| certificate.configure(config)).await;
+    let response = get(&gateway, &certificate, Version::HTTP_10, "/broker/x").await;
+    assert_eq!(response.status(), 200);
 }

@@ -1,4 +1,4 @@
-//! What a trace shows of a request through the gateway.
+//! Spans and client metrics of proxied requests.
 
 use telemetry::metrics::Format;
 use telemetry::trace::{TraceContext, TraceId};
@@ -7,9 +7,9 @@ use testkit::eventually;
 use crate::support::{Backend, Reply, gateway, http};
 
 #[tokio::test]
-async fn every_attempt_is_a_span_between_the_server_and_the_upstream() {
+async fn each_attempt_has_client_span_under_server_span() {
     let recorder = telemetry::testing::record();
-    let backend = Backend::start(|seen| match seen.index {
+    let backend = Backend::start(|received| match received.index {
         0 => Reply::status("503 Service Unavailable", ""),
         _ => Reply::ok("ok"),
     })
@@ -17,14 +17,14 @@ async fn every_attempt_is_a_span_between_the_server_and_the_upstream() {
     let gateway = gateway(&[&backend]).await;
     let trace_id = TraceId::random();
     let parent = TraceContext { sampled: true, trace_id, ..TraceContext::random() };
-    let answer = http()
+    let response = http()
         .get(format!("{}/broker/v1/topics", gateway.url))
         .header("traceparent", parent.to_string())
         .send()
         .await
         .unwrap();
-    assert_eq!(answer.headers()["x-trace-id"], trace_id.to_string());
-    assert_eq!(answer.text().await.unwrap(), "ok");
+    assert_eq!(response.headers()["x-trace-id"], trace_id.to_string());
+    assert_eq!(response.text().await.unwrap(), "ok");
     let spans = eventually("all spans have ended", async || {
         let spans = recorder.trace(trace_id);
         (spans.len() == 3).then_some(spans)
@@ -33,7 +33,7 @@ async fn every_attempt_is_a_span_between_the_server_and_the_upstream() {
     let server = spans.iter().find(|span| span.kind == "server").unwrap();
     let attempts: Vec<_> = spans.iter().filter(|span| span.kind == "client").collect();
     assert_eq!(server.parent, Some(parent.span_id));
-    let seen = backend.seen();
+    let received = backend.received();
     for (index, attempt) in attempts.iter().enumerate() {
         assert_eq!(attempt.parent, Some(server.context.span_id));
         let resent = attempt.attributes.get("http.request.resend_count").map(String::as_str);
@@ -41,20 +41,20 @@ async fn every_attempt_is_a_span_between_the_server_and_the_upstream() {
         assert_eq!(attempt.attributes["server.port"], backend.address.port().to_string());
         assert_eq!(attempt.failed, index == 0);
         // The upstream's own span will be a child of this attempt.
-        assert_eq!(seen[index].header("traceparent"), [attempt.context.to_string()]);
+        assert_eq!(received[index].header("traceparent"), [attempt.context.to_string()]);
     }
 }
 
 #[tokio::test]
 async fn every_attempt_is_measured() {
-    let backend = Backend::start(|seen| match seen.index {
+    let backend = Backend::start(|received| match received.index {
         0 => Reply::status("503 Service Unavailable", ""),
         _ => Reply::ok("ok"),
     })
     .await;
     let gateway = gateway(&[&backend]).await;
-    let answer = http().get(format!("{}/broker/v1/topics", gateway.url)).send().await.unwrap();
-    assert_eq!(answer.text().await.unwrap(), "ok");
+    let response = http().get(format!("{}/broker/v1/topics", gateway.url)).send().await.unwrap();
+    assert_eq!(response.text().await.unwrap(), "ok");
     let text = gateway.context.metrics.encode(Format::OpenMetrics);
     for (status, error) in [("503", "503"), ("200", "")] {
         let line = format!(
@@ -68,7 +68,7 @@ async fn every_attempt_is_measured() {
 }
 
 #[tokio::test]
-async fn a_request_is_named_by_the_route_that_takes_it() {
+async fn server_span_is_named_by_matched_route() {
     let recorder = telemetry::testing::record();
     let backend = Backend::always("ok").await;
     let (_etcd, gateway) = crate::routes::shop(&backend, serde_json::json!({})).await;
@@ -76,7 +76,7 @@ async fn a_request_is_named_by_the_route_that_takes_it() {
     let parent = TraceContext { sampled: true, trace_id, ..TraceContext::random() };
     let request = crate::routes::get(&gateway, "/shop/cart/7");
     request.header("traceparent", parent.to_string()).send().await.unwrap();
-    let server = eventually("its span has ended", async || {
+    let server = eventually("the server span has ended", async || {
         recorder.trace(trace_id).into_iter().find(|span| span.kind == "server")
     })
     .await;

@@ -27,14 +27,14 @@ async fn wait_for(gateway: &Running<Config>, path: &str, expected: &str) -> Stri
 
 /// The leader `broker-2` of a cluster whose member `broker-10` is down until it is removed.
 async fn leader(is_removed: Arc<AtomicBool>) -> Backend {
-    Backend::start(move |seen| {
+    Backend::start(move |received| {
         let broker = |name: &str, up: bool| {
             json!({ "id": name, "name": name, "client_url": "", "peer_url": "", "up": up,
                 "draining": false, "votes": true, "replicas": 0, "preferred": 0 })
         };
         let mut brokers = vec![broker("broker-10", false), broker("broker-2", true)];
         brokers.drain(..usize::from(is_removed.load(Ordering::SeqCst)));
-        let body = match seen.request_line().split(' ').nth(1).unwrap() {
+        let body = match received.request_line().split(' ').nth(1).unwrap() {
             "/v1/cluster" => json!({ "leader": "broker-2", "revision": 1, "groups": 0, "moving": 0,
                 "leaving": 0, "brokers": brokers }),
             "/version" => json!({ "version": "1", "node": "broker-2" }),
@@ -128,8 +128,13 @@ async fn page_reads_are_untraced_and_uncounted() {
     for path in ["/ui/queues", "/ui/topics", "/ui"] {
         text(&gateway, path).await;
     }
-    for seen in backend.seen() {
-        assert_eq!(seen.header("tracestate"), ["quartet=untraced"], "{}", seen.request_line());
+    for received in backend.received() {
+        assert_eq!(
+            received.header("tracestate"),
+            ["quartet=untraced"],
+            "{}",
+            received.request_line()
+        );
     }
     let page = wait_for(&gateway, "/ui", "Server errors 0/s").await;
     assert!(page.contains("Requests 0/s"), "{page}");

@@ -10,8 +10,8 @@ use crate::ui_health::text;
 /// A topic with 30 messages in each of two partitions, published alternately.
 /// The offsets of each partition skip `gap` after the 20th message, as they do after a restore.
 async fn interleaved_topic(gap: u64) -> Backend {
-    Backend::start(move |seen| {
-        let target = seen.request_line().split(' ').nth(1).unwrap();
+    Backend::start(move |received| {
+        let target = received.request_line().split(' ').nth(1).unwrap();
         let Some((_, query)) = target.split_once("messages?") else {
             let stats = [0, 1].map(|it| json!({ "partition": it, "earliest": 0, "next": 30 + gap, "messages": 30, "bytes": 0 }));
             let topic = json!({ "name": "t", "partitions": 2, "replicas": 1, "retention": {}, "created_at": "",
@@ -56,14 +56,14 @@ async fn shown_messages(backend: &Backend) -> Vec<u32> {
 
 #[tokio::test]
 async fn coordinator_pages_escape_keys_hide_secrets_and_find_locks() {
-    let backend = Backend::start(|seen| {
+    let backend = Backend::start(|received| {
         let entry = |key: serde_json::Value, value: &str| {
             json!({ "key": key, "value": value, "create_revision": 1, "mod_revision": 1, "version": 1, "lease": "255" })
         };
-        let place = |owner| json!({ "owner": owner, "lease": "255", "fencing_token": 7, "remaining_seconds": 9 });
-        let body = match seen.request_line().split(' ').nth(1).unwrap() {
+        let waiter = |owner| json!({ "owner": owner, "lease": "255", "fencing_token": 7, "remaining_seconds": 9 });
+        let body = match received.request_line().split(' ').nth(1).unwrap() {
             "/v1/locks/jobs%2Fnightly" => {
-                json!({ "name": "", "revision": 1, "holder": place("alice"), "waiters": [place("bob")] })
+                json!({ "name": "", "revision": 1, "holder": waiter("alice"), "waiters": [waiter("bob")] })
             }
             _ => json!({ "revision": 1, "next": "z%FF", "kvs": [
                 entry(json!({ "base64": "PGI+/w==" }), "<i>"),
@@ -82,7 +82,7 @@ async fn coordinator_pages_escape_keys_hide_secrets_and_find_locks() {
     .await;
     let keys = text(&gateway, "/ui/keys?prefix=a+b&start=a%FF").await;
     assert_eq!(
-        backend.only().request_line(),
+        backend.only_request().request_line(),
         "GET /v1/kv?limit=50&prefix=a%20b&start=a%FF HTTP/1.1"
     );
     assert!(keys.contains(r"&lt;b&gt;\xff &lt;i&gt;") && !keys.contains("hunter2"), "{keys}");
@@ -105,5 +105,8 @@ async fn routes_are_in_matching_order_with_endpoint_state_and_without_header_val
     let narrow = routes.find("z-narrow /a/b header x-key service gone 0 of 0 up").unwrap();
     assert!(narrow < routes.find("a-wide /a service shop 1 of 1 up").unwrap(), "{routes}");
     assert!(text(&gateway, "/ui/services").await.contains("shop shop-1 reachable"));
-    assert!(backend.seen().is_empty(), "a user's service receives no request from the dashboard");
+    assert!(
+        backend.received().is_empty(),
+        "a user's service receives no request from the dashboard"
+    );
 }

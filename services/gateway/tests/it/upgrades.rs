@@ -1,8 +1,8 @@
-//! Rows U1 to U3: a tunnel begins when both sides have agreed on it.
+//! Protocol upgrades such as WebSocket (rows U1 to U3 of the proxy checklist).
 
 use testkit::eventually;
 
-use crate::support::raw::{Raw, get, status};
+use crate::support::raw::{RawClient, get, status};
 use crate::support::{Backend, Reply, gateway, gateway_with, upstream};
 
 const UPGRADE: &str = "GET /broker/ws HTTP/1.1\r\nhost: gw.test\r\nconnection: keep-alive, Upgrade\r\n\
@@ -17,15 +17,15 @@ fn switch(protocol: &str) -> Vec<u8> {
 }
 
 #[tokio::test]
-async fn u1_bytes_flow_both_ways_after_an_agreed_switch() {
+async fn u1_bytes_flow_both_ways_after_accepted_upgrade() {
     let backend = Backend::start(|_| Reply::ThenEcho(switch("WebSocket"))).await;
     let gateway = gateway(&[&backend]).await;
-    let mut raw = Raw::connect(&gateway.url).await;
+    let mut raw = RawClient::connect(&gateway.url).await;
     raw.send(UPGRADE).await;
     let head = raw.read_head().await;
     assert_eq!(status(&head), 101);
-    for field in ["connection: upgrade", "upgrade: WebSocket", "sec-websocket-accept: y"] {
-        assert!(head.contains(field), "{field}: {head}");
+    for header in ["connection: upgrade", "upgrade: WebSocket", "sec-websocket-accept: y"] {
+        assert!(head.contains(header), "{header}: {head}");
     }
     for message in ["first.", "\u{0}\u{1}GET / HTTP/1.1\r\n\r\n."] {
         raw.send(message).await;
@@ -34,10 +34,10 @@ async fn u1_bytes_flow_both_ways_after_an_agreed_switch() {
             raw.read_until(".").await;
         }
     }
-    let seen = backend.only();
-    assert_eq!(seen.header("connection"), ["upgrade"]);
-    assert_eq!(seen.header("upgrade"), ["websocket"]);
-    assert_eq!(seen.header("sec-websocket-key"), ["x"]);
+    let received = backend.only_request();
+    assert_eq!(received.header("connection"), ["upgrade"]);
+    assert_eq!(received.header("upgrade"), ["websocket"]);
+    assert_eq!(received.header("sec-websocket-key"), ["x"]);
     drop(raw);
     eventually("the tunnel ends with the client", async || {
         (upstream(&gateway, "broker").await.endpoints[0].pool.open == 0).then_some(())
@@ -46,76 +46,76 @@ async fn u1_bytes_flow_both_ways_after_an_agreed_switch() {
 }
 
 #[tokio::test]
-async fn u1_without_a_101_the_connection_still_speaks_http() {
+async fn u1_connection_stays_http_without_101() {
     let backend = Backend::always("no tunnel").await;
     let gateway = gateway(&[&backend]).await;
-    let mut raw = Raw::connect(&gateway.url).await;
+    let mut raw = RawClient::connect(&gateway.url).await;
     raw.send(UPGRADE).await;
     assert_eq!(status(&raw.read_until("no tunnel").await), 200);
-    // CVE-2026-2833 elsewhere: these bytes went to the upstream as they were.
+    // In CVE-2026-2833, another proxy passed these bytes to the upstream unparsed.
     raw.send(get("/nowhere", "")).await;
     assert_eq!(status(&raw.read_to_end().await), 404);
-    assert_eq!(backend.seen().len(), 1);
+    assert_eq!(backend.received().len(), 1);
 }
 
 #[tokio::test]
-async fn u2_a_switch_that_was_not_asked_for_is_a_bad_gateway() {
+async fn u2_unrequested_protocol_switch_returns_502() {
     let backend = Backend::start(|_| Reply::ThenEcho(switch("other"))).await;
     let gateway = gateway(&[&backend]).await;
     for request in [UPGRADE.to_owned(), get("/broker/x", "")] {
-        let mut raw = Raw::connect(&gateway.url).await;
+        let mut raw = RawClient::connect(&gateway.url).await;
         raw.send(request).await;
         assert_eq!(status(&raw.read_head().await), 502);
     }
-    assert_eq!(backend.seen().len(), 2, "nothing is repeated");
-    eventually("its connections are closed", async || {
+    assert_eq!(backend.received().len(), 2, "nothing is retried");
+    eventually("the upstream connections are closed", async || {
         (upstream(&gateway, "broker").await.endpoints[0].pool.open == 0).then_some(())
     })
     .await;
 }
 
 #[tokio::test]
-async fn u3_an_upgrade_is_not_repeated_and_ends_when_it_is_idle() {
-    let backend = Backend::start(|seen| match seen.index {
+async fn u3_upgrade_is_not_retried_and_idle_tunnel_is_closed() {
+    let backend = Backend::start(|received| match received.index {
         0 => Reply::status("503 Service Unavailable", ""),
         _ => Reply::ThenEcho(switch("websocket")),
     })
     .await;
     let gateway = gateway_with(&[&backend], |config| config.idle_timeout_seconds = 1).await;
-    let mut raw = Raw::connect(&gateway.url).await;
+    let mut raw = RawClient::connect(&gateway.url).await;
     raw.send(UPGRADE).await;
     assert_eq!(status(&raw.read_head().await), 503);
-    assert_eq!(backend.seen().len(), 1);
-    let mut raw = Raw::connect(&gateway.url).await;
+    assert_eq!(backend.received().len(), 1);
+    let mut raw = RawClient::connect(&gateway.url).await;
     raw.send(UPGRADE).await;
     assert_eq!(status(&raw.read_head().await), 101);
     assert_eq!(raw.read_to_end().await, "");
 }
 
-/// A client that could speak HTTP/2 to the upstream would speak past every route.
+/// A client that could tunnel HTTP/2 to the upstream would bypass every route.
 #[tokio::test]
-async fn u2_a_change_to_a_protocol_that_carries_requests_is_not_passed_on() {
+async fn u2_upgrade_to_protocol_that_carries_requests_is_not_forwarded() {
     for protocol in ["h2c", "H2C", "websocket, h2c", "HTTP/2.0", "TLS/1.2"] {
-        let backend = Backend::start(move |seen| match seen.header("upgrade").is_empty() {
+        let backend = Backend::start(move |received| match received.header("upgrade").is_empty() {
             true => Reply::ok("no tunnel"),
             false => Reply::ThenEcho(switch(protocol)),
         })
         .await;
         let gateway = gateway(&[&backend]).await;
-        let fields = format!("upgrade: {protocol}\r\nhttp2-settings: AAMAAABkAAQAoAAA\r\n");
+        let headers = format!("upgrade: {protocol}\r\nhttp2-settings: AAMAAABkAAQAoAAA\r\n");
         let request = "GET /broker/x HTTP/1.1\r\nhost: gw.test\r\nconnection: upgrade\r\n";
-        let mut raw = Raw::connect(&gateway.url).await;
-        raw.send(format!("{request}{fields}\r\n")).await;
+        let mut raw = RawClient::connect(&gateway.url).await;
+        raw.send(format!("{request}{headers}\r\n")).await;
         assert_eq!(status(&raw.read_head().await), 200, "{protocol}");
-        assert!(backend.only().header("http2-settings").is_empty(), "{protocol}");
+        assert!(backend.only_request().header("http2-settings").is_empty(), "{protocol}");
     }
 }
 
 #[tokio::test]
-async fn u1_a_body_of_no_length_is_none() {
+async fn u1_upgrade_with_zero_content_length_is_accepted() {
     let backend = Backend::start(|_| Reply::ThenEcho(switch("tcp"))).await;
     let gateway = gateway(&[&backend]).await;
-    let mut raw = Raw::connect(&gateway.url).await;
+    let mut raw = RawClient::connect(&gateway.url).await;
     let attach = "POST /broker/attach HTTP/1.1\r\nhost: gw.test\r\nconnection: upgrade\r\n\
                   upgrade: tcp\r\ncontent-length: 0\r\n\r\n";
     raw.send(attach).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::support::raw::{Raw, status};
+use crate::support::raw::{RawClient, status};
 use crate::support::{Backend, gateway_with, upstream};
 
 #[tokio::test]
@@ -13,7 +13,7 @@ async fn b2_default_timeout_cuts_idle_upload_but_not_flowing_one() {
     // This setting caps every default timeout.
     let gateway = gateway_with(&[&backend], |it| it.base.limits.request_timeout_seconds = 2).await;
     let upload = async |chunks: usize| {
-        let mut raw = Raw::connect(&gateway.url).await;
+        let mut raw = RawClient::connect(&gateway.url).await;
         let head =
             format!("POST /broker/x HTTP/1.1\r\nhost: localhost\r\ncontent-length: {LEN}\r\n\r\n");
         raw.send(head).await;
@@ -24,8 +24,8 @@ async fn b2_default_timeout_cuts_idle_upload_but_not_flowing_one() {
         status(&raw.read_head().await)
     };
     assert_eq!(tokio::join!(upload(CHUNKS), upload(1)), (200, 504));
-    let seen = backend.only();
-    assert_eq!(seen.body.len(), LEN);
-    assert!(seen.header("x-deadline-ms").is_empty(), "the upstream would end the upload");
+    let received = backend.only_request();
+    assert_eq!(received.body.len(), LEN);
+    assert!(received.header("x-deadline-ms").is_empty(), "the upstream would end the upload");
     assert_eq!(upstream(&gateway, "broker").await.endpoints[0].failures, 0);
 }

@@ -1,4 +1,4 @@
-//! An upstream that records the exact bytes it gets and answers with exact bytes.
+//! A fake upstream that records the exact bytes of each request and responds with scripted bytes.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -10,43 +10,43 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
-/// One request as it arrived.
+/// A request as the backend received it.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
-    /// Which request of this backend, from 0.
+pub(crate) struct RecordedRequest {
+    /// Position among the backend's requests, from 0.
     pub(crate) index: usize,
-    /// Everything up to and including the empty line.
+    /// The request line and headers, including the empty line.
     pub(crate) head: String,
-    /// Everything after it, chunk frames included.
+    /// The body, including any chunk framing.
     pub(crate) body: Vec<u8>,
 }
 
-impl Seen {
-    /// The values of a header, in order.
+impl RecordedRequest {
+    /// Returns the values of a header, in order.
     pub(crate) fn header(&self, name: &str) -> Vec<&str> {
         let lines = self.head.lines().skip(1);
-        let fields = lines.filter_map(|line| line.split_once(':'));
-        let named = fields.filter(|(field, _)| field.eq_ignore_ascii_case(name));
+        let headers = lines.filter_map(|line| line.split_once(':'));
+        let named = headers.filter(|(header_name, _)| header_name.eq_ignore_ascii_case(name));
         named.map(|(_, value)| value.trim()).collect()
     }
 
-    /// `PUT /v1/kv/a HTTP/1.1`
+    /// Returns the request line, such as `PUT /v1/kv/a HTTP/1.1`.
     pub(crate) fn request_line(&self) -> &str {
         self.head.lines().next().unwrap_or_default()
     }
 }
 
-/// What an upstream does with a request.
+/// The backend's reaction to a request.
 pub(crate) enum Reply {
-    /// Answers, and waits for the next request.
+    /// Sends the bytes and waits for the next request.
     Bytes(Vec<u8>),
-    /// Answers piece by piece, each after its notification.
-    Pieces(Vec<(Vec<u8>, Arc<Notify>)>),
-    /// Answers, and closes.
+    /// Sends each chunk after its notification.
+    Chunks(Vec<(Vec<u8>, Arc<Notify>)>),
+    /// Sends the bytes and closes the connection.
     ThenClose(Vec<u8>),
-    /// Answers nothing until the connection is closed by the other end; then notifies.
+    /// Sends nothing, and notifies when the gateway closes the connection.
     Hang(Arc<Notify>),
-    /// Answers, then sends back whatever comes.
+    /// Sends the bytes, then echoes everything that it receives.
     ThenEcho(Vec<u8>),
 }
 
@@ -66,41 +66,45 @@ pub(crate) fn response(status: &str, body: &str) -> Vec<u8> {
     format!("HTTP/1.1 {status}\r\ncontent-length: {}\r\n\r\n{body}", body.len()).into_bytes()
 }
 
-type Respond = Arc<dyn Fn(&Seen) -> Reply + Send + Sync>;
+type Respond = Arc<dyn Fn(&RecordedRequest) -> Reply + Send + Sync>;
 
-/// A started upstream. Dropping it closes everything at once, like a process that is killed.
+/// A running upstream. Dropping it closes all its sockets immediately, like a killed process.
 pub(crate) struct Backend {
     pub(crate) url: String,
     pub(crate) address: std::net::SocketAddr,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    received: Arc<Mutex<Vec<RecordedRequest>>>,
     connections: Arc<AtomicUsize>,
     cluster_id: Arc<OnceLock<&'static str>>,
     end: CancellationToken,
 }
 
 impl Backend {
-    /// Answers every request alike.
+    /// Starts a backend that responds to every request with 200 and `body`.
     pub(crate) async fn always(body: &'static str) -> Self {
         Self::start(move |_| Reply::ok(body)).await
     }
 
-    /// Answers each request with what `respond` says. `Seen::body` is complete unless the reply
-    /// is decided by the head: see [`Backend::early`].
-    pub(crate) async fn start(respond: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
+    /// Starts a backend that reads each request completely and then calls `respond`.
+    pub(crate) async fn start(
+        respond: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
+    ) -> Self {
         let free = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-        Self::on(TcpListener::bind(free).await.unwrap(), respond, true)
+        Self::with_listener(TcpListener::bind(free).await.unwrap(), respond, true)
     }
 
-    /// Answers as soon as the head is there; the body is not read.
-    pub(crate) async fn early(respond: impl Fn(&Seen) -> Reply + Send + Sync + 'static) -> Self {
+    /// Starts a backend that calls `respond` as soon as it has the headers, without reading the
+    /// body.
+    pub(crate) async fn start_early(
+        respond: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
+    ) -> Self {
         let free = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-        Self::on(TcpListener::bind(free).await.unwrap(), respond, false)
+        Self::with_listener(TcpListener::bind(free).await.unwrap(), respond, false)
     }
 
-    /// On an address that was used before.
-    pub(crate) async fn again(
+    /// Starts a backend on the address of one that was dropped.
+    pub(crate) async fn restart_at(
         address: std::net::SocketAddr,
-        respond: impl Fn(&Seen) -> Reply + Send + Sync + 'static,
+        respond: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
     ) -> Self {
         let listener = eventually("the address is free again", async || {
             let socket = tokio::net::TcpSocket::new_v4().unwrap();
@@ -109,39 +113,39 @@ impl Backend {
             socket.listen(64).ok()
         })
         .await;
-        Self::on(listener, respond, true)
+        Self::with_listener(listener, respond, true)
     }
 
-    /// This one under an address at which it does not listen.
-    pub(crate) fn renamed(mut self, address: std::net::SocketAddr) -> Self {
+    /// Replaces the reported address without moving the listener.
+    pub(crate) fn with_address(mut self, address: std::net::SocketAddr) -> Self {
         self.url = format!("http://{address}");
         self.address = address;
         self
     }
 
-    fn on(
+    fn with_listener(
         listener: TcpListener,
-        respond: impl Fn(&Seen) -> Reply + Send + Sync + 'static,
+        respond: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
         read_body: bool,
     ) -> Self {
         let address = listener.local_addr().unwrap();
         let backend = Self {
             url: format!("http://{address}"),
             address,
-            seen: Arc::default(),
+            received: Arc::default(),
             connections: Arc::default(),
             cluster_id: Arc::default(),
             end: CancellationToken::new(),
         };
-        let served = Served {
+        let server = Server {
             respond: Arc::new(respond),
-            seen: Arc::clone(&backend.seen),
+            received: Arc::clone(&backend.received),
             connections: Arc::clone(&backend.connections),
             cluster_id: Arc::clone(&backend.cluster_id),
             end: backend.end.clone(),
             read_body,
         };
-        spawn(served.accept(listener));
+        spawn(server.accept(listener));
         backend
     }
 
@@ -150,21 +154,21 @@ impl Backend {
         self.cluster_id.set(id).unwrap();
     }
 
-    /// Every request so far, except identity probes.
-    pub(crate) fn seen(&self) -> Vec<Seen> {
-        self.seen.lock().unwrap().clone()
+    /// Returns every request so far, except identity probes.
+    pub(crate) fn received(&self) -> Vec<RecordedRequest> {
+        self.received.lock().unwrap().clone()
     }
 
-    /// How many connections were made to it.
+    /// Returns the number of accepted connections.
     pub(crate) fn connections(&self) -> usize {
         self.connections.load(Ordering::SeqCst)
     }
 
-    /// The only request.
-    pub(crate) fn only(&self) -> Seen {
-        let seen = self.seen();
-        assert_eq!(seen.len(), 1, "{seen:?}");
-        seen[0].clone()
+    /// Asserts that exactly one request has arrived, and returns it.
+    pub(crate) fn only_request(&self) -> RecordedRequest {
+        let received = self.received();
+        assert_eq!(received.len(), 1, "{received:?}");
+        received[0].clone()
     }
 }
 
@@ -180,16 +184,16 @@ pub(crate) fn spawn(task: impl Future<Output = ()> + Send + 'static) {
 }
 
 #[derive(Clone)]
-struct Served {
+struct Server {
     respond: Respond,
-    seen: Arc<Mutex<Vec<Seen>>>,
+    received: Arc<Mutex<Vec<RecordedRequest>>>,
     connections: Arc<AtomicUsize>,
     cluster_id: Arc<OnceLock<&'static str>>,
     end: CancellationToken,
     read_body: bool,
 }
 
-impl Served {
+impl Server {
     async fn accept(self, listener: TcpListener) {
         loop {
             let accepted = tokio::select! {
@@ -197,13 +201,13 @@ impl Served {
                 accepted = listener.accept() => accepted,
             };
             let Ok((stream, _)) = accepted else { return };
-            let served = self.clone();
+            let server = self.clone();
             self.connections.fetch_add(1, Ordering::SeqCst);
             spawn(async move {
-                let end = served.end.clone();
+                let end = server.end.clone();
                 tokio::select! {
                     () = end.cancelled() => (),
-                    _ = served.serve(stream) => (),
+                    _ = server.serve(stream) => (),
                 }
             });
         }
@@ -225,16 +229,16 @@ impl Served {
                 true => read_body(&mut stream, &mut buffer, &head).await?,
                 false => Vec::new(),
             };
-            let seen = {
-                let mut all = self.seen.lock().unwrap();
-                let seen = Seen { index: all.len(), head, body };
-                all.push(seen.clone());
-                seen
+            let received = {
+                let mut all = self.received.lock().unwrap();
+                let received = RecordedRequest { index: all.len(), head, body };
+                all.push(received.clone());
+                received
             };
-            match (self.respond)(&seen) {
+            match (self.respond)(&received) {
                 Reply::Bytes(bytes) => stream.write_all(&bytes).await.ok()?,
-                Reply::Pieces(pieces) => {
-                    for (bytes, after) in pieces {
+                Reply::Chunks(chunks) => {
+                    for (bytes, after) in chunks {
                         after.notified().await;
                         stream.write_all(&bytes).await.ok()?;
                     }
@@ -261,7 +265,7 @@ impl Served {
     }
 }
 
-/// Everything up to and including the empty line; the rest stays in `buffer`.
+/// Reads the request line and headers. Any further bytes stay in `buffer`.
 async fn read_head(stream: &mut TcpStream, buffer: &mut Vec<u8>) -> Option<String> {
     let end = read_until(stream, buffer, |bytes| find(bytes, b"\r\n\r\n").map(|at| at + 4)).await?;
     String::from_utf8(buffer.drain(..end).collect()).ok()
@@ -295,7 +299,7 @@ async fn read_until(
     }
 }
 
-/// Where a chunked body ends, trailers included.
+/// Returns the length of a chunked body, including trailers, if it is complete.
 fn end_of_chunks(bytes: &[u8]) -> Option<usize> {
     let mut at = 0;
     loop {

@@ -1,4 +1,4 @@
-//! A started gateway, upstreams that record what reaches them, and clients that see raw bytes.
+//! Test support: a running gateway, recording upstreams and a raw TCP client.
 
 pub(crate) mod backend;
 pub(crate) mod raw;
@@ -12,15 +12,15 @@ use gateway::{Config, Endpoints};
 
 pub(crate) use backend::{Backend, Reply};
 
-/// Nothing in these tests takes this long unless it hangs.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout of a request or read. Only a hang exceeds it.
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A gateway whose service `broker` is these backends.
+/// Starts a gateway with `backends` as the endpoints of the service `broker`.
 pub(crate) async fn gateway(backends: &[&Backend]) -> Running<Config> {
     gateway_with(backends, |_| ()).await
 }
 
-/// The same with other settings.
+/// Like [`gateway`], with settings modified by `change`.
 pub(crate) async fn gateway_with(
     backends: &[&Backend],
     change: impl FnOnce(&mut Config),
@@ -40,23 +40,23 @@ pub(crate) async fn gateway_with(
     chassis::testing::start(config, gateway::start).await
 }
 
-/// An HTTP client that neither follows, retries nor decodes.
+/// Returns an HTTP client that does not follow redirects, retry or decompress.
 pub(crate) fn http() -> reqwest::Client {
     reqwest::Client::builder()
         .redirect(reqwest::redirect::Policy::none())
         .no_proxy()
-        .timeout(PATIENCE)
+        .timeout(REQUEST_TIMEOUT)
         .build()
         .unwrap()
 }
 
-/// The same over HTTP/2.
+/// Returns an HTTP/2 client with prior knowledge.
 pub(crate) fn http2() -> reqwest::Client {
     let client = reqwest::Client::builder().http2_prior_knowledge();
-    client.no_proxy().timeout(PATIENCE).build().unwrap()
+    client.no_proxy().timeout(REQUEST_TIMEOUT).build().unwrap()
 }
 
-/// What `/v1/upstreams` says of the only endpoint, or of all.
+/// Returns the entry of `service` in `/v1/upstreams`.
 pub(crate) async fn upstream(
     gateway: &Running<Config>,
     service: &str,
@@ -67,7 +67,7 @@ pub(crate) async fn upstream(
     list.upstreams.into_iter().find(|upstream| upstream.service == service).unwrap()
 }
 
-/// The problem document of a response.
+/// Parses the problem document of a response.
 pub(crate) async fn problem(response: reqwest::Response) -> api::problem::ProblemDetails {
     assert_eq!(response.headers()["content-type"], "application/problem+json");
     let text = response.text().await.unwrap();

@@ -1,18 +1,18 @@
-//! A client that sends exact bytes and sees exact bytes.
+//! A TCP client that sends and receives exact bytes.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::PATIENCE;
+use super::REQUEST_TIMEOUT;
 use super::backend::find;
 
 /// One connection to a gateway.
-pub(crate) struct Raw {
+pub(crate) struct RawClient {
     stream: TcpStream,
     buffer: Vec<u8>,
 }
 
-impl Raw {
+impl RawClient {
     pub(crate) async fn connect(url: &str) -> Self {
         let address = url.strip_prefix("http://").unwrap();
         Self { stream: TcpStream::connect(address).await.unwrap(), buffer: Vec::new() }
@@ -22,19 +22,19 @@ impl Raw {
         self.stream.write_all(bytes.as_ref()).await.unwrap();
     }
 
-    /// Sends what the other end may no longer want.
+    /// Sends bytes that the peer may no longer read. Returns `false` if the write fails.
     pub(crate) async fn try_send(&mut self, bytes: impl AsRef<[u8]>) -> bool {
         self.stream.write_all(bytes.as_ref()).await.is_ok()
     }
 
-    /// Everything until the other end closes.
+    /// Reads until the peer closes the connection.
     pub(crate) async fn read_to_end(&mut self) -> String {
         let read = async { while let Ok(1..) = self.stream.read_buf(&mut self.buffer).await {} };
-        tokio::time::timeout(PATIENCE, read).await.expect("the connection is closed");
+        tokio::time::timeout(REQUEST_TIMEOUT, read).await.expect("the connection is closed");
         String::from_utf8_lossy(&std::mem::take(&mut self.buffer)).into_owned()
     }
 
-    /// Everything up to and including `end`.
+    /// Reads up to and including `end`.
     pub(crate) async fn read_until(&mut self, end: &str) -> String {
         let read = async {
             loop {
@@ -47,10 +47,10 @@ impl Raw {
                 assert!(len > 0, "closed before {end:?}: {so_far}");
             }
         };
-        tokio::time::timeout(PATIENCE, read).await.expect("the bytes arrive")
+        tokio::time::timeout(REQUEST_TIMEOUT, read).await.expect("the bytes arrive")
     }
 
-    /// The head of a response.
+    /// Reads the status line and headers of a response.
     pub(crate) async fn read_head(&mut self) -> String {
         self.read_until("\r\n\r\n").await
     }
@@ -58,18 +58,18 @@ impl Raw {
 
 /// Sends bytes on a new connection and reads until it is closed.
 pub(crate) async fn exchange(url: &str, bytes: impl AsRef<[u8]>) -> String {
-    let mut raw = Raw::connect(url).await;
+    let mut raw = RawClient::connect(url).await;
     raw.send(bytes).await;
     raw.read_to_end().await
 }
 
-/// The status code of a response.
+/// Parses the status code of a response.
 pub(crate) fn status(response: &str) -> u16 {
     let code = response.split(' ').nth(1);
     code.and_then(|code| code.parse().ok()).unwrap_or_else(|| panic!("no response: {response:?}"))
 }
 
-/// A GET that asks for the connection to be closed after it.
+/// Formats a GET with `Connection: close` and the header lines in `extra`.
 pub(crate) fn get(path: &str, extra: &str) -> String {
     format!("GET {path} HTTP/1.1\r\nhost: gw.test\r\nconnection: close\r\n{extra}\r\n")
 }
