@@ -7,9 +7,9 @@ use testkit::Link;
 
 use crate::cluster_fixture::Cluster;
 use crate::sessions::elected;
-use crate::support::{Answer, http, send};
+use crate::support::{BufferedResponse, http, send};
 
-async fn snapshot(cluster: &Cluster, node: usize, query: &str) -> Answer {
+async fn snapshot(cluster: &Cluster, node: usize, query: &str) -> BufferedResponse {
     send(http().get(cluster.url(node, &format!("/v1/snapshot{query}")))).await
 }
 
@@ -24,7 +24,7 @@ async fn assert_rejected(cluster: &Cluster, node: usize) {
 async fn lagging_follower_snapshot_contains_every_acknowledged_write() {
     let mut cluster = Cluster::start(3, |_| ()).await;
     cluster.kill(2).await;
-    cluster.detour(2, 0, Link::SlowResponses(Duration::from_millis(100))).await;
+    cluster.dedicate_link(2, 0, Link::SlowResponses(Duration::from_millis(100))).await;
     cluster.run(2).await;
     cluster.ready(2).await;
     for key in ["a", "b", "c"] {

@@ -1,8 +1,8 @@
-//! Whatever is wrong with a request, the answer is a 4xx problem that says what to do.
+//! Invalid requests: each gets a 4xx problem document with a detail.
 
 use reqwest::{Method, StatusCode};
 
-use crate::support::{alone, http, send};
+use crate::support::{http, send, start_standalone};
 
 /// Method, path, headers, body, expected code.
 type Case = (Method, String, Vec<(&'static str, String)>, Vec<u8>, &'static str);
@@ -97,7 +97,7 @@ fn batches() -> Vec<Case> {
     ]
 }
 
-/// In a batch each key has its own condition.
+/// A batch has per-key conditions, so it rejects conditional headers.
 fn conditional(header: &'static str) -> Case {
     let body = br#"{"operations":[{"op":"delete","key":"a"}]}"#.to_vec();
     let headers = vec![(header, "\"1:2\"".to_owned())];
@@ -105,18 +105,18 @@ fn conditional(header: &'static str) -> Case {
 }
 
 #[tokio::test]
-async fn every_mistake_is_a_problem_that_says_what_to_do() {
+async fn invalid_request_returns_4xx_problem_with_expected_code() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     for (method, path, headers, body, code) in cases().into_iter().chain(batches()) {
         let shown = format!("{method} {path:.80} {headers:.80?}");
         let mut request = http().request(method, format!("{}{path}", node.url)).body(body);
         for (name, value) in headers {
             request = request.header(name, value);
         }
-        let answer = send(request).await;
-        assert!(answer.status.is_client_error(), "{shown}: {answer:?}");
-        assert_eq!(answer.code(), code, "{shown}: {}", answer.text());
+        let response = send(request).await;
+        assert!(response.status.is_client_error(), "{shown}: {response:?}");
+        assert_eq!(response.code(), code, "{shown}: {}", response.text());
     }
     let put = send(http().put(format!("{}/v1/kv/a", node.url)).body("still fine")).await;
     assert_eq!(put.status, StatusCode::OK);
@@ -124,9 +124,9 @@ async fn every_mistake_is_a_problem_that_says_what_to_do() {
 }
 
 #[tokio::test]
-async fn the_limits_themselves_are_taken() {
+async fn key_and_value_at_size_limits_are_accepted() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let key = "%FF".repeat(1024);
     let url = format!("{}/v1/kv/{key}", node.url);
     let put = send(http().put(&url).body(vec![7; 4 * 1024 * 1024])).await;

@@ -1,4 +1,4 @@
-//! The change stream where it is hard to follow: over failovers, over compaction, with little to say.
+//! Resuming the change stream after a failover, after compaction, and on a prefix without changes.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,10 +10,10 @@ use testkit::eventually;
 
 use crate::sessions::{elected, promote};
 use crate::streams::events;
-use crate::support::{alone, config, http, send};
+use crate::support::{config, http, send, start_standalone};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn it_goes_on_at_another_node_under_another_primary() {
+async fn stream_resumes_on_other_node_after_failover() {
     let (mut cluster, old) = elected(3).await;
     let (next, other) = ((old + 1) % 3, (old + 2) % 3);
     let mut written = Vec::new();
@@ -33,14 +33,14 @@ async fn it_goes_on_at_another_node_under_another_primary() {
         let url = cluster.url(node, "/v1/changes?prefix=k/");
         let rest = events(&url, Some(&last), 9).await;
         let ids: Vec<_> = first[..6].iter().chain(&rest).map(|(id, _)| id.clone()).collect();
-        assert_eq!(ids, written, "no gap and no repeat at node {node}");
+        assert_eq!(ids, written, "gap or duplicate on node {node}");
     }
 }
 
 #[tokio::test]
-async fn a_prefix_without_changes_still_tells_where_to_resume() {
+async fn idle_prefix_still_receives_resume_positions() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let put = |key: String| send(http().put(format!("{}/v1/kv/{key}", node.url)).body("x"));
     put("quiet/%FF".into()).await;
     for i in 0..30 {
@@ -49,7 +49,7 @@ async fn a_prefix_without_changes_still_tells_where_to_resume() {
     }
     let url = format!("{}/v1/changes?from=0:0&prefix=quiet/%25FF", node.url);
     let none = http().get(&url).send().await.unwrap();
-    assert_eq!(none.status(), StatusCode::OK, "a percent sign of its own");
+    assert_eq!(none.status(), StatusCode::OK, "a literal percent sign is valid");
     let url = format!("{}/v1/changes?from=0:0&prefix=quiet/%FF", node.url);
     let mut stream = http().get(&url).send().await.unwrap();
     let mut text = String::new();
@@ -57,7 +57,7 @@ async fn a_prefix_without_changes_still_tells_where_to_resume() {
         text.lines().filter_map(|line| line.strip_prefix("id: ")).map(str::to_owned).collect()
     };
     while ids(&text).len() < 3 {
-        let chunk = stream.chunk().await.unwrap().expect("it goes on");
+        let chunk = stream.chunk().await.unwrap().expect("the stream stays open");
         text.push_str(std::str::from_utf8(&chunk).unwrap());
     }
     assert_eq!(text.matches("data:").count(), 1, "{text}");
@@ -70,7 +70,7 @@ async fn a_prefix_without_changes_still_tells_where_to_resume() {
     node.stop().await;
 }
 
-/// Reads until there is an id behind `after`, and returns it.
+/// Reads until an event ID greater than `after` arrives, and returns it.
 async fn next_id(stream: &mut reqwest::Response, after: Option<Position>) -> Position {
     let mut text = String::new();
     let read = async {
@@ -83,48 +83,53 @@ async fn next_id(stream: &mut reqwest::Response, after: Option<Position>) -> Pos
                     return id;
                 }
             }
-            let chunk = stream.chunk().await.expect("it does not break").expect("it goes on");
+            let chunk = stream
+                .chunk()
+                .await
+                .expect("the stream is readable")
+                .expect("the stream stays open");
             text.push_str(std::str::from_utf8(&chunk).expect("text"));
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), read).await.expect("the client is told")
+    tokio::time::timeout(Duration::from_secs(60), read).await.expect("a resume position arrives")
 }
 
 #[tokio::test]
-async fn who_loses_the_connection_before_the_first_event_misses_nothing() {
+async fn disconnect_before_first_event_misses_no_change() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let put = |key: &str| send(http().put(format!("{}/v1/kv/{key}", node.url)).body("x"));
     put("before").await;
     let url = format!("{}/v1/changes", node.url);
     let mut stream = http().get(&url).send().await.unwrap();
-    let begun = next_id(&mut stream, None).await;
+    let start = next_id(&mut stream, None).await;
     drop(stream);
     put("between").await;
-    let rest = events(&url, Some(&begun.to_string()), 1).await;
+    let rest = events(&url, Some(&start.to_string()), 1).await;
     assert_eq!(rest[0].1["changes"][0]["key"], "between");
     node.stop().await;
 }
 
-/// The log is kept for a client only where it is connected: at other nodes its id must not grow old.
+/// Only the node that a client is connected to retains the log for it, so its resume position must
+/// stay recent enough for the other nodes.
 #[tokio::test]
-async fn a_quiet_prefix_tells_where_to_resume_after_much_and_after_a_while() {
+async fn idle_prefix_resume_position_advances_by_time_and_by_volume() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let put = |bytes| send(http().put(format!("{}/v1/kv/loud", node.url)).body(vec![b'x'; bytes]));
     let url = format!("{}/v1/changes?prefix=quiet", node.url);
     let mut stream = http().get(&url).send().await.unwrap();
-    let mut told = next_id(&mut stream, None).await;
+    let mut resume = next_id(&mut stream, None).await;
     for bytes in [1, 4_000_000] {
         let written: Position = put(bytes).await.header("x-session").parse().unwrap();
-        while told < written {
-            told = next_id(&mut stream, Some(told)).await;
+        while resume < written {
+            resume = next_id(&mut stream, Some(resume)).await;
         }
     }
     node.stop().await;
 }
 
-/// What the events make of a state.
+/// Applies change events to `state`.
 fn replay(state: &mut BTreeMap<String, String>, events: &[(String, Value)]) {
     for change in events.iter().flat_map(|(_, event)| event["changes"].as_array().expect("changes"))
     {
@@ -137,7 +142,7 @@ fn replay(state: &mut BTreeMap<String, String>, events: &[(String, Value)]) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_comes_too_late_loads_a_snapshot_and_misses_nothing() {
+async fn compacted_position_recovers_from_snapshot_without_gap() {
     let dir = tempfile::tempdir().unwrap();
     let mut config = config(dir.path());
     config.store.log_retention_bytes = 0;
@@ -151,7 +156,7 @@ async fn who_comes_too_late_loads_a_snapshot_and_misses_nothing() {
         status["first_index"].as_u64().unwrap()
     };
     let changes = format!("{}/v1/changes", node.url);
-    eventually("compacted", async || {
+    eventually("the log is compacted", async || {
         put("a", "x".repeat(500_000)).await;
         first().await > 1
     })
@@ -167,7 +172,8 @@ async fn who_comes_too_late_loads_a_snapshot_and_misses_nothing() {
         .iter()
         .map(|item| (item["key"].as_str().unwrap().into(), item["value"].as_str().unwrap().into()))
         .collect();
-    // Before the reader goes on, much more is written than the log would keep without it.
+    // Before the reader resumes, write much more than the log would retain without the snapshot's
+    // pin.
     for i in 0..40 {
         put(&format!("b/{}", i % 7), format!("{i}/{}", "x".repeat(200_000))).await;
     }
@@ -185,20 +191,20 @@ async fn who_comes_too_late_loads_a_snapshot_and_misses_nothing() {
         .map(|item| (item["key"].as_str().unwrap().into(), item["value"].as_str().unwrap().into()))
         .collect();
     assert_eq!(state.keys().collect::<Vec<_>>(), expected.keys().collect::<Vec<_>>());
-    assert!(state == expected, "with the same values");
+    assert!(state == expected, "the values differ");
     node.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_position_that_is_not_here_yet_is_waited_for_and_then_refused() {
+async fn future_position_is_awaited_then_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let put = send(http().put(format!("{}/v1/kv/a", node.url)).body("1")).await;
     let at: Position = put.header("x-session").parse().unwrap();
     let ahead = Position { index: at.index + 1, ..at };
     let url = format!("{}/v1/changes?from={ahead}", node.url);
-    let refused = send(http().get(&url).header("x-deadline-ms", "200")).await;
-    assert_eq!(refused.code(), "too-stale", "{refused:?}");
-    assert_eq!(refused.json()["position"], json!(at.to_string()));
+    let rejected = send(http().get(&url).header("x-deadline-ms", "200")).await;
+    assert_eq!(rejected.code(), "too-stale", "{rejected:?}");
+    assert_eq!(rejected.json()["position"], json!(at.to_string()));
     node.stop().await;
 }

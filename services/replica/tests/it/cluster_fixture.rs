@@ -11,17 +11,17 @@ use tempfile::TempDir;
 use testkit::{Link, Relay, eventually};
 use tokio::net::TcpListener;
 
-use crate::support::{Answer, http, send};
+use crate::support::{BufferedResponse, http, send};
 
-/// Three nodes (or another number); the first is the primary.
+/// The nodes of one group. The first is configured as the primary.
 pub(crate) struct Cluster {
     dirs: Vec<TempDir>,
     members: usize,
-    /// Whom those after the members follow.
+    /// The source node of each non-member follower. Followers are numbered after the members.
     following: Vec<usize>,
-    /// How the first node reaches the second, if not like everybody else.
-    detours: BTreeMap<(usize, usize), Relay>,
-    /// A test may set them wrong.
+    /// Dedicated peer links by (from, to), which replace the shared relay of `to`.
+    dedicated_links: BTreeMap<(usize, usize), Relay>,
+    /// The wall clock of each node, which a test may skew.
     pub(crate) clocks: Vec<Clock>,
     pub(crate) public: Vec<Relay>,
     pub(crate) peer: Vec<Relay>,
@@ -37,13 +37,14 @@ impl Cluster {
         cluster
     }
 
-    /// Gives `count` nodes their addresses, which others may have to know before any of them starts.
+    /// Assigns addresses to `count` nodes without starting them, since other groups may need the
+    /// addresses first.
     pub(crate) async fn prepare(count: usize, change: impl Fn(&mut Config) + 'static) -> Self {
         let mut cluster = Self {
             dirs: Vec::new(),
             members: count,
             following: Vec::new(),
-            detours: BTreeMap::new(),
+            dedicated_links: BTreeMap::new(),
             clocks: Vec::new(),
             public: Vec::new(),
             peer: Vec::new(),
@@ -66,7 +67,7 @@ impl Cluster {
         }
     }
 
-    /// The members as nodes of other groups know them.
+    /// Returns the member list, as other groups configure it.
     pub(crate) fn members(&self) -> Vec<Member> {
         let member = |i: usize| Member {
             name: name(i),
@@ -77,14 +78,14 @@ impl Cluster {
     }
 
     async fn add(&mut self) {
-        self.dirs.push(tempfile::tempdir().expect("a directory of our own"));
+        self.dirs.push(tempfile::tempdir().expect("a temporary directory"));
         self.public.push(Relay::start(None).await);
         self.peer.push(Relay::start(None).await);
         self.clocks.push(Clock::shifted());
         self.nodes.push(None);
     }
 
-    /// Starts one more node, which is no member and follows this one.
+    /// Starts a non-member follower of `node`, and returns its index.
     pub(crate) async fn follow(&mut self, node: usize) -> usize {
         let follower = self.nodes.len();
         self.following.push(node);
@@ -94,17 +95,17 @@ impl Cluster {
         follower
     }
 
-    /// From its next start on, `from` reaches `to` by a link of its own.
-    pub(crate) async fn detour(&mut self, from: usize, to: usize, link: Link) {
+    /// Gives `from` a dedicated link to `to`, effective from its next start.
+    pub(crate) async fn dedicate_link(&mut self, from: usize, to: usize, link: Link) {
         let relay = Relay::start(None).await;
         relay.set(link);
         relay.point_to(self.nodes[to].as_ref().map(|node| node.peer_url.as_str()));
-        self.detours.insert((from, to), relay);
+        self.dedicated_links.insert((from, to), relay);
     }
 
-    /// All links of its own that a node has.
-    pub(crate) fn set_detours(&self, from: usize, link: Link) {
-        let own = self.detours.iter().filter(|((node, _), _)| *node == from);
+    /// Sets the state of all dedicated links of `from`.
+    pub(crate) fn set_dedicated_links(&self, from: usize, link: Link) {
+        let own = self.dedicated_links.iter().filter(|((node, _), _)| *node == from);
         own.for_each(|(_, relay)| relay.set(link));
     }
 
@@ -116,12 +117,12 @@ impl Cluster {
         let member = |i: usize| Member {
             name: name(i),
             url: self.public[i].url.clone(),
-            peer_url: self.detours.get(&(node, i)).unwrap_or(&self.peer[i]).url.clone(),
+            peer_url: self.dedicated_links.get(&(node, i)).unwrap_or(&self.peer[i]).url.clone(),
         };
         let followed = node.checked_sub(self.members).map(|follower| self.following[follower]);
-        // Who follows a follower has to know where that is.
-        let known = (0..self.members).chain(followed.filter(|node| self.members <= *node));
-        config.replication.members = known.map(member).collect();
+        // A follower of a follower needs its source in the member list.
+        let listed = (0..self.members).chain(followed.filter(|node| self.members <= *node));
+        config.replication.members = listed.map(member).collect();
         config.replication.follow = followed.map(name).unwrap_or_default();
         (self.change)(&mut config);
         config
@@ -133,7 +134,7 @@ impl Cluster {
 
     /// Starts a node that is not running.
     pub(crate) async fn run(&mut self, node: usize) {
-        self.run_with(node, |_| ()).await.expect("it starts");
+        self.run_with(node, |_| ()).await.expect("the node starts");
     }
 
     /// Starts a node with settings that `change` modifies for this start only.
@@ -147,7 +148,7 @@ impl Cluster {
         let running = chassis::testing::try_start(config, clock, replica::start).await?;
         self.public[node].point_to(Some(&running.url));
         self.peer[node].point_to(Some(&running.peer_url));
-        for (_, relay) in self.detours.iter().filter(|((_, to), _)| *to == node) {
+        for (_, relay) in self.dedicated_links.iter().filter(|((_, to), _)| *to == node) {
             relay.point_to(Some(&running.peer_url));
         }
         self.nodes[node] = Some(running);
@@ -158,33 +159,35 @@ impl Cluster {
     pub(crate) async fn kill(&mut self, node: usize) {
         self.public[node].point_to(None);
         self.peer[node].point_to(None);
-        self.nodes[node].take().expect("it runs").abort().await;
+        self.nodes[node].take().expect("the process runs").abort().await;
     }
 
-    /// As if its machine were gone: while what is returned lives, a peer that connects is not refused, and waits.
-    pub(crate) async fn vanish(&mut self, node: usize) -> TcpListener {
-        let void = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    /// Simulates a lost machine: until the returned listener is dropped, peer connections hang
+    /// instead of being refused.
+    pub(crate) async fn black_hole(&mut self, node: usize) -> TcpListener {
+        let black_hole = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         self.kill(node).await;
-        self.peer[node].point_to(Some(&void.local_addr().expect("it is bound").to_string()));
-        void
+        self.peer[node]
+            .point_to(Some(&black_hole.local_addr().expect("the listener is bound").to_string()));
+        black_hole
     }
 
-    /// Both ways to a node.
+    /// Sets the state of both the peer link and the public link to a node.
     pub(crate) fn link(&self, node: usize, link: Link) {
         self.peer[node].set(link);
         self.public[node].set(link);
     }
 
     pub(crate) fn url(&self, node: usize, path: &str) -> String {
-        format!("{}{path}", self.nodes[node].as_ref().expect("it runs").url)
+        format!("{}{path}", self.nodes[node].as_ref().expect("the process runs").url)
     }
 
-    pub(crate) async fn put(&self, node: usize, key: &str, value: &str) -> Answer {
+    pub(crate) async fn put(&self, node: usize, key: &str, value: &str) -> BufferedResponse {
         let url = self.url(node, &format!("/v1/kv/{key}"));
         send(http().put(url).body(value.to_owned())).await
     }
 
-    pub(crate) async fn get(&self, node: usize, key: &str) -> Answer {
+    pub(crate) async fn get(&self, node: usize, key: &str) -> BufferedResponse {
         send(http().get(self.url(node, &format!("/v1/kv/{key}")))).await
     }
 
@@ -203,7 +206,7 @@ impl Cluster {
     }
 
     pub(crate) async fn ready(&self, node: usize) {
-        eventually("ready", async || {
+        eventually("the node is ready", async || {
             let ready = send(http().get(self.url(node, "/readyz"))).await;
             ready.status.is_success()
         })
@@ -218,7 +221,7 @@ impl Cluster {
         for node in 0..self.nodes.len() {
             if self.nodes[node].is_some() {
                 let path = format!("/v1/digest?at={at}");
-                // It waits for the position, but not for as long as a busy machine may need.
+                // The request waits for the position, but may time out on a busy machine.
                 let digest = eventually("the node has applied the whole log", async || {
                     let response = send(http().get(self.url(node, &path))).await;
                     (response.status == 200).then(|| response.json())

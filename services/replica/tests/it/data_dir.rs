@@ -7,7 +7,7 @@ use testkit::{copy_dir, eventually};
 
 use crate::cluster_fixture::Cluster;
 use crate::sessions::{elected, promote};
-use crate::support::{alone, config, http, replace_dir, send};
+use crate::support::{config, http, replace_dir, send, start_standalone};
 
 async fn start_error(config: Config) -> String {
     match chassis::testing::try_start(config, Clock::system(), replica::start).await {
@@ -23,7 +23,7 @@ async fn written_pair() -> Cluster {
     // A new node records the identity of its group in the background.
     for node in 0..2 {
         let manifest = || storage::data_dir::Manifest::load(&cluster.dir(node)).unwrap().unwrap();
-        eventually("recorded", async || manifest().cluster.is_some()).await;
+        eventually("the cluster ID is recorded", async || manifest().cluster.is_some()).await;
     }
     cluster.kill(1).await;
     cluster.kill(0).await;
@@ -71,7 +71,7 @@ async fn directory_without_manifest_is_adopted_unless_contents_contradict() {
 async fn directory_with_missing_part_is_rejected() {
     let dir = tempfile::tempdir().unwrap();
     let (data, aside) = (dir.path().join("data"), dir.path().join("aside"));
-    let node = alone(&data).await;
+    let node = start_standalone(&data).await;
     send(http().put(format!("{}/v1/kv/a", node.url)).body("1")).await;
     node.stop().await;
     for part in ["log", "state", "state/CURRENT", "state/state-1", "state/state-1/version"] {
@@ -83,7 +83,7 @@ async fn directory_with_missing_part_is_rejected() {
     for lock in ["log/LOCK", "state/state-1/lock"] {
         std::fs::remove_file(data.join(lock)).unwrap();
     }
-    let node = alone(&data).await;
+    let node = start_standalone(&data).await;
     assert_eq!(send(http().get(format!("{}/v1/kv/a", node.url))).await.text(), "1");
 }
 

@@ -1,4 +1,4 @@
-//! How other systems have lost writes, or shown what was not so: see `docs/design/replica-testing.md`.
+//! Data loss and anomaly scenarios known from other systems. See `docs/design/replica-testing.md`.
 
 use std::path::Path;
 
@@ -14,14 +14,15 @@ use crate::sessions::{elected, promote};
 use crate::support::{http, send};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_writer_that_leaves_makes_its_write_no_surer() {
+async fn writer_disconnect_does_not_commit_its_write() {
     let cluster = Cluster::start(3, |_| ()).await;
     cluster.link(0, Link::Paused);
     let url = cluster.url(0, "/v1/kv/a");
     let put = TaskTracker::new().spawn(send(http().put(&url).body("1")));
-    eventually("on the primary's disk", async || send(http().get(&url)).await.status == 200).await;
+    eventually("the primary has the write", async || send(http().get(&url)).await.status == 200)
+        .await;
     put.abort();
-    assert!(put.await.is_err(), "no quorum has it");
+    assert!(put.await.is_err(), "the write must still be waiting for a quorum");
     assert_eq!(send(http().get(&url)).await.header("x-committed"), "false");
     let strong = async || {
         let get = http().get(format!("{url}?consistency=strong")).header("x-deadline-ms", "500");
@@ -29,12 +30,13 @@ async fn a_writer_that_leaves_makes_its_write_no_surer() {
     };
     assert_eq!(strong().await.code(), "unavailable");
     cluster.link(0, Link::Open);
-    eventually("confirmed", async || strong().await.status == StatusCode::OK).await;
-    assert_eq!(strong().await.text(), "1", "then it is there for good");
+    eventually("the replicas have acknowledged", async || strong().await.status == StatusCode::OK)
+        .await;
+    assert_eq!(strong().await.text(), "1", "the write is now committed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_confirmation_that_does_not_arrive_is_none_and_a_repeat_writes_once() {
+async fn lost_ack_is_indeterminate_and_retry_writes_once() {
     let cluster = Cluster::start(3, |_| ()).await;
     cluster.peer[0].set(Link::RequestsPaused);
     let put = async || {
@@ -44,28 +46,35 @@ async fn a_confirmation_that_does_not_arrive_is_none_and_a_repeat_writes_once() 
     let unknown = put().await;
     assert_eq!((unknown.code().as_str(), &unknown.json()["acked"]), ("indeterminate", &json!(1)));
     for node in [1, 2] {
-        eventually("on its disk", async || cluster.get(node, "a").await.status == StatusCode::OK)
-            .await;
+        eventually("the replica has the write", async || {
+            cluster.get(node, "a").await.status == StatusCode::OK
+        })
+        .await;
     }
     cluster.peer[0].set(Link::Cut);
     let unknown = put().await;
-    assert_eq!(unknown.json()["acked"], 1, "a broken connection confirms nothing: {unknown:?}");
+    assert_eq!(unknown.json()["acked"], 1, "a broken connection is not an ack: {unknown:?}");
     cluster.peer[0].set(Link::Open);
-    eventually("confirmed", async || put().await.status == StatusCode::OK).await;
-    let known = put().await;
-    assert_eq!(known.header("x-session"), unknown.json()["position"], "the first is the only one");
+    eventually("the replicas have acknowledged", async || put().await.status == StatusCode::OK)
+        .await;
+    let retried = put().await;
+    assert_eq!(
+        retried.header("x-session"),
+        unknown.json()["position"],
+        "the retry must not write again"
+    );
     cluster.converged().await;
 }
 
-/// Of a page: where it was read, and the four values.
-fn read(page: &Value) -> (api::replica::Position, Vec<u64>) {
+/// Returns the position and the four values of a page.
+fn parse_page(page: &Value) -> (api::replica::Position, Vec<u64>) {
     let values = page["items"].as_array().expect("items").iter();
     let values = values.map(|item| item["value"].as_str().unwrap().parse().unwrap()).collect();
     (page["position"].as_str().unwrap().parse().unwrap(), values)
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_nodes_show_one_order_and_no_half_of_a_batch() {
+async fn all_nodes_show_one_order_and_no_partial_batch() {
     let cluster = Cluster::start(3, |_| ()).await;
     let (stop, tasks) = (CancellationToken::new(), TaskTracker::new());
     let write = async |url: &str, name: &str, count: u64| {
@@ -77,7 +86,7 @@ async fn all_nodes_show_one_order_and_no_half_of_a_batch() {
         written.header("x-session").to_owned()
     };
     write(&cluster.url(0, "/v1/batch"), "a", 0).await;
-    let begun = write(&cluster.url(0, "/v1/batch"), "b", 0).await;
+    let token = write(&cluster.url(0, "/v1/batch"), "b", 0).await;
     for (node, name) in [(0, "a"), (1, "b")] {
         let (url, stop) = (cluster.url(node, "/v1/batch"), stop.clone());
         tasks.spawn(async move {
@@ -93,7 +102,7 @@ async fn all_nodes_show_one_order_and_no_half_of_a_batch() {
     while pages.len() < 600 {
         for node in 0..3 {
             let get = http().get(cluster.url(node, "/v1/kv?prefix=o/"));
-            pages.push(read(&send(get.header("x-session", &begun)).await.json()));
+            pages.push(parse_page(&send(get.header("x-session", &token)).await.json()));
         }
     }
     stop.cancel();
@@ -107,11 +116,11 @@ async fn all_nodes_show_one_order_and_no_half_of_a_batch() {
         let (before, after) = (&pair[0].1, &pair[1].1);
         assert!(before.iter().zip(after).all(|(before, after)| before <= after), "{pair:?}");
     }
-    assert!(pages[0].1 != pages[pages.len() - 1].1, "there was something to see");
+    assert!(pages[0].1 != pages[pages.len() - 1].1, "the values never changed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_returns_with_an_empty_disk_is_filled_and_not_followed() {
+async fn former_primary_with_empty_disk_catches_up_and_cannot_be_promoted() {
     let (mut cluster, old) = elected(3).await;
     let next = (old + 1) % 3;
     assert_eq!(cluster.put(old, "precious", "1").await.status, StatusCode::OK);
@@ -119,20 +128,20 @@ async fn a_primary_that_returns_with_an_empty_disk_is_filled_and_not_followed() 
     cluster.kill(old).await;
     std::fs::remove_dir_all(cluster.dir(old)).unwrap();
     cluster.run(old).await;
-    let asked = send(http().post(cluster.url(old, "/v1/replication/promote"))).await;
-    assert!(!asked.status.is_success(), "{asked:?}");
+    let promotion = send(http().post(cluster.url(old, "/v1/replication/promote"))).await;
+    assert!(!promotion.status.is_success(), "{promotion:?}");
     promote(&cluster, next).await;
     cluster.ready(old).await;
     cluster.converged().await;
     assert_eq!(cluster.get(old, "precious").await.text(), "1");
 }
 
-/// Only the lost primary still has the last write that a quorum acknowledged: the new disk of the other one
-/// that had it does not know of it yet.
+/// Only the dead primary still has the last write that a quorum acknowledged: the other member that
+/// had it lost its disk and has not caught up yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_disk_that_is_being_filled_makes_nobody_the_primary() {
+async fn member_that_is_catching_up_does_not_count_in_election() {
     let (mut cluster, old) = elected(3).await;
-    let (filled, away) = ((old + 1) % 3, (old + 2) % 3);
+    let (wiped, lagging) = ((old + 1) % 3, (old + 2) % 3);
     let put = async |cluster: &Cluster, key: &str| {
         let url = cluster.url(old, &format!("/v1/kv/{key}"));
         let put = send(http().put(url).body(vec![7; 500_000])).await;
@@ -142,73 +151,75 @@ async fn a_disk_that_is_being_filled_makes_nobody_the_primary() {
         put(&cluster, &format!("{i}")).await;
     }
     cluster.converged().await;
-    cluster.kill(away).await;
+    cluster.kill(lagging).await;
     put(&cluster, "precious").await;
-    cluster.detour(away, old, Link::Cut).await;
-    cluster.run(away).await;
-    cluster.kill(filled).await;
-    std::fs::remove_dir_all(cluster.dir(filled)).unwrap();
-    // Ten megabytes take ten seconds.
+    cluster.dedicate_link(lagging, old, Link::Cut).await;
+    cluster.run(lagging).await;
+    cluster.kill(wiped).await;
+    std::fs::remove_dir_all(cluster.dir(wiped)).unwrap();
+    // The transfer of 10 MB takes 10 seconds.
     cluster.peer[old].set(Link::Throttled(1000));
-    cluster.run(filled).await;
-    let has = async || cluster.status(filled).await["durable_index"].as_u64().unwrap();
-    eventually("it has some", async || has().await > 1).await;
+    cluster.run(wiped).await;
+    let durable_index = async || cluster.status(wiped).await["durable_index"].as_u64().unwrap();
+    eventually("catch-up has started", async || durable_index().await > 1).await;
     cluster.kill(old).await;
-    cluster.set_detours(away, Link::Open);
-    for node in [filled, away] {
+    cluster.set_dedicated_links(lagging, Link::Open);
+    for node in [wiped, lagging] {
         let promote = http().post(cluster.url(node, "/v1/replication/promote"));
-        let refused = send(promote.header("x-deadline-ms", "2000")).await;
-        assert!(!refused.status.is_success(), "{refused:?}");
+        let rejected = send(promote.header("x-deadline-ms", "2000")).await;
+        assert!(!rejected.status.is_success(), "{rejected:?}");
     }
     cluster.peer[old].set(Link::Open);
     cluster.run(old).await;
-    eventually("led", async || cluster.put(away, "after", "1").await.status == StatusCode::OK)
-        .await;
-    let strong = send(http().get(cluster.url(filled, "/v1/kv/precious?consistency=strong"))).await;
+    eventually("there is a primary", async || {
+        cluster.put(lagging, "after", "1").await.status == StatusCode::OK
+    })
+    .await;
+    let strong = send(http().get(cluster.url(wiped, "/v1/kv/precious?consistency=strong"))).await;
     assert_eq!(strong.status, StatusCode::OK, "{strong:?}");
     cluster.converged().await;
 }
 
-/// A member helps to end an epoch, loses its disk, and then meets only the primary of that epoch.
+/// A member helps to end an epoch, loses its disk, and then reaches only the primary of that epoch.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_disk_makes_no_quorum_for_a_primary_that_it_has_deposed() {
+async fn wiped_member_gives_no_quorum_to_primary_that_it_deposed() {
     let (old, next, wiped) = (0, 1, 2);
     let manual = |config: &mut Config| config.replication.failover = Failover::Manual;
     let mut cluster = Cluster::prepare(3, manual).await;
     for other in [next, wiped] {
-        cluster.detour(old, other, Link::Open).await;
+        cluster.dedicate_link(old, other, Link::Open).await;
     }
     cluster.launch().await;
     promote(&cluster, old).await;
     assert_eq!(cluster.put(old, "a", "first").await.status, StatusCode::OK);
     cluster.converged().await;
-    cluster.set_detours(old, Link::Cut);
+    cluster.set_dedicated_links(old, Link::Cut);
     cluster.link(old, Link::Cut);
     promote(&cluster, next).await;
     assert_eq!(cluster.put(next, "a", "second").await.status, StatusCode::OK);
 
     cluster.kill(wiped).await;
     std::fs::remove_dir_all(cluster.dir(wiped)).unwrap();
-    cluster.detour(wiped, next, Link::Cut).await;
-    cluster.detour(wiped, old, Link::Open).await;
+    cluster.dedicate_link(wiped, next, Link::Cut).await;
+    cluster.dedicate_link(wiped, old, Link::Open).await;
     cluster.run(wiped).await;
     let put = http().put(cluster.url(old, "/v1/kv/b")).header("x-deadline-ms", "2000");
     let put = send(put.body("doomed")).await;
     assert_eq!(put.status, StatusCode::GATEWAY_TIMEOUT, "{put:?}");
-    eventually("saying whom it waits for", async || {
+    eventually("the node names the member that it waits for", async || {
         let ready = send(http().get(cluster.url(wiped, "/readyz?verbose"))).await;
         ready.text().contains("waiting for `replica-2`.")
     })
     .await;
 
-    cluster.set_detours(wiped, Link::Open);
+    cluster.set_dedicated_links(wiped, Link::Open);
     cluster.ready(wiped).await;
     let strong = send(http().get(cluster.url(wiped, "/v1/kv/a?consistency=strong"))).await;
     assert_eq!(strong.text(), "second");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn changes_of_the_primary_cost_no_copy_of_everything() {
+async fn switchovers_need_no_snapshot_transfer() {
     let (cluster, first) = elected(3).await;
     for round in 0..6 {
         let next = (first + round + 1) % 3;
@@ -226,8 +237,8 @@ async fn changes_of_the_primary_cost_no_copy_of_everything() {
     }
 }
 
-/// Flips a bit in the log where `value` stands.
-fn damage(log: &Path, value: &[u8]) {
+/// Flips a bit in the log record that contains `value`.
+fn corrupt_log(log: &Path, value: &[u8]) {
     let files = std::fs::read_dir(log).unwrap().map(|entry| entry.unwrap().path());
     for file in files.filter(|file| file.extension().is_some_and(|kind| kind == "wal")) {
         let mut bytes = std::fs::read(&file).unwrap();
@@ -236,11 +247,11 @@ fn damage(log: &Path, value: &[u8]) {
             return std::fs::write(file, bytes).unwrap();
         }
     }
-    panic!("the log does not have it");
+    panic!("the value is not in the log");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_flipped_bit_in_a_replicas_log_is_found_and_mended_by_the_others() {
+async fn corrupt_replica_log_is_detected_and_repaired_from_peers() {
     let mut cluster = Cluster::start(3, |_| ()).await;
     for i in 0..20 {
         let put = cluster.put(0, &format!("{i}"), &format!("value number {i:02}")).await;
@@ -248,7 +259,7 @@ async fn a_flipped_bit_in_a_replicas_log_is_found_and_mended_by_the_others() {
     }
     cluster.converged().await;
     cluster.kill(1).await;
-    damage(&cluster.dir(1).join("log"), b"value number 07");
+    corrupt_log(&cluster.dir(1).join("log"), b"value number 07");
     for i in 20..40 {
         assert_eq!(cluster.put(0, &format!("{i}"), "more").await.status, StatusCode::OK);
     }
@@ -260,7 +271,7 @@ async fn a_flipped_bit_in_a_replicas_log_is_found_and_mended_by_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_copy_that_is_interrupted_is_begun_again_by_itself() {
+async fn interrupted_snapshot_transfer_restarts_automatically() {
     let mut cluster = Cluster::start(2, |config| config.store.log_retention_bytes = 0).await;
     let put = async |cluster: &Cluster, key: &str| {
         let url = cluster.url(0, &format!("/v1/kv/{key}?ack=async"));
@@ -273,20 +284,25 @@ async fn a_copy_that_is_interrupted_is_begun_again_by_itself() {
     cluster.converged().await;
     cluster.kill(1).await;
     std::fs::remove_dir_all(cluster.dir(1)).unwrap();
-    eventually("compacted", async || {
+    eventually("the log is compacted", async || {
         put(&cluster, "more").await;
         cluster.status(0).await["first_index"].as_u64().unwrap() > 1
     })
     .await;
-    // Six megabytes would take six seconds.
+    // The transfer of 6 MB would take 6 seconds.
     cluster.peer[0].set(Link::Throttled(1000));
     cluster.run(1).await;
-    for begun in 1..=3 {
-        eventually("begun", async || cluster.status(1).await["resyncs"]["snapshot"] == begun).await;
+    for attempt in 1..=3 {
+        eventually("the transfer has started", async || {
+            cluster.status(1).await["resyncs"]["snapshot"] == attempt
+        })
+        .await;
         cluster.peer[0].set(Link::Cut);
-        eventually("noticed", async || cluster.status(1).await["primary"]["connected"] == false)
-            .await;
-        cluster.peer[0].set(if begun == 3 { Link::Open } else { Link::Throttled(1000) });
+        eventually("the replica is disconnected", async || {
+            cluster.status(1).await["primary"]["connected"] == false
+        })
+        .await;
+        cluster.peer[0].set(if attempt == 3 { Link::Open } else { Link::Throttled(1000) });
     }
     cluster.ready(1).await;
     put(&cluster, "after").await;

@@ -1,4 +1,4 @@
-//! What depends on time: expiry, and the window of idempotency keys.
+//! Time-dependent behavior: key expiry and the idempotency window.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use serde_json::json;
 use testkit::eventually;
 
 use crate::sessions::{elected, promote};
-use crate::support::{Answer, config, http, send};
+use crate::support::{BufferedResponse, config, http, send};
 
-/// A node whose clock the test moves.
+/// Starts a standalone node with a clock that the test controls.
 async fn node(dir: &std::path::Path, clock: &Clock) -> Running<Config> {
     chassis::testing::try_start(config(dir), clock.clone(), replica::start)
         .await
-        .expect("it starts")
+        .expect("the node starts")
 }
 
 async fn index(node: &Running<Config>) -> u64 {
@@ -25,7 +25,7 @@ async fn index(node: &Running<Config>) -> u64 {
 }
 
 #[tokio::test]
-async fn a_key_goes_when_its_time_is_over_and_the_log_says_so() {
+async fn expired_key_is_hidden_and_then_deleted_through_log() {
     let dir = tempfile::tempdir().unwrap();
     let clock = Clock::manual(1_000_000);
     let node = node(dir.path(), &clock).await;
@@ -36,22 +36,23 @@ async fn a_key_goes_when_its_time_is_over_and_the_log_says_so() {
     assert_eq!(send(http().get(&url)).await.text(), "v");
     clock.advance(Duration::from_millis(1));
     assert_eq!(send(http().get(&url)).await.code(), "key-not-found");
-    // Readers only look away; the primary's entry removes it, the same on every node.
+    // Reads only hide an expired key. A log entry from the primary deletes it, identically on every
+    // node.
     let digest = async || {
         let digest = send(http().get(format!("{}/v1/digest", node.url))).await.json();
         digest["digest"].as_str().unwrap().to_owned()
     };
-    eventually("removed", async || digest().await == "0".repeat(32)).await;
+    eventually("the expired keys are deleted", async || digest().await == "0".repeat(32)).await;
     let again = send(http().put(&url).header("if-none-match", "*").body("w")).await;
     assert_eq!(again.status, StatusCode::OK, "{again:?}");
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_repeat_with_the_same_key_answers_the_first_result() {
+async fn retry_with_same_idempotency_key_returns_first_result() {
     let dir = tempfile::tempdir().unwrap();
     let clock = Clock::manual(1_000_000);
-    let put = async |node: &Running<Config>, key: &str, value: &str| -> Answer {
+    let put = async |node: &Running<Config>, key: &str, value: &str| -> BufferedResponse {
         let url = format!("{}/v1/kv/{key}", node.url);
         send(http().put(url).header("idempotency-key", "k-1").body(value.to_owned())).await
     };
@@ -69,46 +70,51 @@ async fn a_repeat_with_the_same_key_answers_the_first_result() {
 
     let running = node(dir.path(), &clock).await;
     let again = put(&running, "a", "1").await;
-    assert_eq!(again.header("x-session"), first.header("x-session"), "it survives a restart");
+    assert_eq!(
+        again.header("x-session"),
+        first.header("x-session"),
+        "the result survives a restart"
+    );
     clock.advance(Duration::from_secs(3600));
     let later = put(&running, "a", "2").await;
-    assert_eq!(later.status, StatusCode::OK, "the window is over: {later:?}");
+    assert_eq!(later.status, StatusCode::OK, "the window has expired: {later:?}");
     running.stop().await;
 }
 
 #[tokio::test]
-async fn what_was_refused_is_refused_again_to_a_repeat() {
+async fn retry_of_failed_precondition_returns_same_failure() {
     let dir = tempfile::tempdir().unwrap();
     let clock = Clock::manual(1_000_000);
-    let create = async |node: &Running<Config>, key: &str| -> Answer {
+    let create = async |node: &Running<Config>, key: &str| -> BufferedResponse {
         let put = http().put(format!("{}/v1/kv/{key}", node.url)).header("if-none-match", "*");
         send(put.header("idempotency-key", "k-1").body("2")).await
     };
-    let what = |refused: &Answer| {
-        assert_eq!(refused.code(), "precondition-failed", "{refused:?}");
-        (refused.json()["key"].clone(), refused.json()["version"].clone())
+    let conflict = |rejected: &BufferedResponse| {
+        assert_eq!(rejected.code(), "precondition-failed", "{rejected:?}");
+        (rejected.json()["key"].clone(), rejected.json()["version"].clone())
     };
     let running = node(dir.path(), &clock).await;
     let url = format!("{}/v1/kv/a", running.url);
-    let there = send(http().put(&url).body("1")).await;
-    let refused = what(&create(&running, "a").await);
-    assert_eq!(refused, ("a".into(), there.header("x-session").into()));
+    let existing = send(http().put(&url).body("1")).await;
+    let rejected = conflict(&create(&running, "a").await);
+    assert_eq!(rejected, ("a".into(), existing.header("x-session").into()));
     assert_eq!(send(http().delete(&url)).await.status, StatusCode::OK);
-    assert_eq!(what(&create(&running, "a").await), refused);
+    assert_eq!(conflict(&create(&running, "a").await), rejected);
     assert_eq!(create(&running, "b").await.code(), "idempotency-mismatch");
     running.abort().await;
 
     let running = node(dir.path(), &clock).await;
-    assert_eq!(what(&create(&running, "a").await), refused, "it survives a restart");
+    assert_eq!(conflict(&create(&running, "a").await), rejected, "the result survives a restart");
     clock.advance(Duration::from_secs(3600));
     let later = create(&running, "a").await;
-    assert_eq!(later.status, StatusCode::OK, "the window is over: {later:?}");
+    assert_eq!(later.status, StatusCode::OK, "the window has expired: {later:?}");
     running.stop().await;
 }
 
 #[tokio::test]
-async fn keys_whose_time_is_over_together_go_one_batch_after_the_other() {
-    // Some hundreds a second would take longer than `until` waits.
+async fn keys_expiring_together_are_deleted_in_consecutive_batches() {
+    // At a few hundred deletions per second, this many batches would exceed the timeout of
+    // `eventually`.
     const BATCHES: usize = 12;
     let dir = tempfile::tempdir().unwrap();
     let clock = Clock::manual(1_000_000);
@@ -122,7 +128,7 @@ async fn keys_whose_time_is_over_together_go_one_batch_after_the_other() {
         assert_eq!(put.status, StatusCode::OK, "{put:?}");
     }
     clock.advance(Duration::from_secs(1));
-    eventually("removed", async || {
+    eventually("the expired keys are deleted", async || {
         let digest = send(http().get(format!("{}/v1/digest", node.url))).await.json();
         digest["digest"] == "0".repeat(32)
     })
@@ -131,13 +137,13 @@ async fn keys_whose_time_is_over_together_go_one_batch_after_the_other() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_key_lives_as_long_on_nodes_whose_clocks_are_wrong() {
+async fn ttl_is_unaffected_by_clock_skew_between_nodes() {
     let (cluster, primary) = elected(3).await;
     let others = [(primary + 1) % 3, (primary + 2) % 3];
     let hour = 3_600_000;
     cluster.clocks[others[0]].shift(2 * hour);
     cluster.clocks[others[1]].shift(-2 * hour);
-    // Also a clock that was wrong when the node started.
+    // Restart the nodes, so that their clocks are already skewed at startup.
     let mut cluster = cluster;
     for node in others {
         cluster.kill(node).await;
@@ -152,14 +158,16 @@ async fn a_key_lives_as_long_on_nodes_whose_clocks_are_wrong() {
     put("long", 3600).await;
     put("short", 1).await;
     for node in 0..3 {
-        eventually("there", async || cluster.get(node, "long").await.status == StatusCode::OK)
-            .await;
-        eventually("gone", async || {
+        eventually("the key is replicated", async || {
+            cluster.get(node, "long").await.status == StatusCode::OK
+        })
+        .await;
+        eventually("the key has expired", async || {
             cluster.get(node, "short").await.status == StatusCode::NOT_FOUND
         })
         .await;
     }
-    // Whatever is set back, and whoever leads: it does not return.
+    // An expired key stays expired after clocks are set back and after any change of primary.
     cluster.clocks.iter().for_each(|clock| clock.shift(-3 * hour));
     for next in [others[1], others[0]] {
         promote(&cluster, next).await;
@@ -172,21 +180,24 @@ async fn a_key_lives_as_long_on_nodes_whose_clocks_are_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_clock_that_is_set_back_brings_no_key_back() {
+async fn clock_set_back_revives_no_expired_key() {
     let dir = tempfile::tempdir().unwrap();
     let clock = Clock::shifted();
     let node = node(dir.path(), &clock).await;
     let url = format!("{}/v1/kv/brief", node.url);
     send(http().put(format!("{url}?ttl_seconds=1")).body("v")).await;
-    eventually("gone", async || send(http().get(&url)).await.status == StatusCode::NOT_FOUND).await;
+    eventually("the key has expired", async || {
+        send(http().get(&url)).await.status == StatusCode::NOT_FOUND
+    })
+    .await;
     clock.shift(-3_600_000);
-    // The entry that removes it comes up to a second later.
+    // The entry that deletes the key is logged up to one second later.
     for _ in 0..10 {
         assert_eq!(send(http().get(&url)).await.code(), "key-not-found");
     }
     send(http().put(format!("{url}?ttl_seconds=2")).body("w")).await;
     clock.shift(3_600_000);
-    assert_eq!(send(http().get(&url)).await.text(), "w", "nor does it go early");
+    assert_eq!(send(http().get(&url)).await.text(), "w", "the key must not expire early");
     node.stop().await;
 }
 

@@ -1,4 +1,4 @@
-//! Members that choose their primary: planned changes, lost primaries, and what they leave behind.
+//! Manual failover: switchovers, lost primaries and their discarded writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -10,20 +10,20 @@ use testkit::{Link, eventually};
 use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
-use crate::support::{Answer, http, send};
+use crate::support::{BufferedResponse, http, send};
 
 async fn start(count: usize) -> Cluster {
     Cluster::start(count, |config| config.replication.failover = Failover::Manual).await
 }
 
-async fn promote(cluster: &Cluster, node: usize) -> Answer {
+async fn promote(cluster: &Cluster, node: usize) -> BufferedResponse {
     send(http().post(cluster.url(node, "/v1/replication/promote"))).await
 }
 
-/// The node that takes the writes, once there is one.
+/// Waits for a primary and returns its index.
 async fn primary(cluster: &Cluster) -> usize {
     let mut found = 0;
-    eventually("led", async || {
+    eventually("there is a primary", async || {
         for node in 0..cluster.nodes.len() {
             if cluster.nodes[node].is_some() && cluster.status(node).await["role"] == "primary" {
                 found = node;
@@ -37,7 +37,7 @@ async fn primary(cluster: &Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_planned_change_of_primary_fails_no_request_and_loses_no_write() {
+async fn switchover_fails_no_request_and_loses_no_write() {
     let cluster = start(3).await;
     assert_eq!(cluster.put(0, "old", "x").await.status, StatusCode::OK);
     cluster.converged().await;
@@ -57,7 +57,7 @@ async fn a_planned_change_of_primary_fails_no_request_and_loses_no_write() {
         })
     };
     let reader = |node: usize| {
-        // A machine may be slow, but not that slow.
+        // The bound is generous enough for a slow machine.
         let path = "/v1/kv/old?consistency=bounded&max_lag_ms=60000";
         let (url, stop) = (cluster.url(node, path), Arc::clone(&stop));
         tasks.spawn(async move {
@@ -94,30 +94,37 @@ async fn a_planned_change_of_primary_fails_no_request_and_loses_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_only_the_lost_primary_had_is_reported_when_it_returns() {
+async fn unreplicated_writes_of_former_primary_are_listed_as_discarded() {
     let mut cluster = start(3).await;
     let old = primary(&cluster).await;
     let (next, other) = ((old + 1) % 3, (old + 2) % 3);
     let kept = cluster.put(old, "kept", "1").await;
     assert_eq!(kept.status, StatusCode::OK, "{kept:?}");
     cluster.converged().await;
-    // Replicas connect to the primary: cut off, it goes on alone.
+    // Replicas connect to the primary, so cutting its links leaves it running alone.
     cluster.link(old, Link::Cut);
-    let alone = |key: &str| cluster.url(old, &format!("/v1/kv/{key}?ack=async"));
-    let lost = send(http().put(alone("lost")).body("2")).await;
+    let async_url = |key: &str| cluster.url(old, &format!("/v1/kv/{key}?ack=async"));
+    let lost = send(http().put(async_url("lost")).body("2")).await;
     assert_eq!(lost.status, StatusCode::OK, "{lost:?}");
-    let deleted = send(http().delete(alone("kept"))).await;
+    let deleted = send(http().delete(async_url("kept"))).await;
     assert_eq!(deleted.status, StatusCode::OK, "{deleted:?}");
     let promoted = promote(&cluster, next).await;
     assert_eq!(promoted.status, StatusCode::OK, "{promoted:?}");
     let put = cluster.put(other, "after", "3").await;
     assert_eq!(put.status, StatusCode::OK, "a write to a replica reaches the new primary: {put:?}");
     let strong = send(http().get(cluster.url(old, "/v1/kv/kept?consistency=strong"))).await;
-    let refused = strong.status == StatusCode::SERVICE_UNAVAILABLE;
-    assert!(refused || strong.text() == "1", "never what it has alone: {strong:?}");
+    let rejected = strong.status == StatusCode::SERVICE_UNAVAILABLE;
+    assert!(
+        rejected || strong.text() == "1",
+        "a strong read saw an unreplicated write: {strong:?}"
+    );
     cluster.link(old, Link::Open);
-    eventually("a replica", async || cluster.status(old).await["role"] == "replica").await;
-    eventually("caught up", async || cluster.get(old, "after").await.text() == "3").await;
+    eventually("the former primary is a replica", async || {
+        cluster.status(old).await["role"] == "replica"
+    })
+    .await;
+    eventually("the node has caught up", async || cluster.get(old, "after").await.text() == "3")
+        .await;
     assert_eq!(cluster.get(old, "kept").await.text(), "1");
     let session = cluster.url(other, "/v1/kv/kept");
     let get = send(http().get(session).header("x-session", lost.header("x-session"))).await;
@@ -129,12 +136,14 @@ async fn what_only_the_lost_primary_had_is_reported_when_it_returns() {
     assert_eq!(changes(2), json!(null));
     cluster.kill(next).await;
     cluster.run(next).await;
-    eventually("led again", async || cluster.put(old, "last", "4").await.status == StatusCode::OK)
-        .await;
+    eventually("a primary accepts writes again", async || {
+        cluster.put(old, "last", "4").await.status == StatusCode::OK
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_strong_read_asks_the_replicas_and_writes_nothing() {
+async fn strong_reads_append_no_log_entries() {
     const READS: u64 = 100;
     let cluster = start(3).await;
     let leader = primary(&cluster).await;
@@ -146,12 +155,12 @@ async fn a_strong_read_asks_the_replicas_and_writes_nothing() {
         let read = send(http().get(url)).await;
         assert_eq!((read.status, read.text()), (StatusCode::OK, "1"), "{read:?}");
     }
-    // The primary states its digest now and then.
+    // The primary logs a digest periodically.
     assert!(last().await - before < READS / 10);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_was_replaced_judges_no_condition() {
+async fn deposed_primary_does_not_evaluate_preconditions() {
     let cluster = start(3).await;
     let old = primary(&cluster).await;
     let next = (old + 1) % 3;
@@ -165,17 +174,17 @@ async fn a_primary_that_was_replaced_judges_no_condition() {
         let put = http().put(cluster.url(old, &format!("/v1/kv/a?ack={ack}"))).body("3");
         let put = put.header("if-match", newest.header("etag")).header("x-deadline-ms", "500");
         let put = send(put).await;
-        // The condition holds, as everybody else knows.
+        // The precondition holds on the new primary.
         assert_ne!(put.status, StatusCode::PRECONDITION_FAILED, "{ack}: {put:?}");
         if put.status == StatusCode::OK {
-            // It has heard of its successor and passed the write on.
+            // The old primary has learned of its successor and forwarded the write.
             newest = put;
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_lacks_writes_names_the_member_that_has_them() {
+async fn rejected_promotion_names_member_with_newer_writes() {
     let mut cluster = start(3).await;
     assert_eq!(promote(&cluster, 0).await.status, StatusCode::OK);
     assert_eq!(cluster.put(0, "all", "1").await.status, StatusCode::OK);
@@ -184,51 +193,54 @@ async fn who_lacks_writes_names_the_member_that_has_them() {
     assert_eq!(cluster.put(0, "two", "2").await.status, StatusCode::OK);
     cluster.kill(0).await;
     cluster.run(2).await;
-    let refused = promote(&cluster, 2).await;
-    assert!(refused.text().contains("`replica-2` has newer writes"), "{refused:?}");
+    let rejected = promote(&cluster, 2).await;
+    assert!(rejected.text().contains("`replica-2` has newer writes"), "{rejected:?}");
     assert_eq!(promote(&cluster, 1).await.status, StatusCode::OK);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_minority_promotes_nobody() {
+async fn minority_cannot_promote() {
     let mut cluster = start(3).await;
     let old = primary(&cluster).await;
     let (next, other) = ((old + 1) % 3, (old + 2) % 3);
     cluster.kill(old).await;
     cluster.kill(other).await;
-    let refused = promote(&cluster, next).await;
-    assert_eq!(refused.code(), "unavailable", "{refused:?}");
+    let rejected = promote(&cluster, next).await;
+    assert_eq!(rejected.code(), "unavailable", "{rejected:?}");
     cluster.kill(next).await;
     cluster.run(next).await;
     let put = http().put(cluster.url(next, "/v1/kv/a")).header("x-deadline-ms", "300").body("1");
     let put = send(put).await;
     assert_eq!(put.code(), "no-leader", "{put:?}");
-    assert!(put.text().contains("/v1/replication/promote"), "nobody else does it: {put:?}");
+    assert!(
+        put.text().contains("/v1/replication/promote"),
+        "the error must name the remedy: {put:?}"
+    );
     cluster.run(other).await;
     eventually("promoted", async || promote(&cluster, next).await.status == StatusCode::OK).await;
     cluster.run(old).await;
     cluster.ready(old).await;
-    assert_eq!(cluster.status(old).await["role"], "replica", "its time was over");
+    assert_eq!(cluster.status(old).await["role"], "replica", "the node was deposed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_named_in_the_configuration_stays_it() {
+async fn static_group_rejects_promotion() {
     let cluster = Cluster::start(2, |_| ()).await;
-    let refused = promote(&cluster, 1).await;
-    assert_eq!((refused.status, refused.code().as_str()), (StatusCode::CONFLICT, "conflict"));
-    assert!(refused.json()["detail"].as_str().unwrap().contains("failover"), "{refused:?}");
+    let rejected = promote(&cluster, 1).await;
+    assert_eq!((rejected.status, rejected.code().as_str()), (StatusCode::CONFLICT, "conflict"));
+    assert!(rejected.json()["detail"].as_str().unwrap().contains("failover"), "{rejected:?}");
     assert_eq!(cluster.status(0).await["role"], "primary");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_is_to_take_over_has_to_be_another_member() {
+async fn demotion_target_must_be_another_member() {
     let cluster = start(2).await;
     let leader = primary(&cluster).await;
     let demote = async |to: &str| {
         let request = http().post(cluster.url(1, "/v1/replication/demote"));
         send(request.json(&json!({"to": to}))).await
     };
-    assert_eq!(demote("nobody").await.code(), "member-not-found");
+    assert_eq!(demote("unknown").await.code(), "member-not-found");
     let same = demote(&format!("replica-{}", leader + 1)).await;
     assert_eq!((same.status, same.code().as_str()), (StatusCode::CONFLICT, "conflict"));
     assert!(same.text().contains("is already the primary"), "{same:?}");

@@ -1,4 +1,4 @@
-//! Nodes that follow a replica without being members.
+//! Non-member followers, which replicate from a replica.
 
 use reqwest::StatusCode;
 use testkit::eventually;
@@ -8,7 +8,7 @@ use crate::sessions::{elected, promote};
 use crate::support::{http, send};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_of_a_replica_serves_reads_and_counts_for_nothing() {
+async fn follower_serves_reads_and_counts_toward_no_ack_level() {
     let mut cluster = Cluster::start(3, |_| ()).await;
     cluster.put(0, "before", "1").await;
     let follower = cluster.follow(1).await;
@@ -16,11 +16,11 @@ async fn a_follower_of_a_replica_serves_reads_and_counts_for_nothing() {
     for node in [follower, second] {
         let put = cluster.put(node, &format!("from-{node}"), "x").await;
         assert_eq!(put.status, StatusCode::OK, "{put:?}");
-        assert_eq!(put.header("x-served-by"), "replica-1", "in one hop");
+        assert_eq!(put.header("x-served-by"), "replica-1", "the write is forwarded in one hop");
         let url = cluster.url(node, &format!("/v1/kv/from-{node}"));
         let read = send(http().get(&url).header("x-session", put.header("x-session"))).await;
         assert_eq!((read.text(), read.header("x-role")), ("x", "replica"), "{read:?}");
-        eventually("fresh", async || {
+        eventually("a bounded read succeeds", async || {
             let fresh = format!("{url}?consistency=bounded&max_lag_ms=500");
             send(http().get(fresh)).await.status == StatusCode::OK
         })
@@ -33,13 +33,13 @@ async fn a_follower_of_a_replica_serves_reads_and_counts_for_nothing() {
     assert_eq!(followers[0]["node"], "replica-4", "{followers}");
     assert_eq!(cluster.status(0).await["replicas"].as_array().unwrap().len(), 2);
 
-    // Nobody waits for it, whatever the level.
+    // No ack level waits for a follower.
     cluster.kill(second).await;
     cluster.kill(follower).await;
     let url = cluster.url(0, "/v1/kv/alone?ack=all");
     let all = send(http().put(url).body("2")).await;
     assert_eq!((all.status, all.header("x-acked-by")), (StatusCode::OK, "3"), "{all:?}");
-    // And it does not make up for a member.
+    // A follower cannot substitute for a member.
     cluster.run(follower).await;
     cluster.run(second).await;
     cluster.ready(second).await;
@@ -51,7 +51,7 @@ async fn a_follower_of_a_replica_serves_reads_and_counts_for_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_goes_on_when_the_node_it_follows_was_away() {
+async fn follower_resumes_after_its_source_returns() {
     let mut cluster = Cluster::start(3, |_| ()).await;
     let follower = cluster.follow(1).await;
     cluster.put(0, "a", "1").await;
@@ -59,18 +59,19 @@ async fn a_follower_goes_on_when_the_node_it_follows_was_away() {
     cluster.kill(1).await;
     let put = cluster.put(0, "a", "2").await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");
-    assert_eq!(cluster.get(follower, "a").await.text(), "1", "it serves what it has");
-    eventually("behind", async || {
+    assert_eq!(cluster.get(follower, "a").await.text(), "1", "the follower serves its stale state");
+    eventually("the follower reports lag", async || {
         let lag = cluster.get(follower, "a").await.header("x-lag-ms").parse::<u64>().unwrap();
         lag > 300
     })
     .await;
-    // All that its source had is gone; it comes back with the state of the primary.
+    // The source loses its data and is rebuilt from the primary.
     std::fs::remove_dir_all(cluster.dir(1)).unwrap();
     cluster.run(1).await;
     cluster.ready(1).await;
     cluster.ready(follower).await;
-    eventually("caught up", async || cluster.get(follower, "a").await.text() == "2").await;
+    eventually("the node has caught up", async || cluster.get(follower, "a").await.text() == "2")
+        .await;
     cluster.converged().await;
     let status = cluster.status(follower).await;
     assert_eq!(status["resyncs"]["snapshot"], 0, "{status}");
@@ -78,7 +79,7 @@ async fn a_follower_goes_on_when_the_node_it_follows_was_away() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_follower_follows_through_a_change_of_the_primary() {
+async fn follower_keeps_replicating_across_switchovers() {
     let (mut cluster, old) = elected(3).await;
     let (next, source) = ((old + 1) % 3, (old + 2) % 3);
     let follower = cluster.follow(source).await;
@@ -89,7 +90,7 @@ async fn a_follower_follows_through_a_change_of_the_primary() {
     let url = cluster.url(follower, "/v1/kv/a");
     let read = send(http().get(&url).header("x-session", put.header("x-session"))).await;
     assert_eq!(read.text(), "2", "{read:?}");
-    // Its source becomes the primary itself.
+    // The follower's source becomes the primary.
     promote(&cluster, source).await;
     let put = cluster.put(follower, "a", "3").await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");

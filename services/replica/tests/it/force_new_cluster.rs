@@ -34,7 +34,7 @@ async fn forced_survivor_serves_fences_old_members_and_grows() {
     let manifest = cluster.dir(other).join("manifest.json");
     let is_recorded =
         || std::fs::read_to_string(&manifest).unwrap().contains(old_id.as_str().unwrap());
-    eventually("identified", async || is_recorded()).await;
+    eventually("the cluster ID is recorded", async || is_recorded()).await;
     cluster.kill(survivor).await;
     let lost = cluster.put(old, "lost", "1").await;
     assert_eq!(lost.status, StatusCode::OK);
@@ -76,5 +76,8 @@ async fn forced_survivor_serves_fences_old_members_and_grows() {
     }
     cluster.launch().await;
     assert_eq!(cluster.get(other, "lost?consistency=strong").await.text(), "2");
-    eventually("identified", async || cluster.status(other).await["cluster_id"] == new_id).await;
+    eventually("the cluster ID is recorded", async || {
+        cluster.status(other).await["cluster_id"] == new_id
+    })
+    .await;
 }

@@ -1,4 +1,4 @@
-//! A request means the same at every node, and the answer too, whoever passes them on.
+//! Forwarding to the primary preserves the meaning of requests and responses.
 
 use api::replica::Position;
 use reqwest::StatusCode;
@@ -10,14 +10,14 @@ use tokio::net::TcpStream;
 
 use crate::cluster_fixture::Cluster;
 use crate::sessions::elected;
-use crate::support::{Answer, http, send};
+use crate::support::{BufferedResponse, http, send};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeat_at_another_node_is_the_same_request() {
+async fn retry_on_other_node_is_recognized_as_duplicate() {
     let cluster = Cluster::start(2, |_| ()).await;
     for (first, second, name) in [(0, 1, "plain"), (1, 0, "заказ 7")] {
         let batch = json!({"operations": [{"op": "delete", "key": name}]});
-        // Without a content type, as most libraries send text.
+        // No content type, which is how most libraries send text.
         let put = |node| http().put(cluster.url(node, "/v1/kv/a?ttl_seconds=60")).body("1");
         let delete = |node| http().delete(cluster.url(node, "/v1/kv/b"));
         let batch = |node| http().post(cluster.url(node, "/v1/batch")).json(&batch);
@@ -35,32 +35,33 @@ async fn a_repeat_at_another_node_is_the_same_request() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn conditions_and_refusals_pass_unchanged() {
+async fn preconditions_and_errors_are_forwarded_unchanged() {
     let cluster = Cluster::start(2, |_| ()).await;
     let written = cluster.put(0, "a", "1").await;
     let url = cluster.url(1, "/v1/kv/a");
-    // One condition on two lines.
+    // One precondition, split over two header lines.
     let put =
         http().put(&url).header("if-match", "\"9:9\"").header("if-match", written.header("etag"));
     let put = send(put.body("2")).await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");
     let strong = format!("{url}?consistency=strong");
-    let known = send(http().get(&strong).header("if-none-match", put.header("etag"))).await;
+    let cached = send(http().get(&strong).header("if-none-match", put.header("etag"))).await;
     assert_eq!(
-        (known.status, known.header("etag")),
+        (cached.status, cached.header("etag")),
         (StatusCode::NOT_MODIFIED, put.header("etag"))
     );
-    // A proxy that compresses makes the tag a weak one.
+    // A compressing proxy turns the ETag into a weak one.
     let weak = format!("W/{}", put.header("etag"));
     for url in [&url, &strong] {
-        let known = send(http().get(url).header("if-none-match", &weak)).await;
-        assert_eq!(known.status, StatusCode::NOT_MODIFIED, "{known:?}");
+        let cached = send(http().get(url).header("if-none-match", &weak)).await;
+        assert_eq!(cached.status, StatusCode::NOT_MODIFIED, "{cached:?}");
     }
 
     let absent = send(http().get(cluster.url(1, "/v1/kv/absent?consistency=strong"))).await;
     assert_eq!(absent.code(), "key-not-found");
-    let seen = |answer: &Answer| answer.header("x-session").parse::<Position>().unwrap();
-    assert!(seen(&put) <= seen(&absent), "also that it is absent is something seen");
+    let session =
+        |response: &BufferedResponse| response.header("x-session").parse::<Position>().unwrap();
+    assert!(session(&put) <= session(&absent), "a 404 also carries a session token");
     for (name, value) in [
         ("x-role", "primary"),
         ("x-lag-ms", "0"),
@@ -71,7 +72,7 @@ async fn conditions_and_refusals_pass_unchanged() {
     }
 }
 
-/// Sends a path as it is: libraries tidy it up first.
+/// Sends `path` verbatim over TCP, since HTTP libraries normalize dot segments.
 async fn put_as_is(url: &str, path: &str) -> String {
     let address = url.trim_start_matches("http://");
     let mut socket = TcpStream::connect(address).await.unwrap();
@@ -79,17 +80,17 @@ async fn put_as_is(url: &str, path: &str) -> String {
         "PUT {path} HTTP/1.1\r\nhost: {address}\r\nconnection: close\r\ncontent-length: 1\r\n\r\n1"
     );
     socket.write_all(request.as_bytes()).await.unwrap();
-    let mut answer = String::new();
-    socket.read_to_string(&mut answer).await.unwrap();
-    answer
+    let mut response = String::new();
+    socket.read_to_string(&mut response).await.unwrap();
+    response
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn dots_in_a_key_name_no_other_key() {
+async fn dot_segments_in_key_are_not_normalized() {
     let cluster = Cluster::start(2, |_| ()).await;
     for (node, path) in ["/v1/kv/a/../b", "/v1/kv/c/%2E%2E/./b"].into_iter().enumerate() {
-        let answer = put_as_is(&cluster.url(1 - node, ""), path).await;
-        assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
+        let response = put_as_is(&cluster.url(1 - node, ""), path).await;
+        assert!(response.starts_with("HTTP/1.1 200"), "{response}");
     }
     let page = send(http().get(cluster.url(0, "/v1/kv"))).await.json();
     let keys: Vec<_> = page["items"].as_array().unwrap().iter().map(|item| &item["key"]).collect();
@@ -101,7 +102,7 @@ async fn dots_in_a_key_name_no_other_key() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_may_have_a_successor_does_not_say_how_current_it_is() {
+async fn partitioned_primary_reports_no_lag_and_rejects_bounded_reads() {
     let (cluster, primary) = elected(3).await;
     assert_eq!(cluster.put(primary, "a", "1").await.status, StatusCode::OK);
     let url = cluster.url(primary, "/v1/kv/a");
@@ -109,8 +110,8 @@ async fn a_primary_that_may_have_a_successor_does_not_say_how_current_it_is() {
         let get = http().get(format!("{url}?max_lag_ms=1000")).header("x-deadline-ms", "1000");
         send(get).await
     };
-    eventually("asked", async || bounded().await.status == StatusCode::OK).await;
-    assert_eq!(bounded().await.header("x-lag-ms"), "0", "the others have just confirmed it");
+    eventually("a bounded read succeeds", async || bounded().await.status == StatusCode::OK).await;
+    assert_eq!(bounded().await.header("x-lag-ms"), "0", "a quorum has just confirmed the primary");
     cluster.link(primary, Link::Cut);
     let eventual = send(http().get(&url)).await;
     assert_eq!((eventual.text(), eventual.headers.get("x-lag-ms")), ("1", None));

@@ -1,14 +1,14 @@
-//! Keys on a node alone.
+//! The key-value API of a standalone node.
 
 use reqwest::StatusCode;
 use serde_json::json;
 
-use crate::support::{alone, http, send};
+use crate::support::{http, send, start_standalone};
 
 #[tokio::test]
-async fn a_value_comes_back_with_its_type_and_version() {
+async fn get_returns_value_with_content_type_and_version() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let url = format!("{}/v1/kv/colors/sky", node.url);
     let put = send(http().put(&url).header("content-type", "text/plain").body("blue")).await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");
@@ -37,9 +37,9 @@ async fn a_value_comes_back_with_its_type_and_version() {
 }
 
 #[tokio::test]
-async fn conditions_compare_versions() {
+async fn preconditions_compare_versions() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let url = format!("{}/v1/kv/a", node.url);
     let put =
         |name: &'static str, value: String| send(http().put(&url).header(name, value).body("x"));
@@ -57,11 +57,11 @@ async fn conditions_compare_versions() {
 }
 
 #[tokio::test]
-async fn what_was_acknowledged_is_there_after_a_restart() {
+async fn acknowledged_write_survives_restart() {
     let dir = tempfile::tempdir().unwrap();
     let mut session = String::new();
     for round in 0..3 {
-        let node = alone(dir.path()).await;
+        let node = start_standalone(dir.path()).await;
         for earlier in 0..round {
             let url = format!("{}/v1/kv/round-{earlier}", node.url);
             let get = send(http().get(url).header("x-session", &session)).await;
@@ -70,15 +70,18 @@ async fn what_was_acknowledged_is_there_after_a_restart() {
         let url = format!("{}/v1/kv/round-{round}", node.url);
         let put = send(http().put(url).body(format!("value-{round}"))).await;
         session = put.header("x-session").to_owned();
-        assert!(session.starts_with(&format!("{}:", round + 1)), "an epoch each run: {session}");
+        assert!(
+            session.starts_with(&format!("{}:", round + 1)),
+            "each start begins a new epoch: {session}"
+        );
         node.abort().await;
     }
 }
 
 #[tokio::test]
-async fn a_batch_happens_all_or_not_at_all() {
+async fn batch_is_atomic() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let batch =
         |body: serde_json::Value| send(http().post(format!("{}/v1/batch", node.url)).json(&body));
     let both = json!([
@@ -93,18 +96,18 @@ async fn a_batch_happens_all_or_not_at_all() {
     let version = written.header("x-session");
     let operations = json!([{"op": "delete", "key": "a"}, {"op": "put", "key": "c", "value": ""}]);
     let compares = json!([{"key": "a", "version": version}, {"key": "c", "exists": true}]);
-    let refused = batch(json!({"if": compares, "operations": operations})).await;
-    assert_eq!(refused.code(), "precondition-failed");
-    assert_eq!(refused.json()["key"], "c");
+    let rejected = batch(json!({"if": compares, "operations": operations})).await;
+    assert_eq!(rejected.code(), "precondition-failed");
+    assert_eq!(rejected.json()["key"], "c");
     let get = send(http().get(format!("{}/v1/kv/a", node.url))).await;
     assert_eq!(get.text(), "1");
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_batch_may_come_as_lines() {
+async fn batch_accepts_ndjson() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let batch = |lines: &str| {
         let batch = http().post(format!("{}/v1/batch", node.url)).body(lines.to_owned());
         let batch = batch.header("content-type", "application/x-ndjson; charset=utf-8");
@@ -123,7 +126,7 @@ async fn a_batch_may_come_as_lines() {
         lines.split_whitespace().map(|line| serde_json::from_str(line).unwrap()).collect();
     let same = http().post(format!("{}/v1/batch", node.url)).header("idempotency-key", "lines");
     let same = send(same.json(&json!({"operations": operations}))).await;
-    assert_eq!(same.json()["replayed"], true, "the same request in other words: {same:?}");
+    assert_eq!(same.json()["replayed"], true, "JSON and NDJSON are the same request: {same:?}");
 
     let wrong = batch("{\"op\":\"delete\",\"key\":\"a\"}\n{\"op\":\"explode\"}\n").await;
     assert_eq!(wrong.code(), "invalid-json");
@@ -134,7 +137,7 @@ async fn a_batch_may_come_as_lines() {
 #[tokio::test]
 async fn ndjson_batch_accepts_bom_and_names_line_and_field_in_errors() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let batch = |line: &str| {
         let batch = http().post(format!("{}/v1/batch", node.url));
         let body =
@@ -157,17 +160,18 @@ async fn ndjson_batch_accepts_bom_and_names_line_and_field_in_errors() {
 }
 
 #[tokio::test]
-async fn pages_cover_every_key_once_whatever_its_bytes() {
+async fn pagination_lists_every_binary_key_once() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     check_pages(&node.url, &node.url).await;
     node.stop().await;
 }
 
-/// Writes keys of all sorts at one node, and lists them at another: as clients do that encode what they put
-/// into a URL, and as those that do not.
+/// Writes keys with unusual bytes through `writer` and lists them through `reader`, both with and
+/// without percent-encoding the page cursor.
 pub(crate) async fn check_pages(writer: &str, reader: &str) {
-    // Each set is in order. What one client takes for an encoded blank is another key here.
+    // Each set is sorted. The first contains keys that differ only in how often they are
+    // percent-encoded.
     let odd = ["a%20b", "a%21", "a%2520b", "a%25b", "a~", "a~b", "~a", "%C3%A4+%26", "%FF"];
     let odd = odd.map(|key| format!("odd/{key}"));
     let bytes = (0..25).map(|i| format!("p/%{:02X}/{i:02}", i * 10));
@@ -186,15 +190,15 @@ pub(crate) async fn check_pages(writer: &str, reader: &str) {
     for (prefix, limit, keys) in sets {
         let list = format!("{reader}/v1/kv?prefix={prefix}&limit={limit}");
         for encoded in [true, false] {
-            let seen = listed(&list, encoded, keys.len()).await;
-            assert_eq!(seen, keys, "{prefix}, encoded: {encoded}");
+            let values = listed(&list, encoded, keys.len()).await;
+            assert_eq!(values, keys, "{prefix}, encoded: {encoded}");
         }
     }
 }
 
-/// The values of all pages, of at most so many keys.
-async fn listed(list: &str, encoded: bool, most: usize) -> Vec<String> {
-    let (mut seen, mut next) = (Vec::new(), None::<String>);
+/// Returns the values on all pages. Fails if there are more than `max_keys`.
+async fn listed(list: &str, encoded: bool, max_keys: usize) -> Vec<String> {
+    let (mut values, mut next) = (Vec::new(), None::<String>);
     loop {
         let start = match &next {
             Some(next) if encoded => next.bytes().map(|byte| format!("%{byte:02X}")).collect(),
@@ -204,10 +208,10 @@ async fn listed(list: &str, encoded: bool, most: usize) -> Vec<String> {
         assert_eq!(page.status, StatusCode::OK, "{page:?}");
         let page = page.json();
         let items = page["items"].as_array().unwrap().iter();
-        seen.extend(items.map(|item| item["value"].as_str().unwrap().to_owned()));
-        assert!(seen.len() <= most, "it ends: {seen:?}");
-        let Some(start) = page["next"].as_str() else { return seen };
-        assert_ne!(next.as_deref(), Some(start), "it goes on: {seen:?}");
+        values.extend(items.map(|item| item["value"].as_str().unwrap().to_owned()));
+        assert!(values.len() <= max_keys, "pagination must end: {values:?}");
+        let Some(start) = page["next"].as_str() else { return values };
+        assert_ne!(next.as_deref(), Some(start), "the cursor must advance: {values:?}");
         next = Some(start.to_owned());
     }
 }

@@ -1,4 +1,4 @@
-//! Groups that change their primary by themselves, with a coordinator that does what the test says.
+//! Automatic failover with a primary lease, against a fake coordinator.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -53,10 +53,10 @@ fn isolate(etcd: &FakeEtcd, node: &str) {
     }
 }
 
-/// The node that has the lease and is sure of it.
+/// Waits for a primary that holds a valid lease, and returns its index.
 async fn primary(cluster: &Cluster, etcd: &FakeEtcd) -> usize {
     let mut found = 0;
-    eventually("led under a lease", async || {
+    eventually("the primary holds the lease", async || {
         let Some(holder) = lease_holder(etcd) else { return false };
         found = number(&holder);
         cluster.nodes[found].is_some()
@@ -67,43 +67,49 @@ async fn primary(cluster: &Cluster, etcd: &FakeEtcd) -> usize {
     found
 }
 
-async fn is_sure(cluster: &Cluster, node: usize) -> bool {
+async fn has_valid_lease(cluster: &Cluster, node: usize) -> bool {
     cluster.status(node).await["lease"]["certain_ms"].is_number()
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_without_its_lease_answers_nothing_that_its_successor_does_not_have() {
+async fn primary_without_lease_acknowledges_no_unreplicated_write() {
     let (cluster, etcd) = start().await;
     let old = primary(&cluster, &etcd).await;
     assert_eq!(cluster.put(old, "kept", "1").await.status, StatusCode::OK);
     cluster.converged().await;
-    // Nobody reaches anybody, so nobody can tell the primary that its time is over. It has its lease.
+    // With all links cut, no member can depose the primary, and it keeps its lease.
     (0..3).for_each(|node| cluster.link(node, Link::Cut));
-    let alone = |key: &str| {
+    let async_put = |key: &str| {
         let url = cluster.url(old, &format!("/v1/kv/{key}?ack=async"));
         http().put(url).header("x-deadline-ms", "500")
     };
-    assert_eq!(send(alone("acknowledged").body("2")).await.status, StatusCode::OK);
+    assert_eq!(send(async_put("acknowledged").body("2")).await.status, StatusCode::OK);
     let reads = etcd.range_requests();
-    eventually("looked at again and again", async || reads + 10 <= etcd.range_requests()).await;
-    assert_eq!(lease_holder(&etcd), Some(name(old)), "nobody takes a lease that is renewed");
+    eventually("the members have polled the lease", async || reads + 10 <= etcd.range_requests())
+        .await;
+    assert_eq!(lease_holder(&etcd), Some(name(old)), "a renewed lease must not be taken over");
 
     isolate(&etcd, &name(old));
-    eventually("unsure", async || !is_sure(&cluster, old).await).await;
-    let unknown = send(alone("late").body("3")).await;
+    eventually("the lease is no longer valid", async || !has_valid_lease(&cluster, old).await)
+        .await;
+    let unknown = send(async_put("late").body("3")).await;
     assert_eq!(unknown.code(), "indeterminate", "{unknown:?}");
     assert_eq!(unknown.json()["acked"], 1, "{unknown:?}");
     let bounded = cluster.url(old, "/v1/kv/kept?consistency=bounded&max_lag_ms=1000");
     let bounded = send(http().get(bounded).header("x-deadline-ms", "500")).await;
     assert_eq!(bounded.status, StatusCode::SERVICE_UNAVAILABLE, "{bounded:?}");
 
-    // It asks whether it is over, also if nobody reaches it.
+    // The old primary polls the other members for a newer epoch, even though they cannot reach it.
     (0..3).filter(|node| *node != old).for_each(|node| cluster.link(node, Link::Open));
-    eventually("a replica", async || cluster.status(old).await["role"] == "replica").await;
+    eventually("the former primary is a replica", async || {
+        cluster.status(old).await["role"] == "replica"
+    })
+    .await;
     let next = primary(&cluster, &etcd).await;
     assert_ne!(next, old);
     assert_eq!(cluster.put(next, "after", "4").await.status, StatusCode::OK);
-    eventually("caught up", async || cluster.get(old, "after").await.text() == "4").await;
+    eventually("the node has caught up", async || cluster.get(old, "after").await.text() == "4")
+        .await;
     let discarded = send(http().get(cluster.url(old, "/v1/replication/discarded"))).await.json();
     let keys: Vec<_> =
         discarded["items"].as_array().unwrap().iter().map(|it| &it["changes"][0]["key"]).collect();
@@ -111,54 +117,63 @@ async fn a_primary_without_its_lease_answers_nothing_that_its_successor_does_not
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_majority_does_not_wait_for_a_primary_that_only_the_coordinator_reaches() {
+async fn majority_replaces_partitioned_primary_that_still_renews_lease() {
     let (cluster, etcd) = start().await;
     let old = primary(&cluster, &etcd).await;
     assert_eq!(cluster.put(old, "key", "1").await.status, StatusCode::OK);
     cluster.link(old, Link::Cut);
     let other = (old + 1) % 3;
     let put = async || cluster.put(other, "key", "2").await.status == StatusCode::OK;
-    eventually("led again", put).await;
-    eventually("without its lease", async || !is_sure(&cluster, old).await).await;
+    eventually("a primary accepts writes again", put).await;
+    eventually("the old primary has lost its lease", async || {
+        !has_valid_lease(&cluster, old).await
+    })
+    .await;
     assert_ne!(primary(&cluster, &etcd).await, old);
     cluster.link(old, Link::Open);
-    eventually("caught up", async || cluster.get(old, "key").await.text() == "2").await;
+    eventually("the node has caught up", async || cluster.get(old, "key").await.text() == "2")
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_lease_does_not_tell_how_old_a_read_is() {
+async fn lease_does_not_bound_read_staleness() {
     let (mut cluster, etcd) = prepare().await;
     for other in [1, 2] {
-        cluster.detour(0, other, Link::Open).await;
+        cluster.dedicate_link(0, other, Link::Open).await;
     }
     cluster.launch().await;
     let promote = async |node: usize| {
         let promoted = send(http().post(cluster.url(node, "/v1/replication/promote"))).await;
         promoted.status == StatusCode::OK
     };
-    // Another one may be about to take the lease in the beginning.
-    let leads = async || promote(0).await && is_sure(&cluster, 0).await;
-    eventually("led under a lease", leads).await;
+    // At startup another member may be about to acquire the lease.
+    let leads = async || promote(0).await && has_valid_lease(&cluster, 0).await;
+    eventually("the primary holds the lease", leads).await;
     assert_eq!(cluster.put(0, "key", "1").await.status, StatusCode::OK);
     cluster.converged().await;
 
-    // It reaches the coordinator only. Somebody who knows better has another one lead.
+    // The primary reaches only the coordinator, and an operator promotes another member.
     cluster.link(0, Link::Cut);
-    cluster.set_detours(0, Link::Cut);
+    cluster.set_dedicated_links(0, Link::Cut);
     eventually("promoted", async || promote(1).await).await;
     assert_eq!(cluster.put(1, "key", "2").await.status, StatusCode::OK);
     let bounded = cluster.url(0, "/v1/kv/key?consistency=bounded&max_lag_ms=1");
     let bounded = send(http().get(bounded).header("x-deadline-ms", "500")).await;
     assert_eq!(bounded.status, StatusCode::SERVICE_UNAVAILABLE, "{bounded:?}");
-    assert_eq!(lease_holder(&etcd), Some(name(0)), "else this shows nothing");
+    assert_eq!(
+        lease_holder(&etcd),
+        Some(name(0)),
+        "the test requires the old primary to keep its lease"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_group_outlives_its_coordinator() {
+async fn group_keeps_serving_without_coordinator() {
     let (mut cluster, etcd) = start().await;
     let old = primary(&cluster, &etcd).await;
     etcd.set_available(false);
-    eventually("unsure", async || !is_sure(&cluster, old).await).await;
+    eventually("the lease is no longer valid", async || !has_valid_lease(&cluster, old).await)
+        .await;
     for ack in ["async", "semi", "quorum", "all"] {
         let put = http().put(cluster.url(old, &format!("/v1/kv/{ack}?ack={ack}"))).body("1");
         let put = send(put).await;
@@ -167,13 +182,13 @@ async fn a_group_outlives_its_coordinator() {
         assert!(acked_by >= 2, "{ack}: a quorum has it, {acked_by}");
     }
     let ready = send(http().get(cluster.url(old, "/readyz?verbose"))).await;
-    assert_eq!(ready.status, StatusCode::OK, "somebody should know, but it serves: {ready:?}");
+    assert_eq!(ready.status, StatusCode::OK, "the node warns but stays ready: {ready:?}");
     assert!(ready.text().contains("cannot reach the primary lease"), "{}", ready.text());
 
-    // The second fault: now nobody has a lease to go by.
+    // A second fault: the failover has to work without a lease.
     cluster.kill(old).await;
     let next = (old + 1) % 3;
-    eventually("led again", async || {
+    eventually("a primary accepts writes again", async || {
         cluster.put(next, "later", "2").await.status == StatusCode::OK
     })
     .await;
@@ -187,7 +202,7 @@ async fn a_group_outlives_its_coordinator() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_has_less_leaves_precedence_even_if_it_is_the_only_one_that_reaches_the_coordinator() {
+async fn lagging_member_defers_to_current_one_even_if_only_it_reaches_coordinator() {
     let (mut cluster, etcd) = start().await;
     let old = primary(&cluster, &etcd).await;
     let (full, behind) = ((old + 1) % 3, (old + 2) % 3);
@@ -199,14 +214,14 @@ async fn who_has_less_leaves_precedence_even_if_it_is_the_only_one_that_reaches_
     cluster.kill(old).await;
     cluster.run(behind).await;
     let put = async || cluster.put(behind, "after", "2").await.status == StatusCode::OK;
-    eventually("led again", put).await;
+    eventually("a primary accepts writes again", put).await;
     assert_eq!(cluster.status(full).await["role"], "primary");
     assert_eq!(cluster.get(full, "19").await.text(), "1");
-    assert!(!is_sure(&cluster, full).await, "it does not reach the coordinator");
+    assert!(!has_valid_lease(&cluster, full).await, "the new primary cannot reach the coordinator");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_planned_change_hands_the_lease_over_and_fails_no_write() {
+async fn switchover_transfers_lease_and_fails_no_write() {
     let (cluster, etcd) = start().await;
     primary(&cluster, &etcd).await;
     let stop = Arc::new(AtomicBool::new(false));
@@ -216,12 +231,12 @@ async fn a_planned_change_hands_the_lease_over_and_fails_no_write() {
         tasks.spawn(async move {
             let (http, mut count, mut longest) = (http(), 0, Duration::ZERO);
             while !stop.load(Ordering::Relaxed) {
-                let began = tokio::time::Instant::now();
+                let started = tokio::time::Instant::now();
                 let ack = ["async", "quorum"][count % 2];
                 let url = format!("{keys}/{node}/{count}?ack={ack}");
                 let put = send(http.put(url).body("x")).await;
                 assert_eq!(put.status, StatusCode::OK, "{put:?}");
-                longest = longest.max(began.elapsed());
+                longest = longest.max(started.elapsed());
                 count += 1;
             }
             (count, longest)
@@ -231,7 +246,8 @@ async fn a_planned_change_hands_the_lease_over_and_fails_no_write() {
     for node in [1, 2, 0] {
         let promoted = send(http().post(cluster.url(node, "/v1/replication/promote"))).await;
         assert_eq!(promoted.status, StatusCode::OK, "{promoted:?}");
-        eventually("handed over", async || lease_holder(&etcd) == Some(name(node))).await;
+        eventually("the lease is transferred", async || lease_holder(&etcd) == Some(name(node)))
+            .await;
         assert_eq!(primary(&cluster, &etcd).await, node);
     }
     stop.store(true, Ordering::Relaxed);
@@ -247,22 +263,24 @@ async fn a_planned_change_hands_the_lease_over_and_fails_no_write() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn who_succeeds_a_silent_primary_without_a_coordinator_is_not_deposed_by_the_other() {
+async fn successor_elected_without_coordinator_is_not_deposed_by_other_member() {
     let (mut cluster, etcd) = start().await;
     let old = primary(&cluster, &etcd).await;
     assert_eq!(cluster.put(old, "before", "1").await.status, StatusCode::OK);
     let (one, other) = ((old + 1) % 3, (old + 2) % 3);
     etcd.set_available(false);
-    let _void = cluster.vanish(old).await;
-    eventually("led again", async || cluster.put(one, "after", "2").await.status == StatusCode::OK)
-        .await;
+    let _black_hole = cluster.black_hole(old).await;
+    eventually("a primary accepts writes again", async || {
+        cluster.put(one, "after", "2").await.status == StatusCode::OK
+    })
+    .await;
     let epoch = cluster.status(one).await["epoch"].as_u64().unwrap();
 
     etcd.set_available(true);
     etcd.expire_lease_of(PRIMARY_KEY);
-    // A member looks at the lease again only when it has given up its own attempt.
+    // A member reads the lease again only after it has abandoned its own candidacy.
     for node in [one, other] {
-        eventually("told of the new lease", async || {
+        eventually("the member has seen the new lease", async || {
             let holder = &cluster.status(node).await["lease"]["holder"];
             *holder == name(one) || *holder == name(other)
         })
@@ -272,13 +290,13 @@ async fn who_succeeds_a_silent_primary_without_a_coordinator_is_not_deposed_by_t
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_new_group_gets_a_primary_though_each_member_is_far_from_another() {
+async fn new_group_elects_primary_despite_one_slow_link_per_member() {
     let (mut cluster, etcd) = prepare().await;
     for node in 0..3 {
-        cluster.detour(node, (node + 1) % 3, Link::Throttled(1)).await;
+        cluster.dedicate_link(node, (node + 1) % 3, Link::Throttled(1)).await;
         cluster.run(node).await;
     }
-    eventually("led", async || match lease_holder(&etcd) {
+    eventually("there is a primary", async || match lease_holder(&etcd) {
         Some(holder) => cluster.status(number(&holder)).await["role"] == "primary",
         None => false,
     })
@@ -286,11 +304,11 @@ async fn a_new_group_gets_a_primary_though_each_member_is_far_from_another() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn nobody_runs_against_a_member_that_waits_for_their_promises() {
+async fn no_member_campaigns_while_candidate_collects_promises() {
     let (mut cluster, etcd) = prepare().await;
     for from in 0..3 {
         for to in [(from + 1) % 3, (from + 2) % 3] {
-            cluster.detour(from, to, Link::Open).await;
+            cluster.dedicate_link(from, to, Link::Open).await;
         }
     }
     cluster.launch().await;
@@ -298,10 +316,10 @@ async fn nobody_runs_against_a_member_that_waits_for_their_promises() {
     let put = send(http().put(cluster.url(old, "/v1/kv/a?ack=all")).body("1")).await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");
     let next = (old + 1) % 3;
-    cluster.set_detours(next, Link::SlowResponses(Duration::from_millis(700)));
+    cluster.set_dedicated_links(next, Link::SlowResponses(Duration::from_millis(700)));
     let promoted = send(http().post(cluster.url(next, "/v1/replication/promote"))).await;
     assert_eq!(promoted.status, StatusCode::OK, "{}", promoted.text());
-    eventually("handed over", async || lease_holder(&etcd) == Some(name(next))).await;
+    eventually("the lease is transferred", async || lease_holder(&etcd) == Some(name(next))).await;
     assert_eq!(primary(&cluster, &etcd).await, next);
 }
 

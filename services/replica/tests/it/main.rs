@@ -1,6 +1,6 @@
-//! The service over real HTTP, each test on servers of its own.
+//! Integration tests of the replica service over real HTTP. Each test starts its own nodes.
 
-#![expect(clippy::unwrap_used, reason = "helpers of tests fail as tests do")]
+#![expect(clippy::unwrap_used, reason = "a test helper fails by panicking")]
 
 mod authorization;
 mod backup;

@@ -9,13 +9,13 @@ use crate::cluster_fixture::Cluster;
 use crate::support::{http, send};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_write_anywhere_is_read_everywhere() {
+async fn write_on_any_node_is_readable_on_every_node() {
     let cluster = Cluster::start(3, |_| ()).await;
     for node in 0..3 {
         let put = cluster.put(node, &format!("from-{node}"), "here").await;
         assert_eq!(put.status, StatusCode::OK, "{put:?}");
         assert!(put.header("x-acked-by").parse::<u32>().unwrap() >= 2, "{put:?}");
-        assert_eq!(put.header("x-quartet-node"), "replica-1", "the primary answered: {put:?}");
+        assert_eq!(put.header("x-quartet-node"), "replica-1", "the primary must respond: {put:?}");
         for reader in 0..3 {
             let url = cluster.url(reader, &format!("/v1/kv/from-{node}"));
             let get = send(http().get(url).header("x-session", put.header("x-session"))).await;
@@ -27,13 +27,13 @@ async fn a_write_anywhere_is_read_everywhere() {
         }
         let strong = cluster.url(node, &format!("/v1/kv/from-{node}?consistency=strong"));
         let get = send(http().get(strong)).await;
-        assert_eq!(get.header("x-served-by"), "replica-1", "only the primary reads strongly");
+        assert_eq!(get.header("x-served-by"), "replica-1", "only the primary serves strong reads");
     }
     cluster.converged().await;
     let status = cluster.status(0).await;
     assert_eq!(status["role"], "primary");
     assert_eq!(status["replicas"].as_array().unwrap().len(), 2);
-    eventually("confirmed", async || {
+    eventually("the replicas have acknowledged", async || {
         let status = cluster.status(0).await;
         status["replicas"].as_array().unwrap().iter().all(|replica| {
             replica["connected"] == true && replica["lag_entries"] == 0 && replica["lag_ms"] == 0
@@ -43,23 +43,26 @@ async fn a_write_anywhere_is_read_everywhere() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_of_an_idle_primary_is_not_behind() {
+async fn replica_of_idle_primary_reports_no_lag() {
     let cluster = Cluster::start(2, |config| config.replication.heartbeat_ms = 10).await;
     let bounded = cluster.url(1, "/v1/kv/a?consistency=bounded&max_lag_ms=90");
-    // Below the owner's own tick: only heartbeats of their own can keep it.
+    // The bound is shorter than the driver's tick, so only dedicated heartbeats can meet it.
     for _ in 0..5 {
-        eventually("fresh", async || send(http().get(&bounded)).await.status == 404).await;
+        eventually("a bounded read succeeds", async || {
+            send(http().get(&bounded)).await.status == 404
+        })
+        .await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_that_was_away_catches_up_from_the_log() {
+async fn restarted_replica_catches_up_from_log() {
     let mut cluster = Cluster::start(3, |_| ()).await;
     cluster.put(0, "before", "1").await;
     cluster.kill(1).await;
     for i in 0..50 {
         let put = cluster.put(0, &format!("away/{i}"), &"x".repeat(i)).await;
-        assert_eq!(put.status, StatusCode::OK, "the quorum goes on: {put:?}");
+        assert_eq!(put.status, StatusCode::OK, "a quorum remains: {put:?}");
     }
     cluster.run(1).await;
     cluster.ready(1).await;
@@ -69,10 +72,12 @@ async fn a_replica_that_was_away_catches_up_from_the_log() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_comes_back_goes_on_in_a_new_epoch() {
+async fn restarted_primary_continues_in_new_epoch() {
     let mut cluster = Cluster::start(3, |_| ()).await;
     let before = cluster.put(0, "a", "1").await;
     assert_eq!(before.status, StatusCode::OK, "{before:?}");
+    // The quorum need not have included the replica that is read below.
+    cluster.converged().await;
     cluster.kill(0).await;
     let get = cluster.get(1, "a").await;
     assert_eq!(get.text(), "1", "replicas serve reads without their primary");
@@ -86,11 +91,11 @@ async fn a_primary_that_comes_back_goes_on_in_a_new_epoch() {
     assert!(token.starts_with("2:"), "{token}");
     let old = cluster.url(1, "/v1/kv/a");
     let get = send(http().get(old).header("x-session", before.header("x-session"))).await;
-    assert_eq!(get.text(), "3", "a token of an earlier epoch of the same history holds");
+    assert_eq!(get.text(), "3", "a token from an earlier epoch stays valid");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_level_that_is_not_reached_is_indeterminate_and_never_less() {
+async fn unreached_ack_level_is_indeterminate_and_never_downgraded() {
     let mut cluster = Cluster::start(3, |config| config.replication.wait_timeout_ms = 700).await;
     let url = cluster.url(0, "/v1/kv/a");
     let put =
@@ -102,7 +107,7 @@ async fn a_level_that_is_not_reached_is_indeterminate_and_never_less() {
     cluster.kill(2).await;
     assert_eq!(put("quorum").await.status, StatusCode::OK);
     assert_eq!(put("all").await.code(), "indeterminate");
-    // The replicas connect to the primary: its relay carries all of it.
+    // Replicas connect to the primary, so its relay carries all replication traffic.
     cluster.link(0, Link::Paused);
     for ack in ["semi", "quorum", "all"] {
         let put = put(ack).await;
@@ -115,9 +120,9 @@ async fn a_level_that_is_not_reached_is_indeterminate_and_never_less() {
     }
     assert_eq!(put("async").await.status, StatusCode::OK);
     let eventual = cluster.get(0, "a").await;
-    assert_eq!(eventual.text(), "async", "available");
+    assert_eq!(eventual.text(), "async", "eventual reads stay available");
     let strong = send(http().get(cluster.url(0, "/v1/kv/a?consistency=strong"))).await;
-    assert_eq!(strong.code(), "unavailable", "and never showing what could be lost");
+    assert_eq!(strong.code(), "unavailable", "a strong read must not see uncommitted writes");
     cluster.link(0, Link::Open);
     cluster.run(2).await;
     eventually("healed", async || put("all").await.status == StatusCode::OK).await;
@@ -125,7 +130,7 @@ async fn a_level_that_is_not_reached_is_indeterminate_and_never_less() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_session_waits_for_its_token_and_a_bound_refuses() {
+async fn lagging_replica_waits_for_session_token_and_rejects_bounded_read() {
     let cluster = Cluster::start(3, |config| config.replication.wait_timeout_ms = 500).await;
     cluster.link(0, Link::Paused);
     let url = cluster.url(0, "/v1/kv/a?ack=async");
@@ -138,7 +143,7 @@ async fn a_session_waits_for_its_token_and_a_bound_refuses() {
         (StatusCode::SERVICE_UNAVAILABLE, "too-stale")
     );
     assert!(behind.json()["position"].is_string());
-    eventually("stale", async || {
+    eventually("a bounded read is rejected", async || {
         let bounded = cluster.url(1, "/v1/kv/a?consistency=bounded&max_lag_ms=300");
         send(http().get(bounded)).await.status == StatusCode::SERVICE_UNAVAILABLE
     })
@@ -151,7 +156,7 @@ async fn a_session_waits_for_its_token_and_a_bound_refuses() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_replica_whose_log_is_gone_gets_a_snapshot() {
+async fn replica_behind_compacted_log_gets_snapshot() {
     let mut cluster = Cluster::start(2, |config| {
         config.store.log_retention_bytes = 0;
     })
@@ -172,9 +177,11 @@ async fn a_replica_whose_log_is_gone_gets_a_snapshot() {
         .await;
     cluster.converged().await;
     assert_eq!(cluster.get(1, "kept").await.text(), "1");
-    // The primary drops log only once its engine would survive a power cut.
-    eventually("compacted", async || cluster.status(0).await["first_index"].as_u64().unwrap() > 1)
-        .await;
+    // The primary compacts its log only after the engine has synced.
+    eventually("the log is compacted", async || {
+        cluster.status(0).await["first_index"].as_u64().unwrap() > 1
+    })
+    .await;
     cluster.kill(1).await;
     std::fs::remove_dir_all(cluster.dir(1)).unwrap();
     cluster.run(1).await;
@@ -183,7 +190,7 @@ async fn a_replica_whose_log_is_gone_gets_a_snapshot() {
     let status = cluster.status(1).await;
     assert_eq!(status["resyncs"]["snapshot"], 1, "{status}");
     assert_eq!(cluster.get(1, "ttl").await.text(), "t");
-    // What was installed survives a restart, and the log goes on behind it.
+    // The installed snapshot survives a restart, and the log continues after it.
     cluster.put(0, "later", "3").await;
     cluster.kill(1).await;
     cluster.run(1).await;
@@ -193,9 +200,11 @@ async fn a_replica_whose_log_is_gone_gets_a_snapshot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_primary_that_lost_its_disk_does_not_take_its_replicas_with_it() {
+async fn wiped_primary_does_not_erase_its_replicas() {
     let mut cluster = Cluster::start(3, |config| config.replication.wait_timeout_ms = 500).await;
     assert_eq!(cluster.put(0, "precious", "1").await.status, StatusCode::OK);
+    // The quorum need not have included the replica that is read below.
+    cluster.converged().await;
     cluster.kill(0).await;
     std::fs::remove_dir_all(cluster.dir(0)).unwrap();
     cluster.run(0).await;

@@ -1,24 +1,24 @@
-//! `quartet-replica restore`, the program itself.
+//! The `quartet-replica restore` command.
 
 use std::path::Path;
 use std::process::{Command, Output};
 
 use reqwest::StatusCode;
 
-use crate::support::{alone, http, send};
+use crate::support::{http, send, start_standalone};
 
 fn restore(from: &Path, to: &Path) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quartet-replica"));
     command.arg("restore").arg("--from").arg(from).arg("--data-dir").arg(to);
-    command.output().expect("it runs")
+    command.output().expect("the process runs")
 }
 
 #[tokio::test]
-async fn a_snapshot_becomes_a_node_with_the_same_keys_and_versions() {
+async fn restored_node_has_same_keys_and_versions() {
     let dir = tempfile::tempdir().unwrap();
     let (source, target) = (dir.path().join("source"), dir.path().join("target"));
     let file = dir.path().join("snapshot");
-    let node = alone(&source).await;
+    let node = start_standalone(&source).await;
     let key = |url: &str, key: &str| format!("{url}/v1/kv/{key}");
     let mut last = String::new();
     for i in 0..1500 {
@@ -27,33 +27,33 @@ async fn a_snapshot_becomes_a_node_with_the_same_keys_and_versions() {
         last = send(put).await.header("etag").to_owned();
     }
     let snapshot = send(http().get(format!("{}/v1/snapshot", node.url))).await;
-    // Its history goes on, through more epochs than the new one will begin with.
+    // The source's history continues, through more epochs than the restored node starts with.
     let mut node = node;
     for _ in 0..3 {
         node.stop().await;
-        node = alone(&source).await;
+        node = start_standalone(&source).await;
     }
     let late = send(http().put(key(&node.url, "late")).body("1")).await;
     node.stop().await;
 
-    // In the last line, and in one before it.
+    // Truncate the snapshot in its last line, and in an earlier one.
     for cut in [snapshot.body.len() - 20, snapshot.body.len() / 2] {
         std::fs::write(&file, &snapshot.body[..cut]).unwrap();
-        let refused = restore(&file, &target);
-        assert!(!refused.status.success() && !target.exists(), "{refused:?}");
-        assert!(String::from_utf8_lossy(&refused.stderr).contains("truncated"), "{refused:?}");
+        let rejected = restore(&file, &target);
+        assert!(!rejected.status.success() && !target.exists(), "{rejected:?}");
+        assert!(String::from_utf8_lossy(&rejected.stderr).contains("truncated"), "{rejected:?}");
     }
     std::fs::write(&file, &snapshot.body).unwrap();
-    let refused = restore(&file, &source);
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("not empty"), "{refused:?}");
+    let rejected = restore(&file, &source);
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains("not empty"), "{rejected:?}");
     let restored = restore(&file, &target);
     assert!(restored.status.success(), "{restored:?}");
-    let told = String::from_utf8_lossy(&restored.stderr);
-    assert!(told.contains("1500 keys"), "{told}");
-    assert!(!told.contains('\\') && told.trim().lines().count() == 2, "{told}");
+    let stderr = String::from_utf8_lossy(&restored.stderr);
+    assert!(stderr.contains("1500 keys"), "{stderr}");
+    assert!(!stderr.contains('\\') && stderr.trim().lines().count() == 2, "{stderr}");
 
     for _ in 0..2 {
-        let node = alone(&target).await;
+        let node = start_standalone(&target).await;
         let url = key(&node.url, "%FF/1499");
         for _ in 0..5 {
             send(http().put(key(&node.url, "new")).body("1")).await;
@@ -62,9 +62,9 @@ async fn a_snapshot_becomes_a_node_with_the_same_keys_and_versions() {
         assert_eq!((&read.body[..], read.header("etag")), (&[0xff, 1499_u16 as u8][..], &*last));
         assert_eq!(read.header("content-type"), "text/plain");
         let lost = http().get(key(&node.url, "late")).header("x-session", late.header("x-session"));
-        assert_eq!(send(lost).await.code(), "history-lost", "the snapshot lacks it");
+        assert_eq!(send(lost).await.code(), "history-lost", "the snapshot predates this write");
         let swapped = send(http().put(&url).header("if-match", &last).body("new")).await;
-        assert_eq!(swapped.status, StatusCode::OK, "a condition of before holds: {swapped:?}");
+        assert_eq!(swapped.status, StatusCode::OK, "an old ETag must stay valid: {swapped:?}");
         let back = send(
             http().put(&url).body(vec![0xff, 1499_u16 as u8]).header("content-type", "text/plain"),
         );
@@ -73,9 +73,9 @@ async fn a_snapshot_becomes_a_node_with_the_same_keys_and_versions() {
     }
 }
 
-/// The snapshot of a node with the key `color`, which is stopped afterwards.
+/// Returns the snapshot of a temporary node that has the key `color`.
 async fn small_snapshot(dir: &Path) -> String {
-    let node = alone(&dir.join("source")).await;
+    let node = start_standalone(&dir.join("source")).await;
     send(http().put(format!("{}/v1/kv/color", node.url)).body("blue")).await;
     let snapshot = send(http().get(format!("{}/v1/snapshot", node.url))).await;
     node.stop().await;
@@ -90,7 +90,7 @@ async fn snapshot_with_bom_crlf_and_blank_lines_is_restored() {
     std::fs::write(&file, format!("\u{feff}\r\n{}", snapshot.replace('\n', "\r\n\r\n"))).unwrap();
     let restored = restore(&file, &target);
     assert!(restored.status.success(), "{restored:?}");
-    let node = alone(&target).await;
+    let node = start_standalone(&target).await;
     assert_eq!(send(http().get(format!("{}/v1/kv/color", node.url))).await.text(), "blue");
     node.stop().await;
 }
@@ -124,7 +124,7 @@ async fn second_restore_of_same_snapshot_rejects_ids_of_first() {
     for target in ["first/", "link"].map(|name| dir.path().join(name)) {
         let restored = restore(&file, &target);
         assert!(restored.status.success(), "{restored:?}");
-        let node = alone(&target).await;
+        let node = start_standalone(&target).await;
         let url = format!("{}/v1/kv/color", node.url);
         let put = send(http().put(&url).header("idempotency-key", "k").body("red")).await;
         assert_ne!(put.json()["replayed"], true);

@@ -1,4 +1,4 @@
-//! What a caller keeps over a change of the primary: its token, its idempotency keys, its page.
+//! Client state across a change of primary: session tokens, idempotency keys and page cursors.
 
 use replica::Failover;
 use reqwest::StatusCode;
@@ -7,25 +7,25 @@ use testkit::{Link, eventually};
 use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
-use crate::support::{Answer, http, send};
+use crate::support::{BufferedResponse, http, send};
 
-/// Members that choose their primary, and which they chose.
+/// Starts a group with manual failover, and returns it with the index of its primary.
 pub(crate) async fn elected(count: usize) -> (Cluster, usize) {
     let change = |config: &mut replica::Config| config.replication.failover = Failover::Manual;
     let cluster = Cluster::start(count, change).await;
-    let mut led = 0;
-    eventually("led", async || {
-        led = 0;
-        while led < count && cluster.status(led).await["role"] != "primary" {
-            led += 1;
+    let mut primary = 0;
+    eventually("there is a primary", async || {
+        primary = 0;
+        while primary < count && cluster.status(primary).await["role"] != "primary" {
+            primary += 1;
         }
-        led < count
+        primary < count
     })
     .await;
-    (cluster, led)
+    (cluster, primary)
 }
 
-/// Makes a node the primary, also when that takes more than one attempt.
+/// Promotes a node, retrying until that succeeds.
 pub(crate) async fn promote(cluster: &Cluster, node: usize) {
     eventually("promoted", async || {
         let promoted = send(http().post(cluster.url(node, "/v1/replication/promote"))).await;
@@ -39,43 +39,47 @@ fn position(text: &Value) -> api::replica::Position {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_token_of_a_lost_write_names_the_last_common_position() {
+async fn token_of_lost_write_returns_last_common_position() {
     let (cluster, old) = elected(3).await;
     let (next, other) = ((old + 1) % 3, (old + 2) % 3);
     let kept = cluster.put(old, "a", "kept").await;
     cluster.converged().await;
     cluster.link(old, Link::Cut);
-    let alone = cluster.url(old, "/v1/kv/a?ack=async");
-    let lost = send(http().put(&alone).body("lost")).await;
+    let async_url = cluster.url(old, "/v1/kv/a?ack=async");
+    let lost = send(http().put(&async_url).body("lost")).await;
     assert_eq!(lost.status, StatusCode::OK, "{lost:?}");
     let read = send(http().get(cluster.url(old, "/v1/kv/a"))).await;
-    assert_eq!((read.text(), read.header("x-committed")), ("lost", "false"), "and it says so");
+    assert_eq!(
+        (read.text(), read.header("x-committed")),
+        ("lost", "false"),
+        "the read is marked as uncommitted"
+    );
     promote(&cluster, next).await;
     let after = cluster.put(next, "b", "1").await;
     assert_eq!(after.status, StatusCode::OK, "{after:?}");
     for reader in [next, other] {
         let url = cluster.url(reader, "/v1/kv/a");
-        let with = async |token: &Answer| {
+        let with = async |token: &BufferedResponse| {
             send(http().get(&url).header("x-session", token.header("x-session"))).await
         };
-        let refused = with(&lost).await;
+        let rejected = with(&lost).await;
         assert_eq!(
-            (refused.status, refused.code().as_str()),
+            (rejected.status, rejected.code().as_str()),
             (StatusCode::CONFLICT, "history-lost")
         );
-        let common = position(&refused.json()["last_common"]);
-        let at = |answer: &Answer| position(&json!(answer.header("x-session")));
+        let common = position(&rejected.json()["last_common"]);
+        let at = |response: &BufferedResponse| position(&json!(response.header("x-session")));
         assert!(at(&kept) <= common && common < at(&lost), "{common} of {kept:?} and {lost:?}");
         let token = common.to_string();
         let read = send(http().get(&url).header("x-session", token)).await;
-        assert_eq!(read.text(), "kept", "everything up to there is here");
+        assert_eq!(read.text(), "kept", "the common position is readable");
         assert_eq!(with(&kept).await.text(), "kept");
         assert_eq!(with(&after).await.status, StatusCode::OK);
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_repeat_is_recognised_by_the_next_primary_and_after_a_restart() {
+async fn retry_is_deduplicated_by_next_primary_and_after_restart() {
     let (mut cluster, old) = elected(3).await;
     let next = (old + 1) % 3;
     let batch = json!({"operations": [{"op": "put", "key": "n", "value": "1"}]});
@@ -87,7 +91,7 @@ async fn a_repeat_is_recognised_by_the_next_primary_and_after_a_restart() {
     assert_eq!(first.status, StatusCode::OK, "{first:?}");
     cluster.kill(old).await;
     promote(&cluster, next).await;
-    let check = |again: &Answer| {
+    let check = |again: &BufferedResponse| {
         assert_eq!(again.header("x-session"), first.header("x-session"), "{again:?}");
         assert_eq!(again.json()["replayed"], true);
     };
@@ -103,18 +107,19 @@ async fn a_repeat_is_recognised_by_the_next_primary_and_after_a_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_skip_and_repeat_no_key_while_others_come_and_go() {
+async fn pagination_skips_and_repeats_no_key_under_concurrent_writes() {
     let cluster = Cluster::start(2, |_| ()).await;
-    let stays = |i: usize| format!("p/{i:03}");
+    let stable_key = |i: usize| format!("p/{i:03}");
     for i in 0..60 {
-        cluster.put(0, &stays(i), "stays").await;
+        cluster.put(0, &stable_key(i), "stays").await;
     }
     let stop = tokio_util::sync::CancellationToken::new();
     let (url, stopped) = (cluster.url(0, "/v1/kv"), stop.clone());
     let writer = TaskTracker::new().spawn(async move {
         let http = http();
         for i in (0..60).cycle() {
-            // Between the keys that stay, in front of the reader and behind it.
+            // Transient keys sort between the stable ones, both before and after the reader's
+            // cursor.
             let key = format!("{url}/p/{i:03}x");
             send(http.put(&key).body("goes")).await;
             send(http.put(format!("{url}/p/{i:03}")).body("stays")).await;
@@ -125,7 +130,7 @@ async fn pages_skip_and_repeat_no_key_while_others_come_and_go() {
         }
     });
     for _ in 0..3 {
-        let (mut seen, mut start, mut session) = (Vec::new(), String::new(), String::new());
+        let (mut listed, mut start, mut session) = (Vec::new(), String::new(), String::new());
         loop {
             let path = format!("/v1/kv?prefix=p/&limit=7{start}");
             let mut page = http().get(cluster.url(1, &path));
@@ -136,12 +141,12 @@ async fn pages_skip_and_repeat_no_key_while_others_come_and_go() {
             assert_eq!(page.status, StatusCode::OK, "{page:?}");
             session = page.header("x-session").to_owned();
             let items = page.json()["items"].clone();
-            let stay = items.as_array().unwrap().iter().filter(|item| item["value"] == "stays");
-            seen.extend(stay.map(|item| item["key"].as_str().unwrap().to_owned()));
+            let stable = items.as_array().unwrap().iter().filter(|item| item["value"] == "stays");
+            listed.extend(stable.map(|item| item["key"].as_str().unwrap().to_owned()));
             let Some(next) = page.json()["next"].as_str().map(str::to_owned) else { break };
             start = format!("&start={next}");
         }
-        assert_eq!(seen, (0..60).map(stays).collect::<Vec<_>>());
+        assert_eq!(listed, (0..60).map(stable_key).collect::<Vec<_>>());
     }
     stop.cancel();
     writer.await.unwrap();

@@ -1,4 +1,4 @@
-//! Several groups: keys are found wherever one asks, and move while they are used.
+//! Sharding by slot: routing between groups, and slot migration under load.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -11,19 +11,20 @@ use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
 use crate::kv::check_pages;
-use crate::support::{Answer, alone, http, send};
+use crate::support::{BufferedResponse, http, send, start_standalone};
 
-/// Groups `a` and `b`, of which the first has all slots.
+/// Starts the groups `a` and `b`. Initially `a` owns all slots.
 async fn start(count: usize, failover: Failover) -> [Cluster; 2] {
     let mut clusters = prepared(count, failover).await;
     for cluster in &mut clusters {
         cluster.launch().await;
     }
-    eventually("begun", async || counts(&clusters[1]).await == [1024, 0]).await;
+    eventually("the slot table is initialized", async || counts(&clusters[1]).await == [1024, 0])
+        .await;
     clusters
 }
 
-/// The same before anybody has started.
+/// Prepares the groups `a` and `b` without starting them.
 async fn prepared(count: usize, failover: Failover) -> [Cluster; 2] {
     let groups: Arc<OnceLock<Vec<Group>>> = Arc::default();
     let prepare = |name: &'static str| {
@@ -31,14 +32,15 @@ async fn prepared(count: usize, failover: Failover) -> [Cluster; 2] {
         Cluster::prepare(count, move |config| {
             config.replication.group = name.to_owned();
             config.replication.failover = failover;
-            config.replication.groups = groups.get().expect("known before anybody starts").clone();
+            config.replication.groups =
+                groups.get().expect("the groups are set before any node starts").clone();
         })
     };
     let clusters = [prepare("a").await, prepare("b").await];
     let group =
         |name: &str, cluster: &Cluster| Group { name: name.to_owned(), members: cluster.members() };
     let all = vec![group("a", &clusters[0]), group("b", &clusters[1])];
-    groups.set(all).expect("it is set once");
+    groups.set(all).expect("the groups are set once");
     clusters
 }
 
@@ -46,27 +48,27 @@ async fn table(cluster: &Cluster) -> Value {
     send(http().get(cluster.url(0, "/v1/slots"))).await.json()
 }
 
-/// How many slots each group has.
+/// Returns the number of slots of each group.
 async fn counts(cluster: &Cluster) -> Vec<u64> {
     let table = table(cluster).await;
     let groups = table["groups"].as_array().expect("groups");
     groups.iter().map(|group| group["count"].as_u64().expect("a count")).collect()
 }
 
-/// The group that has a key.
-async fn slot_of(cluster: &Cluster, key: &str) -> String {
+/// Returns the group that owns `key`.
+async fn owner_of(cluster: &Cluster, key: &str) -> String {
     let slot = send(http().get(cluster.url(0, &format!("/v1/slots?key={key}")))).await.json();
     slot["group"].as_str().expect("a group").to_owned()
 }
 
-async fn move_slots(cluster: &Cluster, request: Value) -> Answer {
+async fn move_slots(cluster: &Cluster, request: Value) -> BufferedResponse {
     send(http().post(cluster.url(0, "/v1/slots/move")).json(&request)).await
 }
 
 async fn settled(cluster: &Cluster, counts: [u64; 2]) {
-    eventually("moved", async || {
-        let is_still = table(cluster).await["moves"].as_array().is_some_and(Vec::is_empty);
-        is_still && self::counts(cluster).await == counts
+    eventually("the migration has finished", async || {
+        let is_idle = table(cluster).await["moves"].as_array().is_some_and(Vec::is_empty);
+        is_idle && self::counts(cluster).await == counts
     })
     .await;
 }
@@ -90,30 +92,30 @@ async fn prefix_delete_covers_all_groups_while_slots_move() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn any_node_answers_for_every_group_and_lists_are_whole() {
+async fn any_node_serves_every_group_and_listings_are_complete() {
     let [a, b] = start(1, Failover::Static).await;
     for i in 0..40 {
         let put = b.put(0, &format!("key/{i:02}"), &i.to_string()).await;
         assert_eq!(put.status, StatusCode::OK, "{put:?}");
     }
     let etag = a.get(0, "key/07").await.header("etag").to_owned();
-    let lives = send(http().put(a.url(0, "/v1/kv/short?ttl_seconds=100")).body("x")).await;
-    assert_eq!(lives.status, StatusCode::OK, "{lives:?}");
+    let with_ttl = send(http().put(a.url(0, "/v1/kv/short?ttl_seconds=100")).body("x")).await;
+    assert_eq!(with_ttl.status, StatusCode::OK, "{with_ttl:?}");
     let moved = move_slots(&a, json!({"rebalance": true})).await;
     assert_eq!(moved.status, StatusCode::OK, "{moved:?}");
     assert_eq!(moved.json()["moves"][0]["count"], 512);
     settled(&b, [512, 512]).await;
 
-    let mut held = [0, 0];
+    let mut key_counts = [0, 0];
     for i in 0..40 {
         let key = format!("key/{i:02}");
-        held[usize::from(slot_of(&a, &key).await == "b")] += 1;
+        key_counts[usize::from(owner_of(&a, &key).await == "b")] += 1;
         for cluster in [&a, &b] {
             let get = cluster.get(0, &key).await;
             assert_eq!(get.text(), i.to_string(), "{get:?}");
         }
     }
-    assert!(held[0] > 0 && held[1] > 0, "{held:?}");
+    assert!(key_counts[0] > 0 && key_counts[1] > 0, "{key_counts:?}");
     for cluster in [&a, &b] {
         let (mut keys, mut start) = (Vec::new(), String::new());
         loop {
@@ -126,23 +128,24 @@ async fn any_node_answers_for_every_group_and_lists_are_whole() {
             let Some(next) = page["next"].as_str() else { break };
             start = format!("&start={next}");
         }
-        let wanted: Vec<_> = (0..40).map(|i| format!("key/{i:02}")).collect();
-        assert_eq!(keys, wanted);
+        let expected: Vec<_> = (0..40).map(|i| format!("key/{i:02}")).collect();
+        assert_eq!(keys, expected);
     }
-    // A version means what it meant, wherever the key is by now.
+    // A version stays valid after its key has migrated.
     let url = b.url(0, "/v1/kv/key/07");
     let other = send(http().put(&url).header("if-match", "\"1:2\"").body("no")).await;
     assert_eq!(other.code(), "precondition-failed");
     let same = send(http().put(&url).header("if-match", &etag).body("yes")).await;
     assert_eq!(same.status, StatusCode::OK, "{same:?}");
-    // So does a place in a group's history, which the other group does not have.
+    // A position belongs to one group's history, and the other group rejects it.
     let digest = async |group: &str| {
         let at = same.header("etag").trim_matches('"');
         send(http().get(a.url(0, &format!("/v1/digest?at={at}&group={group}")))).await
     };
-    let (home, away) = if slot_of(&a, "key/07").await == "a" { ("a", "b") } else { ("b", "a") };
-    assert_eq!(digest(home).await.status, StatusCode::OK);
-    assert_eq!(digest(away).await.status, StatusCode::BAD_REQUEST);
+    let (owner, non_owner) =
+        if owner_of(&a, "key/07").await == "a" { ("a", "b") } else { ("b", "a") };
+    assert_eq!(digest(owner).await.status, StatusCode::OK);
+    assert_eq!(digest(non_owner).await.status, StatusCode::BAD_REQUEST);
     let snapshots = ["a", "b"].map(|group| a.url(0, &format!("/v1/snapshot?group={group}")));
     let mut count = 0;
     for snapshot in snapshots {
@@ -153,7 +156,7 @@ async fn any_node_answers_for_every_group_and_lists_are_whole() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pages_go_on_over_several_groups_whatever_the_keys() {
+async fn pagination_spans_groups_for_binary_keys() {
     let [a, b] = start(1, Failover::Static).await;
     let moved = move_slots(&a, json!({"rebalance": true})).await;
     assert_eq!(moved.status, StatusCode::OK, "{moved:?}");
@@ -162,18 +165,21 @@ async fn pages_go_on_over_several_groups_whatever_the_keys() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_batch_has_one_slot() {
+async fn batch_must_stay_within_one_slot() {
     let [a, b] = start(1, Failover::Static).await;
     let batch = |keys: [&str; 2]| {
         let put = |key: &str| json!({"op": "put", "key": key, "value": "1"});
         let body = json!({"operations": keys.map(put)});
         send(http().post(b.url(0, "/v1/batch")).json(&body))
     };
-    let refused = batch(["foo", "hello"]).await;
-    assert_eq!((refused.status, refused.code()), (StatusCode::BAD_REQUEST, "cross-slot".into()));
-    assert_eq!(refused.json()["slots"], json!({"foo": 918, "hello": 866}));
-    let refused = batch(["%7B7%7D/foo", "hello"]).await;
-    assert!(refused.text().contains("`{7}/foo` is in"), "as people write it: {refused:?}");
+    let rejected = batch(["foo", "hello"]).await;
+    assert_eq!((rejected.status, rejected.code()), (StatusCode::BAD_REQUEST, "cross-slot".into()));
+    assert_eq!(rejected.json()["slots"], json!({"foo": 918, "hello": 866}));
+    let rejected = batch(["%7B7%7D/foo", "hello"]).await;
+    assert!(
+        rejected.text().contains("`{7}/foo` is in"),
+        "the key must be shown decoded: {rejected:?}"
+    );
     let stream = http().get(a.url(0, "/v1/changes?group=b")).send().await.unwrap();
     assert_eq!(stream.headers()["x-accel-buffering"], "no");
     assert_eq!(batch(["{7}/foo", "{7}/hello"]).await.status, StatusCode::OK);
@@ -193,7 +199,7 @@ async fn a_batch_has_one_slot() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn slots_of_a_group_that_lost_everything_begin_anew_in_the_first() {
+async fn slots_of_wiped_group_can_be_adopted_by_first_group() {
     let [a, mut b] = start(1, Failover::Static).await;
     for key in ["hello", "foo"] {
         assert_eq!(a.put(0, key, "1").await.status, StatusCode::OK);
@@ -202,14 +208,14 @@ async fn slots_of_a_group_that_lost_everything_begin_anew_in_the_first() {
     assert_eq!(moved.status, StatusCode::OK, "{moved:?}");
     settled(&a, [1023, 1]).await;
     b.kill(0).await;
-    std::fs::remove_dir_all(b.dir(0)).expect("it is there");
+    std::fs::remove_dir_all(b.dir(0)).expect("the data exists");
     b.run(0).await;
     settled(&a, [1023, 0]).await;
     let lost = send(http().get(a.url(0, "/v1/kv/hello")).header("x-deadline-ms", "900")).await;
     assert!(lost.status.is_server_error(), "{lost:?}");
     eventually("adopted", async || {
         let adopted = move_slots(&a, json!({"adopt": true})).await;
-        // Its own old records go first.
+        // The group must first delete its own stale records of the slot.
         adopted.status == StatusCode::OK || adopted.code() != "conflict"
     })
     .await;
@@ -219,13 +225,13 @@ async fn slots_of_a_group_that_lost_everything_begin_anew_in_the_first() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn what_names_a_group_is_about_that_one() {
+async fn group_parameter_selects_target_group() {
     let [a, b] = start(3, Failover::Manual).await;
     let before = [primary(&a).await, primary(&b).await];
     let demoted = send(http().post(a.url(0, "/v1/replication/demote?group=b"))).await;
     assert_eq!(demoted.status, StatusCode::OK, "{demoted:?}");
     let now = [primary(&a).await, primary(&b).await];
-    assert_eq!(now[0], before[0], "nobody asked for that");
+    assert_eq!(now[0], before[0], "the other group must keep its primary");
     assert_eq!(demoted.json()["node"], format!("replica-{}", now[1] + 1));
     assert_ne!(now[1], before[1]);
     let back = json!({"node": format!("replica-{}", before[1] + 1)});
@@ -233,10 +239,10 @@ async fn what_names_a_group_is_about_that_one() {
     let promoted = send(promote).await;
     assert_eq!((promoted.status, promoted.json()), (StatusCode::OK, back), "{promoted:?}");
     assert_eq!([primary(&a).await, primary(&b).await], before);
-    let nobody = send(http().post(a.url(0, "/v1/replication/demote?group=c"))).await;
-    assert_eq!(nobody.status, StatusCode::BAD_REQUEST, "{nobody:?}");
+    let unknown = send(http().post(a.url(0, "/v1/replication/demote?group=c"))).await;
+    assert_eq!(unknown.status, StatusCode::BAD_REQUEST, "{unknown:?}");
 
-    // No history of ours has an epoch 0.
+    // No history has an epoch 0.
     let lost = send(http().get(a.url(0, "/v1/changes?group=b&from=0:1"))).await;
     assert_eq!(lost.code(), "history-lost");
     let pointer = lost.json()["snapshot"].as_str().expect("a pointer").to_owned();
@@ -246,9 +252,9 @@ async fn what_names_a_group_is_about_that_one() {
 }
 
 #[tokio::test]
-async fn a_group_alone_has_every_slot() {
+async fn single_group_owns_every_slot() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let table = send(http().get(format!("{}/v1/slots?key=hello", node.url))).await.json();
     assert_eq!((&table["slot"], &table["group"]), (&json!(866), &json!("main")));
     let moved =
@@ -256,13 +262,13 @@ async fn a_group_alone_has_every_slot() {
     assert_eq!(send(moved).await.code(), "conflict");
 }
 
-/// Counts a key up: each value only if the one before is there, and reads it back at other nodes.
+/// A client that increments one key with compare-and-swap and reads it back from other nodes.
 struct Counter {
     http: Client,
     key: String,
     urls: Arc<Vec<String>>,
     turn: usize,
-    /// What was answered last.
+    /// The version of the last acknowledged write.
     etag: Option<String>,
     session: String,
     value: u64,
@@ -289,9 +295,10 @@ impl Counter {
                 break put;
             }
             let code = put.code();
-            // Whoever asked a primary that is just replaced does not know, and asks again.
-            let is_unknown = ["indeterminate", "no-leader", "slot-moving", "fenced"];
-            assert!(is_unknown.contains(&&*code), "{}: {put:?}", self.key);
+            // These errors occur during a switchover or migration, and the idempotency key makes a
+            // retry safe.
+            let retryable = ["indeterminate", "no-leader", "slot-moving", "fenced"];
+            assert!(retryable.contains(&&*code), "{}: {put:?}", self.key);
         };
         self.value = next;
         self.etag = Some(put.header("etag").to_owned());
@@ -349,7 +356,10 @@ async fn slots_move_under_load_while_primaries_change() {
         }
         settled(&clusters[1], counts).await;
         let before = rounds.load(Ordering::Relaxed);
-        eventually("going on", async || before + KEYS < rounds.load(Ordering::Relaxed)).await;
+        eventually("the counters make progress", async || {
+            before + KEYS < rounds.load(Ordering::Relaxed)
+        })
+        .await;
     }
     stop.store(true, Ordering::Relaxed);
     for counter in counters {
@@ -362,10 +372,10 @@ async fn slots_move_under_load_while_primaries_change() {
     }
 }
 
-/// The node that takes a group's writes.
+/// Waits for a group's primary and returns its index.
 async fn primary(cluster: &Cluster) -> usize {
     let mut found = None;
-    eventually("led", async || {
+    eventually("there is a primary", async || {
         for node in (0..3).filter(|node| cluster.nodes[*node].is_some()) {
             if cluster.status(node).await["role"] == "primary" {
                 found = Some(node);
@@ -374,14 +384,14 @@ async fn primary(cluster: &Cluster) -> usize {
         found.is_some()
     })
     .await;
-    found.expect("somebody leads")
+    found.expect("there is a primary")
 }
 
-/// Kills a group's primary and has another node take over. Returns the one that was killed.
+/// Kills a group's primary and promotes another node. Returns the index of the killed node.
 async fn lose_primary(cluster: &mut Cluster) -> usize {
     let lost = primary(cluster).await;
     cluster.kill(lost).await;
-    eventually("led by another", async || {
+    eventually("another node is promoted", async || {
         let promote = cluster.url((lost + 1) % 3, "/v1/replication/promote");
         send(http().post(promote)).await.status == StatusCode::OK
             || send(http().post(cluster.url((lost + 2) % 3, "/v1/replication/promote")))
@@ -394,7 +404,7 @@ async fn lose_primary(cluster: &mut Cluster) -> usize {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_move_goes_on_when_the_primaries_of_both_groups_die() {
+async fn migration_continues_after_both_primaries_die() {
     const KEYS: usize = 240;
     let [mut a, mut b] = start(3, Failover::Manual).await;
     let value = |key: usize| format!("{key}/").repeat(4_000);
@@ -422,8 +432,8 @@ async fn a_move_goes_on_when_the_primaries_of_both_groups_die() {
         let get = send(http().get(url)).await;
         assert_eq!((get.status, get.text()), (StatusCode::OK, &*value(key)), "{key}");
     }
-    // What is left behind goes.
-    eventually("swept", async || {
+    // The source group deletes the migrated records.
+    eventually("the migrated records are deleted", async || {
         let groups = table(&b).await["groups"].clone();
         groups[0]["clearing"] == 0 && groups[1]["clearing"] == 0
     })
@@ -436,9 +446,9 @@ async fn a_move_goes_on_when_the_primaries_of_both_groups_die() {
     }
 }
 
-/// It told what it had failed at itself, long after its successor had done it.
+/// A former primary must stop reporting its own failure once its successor has completed the work.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_former_primary_tells_no_old_problem() {
+async fn former_primary_reports_no_stale_problem() {
     let [mut a, mut b] = prepared(3, Failover::Manual).await;
     a.launch().await;
     let problem = async |node| {
@@ -446,14 +456,16 @@ async fn a_former_primary_tells_no_old_problem() {
         table["groups"][0]["problem"].clone()
     };
     let former = primary(&a).await;
-    eventually("it cannot begin without the others", async || problem(former).await.is_string())
+    eventually("the primary reports the missing group", async || problem(former).await.is_string())
         .await;
     let promote = a.url((former + 1) % 3, "/v1/replication/promote");
-    eventually("another leads", async || send(http().post(&promote)).await.status.is_success())
-        .await;
+    eventually("another node is promoted", async || {
+        send(http().post(&promote)).await.status.is_success()
+    })
+    .await;
     b.launch().await;
-    eventually("begun", async || counts(&b).await == [1024, 0]).await;
+    eventually("the slot table is initialized", async || counts(&b).await == [1024, 0]).await;
     for node in 0..3 {
-        eventually("all is well, says everybody", async || problem(node).await.is_null()).await;
+        eventually("the node reports no problem", async || problem(node).await.is_null()).await;
     }
 }

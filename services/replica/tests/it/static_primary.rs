@@ -73,5 +73,5 @@ async fn primary_on_old_copy_rejects_writes_and_rejoins_as_replica() {
         cluster.kill(node).await;
         cluster.run_with(node, role(new_role)).await.unwrap();
     }
-    eventually("caught up", async || cluster.get(0, "a").await.text() == "new").await;
+    eventually("the node has caught up", async || cluster.get(0, "a").await.text() == "new").await;
 }

@@ -1,4 +1,4 @@
-//! What others follow: the change stream, digests, the snapshot.
+//! The change stream, digests, snapshots and the OpenAPI document.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use client::http::EventParser;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::support::{alone, http, send};
+use crate::support::{http, send, start_standalone};
 
 /// Reads events until there are `count`.
 pub(crate) async fn events(url: &str, last: Option<&str>, count: usize) -> Vec<(String, Value)> {
@@ -14,7 +14,7 @@ pub(crate) async fn events(url: &str, last: Option<&str>, count: usize) -> Vec<(
     if let Some(last) = last {
         request = request.header("last-event-id", last);
     }
-    let mut response = request.send().await.expect("an answer");
+    let mut response = request.send().await.expect("a response");
     assert_eq!(response.status(), StatusCode::OK);
     let mut parser = EventParser::default();
     let mut events = Vec::new();
@@ -27,13 +27,13 @@ pub(crate) async fn events(url: &str, last: Option<&str>, count: usize) -> Vec<(
         }
         events
     };
-    tokio::time::timeout(Duration::from_secs(30), read).await.expect("the events come")
+    tokio::time::timeout(Duration::from_secs(30), read).await.expect("the events arrive")
 }
 
 #[tokio::test]
-async fn changes_come_in_order_and_resume_after_any_of_them() {
+async fn changes_arrive_in_order_and_resume_after_any_event() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let kv = |key: &str| format!("{}/v1/kv/{key}", node.url);
     send(http().put(kv("a")).header("content-type", "text/plain").body("1")).await;
     send(http().put(kv("a")).header("idempotency-key", "k").body("2")).await;
@@ -71,17 +71,21 @@ async fn changes_come_in_order_and_resume_after_any_of_them() {
         (&deleted.header("x-session").to_owned(), &json!("delete"))
     );
     let lost = send(http().get(format!("{url}?from=0:1"))).await;
-    assert_eq!(lost.code(), "history-lost", "no epoch 0 ever wrote");
+    assert_eq!(lost.code(), "history-lost", "no history has an epoch 0");
     assert!(lost.text().contains("Load the snapshot"), "{}", lost.text());
     let strong = http().get(format!("{}?consistency=strong", kv("b"))).header("x-session", "0:1");
-    assert_eq!(send(strong).await.code(), "history-lost", "whatever is asked for");
+    assert_eq!(
+        send(strong).await.code(),
+        "history-lost",
+        "the token is checked at every consistency level"
+    );
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_digest_is_that_of_its_position() {
+async fn digest_is_specific_to_its_position() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let put = async |value: &str| {
         let put = send(http().put(format!("{}/v1/kv/a", node.url)).body(value.to_owned())).await;
         put.header("x-session").to_owned()
@@ -92,21 +96,25 @@ async fn a_digest_is_that_of_its_position() {
     assert_eq!(at_first.status, StatusCode::OK, "{at_first:?}");
     let second = put("1").await;
     let at_second = digest(&second).await.json();
-    assert_ne!(at_first.json()["digest"], at_second["digest"], "versions count");
+    assert_ne!(at_first.json()["digest"], at_second["digest"], "the digest covers versions");
     assert_eq!(digest(&first).await.json(), at_first.json());
     assert_eq!(digest("9:2").await.code(), "too-stale");
     node.stop().await;
 
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let digest = async |at: &str| send(http().get(format!("{}/v1/digest?at={at}", node.url))).await;
-    assert_eq!(digest(&first).await.code(), "compacted", "only that of the newest state is kept");
+    assert_eq!(
+        digest(&first).await.code(),
+        "compacted",
+        "only the newest digest survives a restart"
+    );
     node.stop().await;
 }
 
 #[tokio::test]
-async fn a_snapshot_is_whole_and_says_so() {
+async fn snapshot_is_complete_and_ends_with_trailer() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     for i in 0..30 {
         let url = format!("{}/v1/kv/k/{i:02}", node.url);
         assert_eq!(send(http().put(url).body(vec![i; 20_000])).await.status, StatusCode::OK);
@@ -117,7 +125,7 @@ async fn a_snapshot_is_whole_and_says_so() {
         snapshot.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
     let digest = send(http().get(format!("{}/v1/digest", node.url))).await.json();
     assert_eq!((&lines[0]["position"], &lines[0]["digest"]), (&digest["at"], &digest["digest"]));
-    // All keys are users' keys here, so that theirs is the digest of the state.
+    // The state contains only user keys, so the digest of the records equals that of the state.
     let last = json!({"end": true, "count": 30, "records": lines[0]["digest"]});
     assert_eq!(lines.last().unwrap(), &last);
     assert_eq!(lines.len(), 32);
@@ -126,9 +134,9 @@ async fn a_snapshot_is_whole_and_says_so() {
 }
 
 #[tokio::test]
-async fn the_api_describes_itself() {
+async fn openapi_document_and_metrics_are_complete() {
     let dir = tempfile::tempdir().unwrap();
-    let node = alone(dir.path()).await;
+    let node = start_standalone(dir.path()).await;
     let document = send(http().get(format!("{}/openapi.json", node.url))).await.json();
     for path in
         ["/v1/kv/{key}", "/v1/kv", "/v1/batch", "/v1/changes", "/v1/replication", "/v1/digest"]
@@ -139,10 +147,10 @@ async fn the_api_describes_itself() {
         item.as_object().unwrap().iter().map(move |(method, operation)| (path, method, operation))
     });
     for (path, method, operation) in operations {
-        let parameter = |name: &str, place: &str| {
+        let parameter = |name: &str, location: &str| {
             let parameters = operation["parameters"].as_array();
             parameters
-                .is_some_and(|them| them.iter().any(|it| it["name"] == name && it["in"] == place))
+                .is_some_and(|all| all.iter().any(|it| it["name"] == name && it["in"] == location))
         };
         for name in path.split('{').skip(1) {
             let name = name.split('}').next().unwrap();
@@ -157,13 +165,13 @@ async fn the_api_describes_itself() {
             let problem = &operation["responses"][status]["content"]["application/problem+json"];
             assert!(!changes || problem.is_object(), "{method} {path}: {status}");
         }
-        let answered = &operation["responses"]["200"]["headers"];
-        assert!(!writes || answered["x-acked-by"].is_object(), "{method} {path}: {answered}");
+        let headers = &operation["responses"]["200"]["headers"];
+        assert!(!writes || headers["x-acked-by"].is_object(), "{method} {path}: {headers}");
     }
     let text = document.to_string();
     for reference in text.split("\"$ref\":\"#").skip(1) {
         let pointer = reference.split('"').next().unwrap();
-        assert!(document.pointer(pointer).is_some(), "{pointer} is nowhere");
+        assert!(document.pointer(pointer).is_some(), "unresolved reference {pointer}");
     }
     let metrics = send(http().get(format!("{}/metrics", node.url))).await;
     for name in ["replica_index", "replica_epoch", "replica_log_fsyncs_total"] {

@@ -1,4 +1,4 @@
-//! Servers under test, on free ports and in directories of their own.
+//! Test support: standalone nodes on free ports, and an HTTP client.
 
 use std::path::Path;
 
@@ -8,8 +8,8 @@ use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
 use testkit::copy_dir;
 
-/// A node alone, in `dir`.
-pub(crate) async fn alone(dir: &Path) -> Running<Config> {
+/// Starts a standalone node in `dir`.
+pub(crate) async fn start_standalone(dir: &Path) -> Running<Config> {
     chassis::testing::start(config(dir), replica::start).await
 }
 
@@ -25,24 +25,24 @@ pub(crate) fn replace_dir(from: &Path, to: &Path) {
     copy_dir(from, to);
 }
 
-/// Sends, and reads the whole answer.
-pub(crate) async fn send(request: RequestBuilder) -> Answer {
-    let response = request.send().await.expect("the server answers");
-    Answer::read(response).await
+/// Sends a request and reads the complete response.
+pub(crate) async fn send(request: RequestBuilder) -> BufferedResponse {
+    let response = request.send().await.expect("the server responds");
+    BufferedResponse::read(response).await
 }
 
-/// An answer, read whole.
+/// A response with its complete body.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct BufferedResponse {
     pub(crate) status: StatusCode,
     pub(crate) headers: reqwest::header::HeaderMap,
     pub(crate) body: Vec<u8>,
 }
 
-impl Answer {
+impl BufferedResponse {
     async fn read(response: Response) -> Self {
         let (status, headers) = (response.status(), response.headers().clone());
-        let body = response.bytes().await.expect("the body arrives whole").to_vec();
+        let body = response.bytes().await.expect("the body is complete").to_vec();
         Self { status, headers, body }
     }
 
@@ -55,7 +55,7 @@ impl Answer {
         serde_json::from_slice(&self.body).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
-    /// The code of a problem document.
+    /// Validates the problem document and returns its code.
     pub(crate) fn code(&self) -> String {
         assert_eq!(self.header("content-type"), "application/problem+json", "{self:?}");
         let problem = self.json();
