@@ -1,15 +1,15 @@
-//! Bits that flip in the files of a service that does not run.
+//! Corruption injection: bit flips in the files of a stopped service.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The segments of the log in a data directory, the oldest first.
+/// Returns the WAL segments in a data directory, oldest first.
 #[must_use]
 pub fn segments(data_dir: &Path) -> Vec<PathBuf> {
     files(&data_dir.join("wal"), "wal")
 }
 
-/// The snapshots in a data directory.
+/// Returns the snapshot files in a data directory.
 #[must_use]
 pub fn snapshots(data_dir: &Path) -> Vec<PathBuf> {
     files(&data_dir.join("snapshots"), "snapshot")
@@ -24,18 +24,20 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Flips a bit of a byte that means something. `draw` picks the place among so many written bytes;
-/// what follows the last one has never been written, and zeros are mostly padding. Returns the place.
+/// Flips a bit in a non-zero byte of `file`, and returns its offset.
+///
+/// `draw` receives the written length and picks the offset at which to look for such a byte. Zeros
+/// are skipped because they are mostly padding or preallocated space.
 ///
 /// # Panics
 ///
-/// If the file cannot be read or written, or holds nothing.
+/// If the file cannot be read or written, or contains only zeros.
 pub fn flip(file: &Path, draw: impl FnOnce(usize) -> usize) -> usize {
-    let mut bytes = fs::read(file).expect("the file to damage");
-    let written = bytes.iter().rposition(|byte| *byte != 0).expect("something is written") + 1;
+    let mut bytes = fs::read(file).expect("the file is readable");
+    let written = bytes.iter().rposition(|byte| *byte != 0).expect("the file is not empty") + 1;
     let from = draw(written);
     let at = (from..written).find(|at| bytes[*at] != 0).expect("the last byte is not zero");
     bytes[at] ^= 0x10;
-    fs::write(file, bytes).expect("the damaged file");
+    fs::write(file, bytes).expect("the file is writable");
     at
 }

@@ -1,23 +1,23 @@
-//! A file system of its own for one data directory, so that its disk can be full.
+//! Disk-full injection: a small tmpfs for one data directory.
 
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// A mounted file system, until it is dropped.
+/// A tmpfs that is unmounted on drop.
 #[derive(Debug)]
 pub struct Disk {
     mounted_at: PathBuf,
 }
 
 impl Disk {
-    /// A small file system at `at`, of a size such as `size=64m`. `None`, with a reason printed,
-    /// where mounting is not allowed.
+    /// Mounts a tmpfs at `at`, with a size option such as `size=64m`. Prints the reason and returns
+    /// `None` if mounting is not permitted.
     ///
     /// # Panics
     ///
-    /// If the mount point cannot be made.
+    /// If the mount point cannot be created.
     #[must_use]
     pub fn mount(at: &Path, size: &str) -> Option<Self> {
         fs::create_dir_all(at).expect("the mount point");
@@ -25,43 +25,43 @@ impl Disk {
         mount.args(["-t", "tmpfs", "-o", size, "tmpfs"]).arg(at);
         let mounted = mount.output().is_ok_and(|output| output.status.success());
         if !mounted {
-            println!("skipped: cannot mount a tmpfs; this test takes root");
+            println!("skipped: cannot mount a tmpfs; this test requires root");
             return None;
         }
         Some(Self { mounted_at: at.to_owned() })
     }
 
-    /// Something else takes all that is left.
+    /// Fills all free space with a filler file.
     ///
     /// # Panics
     ///
-    /// If there is no room for a file's name either.
+    /// If the filler file cannot be created.
     pub fn fill(&self) {
-        let file = File::options().create(true).append(true).open(self.rest());
-        let mut file = file.expect("a file for the rest");
-        let piece = vec![1; 1 << 16];
-        for piece in [&piece[..], &piece[..1]] {
-            while file.write_all(piece).is_ok() {}
+        let file = File::options().create(true).append(true).open(self.filler());
+        let mut file = file.expect("the filler file is created");
+        let chunk = vec![1; 1 << 16];
+        for chunk in [&chunk[..], &chunk[..1]] {
+            while file.write_all(chunk).is_ok() {}
         }
     }
 
-    /// And gives it back.
+    /// Removes the filler file.
     ///
     /// # Panics
     ///
-    /// If nothing was taken.
+    /// If the disk has not been filled.
     pub fn clear(&self) {
-        fs::remove_file(self.rest()).expect("the file with the rest");
+        fs::remove_file(self.filler()).expect("the filler file exists");
     }
 
-    fn rest(&self) -> PathBuf {
-        self.mounted_at.join("somebody-elses")
+    fn filler(&self) -> PathBuf {
+        self.mounted_at.join("filler")
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        // Lazily: the service may not have ended yet.
+        // Unmount lazily, because the service may still be running.
         let unmounted = Command::new("umount").arg("-l").arg(&self.mounted_at).status();
         assert!(unmounted.is_ok_and(|status| status.success()), "the tmpfs is still mounted");
     }

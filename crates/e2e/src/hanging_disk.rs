@@ -1,4 +1,4 @@
-//! A file system of its own for one data directory, so that its disk can hang.
+//! Disk-stall injection: a file system for one data directory that can be frozen.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -6,7 +6,7 @@ use std::process::Command;
 
 const BYTES: u64 = 512 << 20;
 
-/// A mounted file system, until it is dropped.
+/// A loop-mounted file system that is unmounted on drop.
 #[derive(Debug)]
 pub struct HangingDisk {
     mounted_at: PathBuf,
@@ -14,26 +14,26 @@ pub struct HangingDisk {
 }
 
 impl HangingDisk {
-    /// A small ext4 at `at`, in a file beside it. `None`, with a reason printed, where that is not
+    /// Mounts a small ext4 image at `at`. Prints the reason and returns `None` if that is not
     /// possible.
     ///
     /// # Panics
     ///
-    /// If the mount point cannot be made.
+    /// If the mount point cannot be created.
     #[must_use]
     pub fn mount(at: &Path) -> Option<Self> {
         fs::create_dir_all(at).expect("the mount point");
         let image = at.with_extension("image");
-        let made = File::create(&image).and_then(|file| file.set_len(BYTES));
-        let done = made.is_ok()
+        let created = File::create(&image).and_then(|file| file.set_len(BYTES));
+        let mounted = created.is_ok()
             && run(Command::new("mkfs.ext4").args(["-q", "-F"]).arg(&image))
             && run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(at));
-        if !done {
-            println!("skipped: cannot mount a file; this test takes root and loop devices");
+        if !mounted {
+            println!("skipped: cannot mount a file; this test requires root and loop devices");
             return None;
         }
         let disk = Self { mounted_at: at.to_owned(), image };
-        // Whether it can hang is known before anybody depends on it.
+        // Check that freezing works before a test depends on it.
         if !disk.freeze() {
             println!("skipped: cannot freeze a file system");
             return None;
@@ -42,12 +42,13 @@ impl HangingDisk {
         Some(disk)
     }
 
-    /// From now on every write and every sync waits. Whoever waits cannot be killed.
+    /// Blocks every write and sync until [`Self::thaw`]. A blocked process cannot be killed.
+    /// Returns `false` if freezing fails.
     pub fn freeze(&self) -> bool {
         run(Command::new("fsfreeze").arg("-f").arg(&self.mounted_at))
     }
 
-    /// And goes on.
+    /// Lets blocked writes and syncs continue.
     pub fn thaw(&self) {
         run(Command::new("fsfreeze").arg("-u").arg(&self.mounted_at));
     }
@@ -56,7 +57,7 @@ impl HangingDisk {
 impl Drop for HangingDisk {
     fn drop(&mut self) {
         self.thaw();
-        // Lazily: the service may not have ended yet.
+        // Unmount lazily, because the service may still be running.
         run(Command::new("umount").arg("-l").arg(&self.mounted_at));
         let _ = fs::remove_file(&self.image);
     }

@@ -1,12 +1,14 @@
-//! Tests only: real processes, real faults.
+//! End-to-end and fault-injection tests of the real service binaries.
 //!
-//! `tests/e2e/` starts the binaries that lie beside the test's own, each with a directory and ports
-//! of its own, kills and stops them, and looks at what is left. `tests/faults/` puts a cluster of
-//! coordinators under load and faults at once, and judges what its clients were told. Both know
-//! the services only from outside: by their HTTP interface, their files and their exit.
+//! `tests/e2e/` starts the binaries from the test's own build directory, each with its own ports
+//! and data directory, stops or kills them, and checks the result. `tests/faults/` runs
+//! Jepsen-style tests: a cluster under load and faults, followed by a history check. Both treat the
+//! services as black boxes and use only their HTTP APIs, files and exit codes.
 //!
-//! Order in `e2e`: `node` (one process), `load` (writers that remember what was acknowledged), then
-//! a file per property. In `faults`: see its `main.rs`. What both need is here.
+//! This library holds the disk faults that both share:
+//! - `damage`: bit flips in WAL segments and snapshots.
+//! - `disk`: a small tmpfs that can be filled.
+//! - `hanging_disk`: a file system that can be frozen.
 
 mod damage;
 mod disk;

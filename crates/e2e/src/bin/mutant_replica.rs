@@ -1,11 +1,11 @@
-//! `quartet-replica` with the bug that the variable `BUG` names, to see that the tests of real processes
-//! would notice: `scripts/mutants` runs them.
+//! `quartet-replica` with the injected bug named by the environment variable `BUG`.
+//! `scripts/mutants` uses it to verify that the fault tests detect such bugs.
 
 use std::process::ExitCode;
 
 use replication::mutants::{Mutant, plant_everywhere};
 
-#[expect(clippy::disallowed_methods, reason = "which bug it has is no setting")]
+#[expect(clippy::disallowed_methods, reason = "the injected bug is not a service setting")]
 fn main() -> ExitCode {
     let name = std::env::var("BUG").unwrap_or_default();
     let bugs = [Mutant::AnswersAlone, Mutant::LeadsAlone];

@@ -1,4 +1,5 @@
-//! Whatever is sent: a 4xx that says what to do, soon; never a 5xx, a hang or an end.
+//! Invalid input to every service gets a prompt 4xx with an explanation, never a 5xx, a hang or a
+//! crash.
 
 use std::time::Duration;
 
@@ -8,9 +9,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-use crate::node::{Node, PATIENCE, ok};
+use crate::node::{Node, REQUEST_TIMEOUT, ok};
 
-/// Bodies that no JSON endpoint takes.
+/// Bodies that every JSON endpoint must reject.
 fn bodies() -> Vec<(&'static str, Vec<u8>)> {
     vec![
         ("an open brace", b"{".to_vec()),
@@ -24,7 +25,7 @@ fn bodies() -> Vec<(&'static str, Vec<u8>)> {
     ]
 }
 
-/// Status and code of a refusal.
+/// The expected status and problem code.
 type Expected = (u16, &'static str);
 
 const NOT_JSON: Expected = (400, "invalid-json");
@@ -35,7 +36,7 @@ const NO_KEY: Expected = (404, "key-not-found");
 const NO_LEASE: Expected = (404, "lease-not-found");
 const NO_TOPIC: Expected = (404, "topic-not-found");
 const NO_PARTITION: Expected = (404, "partition-not-found");
-const NO_READER: Expected = (404, "subscription-not-found");
+const NO_SUBSCRIPTION: Expected = (404, "subscription-not-found");
 const NO_QUEUE: Expected = (404, "queue-not-found");
 const NO_ROUTE: Expected = (404, "route-not-found");
 const NO_CALL: Expected = (404, "method-not-found");
@@ -62,21 +63,21 @@ const JSON_ENDPOINTS: &[(&str, &str, &str)] = &[
 ];
 
 #[tokio::test(flavor = "multi_thread")]
-async fn malformed_bodies_are_refused_with_what_to_do() {
-    let nodes = all().await;
-    let mut wrong = Vec::new();
+async fn malformed_bodies_are_rejected_with_problem() {
+    let nodes = start_all().await;
+    let mut failures = Vec::new();
     for &(service, method, path) in JSON_ENDPOINTS {
-        for (what, body) in bodies() {
+        for (case, body) in bodies() {
             let request = node(&nodes, service)
                 .client()
                 .request(Method::try_from(method).unwrap(), node(&nodes, service).url(path))
                 .header("content-type", "application/json")
                 .body(body);
-            let what = format!("{service} {method} {path}: {what}");
-            check(&mut wrong, &what, request, NOT_JSON).await;
+            let case = format!("{service} {method} {path}: {case}");
+            check(&mut failures, &case, request, NOT_JSON).await;
         }
     }
-    verdict(&nodes, wrong).await;
+    assert_no_failures(&nodes, failures).await;
 }
 
 /// Wrong types, unknown and over-long names, bad numbers.
@@ -90,7 +91,7 @@ fn requests() -> Vec<(&'static str, &'static str, String, Value, Expected)> {
         ("coordinator", "PUT", format!("/v1/kv/{long}"), json!("v"), INVALID),
         ("coordinator", "GET", "/v1/kv/a?consistency=maybe".into(), null.clone(), INVALID),
         ("coordinator", "GET", "/v1/kv/a?revision=-1".into(), null.clone(), INVALID),
-        ("coordinator", "GET", "/v1/kv/nobody-wrote-this".into(), null.clone(), NO_KEY),
+        ("coordinator", "GET", "/v1/kv/missing".into(), null.clone(), NO_KEY),
         ("coordinator", "GET", "/v1/kv?limit=many".into(), null.clone(), INVALID),
         ("coordinator", "PUT", "/v1/kv/a?lease=99999999".into(), json!("v"), NO_LEASE),
         ("coordinator", "POST", "/v1/leases".into(), json!({ "ttl_seconds": -5 }), NOT_JSON),
@@ -121,12 +122,18 @@ fn requests() -> Vec<(&'static str, &'static str, String, Value, Expected)> {
         ),
         ("broker", "PUT", "/v1/queues/q2".into(), json!({ "max_priority": 1000 }), NOT_JSON),
         ("broker", "PUT", "/v1/queues/q2".into(), json!({ "ack_deadline_seconds": -1 }), INVALID),
-        ("broker", "POST", "/v1/topics/t/subscriptions/nobody/pull".into(), json!({}), NO_READER),
+        (
+            "broker",
+            "POST",
+            "/v1/topics/t/subscriptions/missing/pull".into(),
+            json!({}),
+            NO_SUBSCRIPTION,
+        ),
         ("broker", "DELETE", "/v1/topics".into(), null.clone(), NO_METHOD),
         ("replica", "GET", format!("/v1/kv/{long}"), null.clone(), INVALID),
         ("replica", "PUT", "/v1/kv/a?ack=perhaps".into(), json!("v"), INVALID),
         ("replica", "PUT", "/v1/kv/a?ttl_seconds=-1".into(), json!("v"), INVALID),
-        ("replica", "GET", "/v1/kv/nobody-wrote-this".into(), null.clone(), NO_KEY),
+        ("replica", "GET", "/v1/kv/missing".into(), null.clone(), NO_KEY),
         ("replica", "GET", "/v1/kv/a?consistency=sometimes".into(), null.clone(), INVALID),
         ("replica", "GET", "/v1/digest?at=7".into(), null.clone(), INVALID),
         (
@@ -146,25 +153,25 @@ fn requests() -> Vec<(&'static str, &'static str, String, Value, Expected)> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn wrong_values_are_refused_with_what_to_do() {
-    let nodes = all().await;
-    let mut wrong = Vec::new();
+async fn invalid_values_are_rejected_with_problem() {
+    let nodes = start_all().await;
+    let mut failures = Vec::new();
     for (service, method, path, body, expected) in requests() {
         let request = node(&nodes, service)
             .client()
             .request(Method::try_from(method).unwrap(), node(&nodes, service).url(&path));
         let request = if body.is_null() { request } else { request.json(&body) };
         let shown: String = format!("{service} {method} {path} {body}").chars().take(120).collect();
-        check(&mut wrong, &shown, request, expected).await;
+        check(&mut failures, &shown, request, expected).await;
     }
-    verdict(&nodes, wrong).await;
+    assert_no_failures(&nodes, failures).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bodies_beyond_the_limit_are_refused() {
-    let nodes = all().await;
+async fn oversized_bodies_are_rejected() {
+    let nodes = start_all().await;
     let huge = vec![b'x'; 9 * 1024 * 1024];
-    let mut wrong = Vec::new();
+    let mut failures = Vec::new();
     for (service, method, path) in [
         ("coordinator", "PUT", "/v1/kv/a"),
         ("broker", "POST", "/v1/topics/t/messages"),
@@ -176,22 +183,22 @@ async fn bodies_beyond_the_limit_are_refused() {
             .client()
             .request(Method::try_from(method).unwrap(), node(&nodes, service).url(path))
             .body(huge.clone());
-        match timeout(PATIENCE, request.send()).await {
-            Ok(Ok(answer)) if answer.status() == 413 => (),
-            Ok(Ok(answer)) => wrong.push(format!("{service} {path}: {}", answer.status())),
-            // The server may close while megabytes are still coming.
+        match timeout(REQUEST_TIMEOUT, request.send()).await {
+            Ok(Ok(response)) if response.status() == 413 => (),
+            Ok(Ok(response)) => failures.push(format!("{service} {path}: {}", response.status())),
+            // The server may close the connection while the client is still sending.
             Ok(Err(error)) if error.is_request() || error.is_body() => (),
-            Ok(Err(error)) => wrong.push(format!("{service} {path}: {error}")),
-            Err(_) => wrong.push(format!("{service} {path}: no answer")),
+            Ok(Err(error)) => failures.push(format!("{service} {path}: {error}")),
+            Err(_) => failures.push(format!("{service} {path}: no response")),
         }
     }
-    verdict(&nodes, wrong).await;
+    assert_no_failures(&nodes, failures).await;
 }
 
-/// Not HTTP at all: the connection ends, the service does not.
+/// Non-HTTP input closes the connection and does not affect the service.
 #[tokio::test(flavor = "multi_thread")]
-async fn random_bytes_end_the_connection_only() {
-    let nodes = all().await;
+async fn random_bytes_close_only_their_connection() {
+    let nodes = start_all().await;
     // xorshift: the same bytes in every run.
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = move || {
@@ -206,20 +213,20 @@ async fn random_bytes_end_the_connection_only() {
             let mut stream = TcpStream::connect(("127.0.0.1", node.port())).await.unwrap();
             let _ = stream.write_all(&garbage).await;
             let _ = stream.shutdown().await;
-            let mut answer = Vec::new();
-            let read = timeout(PATIENCE, stream.read_to_end(&mut answer)).await;
+            let mut response = Vec::new();
+            let read = timeout(REQUEST_TIMEOUT, stream.read_to_end(&mut response)).await;
             assert!(read.is_ok(), "{} keeps the connection open", node.service());
-            let answer = String::from_utf8_lossy(&answer);
-            assert!(!answer.starts_with("HTTP/1.1 5"), "{} {answer}", node.service());
+            let response = String::from_utf8_lossy(&response);
+            assert!(!response.starts_with("HTTP/1.1 5"), "{} {response}", node.service());
         }
     }
-    verdict(&nodes, Vec::new()).await;
+    assert_no_failures(&nodes, Vec::new()).await;
 }
 
-/// Keys are bytes; what a path can carry comes back as it was.
+/// Keys are byte strings: any key that a path can encode must round-trip.
 #[tokio::test(flavor = "multi_thread")]
-async fn binary_keys_and_empty_values_are_taken() {
-    let nodes = all().await;
+async fn binary_keys_and_empty_values_are_accepted() {
+    let nodes = start_all().await;
     for service in ["coordinator", "replica"] {
         let node = node(&nodes, service);
         for key in ["%00%ff%fe", "a%2Fb", "%F0%9F%A6%80", "with%20space"] {
@@ -234,8 +241,8 @@ async fn binary_keys_and_empty_values_are_taken() {
     }
 }
 
-/// One of each, alone, with a topic, a subscription and a queue.
-async fn all() -> Vec<Node> {
+/// Starts one standalone node of each service, and creates a topic, a subscription and a queue.
+async fn start_all() -> Vec<Node> {
     let mut nodes = Vec::new();
     for service in ["coordinator", "broker", "replica", "gateway"] {
         nodes.push(Node::start(service).await);
@@ -248,37 +255,37 @@ async fn all() -> Vec<Node> {
 }
 
 fn node<'a>(nodes: &'a [Node], service: &str) -> &'a Node {
-    nodes.iter().find(|node| node.service() == service).expect("one of each")
+    nodes.iter().find(|node| node.service() == service).expect("every service has a node")
 }
 
-/// This refusal, as a problem document, or a line in `wrong`.
+/// Sends `request` and appends to `failures` unless the response is the expected problem.
 async fn check(
-    wrong: &mut Vec<String>,
-    what: &str,
+    failures: &mut Vec<String>,
+    case: &str,
     request: reqwest::RequestBuilder,
     expected: Expected,
 ) {
-    // A server that refuses a body without reading it closes the connection: no other request may
-    // wait on it.
+    // A server that rejects a body without reading it closes the connection, so do not reuse
+    // connections.
     let request = request.header("connection", "close");
     match request.timeout(Duration::from_secs(10)).send().await {
-        Err(error) => wrong.push(format!("{what}: {error:?}")),
-        Ok(answer) => {
-            let status = answer.status();
-            if let Err(why) = problem(answer, expected).await {
-                wrong.push(format!("{what}: {status}, {why}"));
+        Err(error) => failures.push(format!("{case}: {error:?}")),
+        Ok(response) => {
+            let status = response.status();
+            if let Err(reason) = problem(response, expected).await {
+                failures.push(format!("{case}: {status}, {reason}"));
             }
         }
     }
 }
 
-async fn problem(answer: Response, expected: Expected) -> Result<(), String> {
-    let status = answer.status();
-    let kind = answer.headers().get("content-type").cloned();
-    let traced = answer.headers().contains_key("x-trace-id");
-    let text = answer.text().await.map_err(|error| error.to_string())?;
+async fn problem(response: Response, expected: Expected) -> Result<(), String> {
+    let status = response.status();
+    let kind = response.headers().get("content-type").cloned();
+    let traced = response.headers().contains_key("x-trace-id");
+    let text = response.text().await.map_err(|error| error.to_string())?;
     let body: Value = serde_json::from_str(&text).unwrap_or_default();
-    // A call answers in its own shape, with the same parts.
+    // RPC errors have their own format with the same information.
     let rpc = body["status"] == "error" && body["error"].is_string();
     let document = kind.is_some_and(|kind| kind == "application/problem+json")
         && body["code"].is_string()
@@ -293,11 +300,11 @@ async fn problem(answer: Response, expected: Expected) -> Result<(), String> {
     if rpc || document { Ok(()) } else { Err(format!("not a problem document: {text}")) }
 }
 
-/// Everybody is still well, and nothing was wrong.
-async fn verdict(nodes: &[Node], wrong: Vec<String>) {
+/// Asserts that every node is still alive and that no check has failed.
+async fn assert_no_failures(nodes: &[Node], failures: Vec<String>) {
     for node in nodes {
         ok(node.get("/livez")).await;
         assert!(!node.log().contains("panicked"), "{}\n{}", node.service(), node.log());
     }
-    assert!(wrong.is_empty(), "{} wrong:\n{}", wrong.len(), wrong.join("\n"));
+    assert!(failures.is_empty(), "{} failures:\n{}", failures.len(), failures.join("\n"));
 }

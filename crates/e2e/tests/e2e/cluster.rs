@@ -1,4 +1,4 @@
-//! Three coordinators as one store: any of them takes reads and writes, any of them may die.
+//! A cluster of three coordinators: any member serves reads and writes, and any member may crash.
 
 use std::fs;
 
@@ -6,10 +6,10 @@ use serde_json::Value;
 use testkit::eventually;
 use tokio::task::JoinSet;
 
-use crate::node::{Node, PATIENCE, leader_name, ok, trio};
+use crate::node::{Node, REQUEST_TIMEOUT, leader_name, ok, trio};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_member_takes_writes_and_reads_what_others_wrote() {
+async fn every_member_accepts_writes_and_reads_writes_of_others() {
     let nodes = trio().await;
     for (number, node) in nodes.iter().enumerate() {
         ok(node.put(&format!("/v1/kv/color-{number}")).body(format!("{number}"))).await;
@@ -18,7 +18,7 @@ async fn every_member_takes_writes_and_reads_what_others_wrote() {
             assert_eq!(value.as_deref(), Some(number.to_string().as_str()), "{}", reader.name());
         }
     }
-    eventually("one of three leads", || async {
+    eventually("there is exactly one leader", || async {
         let cluster: Value = ok(nodes[0].get("/v1/cluster")).await.json().await.unwrap();
         let members = cluster["members"].as_array().unwrap();
         let leaders = members.iter().filter(|member| member["role"] == "leader").count();
@@ -28,17 +28,17 @@ async fn every_member_takes_writes_and_reads_what_others_wrote() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_cluster_survives_any_member_and_the_member_comes_back() {
+async fn cluster_survives_leader_crash_and_member_rejoins() {
     let mut nodes = trio().await;
     for round in 0..3 {
         let leader = leader(&nodes).await;
         ok(nodes[0].put(&format!("/v1/kv/before-{round}")).body("kept")).await;
         nodes[leader].kill().await;
         let other = (leader + 1) % 3;
-        // While nobody leads, a refusal says that nothing was done.
-        eventually("a successor takes writes", || {
+        // Writes are rejected until a new leader is elected.
+        eventually("a new leader accepts writes", || {
             let put = nodes[other].put(&format!("/v1/kv/after-{round}")).body("kept");
-            async { put.send().await.is_ok_and(|answer| answer.status().is_success()) }
+            async { put.send().await.is_ok_and(|response| response.status().is_success()) }
         })
         .await;
         nodes[leader].restart().await;
@@ -54,17 +54,20 @@ async fn the_cluster_survives_any_member_and_the_member_comes_back() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_minority_refuses_instead_of_guessing() {
+async fn minority_rejects_writes_and_linearizable_reads() {
     let mut nodes = trio().await;
     ok(nodes[0].put("/v1/kv/color").body("blue")).await;
-    // Whoever waits as with an etcd waits until it leaves, but not where nobody can tell it more.
+    // An etcd lock request has no timeout, but must fail once its node has lost the quorum.
     ok(nodes[0].post("/v3/lock/lock").body(r#"{"name":"bA=="}"#)).await;
     ok(nodes[0].post("/v3/lease/grant").body(r#"{"TTL":"600","ID":"9"}"#)).await;
     let waiting = nodes[0].post("/v3/lock/lock").body(r#"{"name":"bA==","lease":"9"}"#);
     let mut waits = JoinSet::new();
     waits.spawn(waiting.send());
-    let line = async || ok(nodes[0].get("/v1/locks/l")).await.text().await.unwrap();
-    eventually("it waits", || async { line().await.contains(r#""lease":"9""#) }).await;
+    let lock_state = async || ok(nodes[0].get("/v1/locks/l")).await.text().await.unwrap();
+    eventually("the lock request is queued", || async {
+        lock_state().await.contains(r#""lease":"9""#)
+    })
+    .await;
     nodes[1].kill().await;
     nodes[2].kill().await;
     let put = nodes[0].put("/v1/kv/color").body("red").send().await.unwrap();
@@ -75,31 +78,31 @@ async fn a_minority_refuses_instead_of_guessing() {
     assert_eq!(stale.text().await.unwrap(), "blue");
     assert_eq!(nodes[0].get("/livez").send().await.unwrap().status(), 200);
     assert_eq!(nodes[0].get("/readyz").send().await.unwrap().status(), 503);
-    let told = tokio::time::timeout(PATIENCE, waits.join_next()).await;
-    let told = told.expect("it is told in time").unwrap().unwrap().unwrap();
-    assert_eq!(told.status(), 503);
-    assert!(told.text().await.unwrap().contains("etcdserver: no leader"));
+    let result = tokio::time::timeout(REQUEST_TIMEOUT, waits.join_next()).await;
+    let result = result.expect("the lock request fails in time").unwrap().unwrap().unwrap();
+    assert_eq!(result.status(), 503);
+    assert!(result.text().await.unwrap().contains("etcdserver: no leader"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_member_whose_data_is_gone_is_not_let_in_as_if_nothing_had_happened() {
+async fn wiped_member_cannot_rejoin_under_old_identity() {
     let mut nodes = trio().await;
     ok(nodes[0].put("/v1/kv/color").body("blue")).await;
     nodes[2].kill().await;
     fs::remove_dir_all(nodes[2].data_dir()).unwrap();
     nodes[2].spawn();
-    let ended = nodes[2].ended_or_started().await;
-    assert!(ended.is_ok_and(|status| !status.success()), "it ends with an error");
+    let exit = nodes[2].exited_or_started().await;
+    assert!(exit.is_ok_and(|status| !status.success()), "the node must exit with an error");
     assert!(nodes[2].log().contains("remove the member from the cluster"), "{}", nodes[2].log());
 }
 
 async fn read(node: &Node, key: &str) -> Option<String> {
-    let answer = ok(node.get(&format!("/v1/kv/{key}"))).await;
-    answer.text().await.ok()
+    let response = ok(node.get(&format!("/v1/kv/{key}"))).await;
+    response.text().await.ok()
 }
 
-/// Where in the list the leader stands.
+/// Returns the index of the leader in `nodes`.
 async fn leader(nodes: &[Node]) -> usize {
     let name = leader_name(&nodes[0]).await;
-    nodes.iter().position(|node| node.name() == name).expect("it is one of them")
+    nodes.iter().position(|node| node.name() == name).expect("the leader is a member")
 }

@@ -1,4 +1,4 @@
-//! The files under `deploy/` are what the services take.
+//! The configuration files under `deploy/` match the services' settings.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -9,7 +9,7 @@ fn deploy(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../../deploy").join(path)
 }
 
-/// The effective settings, one `key = value  # origin` a line.
+/// Returns each effective setting (`key = value`) with its origin.
 fn settings(service: &str, file: Option<PathBuf>) -> Vec<(String, String)> {
     let mut command = Command::new(binary(&format!("quartet-{service}")));
     command.arg("check-config").env_clear();
@@ -17,8 +17,8 @@ fn settings(service: &str, file: Option<PathBuf>) -> Vec<(String, String)> {
         command.arg("--config").arg(file);
     }
     let checked = command.output().unwrap();
-    let said = String::from_utf8_lossy(&checked.stderr);
-    assert!(checked.status.success(), "{service}: {said}");
+    let stderr = String::from_utf8_lossy(&checked.stderr);
+    assert!(checked.status.success(), "{service}: {stderr}");
     let lines = String::from_utf8(checked.stdout).unwrap();
     let setting = |line: &str| {
         let (setting, origin) = line.rsplit_once(" # ").expect("an origin");
@@ -28,13 +28,13 @@ fn settings(service: &str, file: Option<PathBuf>) -> Vec<(String, String)> {
 }
 
 #[test]
-fn the_default_files_name_every_setting_with_its_default() {
+fn default_files_list_every_setting_with_its_default() {
     for service in ["coordinator", "broker", "replica", "gateway"] {
         let defaults = settings(service, None);
         let file = settings(service, Some(deploy(&format!("config/{service}.toml"))));
         for ((default, _), (of_file, origin)) in defaults.iter().zip(&file) {
             assert_eq!(of_file, default, "{service}");
-            // An empty table cannot be written down.
+            // The file cannot express an empty table.
             let empty = default.ends_with("{  }") || default.starts_with("# ");
             assert!(empty || origin != "default", "{service}.toml does not have: {default}");
         }
@@ -43,7 +43,7 @@ fn the_default_files_name_every_setting_with_its_default() {
 }
 
 #[test]
-fn a_typo_is_an_error_that_names_the_key_it_meant() {
+fn misspelled_key_error_suggests_correct_key() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("typo.toml");
     std::fs::write(&path, "data_dri = \"x\"\n").unwrap();
@@ -53,8 +53,8 @@ fn a_typo_is_an_error_that_names_the_key_it_meant() {
             .arg(&path)
             .output()
             .unwrap();
-        let said = String::from_utf8_lossy(&checked.stderr).into_owned();
+        let stderr = String::from_utf8_lossy(&checked.stderr).into_owned();
         assert!(!checked.status.success(), "{service}");
-        assert!(said.contains("data_dir"), "{service}: {said}");
+        assert!(stderr.contains("data_dir"), "{service}: {stderr}");
     }
 }

@@ -1,4 +1,4 @@
-//! A damaged log is reported by file and offset, and nothing of it is skipped or served.
+//! WAL corruption is reported with file and offset, and corrupt data is neither skipped nor served.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -10,17 +10,17 @@ use crate::node::{Node, ok};
 
 const WRITES: u32 = 50;
 const VALUE: &str = "a value of some length";
-/// What the log writes in units of, and what ends each batch.
+/// The WAL's write unit and the size of a batch trailer, in bytes.
 const SECTOR: usize = 512;
 const TRAILER: usize = 32;
 
 #[tokio::test]
-async fn a_damaged_log_of_the_coordinator_is_reported() {
+async fn corrupt_coordinator_log_is_reported() {
     check(with_keys("coordinator").await).await;
 }
 
 #[tokio::test]
-async fn a_damaged_log_of_the_broker_is_reported() {
+async fn corrupt_broker_log_is_reported() {
     let broker = Node::start("broker").await;
     ok(broker.put("/v1/topics/t").json(&json!({}))).await;
     for number in 0..WRITES {
@@ -30,16 +30,16 @@ async fn a_damaged_log_of_the_broker_is_reported() {
 }
 
 #[tokio::test]
-async fn a_damaged_log_of_the_replica_is_reported() {
+async fn corrupt_replica_log_is_reported() {
     check(with_keys("replica").await).await;
 }
 
-/// A log at rest has an empty batch behind the last one that says something: so damage there does
-/// not look like a write that was cut short.
+/// An idle WAL appends an empty batch after the last real one, so that corruption there can be
+/// distinguished from a torn write.
 #[tokio::test]
-async fn damage_in_the_last_acknowledged_write_is_not_taken_for_a_torn_one() {
+async fn corrupt_last_acknowledged_write_is_not_mistaken_for_torn_write() {
     let mut coordinator = with_keys("coordinator").await;
-    let file = newest_file(&coordinator.data_dir());
+    let file = largest_log_file(&coordinator.data_dir());
     eventually("the last batch is followed by an empty one", || {
         let bytes = fs::read(&file).unwrap();
         let trailer = written(&bytes) - TRAILER;
@@ -55,15 +55,15 @@ async fn damage_in_the_last_acknowledged_write_is_not_taken_for_a_torn_one() {
     let at = written(&bytes) - SECTOR - 1;
     bytes[at] ^= 0x10;
     fs::write(&file, bytes).unwrap();
-    reported(&mut coordinator, &file).await;
+    assert_reported(&mut coordinator, &file).await;
 }
 
-/// Bytes that mean nothing cost nothing, and are reported all the same.
+/// Corrupt padding loses no data, but is still reported.
 #[tokio::test]
 async fn flipped_padding_is_logged_and_everything_served() {
     let mut coordinator = with_keys("coordinator").await;
     coordinator.kill().await;
-    let file = newest_file(&coordinator.data_dir());
+    let file = largest_log_file(&coordinator.data_dir());
     let mut bytes = fs::read(&file).unwrap();
     let end = written(&bytes);
     let padding = (end / 2..end).find(|&at| bytes[at..at + 64] == [0; 64]).expect("some padding");
@@ -73,7 +73,7 @@ async fn flipped_padding_is_logged_and_everything_served() {
     fs::write(&file, bytes).unwrap();
     coordinator.restart().await;
     let name = file.file_name().unwrap().to_str().unwrap();
-    eventually("the damage is logged", || async {
+    eventually("the corruption is logged", || async {
         let log = coordinator.log();
         log.contains("log is corrupt") && log.contains(name)
     })
@@ -94,47 +94,47 @@ async fn with_keys(service: &'static str) -> Node {
 
 /// Kills the node, flips a bit in the middle of what it has written, and starts it again.
 async fn check(mut node: Node) {
-    // No goodbye: nothing of the log may be made superfluous by a snapshot.
+    // No graceful shutdown: its snapshot would make the log unnecessary.
     node.kill().await;
-    let file = damage(&node.data_dir());
-    reported(&mut node, &file).await;
+    let file = corrupt(&node.data_dir());
+    assert_reported(&mut node, &file).await;
 }
 
-/// The next start names the file and the offset, and serves nothing of it.
-async fn reported(node: &mut Node, file: &Path) {
+/// Asserts that the next start reports the file and the offset, and does not serve.
+async fn assert_reported(node: &mut Node, file: &Path) {
     node.spawn();
     let name = file.file_name().and_then(|name| name.to_str()).expect("segments have plain names");
-    let said = match node.ended_or_started().await {
+    let report = match node.exited_or_started().await {
         Ok(status) => {
-            assert!(!status.success(), "it ended as if nothing had happened");
+            assert!(!status.success(), "the node exited successfully despite the corruption");
             node.log()
         }
-        // Alive, so that an operator can look; not ready, so that nobody is served.
-        Err((status, said)) => {
-            assert_eq!(status, 503, "{}: {said}", node.service());
-            said + &node.log()
+        // The node stays alive for diagnosis, but is not ready and so gets no traffic.
+        Err((status, report)) => {
+            assert_eq!(status, 503, "{}: {report}", node.service());
+            report + &node.log()
         }
     };
-    let line = said.lines().find(|line| line.contains(name));
-    let line = line.unwrap_or_else(|| panic!("nothing names {name}: {said}"));
+    let line = report.lines().find(|line| line.contains(name));
+    let line = line.unwrap_or_else(|| panic!("nothing names {name}: {report}"));
     let after = line.split(name).nth(1).unwrap_or_default();
     assert!(after.contains(|c: char| c.is_ascii_digit()), "no offset: {line}");
 }
 
 /// Flips a bit in the middle of the written part of the log.
-fn damage(directory: &Path) -> PathBuf {
-    let file = newest_file(directory);
+fn corrupt(directory: &Path) -> PathBuf {
+    let file = largest_log_file(directory);
     let mut bytes = fs::read(&file).unwrap();
     let written = written(&bytes);
-    // Frames are padded with zeros, which mean nothing.
+    // Skip the zeros that pad frames.
     let at = (written / 2..written).find(|&at| bytes[at] != 0).expect("the last byte is not zero");
     bytes[at] ^= 0x10;
     fs::write(&file, bytes).unwrap();
     file
 }
 
-/// The file of the log with the most in it.
-fn newest_file(directory: &Path) -> PathBuf {
+/// Returns the log file with the most written bytes.
+fn largest_log_file(directory: &Path) -> PathBuf {
     let mut files = Vec::new();
     collect(directory, &mut files);
     let files = files.into_iter().filter(|file| {
@@ -155,7 +155,7 @@ fn collect(directory: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// Segments are preallocated: what follows the last byte that is not zero has never been written.
+/// Returns the written length of a segment. Segments are preallocated with zeros.
 fn written(bytes: &[u8]) -> usize {
     bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }

@@ -1,4 +1,4 @@
-//! SIGKILL in the middle of the load: what was acknowledged is there afterwards.
+//! Durability: every acknowledged write survives SIGKILL under load.
 
 use std::collections::BTreeSet;
 
@@ -13,12 +13,12 @@ const ROUNDS: usize = 3;
 const LOAD: u64 = 150;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_coordinator_keeps_every_acknowledged_key() {
+async fn coordinator_keeps_every_acknowledged_key() {
     keeps_every_key("coordinator", "linearizable").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_primary_keeps_every_acknowledged_key() {
+async fn replica_primary_keeps_every_acknowledged_key() {
     keeps_every_key("replica", "strong").await;
 }
 
@@ -30,13 +30,13 @@ async fn keeps_every_key(service: &'static str, consistency: &str) {
     .await;
     for number in &acknowledged {
         let path = format!("/v1/kv/crash/{number:08}?consistency={consistency}");
-        let answer = ok(node.get(&path)).await;
-        assert_eq!(answer.text().await.unwrap(), format!("value {number}"));
+        let response = ok(node.get(&path)).await;
+        assert_eq!(response.text().await.unwrap(), format!("value {number}"));
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_topic_keeps_every_acknowledged_message() {
+async fn topic_keeps_every_acknowledged_message() {
     let mut broker = Node::start("broker").await;
     ok(broker.put("/v1/topics/crash").json(&json!({ "partitions": 2 }))).await;
     let acknowledged = kill_under_load(&mut broker, |client, url, number| {
@@ -61,7 +61,7 @@ async fn a_topic_keeps_every_acknowledged_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_queue_delivers_every_acknowledged_message() {
+async fn queue_delivers_every_acknowledged_message() {
     let mut broker = Node::start("broker").await;
     ok(broker.put("/v1/queues/crash").json(&json!({}))).await;
     let acknowledged = kill_under_load(&mut broker, |client, url, number| {
@@ -71,9 +71,9 @@ async fn a_queue_delivers_every_acknowledged_message() {
 
     let mut received = BTreeSet::new();
     loop {
-        let take = broker.post("/v1/queues/crash/receive").json(&json!({ "max": 500 }));
-        let taken: Value = ok(take).await.json().await.unwrap();
-        let messages = taken["messages"].as_array().unwrap();
+        let receive = broker.post("/v1/queues/crash/receive").json(&json!({ "max": 500 }));
+        let batch: Value = ok(receive).await.json().await.unwrap();
+        let messages = batch["messages"].as_array().unwrap();
         if messages.is_empty() {
             break;
         }
@@ -86,17 +86,16 @@ async fn a_queue_delivers_every_acknowledged_message() {
     assert!(lost.is_empty(), "lost: {lost:?}");
 }
 
-/// Acknowledged messages of a queue do not come back either, however the broker ends.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_acked_stays_acked() {
+async fn acked_messages_are_not_redelivered_after_crash() {
     let mut broker = Node::start("broker").await;
     ok(broker.put("/v1/queues/acked").json(&json!({}))).await;
     for number in 0..20 {
         ok(broker.post("/v1/queues/acked/messages").json(&number)).await;
     }
-    let take = broker.post("/v1/queues/acked/receive").json(&json!({ "max": 10 }));
-    let taken: Value = ok(take).await.json().await.unwrap();
-    let messages = taken["messages"].as_array().unwrap();
+    let receive = broker.post("/v1/queues/acked/receive").json(&json!({ "max": 10 }));
+    let batch: Value = ok(receive).await.json().await.unwrap();
+    let messages = batch["messages"].as_array().unwrap();
     let ack_ids: Vec<&Value> = messages.iter().map(|message| &message["ack_id"]).collect();
     ok(broker.post("/v1/queues/acked/ack").json(&json!({ "ack_ids": ack_ids }))).await;
 
@@ -107,7 +106,7 @@ async fn what_was_acked_stays_acked() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_replica_catches_up() {
+async fn killed_replica_catches_up() {
     let (primary, mut replica) = pair().await;
     let client = primary.client().clone();
     let url = primary.url("");
@@ -129,23 +128,23 @@ async fn a_killed_replica_catches_up() {
     })
     .await;
     for number in acknowledged {
-        let answer = ok(replica.get(&format!("/v1/kv/catch-up/{number}"))).await;
-        assert_eq!(answer.text().await.unwrap(), number.to_string());
+        let response = ok(replica.get(&format!("/v1/kv/catch-up/{number}"))).await;
+        assert_eq!(response.text().await.unwrap(), number.to_string());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_primary_keeps_what_a_quorum_has() {
+async fn killed_primary_keeps_quorum_writes() {
     let (mut primary, replica) = pair().await;
     let acknowledged = kill_under_load(&mut primary, |client, url, number| {
         client.put(format!("{url}/v1/kv/quorum/{number}?ack=quorum")).body(number.to_string())
     })
     .await;
     for number in acknowledged {
-        let answer = ok(primary.get(&format!("/v1/kv/quorum/{number}?consistency=strong"))).await;
-        let token = answer.headers().get("x-session").cloned();
-        assert_eq!(answer.text().await.unwrap(), number.to_string());
-        // The replica has it too, once it has seen what the primary has shown.
+        let response = ok(primary.get(&format!("/v1/kv/quorum/{number}?consistency=strong"))).await;
+        let token = response.headers().get("x-session").cloned();
+        assert_eq!(response.text().await.unwrap(), number.to_string());
+        // With the primary's session token, the replica must return the same value.
         let mut read = replica.get(&format!("/v1/kv/quorum/{number}"));
         if let Some(token) = token {
             read = read.header("x-session", token);
@@ -154,7 +153,8 @@ async fn a_killed_primary_keeps_what_a_quorum_has() {
     }
 }
 
-/// Loads, kills and restarts a few times. Returns the numbers whose write was acknowledged.
+/// Kills and restarts `node` several times under load. Returns the numbers of the acknowledged
+/// writes.
 async fn kill_under_load<F>(node: &mut Node, request: F) -> Vec<u64>
 where
     F: Fn(&reqwest::Client, &str, u64) -> reqwest::RequestBuilder + Clone + Send + 'static,

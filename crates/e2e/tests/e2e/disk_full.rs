@@ -1,6 +1,7 @@
-//! A full disk refuses what is new, and says so; what frees space goes on, and nothing is lost.
+//! A full disk rejects new data with 507, still allows operations that reclaim space, and loses
+//! nothing.
 //!
-//! Each service gets a small file system of its own, which takes root to mount.
+//! Each service gets its own small file system. Mounting it requires root.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -14,26 +15,26 @@ use testkit::eventually;
 
 use crate::node::{Node, ok, prepared_pair};
 
-/// Room for the first segments of a log, and for their reserve.
+/// Enough for the first WAL segments and their reserve.
 const DISK: &str = "size=256m";
-/// And for the tables of an engine.
+/// Also enough for the tables of the replica's engine.
 const LARGE_DISK: &str = "size=512m";
 const BODY_BYTES: usize = 1 << 20;
 /// More than fits, so that a disk that never fills up fails the test instead of hanging it.
 const SENDS_MAX: usize = 5_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_broker_still_delivers_acks_and_deletes() {
+async fn full_broker_still_delivers_acks_and_deletes() {
     let mut broker = Node::prepared("broker", "");
     let Some(_disk) = Disk::mount(&broker.data_dir(), DISK) else { return };
     broker.restart().await;
     ok(broker.put("/v1/queues/full").json(&json!({}))).await;
     let stored = fill(|_| broker.post("/v1/queues/full/messages").body(vec![7; BODY_BYTES])).await;
 
-    let take = broker.post("/v1/queues/full/receive").json(&json!({ "max": 3 }));
-    let taken: Value = ok(take).await.json().await.unwrap();
-    let messages = taken["messages"].as_array().unwrap();
-    assert!(!messages.is_empty(), "reads go on");
+    let receive = broker.post("/v1/queues/full/receive").json(&json!({ "max": 3 }));
+    let batch: Value = ok(receive).await.json().await.unwrap();
+    let messages = batch["messages"].as_array().unwrap();
+    assert!(!messages.is_empty(), "a full broker must still deliver");
     let ack_ids: Vec<&Value> = messages.iter().map(|message| &message["ack_id"]).collect();
     let ack = broker.post("/v1/queues/full/ack").json(&json!({ "ack_ids": ack_ids }));
     let acked: Value = ok(ack).await.json().await.unwrap();
@@ -43,19 +44,20 @@ async fn a_full_broker_still_delivers_acks_and_deletes() {
     broker.restart_degraded().await;
     let queue: Value = ok(broker.get("/v1/queues/full")).await.json().await.unwrap();
     let left = stored - messages.len();
-    assert_eq!(queue["stats"]["messages"], left, "acked means acked, stored means stored");
-    // The log looks for room first: until it knows that there is none, it says so.
+    assert_eq!(queue["stats"]["messages"], left, "acks and sends must survive the crash");
+    // The WAL first tries to reserve space, and rejects the request until it knows that there is
+    // none.
     let broker = &broker;
     eventually("the queue is deleted", || async move {
         let delete = broker.client().delete(broker.url("/v1/queues/full"));
-        delete.send().await.expect("an answer").status().is_success()
+        delete.send().await.expect("a response").status().is_success()
     })
     .await;
     accepted(|| broker.put("/v1/queues/next").json(&json!({}))).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_coordinator_still_reads_and_deletes() {
+async fn full_coordinator_still_reads_and_deletes() {
     let mut coordinator = Node::prepared("coordinator", "");
     let Some(_disk) = Disk::mount(&coordinator.data_dir(), DISK) else { return };
     coordinator.restart().await;
@@ -94,8 +96,8 @@ async fn full_broker_accepts_messages_after_one_of_two_queues_is_purged() {
     let stored = fill(send).await;
     ok(broker.post("/v1/queues/q1/purge")).await;
     accepted(|| send(1)).await;
-    let kept: Value = ok(broker.get("/v1/queues/q0")).await.json().await.unwrap();
-    assert_eq!(kept["stats"]["messages"], stored.div_ceil(2));
+    let queue: Value = ok(broker.get("/v1/queues/q0")).await.json().await.unwrap();
+    assert_eq!(queue["stats"]["messages"], stored.div_ceil(2));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -131,83 +133,82 @@ async fn accepted(request: impl Fn() -> RequestBuilder) {
     .await;
 }
 
-/// Neither the log nor the engine of the primary has room, while its replica has.
+/// The primary has no space for its log or its engine, while its replica has space.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_primary_still_reads_and_deletes_and_goes_on_when_there_is_space() {
+async fn full_primary_still_reads_and_deletes_and_resumes_when_space_returns() {
     let (mut primary, mut replica) = prepared_pair();
     let Some(disk) = Disk::mount(&primary.data_dir(), LARGE_DISK) else { return };
     primary.restart().await;
     replica.restart().await;
-    let mut kept = Kept::default();
-    kept.put(&primary, 0..1_500).await;
+    let mut model = Model::default();
+    model.put(&primary, 0..1_500).await;
 
     disk.fill();
-    refused(&primary).await;
-    kept.check(&primary).await;
-    // Each delete is an entry that the engine has to store: at some time it cannot.
+    assert_rejected(&primary).await;
+    model.check(&primary).await;
+    // The engine has to store each delete, so it eventually runs out of space.
     let mut deleted = 0;
     while !readiness(&primary).await.contains("waiting for space") {
         assert!(deleted < 1_000, "the engine never runs out of space");
-        // Also the space that the node has released.
+        // Also fill the space that the node has released.
         disk.fill();
-        kept.delete(&primary, deleted..deleted + 50).await;
+        model.delete(&primary, deleted..deleted + 50).await;
         deleted += 50;
     }
-    kept.check(&primary).await;
-    refused(&primary).await;
+    model.check(&primary).await;
+    assert_rejected(&primary).await;
 
     primary.kill().await;
     primary.restart_degraded().await;
-    kept.check(&primary).await;
-    kept.delete(&primary, deleted..deleted + 10).await;
-    refused(&primary).await;
+    model.check(&primary).await;
+    model.delete(&primary, deleted..deleted + 10).await;
+    assert_rejected(&primary).await;
 
     disk.clear();
     let url = primary.url("/v1/kv/kept/9999");
-    eventually("a write is taken again, without a restart", || {
+    eventually("a write is accepted again without a restart", || {
         let put = primary.client().put(&url).body("9999");
-        async move { put.send().await.expect("an answer").status().is_success() }
+        async move { put.send().await.expect("a response").status().is_success() }
     })
     .await;
-    kept.put(&primary, 2_000..2_100).await;
+    model.put(&primary, 2_000..2_100).await;
     same_state(&primary, &replica).await;
-    kept.check(&primary).await;
-    kept.check(&replica).await;
+    model.check(&primary).await;
+    model.check(&replica).await;
 }
 
-/// A replica without room falls behind, and catches up by itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_replica_catches_up_when_there_is_space() {
+async fn full_replica_catches_up_when_space_returns() {
     let (mut primary, mut replica) = prepared_pair();
     let Some(disk) = Disk::mount(&replica.data_dir(), LARGE_DISK) else { return };
     primary.restart().await;
     replica.restart().await;
-    let mut kept = Kept { query: "?ack=async", ..Kept::default() };
-    kept.put(&primary, 0..200).await;
+    let mut model = Model { query: "?ack=async", ..Model::default() };
+    model.put(&primary, 0..200).await;
 
     disk.fill();
     let mut next = 200;
     while !readiness(&replica).await.contains("waiting for space") {
         assert!(next < 20_000, "the engine never runs out of space");
         disk.fill();
-        kept.put(&primary, next..next + 100).await;
+        model.put(&primary, next..next + 100).await;
         next += 100;
     }
     let old = ok(replica.get("/v1/kv/kept/0")).await;
     assert_eq!(old.text().await.unwrap(), "0");
     replica.kill().await;
     replica.restart_degraded().await;
-    kept.put(&primary, next..next + 100).await;
+    model.put(&primary, next..next + 100).await;
 
     disk.clear();
     same_state(&primary, &replica).await;
-    kept.check(&replica).await;
+    model.check(&replica).await;
     replica.ready().await;
 }
 
-/// With neither a spare nor room for one, groups cannot start. They do as soon as there is.
+/// Raft groups cannot start without a spare segment or the space for one.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_a_full_broker_cannot_start_it_starts_when_there_is_space() {
+async fn full_broker_starts_its_groups_when_space_returns() {
     const QUEUES: usize = 200;
     let mut broker = Node::prepared("broker", "");
     let Some(disk) = Disk::mount(&broker.data_dir(), DISK) else { return };
@@ -216,13 +217,13 @@ async fn what_a_full_broker_cannot_start_it_starts_when_there_is_space() {
         ok(broker.put(&format!("/v1/queues/q{number}")).json(&json!({}))).await;
         ok(broker.post(&format!("/v1/queues/q{number}/messages")).json(&number)).await;
     }
-    // Most of the segment: what is left of it is no room.
+    // Fill most of the segment, so that its remainder is too small to use.
     for _ in 0..40 {
         let url = broker.url("/v1/queues/q0/messages");
-        // Refused as overloaded while the next segment is being reserved.
-        eventually("a message is taken", || {
+        // A send is rejected as overloaded while the next segment is being reserved.
+        eventually("a message is accepted", || {
             let send = broker.client().post(&url).body(vec![7; BODY_BYTES]);
-            async move { send.send().await.expect("an answer").status().is_success() }
+            async move { send.send().await.expect("a response").status().is_success() }
         })
         .await;
     }
@@ -236,12 +237,12 @@ async fn what_a_full_broker_cannot_start_it_starts_when_there_is_space() {
     disk.fill();
     broker.spawn();
     let url = broker.url("/readyz?verbose");
-    eventually("it says that it waits for space", || {
-        let ask = broker.client().get(&url);
+    eventually("the broker reports that it waits for space", || {
+        let request = broker.client().get(&url);
         async move {
-            let Ok(answer) = ask.send().await else { return false };
-            let said = answer.text().await.unwrap_or_default();
-            said.contains("the disk is full") && said.contains("every second")
+            let Ok(response) = request.send().await else { return false };
+            let body = response.text().await.unwrap_or_default();
+            body.contains("the disk is full") && body.contains("every second")
         }
     })
     .await;
@@ -249,21 +250,21 @@ async fn what_a_full_broker_cannot_start_it_starts_when_there_is_space() {
     disk.clear();
     broker.ready().await;
     for number in 0..QUEUES {
-        let take = broker.post(&format!("/v1/queues/q{number}/receive")).json(&json!({}));
-        let taken: Value = ok(take).await.json().await.unwrap();
-        assert_eq!(taken["messages"][0]["data"], number, "{taken}");
+        let receive = broker.post(&format!("/v1/queues/q{number}/receive")).json(&json!({}));
+        let batch: Value = ok(receive).await.json().await.unwrap();
+        assert_eq!(batch["messages"][0]["data"], number, "{batch}");
     }
 }
 
-/// Keys whose value is their number, as acknowledged.
+/// A model of the acknowledged keys. Each key's value is its number.
 #[derive(Default)]
-struct Kept {
+struct Model {
     present: BTreeSet<usize>,
     deleted: BTreeSet<usize>,
     query: &'static str,
 }
 
-impl Kept {
+impl Model {
     async fn put(&mut self, node: &Node, numbers: Range<usize>) {
         for number in numbers {
             let put = node.put(&format!("/v1/kv/kept/{number}{}", self.query));
@@ -293,17 +294,17 @@ impl Kept {
     }
 }
 
-/// A new value is refused, with what to do.
-async fn refused(node: &Node) {
+/// Waits until a put is rejected with 507 and a remedy.
+async fn assert_rejected(node: &Node) {
     let url = node.url("/v1/kv/refused");
-    eventually("a write is refused", || {
+    eventually("a write is rejected", || {
         let put = node.client().put(&url).body(vec![7; BODY_BYTES]);
         async move {
-            let answer = put.send().await.expect("an answer");
-            if answer.status().is_success() {
+            let response = put.send().await.expect("a response");
+            if response.status().is_success() {
                 return false;
             }
-            let problem: Value = answer.json().await.expect("a problem");
+            let problem: Value = response.json().await.expect("a problem");
             assert_eq!((&problem["status"], &problem["code"]), (&json!(507), &json!("disk-full")));
             assert!(problem["detail"].as_str().unwrap().contains("free space"), "{problem}");
             true
@@ -313,10 +314,10 @@ async fn refused(node: &Node) {
 }
 
 async fn readiness(node: &Node) -> String {
-    node.get("/readyz?verbose").send().await.expect("an answer").text().await.unwrap()
+    node.get("/readyz?verbose").send().await.expect("a response").text().await.unwrap()
 }
 
-/// Both have carried out the same entries, to the same effect.
+/// Waits until both nodes have the same applied index and digest.
 async fn same_state(primary: &Node, replica: &Node) {
     eventually("both have the same state", || async move {
         let (one, two) = (status(primary).await, status(replica).await);
@@ -333,14 +334,14 @@ async fn status(node: &Node) -> Value {
 async fn fill(request: impl Fn(usize) -> RequestBuilder) -> usize {
     let mut stored = 0;
     for _ in 0..SENDS_MAX {
-        let answer = request(stored).send().await.expect("an answer");
-        let status = answer.status();
+        let response = request(stored).send().await.expect("a response");
+        let status = response.status();
         if status.is_success() {
             stored += 1;
             continue;
         }
-        let problem: Value = answer.json().await.expect("a problem");
-        // While the next segment is being reserved.
+        let problem: Value = response.json().await.expect("a problem");
+        // The next segment is being reserved.
         if problem["code"] == "overloaded" {
             continue;
         }
@@ -350,14 +351,15 @@ async fn fill(request: impl Fn(usize) -> RequestBuilder) -> usize {
     panic!("the disk is never full");
 }
 
-/// Its ready message and its warnings go to standard error, and writing there must not end it.
+/// A service writes its ready message and warnings to stderr, and must survive if those writes
+/// fail.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_service_whose_log_takes_nothing_starts_and_drains() {
+async fn service_with_unwritable_log_starts_and_drains() {
     for service in ["coordinator", "broker", "replica", "gateway"] {
         let settings = "log.format = \"text\"\nlog.level = \"debug\"";
         let mut node = Node::prepared(service, settings);
-        node.gag();
+        node.make_log_unwritable();
         node.restart().await;
-        assert!(node.terminate().await.success(), "{service} ended badly");
+        assert!(node.terminate().await.success(), "{service} exited with an error");
     }
 }

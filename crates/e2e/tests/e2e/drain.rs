@@ -1,4 +1,5 @@
-//! SIGTERM: long polls, streams and idle connections end, and the process with them.
+//! Graceful shutdown: SIGTERM closes long polls, streams and idle connections, and the process
+//! exits.
 
 use std::time::Duration;
 
@@ -8,10 +9,10 @@ use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::node::{Node, PATIENCE, ok};
+use crate::node::{Node, REQUEST_TIMEOUT, ok};
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_broker_with_everything_open_drains() {
+async fn broker_with_open_stream_poll_and_idle_connection_drains() {
     let mut broker = Node::start("broker").await;
     ok(broker.put("/v1/topics/t").json(&json!({}))).await;
     ok(broker.put("/v1/queues/q").json(&json!({}))).await;
@@ -22,41 +23,42 @@ async fn a_broker_with_everything_open_drains() {
     let mut polls = JoinSet::new();
     polls.spawn(poll.send());
     let idle = idle_connection(broker.port()).await;
-    drained(&mut broker).await;
-    // The stream ended; the poll got an answer or a closed connection, and did not wait its minute.
-    let _ = timeout(PATIENCE, stream.bytes()).await.expect("the stream ends");
-    let _ = timeout(PATIENCE, polls.join_next()).await.expect("the poll ends");
+    assert_drains(&mut broker).await;
+    // The stream must have ended, and the poll must have returned or been closed before its 60
+    // seconds.
+    let _ = timeout(REQUEST_TIMEOUT, stream.bytes()).await.expect("the stream ends");
+    let _ = timeout(REQUEST_TIMEOUT, polls.join_next()).await.expect("the poll ends");
     drop(idle);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_coordinator_with_a_watch_drains() {
+async fn coordinator_with_open_watch_drains() {
     let mut coordinator = Node::start("coordinator").await;
     let watch =
         ok(coordinator.get("/v1/watch?prefix=a").header("accept", "text/event-stream")).await;
     let idle = idle_connection(coordinator.port()).await;
-    drained(&mut coordinator).await;
-    let _ = timeout(PATIENCE, watch.bytes()).await.expect("the watch ends");
+    assert_drains(&mut coordinator).await;
+    let _ = timeout(REQUEST_TIMEOUT, watch.bytes()).await.expect("the watch ends");
     drop(idle);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_others_drain_with_an_idle_connection() {
+async fn replica_and_gateway_with_idle_connection_drain() {
     for service in ["replica", "gateway"] {
         let mut node = Node::start(service).await;
         let idle = idle_connection(node.port()).await;
-        drained(&mut node).await;
+        assert_drains(&mut node).await;
         drop(idle);
     }
 }
 
-/// A clean exit. `terminate` fails when it takes longer than patience allows.
-async fn drained(node: &mut Node) {
+/// Sends SIGTERM and asserts a clean exit within the timeout.
+async fn assert_drains(node: &mut Node) {
     let status = node.terminate().await;
     assert!(status.success(), "{} {status}\n{}", node.service(), node.log());
 }
 
-/// A connection that has had one answer and asks nothing more.
+/// Opens a keep-alive connection that has completed one request.
 async fn idle_connection(port: u16) -> TcpStream {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
     stream.write_all(b"GET /livez HTTP/1.1\r\nhost: localhost\r\n\r\n").await.unwrap();

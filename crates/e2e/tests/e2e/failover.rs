@@ -1,5 +1,5 @@
-//! Replicas that change their primary by themselves: with our coordinator, and with an etcd in its
-//! place. Needs the binary `etcd` for the latter, and says so when it is skipped.
+//! Lease failover of the replica service, with Quartet's coordinator and with etcd. The etcd tests
+//! are skipped with a message if the `etcd` binary is missing.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,34 +13,34 @@ use tokio::time::Instant;
 use crate::load::Load;
 use crate::node::{Node, ok, replicas};
 
-/// How often the primary is killed.
+/// Number of times that the primary is killed.
 const KILLS: usize = 5;
-/// Writes to a primary while it is paused.
+/// Concurrent writers to the primary that is paused.
 const WRITERS: usize = 32;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_primary_is_replaced_and_comes_back_as_a_replica() {
+async fn killed_primary_is_replaced_and_rejoins_as_replica() {
     let coordinator = Node::start("coordinator").await;
-    killed_again_and_again(&coordinator.url("")).await;
+    kill_primary_repeatedly(&coordinator.url("")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_killed_primary_is_replaced_with_an_etcd_as_well() {
+async fn killed_primary_is_replaced_with_etcd() {
     if let Some(etcd) = Server::etcd().await {
-        killed_again_and_again(&etcd.url()).await;
+        kill_primary_repeatedly(&etcd.url()).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_primary_that_was_paused_acknowledges_nothing_that_its_successor_does_not_have() {
+async fn paused_primary_acknowledges_no_write_that_successor_lacks() {
     let coordinator = Node::start("coordinator").await;
-    paused(&coordinator.url("")).await;
+    pause_primary(&coordinator.url("")).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_paused_primary_is_no_danger_with_an_etcd_either() {
+async fn paused_primary_loses_no_acknowledged_write_with_etcd() {
     if let Some(etcd) = Server::etcd().await {
-        paused(&etcd.url()).await;
+        pause_primary(&etcd.url()).await;
     }
 }
 
@@ -63,7 +63,7 @@ async fn primary(nodes: &[Node]) -> usize {
     .await
 }
 
-async fn killed_again_and_again(coordinator: &str) {
+async fn kill_primary_repeatedly(coordinator: &str) {
     let mut nodes = group(coordinator).await;
     let (client, urls) = (nodes[0].client().clone(), [0, 1, 2].map(|node| nodes[node].url("")));
     let load = Load::start(move |number| {
@@ -76,10 +76,10 @@ async fn killed_again_and_again(coordinator: &str) {
         nodes[old].kill().await;
         let killed = Instant::now();
         let other = &nodes[(old + 1) % 3];
-        // It waits for the next primary by itself, up to its own limit.
+        // The node holds the write until there is a new primary or its own timeout expires.
         eventually("a write is accepted", || {
             let put = other.put(&format!("/v1/kv/round/{round}")).body("x");
-            async { put.send().await.is_ok_and(|answer| answer.status().is_success()) }
+            async { put.send().await.is_ok_and(|response| response.status().is_success()) }
         })
         .await;
         times.push(killed.elapsed());
@@ -99,29 +99,30 @@ async fn killed_again_and_again(coordinator: &str) {
     }
 }
 
-async fn paused(coordinator: &str) {
+async fn pause_primary(coordinator: &str) {
     let nodes = group(coordinator).await;
     let old = primary(&nodes).await;
     let (resumed, stop) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicBool::new(false)));
-    let answered = Arc::new(AtomicU64::new(0));
+    let completed = Arc::new(AtomicU64::new(0));
     let mut writers = JoinSet::new();
     for writer in 0..WRITERS {
         let (client, url) = (nodes[old].client().clone(), nodes[old].url("/v1/kv"));
         let (resumed, stop) = (Arc::clone(&resumed), Arc::clone(&stop));
-        let answered = Arc::clone(&answered);
+        let completed = Arc::clone(&completed);
         writers.spawn(async move {
             let (mut late, mut before) = (Vec::new(), None);
             for number in 0.. {
                 let key = format!("{writer}/{number}");
-                // The level that no other member has a say in.
+                // `async` is the level at which the primary acknowledges without any other member.
                 let put = client.put(format!("{url}/{key}?ack=async")).body("x").send().await;
-                answered.fetch_add(1, Ordering::Relaxed);
-                let answer = put.ok().filter(|answer| answer.status().is_success());
-                let made = answer.and_then(|answer| answer.headers().get(DATE).cloned());
+                completed.fetch_add(1, Ordering::Relaxed);
+                let response = put.ok().filter(|response| response.status().is_success());
+                let date = response.and_then(|response| response.headers().get(DATE).cloned());
                 if !resumed.load(Ordering::Relaxed) {
-                    before = made;
-                } else if made.is_some() && made != before {
-                    // One that was made in the second of the pause has only been on its way.
+                    before = date;
+                } else if date.is_some() && date != before {
+                    // A response dated in the second of the pause was merely in flight, and does
+                    // not count.
                     late.push(key);
                 }
                 if stop.load(Ordering::Relaxed) {
@@ -131,25 +132,26 @@ async fn paused(coordinator: &str) {
             late
         });
     }
-    let answers = async |more: u64| {
-        let goal = answered.load(Ordering::Relaxed) + more;
-        eventually("more answers", || async { goal <= answered.load(Ordering::Relaxed) }).await;
+    let await_responses = async |more: u64| {
+        let goal = completed.load(Ordering::Relaxed) + more;
+        eventually("more responses arrive", || async { goal <= completed.load(Ordering::Relaxed) })
+            .await;
     };
-    answers(500).await;
+    await_responses(500).await;
     nodes[old].signal(Signal::STOP);
     let stopped = Instant::now();
     let others: Vec<&Node> = nodes.iter().filter(|node| node.name() != nodes[old].name()).collect();
     eventually("a write is accepted", || {
         let put = others[0].put("/v1/kv/after").body("x");
-        async { put.send().await.is_ok_and(|answer| answer.status().is_success()) }
+        async { put.send().await.is_ok_and(|response| response.status().is_success()) }
     })
     .await;
     println!("primary paused: the next write was accepted after {:?}", stopped.elapsed());
-    // What it had answered before has long been read. From here on every answer counts.
+    // Responses from before the pause have been read by now, so every further one counts.
     resumed.store(true, Ordering::Relaxed);
     nodes[old].signal(Signal::CONT);
-    answers(500).await;
-    eventually("it follows", || async {
+    await_responses(500).await;
+    eventually("the old primary is a replica", || async {
         let status = ok(nodes[old].get("/v1/replication")).await;
         status.json::<Value>().await.is_ok_and(|status| status["role"] == "replica")
     })

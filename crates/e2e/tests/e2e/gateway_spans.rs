@@ -35,9 +35,9 @@ async fn gateway_spans_name_every_documented_operation() {
 
     let spans = sink.spans();
     for (trace_id, name) in expected {
-        let span = spans.iter().find(|seen| seen.trace_id() == trace_id);
+        let span = spans.iter().find(|exported| exported.trace_id() == trace_id);
         // OpenAPI has no notation for a parameter that spans several segments.
-        let found = span.map(|seen| seen.span.name.replace("{*", "{"));
+        let found = span.map(|exported| exported.span.name.replace("{*", "{"));
         assert_eq!(found, Some(name), "add it to services/gateway/src/spans/operations.rs");
     }
 }

@@ -1,4 +1,4 @@
-//! Writers that go on through faults, and remember what was acknowledged.
+//! A write workload that continues through faults and records the acknowledged writes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 const WRITERS: u64 = 8;
 
-/// Concurrent writers of numbered things, none of which is written twice.
+/// Concurrent writers. Each write has a unique number.
 pub(crate) struct Load {
     writers: JoinSet<Vec<u64>>,
     stop: Arc<AtomicBool>,
@@ -19,7 +19,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// `request` makes the write of one number.
+    /// Starts the writers. `request` builds the write for a number.
     pub(crate) fn start<F>(request: F) -> Self
     where
         F: Fn(u64) -> RequestBuilder + Clone + Send + 'static,
@@ -31,42 +31,43 @@ impl Load {
             let request = request.clone();
             let (stop, acknowledged) = (Arc::clone(&stop), Arc::clone(&acknowledged));
             writers.spawn(async move {
-                let mut mine = Vec::new();
+                let mut numbers = Vec::new();
                 for number in (writer..).step_by(WRITERS as usize) {
                     if stop.load(Ordering::Relaxed) {
                         break;
                     }
-                    // Refused, broken off, timed out: nothing was promised.
-                    let answer = request(number).timeout(Duration::from_secs(10)).send().await;
-                    if answer.is_ok_and(|answer| answer.status().is_success()) {
-                        mine.push(number);
+                    // A rejected, interrupted or timed-out write carries no guarantee.
+                    let response = request(number).timeout(Duration::from_secs(10)).send().await;
+                    if response.is_ok_and(|response| response.status().is_success()) {
+                        numbers.push(number);
                         acknowledged.fetch_add(1, Ordering::Relaxed);
                     } else {
                         sleep(Duration::from_millis(5)).await;
                     }
                 }
-                mine
+                numbers
             });
         }
         Self { writers, stop, acknowledged }
     }
 
-    /// Waits until so many more writes are acknowledged, however slowly they are.
+    /// Waits for `more` further acknowledged writes. The timeout applies to each write, not to the
+    /// total.
     pub(crate) async fn progress(&self, more: u64) {
         let goal = self.acknowledged.load(Ordering::Relaxed) + more;
         loop {
-            let seen = self.acknowledged.load(Ordering::Relaxed);
-            if goal <= seen {
+            let count = self.acknowledged.load(Ordering::Relaxed);
+            if count >= goal {
                 return;
             }
             eventually("another write is acknowledged", async || {
-                self.acknowledged.load(Ordering::Relaxed) > seen
+                self.acknowledged.load(Ordering::Relaxed) > count
             })
             .await;
         }
     }
 
-    /// Stops the writers. Returns what was acknowledged, in order.
+    /// Stops the writers and returns the sorted numbers of the acknowledged writes.
     pub(crate) async fn finish(self) -> Vec<u64> {
         self.stop.store(true, Ordering::Relaxed);
         let mut all: Vec<u64> = self.writers.join_all().await.into_iter().flatten().collect();

@@ -1,4 +1,4 @@
-//! The whole system from outside. `scripts/test` builds the binaries first.
+//! Black-box tests of the service binaries and the CLI. `scripts/test` builds the binaries first.
 
 #[cfg(test)]
 mod load;

@@ -1,4 +1,4 @@
-//! One service as a process of its own.
+//! Service processes under test, alone and in clusters.
 
 use std::fmt::Write;
 use std::fs;
@@ -12,9 +12,9 @@ use tempfile::TempDir;
 use testkit::{Process, Signal, binary, eventually, free_ports};
 
 /// Timeout of a request or a shutdown. Generous, so that a slow machine fails no test.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A process that ends with its owner.
+/// A service process that is killed on drop.
 pub(crate) struct Node {
     service: &'static str,
     name: String,
@@ -24,13 +24,13 @@ pub(crate) struct Node {
     port: u16,
     peer_port: u16,
     settings: String,
-    /// Where its binary is, if it is of another version.
+    /// The directory of another version's binaries, if the node runs one.
     binaries: Option<PathBuf>,
     client: Client,
 }
 
 impl Node {
-    /// Starts a service alone, and waits until it is ready.
+    /// Starts a standalone node and waits until it is ready.
     pub(crate) async fn start(service: &'static str) -> Self {
         Self::start_with(service, "").await
     }
@@ -42,7 +42,7 @@ impl Node {
         node
     }
 
-    /// Ports and a directory, but no process yet.
+    /// Allocates ports and a directory without starting a process.
     pub(crate) fn prepared(service: &'static str, settings: &str) -> Self {
         let [port, peer_port] = free_ports();
         Self {
@@ -58,19 +58,19 @@ impl Node {
         }
     }
 
-    /// What it says goes to a file that takes nothing, as on a full disk.
-    pub(crate) fn gag(&self) {
+    /// Redirects the node's log to `/dev/full`, so that every write to it fails.
+    pub(crate) fn make_log_unwritable(&self) {
         std::os::unix::fs::symlink("/dev/full", self.log_file()).expect("there is no log yet");
     }
 
-    /// A coordinator of this name; no process yet.
+    /// Prepares a coordinator named `name` without starting it.
     pub(crate) fn coordinator(name: &str) -> Self {
         let mut node = Self::prepared("coordinator", "");
         node.name = name.to_owned();
         node
     }
 
-    /// From its next start on it is what these binaries are; `None`: this version.
+    /// Selects the binaries for the next start. `None` selects the current version.
     pub(crate) fn run_as(&mut self, binaries: Option<&Path>) {
         self.binaries = binaries.map(Path::to_owned);
     }
@@ -84,7 +84,7 @@ impl Node {
     /// Starts the process again and waits until it serves, ready or not.
     pub(crate) async fn restart_degraded(&mut self) {
         self.spawn();
-        let ended = self.ended_or_started().await;
+        let ended = self.exited_or_started().await;
         assert!(ended.is_err(), "{} ended: {ended:?}\n{}", self.service, self.log());
     }
 
@@ -119,8 +119,9 @@ impl Node {
         self.process.as_mut().expect("the node has been started")
     }
 
-    /// A second process with the same data directory and other ports. Returns how it ended.
-    pub(crate) async fn rival(&self) -> ExitStatus {
+    /// Runs a second process with the same data directory and other ports, and returns its exit
+    /// status.
+    pub(crate) async fn run_second_process(&self) -> ExitStatus {
         let [port, peer] = free_ports();
         let path = self.directory.path().join("rival.toml");
         let text = self
@@ -128,7 +129,7 @@ impl Node {
             .replace(&format!(":{}\"", self.port), &format!(":{port}\""))
             .replace(&format!(":{}\"", self.peer_port), &format!(":{peer}\""));
         fs::write(&path, text).expect("the configuration file");
-        self.launch(&path).wait(PATIENCE).await.expect("the second process exits")
+        self.launch(&path).wait(REQUEST_TIMEOUT).await.expect("the second process exits")
     }
 
     /// Waits until `/readyz` returns 200.
@@ -155,13 +156,13 @@ impl Node {
 
     /// Waits for the process to exit.
     pub(crate) async fn exit(&mut self) -> ExitStatus {
-        let status = self.process().wait(PATIENCE).await;
+        let status = self.process().wait(REQUEST_TIMEOUT).await;
         status.unwrap_or_else(|| panic!("{} did not exit", self.name))
     }
 
     /// Waits until the process exits or finishes starting. In the second case, returns the status
     /// and body of `/readyz?verbose` as the error.
-    pub(crate) async fn ended_or_started(&mut self) -> Result<ExitStatus, (u16, String)> {
+    pub(crate) async fn exited_or_started(&mut self) -> Result<ExitStatus, (u16, String)> {
         eventually("the node has exited or started", async || {
             if let Some(status) = self.process().exit_status() {
                 return Some(Ok(status));
@@ -182,7 +183,7 @@ impl Node {
         format!("http://127.0.0.1:{}", self.peer_port)
     }
 
-    /// Takes the place of whatever the configuration file said besides addresses.
+    /// Replaces all settings except the name, addresses and data directory.
     pub(crate) fn set_settings(&mut self, settings: String) {
         self.settings = settings;
     }
@@ -208,15 +209,15 @@ impl Node {
     }
 
     pub(crate) fn get(&self, path: &str) -> RequestBuilder {
-        self.client.get(self.url(path)).timeout(PATIENCE)
+        self.client.get(self.url(path)).timeout(REQUEST_TIMEOUT)
     }
 
     pub(crate) fn put(&self, path: &str) -> RequestBuilder {
-        self.client.put(self.url(path)).timeout(PATIENCE)
+        self.client.put(self.url(path)).timeout(REQUEST_TIMEOUT)
     }
 
     pub(crate) fn post(&self, path: &str) -> RequestBuilder {
-        self.client.post(self.url(path)).timeout(PATIENCE)
+        self.client.post(self.url(path)).timeout(REQUEST_TIMEOUT)
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {
@@ -231,23 +232,23 @@ impl Node {
         self.directory.path().join("log")
     }
 
-    /// What the process, or its predecessors on this directory, wrote to standard error.
+    /// Returns the stderr of all processes that have run in this directory.
     pub(crate) fn log(&self) -> String {
         self.process.as_ref().map(Process::log).unwrap_or_default()
     }
 }
 
-/// Three replicas of one group with these lines under `[replication]`, all ready.
+/// Starts a group of three replicas with the given `[replication]` settings.
 pub(crate) async fn replicas(replication: &str) -> [Node; 3] {
-    replicas_over(replication, "").await
+    replicas_with_tls(replication, "").await
 }
 
-/// The same whose peers speak TLS, as these lines of `[peer_tls]` say.
-pub(crate) async fn replicas_over(replication: &str, peer_tls: &str) -> [Node; 3] {
+/// Like [`replicas`], with the given `[peer_tls]` section.
+pub(crate) async fn replicas_with_tls(replication: &str, peer_tls: &str) -> [Node; 3] {
     started(prepared_replicas(replication, peer_tls)).await
 }
 
-/// The same without processes yet.
+/// Prepares a group of three replicas without starting them.
 pub(crate) fn prepared_replicas(replication: &str, peer_tls: &str) -> [Node; 3] {
     let mut nodes = [1, 2, 3].map(|number| {
         let mut node = Node::prepared("replica", "");
@@ -263,7 +264,7 @@ pub(crate) fn prepared_replicas(replication: &str, peer_tls: &str) -> [Node; 3] 
     nodes
 }
 
-/// Starts nodes that wait for each other.
+/// Spawns all nodes and then waits for them, since none becomes ready alone.
 pub(crate) async fn started(mut nodes: [Node; 3]) -> [Node; 3] {
     nodes.iter_mut().for_each(Node::spawn);
     for node in &mut nodes {
@@ -272,7 +273,7 @@ pub(crate) async fn started(mut nodes: [Node; 3]) -> [Node; 3] {
     nodes
 }
 
-/// A peer's URL, with TLS if there is any.
+/// Switches a peer URL to HTTPS if `peer_tls` is set.
 fn secured(url: &str, peer_tls: &str) -> String {
     if peer_tls.is_empty() { url.to_owned() } else { url.replace("http://", "https://") }
 }
@@ -282,7 +283,7 @@ fn member(node: &Node) -> String {
     format!("[[replication.members]]\nname = {name:?}\nurl = {url:?}\npeer_url = {peer_url:?}\n")
 }
 
-/// A primary and its replica, both ready.
+/// Starts a primary and its replica.
 pub(crate) async fn pair() -> (Node, Node) {
     let (mut primary, mut replica) = prepared_pair();
     primary.spawn();
@@ -292,7 +293,7 @@ pub(crate) async fn pair() -> (Node, Node) {
     (primary, replica)
 }
 
-/// The same without processes yet.
+/// Prepares a primary and its replica without starting them.
 pub(crate) fn prepared_pair() -> (Node, Node) {
     let mut primary = Node::prepared("replica", "");
     let mut replica = Node::prepared("replica", "");
@@ -303,7 +304,7 @@ pub(crate) fn prepared_pair() -> (Node, Node) {
     (primary, replica)
 }
 
-/// A node each of the groups `a` and `b` of one store. No processes yet.
+/// Prepares one node for each of the groups `a` and `b` of a sharded store.
 pub(crate) fn groups() -> [Node; 2] {
     let mut nodes = ["a", "b"].map(|group| {
         let mut node = Node::prepared("replica", "");
@@ -321,27 +322,31 @@ pub(crate) fn groups() -> [Node; 2] {
     nodes
 }
 
-/// Three coordinators that found a cluster together, all ready.
+/// Bootstraps a cluster of three coordinators.
 pub(crate) async fn trio() -> [Node; 3] {
     trio_with("").await
 }
 
-/// The same with further settings of `[cluster]`.
+/// Like [`trio`], with additional `[cluster]` settings.
 pub(crate) async fn trio_with(cluster: &str) -> [Node; 3] {
     trio_of("coordinator", cluster).await
 }
 
-/// The same of another service.
+/// Like [`trio_with`], for any service.
 pub(crate) async fn trio_of(service: &'static str, cluster: &str) -> [Node; 3] {
-    trio_over(service, cluster, "").await
+    trio_with_tls(service, cluster, "").await
 }
 
-/// The same whose peers speak TLS, as these lines of `[peer_tls]` say.
-pub(crate) async fn trio_over(service: &'static str, cluster: &str, peer_tls: &str) -> [Node; 3] {
+/// Like [`trio_of`], with the given `[peer_tls]` section.
+pub(crate) async fn trio_with_tls(
+    service: &'static str,
+    cluster: &str,
+    peer_tls: &str,
+) -> [Node; 3] {
     started(prepared_trio(service, cluster, peer_tls)).await
 }
 
-/// The same without processes yet.
+/// Prepares a cluster of three nodes without starting them.
 pub(crate) fn prepared_trio(service: &'static str, cluster: &str, peer_tls: &str) -> [Node; 3] {
     let mut nodes = [1, 2, 3].map(|number| {
         let mut node = Node::prepared(service, "");
@@ -357,7 +362,7 @@ pub(crate) fn prepared_trio(service: &'static str, cluster: &str, peer_tls: &str
     nodes
 }
 
-/// A coordinator that is to join the cluster of others; no process yet.
+/// Prepares a coordinator that joins the cluster of `members`.
 pub(crate) fn joiner(name: &str, members: &[&Node]) -> Node {
     let mut node = Node::prepared("coordinator", "");
     node.name = name.to_owned();
@@ -378,9 +383,9 @@ pub(crate) async fn leader_name(node: &Node) -> String {
     .await
 }
 
-/// The answer, or a panic that says what was answered instead.
+/// Sends a request and returns the response. Panics with the body unless the status is 2xx.
 pub(crate) async fn ok(request: RequestBuilder) -> Response {
-    let response = request.send().await.expect("an answer");
+    let response = request.send().await.expect("a response");
     let status = response.status();
     if status.is_success() {
         return response;

@@ -1,4 +1,4 @@
-//! A collector inside the test: takes OTLP over HTTP and keeps every span.
+//! An in-process OTLP/HTTP collector that stores every span.
 
 use std::io::Read;
 use std::sync::{Arc, Mutex};
@@ -15,20 +15,20 @@ use prost::Message;
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
-/// A span and who made it.
+/// A span with the service and instance that exported it.
 #[derive(Clone, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct ExportedSpan {
     pub(crate) service: String,
     pub(crate) instance: String,
     pub(crate) span: Span,
 }
 
-impl Seen {
+impl ExportedSpan {
     pub(crate) fn trace_id(&self) -> String {
         hex(&self.span.trace_id)
     }
 
-    /// `service name`, short enough for a list in a failure.
+    /// Returns the service and span name, for failure messages.
     pub(crate) fn title(&self) -> String {
         format!("{} {}", self.service, self.span.name)
     }
@@ -43,9 +43,9 @@ impl Seen {
     }
 }
 
-type Spans = Arc<Mutex<Vec<Seen>>>;
+type Spans = Arc<Mutex<Vec<ExportedSpan>>>;
 
-/// Listens until dropped.
+/// A collector that listens until it is dropped.
 pub(crate) struct Sink {
     port: u16,
     spans: Spans,
@@ -56,27 +56,27 @@ impl Sink {
     pub(crate) async fn start() -> Self {
         let spans = Spans::default();
         let router = Router::new()
-            .route("/v1/traces", post(take))
+            .route("/v1/traces", post(export))
             .layer(DefaultBodyLimit::disable())
             .with_state(Arc::clone(&spans));
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let port = listener.local_addr().expect("its address").port();
         let mut server = JoinSet::new();
-        server.spawn(async move { axum::serve(listener, router).await.expect("it serves") });
+        server.spawn(async move { axum::serve(listener, router).await.expect("the server runs") });
         Self { port, spans, _server: server }
     }
 
-    /// For `OTEL_EXPORTER_OTLP_ENDPOINT`.
+    /// Returns the value for `telemetry.otlp_endpoint`.
     pub(crate) fn endpoint(&self) -> String {
         format!("http://127.0.0.1:{}", self.port)
     }
 
-    pub(crate) fn spans(&self) -> Vec<Seen> {
-        self.spans.lock().expect("nobody panics while holding it").clone()
+    pub(crate) fn spans(&self) -> Vec<ExportedSpan> {
+        self.spans.lock().expect("mutex is not poisoned").clone()
     }
 }
 
-async fn take(State(spans): State<Spans>, headers: HeaderMap, body: Bytes) -> StatusCode {
+async fn export(State(spans): State<Spans>, headers: HeaderMap, body: Bytes) -> StatusCode {
     let zipped = headers.get(header::CONTENT_ENCODING).is_some_and(|encoding| encoding == "gzip");
     let mut bytes = Vec::new();
     if zipped {
@@ -85,13 +85,13 @@ async fn take(State(spans): State<Spans>, headers: HeaderMap, body: Bytes) -> St
         bytes.extend_from_slice(&body);
     }
     let request = ExportTraceServiceRequest::decode(bytes.as_slice()).expect("an export request");
-    let mut spans = spans.lock().expect("nobody panics while holding it");
-    for of in request.resource_spans {
-        let attributes = of.resource.unwrap_or_default().attributes;
+    let mut spans = spans.lock().expect("mutex is not poisoned");
+    for batch in request.resource_spans {
+        let attributes = batch.resource.unwrap_or_default().attributes;
         let resource = |key| text(&attributes, key).unwrap_or_default();
-        for span in of.scope_spans.into_iter().flat_map(|scope| scope.spans) {
+        for span in batch.scope_spans.into_iter().flat_map(|scope| scope.spans) {
             let (service, instance) = (resource("service.name"), resource("service.instance.id"));
-            spans.push(Seen { service, instance, span });
+            spans.push(ExportedSpan { service, instance, span });
         }
     }
     StatusCode::OK
@@ -105,7 +105,7 @@ fn text(
     match found.value.as_ref()?.value.as_ref()? {
         Value::StringValue(text) => Some(text.clone()),
         Value::IntValue(number) => Some(number.to_string()),
-        Value::BoolValue(truth) => Some(truth.to_string()),
+        Value::BoolValue(value) => Some(value.to_string()),
         _ => None,
     }
 }

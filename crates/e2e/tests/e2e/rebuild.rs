@@ -1,5 +1,6 @@
-//! One of three nodes comes back with flipped bits on its disk. It says so, takes no part with what
-//! is damaged, and is rebuilt from the others without help: afterwards another one may go.
+//! Automatic rebuild after disk corruption. One of three nodes restarts with flipped bits, reports
+//! them, stops using the corrupt data and is rebuilt from its peers. The cluster then survives the
+//! loss of another node.
 
 use std::time::Duration;
 
@@ -11,17 +12,18 @@ use tokio::time::{sleep, timeout};
 
 use crate::node::{Node, leader_name, ok, trio, trio_of};
 
-/// A copy is made anew on the same broker a minute after the damaged one is gone.
-const REBUILT: Duration = Duration::from_secs(240);
-/// After so long without a write, nothing in the log looks like a write that was cut short.
-const AT_REST: Duration = Duration::from_millis(500);
+/// Generous, because a replica is re-created on the same broker only one minute after the corrupt
+/// one was removed.
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(240);
+/// After this long without a write, no part of the WAL can be mistaken for a torn write.
+const IDLE_DELAY: Duration = Duration::from_millis(500);
 const MESSAGES: usize = 40;
-/// Enough large ones for a second segment and a snapshot.
+/// Enough large messages for a second segment and a snapshot.
 const LARGE: usize = 70;
 const LARGE_BYTES: usize = 1_000_000;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_coordinator_is_rebuilt_from_the_others() {
+async fn corrupt_coordinator_is_rebuilt_from_peers() {
     for seed in seeds(3) {
         let mut rng = Rng::new(seed);
         let mut nodes = trio().await;
@@ -29,14 +31,15 @@ async fn a_damaged_coordinator_is_rebuilt_from_the_others() {
             ok(nodes[0].put(&format!("/v1/kv/key-{number}")).body(format!("{number}"))).await;
         }
         let leader = leader_name(&nodes[0]).await;
-        let leader = nodes.iter().position(|node| node.name() == leader).expect("one of them");
-        let damaged = if rng.chance(1, 2) { leader } else { (leader + 1) % 3 };
-        sleep(AT_REST).await;
-        nodes[damaged].kill().await;
-        let newest = segments(&nodes[damaged].data_dir()).pop().expect("it has a log");
+        let leader =
+            nodes.iter().position(|node| node.name() == leader).expect("the leader is a member");
+        let victim = if rng.chance(1, 2) { leader } else { (leader + 1) % 3 };
+        sleep(IDLE_DELAY).await;
+        nodes[victim].kill().await;
+        let newest = segments(&nodes[victim].data_dir()).pop().expect("the node has a WAL segment");
         let at = flip(&newest, |written| written / 4 + rng.index(written / 2));
-        println!("seed {seed}: byte {at} on {}, {leader} led", nodes[damaged].name());
-        nodes[damaged].restart().await;
+        println!("seed {seed}: byte {at} on {}, {leader} led", nodes[victim].name());
+        nodes[victim].restart().await;
 
         let is_voter = async |node: &Node, name: &str| {
             let cluster: Value = ok(node.get("/v1/cluster")).await.json().await.unwrap();
@@ -46,15 +49,15 @@ async fn a_damaged_coordinator_is_rebuilt_from_the_others() {
                     && ["leader", "follower"].iter().any(|r| member["role"] == *r)
             })
         };
-        let name = nodes[damaged].name().to_owned();
-        eventually("it votes again", || is_voter(&nodes[damaged], &name)).await;
-        nodes[(damaged + 1) % 3].kill().await;
-        for node in [damaged, (damaged + 2) % 3] {
+        let name = nodes[victim].name().to_owned();
+        eventually("the node is a voter again", || is_voter(&nodes[victim], &name)).await;
+        nodes[(victim + 1) % 3].kill().await;
+        for node in [victim, (victim + 2) % 3] {
             for number in 0..MESSAGES {
                 let path = format!("/v1/kv/key-{number}");
-                eventually("it answers", || async {
-                    let answer = nodes[node].get(&path).send().await.unwrap();
-                    answer.status() == 200 && answer.text().await.unwrap() == number.to_string()
+                eventually("the node serves the key", || async {
+                    let response = nodes[node].get(&path).send().await.unwrap();
+                    response.status() == 200 && response.text().await.unwrap() == number.to_string()
                 })
                 .await;
             }
@@ -63,49 +66,50 @@ async fn a_damaged_coordinator_is_rebuilt_from_the_others() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_damaged_broker_is_rebuilt_from_the_others() {
+async fn corrupt_broker_is_rebuilt_from_peers() {
     for seed in seeds(1) {
         let mut rng = Rng::new(seed);
         let mut brokers = trio_of("broker", "settle_seconds = 0").await;
         let large = fill(&brokers).await;
-        sleep(AT_REST).await;
+        sleep(IDLE_DELAY).await;
 
-        let (damaged, gone) = (rng.index(3), rng.range(1..3) as usize);
-        let (gone, third) = ((damaged + gone) % 3, (damaged + 3 - gone) % 3);
-        brokers[damaged].kill().await;
-        damage(&brokers[damaged], &mut rng);
-        brokers[damaged].restart_degraded().await;
-        eventually("it says that it is damaged", || async {
-            let said = brokers[damaged].get("/readyz?verbose").send().await.unwrap();
-            said.status() == 503 && said.text().await.unwrap().contains("is corrupt")
+        let (victim, gone) = (rng.index(3), rng.range(1..3) as usize);
+        let (gone, third) = ((victim + gone) % 3, (victim + 3 - gone) % 3);
+        brokers[victim].kill().await;
+        corrupt(&brokers[victim], &mut rng);
+        brokers[victim].restart_degraded().await;
+        eventually("the broker reports the corruption", || async {
+            let readiness = brokers[victim].get("/readyz?verbose").send().await.unwrap();
+            readiness.status() == 503 && readiness.text().await.unwrap().contains("is corrupt")
         })
         .await;
-        // Asked there, the others answer.
-        check_topic(&brokers[damaged]).await;
-        // When it is ready, what was damaged has left it, and it knows.
-        brokers[damaged].ready().await;
+        // The corrupt broker forwards reads to its peers.
+        check_topic(&brokers[victim]).await;
+        // The broker becomes ready once it knows that its corrupt replicas have been removed.
+        brokers[victim].ready().await;
         let rebuilt = async {
-            while !has_all(&brokers[damaged]).await {
+            while !hosts_all_groups(&brokers[victim]).await {
                 sleep(Duration::from_millis(500)).await;
             }
         };
-        let rebuilt = timeout(REBUILT, rebuilt).await;
-        assert!(rebuilt.is_ok(), "{} is not rebuilt", brokers[damaged].name());
+        let rebuilt = timeout(REBUILD_TIMEOUT, rebuilt).await;
+        assert!(rebuilt.is_ok(), "{} is not rebuilt", brokers[victim].name());
 
         brokers[gone].kill().await;
-        for broker in [damaged, third] {
+        for broker in [victim, third] {
             check_topic(&brokers[broker]).await;
         }
-        let mut messages = take_all(&brokers[damaged], "jobs").await;
+        let mut messages = receive_all(&brokers[victim], "jobs").await;
         messages.sort();
         assert_eq!(messages, (0..MESSAGES).map(|n| format!("job {n:02}")).collect::<Vec<_>>());
-        let mut bodies = take_all(&brokers[third], "large").await;
+        let mut bodies = receive_all(&brokers[third], "large").await;
         bodies.sort();
         assert!(bodies == large, "a large message is lost or changed");
     }
 }
 
-/// Messages in a queue and a topic, and large ones in another queue, which are returned.
+/// Fills a queue and a topic with small messages, and a second queue with large ones. Returns the
+/// large ones.
 async fn fill(brokers: &[Node; 3]) -> Vec<String> {
     eventually("all brokers know each other", || async {
         let cluster: Value = ok(brokers[0].get("/v1/cluster")).await.json().await.unwrap();
@@ -133,34 +137,35 @@ async fn fill(brokers: &[Node; 3]) -> Vec<String> {
 
 /// Flips bits in the middle of the oldest segment, in the newest one, in one of the two checkpoints
 /// at its head, and in a snapshot.
-fn damage(broker: &Node, rng: &mut Rng) {
+fn corrupt(broker: &Node, rng: &mut Rng) {
     let (logs, files) = (segments(&broker.data_dir()), snapshots(&broker.data_dir()));
     let (oldest, newest) = (&logs[0], &logs[logs.len() - 1]);
-    assert!(oldest != newest && !files.is_empty(), "there is not enough to damage");
-    let snapshot = rng.pick(&files).expect("there are some");
-    let places = [
+    assert!(oldest != newest && !files.is_empty(), "too few segments or snapshots to corrupt");
+    let snapshot = rng.pick(&files).expect("a snapshot exists");
+    let flips = [
         (oldest, flip(oldest, |written| written / 4 + rng.index(written / 2))),
         (newest, flip(newest, |written| written / 4 + rng.index(written / 2))),
         (newest, flip(newest, |_| 1024 + 40)),
         (snapshot, flip(snapshot, |written| rng.index(written))),
     ];
-    println!("{}: {places:?}", broker.name());
+    println!("{}: {flips:?}", broker.name());
 }
 
-/// Whether every group has three copies and none on its way, one of them on this broker.
-async fn has_all(broker: &Node) -> bool {
+/// Returns `true` if every group has three replicas, one of them on `broker`, and no reassignment
+/// is in progress.
+async fn hosts_all_groups(broker: &Node) -> bool {
     let name = broker.name();
-    let Ok(answer) = broker.get("/v1/cluster/groups").send().await else { return false };
-    let groups: Value = answer.json().await.unwrap_or_default();
+    let Ok(response) = broker.get("/v1/cluster/groups").send().await else { return false };
+    let groups: Value = response.json().await.unwrap_or_default();
     let Some(groups) = groups["groups"].as_array() else { return false };
-    let is_whole = |group: &Value| {
+    let is_complete = |group: &Value| {
         let replicas = group["replicas"].as_array().unwrap();
         replicas.len() == 3 && replicas.iter().any(|one| one == name) && group["moving"].is_null()
     };
-    !groups.is_empty() && groups.iter().all(is_whole)
+    !groups.is_empty() && groups.iter().all(is_complete)
 }
 
-/// Everything that was published is there, once and unchanged.
+/// Asserts that the topic contains every published message once and unchanged.
 async fn check_topic(broker: &Node) {
     let mut all = Vec::new();
     for partition in 0..2 {
@@ -174,14 +179,14 @@ async fn check_topic(broker: &Node) {
     assert_eq!(all, expected, "{}", broker.name());
 }
 
-/// Takes and acknowledges until nothing comes any more.
-async fn take_all(broker: &Node, queue: &str) -> Vec<String> {
+/// Receives and acks messages until the queue is empty.
+async fn receive_all(broker: &Node, queue: &str) -> Vec<String> {
     let mut all = Vec::new();
     loop {
         let receive = broker.post(&format!("/v1/queues/{queue}/receive"));
-        let taken = ok(receive.json(&json!({ "max": 5, "wait_seconds": 1 }))).await;
-        let taken: Value = taken.json().await.unwrap();
-        let messages = taken["messages"].as_array().unwrap();
+        let batch = ok(receive.json(&json!({ "max": 5, "wait_seconds": 1 }))).await;
+        let batch: Value = batch.json().await.unwrap();
+        let messages = batch["messages"].as_array().unwrap();
         if messages.is_empty() {
             return all;
         }

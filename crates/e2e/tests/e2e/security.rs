@@ -1,5 +1,5 @@
-//! Every path of every service, as its own description lists them: without a token, with an unknown one, and
-//! with one that is good for other names.
+//! Authentication and authorization on every documented path of every service, peer mTLS, and the
+//! audit log.
 
 use std::path::Path;
 
@@ -10,20 +10,20 @@ use tempfile::TempDir;
 use testkit::{binary, eventually};
 use tokio::process::Command;
 
-use crate::node::{Node, ok, replicas_over, trio_over};
+use crate::node::{Node, ok, replicas_with_tls, trio_with_tls};
 
-/// What shows nothing that anybody wrote.
+/// Paths that expose no user data and need no token.
 const OPEN: [(&str, &str); 3] =
     [("coordinator", "/v1/cluster"), ("coordinator", "/version"), ("gateway", "/v1/cluster")];
-/// Who asks there is judged by what the body names.
-const JUDGED: [(&str, &str); 11] = [
+/// Paths that are authorized by the names in the request, not by the path.
+const AUTHORIZED_BY_CONTENT: [(&str, &str); 11] = [
     ("broker", "/"),
     ("replica", "/v1/batch"),
     ("replica", "/v1/slots"),
     ("gateway", "/v1/rpc"),
     ("gateway", "/v1/rpc/{id}"),
     ("coordinator", "/v1/txn"),
-    // A lease without keys is nobody's.
+    // A lease without keys belongs to no prefix.
     ("coordinator", "/v1/leases"),
     ("coordinator", "/v1/leases/{id}"),
     ("coordinator", "/v1/leases/{id}/keepalive"),
@@ -31,7 +31,7 @@ const JUDGED: [(&str, &str); 11] = [
     ("coordinator", "/v1/watch"),
 ];
 
-/// Tokens in a file, as `quartet token` makes them.
+/// A tokens file, managed with `quartet token`.
 struct Tokens(TempDir);
 
 impl Tokens {
@@ -47,8 +47,8 @@ impl Tokens {
         make(&self.file(), arguments).await
     }
 
-    /// A service that wants them.
-    async fn guard(&self, service: &'static str) -> Node {
+    /// Starts a service that requires these tokens.
+    async fn start_node(&self, service: &'static str) -> Node {
         Node::start_with(service, &format!("[auth]\ntokens_file = {:?}", self.file())).await
     }
 }
@@ -61,14 +61,15 @@ async fn make(file: &Path, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("a token is text").trim().to_owned()
 }
 
-/// Every path with its methods, with `name` in place of each of its variable parts.
+/// Returns the method, pattern and concrete path of every documented operation, with `name` for
+/// each path parameter.
 async fn paths(node: &Node, name: &str) -> Vec<(Method, String, String)> {
-    let description: Value = node.get("/openapi.json").send().await.unwrap().json().await.unwrap();
+    let document: Value = node.get("/openapi.json").send().await.unwrap().json().await.unwrap();
     let mut found = Vec::new();
-    for (pattern, methods) in description["paths"].as_object().expect("it has paths") {
+    for (pattern, methods) in document["paths"].as_object().expect("the document has paths") {
         let parts = pattern.split('/').map(|part| if part.contains('{') { name } else { part });
         let path = parts.collect::<Vec<_>>().join("/");
-        for method in methods.as_object().expect("they have methods").keys() {
+        for method in methods.as_object().expect("a path has methods").keys() {
             let method = method.to_uppercase().parse();
             found.push((method.expect("a method"), pattern.clone(), path.clone()));
         }
@@ -76,55 +77,55 @@ async fn paths(node: &Node, name: &str) -> Vec<(Method, String, String)> {
     found
 }
 
-async fn ask(node: &Node, method: &Method, path: &str, token: Option<&str>) -> StatusCode {
+async fn status_of(node: &Node, method: &Method, path: &str, token: Option<&str>) -> StatusCode {
     let request = node.client().request(method.clone(), node.url(path));
-    // A stream of events begins with its head.
+    // Only the status is read, so an endless event stream does not block.
     let request = request.header("content-type", "application/json").body("{}");
     let request = match token {
         Some(token) => request.bearer_auth(token),
         None => request,
     };
-    request.send().await.expect("it answers").status()
+    request.send().await.expect("the node responds").status()
 }
 
 #[tokio::test]
-async fn every_path_wants_a_token_that_is_good_for_it() {
+async fn every_path_requires_authorized_token() {
     let tokens = Tokens::new();
     let roles = ["--role", "read,write,consume,admin"];
     let theirs = tokens.make(&["theirs", "--prefix", "theirs.", roles[0], roles[1]]).await;
     let all = tokens.make(&["all", "--role", "admin"]).await;
     for service in ["coordinator", "broker", "replica", "gateway"] {
-        let node = tokens.guard(service).await;
-        let mut seen = 0;
+        let node = tokens.start_node(service).await;
+        let mut checked = 0;
         for (method, pattern, path) in paths(&node, "mine").await {
-            let what = format!("{method} {path} of the {service}");
+            let case = format!("{method} {path} of the {service}");
             let operation = ["/livez", "/readyz", "/healthz", "/docs", "/openapi.json", "/version"];
             if OPEN.contains(&(service, &pattern))
                 || operation.iter().any(|open| pattern.starts_with(open))
-                // The face of an etcd says it in its own way, below.
+                // The etcd-compatible API has its own error format and its own test below.
                 || pattern.starts_with("/v3/")
                 || pattern == "/health"
             {
                 continue;
             }
-            seen += 1;
-            assert_eq!(ask(&node, &method, &path, None).await, 401, "{what}");
-            // Whoever guesses often is slowed down.
-            let unknown = ask(&node, &method, &path, Some("qt_unknown")).await;
-            assert!(matches!(unknown.as_u16(), 401 | 429), "{what}: {unknown}");
-            if JUDGED.contains(&(service, &pattern)) {
+            checked += 1;
+            assert_eq!(status_of(&node, &method, &path, None).await, 401, "{case}");
+            // Repeated failures are rate limited.
+            let unknown = status_of(&node, &method, &path, Some("qt_unknown")).await;
+            assert!(matches!(unknown.as_u16(), 401 | 429), "{case}: {unknown}");
+            if AUTHORIZED_BY_CONTENT.contains(&(service, &pattern)) {
                 continue;
             }
-            let denied = ask(&node, &method, &path, Some(&theirs)).await;
+            let denied = status_of(&node, &method, &path, Some(&theirs)).await;
             match service {
-                // It judges what a request names, so that has to be readable.
-                "coordinator" => assert!(denied.is_client_error(), "{what}: {denied}"),
-                _ => assert_eq!(denied, 403, "{what}"),
+                // The coordinator parses the request before it authorizes it, so it may return 400.
+                "coordinator" => assert!(denied.is_client_error(), "{case}: {denied}"),
+                _ => assert_eq!(denied, 403, "{case}"),
             }
         }
-        assert!(seen > 3, "{service} describes only {seen} paths that want a token");
+        assert!(checked > 3, "{service} describes only {checked} paths that require a token");
         let key = if service == "gateway" { "/v1/upstreams" } else { "/metrics" };
-        assert_eq!(ask(&node, &Method::GET, key, Some(&all)).await, 200, "{service}");
+        assert_eq!(status_of(&node, &Method::GET, key, Some(&all)).await, 200, "{service}");
     }
 }
 
@@ -137,33 +138,32 @@ const FREE: [&str; 5] = [
     "/v3/auth/authenticate",
 ];
 
-/// It says so in its own words.
+/// The etcd-compatible API reports a missing token with etcd's error message.
 #[tokio::test]
-async fn every_call_of_an_etcd_wants_a_user_as_well() {
+async fn every_etcd_call_requires_user() {
     let tokens = Tokens::new();
-    tokens.make(&["somebody", "--role", "admin"]).await;
-    let node = tokens.guard("coordinator").await;
+    tokens.make(&["other", "--role", "admin"]).await;
+    let node = tokens.start_node("coordinator").await;
     let body = r#"{"key":"YQ==","name":"YQ==","ID":"1","revision":"1","leader":{"name":"YQ==","key":"YQ=="},"perm":{"key":"YQ=="}}"#;
     let calls = paths(&node, "").await.into_iter().map(|(_, path, _)| path);
     let calls: Vec<_> = calls.filter(|path| path.starts_with("/v3/")).collect();
     assert!(FREE.iter().all(|free| calls.iter().any(|call| call == free)), "{calls:?}");
     for call in calls.iter().filter(|call| !FREE.contains(&call.as_str())) {
         for path in [call.clone(), call.replace("/v3/", "/v3beta/")] {
-            let answer = node.post(&path).body(body).send().await.unwrap();
-            let said = answer.text().await.unwrap();
-            assert!(said.contains("user name is empty"), "{path}: {said}");
+            let response = node.post(&path).body(body).send().await.unwrap();
+            let text = response.text().await.unwrap();
+            assert!(text.contains("user name is empty"), "{path}: {text}");
         }
     }
 }
 
-/// What a body names is judged as what a path names.
 #[tokio::test]
-async fn names_in_bodies_count_as_well() {
+async fn names_in_request_bodies_are_authorized() {
     let tokens = Tokens::new();
     let mine =
         tokens.make(&["mine", "--role", "read,write,consume,admin", "--prefix", "mine."]).await;
 
-    let replica = tokens.guard("replica").await;
+    let replica = tokens.start_node("replica").await;
     let batch = async |key: &str| {
         let body = format!(r#"{{"operations":[{{"op":"put","key":"{key}","value":"1"}}]}}"#);
         let request = replica.post("/v1/batch").bearer_auth(&mine).body(body);
@@ -172,7 +172,7 @@ async fn names_in_bodies_count_as_well() {
     assert_eq!(batch("mine.a").await, 200);
     assert_eq!(batch("yours.a").await, 403);
 
-    let coordinator = tokens.guard("coordinator").await;
+    let coordinator = tokens.start_node("coordinator").await;
     let txn = async |key: &str| {
         let body = format!(r#"{{"then":[{{"put":{{"key":"{key}","value":"1"}}}}]}}"#);
         let request = coordinator.post("/v1/txn").bearer_auth(&mine).body(body);
@@ -186,7 +186,7 @@ async fn names_in_bodies_count_as_well() {
     };
     assert_eq!(list("prefix=mine.").await, 200);
     assert_eq!(list("prefix=").await, 403);
-    // The face of an etcd: "mine.a" and "yours.a" in base64.
+    // The etcd-compatible API, with "mine.a" and "yours.a" in base64.
     let range = async |key: &str| {
         let request = coordinator.post("/v3/kv/range").bearer_auth(&mine);
         request.body(format!(r#"{{"key":"{key}"}}"#)).send().await.unwrap().status()
@@ -194,21 +194,21 @@ async fn names_in_bodies_count_as_well() {
     assert_eq!(range("bWluZS5h").await, 200);
     assert_ne!(range("eW91cnMuYQ==").await, 200);
 
-    let broker = tokens.guard("broker").await;
+    let broker = tokens.start_node("broker").await;
     let put = async |queue: &str, settings: &str| {
         let request = broker.put(&format!("/v1/queues/{queue}")).bearer_auth(&mine);
         let request = request.header("content-type", "application/json").body(settings.to_owned());
         request.send().await.unwrap().status()
     };
     assert_eq!(put("mine.jobs", "{}").await, 201);
-    // Nobody may write to a queue of others through his own.
+    // A dead-letter target must not give write access to another queue.
     assert_eq!(put("mine.more", r#"{"dead_letter":"yours"}"#).await, 403);
-    // Nor through the answer to a question of his own.
-    let question = broker.post("/v1/queues/mine.jobs/messages").bearer_auth(&mine).body("?");
-    ok(question.header("x-attr-reply-to", "yours").header("x-attr-correlation-id", "1")).await;
-    let taken = ok(broker.post("/v1/queues/mine.jobs/receive").bearer_auth(&mine)).await;
-    let taken: Value = taken.json().await.unwrap();
-    let reply = serde_json::json!({ "ack_id": taken["messages"][0]["ack_id"], "data": "!" });
+    // Nor must the reply-to queue of a request.
+    let send = broker.post("/v1/queues/mine.jobs/messages").bearer_auth(&mine).body("?");
+    ok(send.header("x-attr-reply-to", "yours").header("x-attr-correlation-id", "1")).await;
+    let received = ok(broker.post("/v1/queues/mine.jobs/receive").bearer_auth(&mine)).await;
+    let received: Value = received.json().await.unwrap();
+    let reply = serde_json::json!({ "ack_id": received["messages"][0]["ack_id"], "data": "!" });
     let reply = broker.post("/v1/queues/mine.jobs/replies").bearer_auth(&mine).json(&reply);
     assert_eq!(reply.send().await.unwrap().status(), 403);
     let sqs = async |action: &str, queue: &str| {
@@ -228,7 +228,7 @@ async fn names_in_bodies_count_as_well() {
     assert_eq!(sqs("GetQueueUrl", "yours").await, 403);
 }
 
-/// An authority, and a certificate of it for this machine, as lines of `[peer_tls]`.
+/// Creates a CA and a certificate for 127.0.0.1, and returns the `[peer_tls]` section.
 fn peer_tls(dir: &Path) -> String {
     let write = |name: &str, text: String| {
         let path = dir.join(name);
@@ -238,8 +238,8 @@ fn peer_tls(dir: &Path) -> String {
     let key = KeyPair::generate().expect("a key");
     let mut authority = CertificateParams::new(["authority".to_owned()]).expect("parameters");
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let made = authority.self_signed(&key).expect("a certificate");
-    let ca_file = write("ca.pem", made.pem());
+    let ca = authority.self_signed(&key).expect("a certificate");
+    let ca_file = write("ca.pem", ca.pem());
     let issuer = Issuer::new(authority, key);
     let key = KeyPair::generate().expect("a key");
     let own = CertificateParams::new(["127.0.0.1".to_owned()]).expect("parameters");
@@ -251,45 +251,45 @@ fn peer_tls(dir: &Path) -> String {
     )
 }
 
-/// What is written on one node is read from another, and whoever has no certificate learns nothing.
+/// Replication works over mTLS, and the peer port rejects plaintext requests.
 #[tokio::test]
-async fn nodes_speak_tls_with_each_other() {
+async fn peers_replicate_over_mtls() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let peer_tls = peer_tls(dir.path());
-    let coordinators = trio_over("coordinator", "", &peer_tls).await;
+    let coordinators = trio_with_tls("coordinator", "", &peer_tls).await;
     ok(coordinators[0].put("/v1/kv/color").body("blue")).await;
     let read = ok(coordinators[2].get("/v1/kv/color")).await;
     assert_eq!(read.text().await.unwrap(), "blue");
 
-    let brokers = trio_over("broker", "", &peer_tls).await;
+    let brokers = trio_with_tls("broker", "", &peer_tls).await;
     let settings = r#"{"replicas":3}"#;
     let queue = brokers[0].put("/v1/queues/jobs").header("content-type", "application/json");
     ok(queue.body(settings)).await;
     ok(brokers[1].post("/v1/queues/jobs/messages").body("work")).await;
-    let taken = ok(brokers[2].post("/v1/queues/jobs/receive")).await.text().await.unwrap();
-    assert!(taken.contains("work"), "{taken}");
+    let batch = ok(brokers[2].post("/v1/queues/jobs/receive")).await.text().await.unwrap();
+    assert!(batch.contains("work"), "{batch}");
 
-    let replicas = replicas_over("failover = \"manual\"", &peer_tls).await;
+    let replicas = replicas_with_tls("failover = \"manual\"", &peer_tls).await;
     ok(replicas[1].put("/v1/kv/color?ack=all").body("blue")).await;
     let read = ok(replicas[2].get("/v1/kv/color?consistency=strong")).await;
     assert_eq!(read.text().await.unwrap(), "blue");
 
     for node in coordinators.iter().chain(&brokers).chain(&replicas) {
         let plain = node.client().get(format!("{}/peer/v1/identity", node.peer_url()));
-        let answer = plain.send().await.expect("it says what it speaks");
-        assert_eq!(answer.status(), 400, "{}", node.name());
+        let response = plain.send().await.expect("the peer port responds to plaintext");
+        assert_eq!(response.status(), 400, "{}", node.name());
     }
 }
 
-/// Services find each other, and the gateway carries out what it was asked for before.
+/// Covers service discovery, proxying and asynchronous calls.
 #[tokio::test]
-async fn a_whole_cluster_works_with_tokens() {
+async fn full_cluster_works_with_tokens() {
     let tokens = Tokens::new();
     let own = tokens.make(&["services", "--role", "admin"]).await;
     let user = tokens.make(&["user", "--role", "read,write"]).await;
     let own_file = tokens.0.path().join("own.token");
     std::fs::write(&own_file, own).expect("a file");
-    let coordinator = tokens.guard("coordinator").await;
+    let coordinator = tokens.start_node("coordinator").await;
     let settings = |more: &str| {
         let (url, file) = (coordinator.url(""), tokens.file());
         format!(
@@ -305,7 +305,7 @@ async fn a_whole_cluster_works_with_tokens() {
     let call = async |prefer: &str| {
         let body = r#"{"id":"1","method":"kv.put","data":{"key":"color","value":"blue"}}"#;
         let call = gateway.post("/v1/rpc").bearer_auth(&user).header("prefer", prefer).body(body);
-        call.header("content-type", "application/json").send().await.expect("an answer")
+        call.header("content-type", "application/json").send().await.expect("a response")
     };
     eventually("the gateway has found the replica", || async { call("").await.status() == 200 })
         .await;
@@ -315,9 +315,9 @@ async fn a_whole_cluster_works_with_tokens() {
     .await;
     let location = call("respond-async").await.headers()["location"].clone();
     let location = location.to_str().expect("a path").to_owned();
-    eventually("the call is carried out", || async {
-        let answer = gateway.get(&location).bearer_auth(&user).send().await.expect("an answer");
-        answer.status() == 200 && answer.text().await.is_ok_and(|text| text.contains("\"ok\""))
+    eventually("the call has completed", || async {
+        let response = gateway.get(&location).bearer_auth(&user).send().await.expect("a response");
+        response.status() == 200 && response.text().await.is_ok_and(|text| text.contains("\"ok\""))
     })
     .await;
     let read = gateway.get("/replica/v1/kv/color").bearer_auth(&user);
@@ -326,26 +326,28 @@ async fn a_whole_cluster_works_with_tokens() {
     assert_eq!(anonymous.status(), 401);
 }
 
-/// Whatever came of it.
+/// Admin requests are logged whether or not they succeed.
 #[tokio::test]
-async fn what_administrators_do_is_in_the_log() {
+async fn admin_requests_are_audit_logged() {
     let tokens = Tokens::new();
     let admin = tokens.make(&["ops", "--role", "admin"]).await;
-    let acts = [
+    let actions = [
         ("coordinator", "/v1/compact", r#"{"revision":999}"#),
         ("coordinator", "/v3/auth/role/add", r#"{"name":"readers"}"#),
         ("coordinator", "/v3/maintenance/alarm", r#"{"action":"ACTIVATE","alarm":"NOSPACE"}"#),
         ("broker", "/v1/cluster/members/none/drain", "{}"),
     ];
-    for (service, path, body) in acts {
-        let node = tokens.guard(service).await;
-        let act = node.post(path).bearer_auth(&admin).header("content-type", "application/json");
-        let status = act.body(body).send().await.expect("an answer").status().as_u16();
-        node.get("/v1/cluster").bearer_auth(&admin).send().await.expect("an answer");
-        eventually("it is written down", || async { node.log().contains("admin request") }).await;
+    for (service, path, body) in actions {
+        let node = tokens.start_node(service).await;
+        let request =
+            node.post(path).bearer_auth(&admin).header("content-type", "application/json");
+        let status = request.body(body).send().await.expect("a response").status().as_u16();
+        node.get("/v1/cluster").bearer_auth(&admin).send().await.expect("a response");
+        eventually("the request is logged", || async { node.log().contains("admin request") })
+            .await;
         let log = node.log();
         let lines: Vec<_> = log.lines().filter(|line| line.contains("admin request")).collect();
-        assert_eq!(lines.len(), 1, "looks are not: {lines:?}");
+        assert_eq!(lines.len(), 1, "reads must not be logged: {lines:?}");
         for part in ["ops", path, &status.to_string()] {
             assert!(lines[0].contains(part), "{part}: {}", lines[0]);
         }

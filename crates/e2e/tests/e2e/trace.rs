@@ -1,15 +1,15 @@
-//! One publish through the gateway and its later delivery are one story in spans.
+//! Distributed tracing of a publish through the gateway and its later delivery.
 
 use opentelemetry_proto::tonic::trace::v1::span::SpanKind;
 use serde_json::{Value, json};
 use testkit::eventually;
 
 use crate::node::{Node, ok};
-use crate::otlp_sink::{Seen, Sink, hex};
+use crate::otlp_sink::{ExportedSpan, Sink, hex};
 
-/// Services export once in a while, and all that is left when they stop.
+/// Services export spans periodically, and flush the rest when they stop.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_publish_through_the_gateway_is_one_tree_that_its_delivery_links_to() {
+async fn publish_through_gateway_forms_one_trace_that_delivery_links_to() {
     let sink = Sink::start().await;
     let telemetry = format!("[telemetry]\notlp_endpoint = {:?}\n", sink.endpoint());
     let mut coordinator = Node::start_with("coordinator", &telemetry).await;
@@ -17,8 +17,8 @@ async fn a_publish_through_the_gateway_is_one_tree_that_its_delivery_links_to() 
     let mut broker = Node::start_with("broker", &endpoints).await;
     let mut gateway = Node::start_with("gateway", &endpoints).await;
     eventually("the gateway finds the broker", || async {
-        let answer = gateway.get("/broker/v1/topics").send().await;
-        answer.is_ok_and(|answer| answer.status() == 200)
+        let response = gateway.get("/broker/v1/topics").send().await;
+        response.is_ok_and(|response| response.status() == 200)
     })
     .await;
 
@@ -35,29 +35,30 @@ async fn a_publish_through_the_gateway_is_one_tree_that_its_delivery_links_to() 
         node.terminate().await;
     }
     let spans = sink.spans();
-    let of = |trace_id: &str| -> Vec<Seen> {
-        spans.iter().filter(|seen| seen.trace_id() == trace_id).cloned().collect()
+    let trace = |trace_id: &str| -> Vec<ExportedSpan> {
+        spans.iter().filter(|exported| exported.trace_id() == trace_id).cloned().collect()
     };
-    let producer = publish_is_a_tree(&of(&trace_id));
+    let producer = assert_publish_tree(&trace(&trace_id));
 
-    // The message carries the context of the span that made it.
+    // The message carries the context of the producer span.
     let traceparent = delivered["messages"][0]["attributes"]["traceparent"].as_str();
     let expected = format!("00-{trace_id}-{}-01", hex(&producer.span.span_id));
     assert_eq!(traceparent, Some(&*expected), "{delivered}");
 
-    let delivery = of(&pull_trace_id);
+    let delivery = trace(&pull_trace_id);
     let receive = one(&delivery, "quartet-broker receive orders");
     assert!(
         receive.span.links.iter().any(|link| link.span_id == producer.span.span_id),
         "the delivery does not link to the publish: {:?}",
         receive.span.links
     );
-    names_are_of_services(&spans);
+    assert_resource_names(&spans);
 }
 
-/// gateway server → gateway client → broker server → broker producer. Returns the last.
-fn publish_is_a_tree(spans: &[Seen]) -> Seen {
-    let root = spans.iter().find(|seen| seen.span.parent_span_id.is_empty());
+/// Asserts the chain gateway server → gateway client → broker server → broker producer, and returns
+/// the producer span.
+fn assert_publish_tree(spans: &[ExportedSpan]) -> ExportedSpan {
+    let root = spans.iter().find(|exported| exported.span.parent_span_id.is_empty());
     let root = root.unwrap_or_else(|| panic!("no root: {:?}", titles(spans)));
     assert_eq!(root.service, "quartet-gateway", "{:?}", titles(spans));
     assert_eq!(root.span.kind(), SpanKind::Server);
@@ -75,34 +76,39 @@ fn publish_is_a_tree(spans: &[Seen]) -> Seen {
     assert_eq!(client.span.kind(), SpanKind::Client);
     assert!(client.is_child_of(root), "{:?}", titles(spans));
 
-    for seen in spans.iter().filter(|seen| !seen.span.parent_span_id.is_empty()) {
-        assert!(spans.iter().any(|other| seen.is_child_of(other)), "an orphan: {}", seen.title());
+    for exported in spans.iter().filter(|exported| !exported.span.parent_span_id.is_empty()) {
+        assert!(
+            spans.iter().any(|other| exported.is_child_of(other)),
+            "an orphan: {}",
+            exported.title()
+        );
     }
     producer
 }
 
-/// `service.name` is the same on every node; the node is the instance.
-fn names_are_of_services(spans: &[Seen]) {
-    for seen in spans {
-        let service = seen.service.strip_prefix("quartet-").unwrap_or_default();
-        assert!(["coordinator", "broker", "gateway"].contains(&service), "{}", seen.service);
-        assert_eq!(seen.instance, format!("{service}-1"));
+/// `service.name` is the same on every node, and `service.instance.id` is the node name.
+fn assert_resource_names(spans: &[ExportedSpan]) {
+    for exported in spans {
+        let service = exported.service.strip_prefix("quartet-").unwrap_or_default();
+        assert!(["coordinator", "broker", "gateway"].contains(&service), "{}", exported.service);
+        assert_eq!(exported.instance, format!("{service}-1"));
     }
 }
 
-fn one(spans: &[Seen], title: &str) -> Seen {
-    let found: Vec<&Seen> = spans.iter().filter(|seen| seen.title() == title).collect();
+fn one(spans: &[ExportedSpan], title: &str) -> ExportedSpan {
+    let found: Vec<&ExportedSpan> =
+        spans.iter().filter(|exported| exported.title() == title).collect();
     assert_eq!(found.len(), 1, "`{title}` among {:?}", titles(spans));
     found[0].clone()
 }
 
-fn parent(spans: &[Seen], child: &Seen) -> Seen {
-    let found = spans.iter().find(|seen| child.is_child_of(seen));
+fn parent(spans: &[ExportedSpan], child: &ExportedSpan) -> ExportedSpan {
+    let found = spans.iter().find(|exported| child.is_child_of(exported));
     found.unwrap_or_else(|| panic!("{} has no parent", child.title())).clone()
 }
 
-fn titles(spans: &[Seen]) -> Vec<String> {
-    spans.iter().map(Seen::title).collect()
+fn titles(spans: &[ExportedSpan]) -> Vec<String> {
+    spans.iter().map(ExportedSpan::title).collect()
 }
 
 fn header(response: &reqwest::Response, name: &str) -> String {

@@ -1,7 +1,7 @@
-//! Two versions side by side: clusters are upgraded node by node under load, and taken back.
+//! Rolling upgrades and rollbacks under load.
 //!
-//! Needs the binaries of another version in the directory that `OTHER_VERSION_BIN` names, and says so when it
-//! is skipped. `scripts/test-upgrade` builds them from an earlier commit.
+//! The tests need the binaries of another version in the directory `OTHER_VERSION_BIN`, and are
+//! skipped with a message otherwise. `scripts/test-upgrade` builds them from an earlier commit.
 
 use std::path::{Path, PathBuf};
 
@@ -12,11 +12,11 @@ use testkit::eventually;
 use crate::load::Load;
 use crate::node::{Node, ok, prepared_replicas, prepared_trio, started};
 
-/// Acknowledged writes before and after each node's change.
+/// Acknowledged writes before and after each node's restart.
 const LOAD: u64 = 30;
 
-/// Binaries of the other version.
-#[expect(clippy::print_stderr, reason = "the harness shows it to whoever asks")]
+/// Returns the directory of the other version's binaries.
+#[expect(clippy::print_stderr, reason = "reports why the test is skipped")]
 fn other() -> Option<PathBuf> {
     let other = std::env::var_os("OTHER_VERSION_BIN").map(PathBuf::from);
     if other.is_none() {
@@ -25,7 +25,7 @@ fn other() -> Option<PathBuf> {
     other
 }
 
-/// When a service can return to the other version.
+/// The last point at which a service can roll back.
 #[derive(Clone, Copy)]
 enum Rollback {
     AfterUpgrade,
@@ -49,8 +49,8 @@ async fn roll(
     for &(version, count) in steps {
         for node in &mut nodes[..count] {
             load.progress(LOAD).await;
-            let ended = node.terminate().await;
-            assert!(ended.success(), "{}: {ended}\n{}", node.name(), node.log());
+            let status = node.terminate().await;
+            assert!(status.success(), "{}: {status}\n{}", node.name(), node.log());
             node.run_as(version);
             node.restart().await;
             load.progress(LOAD).await;
@@ -59,30 +59,30 @@ async fn roll(
     (nodes, load.finish().await)
 }
 
-/// All nodes begin as the other version.
-async fn begin(mut nodes: [Node; 3], other: &Path) -> [Node; 3] {
+/// Starts all nodes with the other version.
+async fn start_old(mut nodes: [Node; 3], other: &Path) -> [Node; 3] {
     nodes.iter_mut().for_each(|node| node.run_as(Some(other)));
     started(nodes).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn coordinators_of_two_versions_are_one_store() {
+async fn coordinator_upgrade_and_rollback_keep_every_write() {
     let Some(other) = other() else { return };
-    let nodes = begin(prepared_trio("coordinator", "", ""), &other).await;
+    let nodes = start_old(prepared_trio("coordinator", "", ""), &other).await;
     let write = |client: &Client, url: &str, number| {
         client.put(format!("{url}/v1/kv/upgrade/{number}")).body(format!("{number}"))
     };
     let (nodes, acknowledged) = roll(nodes, &other, Rollback::AfterUpgrade, write).await;
     for number in acknowledged {
-        let answer = ok(nodes[0].get(&format!("/v1/kv/upgrade/{number}"))).await;
-        assert_eq!(answer.text().await.unwrap(), number.to_string());
+        let response = ok(nodes[0].get(&format!("/v1/kv/upgrade/{number}"))).await;
+        assert_eq!(response.text().await.unwrap(), number.to_string());
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn brokers_of_two_versions_keep_every_message() {
+async fn broker_upgrade_and_rollback_keep_every_message() {
     let Some(other) = other() else { return };
-    let nodes = begin(prepared_trio("broker", "", ""), &other).await;
+    let nodes = start_old(prepared_trio("broker", "", ""), &other).await;
     ok(nodes[0].put("/v1/queues/upgrade").json(&json!({ "replicas": 3 }))).await;
     let write = |client: &Client, url: &str, number| {
         client.post(format!("{url}/v1/queues/upgrade/messages")).json(&number)
@@ -90,10 +90,13 @@ async fn brokers_of_two_versions_keep_every_message() {
     let (nodes, acknowledged) = roll(nodes, &other, Rollback::BeforeLastNode, write).await;
     let mut received = std::collections::BTreeSet::new();
     while !acknowledged.iter().all(|number| received.contains(number)) {
-        let take = json!({ "max": 500, "wait_seconds": 10 });
-        let taken: Value =
-            ok(nodes[1].post("/v1/queues/upgrade/receive").json(&take)).await.json().await.unwrap();
-        let messages = taken["messages"].as_array().unwrap();
+        let receive = json!({ "max": 500, "wait_seconds": 10 });
+        let batch: Value = ok(nodes[1].post("/v1/queues/upgrade/receive").json(&receive))
+            .await
+            .json()
+            .await
+            .unwrap();
+        let messages = batch["messages"].as_array().unwrap();
         assert!(
             !messages.is_empty(),
             "some are missing: {} of {}",
@@ -105,11 +108,11 @@ async fn brokers_of_two_versions_keep_every_message() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn replicas_of_two_versions_follow_each_other() {
+async fn replica_upgrade_and_rollback_keep_every_write() {
     let Some(other) = other() else { return };
     let coordinator = Node::start("coordinator").await;
     let lease = format!("failover = \"lease\"\ncoordinator = [{:?}]", coordinator.url(""));
-    let nodes = begin(prepared_replicas(&lease, ""), &other).await;
+    let nodes = start_old(prepared_replicas(&lease, ""), &other).await;
     let write = |client: &Client, url: &str, number| {
         client.put(format!("{url}/v1/kv/upgrade/{number}")).body(format!("{number}"))
     };
@@ -126,24 +129,25 @@ async fn replicas_of_two_versions_follow_each_other() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_gateway_serves_brokers_of_either_version() {
+async fn gateway_and_broker_of_different_versions_interoperate() {
     let Some(other) = other() else { return };
-    for (gateway_is, broker_is) in [(Some(&*other), None), (None, Some(&*other))] {
+    for (gateway_version, broker_version) in [(Some(&*other), None), (None, Some(&*other))] {
         let mut broker = Node::prepared("broker", "");
-        broker.run_as(broker_is);
+        broker.run_as(broker_version);
         broker.restart().await;
         let upstream = format!("[upstreams.broker]\nendpoints = [{:?}]", broker.url(""));
         let mut gateway = Node::prepared("gateway", &upstream);
-        gateway.run_as(gateway_is);
+        gateway.run_as(gateway_version);
         gateway.restart().await;
         ok(gateway.put("/broker/v1/queues/calls").json(&json!({}))).await;
         let call = json!({ "method": "queue.send", "data": { "queue": "calls", "data": 7 } });
         ok(gateway.post("/v1/rpc").json(&call)).await;
-        let later = gateway.post("/v1/rpc").header("prefer", "respond-async");
-        let answer = ok(later.json(&json!({ "id": "1", "method": "echo", "data": 8 }))).await;
-        let place = answer.headers()["location"].to_str().unwrap().to_owned();
-        eventually("the answer is there", || async {
-            ok(gateway.get(&place)).await.text().await.unwrap().contains("\"data\":8")
+        let async_call = gateway.post("/v1/rpc").header("prefer", "respond-async");
+        let response =
+            ok(async_call.json(&json!({ "id": "1", "method": "echo", "data": 8 }))).await;
+        let location = response.headers()["location"].to_str().unwrap().to_owned();
+        eventually("the call has completed", || async {
+            ok(gateway.get(&location)).await.text().await.unwrap().contains("\"data\":8")
         })
         .await;
         let queue: Value = ok(broker.get("/v1/queues/calls")).await.json().await.unwrap();

@@ -1,62 +1,55 @@
-//! The judge itself: a run that is true in all but one thing must not pass.
+//! Self-test of the checker: a valid history with one injected anomaly must be rejected.
 
 use sim::history::{History, Operation, Outcome};
 use sim::linearizability::kv::{Op, Ret};
 use sim::linearizability::lock;
 use sim::seeds;
 
-use crate::checker::judge;
+use crate::checker::check_history;
 use crate::record::Record;
 use crate::run::Run;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn every_planted_lie_is_found() {
+async fn checker_detects_every_injected_anomaly() {
     for seed in seeds(1) {
         let run = Run::start("lies", seed).await;
         run.progress(200).await;
         let record = run.finish().await.record;
-        for (lie, plant, words) in LIES {
+        for (anomaly, inject, words) in ANOMALIES {
             let mut record = record.clone();
-            assert!(plant(&mut record), "there is no place for: {lie}");
-            let found = judge(&record).err().unwrap_or_else(|| panic!("not found: {lie}"));
-            assert!(found.contains(words), "{lie}: {found}");
+            assert!(inject(&mut record), "cannot inject: {anomaly}");
+            let found =
+                check_history(&record).err().unwrap_or_else(|| panic!("not detected: {anomaly}"));
+            assert!(found.contains(words), "{anomaly}: {found}");
         }
     }
 }
 
-type Lie = fn(&mut Record) -> bool;
+type Injector = fn(&mut Record) -> bool;
 
-/// What it is, how it is planted, and what the judge has to say.
-const LIES: [(&str, Lie, &str); 18] = [
-    ("a read that names a state older than one that was told of before", old_revision, "went back"),
-    ("a read that finds what was overwritten before it began", stale_read, "not linearizable"),
-    ("a write that was acknowledged and is gone", lost_write, "acknowledged and lost"),
-    ("a write that was refused and is there", refused_write, "refused and carried out"),
-    (
-        "a swap that wrote although it did not find what it expected",
-        swap_that_failed,
-        "not linearizable",
-    ),
-    ("a transaction of which half is there", half_a_transaction, "not linearizable"),
-    ("a watch that missed a change", missed_change, "never came"),
-    ("a watch that got changes in the wrong order", wrong_order, "came after a later one"),
-    ("a lock that two had", lock_of_two, "not linearizable"),
-    (
-        "a member that knew of a write before it was asked for",
-        read_of_the_future,
-        "from the future",
-    ),
-    ("a member that made a state up", read_of_nothing, "never happened"),
-    ("a member that forgot what it had known", forgotten_read, "went back"),
-    ("a leader whose fall nobody told of", missed_reign, "but next was"),
-    ("a leader that never was", false_leader, "but it was"),
-    ("a winner that never won", false_winner, "and never did"),
-    ("a key that did not live as long as its lease", short_lease, "its lease lived until"),
-    ("a key that outlived its lease", long_lease, "its lease was revoked"),
-    ("members that do not agree about what happened", other_history, "members 1 and 3"),
+/// For each anomaly: its description, the function that injects it, and part of the expected error.
+const ANOMALIES: [(&str, Injector, &str); 18] = [
+    ("revision regression", old_revision, "went back"),
+    ("stale read", stale_read, "not linearizable"),
+    ("lost write", lost_write, "acknowledged and lost"),
+    ("failed write that was applied", applied_failed_write, "refused and carried out"),
+    ("compare-and-swap that ignored its condition", swap_that_failed, "not linearizable"),
+    ("partially visible transaction", half_a_transaction, "not linearizable"),
+    ("missed watch event", missed_change, "never came"),
+    ("reordered watch events", wrong_order, "came after a later one"),
+    ("lock with two holders", double_grant, "not linearizable"),
+    ("read of a future write", read_of_the_future, "from the future"),
+    ("read of a state that never existed", read_of_nothing, "never happened"),
+    ("non-monotonic serializable read", forgotten_read, "went back"),
+    ("missed leader change", missed_reign, "but next was"),
+    ("observed leader that never led", false_leader, "but it was"),
+    ("grant without an election win", false_winner, "and never did"),
+    ("key that expired before its lease", short_lease, "its lease lived until"),
+    ("key that outlived its lease", long_lease, "its lease was revoked"),
+    ("diverged member histories", other_history, "members 1 and 3"),
 ];
 
-/// Moves a read of an old value behind the read of a newer one.
+/// Repeats a read of an old value after the read of a newer one.
 pub(crate) fn stale_read(record: &mut Record) -> bool {
     let mut operations = record.kv.operations().to_vec();
     let reads: Vec<usize> = (0..operations.len())
@@ -67,8 +60,8 @@ pub(crate) fn stale_read(record: &mut Record) -> bool {
             let (old, new) = (&operations[*first], &operations[*second]);
             let is_later = old.returned.is_some_and(|returned| returned < new.call);
             if is_later && old.op == new.op && old.outcome != new.outcome {
-                let late = new.returned.expect("it is done") + 1;
-                // It says nothing of the state that it saw.
+                let late = new.returned.expect("the read has completed") + 1;
+                // Without a revision, only the linearizability search can detect the stale read.
                 let at = None;
                 let moved = Operation { call: late, returned: Some(late), at, ..old.clone() };
                 operations.push(Operation { process: 1000, ..moved });
@@ -89,13 +82,13 @@ fn old_revision(record: &mut Record) -> bool {
 
 pub(crate) fn lost_write(record: &mut Record) -> bool {
     let Some(lost) = record.acknowledged.first().cloned() else { return false };
-    for told in &mut record.told {
-        told.retain(|event| *event != lost);
+    for history in &mut record.histories {
+        history.retain(|event| *event != lost);
     }
     true
 }
 
-pub(crate) fn refused_write(record: &mut Record) -> bool {
+pub(crate) fn applied_failed_write(record: &mut Record) -> bool {
     change(&mut record.kv, |operation| {
         let is_put = matches!(operation.op, Op::Put { .. });
         let is_done = matches!(operation.outcome, Outcome::Done(_));
@@ -143,8 +136,8 @@ fn wrong_order(record: &mut Record) -> bool {
     })
 }
 
-/// Somebody else is granted the lock in the middle of a grant that was given back properly.
-fn lock_of_two(record: &mut Record) -> bool {
+/// Grants the lock to a second client while the first still holds it.
+fn double_grant(record: &mut Record) -> bool {
     use lock::{Op, Ret};
     let operations = record.locks.operations();
     let released =
@@ -163,7 +156,7 @@ fn lock_of_two(record: &mut Record) -> bool {
     true
 }
 
-/// The last state, before anything had happened.
+/// Moves a read of the final state to before the first operation.
 fn read_of_the_future(record: &mut Record) -> bool {
     let first = record.kv.operations().first().map_or(0, |operation| operation.call);
     record.serializable.last_mut().is_some_and(|read| {
@@ -177,7 +170,7 @@ fn read_of_nothing(record: &mut Record) -> bool {
     found.next().is_some()
 }
 
-/// The first state that a process told of, once more after its last one.
+/// Repeats a process's first serializable read after its last one.
 fn forgotten_read(record: &mut Record) -> bool {
     let Some(last) = record.serializable.last().cloned() else { return false };
     let same = |read: &&sim::serializable::Read| {
@@ -201,7 +194,7 @@ fn false_leader(record: &mut Record) -> bool {
     let streams = record.observed.iter_mut().flat_map(|observed| &mut observed.streams);
     let mut firsts = streams.filter_map(|stream| stream.first_mut());
     firsts.next().is_some_and(|sight| {
-        sight.leader = Some((1, "owner-nobody".into()));
+        sight.leader = Some((1, "owner-unknown".into()));
         true
     })
 }
@@ -228,17 +221,17 @@ fn long_lease(record: &mut Record) -> bool {
 }
 
 pub(crate) fn other_history(record: &mut Record) -> bool {
-    record.told.last_mut().is_some_and(|told| told.pop().is_some())
+    record.histories.last_mut().is_some_and(|history| history.pop().is_some())
 }
 
-/// Replaces the first operation that `other` has something else for.
+/// Replaces the first operation for which `replace` returns a replacement.
 fn change<O: Clone, R: Clone>(
     history: &mut History<O, R>,
-    other: impl Fn(&Operation<O, R>) -> Option<Operation<O, R>>,
+    replace: impl Fn(&Operation<O, R>) -> Option<Operation<O, R>>,
 ) -> bool {
     let mut operations = history.operations().to_vec();
     let found = operations.iter_mut().find_map(|operation| {
-        let changed = other(operation)?;
+        let changed = replace(operation)?;
         *operation = changed;
         Some(())
     });

@@ -1,14 +1,14 @@
-//! Whatever may happen, in any order. The long form is `scripts/chaos`.
+//! Random faults in random order against the coordinator. `scripts/chaos` runs the long form.
 
 use sim::seeds;
 
 use crate::cluster::Cluster;
-use crate::nemesis::torment;
+use crate::nemesis::run_nemesis;
 use crate::network::Kind;
 use crate::run::Run;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_few_faults_by_chance() {
+async fn few_random_faults_keep_history_valid() {
     for seed in seeds(1) {
         chaos(seed, 5).await;
     }
@@ -23,12 +23,13 @@ async fn many_faults_by_chance() {
 }
 
 async fn chaos(seed: u64, faults: usize) {
-    // Every other seed has links that can be slow, where the others lose packets.
+    // Odd seeds use proxies, which can delay traffic. Even seeds use namespaces, which drop
+    // packets.
     let kind = if seed.is_multiple_of(2) { Kind::Cuttable } else { Kind::Slowable };
     let mut cluster = Cluster::prepared(kind).await;
     cluster.give_disks();
     cluster.give_clocks();
     let mut run = Run::with("chaos", seed, cluster).await;
-    torment(&mut run, faults).await;
+    run_nemesis(&mut run, faults).await;
     run.finish().await;
 }

@@ -1,4 +1,4 @@
-//! Wall clocks that jump.
+//! Clock skew: jumps of the members' wall clocks.
 
 use sim::seeds;
 
@@ -6,11 +6,11 @@ use crate::cluster::Cluster;
 use crate::network::Kind;
 use crate::run::Run;
 
-/// Seconds.
+/// One day in seconds.
 const DAY: i64 = 86_400;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leases_and_locks_do_not_care_what_the_time_is() {
+async fn leases_and_locks_are_unaffected_by_clock_jumps() {
     for seed in seeds(1) {
         let mut cluster = Cluster::prepared(Kind::Cuttable).await;
         if !cluster.give_clocks() {
@@ -22,7 +22,7 @@ async fn leases_and_locks_do_not_care_what_the_time_is() {
             for number in [leader, (leader + 1) % 3] {
                 run.cluster.move_clock(number, jump);
                 run.progress(30).await;
-                // What it takes for the time only now, it takes from then on.
+                // Restart the member, so that it also starts with the skewed clock.
                 run.cluster.members[number].kill().await;
                 run.cluster.spawn(number);
                 run.cluster.members[number].ready().await;
@@ -33,9 +33,9 @@ async fn leases_and_locks_do_not_care_what_the_time_is() {
     }
 }
 
-/// What a moved clock may not do either: keep a lease alive whose holder is gone.
+/// A skewed clock must not keep the lease of a dead holder alive.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_lock_of_a_holder_that_is_gone_is_free_again_whatever_the_time_is() {
+async fn abandoned_lock_expires_despite_clock_skew() {
     for seed in seeds(1) {
         let mut cluster = Cluster::prepared(Kind::Cuttable).await;
         if !cluster.give_clocks() {
@@ -47,8 +47,8 @@ async fn a_lock_of_a_holder_that_is_gone_is_free_again_whatever_the_time_is() {
         run.cluster.members[follower].kill().await;
         run.cluster.spawn(follower);
         run.cluster.members[follower].ready().await;
-        for door in run.cluster.doors() {
-            crate::load::locks::take_and_forget(&door, "forgotten").await;
+        for endpoint in run.cluster.endpoints() {
+            crate::load::locks::take_and_forget(&endpoint, "forgotten").await;
         }
         run.finish().await;
     }

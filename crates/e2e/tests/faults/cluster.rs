@@ -1,4 +1,4 @@
-//! Three members that found a store together.
+//! A cluster of member processes with its network, disks and clocks.
 
 use std::fs;
 use std::path::PathBuf;
@@ -11,63 +11,64 @@ use reqwest::{Client, Method};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use crate::member::{Launch, Member, PATIENCE, POLL, Place};
+use crate::member::{Launch, Location, Member, POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::membership::Replacement;
 use crate::network::{Kind, MEMBERS, Network};
 
-/// How often a leader is heard from, and after how much silence another leads. Short, so that a
-/// run sees many leaders; not so short that a busy machine elects all the time.
+/// Raft timing. Short, so that a run has many leaders, but not so short that a busy machine causes
+/// constant elections.
 const HEARTBEAT_MS: u64 = 60;
 const ELECTION_MS: u64 = 600;
 
-/// So that members restart from snapshots, and get them from others.
+/// Low, so that members restart from snapshots and receive them from peers.
 const SNAPSHOT_ENTRIES: u64 = 300;
-/// Room for the first segments of a log, and for their reserve.
+/// Enough for the first WAL segments and their reserve.
 const DISK: &str = "size=256m";
-/// More than that, in commands of a mebibyte.
+/// More 1 MiB commands than fit on that disk.
 const COMMANDS_MAX: usize = 400;
 
-/// What is mounted in a directory goes before the directory does, and members before their network.
+/// Field order is drop order: disks are unmounted before their directories are removed, and members
+/// stop before their network is removed.
 pub(crate) struct Cluster {
     disks: Vec<Disk>,
     pub(crate) members: Vec<Member>,
     pub(crate) network: Network,
     pub(crate) replacement: Option<Replacement>,
-    /// How far each wall clock is off, in seconds. Empty: they cannot be moved.
+    /// The skew of each wall clock in seconds. Empty if clocks cannot be skewed.
     clocks: Vec<i64>,
 }
 
-/// Where clients reach a member.
+/// The client endpoint of a member.
 #[derive(Clone)]
-pub(crate) struct Door {
-    /// Which member.
+pub(crate) struct Endpoint {
+    /// The index of the member.
     pub(crate) number: usize,
     pub(crate) url: String,
     pub(crate) client: Client,
-    lives: Arc<AtomicU64>,
+    start_count: Arc<AtomicU64>,
 }
 
-impl Door {
-    /// Which of the member's processes is behind it. If that is the same before a call and after
-    /// it, this process answered.
-    pub(crate) fn life(&self) -> u64 {
-        self.lives.load(Ordering::SeqCst)
+impl Endpoint {
+    /// Returns the number of the member's current process. If it is the same before and after a
+    /// request, that process served the request.
+    pub(crate) fn incarnation(&self) -> u64 {
+        self.start_count.load(Ordering::SeqCst)
     }
 }
 
 impl Cluster {
-    /// Ports, names and directories, but no processes yet.
+    /// Prepares three coordinators without starting them.
     pub(crate) async fn prepared(kind: Kind) -> Self {
         let settings = format!("snapshot_entries = {SNAPSHOT_ENTRIES}\n");
         Self::of("coordinator", kind, &settings).await
     }
 
-    /// The same of another service, with these settings in its section `cluster`.
+    /// Prepares three members of `service`, with additional `[cluster]` settings.
     pub(crate) async fn of(service: &'static str, kind: Kind, settings: &str) -> Self {
         let name = |number| format!("{service}-{}", number + 1);
-        let all = |places: &[Place], _| {
+        let all = |locations: &[Location], _| {
             let peers: String = (0..MEMBERS)
-                .map(|number| format!("{} = {:?}\n", name(number), places[number].peer_url))
+                .map(|number| format!("{} = {:?}\n", name(number), locations[number].peer_url))
                 .collect();
             format!(
                 "[cluster]\nheartbeat_ms = {HEARTBEAT_MS}\nelection_ms = {ELECTION_MS}\n\
@@ -78,27 +79,28 @@ impl Cluster {
         Self::with_settings(kind, &[service; MEMBERS], all).await
     }
 
-    /// A member of each of these services, with settings that know where all are.
+    /// Prepares one member per entry of `services`. `settings` builds a member's configuration from
+    /// all addresses and its index.
     pub(crate) async fn with_settings(
         kind: Kind,
         services: &[&'static str],
-        settings: impl Fn(&[Place], usize) -> String,
+        settings: impl Fn(&[Location], usize) -> String,
     ) -> Self {
         let network = Network::new(kind, services.len()).await;
-        let places = network.places();
+        let locations = network.locations();
         let settings: Vec<String> =
-            (0..services.len()).map(|number| settings(&places, number)).collect();
-        let member = |(number, place): (usize, Place)| {
+            (0..services.len()).map(|number| settings(&locations, number)).collect();
+        let member = |(number, location): (usize, Location)| {
             let service = services[number];
             let name = format!("{service}-{}", number + 1);
-            Member::new(service, name, place, settings[number].clone())
+            Member::new(service, name, location, settings[number].clone())
         };
-        let members = places.into_iter().enumerate().map(member).collect();
+        let members = locations.into_iter().enumerate().map(member).collect();
         Self { members, network, replacement: None, disks: Vec::new(), clocks: Vec::new() }
     }
 
-    /// Gives each member a small disk of its own, before the start. False, with a reason printed,
-    /// where that is not possible.
+    /// Gives each member its own small disk, before the start. Prints the reason and returns
+    /// `false` if that is not possible.
     pub(crate) fn give_disks(&mut self) -> bool {
         let mount = |member: &Member| Disk::mount(&member.data_dir(), DISK);
         self.disks = self.members.iter().map_while(mount).collect();
@@ -113,8 +115,8 @@ impl Cluster {
         &self.disks[number]
     }
 
-    /// Gives each member a wall clock of its own, before the start. False, with a reason printed,
-    /// where that is not possible.
+    /// Gives each member its own wall clock, before the start. Prints the reason and returns
+    /// `false` if that is not possible.
     pub(crate) fn give_clocks(&mut self) -> bool {
         let Some(library) = faketime() else {
             println!("skipped: clocks cannot be moved without libfaketime (apt: faketime)");
@@ -127,7 +129,7 @@ impl Cluster {
                 ("LD_PRELOAD", library.display().to_string()),
                 ("FAKETIME_TIMESTAMP_FILE", member.clock_file().display().to_string()),
                 ("FAKETIME_NO_CACHE", text("1")),
-                // Corrections move the wall clock only.
+                // A clock correction moves only the wall clock.
                 ("FAKETIME_DONT_FAKE_MONOTONIC", text("1")),
                 ("DONT_FAKE_MONOTONIC", text("1")),
             ]);
@@ -140,29 +142,29 @@ impl Cluster {
         !self.clocks.is_empty()
     }
 
-    /// Moves a wall clock by so many seconds. It stays there.
+    /// Adds `seconds` to the skew of a member's wall clock.
     pub(crate) fn move_clock(&mut self, number: usize, seconds: i64) {
         self.clocks[number] += seconds;
         set_clock(&self.members[number].clock_file(), self.clocks[number]);
     }
 
-    /// Writes until the log of a member has no more space. What is written changes nothing.
+    /// Proposes large no-op transactions until the member reports a full disk.
     pub(crate) async fn fill_log(&self, number: usize) {
-        let nothing = json!({
+        let no_op = json!({
             "if": [{ "key": "there is none", "exists": true }],
             "then": [{ "put": { "key": "large", "value": "x".repeat(1 << 20) } }],
         });
-        let doors = self.doors();
-        for turn in 0..COMMANDS_MAX {
+        let endpoints = self.endpoints();
+        for attempt in 0..COMMANDS_MAX {
             let member = &self.members[number];
             let ready = member.client().get(member.url("/readyz?verbose")).send().await;
-            let said = ready.expect("an answer").text().await.unwrap_or_default();
-            if said.contains("the disk is full") {
+            let readiness = ready.expect("a response").text().await.unwrap_or_default();
+            if readiness.contains("the disk is full") {
                 return;
             }
-            let door = &doors[turn % doors.len()];
-            // Refused or not: the log tells.
-            let _ = door.request(Method::POST, "/v1/txn").json(&nothing).send().await;
+            let endpoint = &endpoints[attempt % endpoints.len()];
+            // Ignore the result: `/readyz` shows when the disk is full.
+            let _ = endpoint.request(Method::POST, "/v1/txn").json(&no_op).send().await;
         }
         panic!("the disk of {} is never full", self.members[number].name());
     }
@@ -183,7 +185,7 @@ impl Cluster {
     /// Starts one process with another configuration and does not wait.
     pub(crate) fn spawn_with(&mut self, number: usize, launch: &Launch) {
         self.members[number].spawn_with(launch);
-        self.network.meet(number, self.members[number].pid());
+        self.network.register_process(number, self.members[number].pid());
     }
 
     pub(crate) async fn ready(&mut self) {
@@ -192,55 +194,55 @@ impl Cluster {
         }
     }
 
-    pub(crate) fn doors(&self) -> Vec<Door> {
-        let door = |(number, member): (usize, &Member)| Door {
+    pub(crate) fn endpoints(&self) -> Vec<Endpoint> {
+        let endpoint = |(number, member): (usize, &Member)| Endpoint {
             number,
             url: member.url(""),
             client: member.client().clone(),
-            lives: member.lives(),
+            start_count: member.start_count(),
         };
-        self.members.iter().enumerate().map(door).collect()
+        self.members.iter().enumerate().map(endpoint).collect()
     }
 
-    /// Who leads, as a majority knows it. Waits until somebody does.
+    /// Waits for a leader and returns its index.
     pub(crate) async fn leader(&self) -> usize {
         self.leader_among(&[0, 1, 2]).await
     }
 
-    /// Waits until these know another leader than `old`.
-    pub(crate) async fn successor_among(&self, asked: &[usize], old: usize) -> usize {
+    /// Waits until one of the members `via` reports a leader other than `old`.
+    pub(crate) async fn successor_among(&self, via: &[usize], old: usize) -> usize {
         let succeeded = async {
             loop {
-                let leader = self.leader_among(asked).await;
+                let leader = self.leader_among(via).await;
                 if leader != old {
                     return leader;
                 }
-                sleep(POLL).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(PATIENCE, succeeded).await.expect("somebody else leads")
+        timeout(WAIT_TIMEOUT, succeeded).await.expect("a new leader is elected")
     }
 
-    /// Who leads, as asked of these, which must be able to know: an answer takes a quorum.
-    pub(crate) async fn leader_among(&self, asked: &[usize]) -> usize {
+    /// Waits until one of the members `via` reports a leader. They must be able to reach a quorum.
+    pub(crate) async fn leader_among(&self, via: &[usize]) -> usize {
         let name = |name: Value| self.members.iter().position(|member| name == member.name());
-        let ask = async {
+        let poll = async {
             loop {
-                for number in asked {
+                for number in via {
                     let member = &self.members[*number];
                     let get = member.client().get(member.url("/v1/cluster"));
-                    let Ok(answer) = get.timeout(Duration::from_secs(1)).send().await else {
+                    let Ok(response) = get.timeout(Duration::from_secs(1)).send().await else {
                         continue;
                     };
-                    let cluster: Value = answer.json().await.unwrap_or_default();
+                    let cluster: Value = response.json().await.unwrap_or_default();
                     if let Some(leader) = name(cluster["leader"].clone()) {
                         return leader;
                     }
                 }
-                sleep(POLL).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        timeout(PATIENCE, ask).await.expect("somebody leads")
+        timeout(WAIT_TIMEOUT, poll).await.expect("a leader is elected")
     }
 }
 
@@ -250,7 +252,7 @@ fn faketime() -> Option<PathBuf> {
     folders.map(library).find(|library| library.exists())
 }
 
-/// At once: it is read whenever somebody asks for the time.
+/// Replaces the clock file atomically, because libfaketime reads it on every clock access.
 fn set_clock(file: &std::path::Path, off_by_seconds: i64) {
     let new = file.with_extension("new");
     fs::write(&new, format!("{off_by_seconds:+}\n")).expect("the clock's file");

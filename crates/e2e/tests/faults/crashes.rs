@@ -1,11 +1,11 @@
-//! Members that die, and members that are restarted one after the other.
+//! Process crashes and rolling restarts.
 
 use sim::seeds;
 
 use crate::run::Run;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn kill_9_of_a_leader_a_follower_and_all_at_once_loses_nothing() {
+async fn killing_leader_follower_or_all_members_loses_no_write() {
     for seed in seeds(1) {
         let mut run = Run::start("kill", seed).await;
         let leader = run.cluster.leader().await;
@@ -22,7 +22,7 @@ async fn kill_9_of_a_leader_a_follower_and_all_at_once_loses_nothing() {
     }
 }
 
-/// The others go on; then it comes back.
+/// Kills the members `which`, waits for the others to make progress, and restarts them.
 async fn kill(run: &mut Run, which: &[usize]) {
     for number in which {
         run.cluster.members[*number].kill().await;
@@ -36,7 +36,7 @@ async fn kill(run: &mut Run, which: &[usize]) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rolling_restart_loses_nothing() {
+async fn rolling_restart_loses_no_write() {
     for seed in seeds(1) {
         let mut run = Run::start("rolling-restart", seed).await;
         for number in 0..3 {

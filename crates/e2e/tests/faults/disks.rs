@@ -1,4 +1,4 @@
-//! Disks that are full, and disks that hang.
+//! Full disks and stalled disks.
 
 use e2e::HangingDisk;
 use sim::seeds;
@@ -8,28 +8,26 @@ use crate::member::Member;
 use crate::network::Kind;
 use crate::run::Run;
 
-/// A member without space falls behind, says so, and catches up when there is space. The others go
-/// on.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_follower_with_a_full_disk_holds_nobody_up_and_catches_up() {
-    a_full_disk("full-follower", |leader| (leader + 1) % 3).await;
+async fn follower_with_full_disk_blocks_no_writes_and_catches_up() {
+    run_with_full_disk("full-follower", |leader| (leader + 1) % 3).await;
 }
 
-/// With a leader that takes nothing, nothing is taken; the others have space.
+/// A leader with a full disk would block all writes, although the other members have space.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_with_a_full_disk_makes_way_for_one_that_has_space() {
-    a_full_disk("full-leader", |leader| leader).await;
+async fn leader_with_full_disk_steps_down() {
+    run_with_full_disk("full-leader", |leader| leader).await;
 }
 
-/// Writes have to go on while one disk is full: `whose`, of the leader's place.
-async fn a_full_disk(scenario: &'static str, whose: fn(usize) -> usize) {
+/// Requires progress while one disk is full. `victim` maps the leader's index to that member's.
+async fn run_with_full_disk(scenario: &'static str, victim: fn(usize) -> usize) {
     for seed in seeds(1) {
         let mut cluster = Cluster::prepared(Kind::Cuttable).await;
         if !cluster.give_disks() {
             return;
         }
         let run = Run::with(scenario, seed, cluster).await;
-        let full = whose(run.cluster.leader().await);
+        let full = victim(run.cluster.leader().await);
         run.cluster.disk(full).fill();
         run.cluster.fill_log(full).await;
         run.progress(30).await;
@@ -38,10 +36,10 @@ async fn a_full_disk(scenario: &'static str, whose: fn(usize) -> usize) {
     }
 }
 
-/// Heartbeats need no disk, so a leader whose disk hangs is still heard. It has to give up by
-/// itself, and another member's disk is fast enough.
+/// Heartbeats do not touch the disk, so no follower would replace a leader with a stalled disk. The
+/// leader has to step down itself.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_whose_disk_hangs_gives_up_leading() {
+async fn leader_with_stalled_disk_steps_down() {
     for seed in seeds(1) {
         let cluster = Cluster::prepared(Kind::Cuttable).await;
         let mount = |member: &Member| HangingDisk::mount(&member.data_dir());
@@ -50,11 +48,11 @@ async fn a_leader_whose_disk_hangs_gives_up_leading() {
             return;
         }
         let run = Run::with("hanging-disk", seed, cluster).await;
-        // To be dropped first: nothing can be removed from a disk that hangs.
+        // Rebound so that the disks are dropped first: nothing can be removed from a frozen disk.
         let disks = disks;
         let old = run.cluster.leader().await;
         let others = [(old + 1) % 3, (old + 2) % 3];
-        assert!(disks[old].freeze(), "it could be frozen before");
+        assert!(disks[old].freeze(), "the disk can be frozen");
         run.cluster.successor_among(&others, old).await;
         run.progress(30).await;
         disks[old].thaw();

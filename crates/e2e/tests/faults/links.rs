@@ -1,4 +1,4 @@
-//! Links that are cut, that work in one direction, and that are slow.
+//! Network faults: full, partial and asymmetric partitions, and latency.
 
 use std::time::Duration;
 
@@ -9,11 +9,11 @@ use crate::cluster::Cluster;
 use crate::network::{Kind, Link, all, around, between};
 use crate::run::Run;
 
-/// Longer than it takes to miss a leader.
-const CUT: Duration = Duration::from_millis(1200);
+/// Duration of a partition, longer than the election timeout.
+const PARTITION: Duration = Duration::from_millis(1200);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_is_cut_off_is_replaced_and_told_nothing_wrong() {
+async fn partitioned_leader_is_replaced_and_history_stays_valid() {
     for seed in seeds(1) {
         let run = Run::start("isolation", seed).await;
         let old = run.cluster.leader().await;
@@ -27,45 +27,45 @@ async fn a_leader_that_is_cut_off_is_replaced_and_told_nothing_wrong() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn links_that_fail_in_part_do_not_stop_a_majority() {
+async fn partial_partitions_do_not_stop_majority() {
     for seed in seeds(1) {
         let run = Run::start("partial", seed).await;
         let leader = run.cluster.leader().await;
         let (one, other) = ((leader + 1) % 3, (leader + 2) % 3);
-        let ways: [&[Link]; 5] = [
-            // Two followers do not hear each other.
+        let partitions: [&[Link]; 5] = [
+            // The followers cannot reach each other.
             &between(one, other),
-            // The leader is heard by one only, but hears both.
+            // The leader reaches only one follower, but receives from both.
             &[Link { from: leader, to: one }],
-            // The leader is not heard by anybody, but hears both.
+            // The leader reaches no follower, but receives from both.
             &[Link { from: leader, to: one }, Link { from: leader, to: other }],
-            // The leader hears nobody.
+            // The leader receives from no follower.
             &[Link { from: one, to: leader }, Link { from: other, to: leader }],
-            // One is between the two others.
+            // Bridge: only one member is connected to both others.
             &between(leader, one),
         ];
-        for way in ways {
-            cut(&run, way);
-            sleep(CUT).await;
+        for partition in partitions {
+            cut(&run, partition);
+            sleep(PARTITION).await;
             run.progress(15).await;
             run.cluster.network.heal();
             run.progress(10).await;
         }
-        // A ring: each is heard by one, and nobody has a link that works in both directions.
+        // Ring: each member reaches one other, and no link works in both directions.
         let ring = [(leader, one), (one, other), (other, leader)];
         cut(&run, &ring.map(|(from, to)| Link { from, to }));
-        sleep(CUT).await;
+        sleep(PARTITION).await;
         run.finish().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn everything_that_was_held_back_may_arrive_late() {
+async fn delayed_delivery_after_full_partition_keeps_history_valid() {
     for seed in seeds(1) {
         let run = Run::with("held-back", seed, Cluster::prepared(Kind::Slowable).await).await;
         for _ in 0..2 {
             cut(&run, &all());
-            sleep(CUT).await;
+            sleep(PARTITION).await;
             run.cluster.network.heal();
             run.progress(25).await;
         }
@@ -74,29 +74,29 @@ async fn everything_that_was_held_back_may_arrive_late() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn slow_links_with_jitter_are_only_slow() {
+async fn latency_and_jitter_keep_history_valid() {
     for seed in seeds(1) {
         let run = Run::with("slow", seed, Cluster::prepared(Kind::Slowable).await).await;
         for link in all() {
             run.cluster.network.slow(link, Duration::from_millis(20), Duration::from_millis(60));
         }
         run.progress(50).await;
-        // One member is so slow that it is hardly ever heard in time.
+        // One follower is so slow that its messages rarely arrive in time.
         let leader = run.cluster.leader().await;
-        so_slow(&run, (leader + 1) % 3);
+        slow_down(&run, (leader + 1) % 3);
         run.progress(40).await;
         run.cluster.network.heal();
-        // Nobody has to take over from a leader that is as slow: it is late, but it is heard. Then
-        // answers take longer than clients wait.
-        so_slow(&run, run.cluster.leader().await);
-        sleep(2 * CUT).await;
+        // An equally slow leader need not be replaced, since its heartbeats still arrive. Clients
+        // then time out, so no progress is required.
+        slow_down(&run, run.cluster.leader().await);
+        sleep(2 * PARTITION).await;
         run.cluster.network.heal();
         run.progress(15).await;
         run.finish().await;
     }
 }
 
-fn so_slow(run: &Run, member: usize) {
+fn slow_down(run: &Run, member: usize) {
     for link in around(member) {
         run.cluster.network.slow(link, Duration::from_millis(400), Duration::from_millis(600));
     }

@@ -1,22 +1,22 @@
-//! A cluster under faults: three real coordinators (or brokers: [`broker`], or replicas: [`replica`]), clients that record what they were told, and a
-//! judge that looks for the lie.
+//! Jepsen-style fault tests of three real coordinators, brokers ([`broker`]) or replicas
+//! ([`replica`]). Clients record a history, a nemesis injects faults, and a checker verifies the
+//! history.
 //!
-//! A run is a cluster ([`cluster`]: processes of [`member`] on a [`network`] that can be cut), a
-//! load ([`load`]: registers, transactions, watches, leases, locks and elections, over `/v1` and
-//! `/v3`) and faults, one after the other ([`nemesis`]) or by name in a scenario; what befalls the
-//! cluster may be a change of its members as well ([`membership`]). When everything has healed, [`run`] reads the whole
-//! history of the store from each member and [`checker`] compares it with what the clients were told
-//! ([`record`]).
+//! A run consists of a [`cluster`] of [`member`] processes on a [`network`] that can be
+//! partitioned, a workload ([`load`]: registers, transactions, watches, leases, locks and
+//! elections, over `/v1` and `/v3`) and faults, either random ([`nemesis`]) or scripted. Faults
+//! include [`membership`] changes. After healing the cluster, [`run`] reads the store's full
+//! history from each member, and [`checker`] compares it with the clients' history ([`record`]).
 //!
 //! [`mistakes`] adds operator mistakes, such as a wrong configuration or an old data directory, to
 //! the runs of all three services.
 //!
-//! What is random comes from a seed: the load and the choice of faults. When processes are killed
-//! and what they do meanwhile does not, so a seed repeats the kind of a run, not its course; the
-//! evidence of a run that fails is written to a directory that is printed.
+//! A seed determines the workload and the choice of faults, but not the timing of the processes, so
+//! it reproduces the shape of a run and not its exact course. A failed run saves its history and
+//! logs, and prints their directory.
 //!
-//! **Invariant:** no duration is asserted. What has to come is waited for, with a generous bound.
-//! **Invariant:** nothing is left behind: neither processes nor name spaces nor mounts.
+//! **Invariant:** no test asserts a duration. Tests wait for conditions, with generous timeouts.
+//! **Invariant:** a run leaves no processes, network namespaces or mounts behind.
 
 #[cfg(test)]
 mod cluster;

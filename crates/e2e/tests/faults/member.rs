@@ -1,4 +1,4 @@
-//! One coordinator, or broker, as a process of its own.
+//! The process of one cluster member.
 
 use std::fs;
 use std::net::Ipv4Addr;
@@ -12,22 +12,22 @@ use reqwest::Client;
 use tempfile::TempDir;
 use testkit::{Process, Signal, binary, free_ports};
 
-/// Far more than any of this takes, so that a slow machine fails nothing.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
-pub(crate) const POLL: Duration = Duration::from_millis(10);
+/// Timeout of any wait. Generous, so that a slow machine fails no test.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How long a removed member may take to hear of it and to end.
-const GOODBYE: Duration = Duration::from_secs(5);
+/// Time for a removed member to learn of its removal and exit.
+const REMOVAL_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where a member listens.
+/// The network addresses of a member.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct Location {
     pub(crate) address: Ipv4Addr,
     pub(crate) port: u16,
     pub(crate) peer_port: u16,
-    /// The network name space its process lives in.
+    /// The network namespace of its process.
     pub(crate) namespace: Option<String>,
-    /// Where the others dial it.
+    /// The URL that its peers dial.
     pub(crate) peer_url: String,
 }
 
@@ -41,34 +41,39 @@ pub(crate) struct Launch {
     pub(crate) settings: Option<String>,
 }
 
-/// A process that ends with its owner.
+/// A service process that is killed on drop.
 pub(crate) struct Member {
     /// The name of the binary.
     program: String,
     name: String,
-    place: Place,
+    location: Location,
     process: Option<Process>,
     directory: TempDir,
     settings: String,
     environment: Vec<(&'static str, String)>,
-    /// How many processes it has had.
-    lives: Arc<AtomicU64>,
+    /// The number of processes started so far.
+    start_count: Arc<AtomicU64>,
     client: Client,
 }
 
 impl Member {
-    pub(crate) fn new(service: &'static str, name: String, place: Place, settings: String) -> Self {
-        // A connection that a fault has silenced is not used for long.
+    pub(crate) fn new(
+        service: &'static str,
+        name: String,
+        location: Location,
+        settings: String,
+    ) -> Self {
+        // Do not wait long for a connection that a partition has black-holed.
         let client = Client::builder().no_proxy().connect_timeout(Duration::from_secs(1));
         Self {
             program: format!("quartet-{service}"),
             name,
-            place,
+            location,
             directory: tempfile::tempdir().expect("a temporary directory"),
             settings,
             environment: Vec::new(),
             process: None,
-            lives: Arc::default(),
+            start_count: Arc::default(),
             client: client.build().expect("a client"),
         }
     }
@@ -78,7 +83,7 @@ impl Member {
         program.clone_into(&mut self.program);
     }
 
-    /// What its process finds in its environment, from the next start on.
+    /// Sets the environment of the process from the next start on.
     pub(crate) fn set_environment(&mut self, environment: Vec<(&'static str, String)>) {
         self.environment = environment;
     }
@@ -95,7 +100,7 @@ impl Member {
 
     /// Starts the process with another configuration, for this start only.
     pub(crate) fn spawn_with(&mut self, launch: &Launch) {
-        let Place { address, port, peer_port, namespace, .. } = &self.place;
+        let Location { address, port, peer_port, namespace, .. } = &self.location;
         let service = self.program();
         let mut command = match namespace {
             Some(namespace) => {
@@ -113,7 +118,7 @@ impl Member {
         if let Some(node) = &launch.node {
             command.args(["--node", node]);
         }
-        self.lives.fetch_add(1, Ordering::SeqCst);
+        self.start_count.fetch_add(1, Ordering::SeqCst);
         command
             .args(["--listen", &format!("{address}:{port}")])
             .args(["--peer-listen", &format!("{address}:{peer_port}")])
@@ -127,7 +132,7 @@ impl Member {
 
     /// Waits until `/readyz` returns 200.
     pub(crate) async fn ready(&mut self) {
-        let address = (self.place.address, self.place.port).into();
+        let address = (self.location.address, self.location.port).into();
         self.process.as_mut().expect("the member is running").wait_ready(address, "/readyz").await;
     }
 
@@ -146,8 +151,8 @@ impl Member {
     /// A second node with this member's name and settings, but its own ports and directory.
     pub(crate) fn duplicate(&self) -> Self {
         let [port, peer_port] = free_ports();
-        let place = Place { port, peer_port, ..self.place.clone() };
-        let mut duplicate = Self::new("", self.name.clone(), place, self.settings.clone());
+        let location = Location { port, peer_port, ..self.location.clone() };
+        let mut duplicate = Self::new("", self.name.clone(), location, self.settings.clone());
         duplicate.set_program(&self.program);
         duplicate
     }
@@ -162,19 +167,19 @@ impl Member {
     pub(crate) async fn terminate(&mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         let mut process = self.process.take().expect("the member is running");
-        let status = process.wait(PATIENCE).await;
+        let status = process.wait(WAIT_TIMEOUT).await;
         status.unwrap_or_else(|| panic!("{} did not exit after SIGTERM", self.name))
     }
 
-    /// After its removal: it ends by itself as soon as it knows, or by force, and its data is gone.
+    /// Waits for a removed member to exit, or kills it, and then deletes its data.
     pub(crate) async fn leave(&mut self) {
         if let Some(mut process) = self.process.take()
-            && process.wait(GOODBYE).await.is_none()
+            && process.wait(REMOVAL_TIMEOUT).await.is_none()
         {
-            println!("{} was removed and does not know", self.name);
+            println!("{} did not exit after its removal", self.name);
             process.kill().await.expect("SIGKILL is delivered");
         }
-        // The directory itself may be a disk.
+        // Keep the directory itself, which may be a mount point.
         for entry in fs::read_dir(self.data_dir()).expect("its directory").flatten() {
             let path = entry.path();
             let removed =
@@ -183,7 +188,7 @@ impl Member {
         }
     }
 
-    /// From the next start on it comes to a cluster that is there.
+    /// Makes the member join an existing cluster from the next start on.
     pub(crate) fn join_existing(&mut self) {
         const STATE: &str = "initial_state = \"existing\"\n";
         if !self.settings.contains(STATE) {
@@ -206,8 +211,8 @@ impl Member {
         binary(&self.program)
     }
 
-    pub(crate) fn place(&self) -> &Place {
-        &self.place
+    pub(crate) fn location(&self) -> &Location {
+        &self.location
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
@@ -220,11 +225,11 @@ impl Member {
     }
 
     pub(crate) fn url(&self, path: &str) -> String {
-        format!("http://{}:{}{path}", self.place.address, self.place.port)
+        format!("http://{}:{}{path}", self.location.address, self.location.port)
     }
 
     pub(crate) fn peer_url(&self) -> &str {
-        &self.place.peer_url
+        &self.location.peer_url
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -237,12 +242,12 @@ impl Member {
 
     /// The number of times that its process has been started.
     pub(crate) fn starts(&self) -> u64 {
-        self.lives.load(Ordering::SeqCst)
+        self.start_count.load(Ordering::SeqCst)
     }
 
-    /// Counts its processes: one begins after it was counted.
-    pub(crate) fn lives(&self) -> Arc<AtomicU64> {
-        Arc::clone(&self.lives)
+    /// Returns the shared start counter, which is incremented before each process starts.
+    pub(crate) fn start_count(&self) -> Arc<AtomicU64> {
+        Arc::clone(&self.start_count)
     }
 
     pub(crate) fn data_dir(&self) -> PathBuf {
@@ -253,12 +258,12 @@ impl Member {
         self.directory.path().join("log")
     }
 
-    /// Says how far its wall clock is off.
+    /// Returns the libfaketime file that holds the member's clock skew.
     pub(crate) fn clock_file(&self) -> PathBuf {
         self.directory.path().join("clock")
     }
 
-    /// What the process, or its predecessors on this directory, wrote to standard error.
+    /// Returns the stderr of all processes that have run in this directory.
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.log_file()).unwrap_or_default()
     }

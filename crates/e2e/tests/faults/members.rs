@@ -1,26 +1,29 @@
-//! Leaders that hand over, and members that are replaced.
+//! Leadership transfers and member replacement under load.
 
 use sim::seeds;
 
 use crate::run::Run;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn leaders_hand_over_and_every_member_can_be_replaced() {
+async fn leadership_transfers_and_member_replacements_keep_history_valid() {
     for seed in seeds(1) {
         let mut run = Run::start("members", seed).await;
         for _ in 0..2 {
             let leader = run.cluster.leader().await;
             let [one, other] = [(leader + 1) % 3, (leader + 2) % 3];
-            assert!(run.cluster.transfer(one, other).await, "all is well");
+            assert!(
+                run.cluster.transfer(one, other).await,
+                "the transfer succeeds in a healthy cluster"
+            );
             run.cluster.successor_among(&[other], leader).await;
             run.progress(15).await;
         }
-        // One that leads, and lives when it is removed.
+        // Replace the leader while it is running.
         let leader = run.cluster.leader().await;
         run.cluster.replace(leader).await;
         run.cluster.settle().await;
         run.progress(15).await;
-        // One that is dead.
+        // Replace a dead follower.
         let follower = (run.cluster.leader().await + 1) % 3;
         run.cluster.members[follower].kill().await;
         run.cluster.replace(follower).await;

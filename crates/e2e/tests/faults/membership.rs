@@ -1,8 +1,8 @@
-//! Changes of who leads and of who belongs to the cluster, while it works and while it does not.
+//! Leadership transfer and member replacement, with or without concurrent faults.
 //!
-//! A member is replaced in steps: it is removed, its data is gone, a place is made for a new one on
-//! its address, that one comes as a learner, and is promoted. Whatever else fails meanwhile, each
-//! step is asked for again until it is done; to ask twice does no harm.
+//! A replacement removes the member, deletes its data, adds a new member with the same address,
+//! starts it as a learner and promotes it. Each step is idempotent and is retried until it
+//! succeeds.
 
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use reqwest::{Method, RequestBuilder};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Cluster, Door};
-use crate::member::{PATIENCE, POLL};
+use crate::cluster::{Cluster, Endpoint};
+use crate::member::{POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::network::MEMBERS;
 
-/// Longer than a change waits for the one before it.
+/// Longer than a membership change waits for the previous one.
 const TIMEOUT: Duration = Duration::from_secs(6);
-/// Between one question and the next.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Delay between two attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A member that becomes another one.
+/// A member replacement in progress.
 pub(crate) struct Replacement {
     number: usize,
-    /// What the old one is called by the others.
+    /// The member ID of the old member.
     id: String,
     next: Step,
-    asked: usize,
+    via: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,22 +37,23 @@ enum Step {
 }
 
 impl Cluster {
-    /// Asks for another leader. It need not come to that.
-    pub(crate) async fn transfer(&self, to: usize, asked: usize) -> bool {
+    /// Requests a leadership transfer to `to` through the member `via`. Returns `true` on success.
+    pub(crate) async fn transfer(&self, to: usize, via: usize) -> bool {
         let body = json!({ "to": self.members[to].name() });
-        let ask = self.doors()[asked].request(Method::POST, "/v1/cluster/transfer").json(&body);
-        answer(ask).await.is_some_and(|(status, _)| status == 200)
+        let request =
+            self.endpoints()[via].request(Method::POST, "/v1/cluster/transfer").json(&body);
+        send(request).await.is_some_and(|(status, _)| status == 200)
     }
 
-    /// Begins to replace a member, which lives or does not.
+    /// Starts to replace a member, which may be running or dead.
     pub(crate) async fn replace(&mut self, number: usize) {
         let id = self.id_of(number).await;
         let next = Step::Remove;
-        self.replacement = Some(Replacement { number, id, next, asked: number });
+        self.replacement = Some(Replacement { number, id, next, via: number });
     }
 
-    /// Goes on with it for so long. True if it is done, or if there is nothing to do.
-    pub(crate) async fn replaced(&mut self, within: Duration) -> bool {
+    /// Advances the replacement for up to `within`. Returns `true` if none remains in progress.
+    pub(crate) async fn advance_replacement(&mut self, within: Duration) -> bool {
         let Some(mut replacement) = self.replacement.take() else { return true };
         let end = Instant::now() + within;
         while replacement.next != Step::Done {
@@ -61,29 +62,29 @@ impl Cluster {
                 return false;
             }
             replacement.step(self).await;
-            sleep(PAUSE).await;
+            sleep(RETRY_DELAY).await;
         }
         true
     }
 
-    /// Whatever was begun is done.
+    /// Completes any replacement in progress.
     pub(crate) async fn settle(&mut self) {
-        if !self.replaced(PATIENCE).await {
+        if !self.advance_replacement(WAIT_TIMEOUT).await {
             let Replacement { number, next, .. } = self.replacement.as_ref().expect("not done");
-            panic!("{next:?} of {number} never came to be\n{}", self.members[*number].log());
+            panic!("{next:?} of {number} did not complete\n{}", self.members[*number].log());
         }
     }
 
     async fn id_of(&self, number: usize) -> String {
-        let doors = self.doors();
-        let end = Instant::now() + PATIENCE;
-        for door in doors.iter().cycle() {
-            let member = find(door, self.members[number].name()).await;
+        let endpoints = self.endpoints();
+        let end = Instant::now() + WAIT_TIMEOUT;
+        for endpoint in endpoints.iter().cycle() {
+            let member = find(endpoint, self.members[number].name()).await;
             if let Some(id) = member.and_then(|member| member["id"].as_str().map(str::to_owned)) {
                 return id;
             }
-            assert!(Instant::now() < end, "nobody knows member {number}");
-            sleep(POLL).await;
+            assert!(Instant::now() < end, "no member list contains member {number}");
+            sleep(POLL_INTERVAL).await;
         }
         unreachable!("there are members")
     }
@@ -91,16 +92,16 @@ impl Cluster {
 
 impl Replacement {
     async fn step(&mut self, cluster: &mut Cluster) {
-        // One of the two others.
-        self.asked = (self.asked + 1) % MEMBERS;
-        if self.asked == self.number {
-            self.asked = (self.asked + 1) % MEMBERS;
+        // Rotate through the two other members.
+        self.via = (self.via + 1) % MEMBERS;
+        if self.via == self.number {
+            self.via = (self.via + 1) % MEMBERS;
         }
-        let door = &cluster.doors()[self.asked];
+        let endpoint = &cluster.endpoints()[self.via];
         let is_done = match self.next {
-            Step::Remove => self.remove(door).await,
-            Step::Add => self.add(cluster, door).await,
-            Step::Promote => self.promote(cluster, door).await,
+            Step::Remove => self.remove(endpoint).await,
+            Step::Add => self.add(cluster, endpoint).await,
+            Step::Promote => self.promote(cluster, endpoint).await,
             Step::Done => true,
         };
         if !is_done {
@@ -120,42 +121,44 @@ impl Replacement {
         };
     }
 
-    async fn remove(&self, door: &Door) -> bool {
+    async fn remove(&self, endpoint: &Endpoint) -> bool {
         let path = format!("/v1/cluster/members/{}", self.id);
-        let answer = answer(door.request(Method::DELETE, &path)).await;
-        answer.is_some_and(|(status, _)| matches!(status, 200 | 404))
+        let send = send(endpoint.request(Method::DELETE, &path)).await;
+        send.is_some_and(|(status, _)| matches!(status, 200 | 404))
     }
 
-    async fn add(&self, cluster: &Cluster, door: &Door) -> bool {
+    async fn add(&self, cluster: &Cluster, endpoint: &Endpoint) -> bool {
         let member = &cluster.members[self.number];
         let body = json!({ "name": member.name(), "peer_url": member.peer_url() });
-        let ask = door.request(Method::POST, "/v1/cluster/members").json(&body);
-        let answer = answer(ask).await;
-        answer.is_some_and(|(status, said)| status == 201 || said["code"] == "already-exists")
+        let request = endpoint.request(Method::POST, "/v1/cluster/members").json(&body);
+        let send = send(request).await;
+        send.is_some_and(|(status, problem)| status == 201 || problem["code"] == "already-exists")
     }
 
-    async fn promote(&self, cluster: &Cluster, door: &Door) -> bool {
+    async fn promote(&self, cluster: &Cluster, endpoint: &Endpoint) -> bool {
         let name = cluster.members[self.number].name();
         let path = format!("/v1/cluster/members/{name}/promote");
-        if answer(door.request(Method::POST, &path)).await.is_some_and(|(status, _)| status == 200)
+        if send(endpoint.request(Method::POST, &path))
+            .await
+            .is_some_and(|(status, _)| status == 200)
         {
             return true;
         }
-        // Or it was promoted and nobody heard.
-        let member = find(door, name).await;
+        // An earlier promotion may have succeeded although its response was lost.
+        let member = find(endpoint, name).await;
         member.is_some_and(|member| member["role"] != "learner" && member["started"] == true)
     }
 }
 
-/// A member as one of them knows it.
-async fn find(door: &Door, name: &str) -> Option<Value> {
-    let (200, cluster) = answer(door.request(Method::GET, "/v1/cluster")).await? else {
+/// Returns the entry of `name` in the member list of `endpoint`.
+async fn find(endpoint: &Endpoint, name: &str) -> Option<Value> {
+    let (200, cluster) = send(endpoint.request(Method::GET, "/v1/cluster")).await? else {
         return None;
     };
     cluster["members"].as_array()?.iter().find(|member| member["name"] == name).cloned()
 }
 
-async fn answer(request: RequestBuilder) -> Option<(u16, Value)> {
-    let answer = request.timeout(TIMEOUT).send().await.ok()?;
-    Some((answer.status().as_u16(), answer.json().await.ok()?))
+async fn send(request: RequestBuilder) -> Option<(u16, Value)> {
+    let send = request.timeout(TIMEOUT).send().await.ok()?;
+    Some((send.status().as_u16(), send.json().await.ok()?))
 }

@@ -1,4 +1,4 @@
-//! Faults, by chance.
+//! The nemesis: injects random faults and heals them.
 
 use std::time::Duration;
 
@@ -10,13 +10,13 @@ use crate::cluster::Cluster;
 use crate::network::{Kind, Link, MEMBERS, all, around, between};
 use crate::run::Run;
 
-/// How long a fault lasts, in milliseconds.
-const LASTS_MS: std::ops::Range<u64> = 100..2500;
+/// Duration of a fault, in milliseconds.
+const DURATION_MS: std::ops::Range<u64> = 100..2500;
 
-/// How long a change of the members is waited for while something else may be in its way.
-const IN_PASSING: Duration = Duration::from_millis(500);
+/// Time spent on a replacement while another fault may be blocking it.
+const REPLACEMENT_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Something that happens to members or to what is between them, and passes.
+/// A temporary fault of members or of the network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// SIGKILL.
@@ -26,22 +26,23 @@ pub(crate) enum Fault {
     /// SIGSTOP.
     Pause(usize),
     Cut(Vec<Link>),
-    /// Every link takes up to so long.
+    /// Every link has a random latency of up to this duration.
     Slow(Duration),
-    /// Somebody else's data takes all of a member's disk.
+    /// A filler file takes all free space on a member's disk.
     FillDisk(usize),
-    /// A member's wall clock moves by so many seconds.
+    /// A member's wall clock jumps by this many seconds.
     MoveClock(usize, i64),
-    /// This one is asked to lead.
+    /// Leadership is transferred to this member.
     Transfer(usize),
-    /// Removed, and replaced by a new one without data.
+    /// The member is removed and replaced by a new one without data.
     Replace(usize),
-    /// The same, after SIGKILL.
+    /// Like `Replace`, after SIGKILL.
     ReplaceDead(usize),
 }
 
 impl Fault {
-    /// One of those that this cluster can have. Leaders are hit as often as all others together.
+    /// Draws a fault that this cluster supports. Half of the draws target the leader, and the rest
+    /// a random member.
     pub(crate) fn draw(rng: &mut Rng, cluster: &Cluster, leader: usize) -> Self {
         let one = if rng.chance(1, 2) { leader } else { rng.index(MEMBERS) };
         let other = (one + 1 + rng.index(MEMBERS - 1)) % MEMBERS;
@@ -59,7 +60,8 @@ impl Fault {
             }
             11 if cluster.has_disks() => Self::FillDisk(one),
             12 | 13 if cluster.has_clocks() => {
-                let seconds = *rng.pick(&[-86_400, -30, -3, 3, 30, 86_400]).expect("there are");
+                let seconds =
+                    *rng.pick(&[-86_400, -30, -3, 3, 30, 86_400]).expect("the list is not empty");
                 Self::MoveClock(one, seconds)
             }
             13 | 14 => Self::Transfer(other),
@@ -69,7 +71,7 @@ impl Fault {
         }
     }
 
-    /// Whose process it is about.
+    /// Returns the members whose processes the fault affects.
     fn members(&self) -> &[usize] {
         match self {
             Self::Kill(which) => which,
@@ -85,10 +87,10 @@ impl Fault {
         }
     }
 
-    /// Whether both can be there at once.
-    fn goes_with(&self, other: &Self) -> bool {
+    /// Returns `true` if both faults can be active at the same time.
+    fn is_compatible(&self, other: &Self) -> bool {
         let is_same_kind = std::mem::discriminant(self) == std::mem::discriminant(other);
-        // There is one replacement at a time, and it ends what was on the disk.
+        // Only one replacement can run at a time, and it deletes the disk's contents.
         let is_about_disks = self.changes_disks() && other.changes_disks();
         !is_same_kind
             && !is_about_disks
@@ -99,7 +101,7 @@ impl Fault {
         matches!(self, Self::Replace(_) | Self::ReplaceDead(_) | Self::FillDisk(_))
     }
 
-    pub(crate) async fn strike(&self, cluster: &mut Cluster) {
+    pub(crate) async fn inject(&self, cluster: &mut Cluster) {
         match self {
             Self::Kill(which) => {
                 for number in which {
@@ -117,7 +119,7 @@ impl Fault {
             }
             Self::FillDisk(number) => cluster.disk(*number).fill(),
             Self::MoveClock(number, seconds) => cluster.move_clock(*number, *seconds),
-            // Whoever is asked passes it on to the leader.
+            // Any member forwards the request to the leader.
             Self::Transfer(to) => {
                 cluster.transfer(*to, *to).await;
             }
@@ -126,47 +128,48 @@ impl Fault {
                 if matches!(self, Self::ReplaceDead(_)) {
                     cluster.members[*number].kill().await;
                 }
-                cluster.replaced(IN_PASSING).await;
+                cluster.advance_replacement(REPLACEMENT_TIMEOUT).await;
             }
         }
     }
 
-    /// Whoever died lives again, whatever was broken works; what that leads to takes its time.
-    pub(crate) async fn pass(&self, cluster: &mut Cluster) {
+    /// Restarts processes and repairs links and disks, without waiting for the cluster to recover.
+    pub(crate) async fn heal(&self, cluster: &mut Cluster) {
         match self {
             Self::Kill(which) => which.iter().for_each(|number| cluster.spawn(*number)),
             Self::Terminate(number) => cluster.spawn(*number),
             Self::Pause(number) => cluster.members[*number].signal(Signal::CONT),
             Self::Cut(_) | Self::Slow(_) => cluster.network.heal(),
             Self::FillDisk(number) => cluster.disk(*number).clear(),
-            // What else fails may be in the way.
+            // Another fault may still block the replacement.
             Self::Replace(_) | Self::ReplaceDead(_) => {
-                cluster.replaced(IN_PASSING).await;
+                cluster.advance_replacement(REPLACEMENT_TIMEOUT).await;
             }
-            // A clock stays as it was set, and leaders lead.
+            // Clock skew and leadership transfers are permanent.
             Self::MoveClock(..) | Self::Transfer(_) => {}
         }
     }
 }
 
-/// So many faults, one or two at a time; between them the cluster works.
-pub(crate) async fn torment(run: &mut Run, faults: usize) {
+/// Injects `faults` random faults, sometimes with a second one overlapping, and requires progress
+/// after each.
+pub(crate) async fn run_nemesis(run: &mut Run, faults: usize) {
     for _ in 0..faults {
         let leader = run.cluster.leader().await;
         let [fault, other] = [(); 2].map(|()| Fault::draw(&mut run.rng, &run.cluster, leader));
-        let other = (run.rng.chance(1, 3) && fault.goes_with(&other)).then_some(other);
-        let lasts = Duration::from_millis(run.rng.range(LASTS_MS));
-        println!("{}: {fault:?}, {other:?} for {lasts:?}; {leader} leads", run.name());
-        fault.strike(&mut run.cluster).await;
+        let other = (run.rng.chance(1, 3) && fault.is_compatible(&other)).then_some(other);
+        let duration = Duration::from_millis(run.rng.range(DURATION_MS));
+        println!("{}: {fault:?}, {other:?} for {duration:?}; {leader} leads", run.name());
+        fault.inject(&mut run.cluster).await;
         if let Some(other) = &other {
-            sleep(lasts / 2).await;
-            other.strike(&mut run.cluster).await;
+            sleep(duration / 2).await;
+            other.inject(&mut run.cluster).await;
         }
-        sleep(lasts).await;
-        fault.pass(&mut run.cluster).await;
+        sleep(duration).await;
+        fault.heal(&mut run.cluster).await;
         if let Some(other) = &other {
-            sleep(lasts / 2).await;
-            other.pass(&mut run.cluster).await;
+            sleep(duration / 2).await;
+            other.heal(&mut run.cluster).await;
         }
         run.cluster.settle().await;
         run.progress(15).await;

@@ -1,40 +1,45 @@
-//! One partition, and what either store makes of it: CAP, as an experiment.
+//! CAP experiment: the coordinator and the replica service under the same network partition.
 //!
-//! Who is cut off may refuse, or answer with what it has. The request chooses; what is not said is chosen by
-//! what the store is for: a coordinator refuses, a replica answers.
+//! A partitioned node either rejects a read or returns its possibly stale state. The request can
+//! choose. By default a coordinator rejects the read (consistency) and a replica serves it
+//! (availability).
 
 use reqwest::Method;
 use serde_json::Value;
 use testkit::eventually;
 
-use crate::cluster::{Cluster, Door};
+use crate::cluster::{Cluster, Endpoint};
 use crate::network::{Kind, MEMBERS, around};
 use crate::replica;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_is_cut_off_refuses_or_answers_what_it_has_as_it_is_asked() {
+async fn partitioned_node_rejects_or_serves_stale_reads_as_requested() {
     let mut coordinators = Cluster::prepared(Kind::Cuttable).await;
     let services = ["replica"; MEMBERS];
     let mut replicas = Cluster::with_settings(Kind::Cuttable, &services, replica::settings).await;
     coordinators.start().await;
     replicas.start().await;
 
-    // No leader and no primary: the others go on.
+    // Isolate a follower of each cluster, so that the majority keeps its leader.
     let follower = (coordinators.leader().await + 1) % MEMBERS;
-    let coordinator = cut_off(&coordinators, follower, "?consistency=serializable").await;
-    let replica = cut_off(&replicas, MEMBERS - 1, "?consistency=eventual").await;
+    let coordinator = isolate(&coordinators, follower, "?consistency=serializable").await;
+    let replica = isolate(&replicas, MEMBERS - 1, "?consistency=eventual").await;
 
-    assert_eq!(read(&coordinator, "").await, None, "it cannot know");
+    assert_eq!(read(&coordinator, "").await, None, "the read needs a quorum");
     assert_eq!(read(&coordinator, "?consistency=serializable").await.as_deref(), Some("before"));
     assert_eq!(read(&replica, "").await.as_deref(), Some("before"));
-    assert_eq!(read(&replica, "?consistency=strong").await, None, "it cannot know");
-    assert_eq!(read(&replica, "?consistency=bounded&max_lag_ms=1").await, None, "it is too old");
+    assert_eq!(read(&replica, "?consistency=strong").await, None, "the read needs a quorum");
+    assert_eq!(
+        read(&replica, "?consistency=bounded&max_lag_ms=1").await,
+        None,
+        "the replica exceeds the staleness bound"
+    );
 
     coordinators.network.heal();
     replicas.network.heal();
-    for door in [&coordinator, &replica] {
-        eventually("it has what it missed", || async {
-            read(door, "").await.as_deref() == Some("after")
+    for endpoint in [&coordinator, &replica] {
+        eventually("the node has caught up", || async {
+            read(endpoint, "").await.as_deref() == Some("after")
         })
         .await;
     }
@@ -46,32 +51,34 @@ async fn whoever_is_cut_off_refuses_or_answers_what_it_has_as_it_is_asked() {
     .await;
 }
 
-/// Cuts a member off that has the key `color` as it was before. The others change it then.
-async fn cut_off(cluster: &Cluster, away: usize, what_it_has: &str) -> Door {
-    let doors = cluster.doors();
-    let (away, other) = (&doors[away], &doors[(away + 1) % MEMBERS]);
+/// Isolates a member that has the old value of `color`, and then changes the value on the majority.
+async fn isolate(cluster: &Cluster, isolated: usize, local_query: &str) -> Endpoint {
+    let endpoints = cluster.endpoints();
+    let (isolated, other) = (&endpoints[isolated], &endpoints[(isolated + 1) % MEMBERS]);
     write(other, "before").await;
-    eventually("it has the first value", || async { read(away, what_it_has).await.is_some() })
-        .await;
-    around(away.number).into_iter().for_each(|link| cluster.network.cut(link));
+    eventually("the node has the first value", || async {
+        read(isolated, local_query).await.is_some()
+    })
+    .await;
+    around(isolated.number).into_iter().for_each(|link| cluster.network.cut(link));
     write(other, "after").await;
-    away.clone()
+    isolated.clone()
 }
 
-async fn write(door: &Door, value: &'static str) {
-    eventually("a majority takes it", || async {
-        let put = door.request(Method::PUT, "/v1/kv/color").body(value);
-        put.send().await.is_ok_and(|answer| answer.status().is_success())
+async fn write(endpoint: &Endpoint, value: &'static str) {
+    eventually("the majority accepts the write", || async {
+        let put = endpoint.request(Method::PUT, "/v1/kv/color").body(value);
+        put.send().await.is_ok_and(|response| response.status().is_success())
     })
     .await;
 }
 
-/// `None`: it says that it cannot tell.
-async fn read(door: &Door, query: &str) -> Option<String> {
-    let get = door.request(Method::GET, &format!("/v1/kv/color{query}"));
-    let answer = get.send().await.ok()?;
-    if !answer.status().is_success() {
+/// Returns `None` if the read fails or is rejected.
+async fn read(endpoint: &Endpoint, query: &str) -> Option<String> {
+    let get = endpoint.request(Method::GET, &format!("/v1/kv/color{query}"));
+    let response = get.send().await.ok()?;
+    if !response.status().is_success() {
         return None;
     }
-    answer.text().await.ok()
+    response.text().await.ok()
 }

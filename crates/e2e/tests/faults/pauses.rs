@@ -1,4 +1,4 @@
-//! Processes that are stopped and go on as if nothing had happened.
+//! Process pauses (SIGSTOP), after which a process continues unaware of the time that has passed.
 
 use reqwest::Method;
 use sim::seeds;
@@ -6,46 +6,48 @@ use testkit::{Signal, eventually};
 
 use crate::run::Run;
 
-/// A request waits in the old leader's socket while others elect a new one and take a write. It is
-/// the first thing that the old leader finds when it wakes up, and must not be answered from what
-/// it believes.
+/// Reads wait in the paused leader's socket while the other members elect a new leader and accept a
+/// write. The old leader sees these reads first when it resumes, and must not serve them from its
+/// stale state.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_leader_that_slept_does_not_answer_from_its_dream() {
+async fn paused_leader_serves_no_stale_read_after_resuming() {
     const KEY: &str = "/v1/kv/slept";
     for seed in seeds(1) {
         let run = Run::start("pause", seed).await;
         for round in 0..2 {
             let old = run.cluster.leader().await;
-            let awake = [(old + 1) % 3, (old + 2) % 3];
-            let doors = run.cluster.doors();
-            let put =
-                |door: usize, value: String| doors[door].request(Method::PUT, KEY).body(value);
-            let taken = async |door: usize, value: &str| {
-                eventually("a write is taken", || async {
-                    let answer = put(door, value.to_owned()).send().await;
-                    answer.is_ok_and(|answer| answer.status().is_success())
+            let running = [(old + 1) % 3, (old + 2) % 3];
+            let endpoints = run.cluster.endpoints();
+            let put = |endpoint: usize, value: String| {
+                endpoints[endpoint].request(Method::PUT, KEY).body(value)
+            };
+            let write = async |endpoint: usize, value: &str| {
+                eventually("a write is accepted", || async {
+                    let response = put(endpoint, value.to_owned()).send().await;
+                    response.is_ok_and(|response| response.status().is_success())
                 })
                 .await;
             };
-            taken(old, &format!("{round}-before")).await;
+            write(old, &format!("{round}-before")).await;
 
             run.cluster.members[old].signal(Signal::STOP);
-            let new = run.cluster.successor_among(&awake, old).await;
+            let new = run.cluster.successor_among(&running, old).await;
             let after = format!("{round}-after");
-            taken(new, &after).await;
-            let asked = (0..8).map(|_| {
-                let get = doors[old].request(Method::GET, KEY).timeout(crate::member::PATIENCE);
+            write(new, &after).await;
+            let reads = (0..8).map(|_| {
+                let get =
+                    endpoints[old].request(Method::GET, KEY).timeout(crate::member::WAIT_TIMEOUT);
                 async move { get.send().await }
             });
-            let mut answers = tokio::task::JoinSet::new();
-            asked.for_each(|ask| drop(answers.spawn(ask)));
+            let mut responses = tokio::task::JoinSet::new();
+            reads.for_each(|read| drop(responses.spawn(read)));
             run.progress(25).await;
             run.cluster.members[old].signal(Signal::CONT);
-            while let Some(answer) = answers.join_next().await {
-                let answer = answer.expect("a client does not panic").expect("an answer");
-                // 503: it does not know yet who leads.
-                if answer.status() != 503 {
-                    assert_eq!(answer.text().await.unwrap(), after);
+            while let Some(response) = responses.join_next().await {
+                let response = response.expect("a client does not panic").expect("a response");
+                // A 503 means that the node does not know the new leader yet.
+                if response.status() != 503 {
+                    assert_eq!(response.text().await.unwrap(), after);
                 }
             }
             run.progress(25).await;

@@ -1,4 +1,4 @@
-//! What the clients of a run asked and were told.
+//! The history of a run: the invocation and completion of every client operation.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -15,61 +15,61 @@ use sim::serializable::Read;
 use sim::watch::{Event, Watched};
 use tokio::time::Instant;
 
-/// Shared by all clients of a run.
+/// Records the operations of all clients of a run.
 pub(crate) struct Recorder {
     name: String,
     started: Instant,
     record: Mutex<Record>,
 }
 
-/// All that a verdict is about.
+/// The input of the checker.
 #[derive(Clone, Default)]
 pub(crate) struct Record {
     /// Registers and transactions.
     pub(crate) kv: History<kv::Op, kv::Ret>,
-    /// What writes were told: that this key got this value in this revision.
+    /// The key, value and revision of each acknowledged write.
     pub(crate) acknowledged: Vec<Event>,
     pub(crate) locks: History<lock::Op, lock::Ret>,
-    /// What members answered without asking the others.
+    /// Reads that a member served from its local state.
     pub(crate) serializable: Vec<Read>,
-    /// By lock or election.
+    /// The grants of each lock and election.
     pub(crate) grants: BTreeMap<String, Vec<Grant>>,
     pub(crate) observed: Vec<Observed>,
-    /// Keys on leases that nobody renews any more.
+    /// The lifetimes of leases that are no longer renewed.
     pub(crate) tenancies: Vec<Tenancy>,
-    /// Contradictions that a client met by itself.
+    /// Anomalies that a client detected itself.
     pub(crate) contradictions: Vec<String>,
     pub(crate) watched: Vec<Watched>,
-    /// The store has several histories, so that revisions put nothing in order.
+    /// The store has several groups, whose revisions are not comparable.
     pub(crate) is_split: bool,
-    /// The history of the store, as each member tells it in the end.
-    pub(crate) told: Vec<Vec<Event>>,
-    /// Where the logs of the members are.
+    /// The store's final history, as read from each member.
+    pub(crate) histories: Vec<Vec<Event>>,
+    /// The members' log files.
     pub(crate) logs: Vec<PathBuf>,
 }
 
-/// What came of an operation on registers.
-pub(crate) struct Ended {
+/// The completion of a register operation.
+pub(crate) struct Completion {
     pub(crate) outcome: Outcome<kv::Ret>,
-    /// The store's revision that it made or saw, as it was told.
+    /// The store revision that the operation created or read.
     pub(crate) revision: Option<u64>,
-    /// What an acknowledged write put where.
+    /// The changes of an acknowledged write.
     pub(crate) written: Vec<Event>,
 }
 
-impl Ended {
-    /// It answered this and wrote nothing.
+impl Completion {
+    /// A successful operation that wrote nothing.
     pub(crate) fn saw(ret: kv::Ret, revision: Option<u64>) -> Self {
         Self { outcome: Outcome::Done(ret), revision, written: Vec::new() }
     }
 
-    /// It answered this and wrote that.
+    /// A successful write.
     pub(crate) fn wrote(ret: kv::Ret, written: Vec<Event>) -> Self {
         let revision = written.first().map(|event| event.revision);
         Self { outcome: Outcome::Done(ret), revision, written }
     }
 
-    /// There is no answer to it.
+    /// A failed or indeterminate operation.
     pub(crate) fn without(outcome: Outcome<kv::Ret>) -> Self {
         Self { outcome, revision: None, written: Vec::new() }
     }
@@ -80,13 +80,13 @@ impl Recorder {
         Self { name, started: Instant::now(), record: Mutex::default() }
     }
 
-    /// Microseconds since the run began, on the one clock that all clients share.
+    /// Returns the microseconds since the start of the run, on the clock that all clients share.
     pub(crate) fn now(&self) -> u64 {
         self.started.elapsed().as_micros() as u64
     }
 
     pub(crate) fn record(&self) -> MutexGuard<'_, Record> {
-        self.record.lock().expect("nobody panics with it")
+        self.record.lock().expect("mutex is not poisoned")
     }
 
     pub(crate) fn call(&self, process: u64, op: kv::Op) -> Call {
@@ -94,7 +94,7 @@ impl Recorder {
         self.record().kv.call(process, now, op)
     }
 
-    pub(crate) fn end(&self, call: Call, ended: Ended) {
+    pub(crate) fn end(&self, call: Call, ended: Completion) {
         let now = self.now();
         let mut record = self.record();
         record.kv.end(call, now, ended.outcome);
@@ -114,7 +114,7 @@ impl Recorder {
         self.record().locks.end(call, now, outcome);
     }
 
-    /// Where the evidence of a run that fails is.
+    /// Returns the directory for the evidence of a failed run.
     pub(crate) fn directory(&self) -> PathBuf {
         Path::new(env!("CARGO_TARGET_TMPDIR")).join("faults").join(&self.name)
     }
@@ -130,8 +130,8 @@ impl Recorder {
         lines(&to.join("leases.ndjson"), &record.tenancies)?;
         lines(&to.join("watched.ndjson"), &record.watched)?;
         lines(&to.join("grants.ndjson"), record.grants.iter())?;
-        for (member, told) in record.told.iter().enumerate() {
-            lines(&to.join(format!("told-by-{}.ndjson", member + 1)), told)?;
+        for (member, history) in record.histories.iter().enumerate() {
+            lines(&to.join(format!("told-by-{}.ndjson", member + 1)), history)?;
         }
         for (member, log) in record.logs.iter().enumerate() {
             fs::copy(log, to.join(format!("member-{}.log", member + 1)))?;
@@ -140,7 +140,7 @@ impl Recorder {
     }
 }
 
-/// Dropped in a panic, it writes down what was recorded.
+/// Saves the history and the members' logs if it is dropped during a panic.
 pub(crate) struct Evidence(pub(crate) Arc<Recorder>);
 
 impl Drop for Evidence {
@@ -156,7 +156,7 @@ impl Drop for Evidence {
     }
 }
 
-/// One JSON document a line.
+/// Writes `items` as NDJSON.
 pub(crate) fn lines<T: serde::Serialize>(
     path: &Path,
     items: impl IntoIterator<Item = T>,

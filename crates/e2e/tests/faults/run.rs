@@ -1,4 +1,4 @@
-//! One run: a cluster, its clients, and in the end the verdict.
+//! One test run against coordinators: the cluster, the workload and the final check.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,18 +10,18 @@ use testkit::eventually;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::checker::judge;
-use crate::cluster::{Cluster, Door};
+use crate::checker::check_history;
+use crate::cluster::{Cluster, Endpoint};
 use crate::load::{Intensity, Load, leases, watchers};
-use crate::member::PATIENCE;
+use crate::member::WAIT_TIMEOUT;
 use crate::network::Kind;
 use crate::record::{Evidence, Record, Recorder};
 
-/// Below what every watcher watches.
+/// The key of the final write, which is under every watched prefix.
 const END: &str = "r/end";
 
 pub(crate) struct Run {
-    /// Before the cluster, whose logs belong to it.
+    /// Saves the members' logs, so it must be dropped before the cluster.
     evidence: Evidence,
     name: String,
     load: Option<Load>,
@@ -29,7 +29,7 @@ pub(crate) struct Run {
     pub(crate) cluster: Cluster,
 }
 
-/// What was found to be true.
+/// A history that has passed the checker.
 pub(crate) struct Passed {
     pub(crate) record: Record,
 }
@@ -40,7 +40,7 @@ impl Run {
         Self::with(scenario, seed, Cluster::prepared(Kind::Cuttable).await).await
     }
 
-    /// The same with a cluster that was prepared.
+    /// Starts a prepared cluster and its clients.
     pub(crate) async fn with(scenario: &str, seed: u64, cluster: Cluster) -> Self {
         Self::with_load(scenario, seed, cluster, Intensity::Full).await
     }
@@ -58,7 +58,7 @@ impl Run {
         let evidence = Evidence(Arc::clone(&recorder));
         cluster.start().await;
         let mut rng = Rng::new(seed);
-        let load = Load::start(cluster.doors(), recorder, intensity, &mut rng);
+        let load = Load::start(cluster.endpoints(), recorder, intensity, &mut rng);
         let run = Self { evidence, name, load: Some(load), rng, cluster };
         run.progress(25).await;
         run
@@ -68,34 +68,34 @@ impl Run {
         &self.name
     }
 
-    /// Waits until so many more writes are acknowledged.
+    /// Waits for `more` further acknowledged writes.
     pub(crate) async fn progress(&self, more: u64) {
-        self.load.as_ref().expect("it is taken in the end").progress(more).await;
+        self.load.as_ref().expect("the workload is running").progress(more).await;
     }
 
-    /// With every fault gone: all members serve again, and what the clients were told is true.
+    /// Heals all faults, waits for the cluster to recover, and checks the history.
     pub(crate) async fn finish(mut self) -> Passed {
         self.cluster.network.heal();
         self.cluster.ready().await;
         self.progress(25).await;
-        let mut load = self.load.take().expect("it is taken here only");
+        let mut load = self.load.take().expect("the workload is running");
         load.stop().await;
-        let doors = self.cluster.doors();
+        let endpoints = self.cluster.endpoints();
         let left = self.evidence.0.record().tenancies.clone();
-        leases::all_gone(&doors[0], &left).await;
-        let end = end(&doors[0]).await;
+        leases::all_gone(&endpoints[0], &left).await;
+        let end = end(&endpoints[0]).await;
         let watched = load.watched(end).await;
-        // A lease may have ended since, and somebody may have seen that.
+        // A watcher may have seen later revisions, from leases that expired after the final write.
         let events = watched.iter().flat_map(|watched| &watched.events);
-        let seen = events.map(|event| event.revision).fold(end, u64::max);
-        let mut told = Vec::new();
-        for door in &doors {
-            told.push(history(door, seen).await);
+        let last_seen = events.map(|event| event.revision).fold(end, u64::max);
+        let mut histories = Vec::new();
+        for endpoint in &endpoints {
+            histories.push(history(endpoint, last_seen).await);
         }
         let mut record = {
             let mut record = self.evidence.0.record();
             record.watched = watched;
-            record.told = told;
+            record.histories = histories;
             record.clone()
         };
         for member in &self.cluster.members {
@@ -105,23 +105,24 @@ impl Run {
                 record.contradictions.push(format!("{}: {panic}", member.name()));
             }
         }
-        let checked = judge(&record).unwrap_or_else(|what| panic!("{}: {what}", self.name));
+        let checked =
+            check_history(&record).unwrap_or_else(|anomaly| panic!("{}: {anomaly}", self.name));
         let seconds = self.evidence.0.now() / 1_000_000;
         println!("{}: {checked:?} in {seconds} s", self.name);
         Passed { record }
     }
 }
 
-/// The last write of a run, and its revision.
-async fn end(door: &Door) -> u64 {
+/// Makes the final write of a run and returns its revision.
+async fn end(endpoint: &Endpoint) -> u64 {
     let mut attempt = 0;
     let revision = &AtomicU64::new(0);
-    eventually("a last write is taken", || {
+    eventually("the final write is accepted", || {
         attempt += 1;
-        let put = door.request(Method::PUT, &format!("/v1/kv/{END}")).body(attempt.to_string());
+        let put = endpoint.request(Method::PUT, &format!("/v1/kv/{END}")).body(attempt.to_string());
         async move {
-            let Ok(answer) = put.send().await else { return false };
-            let reply: serde_json::Value = answer.json().await.unwrap_or_default();
+            let Ok(response) = put.send().await else { return false };
+            let reply: serde_json::Value = response.json().await.unwrap_or_default();
             revision.store(reply["revision"].as_u64().unwrap_or(0), Ordering::Relaxed);
             revision.load(Ordering::Relaxed) != 0
         }
@@ -130,10 +131,10 @@ async fn end(door: &Door) -> u64 {
     revision.load(Ordering::Relaxed)
 }
 
-/// Every change through a revision, as one member tells it.
-async fn history(door: &Door, through: u64) -> Vec<Event> {
+/// Reads every change up to the revision `through` from one member.
+async fn history(endpoint: &Endpoint, through: u64) -> Vec<Event> {
     let (_goal, goal) = watch::channel(Some(through));
-    let told = watchers::follow("history".to_owned(), vec![door.clone()], "", goal);
-    let told = timeout(PATIENCE, told).await.expect("a member tells all that happened");
-    told.events.into_iter().filter(|event| event.revision <= through).collect()
+    let watch = watchers::follow("history".to_owned(), vec![endpoint.clone()], "", goal);
+    let watched = timeout(WAIT_TIMEOUT, watch).await.expect("the member returns its history");
+    watched.events.into_iter().filter(|event| event.revision <= through).collect()
 }

@@ -1,4 +1,4 @@
-//! The command `quartet`, as a user has it.
+//! The `quartet` CLI against real services.
 
 mod demo;
 mod literal;
@@ -16,7 +16,7 @@ use testkit::{binary, eventually_blocking, free_ports};
 
 use crate::node::{self, Node};
 
-/// A cluster of its own, stopped at the end whatever happens.
+/// A local cluster for one test, stopped on drop.
 struct Cluster {
     directory: tempfile::TempDir,
     offset: String,
@@ -67,8 +67,8 @@ impl Cluster {
     /// Runs a command that must succeed. Returns its stdout.
     fn ok(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "quartet {}: {said}", arguments.join(" "));
+        let message = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "quartet {}: {message}", arguments.join(" "));
         String::from_utf8(output.stdout).unwrap()
     }
 
@@ -85,14 +85,14 @@ impl Cluster {
 /// Timeout of a wait for a cluster of several processes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Moves all ports of the cluster to where they are free: far from the standard ones, and below
-/// those that the system gives out for outgoing connections (from 32768 on).
+/// Finds a port offset at which all ports of a cluster are free: far from the default ports, and
+/// below the ephemeral range (from 32768).
 fn free_offset() -> u16 {
-    /// Of the five services that are started here; the next port is the one for peers.
+    /// The default client ports of the five nodes. Each peer port is one higher.
     const PORTS: [u16; 5] = [2379, 6300, 7070, 8080, 16_300];
     for _ in 0..100 {
-        let [drawn, _] = free_ports();
-        let offset = 9_000 + drawn % 7_400;
+        let [random_port, _] = free_ports();
+        let offset = 9_000 + random_port % 7_400;
         let all = || PORTS.iter().flat_map(|port| [port + offset, port + offset + 1]);
         assert!(all().all(|port| port < 32_768));
         if all().all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
@@ -110,7 +110,7 @@ impl Drop for Cluster {
 }
 
 #[test]
-fn a_cluster_is_started_used_and_stopped() {
+fn cluster_is_started_used_and_stopped() {
     let cluster = Cluster::new();
     let data = cluster.data().to_str().unwrap().to_owned();
     let banner = cluster.ok(&["up", "--replicas", "2", "--detach", "--data", &data]);
@@ -125,19 +125,21 @@ fn a_cluster_is_started_used_and_stopped() {
     queues(&cluster);
     gateway(&cluster);
 
-    // `up` again starts what was killed, and only that.
+    // A second `up` restarts only the killed nodes.
     let pids = [1, 3].map(|number| status[number]["pid"].to_string());
     let equal = cluster.json(&["replica", "verify", "--count"]);
     assert_eq!((&equal["equal"], &equal["nodes"][1]["adds_up"]), (&true.into(), &true.into()));
     assert!(Command::new("kill").arg("-KILL").args(pids).status().unwrap().success());
-    let alone = cluster.run(&["replica", "verify"]);
-    assert_eq!(alone.status.code(), Some(1), "nobody knows what replica-2 has");
-    assert!(String::from_utf8_lossy(&alone.stdout).contains("replica-2"), "{alone:?}");
-    let told = |told: &Output| {
-        String::from_utf8_lossy(&told.stdout).contains("broker: no node is available since")
+    let incomplete = cluster.run(&["replica", "verify"]);
+    assert_eq!(incomplete.status.code(), Some(1), "replica-2 cannot be verified");
+    assert!(String::from_utf8_lossy(&incomplete.stdout).contains("replica-2"), "{incomplete:?}");
+    let reports_outage = |output: &Output| {
+        String::from_utf8_lossy(&output.stdout).contains("broker: no node is available since")
     };
-    let doctor = (0..1000).map(|_| cluster.run(&["doctor"])).find(told);
-    assert_eq!(doctor.expect("the gateway misses it").status.code(), Some(1));
+    let doctor = eventually_blocking(WAIT_TIMEOUT, "doctor reports the missing broker", || {
+        Some(cluster.run(&["doctor"])).filter(reports_outage)
+    });
+    assert_eq!(doctor.status.code(), Some(1));
     cluster.ok(&["up", "--replicas", "2", "--detach", "--data", &data]);
     let again = cluster.json(&["status", "--data", &data]);
     assert_ne!(again[1]["pid"], status[1]["pid"]);
@@ -172,8 +174,8 @@ fn topics(cluster: &Cluster) {
     cluster.ok(&["topic", "publish", "orders", r#"{"n":1}"#, "--key", "k", "--attr", "a=b"]);
     let read = cluster.json(&["topic", "read", "orders"]);
     assert_eq!(read["messages"][0]["data"]["n"], 1, "{read}");
-    let heard = cluster.ok(&["topic", "follow", "*", "--from", "earliest", "--max", "1"]);
-    assert_eq!(heard, "orders  0  0  {\"n\":1}\n");
+    let followed = cluster.ok(&["topic", "follow", "*", "--from", "earliest", "--max", "1"]);
+    assert_eq!(followed, "orders  0  0  {\"n\":1}\n");
     let pulled = cluster.json(&["sub", "pull", "orders", "bill"]);
     assert_eq!(pulled["messages"][0]["data"]["n"], 1, "{pulled}");
     let ack_id = pulled["messages"][0]["ack_id"].as_str().unwrap();
@@ -185,8 +187,8 @@ fn topics(cluster: &Cluster) {
     cluster.ok(&push);
     let spec = cluster.data().join("sub.json");
     std::fs::write(&spec, r#"{"filter":{"a":{"prefix":"b"}}}"#).unwrap();
-    let made = ["sub", "create", "orders", "some", "--spec", spec.to_str().unwrap()];
-    assert_eq!(cluster.json(&made)["config"]["filter"]["a"]["prefix"], "b");
+    let create = ["sub", "create", "orders", "some", "--spec", spec.to_str().unwrap()];
+    assert_eq!(cluster.json(&create)["config"]["filter"]["a"]["prefix"], "b");
     let secret = cluster.ok(&["sub", "rotate-secret", "orders", "hook", "--keep-seconds", "60"]);
     assert!(secret.starts_with("whsec_"), "{secret}");
     let added = cluster.ok(&["broker", "add", "http://127.0.0.1:9", "--name", "next"]);
@@ -198,9 +200,9 @@ fn queues(cluster: &Cluster) {
     cluster.ok(&["queue", "create", "work", "--max-priority", "9"]);
     cluster.ok(&["queue", "send", "work", "later"]);
     cluster.ok(&["queue", "send", "work", "first", "--priority", "9"]);
-    let taken = cluster.json(&["queue", "receive", "work", "--max", "1"]);
-    assert_eq!(taken["messages"][0]["data"], "first", "{taken}");
-    let ack_id = taken["messages"][0]["ack_id"].as_str().unwrap();
+    let received = cluster.json(&["queue", "receive", "work", "--max", "1"]);
+    assert_eq!(received["messages"][0]["data"], "first", "{received}");
+    let ack_id = received["messages"][0]["ack_id"].as_str().unwrap();
     cluster.ok(&["queue", "extend", "work", ack_id]);
     cluster.ok(&["queue", "ack", "work", ack_id]);
     let queue = cluster.json(&["queue", "show", "work"]);
@@ -217,9 +219,11 @@ fn gateway(cluster: &Cluster) {
     let echo = cluster.ok(&["rpc", "echo", r#"{"hello":"world"}"#]);
     assert!(echo.contains("world"), "{echo}");
     let call = cluster.ok(&["rpc", "--respond-async", "echo", r#"{"hello":"later"}"#]);
-    let later = || cluster.run(&["rpc", "--result", call.trim()]);
-    let answer = (0..1000).map(|_| later()).find(|answer| answer.status.success());
-    assert!(String::from_utf8_lossy(&answer.unwrap().stdout).contains("later"));
+    let result = eventually_blocking(WAIT_TIMEOUT, "the asynchronous call has completed", || {
+        Some(cluster.run(&["rpc", "--result", call.trim()]))
+            .filter(|output| output.status.success())
+    });
+    assert!(String::from_utf8_lossy(&result.stdout).contains("later"));
     let unknown = cluster.run(&["rpc", "no.such.method"]);
     assert_eq!(unknown.status.code(), Some(1));
     let services = cluster.ok(&["service", "ls"]);
@@ -229,8 +233,8 @@ fn gateway(cluster: &Cluster) {
     assert!(shop.contains("127.0.0.1:9") && shop.contains("blue"), "{shop}");
     assert!(cluster.ok(&["service", "ls", "--tag", "blue"]).contains("shop"));
     assert!(!cluster.ok(&["service", "show", "shop", "--tag", "red"]).contains("127.0.0.1:9"));
-    let beating = ["service", "register", "shop", "b", "127.0.0.1", "9", "--ttl-seconds", "60"];
-    cluster.ok(&beating);
+    let with_ttl = ["service", "register", "shop", "b", "127.0.0.1", "9", "--ttl-seconds", "60"];
+    cluster.ok(&with_ttl);
     cluster.ok(&["service", "heartbeat", "shop", "b"]);
     cluster.ok(&["service", "rm", "shop", "a"]);
     let lease = cluster.ok(&["lease", "grant", "60"]);
@@ -241,7 +245,7 @@ fn gateway(cluster: &Cluster) {
 }
 
 #[test]
-fn the_replicated_store_is_used_without_a_line_of_code() {
+fn replica_store_is_usable_through_cli() {
     let cluster = Cluster::new();
     let data = cluster.data().to_str().unwrap().to_owned();
     cluster.ok(&["up", "--only", "replica", "--replicas", "2", "--detach", "--data", &data]);
@@ -257,7 +261,7 @@ fn the_replicated_store_is_used_without_a_line_of_code() {
     assert_eq!(stale.status.code(), Some(1));
 
     batches(&cluster, token);
-    copies(&cluster);
+    snapshots(&cluster);
 }
 
 fn batches(cluster: &Cluster, token: &str) {
@@ -277,7 +281,7 @@ fn batches(cluster: &Cluster, token: &str) {
     assert_eq!(only.lines().count(), 1, "{only}");
 }
 
-fn copies(cluster: &Cluster) {
+fn snapshots(cluster: &Cluster) {
     let status = cluster.ok(&["replica", "status"]);
     assert!(status.contains("is the primary") && status.contains("replica-2"), "{status}");
     let digest = cluster.json(&["replica", "digest"]);
@@ -292,12 +296,12 @@ fn copies(cluster: &Cluster) {
     assert!(saved.starts_with("saved 1 key to "), "{saved}");
     cluster.ok(&["replica", "restore", file, "--data-dir", new]);
     let again = cluster.run(&["replica", "restore", file, "--data-dir", new]);
-    assert_eq!(again.status.code(), Some(1), "it is not empty any more");
+    assert_eq!(again.status.code(), Some(1), "the target directory is not empty");
 }
 
-/// What is asked of one group would not say that there are others.
+/// The result for one group would hide that other groups exist.
 #[tokio::test]
-async fn every_group_of_a_store_is_compared_and_saved() {
+async fn verify_and_snapshot_cover_every_group() {
     let mut nodes = node::groups();
     nodes.iter_mut().for_each(Node::spawn);
     for node in &mut nodes {
@@ -308,19 +312,19 @@ async fn every_group_of_a_store_is_compared_and_saved() {
     let run = |arguments: &[&str]| {
         cluster.run(&[&["--endpoint", &endpoint, "replica"], arguments].concat())
     };
-    let said = |output: &Output| {
+    let message = |output: &Output| {
         let (out, err) = (&output.stdout, &output.stderr);
         String::from_utf8_lossy(out).into_owned() + &String::from_utf8_lossy(err)
     };
     let all = run(&["verify"]);
     assert!(
-        all.status.success() && ["group a", "group b"].iter().all(|it| said(&all).contains(it)),
+        all.status.success() && ["group a", "group b"].iter().all(|it| message(&all).contains(it)),
         "{all:?}"
     );
     let file = cluster.data().join("backup");
     let file = file.to_str().unwrap();
-    let refused = run(&["snapshot", file]);
-    assert!(!refused.status.success() && said(&refused).contains("a, b"), "{refused:?}");
+    let rejected = run(&["snapshot", file]);
+    assert!(!rejected.status.success() && message(&rejected).contains("a, b"), "{rejected:?}");
     for group in ["a", "b"] {
         let saved = run(&["snapshot", file, "--group", group]);
         assert!(saved.status.success(), "{saved:?}");
@@ -332,16 +336,16 @@ async fn every_group_of_a_store_is_compared_and_saved() {
     }
     nodes[1].kill().await;
     let half = run(&["verify"]);
-    assert!(!half.status.success() && said(&half).contains("group b: "), "{half:?}");
+    assert!(!half.status.success() && message(&half).contains("group b: "), "{half:?}");
 }
 
 #[test]
-fn a_service_that_does_not_run_is_an_error_that_says_so() {
+fn unreachable_service_error_suggests_quartet_up() {
     let cluster = Cluster::new();
     let output = cluster.run(&["kv", "get", "a"]);
     assert_eq!(output.status.code(), Some(1));
-    let said = String::from_utf8(output.stderr).unwrap();
-    assert!(said.contains("cannot connect") && said.contains("quartet up"), "{said}");
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert!(message.contains("cannot connect") && message.contains("quartet up"), "{message}");
 }
 
 #[test]
@@ -363,7 +367,7 @@ fn bench_program_is_found_on_path_or_reported_missing() {
 }
 
 #[test]
-fn a_completion_script_is_printed_for_every_shell() {
+fn completion_script_is_printed_for_every_shell() {
     let cluster = Cluster::new();
     for shell in ["bash", "zsh", "fish"] {
         assert!(cluster.ok(&["completion", shell]).contains("quartet"));

@@ -105,7 +105,7 @@ fn server_without_patch_receives_merged_settings() {
     let view = r#"{"name":"q","config":{"fifo":true,"capacity":{"messages":10,"bytes":99}}}"#;
     let server = std::thread::spawn(move || {
         [("PATCH", 405), ("GET", 200), ("PUT", 200)]
-            .map(|(method, status)| respond(&listener, method, (status, view)))
+            .map(|(method, status)| respond(&listener, method, status, view))
     });
     Cluster::new().line(&format!("--endpoint {endpoint} queue create q --capacity 20"));
     let [patch, _, put] = server.join().unwrap();
@@ -114,7 +114,7 @@ fn server_without_patch_receives_merged_settings() {
 }
 
 /// Serves one request, which must have this method, and returns its body.
-fn respond(listener: &TcpListener, method: &str, (status, body): (u16, &str)) -> Value {
+fn respond(listener: &TcpListener, method: &str, status: u16, body: &str) -> Value {
     let mut stream = BufReader::new(listener.accept().unwrap().0);
     let lines = stream.by_ref().lines().map(Result::unwrap);
     let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();

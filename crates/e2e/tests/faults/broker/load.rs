@@ -1,4 +1,4 @@
-//! Who sends, publishes, receives and pulls meanwhile.
+//! The broker workload: producers and consumers of one queue and one topic.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
@@ -11,16 +11,16 @@ use testkit::eventually;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::record::{Fate, Record};
+use super::record::{Record, WriteOutcome};
 use super::{QUEUE, TOPIC};
-use crate::cluster::Door;
+use crate::cluster::Endpoint;
 use crate::load::Intensity;
 
-/// After this long nobody knows what came of a request.
-const ANSWER: Duration = Duration::from_secs(4);
-/// Between two messages of one sender.
-const PACE: Duration = Duration::from_millis(15);
-const RETRY: Duration = Duration::from_millis(20);
+/// After this long, the outcome of a request is unknown.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
+/// Delay between two messages of one producer.
+const SEND_INTERVAL: Duration = Duration::from_millis(15);
+const RETRY_DELAY: Duration = Duration::from_millis(20);
 
 pub(super) struct Load {
     shared: Arc<Shared>,
@@ -29,11 +29,11 @@ pub(super) struct Load {
 }
 
 struct Shared {
-    doors: Vec<Door>,
+    endpoints: Vec<Endpoint>,
     record: Arc<Mutex<Record>>,
-    begun: Instant,
+    started: Instant,
     intensity: Intensity,
-    /// When each acknowledged send began: of late.
+    /// The start and end time of each acknowledged send.
     acknowledged: Mutex<Vec<(Duration, Duration)>>,
     turn: AtomicUsize,
     sends: AtomicBool,
@@ -41,11 +41,11 @@ struct Shared {
 }
 
 impl Load {
-    pub(super) fn start(doors: &[Door], intensity: Intensity, rng: &mut Rng) -> Self {
+    pub(super) fn start(endpoints: &[Endpoint], intensity: Intensity, rng: &mut Rng) -> Self {
         let shared = Arc::new(Shared {
-            doors: doors.to_vec(),
+            endpoints: endpoints.to_vec(),
             record: Arc::default(),
-            begun: Instant::now(),
+            started: Instant::now(),
             intensity,
             acknowledged: Mutex::default(),
             turn: AtomicUsize::new(0),
@@ -57,11 +57,11 @@ impl Load {
             Intensity::Full => 2,
             Intensity::Light => 1,
         };
-        for who in 0..clients_per_kind {
-            senders.spawn(Arc::clone(&shared).send(format!("s{who}")));
-            senders.spawn(Arc::clone(&shared).send_once(format!("d{who}")));
-            senders.spawn(Arc::clone(&shared).publish(format!("u{who}")));
-            senders.spawn(Arc::clone(&shared).number(format!("p{who}")));
+        for client in 0..clients_per_kind {
+            senders.spawn(Arc::clone(&shared).send(format!("s{client}")));
+            senders.spawn(Arc::clone(&shared).send_deduplicated(format!("d{client}")));
+            senders.spawn(Arc::clone(&shared).publish(format!("u{client}")));
+            senders.spawn(Arc::clone(&shared).publish_idempotent(format!("p{client}")));
             consumers.spawn(Arc::clone(&shared).consume(true, rng.fork()));
             consumers.spawn(Arc::clone(&shared).consume(false, rng.fork()));
         }
@@ -73,31 +73,31 @@ impl Load {
     }
 
     pub(super) fn now(&self) -> Duration {
-        self.shared.begun.elapsed()
+        self.shared.started.elapsed()
     }
 
     pub(super) fn turn(&self) -> usize {
         self.shared.turn.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Waits until so many more messages are acknowledged.
+    /// Waits for `more` further acknowledged messages.
     pub(super) async fn progress(&self, more: u64) {
         let count = || self.shared.record().acknowledged;
         let goal = count() + more;
         eventually("more messages are acknowledged", || async { goal <= count() }).await;
     }
 
-    /// How long after `since` a message was acknowledged that was sent after it.
+    /// Returns the time from `since` to the first acknowledgement of a message sent after it.
     pub(super) async fn first_acknowledged(&self, since: Duration) -> Duration {
         let first = || {
-            let all = self.shared.acknowledged.lock().expect("nobody panics with it");
-            all.iter().find(|(begun, _)| since < *begun).map(|(_, ended)| *ended - since)
+            let all = self.shared.acknowledged.lock().expect("mutex is not poisoned");
+            all.iter().find(|(started, _)| since < *started).map(|(_, ended)| *ended - since)
         };
         eventually("a message is acknowledged", || async { first().is_some() }).await;
-        first().expect("it was waited for")
+        first().expect("a message was acknowledged")
     }
 
-    /// Nothing new is sent; what is not known to be done is done.
+    /// Stops the producers, after the retrying ones have completed their current message.
     pub(super) async fn end_sending(&mut self) {
         self.shared.sends.store(false, Ordering::Relaxed);
         while let Some(ended) = self.senders.join_next().await {
@@ -115,126 +115,131 @@ impl Load {
 
 impl Shared {
     fn record(&self) -> std::sync::MutexGuard<'_, Record> {
-        self.record.lock().expect("nobody panics with it")
+        self.record.lock().expect("mutex is not poisoned")
     }
 
     fn request(&self, path: &str) -> RequestBuilder {
         let turn = self.turn.fetch_add(1, Ordering::Relaxed);
-        self.doors[turn % self.doors.len()].request(Method::POST, path).timeout(ANSWER)
+        self.endpoints[turn % self.endpoints.len()]
+            .request(Method::POST, path)
+            .timeout(REQUEST_TIMEOUT)
     }
 
-    /// Sends or publishes once.
-    async fn post(&self, request: RequestBuilder, body: &str) -> (Fate, Value) {
-        let begun = self.begun.elapsed();
+    /// Makes one attempt to send or publish.
+    async fn post(&self, request: RequestBuilder, body: &str) -> (WriteOutcome, Value) {
+        let started = self.started.elapsed();
         let request = request.header("content-type", "text/plain").body(body.to_owned());
-        let Ok(answer) = request.send().await else { return (Fate::Unknown, Value::Null) };
-        let status = answer.status();
-        let answer = answer.json().await.unwrap_or_default();
+        let Ok(success) = request.send().await else { return (WriteOutcome::Unknown, Value::Null) };
+        let status = success.status();
+        let success = success.json().await.unwrap_or_default();
         match status.as_u16() {
             200..300 => {
-                let mut all = self.acknowledged.lock().expect("nobody panics with it");
-                all.push((begun, self.begun.elapsed()));
+                let mut all = self.acknowledged.lock().expect("mutex is not poisoned");
+                all.push((started, self.started.elapsed()));
                 self.record().acknowledged += 1;
-                (Fate::Done, answer)
+                (WriteOutcome::Done, success)
             }
-            429 | 503 => (Fate::Denied, answer),
-            504 => (Fate::Unknown, answer),
-            other => panic!("{other}: {answer}"),
+            429 | 503 => (WriteOutcome::Rejected, success),
+            504 => (WriteOutcome::Unknown, success),
+            other => panic!("{other}: {success}"),
         }
     }
 
-    fn remember(&self, is_queue: bool, body: String, fate: Fate) {
-        self.record().line(is_queue).sent.insert(body, fate);
+    fn remember(&self, is_queue: bool, body: String, outcome: WriteOutcome) {
+        self.record().channel(is_queue).sent.insert(body, outcome);
     }
 
-    /// Sends each message once, whatever comes of it.
-    async fn send(self: Arc<Self>, who: String) {
+    /// Sends each message to the queue once, without retries.
+    async fn send(self: Arc<Self>, client: String) {
         for number in 0_u64.. {
             if !self.sends.load(Ordering::Relaxed) {
                 return;
             }
-            let body = format!("{who}-{number}");
-            // What comes before the answer was sent by somebody.
-            self.remember(true, body.clone(), Fate::Unknown);
-            let (fate, _) = self.post(self.request(&format!("{QUEUE}/messages")), &body).await;
-            self.remember(true, body, fate);
-            sleep(self.intensity.pause(PACE)).await;
+            let body = format!("{client}-{number}");
+            // Record the message first, since a consumer may receive it before the response
+            // arrives.
+            self.remember(true, body.clone(), WriteOutcome::Unknown);
+            let (outcome, _) = self.post(self.request(&format!("{QUEUE}/messages")), &body).await;
+            self.remember(true, body, outcome);
+            sleep(self.intensity.pause(SEND_INTERVAL)).await;
         }
     }
 
-    /// Repeats each message under one id until it is taken.
-    async fn send_once(self: Arc<Self>, who: String) {
+    /// Sends each message with a deduplication ID, and retries until it is acknowledged.
+    async fn send_deduplicated(self: Arc<Self>, client: String) {
         for number in 0_u64.. {
             if !self.sends.load(Ordering::Relaxed) {
                 return;
             }
-            let body = format!("{who}-{number}");
-            self.remember(true, body.clone(), Fate::Unknown);
+            let body = format!("{client}-{number}");
+            self.remember(true, body.clone(), WriteOutcome::Unknown);
             loop {
                 let request = self.request(&format!("{QUEUE}/messages"));
-                if self.post(request.header("x-dedup-id", &body), &body).await.0 == Fate::Done {
+                if self.post(request.header("x-dedup-id", &body), &body).await.0
+                    == WriteOutcome::Done
+                {
                     break;
                 }
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             }
-            self.remember(true, body, Fate::Done);
-            sleep(self.intensity.pause(PACE)).await;
+            self.remember(true, body, WriteOutcome::Done);
+            sleep(self.intensity.pause(SEND_INTERVAL)).await;
         }
     }
 
-    /// Publishes each message once.
-    async fn publish(self: Arc<Self>, who: String) {
+    /// Publishes each message once, without retries.
+    async fn publish(self: Arc<Self>, client: String) {
         for number in 0_u64.. {
             if !self.sends.load(Ordering::Relaxed) {
                 return;
             }
-            let body = format!("{who}-{number}");
-            self.remember(false, body.clone(), Fate::Unknown);
+            let body = format!("{client}-{number}");
+            self.remember(false, body.clone(), WriteOutcome::Unknown);
             let request = self.request(&format!("{TOPIC}/messages"));
-            let (fate, answer) = self.post(request, &body).await;
-            self.place(&answer, &body);
-            self.remember(false, body, fate);
-            sleep(self.intensity.pause(PACE)).await;
+            let (outcome, success) = self.post(request, &body).await;
+            self.record_offset(&success, &body);
+            self.remember(false, body, outcome);
+            sleep(self.intensity.pause(SEND_INTERVAL)).await;
         }
     }
 
-    /// Numbers its publishes, and repeats each until it is taken.
-    async fn number(self: Arc<Self>, who: String) {
+    /// Publishes as an idempotent producer, and retries each message until it is acknowledged.
+    async fn publish_idempotent(self: Arc<Self>, client: String) {
         for number in 0_u64.. {
             if !self.sends.load(Ordering::Relaxed) {
                 return;
             }
-            let body = format!("{who}#{number}");
-            self.remember(false, body.clone(), Fate::Unknown);
-            let answer = loop {
+            let body = format!("{client}#{number}");
+            self.remember(false, body.clone(), WriteOutcome::Unknown);
+            let success = loop {
                 let request = self
                     .request(&format!("{TOPIC}/messages"))
-                    .header("x-producer-id", &who)
+                    .header("x-producer-id", &client)
                     .header("x-producer-epoch", "0")
                     .header("x-producer-seq", number.to_string());
-                if let (Fate::Done, answer) = self.post(request, &body).await {
-                    break answer;
+                if let (WriteOutcome::Done, success) = self.post(request, &body).await {
+                    break success;
                 }
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
             };
-            self.place(&answer, &body);
-            self.remember(false, body, Fate::Done);
-            sleep(self.intensity.pause(PACE)).await;
+            self.record_offset(&success, &body);
+            self.remember(false, body, WriteOutcome::Done);
+            sleep(self.intensity.pause(SEND_INTERVAL)).await;
         }
     }
 
-    fn place(&self, answer: &Value, body: &str) {
-        let appended = &answer[0];
+    fn record_offset(&self, success: &Value, body: &str) {
+        let appended = &success[0];
         if let (Some(partition), Some(first)) =
             (appended["partition"].as_u64(), appended["first"].as_u64())
         {
-            self.record().places.insert((partition, first), body.to_owned());
+            self.record().offsets.insert((partition, first), body.to_owned());
         }
     }
 
-    /// Takes messages and acknowledges most of them.
+    /// Receives messages and acks 95% of them.
     async fn consume(self: Arc<Self>, is_queue: bool, mut rng: Rng) {
-        let (take, ack) = match is_queue {
+        let (receive, ack) = match is_queue {
             true => (format!("{QUEUE}/receive"), format!("{QUEUE}/ack")),
             false => {
                 let all = format!("{TOPIC}/subscriptions/all");
@@ -242,18 +247,18 @@ impl Shared {
             }
         };
         while self.consumes.load(Ordering::Relaxed) {
-            let begun = self.begun.elapsed();
-            let request = self.request(&take).json(&json!({ "max": 10, "wait_seconds": 1 }));
-            let taken: Option<Value> = answer(request).await;
-            let messages = taken.and_then(|taken| taken["messages"].as_array().cloned());
+            let started = self.started.elapsed();
+            let request = self.request(&receive).json(&json!({ "max": 10, "wait_seconds": 1 }));
+            let batch: Option<Value> = success(request).await;
+            let messages = batch.and_then(|batch| batch["messages"].as_array().cloned());
             let Some(messages) = messages else {
-                sleep(RETRY).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             };
             let mut ids = Vec::new();
             for message in &messages {
                 let body = message["data"].as_str().unwrap_or_default();
-                self.record().delivered(is_queue, body, begun);
+                self.record().delivered(is_queue, body, started);
                 if !rng.chance(1, 20) {
                     ids.push((message["ack_id"].clone(), body.to_owned()));
                 }
@@ -263,8 +268,8 @@ impl Shared {
             }
             let all: Vec<_> = ids.iter().map(|(id, _)| id).collect();
             let request = self.request(&ack).json(&json!({ "ack_ids": all }));
-            let Some(settled) = answer(request).await else { continue };
-            let now = self.begun.elapsed();
+            let Some(settled) = success(request).await else { continue };
+            let now = self.started.elapsed();
             for ((_, body), result) in
                 ids.iter().zip(settled["results"].as_array().into_iter().flatten())
             {
@@ -276,9 +281,9 @@ impl Shared {
     }
 }
 
-/// `None`, if it was not done or nobody knows.
-async fn answer(request: RequestBuilder) -> Option<Value> {
-    let answer = request.send().await.ok()?;
-    let is_done = answer.status().is_success();
-    answer.json().await.ok().filter(|_| is_done)
+/// Returns the body of a successful response.
+async fn success(request: RequestBuilder) -> Option<Value> {
+    let success = request.send().await.ok()?;
+    let is_done = success.status().is_success();
+    success.json().await.ok().filter(|_| is_done)
 }

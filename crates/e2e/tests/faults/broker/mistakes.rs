@@ -47,7 +47,7 @@ impl Service for Run {
     /// The broker votes on the catalog and can become the leader of every group, which requires a
     /// complete replica. A broker has no local reads that could show this directly.
     async fn is_caught_up(&self, node: usize) -> bool {
-        let cluster = get(&self.cluster.doors()[(node + 1) % MEMBERS], "/v1/cluster").await;
+        let cluster = get(&self.cluster.endpoints()[(node + 1) % MEMBERS], "/v1/cluster").await;
         let name = self.cluster.members[node].name();
         let mut brokers = cluster["brokers"].as_array().into_iter().flatten();
         let votes = brokers.any(|broker| broker["name"] == name && broker["votes"] == true);
@@ -64,15 +64,15 @@ impl Service for Run {
 
     /// A broker that hosts replicas cannot be removed, so it is drained first.
     async fn replace(&mut self, node: usize) {
-        let door = &self.cluster.doors()[(node + 1) % MEMBERS];
+        let endpoint = &self.cluster.endpoints()[(node + 1) % MEMBERS];
         let member = &self.cluster.members[node];
         let path = format!("{BROKERS}/{}", member.name());
-        let drain = || door.request(Method::POST, &format!("{path}/drain"));
+        let drain = || endpoint.request(Method::POST, &format!("{path}/drain"));
         retry("the broker is drained", drain, None).await;
-        let remove = || door.request(Method::DELETE, &path);
+        let remove = || endpoint.request(Method::DELETE, &path);
         retry("the broker is removed", remove, Some("member-not-found")).await;
         let body = json!({ "name": member.name(), "peer_url": member.peer_url() });
-        let add = || door.request(Method::POST, BROKERS).json(&body);
+        let add = || endpoint.request(Method::POST, BROKERS).json(&body);
         retry("the broker is added", add, Some("already-exists")).await;
         self.cluster.members[node].join_existing();
         self.cluster.spawn(node);
@@ -98,8 +98,8 @@ impl Run {
     /// Returns true if `to` has become the leader of `group`.
     async fn transfer(&self, mut group: Value, to: usize) -> bool {
         group["to"] = json!(self.cluster.members[to].name());
-        let door = &self.cluster.doors()[(to + 1) % MEMBERS];
-        let request = door.request(Method::POST, "/v1/cluster/transfer").json(&group);
+        let endpoint = &self.cluster.endpoints()[(to + 1) % MEMBERS];
+        let request = endpoint.request(Method::POST, "/v1/cluster/transfer").json(&group);
         let response = request.timeout(TRANSFER_TIMEOUT).send().await;
         response.is_ok_and(|response| response.status().is_success())
     }
@@ -115,13 +115,14 @@ impl Run {
 
     /// Reads each partition once with every broker as its leader, and requires the same messages.
     async fn assert_converged(&self) {
-        let doors = self.cluster.doors();
+        let endpoints = self.cluster.endpoints();
         for partition in 0..PARTITIONS {
             let group = json!({ "topic": "log", "partition": partition });
             let mut replicas = Vec::new();
-            for door in &doors {
-                eventually("the broker leads", || self.transfer(group.clone(), door.number)).await;
-                replicas.push(read(door, partition).await);
+            for endpoint in &endpoints {
+                eventually("the broker leads", || self.transfer(group.clone(), endpoint.number))
+                    .await;
+                replicas.push(read(endpoint, partition).await);
             }
             let lengths: Vec<usize> = replicas.iter().map(Vec::len).collect();
             let are_equal = replicas.windows(2).all(|pair| pair[0] == pair[1]);

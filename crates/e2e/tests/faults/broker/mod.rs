@@ -1,5 +1,5 @@
-//! Brokers under faults: who sends, publishes, receives and pulls records what it was told, and in
-//! the end everything acknowledged has arrived.
+//! Brokers under faults. Producers and consumers record their results, and every acknowledged
+//! message must be delivered in the end.
 
 mod load;
 mod mistakes;
@@ -15,7 +15,7 @@ use sim::{Rng, seeds};
 use testkit::{Signal, eventually};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{Cluster, Door};
+use crate::cluster::{Cluster, Endpoint};
 use crate::load::Intensity;
 use crate::network::{Kind, MEMBERS, around, between};
 use crate::record::{Evidence, Recorder};
@@ -25,31 +25,32 @@ const QUEUE: &str = "/v1/queues/work";
 const TOPIC: &str = "/v1/topics/log";
 const PARTITIONS: u32 = 2;
 
-/// What befalls a broker, and passes.
+/// A temporary fault of a broker.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
-    /// SIGKILL, and a new process.
+    /// SIGKILL and restart.
     Kill,
-    /// SIGKILL of everybody.
+    /// SIGKILL and restart of all brokers.
     KillAll,
     /// SIGSTOP, for longer than an election takes.
     Pause,
-    /// Nobody hears it, and it hears nobody.
+    /// Partition from both other brokers.
     Isolate,
-    /// It and one other do not hear each other.
-    Part,
-    /// SIGTERM, and a new process.
+    /// Partition from one other broker.
+    CutLink,
+    /// SIGTERM and restart.
     Restart,
-    /// SIGKILL, flipped bits in its log, and a new process: the others rebuild it.
-    Damage,
+    /// SIGKILL, bit flips in the WAL, and restart. The broker is rebuilt from its peers.
+    Corrupt,
 }
 
-/// A copy is made anew on the same broker a minute after the damaged one is gone.
-const REBUILT: Duration = Duration::from_secs(300);
+/// Generous, because a replica is re-created on the same broker only one minute after the corrupt
+/// one was removed.
+const REBUILD_TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Those that pass soon.
-const ALL: [Fault; 6] =
-    [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Isolate, Fault::Part, Fault::Restart];
+/// The faults that heal quickly.
+const SHORT_FAULTS: [Fault; 6] =
+    [Fault::Kill, Fault::KillAll, Fault::Pause, Fault::Isolate, Fault::CutLink, Fault::Restart];
 
 struct Run {
     /// Saves the logs of a failed run, so it must be dropped before the cluster.
@@ -59,7 +60,7 @@ struct Run {
     load: Load,
     cluster: Cluster,
     rng: Rng,
-    /// How long nothing was acknowledged after each fault began.
+    /// For each fault, the time from its start to the next acknowledged message.
     gaps: Vec<Duration>,
 }
 
@@ -71,31 +72,31 @@ impl Run {
         recorder.record().logs = cluster.members.iter().map(|member| member.log_file()).collect();
         let evidence = Evidence(recorder);
         cluster.start().await;
-        let doors = cluster.doors();
+        let endpoints = cluster.endpoints();
         eventually("all brokers know each other", || async {
-            let seen = get(&doors[0], "/v1/cluster").await;
-            seen["brokers"].as_array().is_some_and(|brokers| brokers.len() == MEMBERS)
+            let view = get(&endpoints[0], "/v1/cluster").await;
+            view["brokers"].as_array().is_some_and(|brokers| brokers.len() == MEMBERS)
         })
         .await;
-        put(&doors[0], QUEUE, json!({ "ack_deadline_seconds": 2 })).await;
-        put(&doors[0], TOPIC, json!({ "partitions": PARTITIONS })).await;
+        put(&endpoints[0], QUEUE, json!({ "ack_deadline_seconds": 2 })).await;
+        put(&endpoints[0], TOPIC, json!({ "partitions": PARTITIONS })).await;
         let all = format!("{TOPIC}/subscriptions/all");
-        put(&doors[0], &all, json!({ "ack_deadline_seconds": 2, "start": "earliest" })).await;
+        put(&endpoints[0], &all, json!({ "ack_deadline_seconds": 2, "start": "earliest" })).await;
         let mut rng = Rng::new(seed);
-        let load = Load::start(&doors, intensity, &mut rng);
+        let load = Load::start(&endpoints, intensity, &mut rng);
         let run = Self { _evidence: evidence, name, cluster, load, rng, gaps: Vec::new() };
         run.load.progress(20).await;
         run
     }
 
-    /// The broker that leads the queue.
+    /// Waits for the leader of the queue and returns its index.
     async fn leader(&self) -> usize {
-        let doors = self.cluster.doors();
+        let endpoints = self.cluster.endpoints();
         let leader = AtomicUsize::new(MEMBERS);
-        eventually("somebody leads the queue", || async {
-            let door = &doors[self.load.turn() % doors.len()];
-            let seen = get(door, "/v1/cluster/groups").await;
-            let groups = seen["groups"].as_array().cloned().unwrap_or_default();
+        eventually("the queue has a leader", || async {
+            let endpoint = &endpoints[self.load.turn() % endpoints.len()];
+            let view = get(endpoint, "/v1/cluster/groups").await;
+            let groups = view["groups"].as_array().cloned().unwrap_or_default();
             let group = groups.into_iter().find(|group| group["queue"] == "work");
             let name = group.map(|group| group["leader"].clone()).unwrap_or_default();
             let found = self.cluster.members.iter().position(|member| name == member.name());
@@ -106,15 +107,15 @@ impl Run {
         leader.load(Ordering::Relaxed)
     }
 
-    async fn strike(&mut self, fault: Fault) {
+    async fn inject(&mut self, fault: Fault) {
         let leader = self.leader().await;
         let one = if self.rng.chance(2, 3) { leader } else { self.rng.index(MEMBERS) };
-        let lasts = Duration::from_millis(self.rng.range(800..2_500));
-        println!("{}: {fault:?} of {one} for {lasts:?}; {leader} leads", self.name);
+        let duration = Duration::from_millis(self.rng.range(800..2_500));
+        println!("{}: {fault:?} of {one} for {duration:?}; {leader} leads", self.name);
         let since = self.load.now();
         match fault {
             Fault::Kill => self.cluster.members[one].kill().await,
-            Fault::Damage => {
+            Fault::Corrupt => {
                 self.cluster.members[one].kill().await;
                 self.flip_bits(one);
             }
@@ -127,28 +128,29 @@ impl Run {
             Fault::Isolate => {
                 around(one).into_iter().for_each(|link| self.cluster.network.cut(link));
             }
-            Fault::Part => {
+            Fault::CutLink => {
                 let links = between(one, (one + 1) % MEMBERS);
                 links.into_iter().for_each(|link| self.cluster.network.cut(link));
             }
             Fault::Restart => drop(self.cluster.members[one].terminate().await),
         }
-        sleep(lasts).await;
+        sleep(duration).await;
         match fault {
-            Fault::Kill | Fault::Restart | Fault::Damage => self.cluster.spawn(one),
+            Fault::Kill | Fault::Restart | Fault::Corrupt => self.cluster.spawn(one),
             Fault::KillAll => (0..MEMBERS).for_each(|number| self.cluster.spawn(number)),
             Fault::Pause => self.cluster.members[one].signal(Signal::CONT),
-            Fault::Isolate | Fault::Part => self.cluster.network.heal(),
+            Fault::Isolate | Fault::CutLink => self.cluster.network.heal(),
         }
         self.gaps.push(self.load.first_acknowledged(since).await);
         self.cluster.ready().await;
-        if matches!(fault, Fault::Damage) {
+        if matches!(fault, Fault::Corrupt) {
             self.rebuilt(one).await;
         }
         self.load.progress(20).await;
     }
 
-    /// Where more was written after it: what is written last may look cut short.
+    /// Flips bits well before the end of each segment, where they cannot be mistaken for a torn
+    /// write.
     fn flip_bits(&mut self, one: usize) {
         for segment in e2e::segments(&self.cluster.members[one].data_dir()) {
             for _ in 0..self.rng.range(4..12) {
@@ -159,11 +161,11 @@ impl Run {
         }
     }
 
-    /// Waits until every group has all its copies, one of them there. It is ready, so what was damaged
-    /// has left it, and it knows.
+    /// Waits until every group is fully replicated, with a replica on broker `one`. The broker is
+    /// ready, so it knows that its corrupt replicas have been removed.
     async fn rebuilt(&self, one: usize) {
-        let (name, doors) = (self.cluster.members[one].name(), self.cluster.doors());
-        let is_whole = |group: &Value| {
+        let (name, endpoints) = (self.cluster.members[one].name(), self.cluster.endpoints());
+        let is_complete = |group: &Value| {
             let replicas = group["replicas"].as_array().cloned().unwrap_or_default();
             replicas.len() == MEMBERS
                 && replicas.contains(&json!(name))
@@ -171,73 +173,77 @@ impl Run {
         };
         let rebuilt = async {
             loop {
-                let seen = get(&doors[one], "/v1/cluster/groups").await;
-                let groups = seen["groups"].as_array().cloned().unwrap_or_default();
-                if !groups.is_empty() && groups.iter().all(is_whole) {
+                let view = get(&endpoints[one], "/v1/cluster/groups").await;
+                let groups = view["groups"].as_array().cloned().unwrap_or_default();
+                if !groups.is_empty() && groups.iter().all(is_complete) {
                     return;
                 }
                 sleep(Duration::from_millis(500)).await;
             }
         };
-        assert!(timeout(REBUILT, rebuilt).await.is_ok(), "{name} is not rebuilt");
+        assert!(timeout(REBUILD_TIMEOUT, rebuilt).await.is_ok(), "{name} is not rebuilt");
     }
 
-    /// With every fault gone everything that was acknowledged arrives, and nothing else.
+    /// Heals all faults, and checks that every acknowledged message and no rejected one is
+    /// delivered.
     async fn finish(mut self) {
         self.cluster.network.heal();
         self.cluster.ready().await;
-        let doors = self.cluster.doors();
+        let endpoints = self.cluster.endpoints();
         self.load.end_sending().await;
         let record = self.load.record();
         eventually("everything acknowledged has arrived, and the queue is empty", || async {
-            let queue = get(&doors[0], QUEUE).await;
-            let left = record.lock().expect("nobody panics with it").missing();
+            let queue = get(&endpoints[0], QUEUE).await;
+            let left = record.lock().expect("mutex is not poisoned").missing();
             left == 0 && queue["stats"]["messages"] == 0
         })
         .await;
         self.load.stop().await;
-        let mut kept = Vec::new();
+        let mut stored = Vec::new();
         for partition in 0..PARTITIONS {
-            kept.push(read(&doors[partition as usize % MEMBERS], partition).await);
+            stored.push(read(&endpoints[partition as usize % MEMBERS], partition).await);
         }
         for member in &self.cluster.members {
             let log = member.log();
-            let panic = log.lines().find(|line| line.contains("panicked"));
+            let panic = log.lines().find(|channel| channel.contains("panicked"));
             assert!(panic.is_none(), "{}: {panic:?}", member.name());
         }
-        let record = record.lock().expect("nobody panics with it");
-        let checked = record.judge(&kept).unwrap_or_else(|lie| panic!("{}: {lie}", self.name));
+        let record = record.lock().expect("mutex is not poisoned");
+        let checked =
+            record.check(&stored).unwrap_or_else(|anomaly| panic!("{}: {anomaly}", self.name));
         println!("{}: Checked {checked:?}; nothing acknowledged for {:?}", self.name, self.gaps);
     }
 }
 
-async fn get(door: &Door, path: &str) -> Value {
-    let get = door.client.get(format!("{}{path}", door.url)).timeout(Duration::from_secs(2));
-    let Ok(answer) = get.send().await else { return Value::Null };
-    answer.json().await.unwrap_or_default()
+async fn get(endpoint: &Endpoint, path: &str) -> Value {
+    let get =
+        endpoint.client.get(format!("{}{path}", endpoint.url)).timeout(Duration::from_secs(2));
+    let Ok(response) = get.send().await else { return Value::Null };
+    response.json().await.unwrap_or_default()
 }
 
-async fn put(door: &Door, path: &str, body: Value) {
-    eventually("it is made", || async {
-        let put = door.request(Method::PUT, path).json(&body);
-        put.send().await.is_ok_and(|answer| answer.status().is_success())
+async fn put(endpoint: &Endpoint, path: &str, body: Value) {
+    eventually("the resource is created", || async {
+        let put = endpoint.request(Method::PUT, path).json(&body);
+        put.send().await.is_ok_and(|response| response.status().is_success())
     })
     .await;
 }
 
-/// All that a partition holds, from its first message on.
-async fn read(door: &Door, partition: u32) -> Vec<String> {
-    let mut kept: Vec<String> = Vec::new();
+/// Reads all messages of a partition.
+async fn read(endpoint: &Endpoint, partition: u32) -> Vec<String> {
+    let mut stored: Vec<String> = Vec::new();
     loop {
-        let page = format!("{TOPIC}/messages?partition={partition}&from={}&limit=500", kept.len());
-        let page = get(door, &page).await;
+        let page =
+            format!("{TOPIC}/messages?partition={partition}&from={}&limit=500", stored.len());
+        let page = get(endpoint, &page).await;
         let Some(messages) = page["messages"].as_array() else { continue };
         for message in messages {
-            assert_eq!(message["offset"], kept.len(), "an offset is missing in {partition}");
-            kept.push(message["data"].as_str().unwrap_or_default().to_owned());
+            assert_eq!(message["offset"], stored.len(), "an offset is missing in {partition}");
+            stored.push(message["data"].as_str().unwrap_or_default().to_owned());
         }
         if messages.is_empty() {
-            return kept;
+            return stored;
         }
     }
 }
@@ -246,36 +252,36 @@ async fn scenario(name: &str, faults: &[Fault]) {
     for seed in seeds(1) {
         let mut run = Run::start(name, seed, Intensity::Full).await;
         for fault in faults {
-            run.strike(*fault).await;
+            run.inject(*fault).await;
         }
         run.finish().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_when_brokers_are_killed() {
+async fn killed_brokers_lose_no_acknowledged_message() {
     scenario("kill", &[Fault::Kill, Fault::Kill, Fault::KillAll]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_when_brokers_sleep() {
+async fn paused_brokers_lose_no_acknowledged_message() {
     scenario("pause", &[Fault::Pause, Fault::Pause]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_when_links_are_cut() {
-    scenario("cut", &[Fault::Isolate, Fault::Part, Fault::Isolate]).await;
+async fn partitioned_brokers_lose_no_acknowledged_message() {
+    scenario("cut", &[Fault::Isolate, Fault::CutLink, Fault::Isolate]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_acknowledged_is_lost_when_one_after_the_other_restarts() {
+async fn rolling_restart_loses_no_acknowledged_message() {
     scenario("rolling", &[Fault::Restart, Fault::Restart, Fault::Restart]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "takes two minutes; scripts/chaos broker does it as well, and `rebuilt` in `e2e` without load"]
-async fn nothing_acknowledged_is_lost_when_bits_flip() {
-    scenario("damage", &[Fault::Damage, Fault::Kill]).await;
+#[ignore = "takes two minutes; scripts/chaos broker does it as well, and `rebuild` in `e2e` without load"]
+async fn corrupt_broker_loses_no_acknowledged_message() {
+    scenario("damage", &[Fault::Corrupt, Fault::Kill]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -284,13 +290,13 @@ async fn many_faults_by_chance() {
     for seed in seeds(1) {
         let mut run = Run::start("chaos", seed, Intensity::Full).await;
         for _ in 0..12 {
-            let fault = *run.rng.pick(&ALL).expect("there are some");
-            run.strike(fault).await;
+            let fault = *run.rng.pick(&SHORT_FAULTS).expect("the list is not empty");
+            run.inject(fault).await;
         }
-        // It takes longer than all the others.
+        // Corruption comes last, because the rebuild takes longer than all other faults together.
         if run.rng.chance(1, 2) {
-            run.strike(Fault::Damage).await;
-            run.strike(Fault::Kill).await;
+            run.inject(Fault::Corrupt).await;
+            run.inject(Fault::Kill).await;
         }
         run.finish().await;
     }

@@ -1,42 +1,42 @@
-//! What clients of the brokers were told, and whether it can be true.
+//! The history of the broker workload, and its checker.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// What came of a send or publish.
+/// The outcome of a send or publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Fate {
+pub(super) enum WriteOutcome {
     /// Acknowledged.
     Done,
-    /// Refused: nothing was done.
-    Denied,
-    /// Nobody knows.
+    /// Rejected, and certainly not stored.
+    Rejected,
+    /// Indeterminate.
     Unknown,
 }
 
-/// Messages of the queue, or of the subscription.
+/// The messages of the queue or of the subscription.
 #[derive(Default)]
-pub(super) struct Line {
-    pub(super) sent: BTreeMap<String, Fate>,
-    /// How often each was delivered.
+pub(super) struct Channel {
+    pub(super) sent: BTreeMap<String, WriteOutcome>,
+    /// The delivery count of each message.
     pub(super) delivered: BTreeMap<String, u64>,
-    /// Since when its acknowledgement is answered.
+    /// The time at which each message's ack was confirmed.
     acked: BTreeMap<String, Duration>,
 }
 
 #[derive(Default)]
 pub(super) struct Record {
-    pub(super) queue: Line,
-    pub(super) topic: Line,
-    /// Where messages are: by partition and offset.
-    pub(super) places: BTreeMap<(u64, u64), String>,
+    pub(super) queue: Channel,
+    pub(super) topic: Channel,
+    /// The published messages by partition and offset.
+    pub(super) offsets: BTreeMap<(u64, u64), String>,
     pub(super) acknowledged: u64,
-    lies: Vec<String>,
+    anomalies: Vec<String>,
 }
 
-/// What was found to be true.
+/// Statistics of a valid history.
 #[derive(Debug)]
-#[expect(dead_code, reason = "it is printed")]
+#[expect(dead_code, reason = "read only through `Debug`")]
 pub(super) struct Checked {
     sends: usize,
     publishes: usize,
@@ -44,104 +44,112 @@ pub(super) struct Checked {
     denied: usize,
     delivered: usize,
     duplicates: u64,
-    kept: usize,
+    stored: usize,
 }
 
-impl Line {
-    /// A consumer has got it in answer to what it asked at `begun`.
-    fn deliver(&mut self, body: &str, begun: Duration) -> Option<String> {
+impl Channel {
+    /// Records a delivery to a request made at `started`. Returns an anomaly if the message was
+    /// already acked then.
+    fn deliver(&mut self, body: &str, started: Duration) -> Option<String> {
         *self.delivered.entry(body.to_owned()).or_default() += 1;
-        let acked = self.acked.get(body).filter(|acked| **acked < begun)?;
-        Some(format!("{body} was acked at {acked:?} and delivered again, asked at {begun:?}"))
+        let acked = self.acked.get(body).filter(|acked| **acked < started)?;
+        Some(format!("{body} was acked at {acked:?} and delivered again, requested at {started:?}"))
     }
 
-    fn count(&self, fate: Fate) -> usize {
-        self.sent.values().filter(|known| **known == fate).count()
+    fn count(&self, outcome: WriteOutcome) -> usize {
+        self.sent.values().filter(|recorded| **recorded == outcome).count()
     }
 
     fn missing(&self) -> usize {
-        let done = self.sent.iter().filter(|(_, fate)| **fate == Fate::Done);
+        let done = self.sent.iter().filter(|(_, outcome)| **outcome == WriteOutcome::Done);
         done.filter(|(body, _)| !self.delivered.contains_key(*body)).count()
     }
 
-    fn judge(&self, what: &str) -> Result<(), String> {
+    fn check(&self, name: &str) -> Result<(), String> {
         for body in self.delivered.keys() {
             match self.sent.get(body) {
-                None => return Err(format!("{what}: {body} came, and nobody sent it")),
-                Some(Fate::Denied) => return Err(format!("{what}: {body} was denied, and came")),
-                Some(Fate::Done | Fate::Unknown) => (),
+                None => return Err(format!("{name}: {body} was delivered but never sent")),
+                Some(WriteOutcome::Rejected) => {
+                    return Err(format!("{name}: {body} was denied, and came"));
+                }
+                Some(WriteOutcome::Done | WriteOutcome::Unknown) => (),
             }
         }
         match self.missing() {
             0 => Ok(()),
-            missing => Err(format!("{what}: {missing} acknowledged messages never came")),
+            missing => Err(format!("{name}: {missing} acknowledged messages never came")),
         }
     }
 }
 
 impl Record {
-    pub(super) fn line(&mut self, is_queue: bool) -> &mut Line {
+    pub(super) fn channel(&mut self, is_queue: bool) -> &mut Channel {
         if is_queue { &mut self.queue } else { &mut self.topic }
     }
 
-    pub(super) fn delivered(&mut self, is_queue: bool, body: &str, begun: Duration) {
-        let lie = self.line(is_queue).deliver(body, begun);
-        self.lies.extend(lie);
+    pub(super) fn delivered(&mut self, is_queue: bool, body: &str, started: Duration) {
+        let anomaly = self.channel(is_queue).deliver(body, started);
+        self.anomalies.extend(anomaly);
     }
 
     pub(super) fn acked(&mut self, is_queue: bool, body: &str, now: Duration) {
-        self.line(is_queue).acked.entry(body.to_owned()).or_insert(now);
+        self.channel(is_queue).acked.entry(body.to_owned()).or_insert(now);
     }
 
-    /// How many acknowledged messages have not come yet.
+    /// Returns the number of acknowledged messages that have not been delivered yet.
     pub(super) fn missing(&self) -> usize {
         self.queue.missing() + self.topic.missing()
     }
 
-    /// Compares with what the partitions hold in the end.
-    pub(super) fn judge(&self, kept: &[Vec<String>]) -> Result<Checked, String> {
-        if let Some(lie) = self.lies.first() {
-            return Err(format!("{lie}; and {} more", self.lies.len() - 1));
+    /// Checks the history against the final contents of the partitions.
+    pub(super) fn check(&self, stored: &[Vec<String>]) -> Result<Checked, String> {
+        if let Some(anomaly) = self.anomalies.first() {
+            return Err(format!("{anomaly}; and {} more", self.anomalies.len() - 1));
         }
-        self.queue.judge("queue")?;
-        self.topic.judge("topic")?;
+        self.queue.check("queue")?;
+        self.topic.check("topic")?;
         let mut all = BTreeSet::new();
-        for body in kept.iter().flatten() {
+        for body in stored.iter().flatten() {
             match self.topic.sent.get(body) {
                 None => return Err(format!("{body} is kept, and nobody published it")),
-                Some(Fate::Denied) => return Err(format!("{body} was denied, and is kept")),
-                Some(Fate::Done | Fate::Unknown) => (),
+                Some(WriteOutcome::Rejected) => {
+                    return Err(format!("{body} was denied, and is kept"));
+                }
+                Some(WriteOutcome::Done | WriteOutcome::Unknown) => (),
             }
             if !all.insert(body) {
                 return Err(format!("{body} is kept twice"));
             }
         }
-        for ((partition, offset), body) in &self.places {
-            let there = kept.get(*partition as usize).and_then(|all| all.get(*offset as usize));
-            if there != Some(body) {
-                return Err(format!("{partition}:{offset} was {body}, and is {there:?}"));
+        for ((partition, offset), body) in &self.offsets {
+            let actual = stored.get(*partition as usize).and_then(|all| all.get(*offset as usize));
+            if actual != Some(body) {
+                return Err(format!("{partition}:{offset} was {body}, and is {actual:?}"));
             }
         }
-        for one in kept {
+        for one in stored {
             check_order(one)?;
         }
-        let again = |line: &Line| line.delivered.values().map(|times| times - 1).sum::<u64>();
+        let again =
+            |channel: &Channel| channel.delivered.values().map(|times| times - 1).sum::<u64>();
         Ok(Checked {
-            sends: self.queue.count(Fate::Done),
-            publishes: self.topic.count(Fate::Done),
-            unknown: self.queue.count(Fate::Unknown) + self.topic.count(Fate::Unknown),
-            denied: self.queue.count(Fate::Denied) + self.topic.count(Fate::Denied),
+            sends: self.queue.count(WriteOutcome::Done),
+            publishes: self.topic.count(WriteOutcome::Done),
+            unknown: self.queue.count(WriteOutcome::Unknown)
+                + self.topic.count(WriteOutcome::Unknown),
+            denied: self.queue.count(WriteOutcome::Rejected)
+                + self.topic.count(WriteOutcome::Rejected),
             delivered: self.queue.delivered.len() + self.topic.delivered.len(),
             duplicates: again(&self.queue) + again(&self.topic),
-            kept: all.len(),
+            stored: all.len(),
         })
     }
 }
 
-/// What a producer numbers is kept in its order, and without a gap.
-fn check_order(kept: &[String]) -> Result<(), String> {
+/// Checks that the messages of each idempotent producer are stored in order and without gaps.
+fn check_order(stored: &[String]) -> Result<(), String> {
     let mut next: BTreeMap<&str, u64> = BTreeMap::new();
-    for body in kept {
+    for body in stored {
         let Some((producer, number)) = body.split_once('#') else { continue };
         let expected = next.entry(producer).or_default();
         if number.parse() != Ok(*expected) {
@@ -156,40 +164,44 @@ fn check_order(kept: &[String]) -> Result<(), String> {
 mod tests {
     use super::*;
 
-    fn published(bodies: &[(&str, Fate)]) -> Record {
+    fn published(bodies: &[(&str, WriteOutcome)]) -> Record {
         let mut record = Record::default();
-        for (body, fate) in bodies {
-            record.topic.sent.insert((*body).to_owned(), *fate);
-            if *fate == Fate::Done {
+        for (body, outcome) in bodies {
+            record.topic.sent.insert((*body).to_owned(), *outcome);
+            if *outcome == WriteOutcome::Done {
                 record.delivered(false, body, Duration::ZERO);
             }
         }
         record
     }
 
-    fn lie(record: &Record, kept: &[&str]) -> Option<String> {
-        record.judge(&[kept.iter().map(|body| (*body).to_owned()).collect()]).err()
+    fn anomaly(record: &Record, stored: &[&str]) -> Option<String> {
+        record.check(&[stored.iter().map(|body| (*body).to_owned()).collect()]).err()
     }
 
     #[test]
-    fn every_kind_of_lie_is_found() {
-        let record = published(&[("p#0", Fate::Done), ("p#1", Fate::Unknown), ("x", Fate::Denied)]);
-        assert_eq!(lie(&record, &["p#0", "p#1"]), None);
-        assert!(lie(&record, &["p#1", "p#0"]).unwrap().contains("was to come"));
-        assert!(lie(&record, &["p#0", "p#0"]).unwrap().contains("kept twice"));
-        assert!(lie(&record, &["p#0", "x"]).unwrap().contains("was denied"));
-        assert!(lie(&record, &["p#0", "y"]).unwrap().contains("nobody published"));
-        let mut moved = published(&[("a", Fate::Done)]);
-        moved.places.insert((0, 1), "a".to_owned());
-        assert!(lie(&moved, &["a"]).unwrap().contains("0:1 was a"));
+    fn checker_detects_every_kind_of_anomaly() {
+        let record = published(&[
+            ("p#0", WriteOutcome::Done),
+            ("p#1", WriteOutcome::Unknown),
+            ("x", WriteOutcome::Rejected),
+        ]);
+        assert_eq!(anomaly(&record, &["p#0", "p#1"]), None);
+        assert!(anomaly(&record, &["p#1", "p#0"]).unwrap().contains("was to come"));
+        assert!(anomaly(&record, &["p#0", "p#0"]).unwrap().contains("kept twice"));
+        assert!(anomaly(&record, &["p#0", "x"]).unwrap().contains("was denied"));
+        assert!(anomaly(&record, &["p#0", "y"]).unwrap().contains("nobody published"));
+        let mut moved = published(&[("a", WriteOutcome::Done)]);
+        moved.offsets.insert((0, 1), "a".to_owned());
+        assert!(anomaly(&moved, &["a"]).unwrap().contains("0:1 was a"));
         let mut lost = published(&[]);
-        lost.queue.sent.insert("s".to_owned(), Fate::Done);
-        assert!(lie(&lost, &[]).unwrap().contains("never came"));
-        let mut again = published(&[("a", Fate::Done)]);
+        lost.queue.sent.insert("s".to_owned(), WriteOutcome::Done);
+        assert!(anomaly(&lost, &[]).unwrap().contains("never came"));
+        let mut again = published(&[("a", WriteOutcome::Done)]);
         again.acked(false, "a", Duration::from_secs(1));
         again.delivered(false, "a", Duration::from_secs(1));
-        assert_eq!(lie(&again, &["a"]), None, "it may have been on its way");
+        assert_eq!(anomaly(&again, &["a"]), None, "the delivery may have been in flight");
         again.delivered(false, "a", Duration::from_secs(2));
-        assert!(lie(&again, &["a"]).unwrap().contains("delivered again"));
+        assert!(anomaly(&again, &["a"]).unwrap().contains("delivered again"));
     }
 }

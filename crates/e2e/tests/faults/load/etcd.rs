@@ -1,4 +1,4 @@
-//! Operations on registers over `/v3`, and what else goes over it.
+//! Register operations and helpers for the etcd-compatible API (`/v3`).
 
 use std::collections::BTreeMap;
 
@@ -10,77 +10,88 @@ use sim::history::Outcome;
 use sim::linearizability::kv::{Op, Ret};
 use sim::watch::Event;
 
-use super::http::{Answer, send};
-use super::registers::{Known, Told};
-use crate::cluster::Door;
-use crate::record::Ended;
+use super::http::{CallResult, send};
+use super::registers::{LastReads, OpResult};
+use crate::cluster::Endpoint;
+use crate::record::Completion;
 
-/// Asks for an operation, and says what came of it.
-pub(super) async fn carry_out(door: &Door, op: &Op, known: &Known) -> Told {
-    let answer = match op {
-        Op::Get { key } => call(door, "/v3/kv/range", json!({ "key": encode(key) })).await,
+/// Executes an operation and returns its result.
+pub(super) async fn execute(endpoint: &Endpoint, op: &Op, last_reads: &LastReads) -> OpResult {
+    let result = match op {
+        Op::Get { key } => call(endpoint, "/v3/kv/range", json!({ "key": encode(key) })).await,
         Op::Put { key, value } => {
-            call(door, "/v3/kv/put", json!({ "key": encode(key), "value": encode(value) })).await
+            call(endpoint, "/v3/kv/put", json!({ "key": encode(key), "value": encode(value) }))
+                .await
         }
-        Op::Delete { key } => call(door, "/v3/kv/deleterange", json!({ "key": encode(key) })).await,
+        Op::Delete { key } => {
+            call(endpoint, "/v3/kv/deleterange", json!({ "key": encode(key) })).await
+        }
         Op::Cas { key, value, .. } => {
-            let revision = known.get(key).and_then(Option::as_ref).map_or(0, |known| known.1);
+            let revision =
+                last_reads.get(key).and_then(Option::as_ref).map_or(0, |last_reads| last_reads.1);
             let put = Op::Put { key: key.clone(), value: value.clone() };
-            let is_as_known = json!({
+            let is_unchanged = json!({
                 "key": encode(key), "target": "MOD", "mod_revision": revision.to_string(),
             });
-            transact(door, &[is_as_known], [&[put], &[]]).await
+            transact(endpoint, &[is_unchanged], &[put], &[]).await
         }
         Op::Txn { when, then, otherwise } => {
             let when: Vec<Value> = when.iter().map(compare).collect();
-            transact(door, &when, [then, otherwise]).await
+            transact(endpoint, &when, then, otherwise).await
         }
     };
-    match answer.success() {
-        Some(reply) => told(op, &reply),
-        None if matches!(op, Op::Get { .. }) => Told::ended(Ended::without(Outcome::Failed)),
-        None => Told::ended(Ended::without(refusal(&answer))),
+    match result.success() {
+        Some(reply) => parse_reply(op, &reply),
+        None if matches!(op, Op::Get { .. }) => {
+            OpResult::ended(Completion::without(Outcome::Failed))
+        }
+        None => OpResult::ended(Completion::without(failure(&result))),
     }
 }
 
-async fn transact(door: &Door, when: &[Value], [then, otherwise]: [&[Op]; 2]) -> Answer {
+async fn transact(
+    endpoint: &Endpoint,
+    when: &[Value],
+    then: &[Op],
+    otherwise: &[Op],
+) -> CallResult {
     let operations = |ops: &[Op]| ops.iter().map(operation).collect::<Vec<_>>();
     let body = json!({
         "compare": when, "success": operations(then), "failure": operations(otherwise),
     });
-    call(door, "/v3/kv/txn", body).await
+    call(endpoint, "/v3/kv/txn", body).await
 }
 
-pub(super) async fn call(door: &Door, path: &str, body: Value) -> Answer {
-    send(door.request(Method::POST, path).json(&body)).await
+pub(super) async fn call(endpoint: &Endpoint, path: &str, body: Value) -> CallResult {
+    send(endpoint.request(Method::POST, path).json(&body)).await
 }
 
-/// What an answer means that is no success. Here the status of an unknown outcome is that of a node
-/// that cannot serve.
-pub(super) fn refusal<R>(answer: &Answer) -> Outcome<R> {
-    match answer.whole() {
+/// Classifies an unsuccessful call. This API returns 503 both for a rejection and for a timeout
+/// with unknown outcome.
+pub(super) fn failure<R>(result: &CallResult) -> Outcome<R> {
+    match result.complete() {
         Some((503, text)) if text.contains("timed out") => Outcome::Unknown,
-        _ => answer.refusal(),
+        _ => result.failure(),
     }
 }
 
-/// What a reply says that came.
-fn told(op: &Op, reply: &Value) -> Told {
+/// Converts a successful response to the result of `op`.
+fn parse_reply(op: &Op, reply: &Value) -> OpResult {
     let revision = number(&reply["header"]["revision"]);
     let event = |key: &str, value: Option<&str>| Event {
         revision,
         key: key.to_owned(),
         value: value.map(str::to_owned),
     };
-    let (mut written, mut seen) = (Vec::new(), Vec::new());
-    let mut answered = |op: &Op, reply: &Value| match op {
+    let (mut written, mut reads) = (Vec::new(), Vec::new());
+    let mut to_ret = |op: &Op, reply: &Value| match op {
         Op::Put { key, value } => {
             written.push(event(key, Some(value)));
             Ret::Written
         }
         Op::Get { key } => {
             let found = key_values(reply).remove(key);
-            seen.push((key.clone(), found.clone()));
+            reads.push((key.clone(), found.clone()));
             Ret::Value(found.map(|(value, _)| value))
         }
         Op::Delete { key } => {
@@ -94,7 +105,7 @@ fn told(op: &Op, reply: &Value) -> Told {
     let ret = match op {
         Op::Cas { key, value, .. } => {
             if succeeded {
-                answered(&Op::Put { key: key.clone(), value: value.clone() }, reply);
+                to_ret(&Op::Put { key: key.clone(), value: value.clone() }, reply);
             }
             Ret::Swapped(succeeded)
         }
@@ -105,15 +116,18 @@ fn told(op: &Op, reply: &Value) -> Told {
                 Op::Put { .. } => result["response_put"].clone(),
                 _ => result["response_range"].clone(),
             };
-            let results = branch.iter().zip(&results).map(|(op, it)| answered(op, &inner(op, it)));
+            let results = branch.iter().zip(&results).map(|(op, it)| to_ret(op, &inner(op, it)));
             Ret::Txn { succeeded, results: results.collect() }
         }
-        op => answered(op, reply),
+        op => to_ret(op, reply),
     };
-    Told { ended: Ended { outcome: Outcome::Done(ret), revision: Some(revision), written }, seen }
+    OpResult {
+        ended: Completion { outcome: Outcome::Done(ret), revision: Some(revision), written },
+        reads,
+    }
 }
 
-/// Each key of a range, with its value and the revision that wrote it.
+/// Returns the value and modification revision of each key in a range response.
 pub(super) fn key_values(range: &Value) -> BTreeMap<String, (String, u64)> {
     let kvs = range["kvs"].as_array().map(Vec::as_slice).unwrap_or_default();
     let one =
@@ -142,18 +156,18 @@ pub(super) fn encode(text: &str) -> String {
     BASE64_STANDARD.encode(text)
 }
 
-/// What is left out is empty.
+/// Decodes a base64 field. An omitted field is empty.
 pub(super) fn decode(field: &Value) -> String {
     let bytes = BASE64_STANDARD.decode(field.as_str().unwrap_or_default()).expect("base64");
-    String::from_utf8(bytes).expect("what was written was text")
+    String::from_utf8(bytes).expect("the workload writes only text")
 }
 
-/// What is left out is zero.
+/// Parses a numeric string field. An omitted field is zero.
 pub(super) fn number(field: &Value) -> u64 {
     field.as_str().map_or(0, |digits| digits.parse().expect("a number"))
 }
 
-/// The range of all keys that begin with this.
+/// Returns the encoded key range of a prefix.
 pub(super) fn prefix(prefix: &str) -> (String, String) {
     let mut end = prefix.as_bytes().to_vec();
     match end.last_mut() {

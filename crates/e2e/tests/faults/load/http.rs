@@ -1,4 +1,4 @@
-//! One call, and what it means that it ended so.
+//! HTTP calls of the workload, and the classification of their outcomes.
 
 use std::time::Duration;
 
@@ -7,74 +7,74 @@ use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
 use sim::history::Outcome;
 
-use crate::cluster::Door;
+use crate::cluster::Endpoint;
 
-/// How long a client waits. About an election: a run that waits longer does little else while a
-/// member is cut off.
+/// Client timeout, about one election. With a longer one, clients would spend most of a partition
+/// waiting.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-impl Door {
+impl Endpoint {
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
         self.client.request(method, format!("{}{path}", self.url)).timeout(TIMEOUT)
     }
 }
 
-/// How a call ended.
-pub(super) enum Answer {
-    /// With a status. The text is there if it came whole.
-    Given { status: u16, headers: HeaderMap, text: Option<String> },
-    /// It never left.
+/// The result of an HTTP call.
+pub(super) enum CallResult {
+    /// A response arrived. `text` is `None` if its body was truncated.
+    Response { status: u16, headers: HeaderMap, text: Option<String> },
+    /// The connection failed, so the request was never sent.
     NeverSent,
-    /// It was sent; nothing else is known.
-    Unanswered,
+    /// The request may have been sent, but no response arrived.
+    NoResponse,
 }
 
-pub(super) async fn send(request: RequestBuilder) -> Answer {
+pub(super) async fn send(request: RequestBuilder) -> CallResult {
     match request.send().await {
         Ok(response) => {
             let (status, headers) = (response.status().as_u16(), response.headers().clone());
-            Answer::Given { status, headers, text: response.text().await.ok() }
+            CallResult::Response { status, headers, text: response.text().await.ok() }
         }
-        Err(error) if error.is_connect() => Answer::NeverSent,
-        Err(_) => Answer::Unanswered,
+        Err(error) if error.is_connect() => CallResult::NeverSent,
+        Err(_) => CallResult::NoResponse,
     }
 }
 
-impl Answer {
-    /// The status and the body of an answer that came whole.
-    pub(super) fn whole(&self) -> Option<(u16, &str)> {
+impl CallResult {
+    /// Returns the status and body of a complete response.
+    pub(super) fn complete(&self) -> Option<(u16, &str)> {
         match self {
-            Self::Given { status, text: Some(text), .. } => Some((*status, text)),
+            Self::Response { status, text: Some(text), .. } => Some((*status, text)),
             _ => None,
         }
     }
 
-    /// The JSON of a success.
+    /// Returns the JSON body of a 2xx response.
     pub(super) fn success(&self) -> Option<Value> {
-        let (status, text) = self.whole()?;
+        let (status, text) = self.complete()?;
         (200..300).contains(&status).then(|| serde_json::from_str(text).ok()).flatten()
     }
 
-    /// The revision of the key that was read.
+    /// Returns the modification revision of the key that was read.
     pub(super) fn etag(&self) -> Option<u64> {
-        let Self::Given { headers, .. } = self else { return None };
+        let Self::Response { headers, .. } = self else { return None };
         headers.get(ETAG)?.to_str().ok()?.trim_matches('"').parse().ok()
     }
 
-    /// The store's revision when it was asked.
+    /// Returns the store revision at the time of the read.
     pub(super) fn revision(&self) -> Option<u64> {
-        let Self::Given { headers, .. } = self else { return None };
+        let Self::Response { headers, .. } = self else { return None };
         headers.get("x-revision")?.to_str().ok()?.parse().ok()
     }
 
-    /// What an answer means that is none of those that the caller knows.
-    pub(super) fn refusal<R>(&self) -> Outcome<R> {
+    /// Classifies an unsuccessful call as failed or indeterminate.
+    pub(super) fn failure<R>(&self) -> Outcome<R> {
         match self {
-            // Each of these codes says that nothing was done.
-            Self::NeverSent | Self::Given { status: 400 | 404 | 413 | 429 | 503 | 507, .. } => {
+            // These statuses guarantee that the request had no effect.
+            Self::NeverSent | Self::Response { status: 400 | 404 | 413 | 429 | 503 | 507, .. } => {
                 Outcome::Failed
             }
-            Self::Given { .. } | Self::Unanswered => Outcome::Unknown,
+            Self::Response { .. } | Self::NoResponse => Outcome::Unknown,
         }
     }
 }

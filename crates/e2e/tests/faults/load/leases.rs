@@ -1,4 +1,4 @@
-//! Clients that keep a key alive with a lease over `/v3`, for a while.
+//! Lease workload: clients that keep a key alive with a lease for a while, over `/v3`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,47 +10,47 @@ use testkit::eventually;
 use tokio::time::sleep;
 
 use super::etcd::{call, encode, key_values};
-use super::{Shared, http::Answer};
-use crate::cluster::Door;
+use super::{Shared, http::CallResult};
+use crate::cluster::Endpoint;
 
 const TTL_SECONDS: u64 = 2;
-const PAUSE: Duration = Duration::from_millis(60);
+const THINK_DELAY: Duration = Duration::from_millis(60);
 
-pub(super) struct Tenant {
+pub(super) struct LeaseClient {
     process: u64,
     shared: Arc<Shared>,
     rng: Rng,
-    turns: u64,
+    sequence: u64,
 }
 
-impl Tenant {
+impl LeaseClient {
     pub(super) fn new(process: u64, shared: Arc<Shared>, rng: Rng) -> Self {
-        Self { process, shared, rng, turns: 0 }
+        Self { process, shared, rng, sequence: 0 }
     }
 
     pub(super) async fn run(mut self) {
         while !self.shared.is_over() {
-            self.turns += 1;
-            let key = format!("t/{}/{}", self.process, self.turns);
+            self.sequence += 1;
+            let key = format!("t/{}/{}", self.process, self.sequence);
             let mut tenancy = Tenancy { key, ttl: TTL_SECONDS * 1_000_000, ..Tenancy::default() };
-            if let Some(lease) = self.begin(&mut tenancy).await {
-                self.live(&lease, &mut tenancy).await;
+            if let Some(lease) = self.grant(&mut tenancy).await {
+                self.keep_alive(&lease, &mut tenancy).await;
                 self.shared.recorder.record().tenancies.push(tenancy);
             }
-            sleep(self.shared.intensity.pause(PAUSE)).await;
+            sleep(self.shared.intensity.pause(THINK_DELAY)).await;
         }
     }
 
-    /// Gets a lease and puts the key on it. None if that may not have happened.
-    async fn begin(&mut self, tenancy: &mut Tenancy) -> Option<Value> {
-        let ask = json!({ "TTL": TTL_SECONDS.to_string() });
-        let (granted, called, returned) = self.ask("/v3/lease/grant", ask).await;
+    /// Grants a lease and attaches the key. Returns `None` if either step may have failed.
+    async fn grant(&mut self, tenancy: &mut Tenancy) -> Option<Value> {
+        let body = json!({ "TTL": TTL_SECONDS.to_string() });
+        let (granted, called, returned) = self.timed_call("/v3/lease/grant", body).await;
         let lease = granted.success()?["ID"].clone();
         tenancy.renewed.push((called, returned));
         let key = encode(&tenancy.key);
-        let ask = json!({ "key": key, "value": encode("here"), "lease": lease });
-        let (written, call, returned) = self.ask("/v3/kv/put", ask).await;
-        if matches!(written.whole(), Some((404, _))) {
+        let body = json!({ "key": key, "value": encode("here"), "lease": lease });
+        let (written, call, returned) = self.timed_call("/v3/kv/put", body).await;
+        if matches!(written.complete(), Some((404, _))) {
             tenancy.looks.push(Look { call, returned, is_there: false });
         } else {
             written.success()?;
@@ -58,35 +58,35 @@ impl Tenant {
         Some(lease)
     }
 
-    /// Renews it for a while, then revokes it, or is never heard of again.
-    async fn live(&mut self, lease: &Value, tenancy: &mut Tenancy) {
+    /// Renews the lease for a while, and then revokes or abandons it.
+    async fn keep_alive(&mut self, lease: &Value, tenancy: &mut Tenancy) {
         for _ in 0..self.rng.range(1..8) {
-            sleep(PAUSE).await;
+            sleep(THINK_DELAY).await;
             self.renew(lease, tenancy).await;
-            self.look(tenancy).await;
+            self.read_key(tenancy).await;
             if self.shared.is_over() {
                 break;
             }
         }
-        // In the end all are, so that nobody has to wait for the last ones.
+        // At the end of the run every lease is revoked, so that the test need not wait for expiry.
         if self.rng.chance(1, 2) || self.shared.is_over() {
             let revoke = json!({ "ID": lease });
-            let (revoked, call, returned) = self.ask("/v3/lease/revoke", revoke).await;
-            match revoked.whole() {
+            let (revoked, call, returned) = self.timed_call("/v3/lease/revoke", revoke).await;
+            match revoked.complete() {
                 Some((200, _)) => tenancy.revoked = Some(returned),
                 Some((404, _)) => tenancy.looks.push(Look { call, returned, is_there: false }),
-                // It may be revoked or not: nothing can be told of it any more.
+                // The revocation is indeterminate, so further reads would prove nothing.
                 _ => return,
             }
-            self.look(tenancy).await;
+            self.read_key(tenancy).await;
         }
     }
 
     async fn renew(&mut self, lease: &Value, tenancy: &mut Tenancy) {
-        let ask = json!({ "ID": lease });
-        let (renewed, call, returned) = self.ask("/v3/lease/keepalive", ask).await;
+        let body = json!({ "ID": lease });
+        let (renewed, call, returned) = self.timed_call("/v3/lease/keepalive", body).await;
         let reply = renewed.success().unwrap_or_default();
-        // A lease that is gone has no time left, and what is zero is left out.
+        // An expired lease has a TTL of zero, which the response omits.
         match (reply["result"].is_object(), reply["result"]["TTL"].is_null()) {
             (true, false) => tenancy.renewed.push((call, returned)),
             (true, true) => tenancy.looks.push(Look { call, returned, is_there: false }),
@@ -94,33 +94,33 @@ impl Tenant {
         }
     }
 
-    async fn look(&mut self, tenancy: &mut Tenancy) {
+    async fn read_key(&mut self, tenancy: &mut Tenancy) {
         let call = self.shared.recorder.now();
-        let door = self.shared.any_door(&mut self.rng);
-        let seen = is_there(door, &tenancy.key).await;
+        let endpoint = self.shared.any_endpoint(&mut self.rng);
+        let present = is_there(endpoint, &tenancy.key).await;
         let returned = self.shared.recorder.now();
-        tenancy.looks.extend(seen.map(|is_there| Look { call, returned, is_there }));
+        tenancy.looks.extend(present.map(|is_there| Look { call, returned, is_there }));
     }
 
-    /// The answer, when it was asked for, and when it came.
-    async fn ask(&mut self, path: &str, body: Value) -> (Answer, u64, u64) {
+    /// Makes a call, and returns its result with the invocation and completion times.
+    async fn timed_call(&mut self, path: &str, body: Value) -> (CallResult, u64, u64) {
         let called = self.shared.recorder.now();
-        let door = self.shared.any_door(&mut self.rng);
-        let answer = call(door, path, body).await;
-        (answer, called, self.shared.recorder.now())
+        let endpoint = self.shared.any_endpoint(&mut self.rng);
+        let result = call(endpoint, path, body).await;
+        (result, called, self.shared.recorder.now())
     }
 }
 
-async fn is_there(door: &Door, key: &str) -> Option<bool> {
-    let reply = call(door, "/v3/kv/range", json!({ "key": encode(key) })).await.success()?;
+async fn is_there(endpoint: &Endpoint, key: &str) -> Option<bool> {
+    let reply = call(endpoint, "/v3/kv/range", json!({ "key": encode(key) })).await.success()?;
     Some(key_values(&reply).contains_key(key))
 }
 
-/// Waits until all of these keys are gone: nobody renews their leases.
-pub(crate) async fn all_gone(door: &Door, tenancies: &[Tenancy]) {
+/// Waits until the keys of all these abandoned leases have expired.
+pub(crate) async fn all_gone(endpoint: &Endpoint, tenancies: &[Tenancy]) {
     for Tenancy { key, .. } in tenancies {
         eventually(&format!("{key} is gone with its lease"), || async {
-            is_there(door, key).await == Some(false)
+            is_there(endpoint, key).await == Some(false)
         })
         .await;
     }

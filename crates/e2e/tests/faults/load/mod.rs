@@ -1,4 +1,4 @@
-//! Clients that work through faults and record what they are told.
+//! The coordinator workload: clients that keep working through faults and record their history.
 
 mod etcd;
 mod http;
@@ -23,22 +23,22 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::Door;
+use crate::cluster::Endpoint;
 use crate::member;
 use crate::record::Recorder;
 
 /// Clients of registers and transactions.
 const WRITERS: u64 = 8;
-/// Clients of locks and elections. Their numbers follow.
+/// Clients of locks and elections. Their process numbers follow those of the writers.
 const LOCKERS: u64 = 4;
-/// Clients that read what a member knows by itself.
+/// Clients that make serializable reads.
 const READERS: u64 = 2;
 /// Clients of leases.
-const TENANTS: u64 = 2;
-const FIRST_TENANT: u64 = WRITERS + LOCKERS + READERS;
-/// What watchers watch. Every run ends with a write below the first one, which is below the others.
+const LEASE_CLIENTS: u64 = 2;
+const FIRST_LEASE_CLIENT: u64 = WRITERS + LOCKERS + READERS;
+/// The prefixes watched over `/v1`. Every run ends with a write under all of them.
 const WATCHED: [&str; 2] = ["r/", ""];
-/// The same over `/v3`.
+/// The prefixes watched over `/v3`.
 const STREAMED: [&str; 2] = ["", "r/"];
 
 /// The request rate of a run's clients.
@@ -59,7 +59,7 @@ impl Intensity {
     }
 }
 
-/// All clients of a run. They end when it is dropped.
+/// All clients of a run. Dropping it cancels them.
 pub(crate) struct Load {
     workers: JoinSet<()>,
     watchers: JoinSet<Watched>,
@@ -67,32 +67,32 @@ pub(crate) struct Load {
     goal: watch::Sender<Option<u64>>,
 }
 
-/// What all clients share.
+/// State shared by all clients.
 pub(crate) struct Shared {
-    doors: Vec<Door>,
+    endpoints: Vec<Endpoint>,
     recorder: Arc<Recorder>,
     intensity: Intensity,
     stop: AtomicBool,
-    /// Writes that were acknowledged.
+    /// The number of acknowledged writes.
     done: AtomicU64,
-    /// Operations that were begun.
-    begun: AtomicU64,
+    /// The number of invoked register operations.
+    invoked: AtomicU64,
 }
 
 impl Load {
     pub(crate) fn start(
-        doors: Vec<Door>,
+        endpoints: Vec<Endpoint>,
         recorder: Arc<Recorder>,
         intensity: Intensity,
         rng: &mut Rng,
     ) -> Self {
         let shared = Arc::new(Shared {
-            doors,
+            endpoints,
             recorder,
             intensity,
             stop: AtomicBool::new(false),
             done: AtomicU64::new(0),
-            begun: AtomicU64::new(0),
+            invoked: AtomicU64::new(0),
         });
         let goal = watch::Sender::new(None);
         let (mut workers, mut watchers) = (JoinSet::new(), JoinSet::new());
@@ -105,33 +105,38 @@ impl Load {
         for process in WRITERS + LOCKERS..WRITERS + LOCKERS + READERS {
             workers.spawn(readers::Reader::new(process, Arc::clone(&shared), rng.fork()).run());
         }
-        for process in FIRST_TENANT..FIRST_TENANT + TENANTS {
-            workers.spawn(leases::Tenant::new(process, Arc::clone(&shared), rng.fork()).run());
+        for process in FIRST_LEASE_CLIENT..FIRST_LEASE_CLIENT + LEASE_CLIENTS {
+            workers.spawn(leases::LeaseClient::new(process, Arc::clone(&shared), rng.fork()).run());
         }
-        let is_election = |line: &&wait_queues::Line| line.kind != wait_queues::Kind::Lock;
-        for line in wait_queues::LINES.iter().filter(is_election) {
-            let observer = observers::Observer::new(line.name, Arc::clone(&shared), rng.fork());
+        let is_election = |queue: &&wait_queues::WaitQueue| queue.kind != wait_queues::Kind::Lock;
+        for queue in wait_queues::WAIT_QUEUES.iter().filter(is_election) {
+            let observer = observers::Observer::new(queue.name, Arc::clone(&shared), rng.fork());
             workers.spawn(observer.run());
         }
-        let doors_from = |number: usize| {
-            let mut doors = shared.doors.clone();
-            let places = doors.len();
-            doors.rotate_left(number % places);
-            doors
+        let endpoints_from = |number: usize| {
+            let mut endpoints = shared.endpoints.clone();
+            let count = endpoints.len();
+            endpoints.rotate_left(number % count);
+            endpoints
         };
         for (number, prefix) in WATCHED.into_iter().enumerate() {
             let name = format!("watcher {number} of {prefix:?}");
-            watchers.spawn(watchers::follow(name, doors_from(number), prefix, goal.subscribe()));
+            watchers.spawn(watchers::follow(
+                name,
+                endpoints_from(number),
+                prefix,
+                goal.subscribe(),
+            ));
         }
         for (number, prefix) in STREAMED.into_iter().enumerate() {
             let name = format!("stream {number} of {prefix:?}");
-            let doors = doors_from(number + 2);
-            watchers.spawn(streams::follow(name, doors, prefix, goal.subscribe()));
+            let endpoints = endpoints_from(number + 2);
+            watchers.spawn(streams::follow(name, endpoints, prefix, goal.subscribe()));
         }
         Self { workers, watchers, shared, goal }
     }
 
-    /// Waits until so many more writes are acknowledged.
+    /// Waits for `more` further acknowledged writes.
     pub(crate) async fn progress(&self, more: u64) {
         let goal = self.shared.done.load(Ordering::Relaxed) + more;
         let reached = || {
@@ -141,7 +146,7 @@ impl Load {
         eventually("writes are acknowledged", reached).await;
     }
 
-    /// Lets every client end what it is doing.
+    /// Stops the clients and waits for their current operations.
     pub(crate) async fn stop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
         while let Some(ended) = self.workers.join_next().await {
@@ -149,13 +154,14 @@ impl Load {
         }
     }
 
-    /// Waits until every watcher has come to this revision. Returns what each got.
+    /// Waits until every watcher has reached the revision `through`, and returns their events.
     pub(crate) async fn watched(mut self, through: u64) -> Vec<Watched> {
         self.goal.send_replace(Some(through));
         let mut all = Vec::new();
-        let patience = Instant::now() + member::PATIENCE;
-        while let Some(watched) =
-            timeout_at(patience, self.watchers.join_next()).await.expect("watchers come there")
+        let deadline = Instant::now() + member::WAIT_TIMEOUT;
+        while let Some(watched) = timeout_at(deadline, self.watchers.join_next())
+            .await
+            .expect("the watchers reach the final revision")
         {
             all.push(watched.expect("a watcher does not panic"));
         }
@@ -168,19 +174,19 @@ impl Shared {
         self.stop.load(Ordering::Relaxed)
     }
 
-    fn begin(&self) -> u64 {
-        self.begun.fetch_add(1, Ordering::Relaxed)
+    fn count_invocation(&self) -> u64 {
+        self.invoked.fetch_add(1, Ordering::Relaxed)
     }
 
-    fn begun(&self) -> u64 {
-        self.begun.load(Ordering::Relaxed)
+    fn invoked(&self) -> u64 {
+        self.invoked.load(Ordering::Relaxed)
     }
 
     fn done(&self) {
         self.done.fetch_add(1, Ordering::Relaxed);
     }
 
-    fn any_door(&self, rng: &mut Rng) -> &Door {
-        rng.pick(&self.doors).expect("there are members")
+    fn any_endpoint(&self, rng: &mut Rng) -> &Endpoint {
+        rng.pick(&self.endpoints).expect("there are members")
     }
 }

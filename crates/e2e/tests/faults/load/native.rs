@@ -1,4 +1,4 @@
-//! Operations on registers over `/v1`.
+//! Register operations over the native API (`/v1`).
 
 use reqwest::Method;
 use reqwest::header::{IF_MATCH, IF_NONE_MATCH};
@@ -8,103 +8,104 @@ use sim::linearizability::kv::{Op, Ret};
 use sim::watch::Event;
 
 use super::http::send;
-use super::registers::{Known, Told};
-use crate::cluster::Door;
-use crate::record::Ended;
+use super::registers::{LastReads, OpResult};
+use crate::cluster::Endpoint;
+use crate::record::Completion;
 
-/// Asks for an operation, and says what came of it.
-pub(super) async fn carry_out(door: &Door, op: &Op, known: &Known) -> Told {
+/// Executes an operation and returns its result.
+pub(super) async fn execute(endpoint: &Endpoint, op: &Op, last_reads: &LastReads) -> OpResult {
     match op {
-        Op::Get { key } => get(door, key).await,
-        Op::Put { key, value } => put(door, key, value).await,
-        Op::Delete { key } => delete(door, key).await,
-        Op::Cas { key, value, .. } => swap(door, (key, value), known).await,
-        Op::Txn { when, then, otherwise } => transact(door, when, [then, otherwise]).await,
+        Op::Get { key } => get(endpoint, key).await,
+        Op::Put { key, value } => put(endpoint, key, value).await,
+        Op::Delete { key } => delete(endpoint, key).await,
+        Op::Cas { key, value, .. } => swap(endpoint, key, value, last_reads).await,
+        Op::Txn { when, then, otherwise } => transact(endpoint, when, then, otherwise).await,
     }
 }
 
-async fn get(door: &Door, key: &str) -> Told {
-    let answer = send(door.request(Method::GET, &path(key))).await;
-    let revision = answer.revision();
-    let seen = match (answer.whole(), answer.etag(), revision) {
+async fn get(endpoint: &Endpoint, key: &str) -> OpResult {
+    let result = send(endpoint.request(Method::GET, &path(key))).await;
+    let revision = result.revision();
+    let reads = match (result.complete(), result.etag(), revision) {
         (Some((200, value)), Some(modified), _) => Some((value.to_owned(), modified)),
         (Some((404, _)), _, Some(_)) => None,
-        // A read that fails does nothing.
-        _ => return Told::ended(Ended::without(Outcome::Failed)),
+        // A failed read has no effect.
+        _ => return OpResult::ended(Completion::without(Outcome::Failed)),
     };
-    let value = seen.as_ref().map(|(value, _)| value.clone());
-    let ended = Ended::saw(Ret::Value(value), revision);
-    Told { ended, seen: vec![(key.to_owned(), seen)] }
+    let value = reads.as_ref().map(|(value, _)| value.clone());
+    let ended = Completion::saw(Ret::Value(value), revision);
+    OpResult { ended, reads: vec![(key.to_owned(), reads)] }
 }
 
-async fn put(door: &Door, key: &str, value: &str) -> Told {
-    let answer = send(door.request(Method::PUT, &path(key)).body(value.to_owned())).await;
-    Told::ended(match answer.success() {
-        Some(reply) => Ended::wrote(Ret::Written, vec![written(&reply, key, Some(value))]),
-        None => Ended::without(answer.refusal()),
+async fn put(endpoint: &Endpoint, key: &str, value: &str) -> OpResult {
+    let result = send(endpoint.request(Method::PUT, &path(key)).body(value.to_owned())).await;
+    OpResult::ended(match result.success() {
+        Some(reply) => Completion::wrote(Ret::Written, vec![written(&reply, key, Some(value))]),
+        None => Completion::without(result.failure()),
     })
 }
 
-async fn delete(door: &Door, key: &str) -> Told {
-    let answer = send(door.request(Method::DELETE, &path(key))).await;
-    let Some(reply) = answer.success() else {
-        return Told::ended(Ended::without(answer.refusal()));
+async fn delete(endpoint: &Endpoint, key: &str) -> OpResult {
+    let result = send(endpoint.request(Method::DELETE, &path(key))).await;
+    let Some(reply) = result.success() else {
+        return OpResult::ended(Completion::without(result.failure()));
     };
     let was_there = reply["deleted"] == 1;
     let gone = was_there.then(|| written(&reply, key, None));
-    Told::ended(Ended {
+    OpResult::ended(Completion {
         outcome: Outcome::Done(Ret::Deleted(was_there)),
         revision: reply["revision"].as_u64(),
         written: gone.into_iter().collect(),
     })
 }
 
-/// By `If-Match`. A revision stands for the one value that was written in it.
-async fn swap(door: &Door, (key, value): (&str, &str), known: &Known) -> Told {
-    let request = door.request(Method::PUT, &path(key)).body(value.to_owned());
-    let request = match known.get(key).and_then(Option::as_ref) {
+/// Compare-and-swap with `If-Match`. A revision identifies the one value written at it.
+async fn swap(endpoint: &Endpoint, key: &str, value: &str, last_reads: &LastReads) -> OpResult {
+    let request = endpoint.request(Method::PUT, &path(key)).body(value.to_owned());
+    let request = match last_reads.get(key).and_then(Option::as_ref) {
         Some((_, revision)) => request.header(IF_MATCH, format!("\"{revision}\"")),
         None => request.header(IF_NONE_MATCH, "*"),
     };
-    let answer = send(request).await;
-    Told::ended(match (answer.success(), answer.whole()) {
+    let result = send(request).await;
+    OpResult::ended(match (result.success(), result.complete()) {
         (Some(reply), _) => {
-            Ended::wrote(Ret::Swapped(true), vec![written(&reply, key, Some(value))])
+            Completion::wrote(Ret::Swapped(true), vec![written(&reply, key, Some(value))])
         }
-        (None, Some((412, _))) => Ended::saw(Ret::Swapped(false), None),
-        (None, _) => Ended::without(answer.refusal()),
+        (None, Some((412, _))) => Completion::saw(Ret::Swapped(false), None),
+        (None, _) => Completion::without(result.failure()),
     })
 }
 
 async fn transact(
-    door: &Door,
+    endpoint: &Endpoint,
     when: &[(String, Option<String>)],
-    [then, otherwise]: [&[Op]; 2],
-) -> Told {
+    then: &[Op],
+    otherwise: &[Op],
+) -> OpResult {
     let body = json!({
         "if": when.iter().map(compare).collect::<Vec<_>>(),
         "then": then.iter().map(operation).collect::<Vec<_>>(),
         "else": otherwise.iter().map(operation).collect::<Vec<_>>(),
     });
-    let answer = send(door.request(Method::POST, "/v1/txn").json(&body)).await;
-    let Some(reply) = answer.success() else {
-        return Told::ended(Ended::without(answer.refusal()));
+    let response = send(endpoint.request(Method::POST, "/v1/txn").json(&body)).await;
+    let Some(reply) = response.success() else {
+        return OpResult::ended(Completion::without(response.failure()));
     };
     let succeeded = reply["succeeded"] == true;
     let branch = if succeeded { then } else { otherwise };
     let results = reply["results"].as_array().cloned().unwrap_or_default();
-    let (mut changed, mut seen) = (Vec::new(), Vec::new());
+    let (mut changed, mut reads) = (Vec::new(), Vec::new());
     for (op, result) in branch.iter().zip(&results) {
         match op {
             Op::Put { key, value } => changed.push(written(&result["put"], key, Some(value))),
-            Op::Get { key } => seen.push((key.clone(), first(result))),
+            Op::Get { key } => reads.push((key.clone(), first(result))),
             _ => unreachable!("transactions put and get"),
         }
     }
-    let results = results.iter().map(answered).collect();
+    let results = results.iter().map(to_ret).collect();
     let outcome = Outcome::Done(Ret::Txn { succeeded, results });
-    let ended = Ended { outcome, revision: reply["revision"].as_u64(), written: changed };
-    Told { ended, seen }
+    let ended = Completion { outcome, revision: reply["revision"].as_u64(), written: changed };
+    OpResult { ended, reads }
 }
 
 pub(super) fn path(key: &str) -> String {
@@ -131,14 +132,14 @@ fn operation(op: &Op) -> Value {
     }
 }
 
-fn answered(result: &Value) -> Ret {
+fn to_ret(result: &Value) -> Ret {
     match result.get("put") {
         Some(_) => Ret::Written,
         None => Ret::Value(first(result).map(|(value, _)| value)),
     }
 }
 
-/// What a get in a transaction found.
+/// Returns the value and revision that a get in a transaction found.
 fn first(result: &Value) -> Option<(String, u64)> {
     let record = result["get"]["kvs"].get(0)?;
     Some((record["value"].as_str()?.to_owned(), record["mod_revision"].as_u64()?))

@@ -1,4 +1,4 @@
-//! Observers of elections, whose streams are opened again when they break off.
+//! Election observers, which reconnect when their stream breaks.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,11 @@ use sim::elections::{Observed, Sight};
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
-use super::watchers::{NEVER, SILENCE, next, open};
-use crate::member::POLL;
+use super::watchers::{IDLE_TIMEOUT, STREAM_TIMEOUT, next, open};
+use crate::member::POLL_INTERVAL;
 
-/// How often it is looked whether the run is over.
-const LOOK: Duration = Duration::from_millis(100);
+/// Interval of the check for the end of the run.
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(super) struct Observer {
     shared: Arc<Shared>,
@@ -32,45 +32,45 @@ impl Observer {
     pub(super) async fn run(mut self) {
         while !self.shared.is_over() {
             self.observe().await;
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
         self.shared.recorder.record().observed.push(self.observed);
     }
 
-    /// One stream, until it ends or is silent for long.
+    /// Reads one stream until it ends or is idle for too long.
     async fn observe(&mut self) {
         let path = format!("/v1/elections/{}/observe", self.observed.election);
-        let door = self.shared.any_door(&mut self.rng);
-        let request = door.request(Method::GET, &path).timeout(NEVER);
+        let endpoint = self.shared.any_endpoint(&mut self.rng);
+        let request = endpoint.request(Method::GET, &path).timeout(STREAM_TIMEOUT);
         let Some(mut stream) = open(request).await else { return };
-        let mut sights = Vec::new();
+        let mut observations = Vec::new();
         let mut parser = EventParser::default();
-        while let Some(piece) = self.piece(&mut stream).await {
-            parser.push(&piece);
+        while let Some(chunk) = self.next_chunk(&mut stream).await {
+            parser.push(&chunk);
             while let Some(message) = parser.take().expect("the stream is valid SSE") {
-                sights.extend(sight(&message));
+                observations.extend(parse_event(&message));
             }
         }
-        self.observed.streams.push(sights);
+        self.observed.streams.push(observations);
     }
 
-    async fn piece(&self, stream: &mut Response) -> Option<Vec<u8>> {
+    async fn next_chunk(&self, stream: &mut Response) -> Option<Vec<u8>> {
         let next = async {
             let mut next = Box::pin(next(stream));
             loop {
-                match timeout(LOOK, &mut next).await {
-                    Ok(piece) => return piece,
+                match timeout(STOP_CHECK_INTERVAL, &mut next).await {
+                    Ok(chunk) => return chunk,
                     Err(_) if self.shared.is_over() => return None,
                     Err(_) => {}
                 }
             }
         };
-        timeout(SILENCE, next).await.ok().flatten()
+        timeout(IDLE_TIMEOUT, next).await.ok().flatten()
     }
 }
 
-/// The id is the revision from which on it is so.
-fn sight(message: &Event) -> Option<Sight> {
+/// Parses an event. Its ID is the revision of the leader change.
+fn parse_event(message: &Event) -> Option<Sight> {
     let leader = match message.event.as_str() {
         "leader" => {
             let data: Value = serde_json::from_str(&message.data).expect("a candidate");

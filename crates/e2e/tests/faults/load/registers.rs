@@ -1,7 +1,7 @@
-//! Single keys, conditional writes, and pairs of keys that change together.
+//! Register workload: reads, writes, compare-and-swap, and transactions on pairs of keys.
 //!
-//! Keys are given up after a while for new ones, so that the history of each stays short enough to
-//! be searched. No value is ever written by two operations.
+//! Keys are replaced periodically, so that each key's history stays short enough to search. Every
+//! written value is unique.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,29 +12,29 @@ use sim::linearizability::kv::Op;
 use tokio::time::sleep;
 
 use super::{Shared, etcd, native};
-use crate::record::Ended;
+use crate::record::Completion;
 
-/// Keys in use at a time, besides one pair.
+/// Number of keys in use at a time, in addition to one pair.
 pub(super) const REGISTERS: u64 = 3;
-/// Operations, of all clients together, until new keys are taken.
+/// Number of operations, over all clients, after which the keys are replaced.
 pub(super) const GENERATION: u64 = 240;
-/// Time to think, so that a run is long enough for its faults.
-const PAUSE: Duration = Duration::from_millis(10);
+/// Think time, so that a run lasts long enough for its faults.
+const THINK_DELAY: Duration = Duration::from_millis(10);
 
-/// What was last read of each key: the value and its revision.
-pub(super) type Known = BTreeMap<String, Option<(String, u64)>>;
+/// The most recently read value and revision of each key.
+pub(super) type LastReads = BTreeMap<String, Option<(String, u64)>>;
 
-/// What a client was told.
-pub(super) struct Told {
-    pub(super) ended: Ended,
-    /// What it read.
-    pub(super) seen: Vec<(String, Option<(String, u64)>)>,
+/// The result of an operation, with the versions that it read.
+pub(super) struct OpResult {
+    pub(super) ended: Completion,
+    /// The value and revision of each key that was read.
+    pub(super) reads: Vec<(String, Option<(String, u64)>)>,
 }
 
-impl Told {
-    /// It read nothing.
-    pub(super) fn ended(ended: Ended) -> Self {
-        Self { ended, seen: Vec::new() }
+impl OpResult {
+    /// A result without reads.
+    pub(super) fn ended(ended: Completion) -> Self {
+        Self { ended, reads: Vec::new() }
     }
 }
 
@@ -43,31 +43,31 @@ pub(super) struct Writer {
     shared: Arc<Shared>,
     rng: Rng,
     written: u64,
-    known: Known,
+    last_reads: LastReads,
 }
 
 impl Writer {
     pub(super) fn new(process: u64, shared: Arc<Shared>, rng: Rng) -> Self {
-        Self { process, shared, rng, written: 0, known: Known::new() }
+        Self { process, shared, rng, written: 0, last_reads: LastReads::new() }
     }
 
     pub(super) async fn run(mut self) {
         while !self.shared.is_over() {
-            let generation = self.shared.begin() / GENERATION;
-            let door = self.shared.any_door(&mut self.rng).clone();
+            let generation = self.shared.count_invocation() / GENERATION;
+            let endpoint = self.shared.any_endpoint(&mut self.rng).clone();
             let op = self.draw(generation);
             let call = self.shared.recorder.call(self.process, op.clone());
-            // Whoever speaks one face is to be understood by those that speak the other.
-            let Told { ended, seen } = match self.rng.chance(1, 2) {
-                true => native::carry_out(&door, &op, &self.known).await,
-                false => etcd::carry_out(&door, &op, &self.known).await,
+            // Clients mix both APIs, which must form one linearizable store.
+            let OpResult { ended, reads } = match self.rng.chance(1, 2) {
+                true => native::execute(&endpoint, &op, &self.last_reads).await,
+                false => etcd::execute(&endpoint, &op, &self.last_reads).await,
             };
-            self.known.extend(seen);
+            self.last_reads.extend(reads);
             if !ended.written.is_empty() {
                 self.shared.done();
             }
             self.shared.recorder.end(call, ended);
-            sleep(self.shared.intensity.pause(PAUSE)).await;
+            sleep(self.shared.intensity.pause(THINK_DELAY)).await;
         }
     }
 
@@ -101,8 +101,8 @@ impl Writer {
         }
     }
 
-    /// If the first half is as it was last seen, both halves change, the second one to something
-    /// else.
+    /// Writes different values to both keys of the pair if the first is unchanged since it was last
+    /// read.
     fn swap_pair(&mut self, a: String, b: String) -> Op {
         Op::Txn {
             when: vec![(a.clone(), self.expected(&a))],
@@ -115,7 +115,7 @@ impl Writer {
     }
 
     fn expected(&self, key: &str) -> Option<String> {
-        self.known.get(key).cloned().flatten().map(|(value, _)| value)
+        self.last_reads.get(key).cloned().flatten().map(|(value, _)| value)
     }
 
     fn value(&mut self) -> String {

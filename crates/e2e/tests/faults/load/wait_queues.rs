@@ -1,4 +1,4 @@
-//! Lines that clients stand in: locks and elections, over two faces.
+//! Locks and elections over both APIs, behind one wait queue interface.
 
 use std::time::Duration;
 
@@ -8,64 +8,64 @@ use sim::history::Outcome;
 use sim::linearizability::lock::Ret;
 
 use super::etcd;
-use super::http::{Answer, send};
-use crate::cluster::Door;
+use super::http::{CallResult, send};
+use crate::cluster::Endpoint;
 
-/// Of a holder that goes without a word.
+/// Lease TTL, after which an abandoned lock is released.
 pub(super) const TTL_SECONDS: u64 = 2;
-/// Longer than anybody is told to wait in line.
-const PATIENCE: Duration = Duration::from_secs(2);
+/// Longer than the `wait_seconds` of any request.
+const ACQUIRE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How a line is asked for a turn.
+/// The API through which a wait queue is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
     Lock,
     Election,
-    /// Over `/v3`, on a lease of the client's own.
+    /// An election over `/v3`, with a lease that the client grants itself.
     EtcdElection,
 }
 
-/// The names are one space, whatever they are for.
+/// A lock or an election. Both share one namespace.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Line {
+pub(super) struct WaitQueue {
     pub(super) name: &'static str,
     pub(super) kind: Kind,
 }
 
-/// Every line of a run.
-pub(super) const LINES: [Line; 4] = [
-    Line { name: "door", kind: Kind::Lock },
-    Line { name: "gate", kind: Kind::Lock },
-    Line { name: "chair", kind: Kind::Election },
-    Line { name: "bench", kind: Kind::EtcdElection },
+/// The wait queues of a run.
+pub(super) const WAIT_QUEUES: [WaitQueue; 4] = [
+    WaitQueue { name: "door", kind: Kind::Lock },
+    WaitQueue { name: "gate", kind: Kind::Lock },
+    WaitQueue { name: "chair", kind: Kind::Election },
+    WaitQueue { name: "bench", kind: Kind::EtcdElection },
 ];
 
-/// A turn that a client has.
-pub(super) struct Turn {
+/// Ownership of a lock or election.
+pub(super) struct Ownership {
     pub(super) token: u64,
     lease: String,
-    /// What an etcd's leader shows.
+    /// The leader key of an etcd election, which is needed to resign.
     leader: Value,
 }
 
-impl Line {
-    /// A lease for the place in line, where the client brings one.
-    pub(super) async fn lease(&self, door: &Door) -> Option<String> {
+impl WaitQueue {
+    /// Grants a lease if the API needs one from the client, and otherwise returns an empty ID.
+    pub(super) async fn lease(&self, endpoint: &Endpoint) -> Option<String> {
         if self.kind != Kind::EtcdElection {
             return Some(String::new());
         }
-        let ask = json!({ "TTL": TTL_SECONDS.to_string() });
-        let granted = etcd::call(door, "/v3/lease/grant", ask).await.success()?;
+        let body = json!({ "TTL": TTL_SECONDS.to_string() });
+        let granted = etcd::call(endpoint, "/v3/lease/grant", body).await.success()?;
         granted["ID"].as_str().map(str::to_owned)
     }
 
-    /// Waits for a turn, for a while.
+    /// Waits a limited time for ownership.
     pub(super) async fn acquire(
         &self,
-        door: &Door,
+        endpoint: &Endpoint,
         owner: &str,
         lease: &str,
-    ) -> Result<Turn, Outcome<Ret>> {
+    ) -> Result<Ownership, Outcome<Ret>> {
         let (path, body) = match self.kind {
             Kind::Lock => (
                 format!("/v1/locks/{}", self.name),
@@ -81,21 +81,22 @@ impl Line {
                 ("/v3/election/campaign".to_owned(), body)
             }
         };
-        let answer = send(door.request(Method::POST, &path).timeout(PATIENCE).json(&body)).await;
-        let Some(reply) = answer.success() else {
-            return Err(match answer.whole() {
-                // Somebody else has a place before this one, who need not have heard of it.
+        let result =
+            send(endpoint.request(Method::POST, &path).timeout(ACQUIRE_TIMEOUT).json(&body)).await;
+        let Some(reply) = result.success() else {
+            return Err(match result.complete() {
+                // Another client is ahead in the queue, and may not know of its grant yet.
                 Some((409, _)) => Outcome::Failed,
-                _ => self.refusal(&answer),
+                _ => self.failure(&result),
             });
         };
         Ok(match self.kind {
-            Kind::Lock | Kind::Election => Turn {
+            Kind::Lock | Kind::Election => Ownership {
                 token: reply["fencing_token"].as_u64().expect("a token"),
                 lease: reply["lease"].as_str().expect("a lease").to_owned(),
                 leader: Value::Null,
             },
-            Kind::EtcdElection => Turn {
+            Kind::EtcdElection => Ownership {
                 token: etcd::number(&reply["leader"]["rev"]),
                 lease: lease.to_owned(),
                 leader: reply["leader"].clone(),
@@ -103,52 +104,53 @@ impl Line {
         })
     }
 
-    /// True if the lease was renewed, false if it is gone.
-    pub(super) async fn keep(&self, door: &Door, turn: &Turn) -> Option<bool> {
+    /// Renews the lease. Returns `Some(false)` if it has expired, and `None` if the call failed.
+    pub(super) async fn renew(&self, endpoint: &Endpoint, ownership: &Ownership) -> Option<bool> {
         if self.kind == Kind::EtcdElection {
-            let ask = json!({ "ID": turn.lease });
-            let reply = etcd::call(door, "/v3/lease/keepalive", ask).await.success()?;
-            // What is zero is left out.
+            let body = json!({ "ID": ownership.lease });
+            let reply = etcd::call(endpoint, "/v3/lease/keepalive", body).await.success()?;
+            // The response omits a TTL of zero.
             return reply["result"].is_object().then(|| !reply["result"]["TTL"].is_null());
         }
-        let path = format!("/v1/leases/{}/keepalive", turn.lease);
-        let answer = send(door.request(Method::PUT, &path)).await;
-        match answer.whole()? {
+        let path = format!("/v1/leases/{}/keepalive", ownership.lease);
+        let result = send(endpoint.request(Method::PUT, &path)).await;
+        match result.complete()? {
             (404, _) => Some(false),
             (200..300, _) => Some(true),
             _ => None,
         }
     }
 
-    /// Gives the turn back.
-    pub(super) async fn release(&self, door: &Door, turn: &Turn) -> Outcome<Ret> {
-        let (name, lease) = (self.name, &turn.lease);
-        let answer = match self.kind {
+    /// Releases the lock or resigns.
+    pub(super) async fn release(&self, endpoint: &Endpoint, ownership: &Ownership) -> Outcome<Ret> {
+        let (name, lease) = (self.name, &ownership.lease);
+        let result = match self.kind {
             Kind::Lock => {
-                send(door.request(Method::DELETE, &format!("/v1/locks/{name}?lease={lease}"))).await
+                send(endpoint.request(Method::DELETE, &format!("/v1/locks/{name}?lease={lease}")))
+                    .await
             }
             Kind::Election => {
                 let path = format!("/v1/elections/{name}/resign");
-                send(door.request(Method::POST, &path).json(&json!({ "lease": lease }))).await
+                send(endpoint.request(Method::POST, &path).json(&json!({ "lease": lease }))).await
             }
             Kind::EtcdElection => {
-                let body = json!({ "leader": turn.leader });
-                etcd::call(door, "/v3/election/resign", body).await
+                let body = json!({ "leader": ownership.leader });
+                etcd::call(endpoint, "/v3/election/resign", body).await
             }
         };
-        match answer.whole() {
-            // Whoever does not lead any more is told the same.
+        match result.complete() {
+            // The etcd API also returns 200 to a client that is no longer the leader.
             Some((200, _)) if self.kind == Kind::EtcdElection => Outcome::Done(Ret::Gone),
             Some((200, _)) => Outcome::Done(Ret::Released),
             Some((404, _)) => Outcome::Done(Ret::NotHeld),
-            _ => self.refusal(&answer),
+            _ => self.failure(&result),
         }
     }
 
-    fn refusal(&self, answer: &Answer) -> Outcome<Ret> {
+    fn failure(&self, result: &CallResult) -> Outcome<Ret> {
         match self.kind {
-            Kind::EtcdElection => etcd::refusal(answer),
-            Kind::Lock | Kind::Election => answer.refusal(),
+            Kind::EtcdElection => etcd::failure(result),
+            Kind::Lock | Kind::Election => result.failure(),
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Watches that are taken up again where they broke off.
+//! Watches over `/v1` that resume after a disconnect.
 
 use std::time::Duration;
 
@@ -9,80 +9,81 @@ use sim::watch::{Event, Watched};
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Door;
-use crate::member::POLL;
+use crate::cluster::Endpoint;
+use crate::member::POLL_INTERVAL;
 
-/// A stream that says nothing for so long is given up for another member's.
-pub(super) const SILENCE: Duration = Duration::from_secs(2);
-/// Longer than a run.
-pub(super) const NEVER: Duration = Duration::from_secs(3600);
+/// A stream that is idle for this long is abandoned for another member's.
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Longer than any run.
+pub(super) const STREAM_TIMEOUT: Duration = Duration::from_secs(3600);
 
-/// Follows a prefix from the first revision on, over all reconnects, through the revision that
-/// `goal` names in the end.
+/// Watches a prefix from the first revision, across reconnects, until it reaches the revision that
+/// `goal` eventually holds.
 pub(crate) async fn follow(
     name: String,
-    doors: Vec<Door>,
+    endpoints: Vec<Endpoint>,
     prefix: &str,
     mut goal: watch::Receiver<Option<u64>>,
 ) -> Watched {
     let mut watched =
         Watched { name, prefix: prefix.to_owned(), from: 1, through: 0, events: Vec::new() };
-    for door in doors.iter().cycle() {
-        // What came of a revision that was not completed comes again.
+    for endpoint in endpoints.iter().cycle() {
+        // The events of an incomplete revision are sent again.
         watched.events.retain(|event| event.revision <= watched.through);
-        read(door, &mut watched, &mut goal).await;
-        if is_there(&watched, &goal) {
+        read(endpoint, &mut watched, &mut goal).await;
+        if has_reached(&watched, &goal) {
             break;
         }
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
     }
     watched
 }
 
-pub(super) fn is_there(watched: &Watched, goal: &watch::Receiver<Option<u64>>) -> bool {
+pub(super) fn has_reached(watched: &Watched, goal: &watch::Receiver<Option<u64>>) -> bool {
     goal.borrow().is_some_and(|goal| goal <= watched.through)
 }
 
-/// One stream, until it ends or the goal is reached.
-async fn read(door: &Door, watched: &mut Watched, goal: &mut watch::Receiver<Option<u64>>) {
+/// Reads one stream until it ends or the goal is reached.
+async fn read(endpoint: &Endpoint, watched: &mut Watched, goal: &mut watch::Receiver<Option<u64>>) {
     let path = format!("/v1/watch?prefix={}&from_revision={}", watched.prefix, watched.from);
-    let mut request = door.request(Method::GET, &path).timeout(NEVER);
+    let mut request = endpoint.request(Method::GET, &path).timeout(STREAM_TIMEOUT);
     if watched.through > 0 {
         request = request.header("last-event-id", watched.through);
     }
     let Some(mut stream) = open(request).await else { return };
     let mut parser = EventParser::default();
-    while !is_there(watched, goal) {
-        let Some(piece) = piece(&mut stream, goal).await else { return };
-        parser.push(&piece);
+    while !has_reached(watched, goal) {
+        let Some(chunk) = next_chunk(&mut stream, goal).await else { return };
+        parser.push(&chunk);
         while let Some(message) = parser.take().expect("the stream is valid SSE") {
-            take(watched, &message);
+            record_event(watched, &message);
         }
     }
 }
 
-/// A stream that has begun.
+/// Opens a stream. Returns `None` on an error or a timeout.
 pub(super) async fn open(request: RequestBuilder) -> Option<Response> {
-    let stream = timeout(SILENCE, request.send()).await.ok()?.ok()?;
+    let stream = timeout(IDLE_TIMEOUT, request.send()).await.ok()?.ok()?;
     stream.status().is_success().then_some(stream)
 }
 
-/// What comes next; nothing when the goal has moved meanwhile, `None` at the stream's end.
-pub(super) async fn piece(
+/// Returns the next chunk, an empty one if the goal has changed, or `None` at the end of the
+/// stream.
+pub(super) async fn next_chunk(
     stream: &mut Response,
     goal: &mut watch::Receiver<Option<u64>>,
 ) -> Option<Vec<u8>> {
     tokio::select! {
-        piece = timeout(SILENCE, next(stream)) => piece.ok().flatten(),
+        chunk = timeout(IDLE_TIMEOUT, next(stream)) => chunk.ok().flatten(),
         Ok(()) = goal.changed() => Some(Vec::new()),
     }
 }
 
 pub(super) async fn next(stream: &mut Response) -> Option<Vec<u8>> {
-    stream.chunk().await.ok().flatten().map(|piece| piece.to_vec())
+    stream.chunk().await.ok().flatten().map(|chunk| chunk.to_vec())
 }
 
-fn take(watched: &mut Watched, message: &SseEvent) {
+fn record_event(watched: &mut Watched, message: &SseEvent) {
     let data: Value = serde_json::from_str(&message.data).unwrap_or_default();
     match message.event.as_str() {
         "put" | "delete" => {

@@ -5,7 +5,7 @@ use serde_json::Value;
 use sim::{Rng, seeds};
 
 use super::{Form, Service, make_mistakes, raft};
-use crate::cluster::{Cluster, Door};
+use crate::cluster::{Cluster, Endpoint};
 use crate::load::Intensity;
 use crate::member::Member;
 use crate::network::{Kind, MEMBERS};
@@ -38,14 +38,14 @@ impl Service for Run {
 
     /// The node is a voter, and its local state reaches the revision that another node has read.
     async fn is_caught_up(&self, node: usize) -> bool {
-        let doors = self.cluster.doors();
-        let Some(cluster) = get(&doors[(node + 1) % MEMBERS], "/v1/cluster").await else {
+        let endpoints = self.cluster.endpoints();
+        let Some(cluster) = get(&endpoints[(node + 1) % MEMBERS], "/v1/cluster").await else {
             return false;
         };
         let name = self.cluster.members[node].name();
         let mut members = cluster["members"].as_array().into_iter().flatten();
         let is_voter = members.any(|member| member["name"] == name && member["role"] != "learner");
-        let local = get(&doors[node], "/v1/kv?limit=1&consistency=serializable").await;
+        let local = get(&endpoints[node], "/v1/kv?limit=1&consistency=serializable").await;
         let revisions = local.and_then(|local| local["revision"].as_u64());
         let revisions = revisions.zip(cluster["revision"].as_u64());
         is_voter && revisions.is_some_and(|(local, current)| local >= current)
@@ -76,8 +76,8 @@ impl Service for Run {
     }
 }
 
-async fn get(door: &Door, path: &str) -> Option<Value> {
-    let response = door.request(Method::GET, path).send().await.ok()?;
+async fn get(endpoint: &Endpoint, path: &str) -> Option<Value> {
+    let response = endpoint.request(Method::GET, path).send().await.ok()?;
     response.error_for_status().ok()?.json().await.ok()
 }
 

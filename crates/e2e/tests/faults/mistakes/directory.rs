@@ -8,7 +8,7 @@ use testkit::Signal;
 use tokio::process::Command;
 use tokio::time::{sleep, timeout};
 
-use crate::member::{Member, PATIENCE, POLL};
+use crate::member::{Member, POLL_INTERVAL, WAIT_TIMEOUT};
 
 /// Copies a directory that no process is writing to. `to` must not exist.
 pub(super) async fn copy(from: &Path, to: &Path) {
@@ -69,10 +69,10 @@ pub(super) async fn back_up(member: &Member, to: &Path) {
             if let (true, Ok(backup)) = (status.is_success(), response.bytes().await) {
                 return backup;
             }
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     };
-    let backup = timeout(PATIENCE, download).await.expect("the node serves a backup");
+    let backup = timeout(WAIT_TIMEOUT, download).await.expect("the node serves a backup");
     fs::write(to, backup).expect("the backup is saved");
 }
 

@@ -11,12 +11,12 @@ use tokio::time::{Instant, sleep};
 use super::outcome::{Observation, Observer, Outcome, failed_checks, tail};
 use super::plan::{ConfigMistake, DirectoryMistake, Mistake, Prelude, Step, Timing};
 use super::{Service, directory};
-use crate::member::{Launch, Member, PATIENCE};
+use crate::member::{Launch, Member, WAIT_TIMEOUT};
 use crate::network::MEMBERS;
 
 /// Time for which the leader stays down in [`Timing::WhileLeaderDown`]: about one election.
 const LEADER_DOWNTIME: Duration = Duration::from_millis(700);
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 pub(super) struct Operator<'a, S> {
     service: &'a mut S,
@@ -232,7 +232,7 @@ impl<'a, S: Service> Operator<'a, S> {
         }
         let mut observer = Observer::new(&duplicate);
         duplicate.spawn();
-        self.service.cluster().network.meet(victim.node, duplicate.pid());
+        self.service.cluster().network.register_process(victim.node, duplicate.pid());
         let outcome = loop {
             if let Observation::Rejected(outcome) = observer.poll(&mut duplicate).await {
                 break outcome;
@@ -285,13 +285,13 @@ impl<'a, S: Service> Operator<'a, S> {
     async fn check_others(&mut self, victim: Victim, unaffected: &[usize]) {
         if !victim.blocks_writes {
             self.service.progress().await;
-            let deadline = Instant::now() + PATIENCE;
+            let deadline = Instant::now() + WAIT_TIMEOUT;
             for node in unaffected {
                 // A node may still show a fault from the time before the failover.
                 while let Some(reason) = self.service.halt_reason(*node).await {
                     let name = self.member(*node).name();
                     assert!(Instant::now() < deadline, "{name} has halted: {reason}");
-                    sleep(POLL).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
         }
@@ -309,7 +309,7 @@ impl<'a, S: Service> Operator<'a, S> {
 
     /// Waits until every node is ready, every restarted node has caught up, and writes succeed.
     async fn await_healthy(&mut self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         for node in 0..MEMBERS {
             loop {
                 self.assert_running(None);
@@ -329,7 +329,7 @@ impl<'a, S: Service> Operator<'a, S> {
                     member.name(),
                     tail(&member.log()),
                 );
-                sleep(POLL).await;
+                sleep(POLL_INTERVAL).await;
             }
         }
         self.service.progress().await;

@@ -5,11 +5,11 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::advice;
-use crate::member::{Member, PATIENCE};
+use crate::member::{Member, WAIT_TIMEOUT};
 
 /// Time for which a node must fail `/readyz` for the same reason to count as staying unready.
 const STEADY: Duration = Duration::from_millis(400);
-const POLL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
 /// Exit code of a Rust program that has panicked.
 const PANIC: i32 = 101;
 /// Number of log lines in a failure message.
@@ -70,12 +70,12 @@ impl Observer {
     pub(super) fn new(member: &Member) -> Self {
         let now = Instant::now();
         let log_offset = member.log().len();
-        Self { log_offset, deadline: now + PATIENCE, readiness: String::new(), since: now }
+        Self { log_offset, deadline: now + WAIT_TIMEOUT, readiness: String::new(), since: now }
     }
 
     /// Panics if the process crashes, advises deleting data, or has no outcome in time.
     pub(super) async fn poll(&mut self, member: &mut Member) -> Observation {
-        sleep(POLL).await;
+        sleep(POLL_INTERVAL).await;
         if let Some(status) = member.exit_status() {
             let log = self.log(member);
             let reason = log.lines().rfind(|line| line.starts_with("quartet-"));

@@ -1,7 +1,7 @@
-//! What lies between the members, and how it is cut.
+//! The network between the members, with partitions and latency.
 //!
-//! Where name spaces can be made, each member has one of its own and a cut is a real loss of
-//! packets. Elsewhere, and where links have to be slow, the members talk through [`proxies`].
+//! Where network namespaces are available, each member has its own and a partition really drops
+//! packets. Otherwise, and for latency, the members communicate through [`proxies`].
 
 mod namespaces;
 mod proxies;
@@ -9,11 +9,11 @@ mod proxies;
 use std::net::Ipv4Addr;
 use std::time::Duration;
 
-use crate::member::Place;
+use crate::member::Location;
 use namespaces::Namespaces;
 use proxies::Proxies;
 
-/// How many members there are, unless a scenario needs more.
+/// The number of members, unless a scenario needs more.
 pub(crate) const MEMBERS: usize = 3;
 
 /// One direction between two members.
@@ -23,12 +23,12 @@ pub(crate) struct Link {
     pub(crate) to: usize,
 }
 
-/// What a scenario needs of the network.
+/// The faults that a scenario needs from the network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// Links that can be cut.
     Cuttable,
-    /// Links that can be made slow as well.
+    /// Links that can also be delayed.
     Slowable,
 }
 
@@ -45,11 +45,11 @@ impl Network {
         }
         match Namespaces::new(members) {
             Ok(namespaces) => {
-                println!("network: a name space for each member");
+                println!("network: one namespace per member");
                 Self::Namespaces(namespaces)
             }
             Err(reason) => {
-                println!("network: proxies between the members, for {reason}");
+                println!("network: proxies between the members, because {reason}");
                 Self::Proxies(Proxies::new(members).await)
             }
         }
@@ -62,15 +62,15 @@ impl Network {
         }
     }
 
-    /// Where each member listens.
-    pub(crate) fn places(&self) -> Vec<Place> {
+    /// Returns the addresses of each member.
+    pub(crate) fn locations(&self) -> Vec<Location> {
         match self {
-            Self::Namespaces(namespaces) => namespaces.places(),
-            Self::Proxies(proxies) => proxies.places(),
+            Self::Namespaces(namespaces) => namespaces.locations(),
+            Self::Proxies(proxies) => proxies.locations(),
         }
     }
 
-    /// Nothing comes through any more in this direction, until [`Network::heal`].
+    /// Blocks one direction of a link until [`Network::heal`].
     pub(crate) fn cut(&self, link: Link) {
         match self {
             Self::Namespaces(namespaces) => namespaces.cut(link),
@@ -78,10 +78,10 @@ impl Network {
         }
     }
 
-    /// Everything on this link takes so long, and up to `jitter` more.
+    /// Delays all traffic on a link by `delay` plus up to `jitter`.
     pub(crate) fn slow(&self, link: Link, delay: Duration, jitter: Duration) {
         match self {
-            Self::Namespaces(_) => panic!("ask for {:?} links", Kind::Slowable),
+            Self::Namespaces(_) => panic!("latency requires {:?} links", Kind::Slowable),
             Self::Proxies(proxies) => proxies.slow(link, delay, jitter),
         }
     }
@@ -93,10 +93,10 @@ impl Network {
         }
     }
 
-    /// Tells which process is which member.
-    pub(crate) fn meet(&self, member: usize, pid: Option<u32>) {
+    /// Registers the process of a member, so that the proxies can attribute its connections.
+    pub(crate) fn register_process(&self, member: usize, pid: Option<u32>) {
         if let Self::Proxies(proxies) = self {
-            proxies.meet(member, pid);
+            proxies.register_process(member, pid);
         }
     }
 }
@@ -116,14 +116,14 @@ pub(crate) fn all() -> Vec<Link> {
     links(MEMBERS).collect()
 }
 
-/// Every link of so many members.
+/// Returns every link between `members` members.
 pub(crate) fn links(members: usize) -> impl Iterator<Item = Link> {
     let all = (0..members).flat_map(move |from| (0..members).map(move |to| Link { from, to }));
     all.filter(|link| link.from != link.to)
 }
 
-/// Where members listen that share the machine's own network.
-fn on_loopback(port: u16, peer_port: u16, dialled: u16) -> Place {
+/// Returns the addresses of a member on the host's loopback interface.
+fn on_loopback(port: u16, peer_port: u16, dialled: u16) -> Location {
     let peer_url = format!("http://127.0.0.1:{dialled}");
-    Place { address: Ipv4Addr::LOCALHOST, port, peer_port, namespace: None, peer_url }
+    Location { address: Ipv4Addr::LOCALHOST, port, peer_port, namespace: None, peer_url }
 }

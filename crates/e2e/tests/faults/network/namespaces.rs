@@ -1,7 +1,7 @@
-//! A network name space for each member, joined by a bridge in one more.
+//! One network namespace per member, connected by a bridge in another namespace.
 //!
-//! A link is cut in one direction by a neighbour entry with an address that nobody has: the sender
-//! goes on sending and hears nothing, as from a dead cable, and nothing but `ip` is needed.
+//! A link is cut in one direction by a neighbour entry with an unused MAC address. The sender's
+//! packets are silently dropped, as with a dead cable, and only `ip` is required.
 
 use std::fs;
 use std::io::Write as _;
@@ -11,38 +11,38 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use super::{Link, links};
-use crate::member::Place;
+use crate::member::Location;
 
-/// Every name space of ours is called this, the pid of its maker, a number, and what it is for.
+/// Namespace names consist of this prefix, the creator's PID, a counter and a role.
 const PREFIX: &str = "quartet-faults-";
-/// Of the range that is set apart for measuring networks (RFC 2544).
+/// From the range reserved for benchmarks (RFC 2544).
 const NET: [u8; 2] = [198, 18];
-/// The machine itself: the clients.
+/// The host part of the address of the host, where the clients run.
 const HOST: u8 = 254;
 const PORT: u16 = 2379;
 const PEER_PORT: u16 = 2380;
-/// Nobody has it.
-const NOWHERE: &str = "02:51:00:00:00:ff";
+/// A MAC address that no interface has.
+const UNUSED_MAC: &str = "02:51:00:00:00:ff";
 
-/// Removed when dropped; what a killed run has left is removed by the next one.
+/// The namespaces of one run. They are removed on drop, or by the next run if this one is killed.
 pub(crate) struct Namespaces {
     prefix: String,
-    /// The machine's end of its cable to the bridge.
+    /// The host's end of its veth pair to the bridge.
     host: String,
     subnet: u8,
     members: usize,
 }
 
 impl Namespaces {
-    /// Or why not.
+    /// Creates the namespaces, or returns the reason why that is not possible.
     pub(crate) fn new(members: usize) -> Result<Self, String> {
         static NEXT: AtomicU32 = AtomicU32::new(0);
         remove_leftovers();
-        let turn = NEXT.fetch_add(1, Ordering::Relaxed);
+        let sequence = NEXT.fetch_add(1, Ordering::Relaxed);
         let pid = std::process::id();
-        let subnet = free_subnet(pid * 7 + turn)?;
-        let host = format!("qf{pid}-{turn}");
-        let this = Self { prefix: format!("{PREFIX}{pid}-{turn}-"), host, subnet, members };
+        let subnet = free_subnet(pid * 7 + sequence)?;
+        let host = format!("qf{pid}-{sequence}");
+        let this = Self { prefix: format!("{PREFIX}{pid}-{sequence}-"), host, subnet, members };
         for name in ["switch".to_owned()].into_iter().chain((0..members).map(|n| n.to_string())) {
             run(Command::new("ip").args(["netns", "add", &format!("{}{name}", this.prefix)]))?;
         }
@@ -74,10 +74,10 @@ impl Namespaces {
         Ok(this)
     }
 
-    pub(crate) fn places(&self) -> Vec<Place> {
-        let place = |number| {
+    pub(crate) fn locations(&self) -> Vec<Location> {
+        let location = |number| {
             let address = self.address(host_part(number));
-            Place {
+            Location {
                 address,
                 port: PORT,
                 peer_port: PEER_PORT,
@@ -85,11 +85,11 @@ impl Namespaces {
                 peer_url: format!("http://{address}:{PEER_PORT}"),
             }
         };
-        (0..self.members).map(place).collect()
+        (0..self.members).map(location).collect()
     }
 
     pub(crate) fn cut(&self, Link { from, to }: Link) {
-        self.neighbour(from, to, NOWHERE);
+        self.neighbour(from, to, UNUSED_MAC);
     }
 
     pub(crate) fn heal(&self) {
@@ -101,7 +101,7 @@ impl Namespaces {
     fn neighbour(&self, from: usize, to: usize, mac: &str) {
         let address = self.address(host_part(to));
         let line = format!("neighbour replace {address} lladdr {mac} dev eth0 nud permanent");
-        batch(Some(&self.namespace(from)), &[line]).expect("ip knows its own name spaces");
+        batch(Some(&self.namespace(from)), &[line]).expect("the namespace exists");
     }
 
     fn namespace(&self, name: impl std::fmt::Display) -> String {
@@ -116,7 +116,7 @@ impl Namespaces {
 impl Drop for Namespaces {
     fn drop(&mut self) {
         remove(|name| name.starts_with(&self.prefix));
-        // It goes with the bridge, but not at once.
+        // The interface disappears with the bridge, but not immediately.
         let _ = run(Command::new("ip").args(["link", "delete", &self.host]));
     }
 }
@@ -129,29 +129,29 @@ fn mac(member: usize) -> String {
     format!("02:51:00:00:00:{:02x}", host_part(member))
 }
 
-/// The first from `wish` on that no interface is in.
-fn free_subnet(wish: u32) -> Result<u8, String> {
-    let taken = run(Command::new("ip").args(["-4", "-o", "address"]))?;
-    let is_free = |subnet: &u8| !taken.contains(&format!("{}.{}.{subnet}.", NET[0], NET[1]));
-    let found = (0..=255).map(|step: u32| (wish + step) as u8).find(is_free);
+/// Returns the first subnet from `preferred` on that no interface uses.
+fn free_subnet(preferred: u32) -> Result<u8, String> {
+    let in_use = run(Command::new("ip").args(["-4", "-o", "address"]))?;
+    let is_free = |subnet: &u8| !in_use.contains(&format!("{}.{}.{subnet}.", NET[0], NET[1]));
+    let found = (0..=255).map(|step: u32| (preferred + step) as u8).find(is_free);
     found.ok_or_else(|| "every test network is taken".to_owned())
 }
 
-/// Of runs that were killed before they could.
+/// Removes the namespaces of killed runs.
 fn remove_leftovers() {
-    let lives = |pid: &str| {
-        // Of one that has ended and was not waited for, there is no such file.
+    let is_alive = |pid: &str| {
+        // A zombie process has no `exe` link.
         let program = fs::read_link(Path::new("/proc").join(pid).join("exe"));
         let is_ours = |name: &std::ffi::OsStr| name.to_string_lossy().starts_with("faults");
         program.is_ok_and(|program| program.file_name().is_some_and(is_ours))
     };
     remove(|name| {
         let rest = name.strip_prefix(PREFIX);
-        rest.and_then(|rest| rest.split('-').next()).is_some_and(|pid| !lives(pid))
+        rest.and_then(|rest| rest.split('-').next()).is_some_and(|pid| !is_alive(pid))
     });
 }
 
-/// Ends what runs in name spaces, and removes them.
+/// Kills the processes in the matching namespaces, and removes the namespaces.
 fn remove(which: impl Fn(&str) -> bool) {
     let Ok(list) = run(Command::new("ip").args(["netns", "list"])) else { return };
     let names = list.lines().filter_map(|line| line.split_whitespace().next());
@@ -166,18 +166,18 @@ fn remove(which: impl Fn(&str) -> bool) {
     }
 }
 
-/// What it printed, or what it said was wrong.
+/// Runs a command. Returns its stdout, or an error with its stderr.
 fn run(command: &mut Command) -> Result<String, String> {
     let output = command.stdin(Stdio::null()).output();
     let output = output.map_err(|error| format!("{:?}: {error}", command.get_program()))?;
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("`{command:?}` says {:?}", said.trim()))
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    Err(format!("`{command:?}` failed: {:?}", stderr.trim()))
 }
 
-/// Several commands of `ip` in one process, in a name space or in the machine's own.
+/// Runs several `ip` commands in one process, in a namespace or on the host.
 fn batch(namespace: Option<&str>, lines: &[String]) -> Result<(), String> {
     let mut ip = Command::new("ip");
     if let Some(namespace) = namespace {
@@ -185,12 +185,15 @@ fn batch(namespace: Option<&str>, lines: &[String]) -> Result<(), String> {
     }
     ip.args(["-batch", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = ip.spawn().map_err(|error| error.to_string())?;
-    let mut stdin = child.stdin.take().expect("it is piped");
+    let mut stdin = child.stdin.take().expect("stdin is piped");
     stdin.write_all(lines.join("\n").as_bytes()).map_err(|error| error.to_string())?;
     drop(stdin);
     let output = child.wait_with_output().map_err(|error| error.to_string())?;
     if output.status.success() {
         return Ok(());
     }
-    Err(format!("ip says {:?} to {lines:?}", String::from_utf8_lossy(&output.stderr).trim()))
+    Err(format!(
+        "ip failed with {:?} for {lines:?}",
+        String::from_utf8_lossy(&output.stderr).trim()
+    ))
 }

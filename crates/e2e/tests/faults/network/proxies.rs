@@ -1,8 +1,8 @@
-//! A proxy in front of each member's peer port, which knows who dials.
+//! A proxy in front of each member's peer port, which identifies the dialling member.
 //!
-//! A cut link holds back what is sent over it, in both kinds of connections: those that its sender
-//! has opened and those that it answers on. When it heals, what was held back arrives, late: as
-//! with lost packets that are sent again.
+//! A cut link buffers the traffic in its direction, both requests on connections that the sender
+//! opened and responses on those that it accepted. After healing, the buffered bytes arrive late,
+//! as after TCP retransmission.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,17 +17,17 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 
 use super::{Link, on_loopback};
-use crate::member::Place;
+use crate::member::Location;
 
-/// Ends with its tasks when dropped.
+/// The proxies of one run, which stop on drop.
 pub(crate) struct Proxies {
-    places: Vec<Place>,
+    locations: Vec<Location>,
     shared: Arc<Shared>,
     _tasks: JoinSet<()>,
 }
 
 struct Shared {
-    /// By sender and receiver.
+    /// The state of each link, by sender and receiver.
     flows: Vec<Vec<watch::Sender<LinkState>>>,
     /// The member of each process that was started. Two processes may run as the same member.
     pids: Mutex<BTreeMap<u32, usize>>,
@@ -39,20 +39,20 @@ impl Proxies {
         let flows = (0..members).map(flows_of).collect();
         let shared = Arc::new(Shared { flows, pids: Mutex::default() });
         let mut tasks = JoinSet::new();
-        let mut places = Vec::new();
+        let mut locations = Vec::new();
         for member in 0..members {
             let [port, peer_port] = free_ports();
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
             let dialled = listener.local_addr().expect("its port").port();
-            places.push(on_loopback(port, peer_port, dialled));
+            locations.push(on_loopback(port, peer_port, dialled));
             let shared = Arc::clone(&shared);
             tasks.spawn(async move { shared.serve(listener, member, peer_port).await });
         }
-        Self { places, shared, _tasks: tasks }
+        Self { locations, shared, _tasks: tasks }
     }
 
-    pub(crate) fn places(&self) -> Vec<Place> {
-        self.places.clone()
+    pub(crate) fn locations(&self) -> Vec<Location> {
+        self.locations.clone()
     }
 
     pub(crate) fn cut(&self, Link { from, to }: Link) {
@@ -69,7 +69,7 @@ impl Proxies {
         }
     }
 
-    pub(crate) fn meet(&self, member: usize, pid: Option<u32>) {
+    pub(crate) fn register_process(&self, member: usize, pid: Option<u32>) {
         self.shared
             .pids
             .lock()
@@ -91,7 +91,7 @@ impl Shared {
         }
     }
 
-    /// Which member's process has a connection from this port of the machine.
+    /// Returns the member whose process owns the connection from this local port.
     fn owner_of(&self, port: u16) -> Option<usize> {
         let table = fs::read_to_string("/proc/net/tcp").ok()?;
         let local = format!("0100007F:{port:04X}");

@@ -1,96 +1,105 @@
-//! The judge itself: a run that is true in all but one thing must not pass.
+//! Self-test of the replica checker: a valid history with one injected anomaly must be rejected.
 
-use super::record::{Asked, Fate, Seen, Step, Told, Written};
-use super::{Passed, judge_all};
-use crate::bad_histories::{lost_write, other_history, refused_write, stale_read};
+use super::record::{ClientHistory, Consistency, ReadRecord, Step, WriteOutcome, WriteRecord};
+use super::{Histories, check_histories};
+use crate::bad_histories::{applied_failed_write, lost_write, other_history, stale_read};
 use crate::record::Record;
 
-/// Tells each lie about a run that was true.
-pub(super) fn all_are_found(passed: &Passed) {
-    for (lie, plant, words) in LIES {
-        let (mut record, mut told) = (passed.record.clone(), passed.told.clone());
-        assert!(plant(&mut record, &mut told), "there is no place for: {lie}");
-        let found = judge_all(&record, &told).err().unwrap_or_else(|| panic!("not found: {lie}"));
-        assert!(found.contains(words), "{lie}: {found}");
+/// Injects each anomaly into a valid history and asserts that the checker reports it.
+pub(super) fn assert_all_detected(collected: &Histories) {
+    for (anomaly, inject, words) in ANOMALIES {
+        let (mut record, mut client_history) =
+            (collected.record.clone(), collected.client_history.clone());
+        assert!(inject(&mut record, &mut client_history), "cannot inject: {anomaly}");
+        let found = check_histories(&record, &client_history)
+            .err()
+            .unwrap_or_else(|| panic!("not detected: {anomaly}"));
+        assert!(found.contains(words), "{anomaly}: {found}");
     }
 }
 
-type Lie = fn(&mut Record, &mut Told) -> bool;
+type Injector = fn(&mut Record, &mut ClientHistory) -> bool;
 
-/// What it is, how it is planted, and what the judge has to say.
-const LIES: [(&str, Lie, &str); 13] = [
+/// For each anomaly: its description, the function that injects it, and part of the expected error.
+const ANOMALIES: [(&str, Injector, &str); 13] = [
+    ("stale strong read", |record, _| stale_read(record), "not linearizable"),
+    ("lost register write", |record, _| lost_write(record), "acknowledged and lost"),
     (
-        "a strong read that finds what was overwritten before it began",
-        |record, _| stale_read(record),
-        "not linearizable",
+        "failed register write that was applied",
+        |record, _| applied_failed_write(record),
+        "refused and carried",
     ),
-    ("a register that lost a write", |record, _| lost_write(record), "acknowledged and lost"),
-    ("a register with a refused write", |record, _| refused_write(record), "refused and carried"),
-    ("nodes with different histories", |record, _| other_history(record), "members 1 and"),
-    ("a write that a quorum had acknowledged and that is gone", gone, "acknowledged and lost"),
+    ("diverged node histories", |record, _| other_history(record), "members 1 and"),
+    ("lost quorum write", lost_quorum_write, "acknowledged and lost"),
     (
-        "a write that a former primary had alone, and did not keep",
-        not_kept,
+        "lost async write that is not listed as discarded",
+        unlisted_discarded_write,
         "acknowledged and lost",
     ),
-    ("a write that was refused and is there", refused, "refused and there"),
-    ("a write that is elsewhere than it was said to be", elsewhere, "not where it was said"),
-    ("a read of what nobody wrote", phantom, "nobody wrote that"),
-    ("a session that goes back", back, "a session that knew"),
-    ("a session that does not see what it wrote", blind, "a session that knew"),
-    ("a bounded read that is older than its bound", stale, "not seen by"),
+    ("failed write that was applied", applied_rejected_write, "refused and there"),
+    ("write at a different position than reported", wrong_position, "not where it was said"),
+    ("read of an unwritten value", phantom, "nobody wrote that"),
+    ("non-monotonic session read", non_monotonic_read, "a session that knew"),
+    ("session that misses its own write", missed_own_write, "a session that knew"),
+    ("bounded read beyond its bound", stale_bounded_read, "not seen by"),
     ("two primaries in one epoch", two_primaries, "had the primaries"),
 ];
 
-fn is_safe(write: &Written) -> bool {
-    write.fate == Fate::Done && matches!(write.level, "quorum" | "all")
+fn is_safe(write: &WriteRecord) -> bool {
+    write.outcome == WriteOutcome::Done && matches!(write.level, "quorum" | "all")
 }
 
-fn gone(record: &mut Record, told: &mut Told) -> bool {
-    let Some(write) = told.written.iter().find(|write| is_safe(write)) else { return false };
-    for history in &mut record.told {
+fn lost_quorum_write(record: &mut Record, client_history: &mut ClientHistory) -> bool {
+    let Some(write) = client_history.written.iter().find(|write| is_safe(write)) else {
+        return false;
+    };
+    for history in &mut record.histories {
         history.retain(|event| event.value.as_ref() != Some(&write.value));
     }
     true
 }
 
-fn not_kept(_: &mut Record, told: &mut Told) -> bool {
-    let Some(write) = told.written.iter().find(|write| write.level == "async").cloned() else {
+fn unlisted_discarded_write(_: &mut Record, client_history: &mut ClientHistory) -> bool {
+    let Some(write) = client_history.written.iter().find(|write| write.level == "async").cloned()
+    else {
         return false;
     };
     let (value, at) = ("async-alone".to_owned(), Some((1, u64::MAX)));
-    told.written.push(Written { value, at, fate: Fate::Done, ..write });
+    client_history.written.push(WriteRecord { value, at, outcome: WriteOutcome::Done, ..write });
     true
 }
 
-fn refused(_: &mut Record, told: &mut Told) -> bool {
-    let write = told.written.iter_mut().find(|write| is_safe(write));
-    write.is_some_and(|write| std::mem::replace(&mut write.fate, Fate::Denied) == Fate::Done)
+fn applied_rejected_write(_: &mut Record, client_history: &mut ClientHistory) -> bool {
+    let write = client_history.written.iter_mut().find(|write| is_safe(write));
+    write.is_some_and(|write| {
+        std::mem::replace(&mut write.outcome, WriteOutcome::Rejected) == WriteOutcome::Done
+    })
 }
 
-fn elsewhere(_: &mut Record, told: &mut Told) -> bool {
-    let write = told.written.iter_mut().find(|write| is_safe(write));
+fn wrong_position(_: &mut Record, client_history: &mut ClientHistory) -> bool {
+    let write = client_history.written.iter_mut().find(|write| is_safe(write));
     write.and_then(|write| write.at.as_mut()).is_some_and(|at| {
         at.1 += 1;
         true
     })
 }
 
-fn phantom(_: &mut Record, told: &mut Told) -> bool {
-    let mut found = told.seen.iter_mut().filter_map(|seen| seen.found.as_mut());
+fn phantom(_: &mut Record, client_history: &mut ClientHistory) -> bool {
+    let mut found =
+        client_history.observed.iter_mut().filter_map(|observed| observed.found.as_mut());
     found.next().is_some_and(|(value, _)| {
         value.push_str("-not");
         true
     })
 }
 
-fn version(seen: &Seen) -> Option<super::At> {
-    seen.found.as_ref().map(|(_, version)| *version)
+fn version(observed: &ReadRecord) -> Option<super::At> {
+    observed.found.as_ref().map(|(_, version)| *version)
 }
 
-/// Repeats an old read behind a newer one.
-fn back(_: &mut Record, told: &mut Told) -> bool {
-    for steps in told.sessions.values_mut() {
+/// Repeats an old read after a newer one.
+fn non_monotonic_read(_: &mut Record, client_history: &mut ClientHistory) -> bool {
+    for steps in client_history.sessions.values_mut() {
         for at in 1..steps.len() {
             let [Step::Read(old), Step::Read(new)] = &steps[at - 1..=at] else { continue };
             if old.key == new.key && version(old) < version(new) {
@@ -103,14 +112,14 @@ fn back(_: &mut Record, told: &mut Told) -> bool {
     false
 }
 
-fn blind(_: &mut Record, told: &mut Told) -> bool {
-    let steps = told.sessions.values_mut().flatten();
+fn missed_own_write(_: &mut Record, client_history: &mut ClientHistory) -> bool {
+    let steps = client_history.sessions.values_mut().flatten();
     let mut last = None;
     for step in steps {
         match step {
             Step::Wrote(key, _) => last = Some(key.clone()),
-            Step::Read(seen) if last.as_ref() == Some(&seen.key) => {
-                seen.found = None;
+            Step::Read(observed) if last.as_ref() == Some(&observed.key) => {
+                observed.found = None;
                 return true;
             }
             Step::Read(_) | Step::Lost => last = None,
@@ -119,17 +128,22 @@ fn blind(_: &mut Record, told: &mut Told) -> bool {
     false
 }
 
-/// The first read, as if it had been asked for long after the last write.
-fn stale(_: &mut Record, told: &mut Told) -> bool {
-    let is_bounded = |seen: &&mut Seen| {
-        matches!(seen.asked, Asked::Bounded(_)) && matches!(&*seen.key, "w/quorum" | "w/all")
+/// Moves the first bounded read to long after the last write.
+fn stale_bounded_read(_: &mut Record, client_history: &mut ClientHistory) -> bool {
+    let is_bounded = |observed: &&mut ReadRecord| {
+        matches!(observed.consistency, Consistency::Bounded(_))
+            && matches!(&*observed.key, "w/quorum" | "w/all")
     };
-    told.seen.iter_mut().find(is_bounded).is_some_and(|seen| {
-        seen.begun = u64::MAX / 2;
+    client_history.observed.iter_mut().find(is_bounded).is_some_and(|observed| {
+        observed.started = u64::MAX / 2;
         true
     })
 }
 
-fn two_primaries(_: &mut Record, told: &mut Told) -> bool {
-    told.primaries.values_mut().next().is_some_and(|nodes| nodes.insert("somebody".to_owned()))
+fn two_primaries(_: &mut Record, client_history: &mut ClientHistory) -> bool {
+    client_history
+        .primaries
+        .values_mut()
+        .next()
+        .is_some_and(|nodes| nodes.insert("other".to_owned()))
 }

@@ -1,33 +1,33 @@
-//! One call to a replica, and what it means that it ended so.
+//! HTTP calls to a replica, and the classification of their outcomes.
 
 use reqwest::{RequestBuilder, Response};
 
-use super::record::{At, Fate};
+use super::record::{At, WriteOutcome};
 
-/// An answer that came whole.
-pub(super) struct Answer {
+/// A complete response.
+pub(super) struct Reply {
     pub(super) status: u16,
     pub(super) text: String,
-    /// Of the record.
+    /// The version of the record.
     pub(super) version: Option<At>,
-    /// What the session has seen by now: to be sent as it came.
+    /// The session token, which the client sends back unchanged.
     pub(super) session: Option<String>,
     pub(super) node: String,
 }
 
-/// Without an answer: whether something may have been done.
-pub(super) async fn send(request: RequestBuilder) -> Result<Answer, Fate> {
+/// Sends a request. Without a response, the error tells whether the request may have taken effect.
+pub(super) async fn send(request: RequestBuilder) -> Result<Reply, WriteOutcome> {
     match request.send().await {
-        Ok(response) => read(response).await.ok_or(Fate::Unknown),
-        Err(error) if error.is_connect() => Err(Fate::Denied),
-        Err(_) => Err(Fate::Unknown),
+        Ok(response) => read(response).await.ok_or(WriteOutcome::Unknown),
+        Err(error) if error.is_connect() => Err(WriteOutcome::Rejected),
+        Err(_) => Err(WriteOutcome::Unknown),
     }
 }
 
-async fn read(response: Response) -> Option<Answer> {
+async fn read(response: Response) -> Option<Reply> {
     let headers = response.headers().clone();
     let header = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    Some(Answer {
+    Some(Reply {
         status: response.status().as_u16(),
         version: header("etag").and_then(position),
         session: header("x-session").map(str::to_owned),
@@ -36,18 +36,19 @@ async fn read(response: Response) -> Option<Answer> {
     })
 }
 
-impl Answer {
-    /// What it says of a write.
-    pub(super) fn fate(&self) -> Fate {
+impl Reply {
+    /// Returns the outcome of a write.
+    pub(super) fn outcome(&self) -> WriteOutcome {
         match self.status {
-            200..300 => Fate::Done,
-            // Each of these says that nothing was done.
-            400..500 | 503 | 507 => Fate::Denied,
-            _ => Fate::Unknown,
+            200..300 => WriteOutcome::Done,
+            // These statuses guarantee that the write had no effect.
+            400..500 | 503 | 507 => WriteOutcome::Rejected,
+            _ => WriteOutcome::Unknown,
         }
     }
 
-    /// What it says of a read: the value with its version, or that there is none.
+    /// Returns the result of a successful read: the value and version, or `Some(None)` for a
+    /// missing key.
     pub(super) fn found(&self) -> Option<Option<(String, At)>> {
         match self.status {
             200 => Some(Some((self.text.clone(), self.version?))),
@@ -57,7 +58,7 @@ impl Answer {
     }
 }
 
-/// Reads `7:18342`, quoted or not.
+/// Parses a position such as `7:18342`, with or without quotes.
 pub(super) fn position(text: &str) -> Option<At> {
     let (epoch, index) = text.trim_matches('"').split_once(':')?;
     Some((epoch.parse().ok()?, index.parse().ok()?))

@@ -1,13 +1,14 @@
-//! Replicas whose primary has a lease in a coordinator: when it fails, nobody has to ask for another.
+//! Automatic failover with a primary lease in a coordinator.
 //!
-//! The coordinator is one more member of the cluster. It is killed, paused, cut off and full like the
-//! others, and its clock jumps: when there is no lease to go by, the replicas go on without.
+//! The coordinator is an additional member of the cluster and suffers the same faults: crashes,
+//! pauses, partitions, a full disk and clock jumps. While no lease is available, the replicas
+//! continue without one.
 
 use sim::seeds;
 
 use super::{Run, bad_histories, settings_with};
 use crate::cluster::Cluster;
-use crate::member::Place;
+use crate::member::Location;
 use crate::nemesis::Fault;
 use crate::network::{Kind, MEMBERS, around, between};
 
@@ -19,17 +20,17 @@ pub(super) async fn cluster(kind: Kind) -> Cluster {
     Cluster::with_settings(kind, &services, settings).await
 }
 
-fn settings(places: &[Place], number: usize) -> String {
+fn settings(locations: &[Location], number: usize) -> String {
     if number == COORDINATOR {
         return String::new();
     }
-    let Place { address, port, .. } = places[COORDINATOR];
+    let Location { address, port, .. } = locations[COORDINATOR];
     let failover = format!("failover = \"lease\"\ncoordinator = [\"http://{address}:{port}\"]");
-    settings_with(&failover, &places[..MEMBERS], number)
+    settings_with(&failover, &locations[..MEMBERS], number)
 }
 
 impl Run {
-    /// Something that befalls the replicas, the coordinator, or what is between them.
+    /// Draws a fault of the replicas, the coordinator or the links between them.
     async fn draw_with_coordinator(&mut self) -> Fault {
         let primary = self.primary(0).await;
         let one = if self.rng.chance(1, 2) { primary } else { self.rng.index(MEMBERS) };
@@ -39,30 +40,31 @@ impl Run {
             1 => Fault::Kill(vec![COORDINATOR, one]),
             2 => Fault::Pause(COORDINATOR),
             3 => Fault::Cut(coordinator.to_vec()),
-            // From everybody.
+            // Isolate the node from both the replicas and the coordinator.
             4 => Fault::Cut([around(one), coordinator.to_vec()].concat()),
             5 if self.cluster.has_disks() => Fault::FillDisk(COORDINATOR),
             6 if self.cluster.has_clocks() => {
-                let seconds = *self.rng.pick(&[-86_400, -3, 3, 86_400]).expect("there are some");
+                let seconds =
+                    *self.rng.pick(&[-86_400, -3, 3, 86_400]).expect("the list is not empty");
                 Fault::MoveClock(COORDINATOR, seconds)
             }
             _ => self.draw().await,
         }
     }
 
-    /// Writes go on although it lasts, and nobody has done anything about it.
+    /// Requires progress during `fault`, without operator action.
     async fn outlive(&mut self, fault: Fault) {
-        println!("{}: {fault:?} while clients go on", self.name);
-        fault.strike(&mut self.cluster).await;
+        println!("{}: {fault:?} without operator action", self.name);
+        fault.inject(&mut self.cluster).await;
         self.load.progress(30).await;
-        fault.pass(&mut self.cluster).await;
+        fault.heal(&mut self.cluster).await;
         self.cluster.ready().await;
         self.load.progress(20).await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_promised_holds_when_a_lease_ends() {
+async fn guarantees_hold_across_lease_failovers() {
     for seed in seeds(1) {
         let mut run = Run::with("lease", seed, cluster(Kind::Cuttable).await, 1).await;
         let from_all = |one| [around(one), between(one, COORDINATOR).to_vec()].concat();
@@ -70,7 +72,7 @@ async fn what_was_promised_holds_when_a_lease_ends() {
             &|one| Fault::Kill(vec![one]),
             &Fault::Pause,
             &|one| Fault::Cut(from_all(one)),
-            // It goes on renewing its lease.
+            // The partitioned primary keeps renewing its lease.
             &|one| Fault::Cut(around(one)),
             &|_| Fault::Kill(vec![COORDINATOR]),
         ];
@@ -78,7 +80,7 @@ async fn what_was_promised_holds_when_a_lease_ends() {
             let primary = run.primary(0).await;
             run.outlive(fault(primary)).await;
         }
-        bad_histories::all_are_found(&run.finish().await);
+        bad_histories::assert_all_detected(&run.finish().await);
     }
 }
 
@@ -93,7 +95,7 @@ async fn many_faults_by_chance() {
         let mut run = Run::with("lease-chaos", seed, cluster, 1).await;
         for _ in 0..16 {
             let fault = run.draw_with_coordinator().await;
-            run.strike(fault, 0).await;
+            run.inject(fault, 0).await;
         }
         run.finish().await;
     }

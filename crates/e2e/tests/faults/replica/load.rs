@@ -1,4 +1,4 @@
-//! Who writes at every level and reads with every consistency meanwhile.
+//! The replica workload: writes at every ack level and reads at every consistency level.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -11,18 +11,18 @@ use testkit::eventually;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use super::call::{Answer, send};
-use super::record::{Asked, Fate, Seen, Step, Told, Written};
+use super::call::{Reply, send};
+use super::record::{ClientHistory, Consistency, ReadRecord, Step, WriteOutcome, WriteRecord};
 use super::registers::Register;
-use crate::cluster::Door;
+use crate::cluster::Endpoint;
 use crate::load::Intensity;
 use crate::network::MEMBERS;
 use crate::record::Recorder;
 
-/// Between two operations of one client.
-const PACE: Duration = Duration::from_millis(15);
+/// Delay between two operations of one client.
+const THINK_DELAY: Duration = Duration::from_millis(15);
 pub(super) const LEVELS: [&str; 4] = ["async", "semi", "quorum", "all"];
-/// What bounded reads ask for.
+/// The staleness bound of bounded reads.
 const LAG_MS: u64 = 500;
 
 pub(super) struct Load {
@@ -31,24 +31,26 @@ pub(super) struct Load {
 }
 
 pub(super) struct Shared {
-    doors: Vec<Door>,
+    endpoints: Vec<Endpoint>,
     pub(super) recorder: Arc<Recorder>,
     pub(super) intensity: Intensity,
-    told: Mutex<Told>,
+    client_history: Mutex<ClientHistory>,
     over: AtomicBool,
-    /// Writes that a quorum has acknowledged.
+    /// The number of acknowledged writes.
     done: AtomicU64,
 }
 
 impl Load {
     pub(super) fn start(
-        doors: Vec<Door>,
+        endpoints: Vec<Endpoint>,
         recorder: Arc<Recorder>,
         intensity: Intensity,
         rng: &mut Rng,
     ) -> Self {
-        let (told, over, done) = (Mutex::default(), AtomicBool::new(false), AtomicU64::new(0));
-        let shared = Arc::new(Shared { doors, recorder, intensity, told, over, done });
+        let (client_history, over, done) =
+            (Mutex::default(), AtomicBool::new(false), AtomicU64::new(0));
+        let shared =
+            Arc::new(Shared { endpoints, recorder, intensity, client_history, over, done });
         let mut clients = JoinSet::new();
         for process in 0..3 {
             clients.spawn(Register::new(process, Arc::clone(&shared), rng.fork()).run());
@@ -61,12 +63,12 @@ impl Load {
         Self { shared, clients }
     }
 
-    /// One more client, which ends with the others.
-    pub(super) fn also(&mut self, client: impl Future<Output = ()> + Send + 'static) {
+    /// Adds a client that stops with the others.
+    pub(super) fn add_client(&mut self, client: impl Future<Output = ()> + Send + 'static) {
         self.clients.spawn(client);
     }
 
-    /// Waits until so many more writes are acknowledged by a quorum.
+    /// Waits for `more` further acknowledged writes.
     pub(super) async fn progress(&self, more: u64) {
         let count = || self.shared.done.load(Ordering::Relaxed);
         let goal = count() + more;
@@ -82,34 +84,34 @@ impl Load {
 }
 
 impl Shared {
-    pub(super) fn told(&self) -> MutexGuard<'_, Told> {
-        self.told.lock().expect("nobody panics with it")
+    pub(super) fn client_history(&self) -> MutexGuard<'_, ClientHistory> {
+        self.client_history.lock().expect("mutex is not poisoned")
     }
 
     pub(super) fn is_over(&self) -> bool {
         self.over.load(Ordering::Relaxed)
     }
 
-    pub(super) fn any_door(&self, rng: &mut Rng) -> &Door {
-        rng.pick(&self.doors).expect("there are some")
+    pub(super) fn any_endpoint(&self, rng: &mut Rng) -> &Endpoint {
+        rng.pick(&self.endpoints).expect("the list is not empty")
     }
 
-    /// Takes note of a write that was answered.
-    pub(super) fn acknowledged(&self, answer: &Answer) {
-        if let (Fate::Done, Some((epoch, _))) = (answer.fate(), answer.version) {
-            self.leads(&answer.node, epoch);
+    /// Counts an acknowledged write and records which primary accepted it.
+    pub(super) fn acknowledged(&self, response: &Reply) {
+        if let (WriteOutcome::Done, Some((epoch, _))) = (response.outcome(), response.version) {
+            self.record_primary(&response.node, epoch);
             self.done.fetch_add(1, Ordering::Relaxed);
         }
     }
 
-    fn leads(&self, node: &str, epoch: u64) {
-        // Without the mark of the group.
+    fn record_primary(&self, node: &str, epoch: u64) {
+        // Strip the group tag.
         let epoch = epoch & u64::from(u32::MAX);
         let reign = (group_of(node), epoch);
-        self.told().primaries.entry(reign).or_default().insert(node.to_owned());
+        self.client_history().primaries.entry(reign).or_default().insert(node.to_owned());
     }
 
-    /// Writes one key of its own again and again, and reads it elsewhere in the same session.
+    /// Repeatedly writes one key, and reads it back from a random node in the same session.
     async fn write(self: Arc<Self>, session: u64, level: &'static str, mut rng: Rng) {
         let key = format!("w/{level}");
         let mut token = None;
@@ -119,58 +121,87 @@ impl Shared {
             }
             let value = format!("{level}-{number}");
             let number = {
-                // What a read finds before the answer was written by somebody.
-                let mut told = self.told();
+                // Record the write first, since a reader may see it before the response arrives.
+                let mut history = self.client_history();
                 let (key, value) = (key.clone(), value.clone());
-                let (fate, at, begun) = (Fate::Unknown, None, self.recorder.now());
-                told.written.push(Written { key, value, level, fate, at, begun, ended: 0 });
-                told.written.len() - 1
+                let (outcome, at, started) = (WriteOutcome::Unknown, None, self.recorder.now());
+                history.written.push(WriteRecord {
+                    key,
+                    value,
+                    level,
+                    outcome,
+                    at,
+                    started,
+                    ended: 0,
+                });
+                history.written.len() - 1
             };
             let path = format!("/v1/kv/{key}?ack={level}");
-            let put = self.any_door(&mut rng).request(Method::PUT, &path).body(value.clone());
-            let answer = send(in_session(put, token.as_ref())).await;
+            let put = self.any_endpoint(&mut rng).request(Method::PUT, &path).body(value.clone());
+            let response = send(in_session(put, token.as_ref())).await;
             let ended = self.recorder.now();
-            let (fate, at) = match &answer {
-                Ok(answer) => (answer.fate(), answer.version),
-                Err(fate) => (*fate, None),
+            let (outcome, at) = match &response {
+                Ok(response) => (response.outcome(), response.version),
+                Err(outcome) => (*outcome, None),
             };
-            let written = Written { fate, at, ended, ..self.told().written[number].clone() };
-            self.told().written[number] = written;
-            if let (Ok(answer), Fate::Done, Some(at)) = (&answer, fate, at) {
-                self.acknowledged(answer);
+            let written =
+                WriteRecord { outcome, at, ended, ..self.client_history().written[number].clone() };
+            self.client_history().written[number] = written;
+            if let (Ok(response), WriteOutcome::Done, Some(at)) = (&response, outcome, at) {
+                self.acknowledged(response);
                 self.step(session, Step::Wrote(key.clone(), (value, at)));
-                token.clone_from(&answer.session);
+                token.clone_from(&response.session);
                 self.read_in_session(session, &key, &mut token, &mut rng).await;
             }
-            sleep(self.intensity.pause(PACE)).await;
+            sleep(self.intensity.pause(THINK_DELAY)).await;
         }
     }
 
-    /// Reads what the others write, in a session or as current as it happens to be.
+    /// Reads the writers' keys with session, eventual or bounded consistency.
     async fn read(self: Arc<Self>, session: u64, mut rng: Rng) {
         let mut token = None;
         while !self.is_over() {
-            let key = format!("w/{}", rng.pick(&LEVELS).expect("there are some"));
+            let key = format!("w/{}", rng.pick(&LEVELS).expect("the list is not empty"));
             match rng.index(3) {
                 0 => self.read_in_session(session, &key, &mut token, &mut rng).await,
-                1 => self.read_alone(&key, "consistency=eventual", Asked::Nothing, &mut rng).await,
+                1 => {
+                    self.read_without_session(
+                        &key,
+                        "consistency=eventual",
+                        Consistency::Eventual,
+                        &mut rng,
+                    )
+                    .await
+                }
                 _ => {
                     let query = format!("consistency=bounded&max_lag_ms={LAG_MS}");
-                    self.read_alone(&key, &query, Asked::Bounded(LAG_MS * 1000), &mut rng).await;
+                    self.read_without_session(
+                        &key,
+                        &query,
+                        Consistency::Bounded(LAG_MS * 1000),
+                        &mut rng,
+                    )
+                    .await;
                 }
             }
-            sleep(self.intensity.pause(PACE)).await;
+            sleep(self.intensity.pause(THINK_DELAY)).await;
         }
     }
 
-    async fn read_alone(&self, key: &str, query: &str, asked: Asked, rng: &mut Rng) {
-        let door = self.any_door(rng);
-        let begun = self.recorder.now();
-        let get = door.request(Method::GET, &format!("/v1/kv/{key}?{query}"));
-        let Ok(answer) = send(get).await else { return };
-        let Some(found) = answer.found() else { return };
-        let (key, node) = (key.to_owned(), answer.node);
-        self.told().seen.push(Seen { key, found, asked, begun, node });
+    async fn read_without_session(
+        &self,
+        key: &str,
+        query: &str,
+        consistency: Consistency,
+        rng: &mut Rng,
+    ) {
+        let endpoint = self.any_endpoint(rng);
+        let started = self.recorder.now();
+        let get = endpoint.request(Method::GET, &format!("/v1/kv/{key}?{query}"));
+        let Ok(response) = send(get).await else { return };
+        let Some(found) = response.found() else { return };
+        let (key, node) = (key.to_owned(), response.node);
+        self.client_history().observed.push(ReadRecord { key, found, consistency, started, node });
     }
 
     async fn read_in_session(
@@ -180,35 +211,35 @@ impl Shared {
         token: &mut Option<String>,
         rng: &mut Rng,
     ) {
-        let begun = self.recorder.now();
-        let get = self.any_door(rng).request(Method::GET, &format!("/v1/kv/{key}"));
-        let Ok(answer) = send(in_session(get, token.as_ref())).await else { return };
-        if answer.status == 409 {
+        let started = self.recorder.now();
+        let get = self.any_endpoint(rng).request(Method::GET, &format!("/v1/kv/{key}"));
+        let Ok(response) = send(in_session(get, token.as_ref())).await else { return };
+        if response.status == 409 {
             *token = None;
             return self.step(session, Step::Lost);
         }
-        let Some(found) = answer.found() else { return };
-        token.clone_from(&answer.session);
-        let (key, node, asked) = (key.to_owned(), answer.node, Asked::Session);
-        self.step(session, Step::Read(Seen { key, found, asked, begun, node }));
+        let Some(found) = response.found() else { return };
+        token.clone_from(&response.session);
+        let (key, node, consistency) = (key.to_owned(), response.node, Consistency::Session);
+        self.step(session, Step::Read(ReadRecord { key, found, consistency, started, node }));
     }
 
     fn step(&self, session: u64, step: Step) {
-        self.told().sessions.entry(session).or_default().push(step);
+        self.client_history().sessions.entry(session).or_default().push(step);
     }
 
-    /// Asks everybody who leads.
+    /// Polls every node and records those that claim to be the primary.
     async fn watch_primaries(self: Arc<Self>) {
         while !self.is_over() {
-            for door in &self.doors {
-                let Some(status) = status(door).await else { continue };
+            for endpoint in &self.endpoints {
+                let Some(status) = status(endpoint).await else { continue };
                 if let (Some(epoch), Some("primary"), Some(node)) =
                     (status["epoch"].as_u64(), status["role"].as_str(), status["node"].as_str())
                 {
-                    self.leads(node, epoch);
+                    self.record_primary(node, epoch);
                 }
             }
-            sleep(5 * PACE).await;
+            sleep(5 * THINK_DELAY).await;
         }
     }
 }
@@ -220,14 +251,14 @@ fn in_session(request: RequestBuilder, token: Option<&String>) -> RequestBuilder
     }
 }
 
-/// `replica-1` and the two after it are the first group.
+/// Returns the group of a node. `replica-1` to `replica-3` form the first group.
 fn group_of(node: &str) -> usize {
     let number = node.rsplit('-').next().and_then(|number| number.parse::<usize>().ok());
     (number.expect("nodes are numbered") - 1) / MEMBERS
 }
 
-/// `GET /v1/replication`, if it is answered.
-pub(super) async fn status(door: &Door) -> Option<Value> {
-    let answer = send(door.request(Method::GET, "/v1/replication")).await.ok()?;
-    serde_json::from_str(&answer.text).ok()
+/// Returns the body of `GET /v1/replication`, if the node responds.
+pub(super) async fn status(endpoint: &Endpoint) -> Option<Value> {
+    let response = send(endpoint.request(Method::GET, "/v1/replication")).await.ok()?;
+    serde_json::from_str(&response.text).ok()
 }

@@ -11,9 +11,9 @@ use super::call::{position, send};
 use super::load::status;
 use super::record::At;
 use super::{Run, discarded, lease, name, settings_with};
-use crate::cluster::{Cluster, Door};
+use crate::cluster::{Cluster, Endpoint};
 use crate::load::Intensity;
-use crate::member::{Member, Place};
+use crate::member::{Location, Member};
 use crate::mistakes::{Form, Service, make_mistakes};
 use crate::network::{Kind, MEMBERS};
 
@@ -58,21 +58,21 @@ impl Service for Run {
     /// Includes a `quorum` write, because the load also counts `async` writes as progress.
     async fn progress(&self) {
         self.load.progress(3).await;
-        let doors = &self.cluster.doors()[..MEMBERS];
-        let door = || &doors[self.evidence.0.now() as usize % MEMBERS];
+        let endpoints = &self.cluster.endpoints()[..MEMBERS];
+        let endpoint = || &endpoints[self.evidence.0.now() as usize % MEMBERS];
         eventually("a quorum write is acknowledged", || async {
-            self.write_marker(door()).await.is_some()
+            self.write_marker(endpoint()).await.is_some()
         })
         .await;
     }
 
     /// The node reaches a new quorum write, and has the same digest there as another node.
     async fn is_caught_up(&self, node: usize) -> bool {
-        let doors = self.cluster.doors();
-        let Some(marker) = self.write_marker(&doors[node]).await else { return false };
-        let Some(own) = digest(&doors[node], marker).await else { return false };
+        let endpoints = self.cluster.endpoints();
+        let Some(marker) = self.write_marker(&endpoints[node]).await else { return false };
+        let Some(own) = digest(&endpoints[node], marker).await else { return false };
         // A primary with an incomplete member list replicates to only one of the other nodes.
-        for other in doors[..MEMBERS].iter().filter(|door| door.number != node) {
+        for other in endpoints[..MEMBERS].iter().filter(|endpoint| endpoint.number != node) {
             if let Some(expected) = digest(other, marker).await {
                 return own == expected;
             }
@@ -81,14 +81,14 @@ impl Service for Run {
     }
 
     async fn halt_reason(&self, node: usize) -> Option<String> {
-        let status = status(&self.cluster.doors()[node]).await?;
+        let status = status(&self.cluster.endpoints()[node]).await?;
         status["fault"].as_str().map(str::to_owned)
     }
 
     fn settings_with_members(&self, node: usize, members: &[usize]) -> String {
         let entry = |number: &usize| {
             let member = &self.cluster.members[*number];
-            let Place { address, port, peer_url, .. } = member.place();
+            let Location { address, port, peer_url, .. } = member.location();
             let name = member.name();
             format!(
                 "{{ name = {name:?}, url = \"http://{address}:{port}\", peer_url = {peer_url:?} }}"
@@ -108,13 +108,13 @@ impl Service for Run {
 
     /// Saves the node's list of discarded writes, and the commit position if it is the primary.
     async fn before_directory_loss(&self, node: usize) {
-        let door = &self.cluster.doors()[node];
-        let discarded = discarded(door).await;
-        let status = status(door).await.unwrap_or_default();
+        let endpoint = &self.cluster.endpoints()[node];
+        let discarded = discarded(endpoint).await;
+        let status = status(endpoint).await.unwrap_or_default();
         let commit = status["epoch"].as_u64().zip(status["commit_index"].as_u64());
-        let mut told = self.load.shared.told();
-        told.discarded.extend(discarded);
-        told.lost_disks.extend(commit.filter(|_| status["role"] == "primary"));
+        let mut client_history = self.load.shared.client_history();
+        client_history.discarded.extend(discarded);
+        client_history.lost_disks.extend(commit.filter(|_| status["role"] == "primary"));
     }
 
     async fn replace(&mut self, node: usize) {
@@ -130,9 +130,9 @@ impl Run {
     /// primary `old` as a replica.
     async fn move_static_primary(&mut self, old: usize) {
         let mut positions = Vec::new();
-        for door in self.cluster.doors().iter().filter(|door| door.number != old) {
-            let status = status(door).await.expect("the replica responds");
-            positions.push((status["last"].as_str().and_then(position), door.number));
+        for endpoint in self.cluster.endpoints().iter().filter(|endpoint| endpoint.number != old) {
+            let status = status(endpoint).await.expect("the replica responds");
+            positions.push((status["last"].as_str().and_then(position), endpoint.number));
         }
         let (_, new) = positions.into_iter().max().expect("the group has replicas");
         replace_setting(&mut self.cluster.members[old], PRIMARY, REPLICA);
@@ -142,16 +142,16 @@ impl Run {
     }
 
     /// Writes a unique value with `ack=quorum`, and returns its position.
-    async fn write_marker(&self, door: &Door) -> Option<At> {
-        let put = probe(door, Method::PUT, "/v1/kv/marker?ack=quorum");
+    async fn write_marker(&self, endpoint: &Endpoint) -> Option<At> {
+        let put = probe(endpoint, Method::PUT, "/v1/kv/marker?ack=quorum");
         let response = send(put.body(self.evidence.0.now().to_string())).await.ok()?;
         response.version.filter(|_| response.status == 200)
     }
 }
 
 /// A request with a longer deadline than the load's, so that it succeeds on a busy machine.
-fn probe(door: &Door, method: Method, path: &str) -> RequestBuilder {
-    let request = door.request(method, path).timeout(PROBE_TIMEOUT);
+fn probe(endpoint: &Endpoint, method: Method, path: &str) -> RequestBuilder {
+    let request = endpoint.request(method, path).timeout(PROBE_TIMEOUT);
     request.header("x-deadline-ms", PROBE_TIMEOUT.as_millis().to_string())
 }
 
@@ -160,8 +160,8 @@ fn replace_setting(member: &mut Member, old: &str, new: &str) {
 }
 
 /// The digests of the node's state and history at a position, if the node reaches it.
-async fn digest(door: &Door, (epoch, index): At) -> Option<[Value; 2]> {
-    let get = probe(door, Method::GET, &format!("/v1/digest?at={epoch}:{index}"));
+async fn digest(endpoint: &Endpoint, (epoch, index): At) -> Option<[Value; 2]> {
+    let get = probe(endpoint, Method::GET, &format!("/v1/digest?at={epoch}:{index}"));
     let response = send(get).await.ok().filter(|response| response.status == 200)?;
     let body: Value = serde_json::from_str(&response.text).ok()?;
     Some([body["digest"].clone(), body["history"].clone()])
@@ -176,7 +176,7 @@ async fn run_with_lease(form: Form) {
 async fn run_with_static_primary(form: Form) {
     for seed in seeds(1) {
         let settings =
-            |places: &[Place], node| settings_with("failover = \"static\"", places, node);
+            |locations: &[Location], node| settings_with("failover = \"static\"", locations, node);
         let cluster = Cluster::with_settings(Kind::Cuttable, &["replica"; MEMBERS], settings).await;
         run("static-mistakes", seed, cluster, form).await;
     }

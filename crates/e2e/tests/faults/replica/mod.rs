@@ -1,8 +1,8 @@
-//! Replicas that choose their primary, under faults: clients write at every level, read with every
-//! consistency, and what they were told is compared with the history that all nodes have in the end.
+//! The replica service under faults. Clients write at every ack level and read at every consistency
+//! level, and the checker compares their history with the nodes' final history.
 //!
-//! With several groups ([`slots`]) each has its own primary and history, and keys move between them.
-//! With a coordinator ([`lease`]) nobody has to ask for another primary.
+//! With several groups ([`slots`]), each has its own primary and history, and keys migrate between
+//! them. With a coordinator ([`lease`]), failover is automatic.
 
 mod bad_histories;
 mod broken;
@@ -27,49 +27,48 @@ use sim::{Rng, seeds};
 use testkit::eventually;
 use tokio::time::{sleep, timeout};
 
-use crate::checker::judge;
-use crate::cluster::{Cluster, Door};
+use crate::checker::check_history;
+use crate::cluster::{Cluster, Endpoint};
 use crate::load::Intensity;
-use crate::member::{PATIENCE, Place};
+use crate::member::{Location, WAIT_TIMEOUT};
 use crate::nemesis::Fault;
 use crate::network::{Kind, MEMBERS, around};
 use crate::record::{Evidence, Record, Recorder};
 use call::{position, send};
 use load::{Load, status};
-use record::{At, Told};
+use record::{At, ClientHistory};
 
-/// How long an operator waits for another primary.
-const PROMOTION: Duration = Duration::from_secs(5);
+/// Timeout of a manual promotion.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 struct Run {
-    /// Before the cluster, whose logs belong to it.
+    /// Saves the members' logs, so it must be dropped before the cluster.
     evidence: Evidence,
     name: String,
-    /// How many; each has as many members as a cluster has otherwise.
+    /// The number of groups, each with [`MEMBERS`] members.
     groups: usize,
     load: Load,
     rng: Rng,
     cluster: Cluster,
 }
 
-/// The first of each group offers itself in the beginning; from then on the members decide, whenever
-/// somebody asks them to.
-pub(crate) fn settings(places: &[Place], number: usize) -> String {
-    settings_with("failover = \"manual\"", places, number)
+/// Returns settings for manual failover. The first member of each group is the initial candidate.
+pub(crate) fn settings(locations: &[Location], number: usize) -> String {
+    settings_with("failover = \"manual\"", locations, number)
 }
 
-/// Of one of the replicas at `places`.
-fn settings_with(failover: &str, places: &[Place], number: usize) -> String {
+/// Returns the settings of replica `number`, with the given failover settings.
+fn settings_with(failover: &str, locations: &[Location], number: usize) -> String {
     let own = number / MEMBERS;
     let role = if number.is_multiple_of(MEMBERS) { "primary" } else { "replica" };
-    let member = |(number, place): (usize, &Place)| {
-        let Place { address, port, peer_url, .. } = place;
+    let member = |(number, location): (usize, &Location)| {
+        let Location { address, port, peer_url, .. } = location;
         let name = format!("replica-{}", number + 1);
         format!(
             "{{ name = \"{name}\", url = \"http://{address}:{port}\", peer_url = \"{peer_url}\" }}"
         )
     };
-    let members: Vec<String> = places.iter().enumerate().map(member).collect();
+    let members: Vec<String> = locations.iter().enumerate().map(member).collect();
     let groups: Vec<String> = members.chunks(MEMBERS).map(|members| members.join(", ")).collect();
     let mut text = format!(
         "[replication]\ngroup = \"{}\"\n{failover}\nrole = \"{role}\"\n\
@@ -107,7 +106,7 @@ impl Run {
         Self::with(scenario, seed, cluster, groups).await
     }
 
-    /// The same with a cluster that was prepared. What is in it besides replicas comes last.
+    /// Starts a prepared cluster. Any member that is not a replica must come last.
     async fn with(scenario: &str, seed: u64, cluster: Cluster, groups: usize) -> Self {
         Self::with_load(scenario, seed, cluster, groups, Intensity::Full).await
     }
@@ -126,47 +125,47 @@ impl Run {
         let evidence = Evidence(Arc::clone(&recorder));
         cluster.start().await;
         let mut rng = Rng::new(seed);
-        let mut doors = cluster.doors();
-        doors.truncate(groups * MEMBERS);
-        let load = Load::start(doors, recorder, intensity, &mut rng);
+        let mut endpoints = cluster.endpoints();
+        endpoints.truncate(groups * MEMBERS);
+        let load = Load::start(endpoints, recorder, intensity, &mut rng);
         let run = Self { evidence, name, groups, load, rng, cluster };
         run.load.progress(20).await;
         for group in 0..groups {
-            run.filled(group).await;
+            run.await_caught_up(group).await;
         }
         run
     }
 
-    /// Waits until every member has what there is now. Before that a new one has no say in who leads.
-    async fn filled(&self, group: usize) {
-        let doors = &self.cluster.doors()[members(group)];
+    /// Waits until every member has caught up. Until then, a new member cannot vote.
+    async fn await_caught_up(&self, group: usize) {
+        let endpoints = &self.cluster.endpoints()[members(group)];
         let ends = async || {
             let mut ends = Vec::new();
-            for door in doors {
-                let status = status(door).await.unwrap_or_default();
+            for endpoint in endpoints {
+                let status = status(endpoint).await.unwrap_or_default();
                 ends.push(status["last"].as_str().and_then(position));
             }
             ends
         };
         let newest = ends().await.into_iter().max();
-        let have_it = || async { newest <= ends().await.into_iter().min() };
-        eventually("every member has everything", have_it).await;
+        let is_caught_up = || async { newest <= ends().await.into_iter().min() };
+        eventually("every member has caught up", is_caught_up).await;
     }
 
     const fn has_coordinator(&self) -> bool {
         self.groups * MEMBERS < self.cluster.members.len()
     }
 
-    /// Who leads a group, in the newest epoch.
+    /// Waits for a primary of `group`, and returns the one with the newest epoch.
     async fn primary(&self, group: usize) -> usize {
-        let doors = &self.cluster.doors()[members(group)];
+        let endpoints = &self.cluster.endpoints()[members(group)];
         let primary = AtomicUsize::new(0);
-        eventually("somebody is the primary", || async {
+        eventually("the group has a primary", || async {
             let mut newest = None;
-            for door in doors {
-                let Some(status) = status(door).await else { continue };
+            for endpoint in endpoints {
+                let Some(status) = status(endpoint).await else { continue };
                 if status["role"] == "primary" {
-                    newest = newest.max(Some((status["epoch"].as_u64(), door.number)));
+                    newest = newest.max(Some((status["epoch"].as_u64(), endpoint.number)));
                 }
             }
             newest.inspect(|(_, number)| primary.store(*number, Ordering::Relaxed)).is_some()
@@ -175,8 +174,7 @@ impl Run {
         primary.load(Ordering::Relaxed)
     }
 
-    /// One of those that this cluster can have. Members are not replaced here, and who is asked to
-    /// lead is asked as an operator does it.
+    /// Draws a fault other than a member replacement, which this service does not have.
     async fn draw(&mut self) -> Fault {
         let primary = self.primary(0).await;
         loop {
@@ -187,58 +185,60 @@ impl Run {
         }
     }
 
-    /// Lets something befall the nodes, and mostly has another one lead this group meanwhile.
-    async fn strike(&mut self, fault: Fault, group: usize) {
-        let lasts = Duration::from_millis(self.rng.range(500..2500));
-        // Without a coordinator nobody else sees to it.
-        let often = if self.has_coordinator() { 1 } else { 3 };
-        let next = self.rng.chance(often, 4);
+    /// Injects a fault, possibly promotes a random member of `group` meanwhile, and heals the
+    /// fault.
+    async fn inject(&mut self, fault: Fault, group: usize) {
+        let duration = Duration::from_millis(self.rng.range(500..2500));
+        // Without a coordinator there is no automatic failover, so promote more often.
+        let odds = if self.has_coordinator() { 1 } else { 3 };
+        let next = self.rng.chance(odds, 4);
         let next = next.then(|| members(group).start + self.rng.index(MEMBERS));
-        println!("{}: {fault:?} for {lasts:?}, {next:?} is asked to lead", self.name);
+        println!("{}: {fault:?} for {duration:?}, promoting {next:?}", self.name);
         match fault {
             Fault::Transfer(to) => {
                 self.promote(to).await;
             }
-            _ => fault.strike(&mut self.cluster).await,
+            _ => fault.inject(&mut self.cluster).await,
         }
-        sleep(lasts / 2).await;
+        sleep(duration / 2).await;
         if let Some(next) = next {
             self.promote(next).await;
         }
-        sleep(lasts / 2).await;
-        fault.pass(&mut self.cluster).await;
+        sleep(duration / 2).await;
+        fault.heal(&mut self.cluster).await;
         self.cluster.ready().await;
         self.load.progress(20).await;
     }
 
-    /// Whether it leads then, which depends on who can be reached.
+    /// Requests a promotion. Returns `false` if it fails, as it may during a fault.
     async fn promote(&self, number: usize) -> bool {
-        let door = &self.cluster.doors()[number];
-        // A primary that does not answer is waited for a while.
-        let ask = door.request(Method::POST, "/v1/replication/promote").timeout(PROMOTION);
-        let ask = ask.header("x-deadline-ms", PROMOTION.as_millis().to_string());
-        let answer = send(ask).await;
-        let said = answer.map(|answer| (answer.status, answer.text));
-        println!("{}: {} is to lead: {said:?}", self.name, self.cluster.members[number].name());
-        matches!(said, Ok((200, _)))
+        let endpoint = &self.cluster.endpoints()[number];
+        // A promotion waits a while for an unresponsive primary.
+        let request =
+            endpoint.request(Method::POST, "/v1/replication/promote").timeout(PROMOTION_TIMEOUT);
+        let request = request.header("x-deadline-ms", PROMOTION_TIMEOUT.as_millis().to_string());
+        let response = send(request).await;
+        let result = response.map(|response| (response.status, response.text));
+        println!("{}: promotion of {}: {result:?}", self.name, self.cluster.members[number].name());
+        matches!(result, Ok((200, _)))
     }
 
-    /// With every fault gone all nodes are equal, and what the clients were told is true.
-    async fn finish(mut self) -> Passed {
-        let passed = self.end().await;
-        let checked = judge_all(&passed.record, &passed.told);
+    /// Heals all faults, and checks that all nodes are equal and that the history is valid.
+    async fn finish(mut self) -> Histories {
+        let collected = self.end().await;
+        let checked = check_histories(&collected.record, &collected.client_history);
         if checked.is_err() {
             let directory = self.evidence.0.directory();
             std::fs::create_dir_all(&directory).expect("a directory for the evidence");
-            passed.told.write(&directory).expect("the evidence is written");
+            collected.client_history.write(&directory).expect("the evidence is written");
         }
-        let checked = checked.unwrap_or_else(|lie| panic!("{}: {lie}", self.name));
+        let checked = checked.unwrap_or_else(|anomaly| panic!("{}: {anomaly}", self.name));
         println!("{}: Checked {checked:?}", self.name);
-        passed
+        collected
     }
 
-    /// Heals everything, and takes down what all nodes have then.
-    async fn end(&mut self) -> Passed {
+    /// Heals all faults and collects the final history of every node.
+    async fn end(&mut self) -> Histories {
         self.cluster.network.heal();
         self.cluster.ready().await;
         self.load.progress(20).await;
@@ -246,26 +246,27 @@ impl Run {
         if self.groups > 1 {
             self.settle_slots().await;
         }
-        let mut told = vec![Some(Vec::new()); MEMBERS];
+        let mut histories = vec![Some(Vec::new()); MEMBERS];
         for group in 0..self.groups {
-            let doors = &self.cluster.doors()[members(group)];
-            let end = end(doors, group).await;
+            let endpoints = &self.cluster.endpoints()[members(group)];
+            let end = end(endpoints, group).await;
             let mut states = Vec::new();
-            for (door, told) in doors.iter().zip(&mut told) {
-                states.push(digest(door, end).await);
-                let history = timeout(PATIENCE, history(door, end)).await;
-                let history = history.expect("a node tells all that happened");
-                *told = told.take().zip(history).map(|(told, history)| [told, history].concat());
+            for (endpoint, merged) in endpoints.iter().zip(&mut histories) {
+                states.push(digest(endpoint, end).await);
+                let history = timeout(WAIT_TIMEOUT, history(endpoint, end)).await;
+                let history = history.expect("the node returns its history");
+                *merged =
+                    merged.take().zip(history).map(|(merged, history)| [merged, history].concat());
                 let mark = end.0 & !u64::from(u32::MAX);
-                let kept = discarded(door).await.into_iter().map(|at| (at.0 | mark, at.1));
-                self.load.shared.told().discarded.extend(kept);
+                let positions = discarded(endpoint).await.into_iter().map(|at| (at.0 | mark, at.1));
+                self.load.shared.client_history().discarded.extend(positions);
             }
             if states.windows(2).any(|pair| pair[0] != pair[1]) {
                 let differ = format!("the nodes of {} differ at {end:?}: {states:?}", name(group));
                 self.evidence.0.record().contradictions.push(differ);
             }
         }
-        self.evidence.0.record().told = told.into_iter().flatten().collect();
+        self.evidence.0.record().histories = histories.into_iter().flatten().collect();
         let mut record = self.evidence.0.record().clone();
         record.is_split = self.groups > 1;
         for member in &self.cluster.members {
@@ -274,78 +275,86 @@ impl Run {
             let panic = panic.map(|panic| format!("{}: {panic}", member.name()));
             record.contradictions.extend(panic);
         }
-        let told = self.load.shared.told().clone();
-        Passed { record, told }
+        let client_history = self.load.shared.client_history().clone();
+        Histories { record, client_history }
     }
 }
 
-/// All that is judged.
-struct Passed {
+/// The input of the checkers.
+struct Histories {
     record: Record,
-    told: Told,
+    client_history: ClientHistory,
 }
 
-/// The first thing that cannot be true, in words.
-fn judge_all(record: &Record, told: &Told) -> Result<impl std::fmt::Debug + use<>, String> {
-    let checked = judge(record)?;
-    Ok((checked, told.judge(record.told.first().map(Vec::as_slice).unwrap_or_default())?))
+/// Runs both checkers. Returns a description of the first anomaly.
+fn check_histories(
+    record: &Record,
+    client_history: &ClientHistory,
+) -> Result<impl std::fmt::Debug + use<>, String> {
+    let checked = check_history(record)?;
+    Ok((
+        checked,
+        client_history.check(record.histories.first().map(Vec::as_slice).unwrap_or_default())?,
+    ))
 }
 
-/// Writes once more in this group, for all of it. Everything before it is committed then.
-async fn end(doors: &[Door], group: usize) -> At {
-    let door = &doors[0];
+/// Makes a final write with `ack=all` in `group`, which commits everything before it.
+async fn end(endpoints: &[Endpoint], group: usize) -> At {
+    let endpoint = &endpoints[0];
     let written = async {
-        let key = slots::key_of(door, &name(group), "end").await;
+        let key = slots::key_of(endpoint, &name(group), "end").await;
         loop {
-            let put = door.request(Method::PUT, &format!("/v1/kv/{key}?ack=all")).body("end");
-            if let Ok(answer) = send(put).await
-                && let (200, Some(at)) = (answer.status, answer.version)
+            let put = endpoint.request(Method::PUT, &format!("/v1/kv/{key}?ack=all")).body("end");
+            if let Ok(response) = send(put).await
+                && let (200, Some(at)) = (response.status, response.version)
             {
                 return at;
             }
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, written).await.expect("a last write is taken")
+    timeout(WAIT_TIMEOUT, written).await.expect("the final write is accepted")
 }
 
-/// What the state was there, and the history before it.
-async fn digest(door: &Door, (epoch, index): At) -> Value {
+/// Returns the digests of the node's state and history at a position.
+async fn digest(endpoint: &Endpoint, (epoch, index): At) -> Value {
     let digest = async {
         loop {
-            let get = door.request(Method::GET, &format!("/v1/digest?at={epoch}:{index}"));
-            if let Ok(answer) = send(get).await
-                && answer.status == 200
+            let get = endpoint.request(Method::GET, &format!("/v1/digest?at={epoch}:{index}"));
+            if let Ok(response) = send(get).await
+                && response.status == 200
             {
-                let digest: Value = serde_json::from_str(&answer.text).unwrap_or_default();
+                let digest: Value = serde_json::from_str(&response.text).unwrap_or_default();
                 return json!([digest["digest"], digest["history"]]);
             }
             sleep(Duration::from_millis(50)).await;
         }
     };
-    timeout(PATIENCE, digest).await.expect("every node comes to the same index")
+    timeout(WAIT_TIMEOUT, digest).await.expect("the node reaches the final position")
 }
 
-/// Every change up to `end`, as one node tells it; none if its log begins later.
-async fn history(door: &Door, (_, end): At) -> Option<Vec<Event>> {
-    let get = door.request(Method::GET, "/v1/changes?from=0:0").timeout(PATIENCE);
-    let mut answer = get.send().await.expect("the node answers");
-    if answer.status() == 410 {
-        println!("{} has no whole history any more", door.number);
+/// Reads every change up to `end` from one node. Returns `None` if its log is compacted.
+async fn history(endpoint: &Endpoint, (_, end): At) -> Option<Vec<Event>> {
+    let get = endpoint.request(Method::GET, "/v1/changes?from=0:0").timeout(WAIT_TIMEOUT);
+    let mut response = get.send().await.expect("the node responds");
+    if response.status() == 410 {
+        println!("{} has compacted its history", endpoint.number);
         return None;
     }
-    assert_eq!(answer.status(), 200, "changes from the beginning");
+    assert_eq!(response.status(), 200, "changes from the beginning");
     let mut events = Vec::new();
     let mut parser = EventParser::default();
     loop {
-        let piece = answer.chunk().await.expect("the stream goes on").expect("it does not end");
-        parser.push(&piece);
+        let chunk =
+            response.chunk().await.expect("the stream is readable").expect("the stream stays open");
+        parser.push(&chunk);
         while let Some(event) = parser.take().expect("the stream is valid SSE") {
             let entry: Value = serde_json::from_str(&event.data).expect("an event is JSON");
-            let at = entry["position"].as_str().and_then(position).expect("it has a position");
+            let at =
+                entry["position"].as_str().and_then(position).expect("an event has a position");
             for change in entry["changes"].as_array().into_iter().flatten() {
                 let text = |name: &str| change[name].as_str().map(str::to_owned);
-                let key = text("key").expect("it has a key").replace("%2F", "/");
+                let key = text("key").expect("a change has a key").replace("%2F", "/");
                 events.push(Event { revision: at.1, key, value: text("value") });
             }
             if end <= at.1 {
@@ -355,15 +364,15 @@ async fn history(door: &Door, (_, end): At) -> Option<Vec<Event>> {
     }
 }
 
-/// Where the writes stood that a node has kept of its own time as the primary.
-async fn discarded(door: &Door) -> Vec<At> {
+/// Returns the positions of the writes that a node discarded as a former primary.
+async fn discarded(endpoint: &Endpoint) -> Vec<At> {
     let (mut all, mut after) = (Vec::new(), String::new());
     loop {
-        let get = door.request(Method::GET, &format!("/v1/replication/discarded{after}"));
-        let Ok(answer) = send(get.timeout(PATIENCE)).await else {
-            panic!("a node does not answer")
+        let get = endpoint.request(Method::GET, &format!("/v1/replication/discarded{after}"));
+        let Ok(response) = send(get.timeout(WAIT_TIMEOUT)).await else {
+            panic!("the node does not respond")
         };
-        let page: Value = serde_json::from_str(&answer.text).expect("JSON");
+        let page: Value = serde_json::from_str(&response.text).expect("JSON");
         let items = page["items"].as_array().cloned().unwrap_or_default();
         all.extend(items.iter().filter_map(|item| position(item["position"].as_str()?)));
         match page["next"].as_str() {
@@ -374,14 +383,14 @@ async fn discarded(door: &Door) -> Vec<At> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_promised_holds_when_primaries_change() {
+async fn guarantees_hold_across_failovers() {
     for seed in seeds(1) {
         let mut run = Run::start("primaries", seed, Kind::Cuttable, 1).await;
         for fault in [|one| Fault::Kill(vec![one]), Fault::Pause, |one| Fault::Cut(around(one))] {
             let primary = run.primary(0).await;
-            run.strike(fault(primary), 0).await;
+            run.inject(fault(primary), 0).await;
         }
-        bad_histories::all_are_found(&run.finish().await);
+        bad_histories::assert_all_detected(&run.finish().await);
     }
 }
 
@@ -393,7 +402,7 @@ async fn many_faults_by_chance() {
         let mut run = Run::start("chaos", seed, kind, 1).await;
         for _ in 0..16 {
             let fault = run.draw().await;
-            run.strike(fault, 0).await;
+            run.inject(fault, 0).await;
         }
         run.finish().await;
     }

@@ -1,7 +1,8 @@
-//! Single keys, read strongly and written by a quorum, some on condition: linearizable, each by itself.
+//! Register workload: strong reads, quorum writes and conditional writes, which must be
+//! linearizable per key.
 //!
-//! As in the load on coordinators, keys are given up after a while for new ones, and no value is
-//! written twice.
+//! As in the coordinator workload, keys are replaced periodically and every written value is
+//! unique.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,28 +15,29 @@ use sim::linearizability::kv::{Op, Ret};
 use sim::watch::Event;
 use tokio::time::sleep;
 
-use super::call::{Answer, send};
+use super::call::{Reply, send};
 use super::load::Shared;
-use super::record::{At, Fate};
-use crate::record::Ended;
+use super::record::{At, WriteOutcome};
+use crate::record::Completion;
 
 const KEYS: u64 = 3;
-/// Operations of one client until it takes new keys. All clients are about as fast.
+/// Number of operations of one client after which it switches to new keys. All clients run at about
+/// the same rate.
 const GENERATION: u64 = 80;
-const PAUSE: Duration = Duration::from_millis(10);
+const THINK_DELAY: Duration = Duration::from_millis(10);
 
 pub(super) struct Register {
     process: u64,
     shared: Arc<Shared>,
     rng: Rng,
     operations: u64,
-    /// What was last read or written of each key.
-    known: BTreeMap<String, Option<(String, At)>>,
+    /// The most recently read or written version of each key.
+    versions: BTreeMap<String, Option<(String, At)>>,
 }
 
 impl Register {
     pub(super) const fn new(process: u64, shared: Arc<Shared>, rng: Rng) -> Self {
-        Self { process, shared, rng, operations: 0, known: BTreeMap::new() }
+        Self { process, shared, rng, operations: 0, versions: BTreeMap::new() }
     }
 
     pub(super) async fn run(mut self) {
@@ -44,9 +46,10 @@ impl Register {
             let generation = self.operations / GENERATION;
             let key = format!("r/{generation}/{}", self.rng.range(0..KEYS));
             let op = self.draw(key.clone());
-            let door = self.shared.any_door(&mut self.rng).clone();
-            let request = |method, query| door.request(method, &format!("/v1/kv/{key}?{query}"));
-            let version = self.known.get(&key).cloned().flatten().map(|(_, version)| version);
+            let endpoint = self.shared.any_endpoint(&mut self.rng).clone();
+            let request =
+                |method, query| endpoint.request(method, &format!("/v1/kv/{key}?{query}"));
+            let version = self.versions.get(&key).cloned().flatten().map(|(_, version)| version);
             let request = match &op {
                 Op::Get { .. } => request(Method::GET, "consistency=strong"),
                 Op::Put { value, .. } => request(Method::PUT, "ack=quorum").body(value.clone()),
@@ -58,25 +61,25 @@ impl Register {
                 }
             };
             let call = self.shared.recorder.call(self.process, op.clone());
-            let answer = send(request).await;
-            if let Ok(answer) = &answer
+            let response = send(request).await;
+            if let Ok(response) = &response
                 && !matches!(op, Op::Get { .. })
             {
-                self.shared.acknowledged(answer);
+                self.shared.acknowledged(response);
             }
-            let ended = self.ended(&op, key, answer);
+            let ended = self.ended(&op, key, response);
             self.shared.recorder.end(call, ended);
-            sleep(self.shared.intensity.pause(PAUSE)).await;
+            sleep(self.shared.intensity.pause(THINK_DELAY)).await;
         }
     }
 
     fn draw(&mut self, key: String) -> Op {
         let value = format!("{}-{}", self.process, self.operations);
-        let expected = self.known.get(&key).cloned().flatten().map(|(value, _)| value);
+        let expected = self.versions.get(&key).cloned().flatten().map(|(value, _)| value);
         match self.rng.index(10) {
             0..4 => Op::Get { key },
             4..6 => Op::Put { key, value },
-            // A delete does not say whether there was something; one on condition knows.
+            // A plain delete does not report whether the key existed, so use a conditional one.
             6 if expected.is_some() => Op::Txn {
                 when: vec![(key.clone(), expected)],
                 then: vec![Op::Delete { key }],
@@ -86,16 +89,16 @@ impl Register {
         }
     }
 
-    fn ended(&mut self, op: &Op, key: String, answer: Result<Answer, Fate>) -> Ended {
-        let answer = match answer {
-            Ok(answer) => answer,
-            Err(Fate::Unknown) => return Ended::without(Outcome::Unknown),
-            Err(_) => return Ended::without(Outcome::Failed),
+    fn ended(&mut self, op: &Op, key: String, response: Result<Reply, WriteOutcome>) -> Completion {
+        let response = match response {
+            Ok(response) => response,
+            Err(WriteOutcome::Unknown) => return Completion::without(Outcome::Unknown),
+            Err(_) => return Completion::without(Outcome::Failed),
         };
         if let Op::Get { .. } = op {
-            let Some(found) = answer.found() else { return Ended::without(Outcome::Failed) };
-            self.known.insert(key, found.clone());
-            return Ended::saw(Ret::Value(found.map(|(value, _)| value)), None);
+            let Some(found) = response.found() else { return Completion::without(Outcome::Failed) };
+            self.versions.insert(key, found.clone());
+            return Completion::saw(Ret::Value(found.map(|(value, _)| value)), None);
         }
         let swapped = |succeeded| match op {
             Op::Put { .. } => Ret::Written,
@@ -105,22 +108,24 @@ impl Register {
             }
             _ => Ret::Swapped(succeeded),
         };
-        match (answer.fate(), answer.version) {
-            (Fate::Done, Some(version)) => {
+        match (response.outcome(), response.version) {
+            (WriteOutcome::Done, Some(version)) => {
                 let value = match op {
                     Op::Put { value, .. } | Op::Cas { value, .. } => Some(value.clone()),
                     _ => None,
                 };
-                let known = value.clone().map(|value| (value, version));
-                self.known.insert(key.clone(), known);
-                Ended::wrote(swapped(true), vec![Event { revision: version.1, key, value }])
+                let versions = value.clone().map(|value| (value, version));
+                self.versions.insert(key.clone(), versions);
+                Completion::wrote(swapped(true), vec![Event { revision: version.1, key, value }])
             }
-            (_, _) if answer.status == 412 => {
-                self.known.remove(&key);
-                Ended::saw(swapped(false), None)
+            (_, _) if response.status == 412 => {
+                self.versions.remove(&key);
+                Completion::saw(swapped(false), None)
             }
-            (Fate::Denied, _) => Ended::without(Outcome::Failed),
-            (Fate::Done | Fate::Unknown, _) => Ended::without(Outcome::Unknown),
+            (WriteOutcome::Rejected, _) => Completion::without(Outcome::Failed),
+            (WriteOutcome::Done | WriteOutcome::Unknown, _) => {
+                Completion::without(Outcome::Unknown)
+            }
         }
     }
 }

@@ -1,5 +1,5 @@
-//! Two groups whose keys move from one to the other while they are read and written, and while nodes
-//! of both are killed, paused and cut off.
+//! Slot migration between two groups under load, while nodes of both are killed, paused and
+//! partitioned.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,28 +14,29 @@ use tokio::time::{Instant, sleep, timeout};
 use super::call::send;
 use super::load::{LEVELS, Shared};
 use super::{Run, bad_histories, members, name};
-use crate::cluster::Door;
-use crate::member::{PATIENCE, POLL};
+use crate::cluster::Endpoint;
+use crate::member::{POLL_INTERVAL, WAIT_TIMEOUT};
 use crate::nemesis::Fault;
 use crate::network::{Kind, Link, links};
 
 const GROUPS: usize = 2;
-/// Between two moves, in milliseconds.
-const MOVES_EVERY: std::ops::Range<u64> = 50..600;
+/// Delay between two migrations, in milliseconds.
+const MOVE_INTERVAL_MS: std::ops::Range<u64> = 50..600;
 
-/// Where the slot of a key is, and its number.
-async fn slot(door: &Door, key: &str) -> Option<(String, u64)> {
-    let answer = send(door.request(Method::GET, &format!("/v1/slots?key={key}"))).await.ok()?;
-    let table: Value = serde_json::from_str(&answer.text).ok()?;
+/// Returns the owning group and the slot of a key.
+async fn slot(endpoint: &Endpoint, key: &str) -> Option<(String, u64)> {
+    let response =
+        send(endpoint.request(Method::GET, &format!("/v1/slots?key={key}"))).await.ok()?;
+    let table: Value = serde_json::from_str(&response.text).ok()?;
     Some((table["group"].as_str()?.to_owned(), table["slot"].as_u64()?))
 }
 
-/// A key that this group has just now.
-pub(super) async fn key_of(door: &Door, group: &str, prefix: &str) -> String {
+/// Returns a key that `group` currently owns.
+pub(super) async fn key_of(endpoint: &Endpoint, group: &str, prefix: &str) -> String {
     let found = async {
         for number in 0_u64.. {
             let key = format!("{prefix}/{number}");
-            match slot(door, &key).await {
+            match slot(endpoint, &key).await {
                 Some((owner, _)) if owner == group => return key,
                 Some(_) => (),
                 None => sleep(Duration::from_millis(50)).await,
@@ -43,39 +44,39 @@ pub(super) async fn key_of(door: &Door, group: &str, prefix: &str) -> String {
         }
         unreachable!("there are keys for every slot");
     };
-    timeout(PATIENCE, found).await.expect("the group has slots")
+    timeout(WAIT_TIMEOUT, found).await.expect("the group has slots")
 }
 
 impl Shared {
-    /// Moves a key that is in use, with what else is in its slot, to the other group; again and again.
+    /// Repeatedly migrates the slot of a key in use to the other group.
     async fn move_keys(self: Arc<Self>, mut rng: Rng) {
         while !self.is_over() {
-            sleep(Duration::from_millis(rng.range(MOVES_EVERY))).await;
+            sleep(Duration::from_millis(rng.range(MOVE_INTERVAL_MS))).await;
             let key = match rng.chance(1, 2) {
-                true => format!("w/{}", rng.pick(&LEVELS).expect("there are some")),
+                true => format!("w/{}", rng.pick(&LEVELS).expect("the list is not empty")),
                 false => match self.recorder.record().kv.operations().last() {
                     Some(operation) => Kv.keys(&operation.op).swap_remove(0),
                     None => continue,
                 },
             };
-            let door = self.any_door(&mut rng);
-            let Some((owner, slot)) = slot(door, &key).await else { continue };
+            let endpoint = self.any_endpoint(&mut rng);
+            let Some((owner, slot)) = slot(endpoint, &key).await else { continue };
             let to = if owner == name(0) { name(1) } else { name(0) };
-            let ask = door.request(Method::POST, "/v1/slots/move");
-            // Refused or not: the next table tells.
-            let _ = send(ask.json(&json!({ "slots": slot.to_string(), "to": to }))).await;
+            let request = endpoint.request(Method::POST, "/v1/slots/move");
+            // Ignore the result: the next iteration reads the slot table again.
+            let _ = send(request.json(&json!({ "slots": slot.to_string(), "to": to }))).await;
         }
     }
 }
 
 impl Run {
-    /// Keys move from now on.
+    /// Starts the client that migrates slots.
     fn move_keys(&mut self) {
         let moving = Arc::clone(&self.load.shared).move_keys(self.rng.fork());
-        self.load.also(moving);
+        self.load.add_client(moving);
     }
 
-    /// Something that befalls one group, or what is between the two.
+    /// Draws a fault of one group, or a partition between the groups.
     async fn draw_among_groups(&mut self) -> (Fault, usize) {
         let group = self.rng.index(GROUPS);
         let primary = self.primary(group).await;
@@ -98,21 +99,22 @@ impl Run {
         (fault, group)
     }
 
-    /// Every slot has one owner, whoever is asked, and nothing is on its way.
+    /// Waits until all nodes agree on one owner per slot and no migration is in progress.
     pub(super) async fn settle_slots(&self) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             let mut tables = Vec::new();
-            for door in &self.cluster.doors() {
-                let answer = send(door.request(Method::GET, "/v1/slots")).await;
-                let table = answer.ok().and_then(|answer| serde_json::from_str(&answer.text).ok());
+            for endpoint in &self.cluster.endpoints() {
+                let response = send(endpoint.request(Method::GET, "/v1/slots")).await;
+                let table =
+                    response.ok().and_then(|response| serde_json::from_str(&response.text).ok());
                 tables.push(table.unwrap_or_else(Value::default));
             }
             if is_settled(&tables) {
                 return;
             }
             assert!(Instant::now() < deadline, "the nodes do not agree on the slots: {tables:#?}");
-            sleep(POLL).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 }
@@ -126,22 +128,22 @@ fn is_settled(tables: &[Value]) -> bool {
         && tables.iter().all(|table| moves(table) == Some(0))
 }
 
-async fn run(scenario: &str, seed: u64, faults: usize) -> super::Passed {
+async fn run(scenario: &str, seed: u64, faults: usize) -> super::Histories {
     let mut run = Run::start(scenario, seed, Kind::Cuttable, GROUPS).await;
     run.move_keys();
     for _ in 0..faults {
         let (fault, group) = run.draw_among_groups().await;
-        run.strike(fault, group).await;
+        run.inject(fault, group).await;
     }
-    let passed = run.finish().await;
-    assert!(passed.told.a_key_was_written_in_two_groups(), "no key has moved");
-    passed
+    let collected = run.finish().await;
+    assert!(collected.client_history.has_migrated_key(), "no key has moved");
+    collected
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_was_promised_holds_when_keys_move_between_groups() {
+async fn guarantees_hold_across_slot_migrations() {
     for seed in seeds(1) {
-        bad_histories::all_are_found(&run("slots", seed, 3).await);
+        bad_histories::assert_all_detected(&run("slots", seed, 3).await);
     }
 }
 
