@@ -32,7 +32,7 @@ const ANOMALIES: [(&str, Injector, &str); 18] = [
     ("revision regression", old_revision, "went back"),
     ("stale read", stale_read, "not linearizable"),
     ("lost write", lost_write, "acknowledged and lost"),
-    ("failed write that was applied", applied_failed_write, "refused and carried out"),
+    ("failed write that was applied", applied_failed_write, "failed write was applied"),
     ("compare-and-swap that ignored its condition", swap_that_failed, "not linearizable"),
     ("partially visible transaction", half_a_transaction, "not linearizable"),
     ("missed watch event", missed_change, "never came"),

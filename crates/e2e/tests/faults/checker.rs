@@ -117,7 +117,7 @@ fn check_writes(record: &Record, final_history: &[Event]) -> Result<(), String> 
     for operation in record.kv.operations() {
         let is_failed = operation.outcome == Outcome::Failed;
         if is_failed && has_effect(&operation.op, &written) {
-            return Err(format!("refused and carried out all the same: {operation:?}"));
+            return Err(format!("failed write was applied: {operation:?}"));
         }
     }
     Ok(())

@@ -97,7 +97,7 @@ async fn certificate_for_other_host_blocks_delivery() {
 async fn private_https_addresses_are_rejected() {
     let broker = Broker::start().await;
     broker.put("/v1/topics/t", json!({})).await;
-    for url in ["https://10.1.2.3/", "https://169.254.169.254/latest", "https://[fd00::1]/"] {
+    for url in ["https://10.1.2.3/", "https://192.0.2.1/", "https://[fd00::1]/"] {
         let request =
             broker.request(Method::PUT, SUBSCRIPTION).json(&json!({ "push": { "url": url } }));
         problem(request.send().await.unwrap(), 400).await;

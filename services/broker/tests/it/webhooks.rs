@@ -258,7 +258,7 @@ async fn invalid_webhook_settings_are_rejected() {
         json!({ "url": "nonsense" }),
         json!({ "url": "ftp://example.com/" }),
         json!({ "url": "http://10.1.2.3/" }),
-        json!({ "url": "http://169.254.169.254/latest/meta-data" }),
+        json!({ "url": "http://192.0.2.1/" }),
         json!({ "url": "http://[fd00::1]/" }),
         json!({ "url": "http://user:word@example.com/" }),
         json!({ "url": "http://example.com/", "secret": "whsec_AAAA" }),

@@ -275,7 +275,7 @@ async fn callback_is_signed_and_retried_until_accepted() {
 #[tokio::test]
 async fn callback_to_reserved_address_is_rejected() {
     let gateway = gateway(&[]).await;
-    let call = json!({ "method": "echo", "callback": "http://169.254.169.254/latest" });
+    let call = json!({ "method": "echo", "callback": "http://192.0.2.1/" });
     let request = http().post(format!("{}/v1/rpc", gateway.url)).header("prefer", "respond-async");
     let rejected = request.json(&call).send().await.unwrap();
     assert_eq!(rejected.status(), 400);

@@ -1,10 +1,10 @@
 //! Requests from browsers to the gateway's own API, its built-in routes and user routes.
 
-use chassis::testing::Running;
+use chassis::testing::{Options, Running, start_with};
 use gateway::Config;
 use reqwest::Response;
 
-use crate::support::{Backend, gateway_with, http};
+use crate::support::{Backend, config, gateway_with, http};
 
 const CHECKED: &str = "sec-quartet-checked";
 const BROWSER: (&str, &str) = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64) Gecko/20100101");
@@ -43,11 +43,10 @@ async fn other_origin_and_rebound_host_reach_neither_api_nor_service() {
 #[tokio::test]
 async fn built_in_route_reports_gateway_checks_to_service() {
     let backend = Backend::always("ok").await;
-    let gateway = gateway_with(&[&backend], |config| {
-        config.base.browser.hosts = vec!["gateway.example".to_owned()];
-        config.base.browser.origins = vec![APP_ORIGIN.1.to_owned()];
-    })
-    .await;
+    let mut options = Options::of::<Config>();
+    options.extensions.browser.hosts = vec!["gateway.example".to_owned()];
+    options.extensions.browser.origins = vec![APP_ORIGIN.1.to_owned()];
+    let gateway = start_with(config(&[&backend]), options, gateway::start).await.unwrap();
     let response =
         get(&gateway, "/broker/v1/queues", &[BROWSER, ("host", "gateway.example")]).await;
     assert_eq!(response.headers()["content-security-policy"], "sandbox; default-src 'none'");

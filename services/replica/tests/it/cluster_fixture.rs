@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use chassis::clock::Clock;
-use chassis::testing::Running;
+use chassis::testing::{Options, Running};
 use replica::{Config, Member, Role};
 use serde_json::Value;
 use tempfile::TempDir;
@@ -143,9 +143,26 @@ impl Cluster {
         node: usize,
         change: impl FnOnce(&mut Config),
     ) -> Result<(), chassis::StartError> {
-        let (mut config, clock) = (self.config(node), self.clocks[node].clone());
+        let mut config = self.config(node);
         change(&mut config);
-        let running = chassis::testing::try_start(config, clock, replica::start).await?;
+        self.start_node(node, config, Options::of::<Config>()).await
+    }
+
+    /// Starts a node with `force_new_cluster`.
+    pub(crate) async fn run_forced(&mut self, node: usize) -> Result<(), chassis::StartError> {
+        let mut options = Options::of::<Config>();
+        options.extensions.force_new_cluster = true;
+        self.start_node(node, self.config(node), options).await
+    }
+
+    async fn start_node(
+        &mut self,
+        node: usize,
+        config: Config,
+        mut options: Options,
+    ) -> Result<(), chassis::StartError> {
+        options.clock = self.clocks[node].clone();
+        let running = chassis::testing::start_with(config, options, replica::start).await?;
         self.public[node].point_to(Some(&running.url));
         self.peer[node].point_to(Some(&running.peer_url));
         for (_, relay) in self.dedicated_links.iter().filter(|((_, to), _)| *to == node) {

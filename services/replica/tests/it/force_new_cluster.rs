@@ -1,6 +1,5 @@
 //! `--force-new-cluster`.
 
-use replica::Config;
 use reqwest::StatusCode;
 use testkit::eventually;
 
@@ -8,17 +7,13 @@ use crate::cluster_fixture::Cluster;
 use crate::sessions::elected;
 use crate::support::{http, send};
 
-fn force(config: &mut Config) {
-    config.force_new_cluster = true;
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn force_with_available_majority_is_rejected() {
     let mut cluster = Cluster::start(3, |_| ()).await;
     assert_eq!(cluster.put(0, "a?ack=all", "1").await.status, StatusCode::OK);
     cluster.converged().await;
     cluster.kill(1).await;
-    let error = cluster.run_with(1, force).await.unwrap_err().to_string();
+    let error = cluster.run_forced(1).await.unwrap_err().to_string();
     assert!(error.contains("a majority of the group is still available"), "{error}");
     cluster.run(1).await;
     cluster.converged().await;
@@ -41,7 +36,7 @@ async fn forced_survivor_serves_fences_old_members_and_grows() {
     cluster.kill(old).await;
     cluster.kill(other).await;
 
-    cluster.run_with(survivor, force).await.unwrap();
+    cluster.run_forced(survivor).await.unwrap();
     let new_id = cluster.status(survivor).await["cluster_id"].clone();
     assert!(new_id.is_string() && new_id != old_id);
     assert_eq!(cluster.put(survivor, "lost", "2").await.status, StatusCode::OK);
@@ -55,9 +50,9 @@ async fn forced_survivor_serves_fences_old_members_and_grows() {
     assert_eq!(put.status, StatusCode::PRECONDITION_FAILED);
 
     cluster.kill(survivor).await;
-    cluster.run_with(survivor, force).await.unwrap();
+    cluster.run_forced(survivor).await.unwrap();
     assert_eq!(cluster.status(survivor).await["cluster_id"], new_id, "the flag takes effect once");
-    let error = cluster.run_with(other, force).await.unwrap_err().to_string();
+    let error = cluster.run_forced(other).await.unwrap_err().to_string();
     assert!(error.contains("this node is fenced"), "{error}");
 
     cluster.run(old).await;

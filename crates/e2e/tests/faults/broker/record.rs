@@ -111,7 +111,7 @@ impl Record {
         let mut all = BTreeSet::new();
         for body in stored.iter().flatten() {
             match self.topic.sent.get(body) {
-                None => return Err(format!("{body} is kept, and nobody published it")),
+                None => return Err(format!("{body} is stored but was never published")),
                 Some(WriteOutcome::Rejected) => {
                     return Err(format!("{body} was denied, and is kept"));
                 }
@@ -190,7 +190,7 @@ mod tests {
         assert!(anomaly(&record, &["p#1", "p#0"]).unwrap().contains("was to come"));
         assert!(anomaly(&record, &["p#0", "p#0"]).unwrap().contains("kept twice"));
         assert!(anomaly(&record, &["p#0", "x"]).unwrap().contains("was denied"));
-        assert!(anomaly(&record, &["p#0", "y"]).unwrap().contains("nobody published"));
+        assert!(anomaly(&record, &["p#0", "y"]).unwrap().contains("never published"));
         let mut moved = published(&[("a", WriteOutcome::Done)]);
         moved.offsets.insert((0, 1), "a".to_owned());
         assert!(anomaly(&moved, &["a"]).unwrap().contains("0:1 was a"));

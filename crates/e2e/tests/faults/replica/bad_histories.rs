@@ -27,7 +27,7 @@ const ANOMALIES: [(&str, Injector, &str); 13] = [
     (
         "failed register write that was applied",
         |record, _| applied_failed_write(record),
-        "refused and carried",
+        "failed write was applied",
     ),
     ("diverged node histories", |record, _| other_history(record), "members 1 and"),
     ("lost quorum write", lost_quorum_write, "acknowledged and lost"),
@@ -38,7 +38,7 @@ const ANOMALIES: [(&str, Injector, &str); 13] = [
     ),
     ("failed write that was applied", applied_rejected_write, "refused and there"),
     ("write at a different position than reported", wrong_position, "not where it was said"),
-    ("read of an unwritten value", phantom, "nobody wrote that"),
+    ("read of an unwritten value", phantom, "value was never written"),
     ("non-monotonic session read", non_monotonic_read, "a session that knew"),
     ("session that misses its own write", missed_own_write, "a session that knew"),
     ("bounded read beyond its bound", stale_bounded_read, "not seen by"),

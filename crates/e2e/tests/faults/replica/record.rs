@@ -187,7 +187,7 @@ impl ClientHistory {
                 write.outcome != WriteOutcome::Rejected && write.at.is_none_or(|at| at == *version)
             });
             if !is_written {
-                return Err(format!("nobody wrote that: {read:?}"));
+                return Err(format!("value was never written: {read:?}"));
             }
         }
         Ok(())
@@ -368,7 +368,7 @@ mod tests {
         history.observed.push(read("a", 1, 0, Consistency::Eventual));
         assert!(history.check(&events).is_ok());
         history.observed.push(read("b", 1, 0, Consistency::Eventual));
-        assert!(anomaly(&history, &events).contains("nobody wrote that"));
+        assert!(anomaly(&history, &events).contains("value was never written"));
     }
 
     #[test]

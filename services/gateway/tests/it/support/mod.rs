@@ -25,6 +25,13 @@ pub(crate) async fn gateway_with(
     backends: &[&Backend],
     change: impl FnOnce(&mut Config),
 ) -> Running<Config> {
+    let mut config = config(backends);
+    change(&mut config);
+    chassis::testing::start(config, gateway::start).await
+}
+
+/// Returns the settings of a gateway whose `broker` upstream consists of `backends`.
+pub(crate) fn config(backends: &[&Backend]) -> Config {
     let endpoints = backends.iter().map(|backend| backend.url.clone()).collect();
     let mut config = Config {
         upstreams: BTreeMap::from([(
@@ -36,8 +43,7 @@ pub(crate) async fn gateway_with(
     // Retries must not depend on how many tests share a second.
     config.retry_budget.floor_per_second = 1000;
     config.base.data_dir = PathBuf::new();
-    change(&mut config);
-    chassis::testing::start(config, gateway::start).await
+    config
 }
 
 /// Returns an HTTP client that does not follow redirects, retry or decompress.
