@@ -52,7 +52,7 @@ impl Broker {
         let correlation = config.base.telemetry.messaging.correlation;
         let node = Arc::new(Node {
             name: context.node.as_str().into(),
-            groups: member.groups.clone(),
+            groups: member.local.groups.clone(),
             entry_cache: EntryCache::default(),
             catalog: member.catalog.clone(),
             directory: watch::Sender::new(Arc::default()),
@@ -78,7 +78,7 @@ impl Broker {
             webhooks: Arc::new(Webhooks::new(&router, catalog.clone(), webhook_caller, config)),
             cluster: ClusterAdmin::new(
                 &router,
-                member.data_dir.clone(),
+                member.local.data_dir.clone(),
                 config.cluster.move_mib_per_second,
             ),
             backups: Backups::new(&router),

@@ -74,7 +74,7 @@ mod webhooks;
 
 use std::process::ExitCode;
 
-use chassis::Given;
+use chassis::ProcessArgs;
 
 pub use config::{Cluster, Config, Limits};
 pub use raft_node::InitialState;
@@ -83,9 +83,9 @@ pub use start::start;
 /// Runs `quartet-broker`. It is in the library so that the start future is compiled only once.
 #[must_use]
 pub fn run() -> ExitCode {
-    let given = Given::to_process();
+    let given = ProcessArgs::current();
     if given.arguments.get(1).is_some_and(|first| first == "restore") {
         return backup::restore::run(given.arguments);
     }
-    chassis::run_given(given, start)
+    chassis::run_with_args(given, start)
 }

@@ -125,24 +125,24 @@ impl Handles {
 
 impl Destination {
     /// Counts stored messages.
-    pub(crate) fn sent(&self, count: u64, took: Duration) {
+    pub(crate) fn sent(&self, count: u64, elapsed: Duration) {
         let Handles { families, caches, .. } = &*self.0;
         self.0.counter(&caches.sent, &families.sent).add(count);
-        self.0.duration(&caches.publish, "publish").observe(took.as_secs_f64());
+        self.0.duration(&caches.publish, "publish").observe(elapsed.as_secs_f64());
     }
 
     /// Counts messages that were delivered to a consumer.
-    pub(crate) fn consumed(&self, count: u64, took: Duration) {
+    pub(crate) fn consumed(&self, count: u64, elapsed: Duration) {
         let Handles { families, caches, .. } = &*self.0;
         self.0.counter(&caches.consumed, &families.consumed).add(count);
-        self.0.duration(&caches.receive, "receive").observe(took.as_secs_f64());
+        self.0.duration(&caches.receive, "receive").observe(elapsed.as_secs_f64());
     }
 
     /// Counts acknowledged messages.
-    pub(crate) fn settled(&self, count: u64, took: Duration) {
+    pub(crate) fn settled(&self, count: u64, elapsed: Duration) {
         let Handles { families, caches, .. } = &*self.0;
         self.0.counter(&caches.settled, &families.settled).add(count);
-        self.0.duration(&caches.ack, "ack").observe(took.as_secs_f64());
+        self.0.duration(&caches.ack, "ack").observe(elapsed.as_secs_f64());
     }
 
     /// Counts messages that were moved to the dead-letter queue.
@@ -152,10 +152,10 @@ impl Destination {
     }
 
     /// Counts a webhook request.
-    pub(crate) fn pushed(&self, outcome: &str, took: Duration) {
+    pub(crate) fn pushed(&self, outcome: &str, elapsed: Duration) {
         let Handles { families, name, subscription, owner, .. } = &*self.0;
         owner.series(&families.pushed, &[name, subscription, outcome]).inc();
-        owner.series(&families.push_duration, &[name, subscription]).observe(took.as_secs_f64());
+        owner.series(&families.push_duration, &[name, subscription]).observe(elapsed.as_secs_f64());
     }
 
     /// Removes the series unless `successor`, the destination that now has this name, shares them.

@@ -9,15 +9,16 @@ use bytes::Bytes;
 use chassis::clock::Clock;
 use chassis::clock_file::Skew;
 use consensus::NodeId;
+use messaging::catalog::{Catalog, CatalogCommand, Changed};
 use messaging::frame::{self, Records};
-use raft_node::{Group, Groups};
+use raft_node::{Group, Groups, QueryError};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::directory::Directory;
 use crate::encoding::timestamp::rfc3339;
-use crate::error::{LogError, NotFound};
+use crate::error::{AdminError, LogError, NotFound};
 use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::CatalogMachine;
 use crate::time::Time;
@@ -76,9 +77,19 @@ impl Node {
                 let reason = self.behind.borrow().clone();
                 let reason = reason
                     .unwrap_or_else(|| "this broker has not caught up with the catalog".to_owned());
-                Err(LogError::NotYet { reason })
+                Err(LogError::NotReady { reason })
             }
         }
+    }
+
+    /// Returns the catalog as this node has applied it, without a read barrier.
+    pub(crate) async fn local_catalog(&self) -> Result<Catalog, QueryError> {
+        self.catalog.local(|machine| machine.state.clone()).await
+    }
+
+    /// Commits a cluster management command to the catalog, even if the disk is full.
+    pub(crate) async fn manage(&self, command: &CatalogCommand) -> Result<Changed, AdminError> {
+        Ok(self.catalog.propose_freeing(self.payload(command)).await?.reply?)
     }
 
     /// Returns the cluster time in milliseconds.

@@ -23,7 +23,7 @@ use messaging::ack::AckId;
 use messaging::config::QueueConfig;
 use messaging::dispatch::{NotLeading, Verdict};
 use messaging::ids::{MessageId, Name, stable_hash};
-use messaging::queue::{QueueCommand, QueueReply, Stored, Why};
+use messaging::queue::{QueueCommand, QueueReply, QueuedMessage, SettleReason};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -31,34 +31,35 @@ use crate::catalog::CatalogAdmin;
 use crate::delivery::long_poll::{self, WaitLimit};
 use crate::delivery::settle::{SettleAction, SettleOutcome};
 use crate::directory::QueueHandle;
-use crate::encoding::message::NewJob;
+use crate::encoding::message::{NewJob, NewMessage};
 use crate::error::{AdminError, LogError, MessageError};
 use crate::node::Node;
 use crate::queues::Queues;
 use crate::queues::peek::StoredMessage;
 use crate::queues::send::Batch;
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, Router, RunsOn, propose_leading};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, Router, RunsOn};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
 use crate::trace::{self, Destination};
 
-/// `/QUEUE/CALLER/ID`: the same id of another caller, or in another queue, is another question.
+/// Returns the stored correlation id, `/QUEUE/CALLER/ID`. It scopes `id` to the caller and the
+/// queue.
 pub(crate) fn correlation(queue: &Name, caller: &Caller, id: &str) -> String {
-    // Tokens may be called anything, and whoever answers need not know what.
-    let who = caller.name().map_or_else(String::new, |name| {
+    // The token name is hashed: it can contain any character, and the consumer need not learn it.
+    let caller_hash = caller.name().map_or_else(String::new, |name| {
         let digest = Sha256::digest(name);
         digest[..8].iter().map(|byte| format!("{byte:02x}")).collect()
     });
-    format!("/{queue}/{who}/{id}")
+    format!("/{queue}/{caller_hash}/{id}")
 }
 
-/// The queue that was asked, if a [`correlation`] says it: others send questions of their own.
-fn asked_queue(correlation_id: &str) -> Option<&str> {
+/// Returns the queue that a [`correlation`] names. Clients may also use ids of their own format.
+fn request_queue(correlation_id: &str) -> Option<&str> {
     correlation_id.strip_prefix('/')?.split_once('/').map(|(queue, _)| queue)
 }
 
-/// What an answer answers.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// The `reply-to` and `correlation-id` attributes of a request.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ReplyAddress {
     pub(crate) reply_to: Option<String>,
     pub(crate) correlation_id: Option<String>,
@@ -99,8 +100,8 @@ impl RequestReply {
         idempotency_key: Option<String>,
         wait_limit: WaitLimit,
         retention: ReplyRetention,
-    ) -> Result<Option<StoredMessage>, RequestError> {
-        self.node.directory().queue(queue).map_err(MessageError::from)?;
+    ) -> Result<Option<StoredMessage>, Problem> {
+        self.node.directory().queue(queue)?;
         let replies = self.reply_queue().await?;
         let id = job.correlation_id.take().unwrap_or_default();
         if retention == ReplyRetention::Keep {
@@ -115,19 +116,19 @@ impl RequestReply {
         Ok(self.await_reply(&replies, &id, wait_limit, retention).await?)
     }
 
-    /// The answer to what [`Self::request`] has asked under this correlation, and keeps.
+    /// Returns the retained reply to an earlier [`Self::request`].
     pub(crate) async fn fetch_reply(
         &self,
         queue: &Name,
         correlation_id: &str,
         wait_limit: WaitLimit,
-    ) -> Result<Option<StoredMessage>, RequestError> {
-        self.node.directory().queue(queue).map_err(MessageError::from)?;
+    ) -> Result<Option<StoredMessage>, Problem> {
+        self.node.directory().queue(queue)?;
         let replies = self.reply_queue().await?;
         Ok(self.await_reply(&replies, correlation_id, wait_limit, ReplyRetention::Keep).await?)
     }
 
-    /// The answer of this correlation in a queue, or none while patience lasts.
+    /// Waits for the message with this correlation id. Returns `None` if the wait limit passes.
     pub(crate) async fn await_reply(
         &self,
         queue: &Name,
@@ -136,16 +137,16 @@ impl RequestReply {
         retention: ReplyRetention,
     ) -> Result<Option<StoredMessage>, MessageError> {
         let queue = self.node.directory().queue(queue)?;
-        let is_kept = retention == ReplyRetention::Keep;
-        let ask = |wait_ms| {
+        let retain = retention == ReplyRetention::Keep;
+        let poll = |wait_ms| {
             let correlation_id = correlation_id.to_owned();
-            let answer = self.router.run(&queue, AwaitReply { correlation_id, is_kept, wait_ms });
-            async { Ok(answer.await?.into_iter().collect()) }
+            let request = self.router.run(&queue, AwaitReply { correlation_id, retain, wait_ms });
+            async { Ok(request.await?.into_iter().collect()) }
         };
         let from = Destination::named(&queue.name);
         let mut span = trace::receive(from);
         let replies: Result<Vec<StoredMessage>, _> = span
-            .instrument(long_poll::poll_remote(&self.node, &queue.route.gone, wait_limit, ask))
+            .instrument(long_poll::poll_remote(&self.node, &queue.route.gone, wait_limit, poll))
             .await;
         if let Ok(replies) = &replies {
             let envelopes = replies.iter().map(|reply| &reply.record.envelope);
@@ -159,36 +160,37 @@ impl RequestReply {
         Ok(replies?.pop())
     }
 
-    /// Answers the message of this delivery and settles it. `None`: it asks for no answer.
+    /// Stores the reply to a delivered request, then acknowledges the request. Returns `None` if
+    /// the message has no reply address.
     pub(crate) async fn reply(
         &self,
         queue: &Name,
         id: AckId,
-        message: crate::encoding::message::NewMessage,
+        message: NewMessage,
         caller: &Caller,
     ) -> Result<Option<(SettleOutcome, ReplyAddress)>, Problem> {
         let handle = self.node.directory().queue(queue)?;
-        let nothing = ReplyAddress { reply_to: None, correlation_id: None };
+
         if id.group != handle.route.id.0 || id.subscription != 0 {
-            return Ok(Some((SettleOutcome::Unknown, nothing)));
+            return Ok(Some((SettleOutcome::Unknown, ReplyAddress::default())));
         }
-        let asked = match self.router.run(&handle, ReplyAddressQuery { id }).await? {
-            (SettleOutcome::Ok, asked) => asked,
-            (outcome, asked) => return Ok(Some((outcome, asked))),
+        let address = match self.router.run(&handle, ReplyAddressQuery { id }).await? {
+            (SettleOutcome::Ok, address) => address,
+            (outcome, address) => return Ok(Some((outcome, address))),
         };
-        let to = asked.reply_to.as_ref().and_then(|name| name.parse::<Name>().ok());
-        let (Some(to), Some(correlation_id)) = (to, asked.correlation_id.clone()) else {
+        let to = address.reply_to.as_ref().and_then(|name| name.parse::<Name>().ok());
+        let (Some(to), Some(correlation_id)) = (to, address.correlation_id.clone()) else {
             return Ok(None);
         };
-        // Whoever asked has chosen both, perhaps to reach what is not his.
+        // The requester chose both values, possibly to reach a queue that it may not access.
         if to.as_str() != REPLY_QUEUE {
             crate::queues::access::may_use(caller, Role::Write, &to)?;
-        } else if let Some(asked) = asked_queue(&correlation_id) {
-            caller.may(Role::Consume, asked)?;
+        } else if let Some(source) = request_queue(&correlation_id) {
+            caller.may(Role::Consume, source)?;
         }
         let job = NewJob {
             message,
-            // Answered twice, it is stored once.
+            // A redelivered request can be replied to twice.
             dedup_id: Some(format!("reply:{correlation_id}")),
             correlation_id: Some(correlation_id),
             ttl_ms: Some(REPLY_SECONDS * 1_000),
@@ -196,10 +198,10 @@ impl RequestReply {
         };
         self.queues.send(&to, Batch { jobs: vec![job], ..Batch::default() }).await?;
         let outcomes = self.queues.settle_jobs(queue, &[Some(id)], SettleAction::Ack).await?;
-        Ok(outcomes.first().map(|outcome| (*outcome, asked)))
+        Ok(outcomes.first().map(|outcome| (*outcome, address)))
     }
 
-    /// The queue of answers, made if need be.
+    /// Returns the name of the shared reply queue, and creates the queue if necessary.
     async fn reply_queue(&self) -> Result<Name, AdminError> {
         let name: Name = REPLY_QUEUE.parse().expect("REPLY_QUEUE is a valid name");
         if self.node.directory().queue(&name).is_err() {
@@ -211,22 +213,11 @@ impl RequestReply {
     }
 }
 
-/// Why a request was not made.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum RequestError {
-    /// There is no queue for the answer.
-    #[error(transparent)]
-    Queue(#[from] AdminError),
-    /// It did not reach its queue, or its answer cannot be read.
-    #[error(transparent)]
-    Message(#[from] MessageError),
-}
-
-/// The message of a correlation, by the leader.
+/// Long-polls a queue's leader for the message with a correlation id.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct AwaitReply {
     correlation_id: String,
-    is_kept: bool,
+    retain: bool,
     wait_ms: u64,
 }
 
@@ -236,14 +227,13 @@ impl Op for AwaitReply {
     type On = QueueHandle;
     type Reply = Option<StoredMessage>;
 
-    async fn run(self, at: OpContext<QueueHandle>) -> Result<Option<StoredMessage>, MessageError> {
-        let until = at.node().clock.now() + Duration::from_millis(self.wait_ms);
-        let found = find(&at, &self.correlation_id, until).await?;
-        if let Some(found) = found.as_ref().filter(|_| !self.is_kept) {
-            // Who asked has it, or asks in vain: nobody else can.
-            let (why, items) = (Why::Acked, vec![(found.id.0, found.deliveries)]);
-            let payload = at.node().payload(&QueueCommand::Settle { why, items });
-            match propose_leading(&at.group, at.term()?, payload, OnFullDisk::Allow).await {
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Option<StoredMessage>, MessageError> {
+        let until = ctx.node().clock.now() + Duration::from_millis(self.wait_ms);
+        let found = find(&ctx, &self.correlation_id, until).await?;
+        if let Some(found) = found.as_ref().filter(|_| !self.retain) {
+            // Only this caller can fetch the reply, so it is deleted now.
+            let (why, items) = (SettleReason::Acked, vec![(found.id.0, found.deliveries)]);
+            match ctx.propose(&QueueCommand::Settle { why, items }, OnFullDisk::Allow).await {
                 Ok(QueueReply::Settled(_)) => (),
                 outcome => {
                     tracing::debug!(?outcome, "cannot delete a reply; it remains until it expires")
@@ -258,29 +248,31 @@ impl Op for AwaitReply {
     }
 }
 
-/// Looks at least once, and waits for it until then.
+/// Polls for the reply at least once, and waits for it until `until`.
 async fn find(
-    at: &OpContext<QueueHandle>,
+    ctx: &OpContext<QueueHandle>,
     correlation_id: &str,
     until: Instant,
 ) -> Result<Option<StoredMessage>, MessageError> {
     let hash = stable_hash(correlation_id.as_bytes());
     loop {
-        let look = move |machine: &mut QueueMachine| {
-            let found = machine.0.by_correlation(hash).and_then(|id| {
-                let deliveries = machine.0.deliveries(id);
-                machine.0.get(id).map(|stored| (id, deliveries, stored))
+        let query = move |machine: &mut QueueMachine| {
+            let found = machine.state.by_correlation(hash).and_then(|id| {
+                let deliveries = machine.state.deliveries(id);
+                machine.state.get(id).map(|stored| (id, deliveries, stored))
             });
-            found.ok_or_else(|| machine.1.wait(hash))
+            found.ok_or_else(|| machine.reply_waiters.wait(hash))
         };
-        match at.group.local(look).await? {
-            // Nothing, if another text with this hash is in its place.
+        match ctx.group.local(query).await? {
+            // Yields `None` if the message only has a colliding hash.
             Ok((id, deliveries, stored)) => {
-                return read(at, id, deliveries, stored, correlation_id).await;
+                return read(ctx, id, deliveries, stored, correlation_id).await;
             }
-            Err(told) => {
-                let left = until.saturating_duration_since(at.node().clock.now());
-                match chassis::long_poll::wait(told, left, None, &at.node().draining).await {
+            Err(notified) => {
+                let remaining = until.saturating_duration_since(ctx.node().clock.now());
+                match chassis::long_poll::wait(notified, remaining, None, &ctx.node().draining)
+                    .await
+                {
                     Some(Ok(())) => (),
                     Some(Err(_)) => return Err(LogError::NoLeader { hint: None }.into()),
                     None => return Ok(None),
@@ -291,24 +283,24 @@ async fn find(
 }
 
 async fn read(
-    at: &OpContext<QueueHandle>,
+    ctx: &OpContext<QueueHandle>,
     id: MessageId,
     deliveries: u32,
-    stored: Stored,
+    stored: QueuedMessage,
     correlation_id: &str,
 ) -> Result<Option<StoredMessage>, MessageError> {
-    let mut records = log::read_queued(&at.group, &[&stored], &at.node().entry_cache).await?;
-    at.confirm().await?;
+    let mut records = log::read_queued(&ctx.group, &[&stored], &ctx.node().entry_cache).await?;
+    ctx.confirm().await?;
     let record = records.pop().ok_or(LogError::Unreadable { source: None })?;
-    let is_it = attribute(&record.envelope.attributes, CORRELATION_ID) == Some(correlation_id);
-    Ok(is_it.then_some(StoredMessage { id, deliveries, stored, record }))
+    let is_match = attribute(&record.envelope.attributes, CORRELATION_ID) == Some(correlation_id);
+    Ok(is_match.then_some(StoredMessage { id, deliveries, stored, record }))
 }
 
 fn attribute<'a>(attributes: &'a [(String, String)], name: &str) -> Option<&'a str> {
     attributes.iter().find(|(key, _)| key == name).map(|(_, value)| &**value)
 }
 
-/// What the message of a delivery asks, by the leader, if it is still its consumer's.
+/// Reads the reply address of a delivery on the leader, if its lease is still valid.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ReplyAddressQuery {
     id: AckId,
@@ -323,28 +315,28 @@ impl Op for ReplyAddressQuery {
 
     async fn run(
         self,
-        at: OpContext<QueueHandle>,
+        ctx: OpContext<QueueHandle>,
     ) -> Result<(SettleOutcome, ReplyAddress), MessageError> {
-        let (id, now) = (self.id, at.node().now_ms());
-        let look = move |machine: &mut QueueMachine| {
-            machine.0.advance(now);
+        let (id, now) = (self.id, ctx.node().now_ms());
+        let query = move |machine: &mut QueueMachine| {
+            machine.state.advance(now);
             let message = MessageId(id.message);
-            let verdict = machine.0.verdict(message, id.delivery, id.epoch)?;
-            Ok::<_, NotLeading>((verdict, machine.0.get(message)))
+            let verdict = machine.state.verdict(message, id.delivery, id.epoch)?;
+            Ok::<_, NotLeading>((verdict, machine.state.get(message)))
         };
-        let (verdict, stored) = at.group.local(look).await??;
-        let nothing = ReplyAddress { reply_to: None, correlation_id: None };
+        let (verdict, stored) = ctx.group.local(query).await??;
+
         let stored = match (verdict, stored) {
             (Verdict::Held, Some(stored)) => stored,
-            (Verdict::Late, _) => return Ok((SettleOutcome::Late, nothing)),
-            _ => return Ok((SettleOutcome::Unknown, nothing)),
+            (Verdict::Late, _) => return Ok((SettleOutcome::Late, ReplyAddress::default())),
+            _ => return Ok((SettleOutcome::Unknown, ReplyAddress::default())),
         };
-        let mut records = log::read_queued(&at.group, &[&stored], &at.node().entry_cache).await?;
+        let mut records = log::read_queued(&ctx.group, &[&stored], &ctx.node().entry_cache).await?;
         let record = records.pop().ok_or(LogError::Unreadable { source: None })?;
         let named = |name| attribute(&record.envelope.attributes, name).map(str::to_owned);
-        let asked =
+        let address =
             ReplyAddress { reply_to: named(REPLY_TO), correlation_id: named(CORRELATION_ID) };
-        Ok((SettleOutcome::Ok, asked))
+        Ok((SettleOutcome::Ok, address))
     }
 }
 
@@ -353,10 +345,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_correlation_names_the_queue_that_was_asked() {
+    fn correlation_id_names_request_queue() {
         let of = |queue: &str, id| correlation(&queue.parse().unwrap(), &Caller::default(), id);
         assert_eq!(of("jobs", "k/2"), "/jobs//k/2");
-        assert_eq!(asked_queue(&of("jobs", "/a/b")), Some("jobs"));
-        assert_eq!(asked_queue("a/b"), None);
+        assert_eq!(request_queue(&of("jobs", "/a/b")), Some("jobs"));
+        assert_eq!(request_queue("a/b"), None);
     }
 }

@@ -6,8 +6,8 @@ use std::sync::{Arc, OnceLock};
 use chassis::auth::Rule;
 use chassis::config::Auth;
 use chassis::{Base, Context, Service, ServiceConfig, StartError, browser};
-use messaging::catalog::{self, Announced};
-use raft_node::MemberInfo;
+use messaging::catalog::{self, BrokerRegistration};
+use raft_node::{ClusterIdSource, MemberInfo};
 
 use crate::broker::Broker;
 use crate::cluster::{self, Member, Planner, Reconciler, ReplicaMover};
@@ -63,35 +63,35 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
 
 pub(crate) async fn open(context: Context<Config>) -> Result<(Arc<Broker>, Service), StartError> {
     // This comes first, because requests are rejected in these formats during startup.
-    handlers::faces(&context.faces);
-    context.bounds.set(handlers::BOUNDS);
+    handlers::register_error_formats(&context.faces);
+    context.bounds.set(handlers::LIMIT_OVERRIDES);
     let webhook_caller = webhooks::caller(&context.config)?;
     // The peer listener opens early, because the catalog's members must talk to each other to start.
     let peer_ops = Arc::new(OnceLock::new());
     let peer_routes = |raft| handlers::peers::router(peer_ops.clone(), raft);
     let mut member = Member::open(&context, peer_routes).await?;
-    chassis::log::observe(member.groups.wal(), &context.metrics, &context.health);
-    let failed = member.groups.failed();
-    let misplaced = member.monitor_data_dir(&context).await;
+    chassis::wal_metrics::observe(member.local.groups.wal(), &context.metrics, &context.health);
+    let failed = member.local.groups.failed();
+    let data_dir_error = member.local.monitor_data_dir(ClusterIdSource::Members).await;
 
-    let announced = announced(&context, member.entrance.own());
+    let registration = registration(&context, member.local.startup.own());
     let broker =
-        Arc::new(Broker::new(&context, &member, announced.client_url.clone(), webhook_caller));
+        Arc::new(Broker::new(&context, &member, registration.client_url.clone(), webhook_caller));
     let Broker { node, router, .. } = &*broker;
-    let mut reconcile = Reconciler::new(
+    let mut reconciler = Reconciler::new(
         router,
-        announced,
+        registration,
         Metrics::new(&context.metrics),
         broker.limits.max_waiters,
         broker.webhooks.clone(),
         broker.backups.sessions.clone(),
     );
     if let Some(recovery) = member.recovery.take() {
-        cluster::recover_groups(router, &mut reconcile, recovery).await?;
+        cluster::recover_groups(router, &mut reconciler, recovery).await?;
     }
     if member.is_alone {
         // A standalone broker serves all its groups from the first request on.
-        match reconcile.follow().await {
+        match reconciler.reconcile().await {
             Ok(()) => node.directory().caught_up.set(),
             Err(error) => {
                 tracing::error!(%error, "cannot apply the catalog");
@@ -102,42 +102,42 @@ pub(crate) async fn open(context: Context<Config>) -> Result<(Arc<Broker>, Servi
         member.catch_up(node);
     }
 
-    context.tasks.spawn(reconcile.run());
+    context.tasks.spawn(reconciler.run());
     context.tasks.spawn(Planner::new(router, &context.config.cluster).run());
     context.tasks.spawn(ReplicaMover::new(router).run());
-    context.tasks.spawn(peer_probe::listen(router.clone()));
+    context.tasks.spawn(peer_probe::run(router.clone()));
     peer_ops.get_or_init(|| broker.peer_ops());
-    let (ended, removed) = (member.catalog.ended(), member.keep(&context));
-    let fenced = member.entrance.fenced(&member.groups);
-    context.tasks.spawn(member.leave(node.clone()));
+    let (catalog_failed, removed) = (member.catalog.ended(), member.maintain(&context));
+    let fenced = member.local.startup.fenced(&member.local.groups);
+    context.tasks.spawn(member.shut_down(node.clone()));
     cluster::watch_leader(router.clone(), &context.health);
     probe_replicas(&context, node.clone());
     register_notices(&context, router);
     backlog::register(&context.metrics, node);
-    let (public, front) = handlers::public(broker.clone());
+    let (public, fast_path) = handlers::public(broker.clone());
     let service = Service {
         peer: None,
-        front: Some(front),
+        front: Some(fast_path),
         public,
         openapi: handlers::openapi(),
         failed: Box::pin(async move {
             tokio::select! {
                 failure = failed => failure.to_string(),
-                failure = ended => {
+                failure = catalog_failed => {
                     format!("the catalog failed: {failure}; restart this broker to rebuild its \
                         corrupt data from the other brokers, if there are any")
                 }
                 fenced = fenced => fenced.to_string(),
                 Ok(removed) = removed => removed.to_string(),
-                Ok(error) = misplaced => error.to_string(),
+                Ok(error) = data_dir_error => error.to_string(),
             }
         }),
     };
     Ok((broker, service))
 }
 
-fn announced(context: &Context<Config>, info: &MemberInfo) -> Announced {
-    Announced {
+fn registration(context: &Context<Config>, info: &MemberInfo) -> BrokerRegistration {
+    BrokerRegistration {
         name: info.name.clone(),
         client_url: info.client_urls.first().cloned().unwrap_or_default(),
         peer_url: info.peer_url.clone(),
@@ -149,8 +149,8 @@ fn announced(context: &Context<Config>, info: &MemberInfo) -> Announced {
 /// Reports the replicas that are not served, and a lagging directory, in `/readyz`.
 fn probe_replicas(context: &Context<Config>, node: Arc<Node>) {
     context.health.probe("logs", move || {
-        let unserved = node.directory().unserved().next();
-        unserved.or_else(|| node.behind.borrow().clone()).map_or(Ok(()), Err)
+        let fault = node.directory().fault().next();
+        fault.or_else(|| node.behind.borrow().clone()).map_or(Ok(()), Err)
     });
 }
 

@@ -16,9 +16,9 @@ use chassis::clock::{Clock, Uptime};
 use chassis::clock_file::Skew;
 
 /// Clocks that differ by no more than this agree; it covers the latency of the comparison.
-pub(crate) const MAX_APART: Duration = Duration::from_secs(1);
+pub(crate) const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
 /// Time for which a broker without a clock file defers to the others.
-const NEW_FOR_MS: i64 = 30_000;
+const NEW_BROKER_MS: i64 = 30_000;
 
 /// A broker's clocks. Each is given as its value at the start of this process, which does not
 /// change while the clock runs normally.
@@ -82,7 +82,7 @@ impl Time {
 
     /// See [`Clocks::is_new`].
     pub(crate) fn is_new(&self) -> bool {
-        !self.0.is_resumed && self.elapsed_ms() < NEW_FOR_MS
+        !self.0.is_resumed && self.elapsed_ms() < NEW_BROKER_MS
     }
 
     /// The value at the start of this process of a clock that shows `unix_ms` now.
@@ -94,17 +94,17 @@ impl Time {
     pub(crate) fn synchronize(&self, others: &[Clocks]) {
         let own_wall = self.start_of(self.wall_ms());
         let walls: Vec<i64> = others.iter().map(|other| other.wall).collect();
-        let wall = agreed(own_wall, &walls);
-        let known = self.skew();
+        let wall = majority_wall_clock(own_wall, &walls);
+        let previous_skew = self.skew();
         let mut own = self.0.start_ms.load(Relaxed);
-        if known.updated(own - wall) != known {
+        if previous_skew.updated(own - wall) != previous_skew {
             own += self.take_suspended_ms();
         }
         let own = Clocks { wall, cluster: Some(own), is_new: self.is_new() };
-        let skew = known.updated(cluster_time(own, others) - wall);
+        let skew = previous_skew.updated(cluster_time(own, others) - wall);
         self.0.start_ms.store(wall + skew.ms(), Relaxed);
         self.0.skew_ms.store(skew.ms(), Relaxed);
-        if skew != known {
+        if skew != previous_skew {
             tracing::warn!(
                 skew_ms = skew.ms(),
                 "offset between cluster time and the wall clock changed"
@@ -148,11 +148,11 @@ impl Time {
 }
 
 fn is_near(one: i64, other: i64) -> bool {
-    u128::from(one.abs_diff(other)) <= MAX_APART.as_millis()
+    u128::from(one.abs_diff(other)) <= MAX_CLOCK_DIFFERENCE.as_millis()
 }
 
 /// The own wall clock, unless it is outside the median of all. Of two clocks, neither wins.
-fn agreed(own: i64, others: &[i64]) -> i64 {
+fn majority_wall_clock(own: i64, others: &[i64]) -> i64 {
     let mut all = others.to_vec();
     all.push(own);
     all.sort_unstable();
@@ -195,7 +195,7 @@ mod tests {
             (DAY, &[DAY, 0, 0], DAY),
             (DAY, &[0, 0, 0], 0),
         ] {
-            assert_eq!(agreed(own, others), expected, "{own} {others:?}");
+            assert_eq!(majority_wall_clock(own, others), expected, "{own} {others:?}");
         }
     }
 

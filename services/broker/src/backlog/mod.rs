@@ -17,7 +17,7 @@ use sampler::Sampler;
 
 /// Registers the gauges.
 pub(crate) fn register(registry: &Registry, node: &Arc<Node>) {
-    // Concurrent scrapes take turns, so that an older sample never overwrites a newer one.
+    // The lock serializes scrapes, so that an older sample never overwrites a newer one.
     let state = Arc::new(Mutex::new((Sampler::default(), Gauges::new(registry))));
     let node = Arc::downgrade(node);
     registry.before_scrape(move || {

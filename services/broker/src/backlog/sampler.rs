@@ -19,7 +19,8 @@ use crate::node::Node;
 use crate::storage::log::{self, Locations};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
-/// How long a scrape waits for busy groups. It omits a group that has not responded by then.
+/// Maximum time that a scrape waits for busy groups. It omits a group that has not responded by
+/// then.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Groups that are read concurrently.
 const CONCURRENCY: usize = 64;
@@ -52,7 +53,7 @@ pub(super) struct Sample {
     pub(super) subscriptions: BTreeMap<(Name, Name), Backlog>,
 }
 
-/// Takes samples.
+/// Samples the backlog.
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
     /// Publish times of the messages that were a subscription's oldest in the last sample.
@@ -67,9 +68,9 @@ struct Position {
     backlog: Backlog,
     /// The oldest unsettled message.
     floor: Offset,
-    /// When that message was published at the latest.
+    /// Upper bound of that message's publish time.
     published_by: Option<Millis>,
-    /// When the oldest unsettled redriven message was redriven.
+    /// Redrive time of the oldest unsettled redriven message.
     redriven_ms: Option<Millis>,
 }
 
@@ -84,8 +85,8 @@ impl Sampler {
     pub(super) async fn sample(&mut self, node: &Node) -> Sample {
         let (directory, deadline) = (node.directory(), Instant::now() + TIMEOUT);
         let (mut queues, mut partitions) = (Vec::new(), Vec::new());
-        for home in directory.groups.values() {
-            match home {
+        for handle in directory.groups.values() {
+            match handle {
                 AnyGroup::Queue(queue) if queue.route.is_here() => {
                     queues.push(read_queue(node, Arc::clone(queue), deadline));
                 }
@@ -155,7 +156,7 @@ async fn read_queue(
     let group = timeout_at(deadline, led_group(node, &queue.route)).await.ok()??;
     let now = node.now_ms();
     let read = group.local(move |machine: &mut QueueMachine| {
-        let queue = &mut machine.0;
+        let queue = &mut machine.state;
         queue.advance(now);
         let (messages, depth) = (queue.len(), queue.dispatcher().depth());
         let counters = queue.counters();
@@ -165,7 +166,7 @@ async fn read_queue(
     Some((queue.name.clone(), timeout_at(deadline, read).await.ok()?.ok()?))
 }
 
-/// The group, if this broker leads it. Waits while this broker is about to, as it is just after a
+/// Returns the group if this broker leads it. Waits while this broker is about to lead, as after a
 /// restart or an election, because no other broker reports the group then.
 async fn led_group<M: StateMachine>(node: &Node, route: &GroupRoute<M>) -> Option<Group<M>> {
     loop {
@@ -180,7 +181,7 @@ async fn led_group<M: StateMachine>(node: &Node, route: &GroupRoute<M>) -> Optio
 }
 
 fn positions(machine: &mut PartitionMachine, now: Millis) -> Vec<Position> {
-    let partition = &mut machine.0;
+    let partition = &mut machine.state;
     let ids: Vec<_> = partition.subscriptions().map(|(id, _)| id).collect();
     let position = |id| {
         partition.subscription_mut(id)?.advance(now);
@@ -197,8 +198,8 @@ fn positions(machine: &mut PartitionMachine, now: Millis) -> Vec<Position> {
 }
 
 async fn publish_time(group: &Group<PartitionMachine>, offset: Offset) -> Option<Millis> {
-    let places = group.local(move |machine| Locations::page(machine, offset.0, 1)).await.ok()?;
-    log::published_at(group, &places, offset.0).await.ok()?
+    let locations = group.local(move |machine| Locations::page(machine, offset.0, 1)).await.ok()?;
+    log::published_at(group, &locations, offset.0).await.ok()?
 }
 
 fn age_ms(now: Millis, since: Option<Millis>) -> u64 {

@@ -68,8 +68,8 @@ pub(super) fn write_group(
     let mut ranges = export.encode(&mut |part| Record::State(part).write(output))?;
     let mut remaining = ranges.as_mut_slice();
     while !remaining.is_empty() {
-        let wanted = next_read(remaining);
-        let entries = wal.read_ranges(id, &wanted, READ_BYTES).map_err(io::Error::other)?;
+        let next_ranges = next_read(remaining);
+        let entries = wal.read_ranges(id, &next_ranges, READ_BYTES).map_err(io::Error::other)?;
         let mut payloads = Vec::with_capacity(entries.len());
         let mut entries = entries.into_iter();
         while let Some(range) = remaining.first_mut() {
@@ -93,16 +93,16 @@ pub(super) fn write_group(
 
 /// The first [`READ_ENTRIES`] indexes of `ranges`.
 fn next_read(ranges: &[RangeInclusive<Index>]) -> Vec<RangeInclusive<Index>> {
-    let mut left = READ_ENTRIES;
+    let mut remaining = READ_ENTRIES;
     let clipped = ranges.iter().map_while(|range| {
-        let last = range.end().0.min(range.start().0 + left.checked_sub(1)?);
-        left -= last - range.start().0 + 1;
+        let last = range.end().0.min(range.start().0 + remaining.checked_sub(1)?);
+        remaining -= last - range.start().0 + 1;
         Some(*range.start()..=Index(last))
     });
     clipped.collect()
 }
 
-/// Why a file cannot be restored.
+/// The reason that a file cannot be restored.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FormatError {
     #[error(transparent)]

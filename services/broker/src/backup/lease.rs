@@ -35,8 +35,8 @@ impl Lease {
         let (backup, called) = (rand::random(), Mutex::default());
         let caller = Arc::new(Caller { backups: backups.clone(), backup, called });
         let dropped = CancellationToken::new();
-        let keep = Arc::clone(&caller).keep_alive(dropped.clone());
-        backups.node.tasks.spawn(backups.node.stop.clone().run_until_cancelled_owned(keep));
+        let keep_alive = Arc::clone(&caller).keep_alive(dropped.clone());
+        backups.node.tasks.spawn(backups.node.stop.clone().run_until_cancelled_owned(keep_alive));
         Self { caller, _release: dropped.drop_guard() }
     }
 

@@ -50,7 +50,7 @@ impl Backups {
     }
 }
 
-/// Why a backup did not start, or was aborted.
+/// The reason that a backup did not start, or was aborted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BackupError {
     #[error("this broker is already streaming {max} backups; retry when one has finished")]
@@ -75,7 +75,7 @@ pub(crate) enum BackupError {
     Draining,
 }
 
-/// Why a broker cannot provide its replica of a group. Brokers send it to each other.
+/// The reason that a broker cannot provide its replica of a group. It is sent between brokers.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum SourceError {
     /// A retry, or another replica, may succeed.
@@ -101,10 +101,10 @@ impl From<LogError> for SourceError {
     fn from(error: LogError) -> Self {
         match error {
             LogError::NoLeader { .. } => Self::Unavailable("it has no leader".to_owned()),
-            LogError::OutOfReach { reason } => {
+            LogError::Unreachable { reason } => {
                 Self::Unavailable(format!("no replica is reachable ({reason})"))
             }
-            LogError::Damaged { reason } => Self::Unreadable(reason),
+            LogError::Corrupt { reason } => Self::Unreadable(reason),
             _ => Self::no_replica(),
         }
     }

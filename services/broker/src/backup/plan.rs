@@ -26,7 +26,7 @@ const MAX_ROUNDS: usize = 8;
 /// Attempts at a plan. One fails if a replica is replaced between opening and sealing it.
 const MAX_ATTEMPTS: usize = 3;
 
-/// The guarantee that the client asks for.
+/// The consistency guarantee that the client requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
     /// The backup includes every acknowledged write, or fails.
@@ -35,7 +35,7 @@ pub(crate) enum Freshness {
     AllowStale,
 }
 
-/// Where a group's content comes from.
+/// The source of a group's content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// A capture on this broker, confirmed by the group's leader.
@@ -94,7 +94,7 @@ impl Planner {
     async fn open_all(&self) -> Result<(Catalog, Origins), BackupError> {
         let mut origins = Origins::new();
         for round in 0..MAX_ROUNDS {
-            let catalog = self.lease.backups().node.catalog.query(|machine| machine.0.clone());
+            let catalog = self.lease.backups().node.catalog.query(|machine| machine.state.clone());
             let catalog = catalog.await.map_err(|_| BackupError::NoQuorum)?;
             let new = catalog.groups().keys().copied().filter(|id| !origins.contains_key(id));
             let opened = for_each(new.collect(), |id| self.open(&catalog, id)).await?;
@@ -161,7 +161,7 @@ impl Planner {
         let replay = tokio::task::spawn_blocking(move || {
             let mut machine = CatalogMachine::default();
             groups.replay(CATALOG, &mut machine).map_err(SourceError::unreadable)?;
-            Ok(machine.0)
+            Ok(machine.state)
         });
         let replayed = replay.await.map_err(SourceError::unreadable).and_then(|catalog| catalog);
         let catalog = replayed.map_err(BackupError::Catalog)?;
@@ -222,7 +222,7 @@ where
     steps.buffer_unordered(CONCURRENCY).try_collect().await
 }
 
-/// Deletes from the backup's catalog what was deleted before it could be captured.
+/// Removes from the backup's catalog the groups that were deleted before they could be captured.
 fn remove_deleted(
     node: &Node,
     catalog: &mut Catalog,

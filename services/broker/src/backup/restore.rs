@@ -16,7 +16,7 @@ use consensus::{GroupId, Index, Membership, Term};
 use messaging::catalog::{CATALOG, Catalog};
 use messaging::ids::Millis;
 use messaging::skip::SkipIds;
-use raft_node::{Importer, MemberInfo, SeedError};
+use raft_node::{ImportError, Importer, MemberInfo};
 use storage::data_dir::{DataDirError, RestoreTarget};
 
 use super::format::{FormatError, Reader, Record};
@@ -47,7 +47,7 @@ enum RestoreError {
     #[error(transparent)]
     Target(#[from] DataDirError),
     #[error(transparent)]
-    Import(#[from] SeedError),
+    Import(#[from] ImportError),
     #[error("cannot write the clock file")]
     Clock(#[source] io::Error),
     #[error("cannot start the async runtime")]

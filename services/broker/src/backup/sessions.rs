@@ -29,10 +29,10 @@ pub(crate) struct Sessions {
 
 struct Session {
     renewed: Instant,
-    groups: BTreeMap<GroupId, HeldReplica>,
+    groups: BTreeMap<GroupId, PinnedReplica>,
 }
 
-struct HeldReplica {
+struct PinnedReplica {
     /// Alive until the last entry has been read.
     capture: Weak<Capture>,
     source: Arc<tokio::sync::Mutex<Source>>,
@@ -47,7 +47,7 @@ impl Sessions {
         }
     }
 
-    /// Whether a backup has yet to read this broker's replica of `group`.
+    /// Returns true if a backup has yet to read this broker's replica of `group`.
     pub(crate) fn needs(&self, group: GroupId) -> bool {
         let sessions = self.lock();
         let mut replicas = sessions.values().filter_map(|session| session.groups.get(&group));
@@ -62,7 +62,7 @@ impl Sessions {
     /// Adds or replaces the source of a group, and starts the session if it is new.
     pub(super) fn insert(self: &Arc<Self>, backup: u64, group: GroupId, source: Source) {
         let capture = source.capture();
-        let replica = HeldReplica { capture, source: Arc::new(tokio::sync::Mutex::new(source)) };
+        let replica = PinnedReplica { capture, source: Arc::new(tokio::sync::Mutex::new(source)) };
         let mut sessions = self.lock();
         let session = sessions.entry(backup).or_insert_with(|| {
             self.node.tasks.spawn(expire(self.clone(), backup));

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 
 use super::{Sessions, SourceError, format};
-use crate::directory::{AnyGroup, GroupRoute, RouteTarget};
+use crate::directory::{AnyGroup, GroupRoute, RouteTarget, with_handle};
 use crate::node::Node;
 use crate::replicas::is_complete;
 use crate::route::{OpKind, PeerRequest};
@@ -69,10 +69,6 @@ impl PeerRequest for SourceRequest {
     const KIND: OpKind = OpKind::Backup;
     const IDEMPOTENT: bool = true;
     type Reply = Result<SourceReply, SourceError>;
-
-    fn wait_ms(&self) -> u64 {
-        0
-    }
 }
 
 /// The progress of one group in one backup.
@@ -106,14 +102,9 @@ impl SourceRequest {
     ) -> Result<SourceReply, SourceError> {
         match &self.step {
             Step::Open | Step::Seal => {
-                let home = sessions.node.directory().groups.get(&group).cloned();
-                match home.ok_or_else(SourceError::no_replica)? {
-                    AnyGroup::Partition(partition) => {
-                        self.capture(sessions, &partition.route).await
-                    }
-                    AnyGroup::Queue(queue) => self.capture(sessions, &queue.route).await,
-                    AnyGroup::Streams(streams) => self.capture(sessions, &streams.route).await,
-                }
+                let handle = sessions.node.directory().groups.get(&group).cloned();
+                let handle = handle.ok_or_else(SourceError::no_replica)?;
+                with_handle!(handle, |handle| self.capture(sessions, &handle.route).await)
             }
             Step::OpenLog(kind) => self.open_log(sessions, group, kind),
             Step::Read(number) => self.read(sessions, group, *number).await,
@@ -173,12 +164,12 @@ impl SourceRequest {
         group: GroupId,
         kind: &GroupKind,
     ) -> Result<SourceReply, SourceError> {
-        let is_damaged =
-            sessions.node.directory().groups.get(&group).is_some_and(AnyGroup::is_damaged);
+        let is_corrupt =
+            sessions.node.directory().groups.get(&group).is_some_and(AnyGroup::is_corrupt);
         let log = sessions.node.groups.wal().group(group);
         let log = log
             .filter(|log| log.last > Index::ZERO && !log.filling)
-            .filter(|log| log.faulty.is_none() && !is_damaged)
+            .filter(|log| log.faulty.is_none() && !is_corrupt)
             .ok_or_else(SourceError::no_replica)?;
         let source = Source::Sealed(Arc::default(), Content::Log(kind.clone()));
         sessions.insert(self.backup, group, source);

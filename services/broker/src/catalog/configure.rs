@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use crate::catalog::upgrade;
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
 use crate::storage::log;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
@@ -31,9 +31,9 @@ impl Op for ConfigureQueue {
     type On = QueueHandle;
     type Reply = ();
 
-    async fn run(self, at: OpContext<QueueHandle>) -> Result<(), MessageError> {
-        at.node().wait_for_revision(self.revision).await?;
-        configure_queue(&at).await
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<(), MessageError> {
+        ctx.node().wait_for_revision(self.revision).await?;
+        configure_queue(&ctx).await
     }
 }
 
@@ -49,60 +49,58 @@ impl Op for ConfigurePartition {
     type On = PartitionHandle;
     type Reply = ();
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<(), MessageError> {
-        at.node().wait_for_revision(self.revision).await?;
-        configure_partition(&at).await
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<(), MessageError> {
+        ctx.node().wait_for_revision(self.revision).await?;
+        configure_partition(&ctx).await
     }
 }
 
-/// Gives a queue the settings it does not have yet.
-pub(crate) async fn configure_queue(at: &OpContext<QueueHandle>) -> Result<(), MessageError> {
-    let OpContext { router, group, .. } = at;
+/// Proposes the queue's catalog settings if its log does not have them yet.
+pub(crate) async fn configure_queue(ctx: &OpContext<QueueHandle>) -> Result<(), MessageError> {
+    let OpContext { router, group, .. } = ctx;
     let Some(queue) = router.node.directory().queue_in(group.id()) else { return Ok(()) };
     let entry = &queue.entry;
     let read = group.local(|machine: &mut QueueMachine| {
-        let queue = &machine.0;
+        let queue = &machine.state;
         (queue.version(), queue.config().ttl_ms, queue.is_upgraded())
     });
     let (version, ttl_ms, is_upgraded) = read.await?;
     if !is_upgraded && ttl_ms.or(entry.config.ttl_ms).is_some() {
-        upgrade::propose(at).await?;
+        upgrade::propose(ctx).await?;
     }
     if version < entry.version {
         let (version, config) = (entry.version, entry.config.clone());
-        let configure = router.node.payload(&QueueCommand::Configure { version, config });
-        propose_leading(group, at.term()?, configure, OnFullDisk::Allow).await?;
+        ctx.propose(&QueueCommand::Configure { version, config }, OnFullDisk::Allow).await?;
     }
     Ok(())
 }
 
-/// Gives a partition the settings and subscriptions it does not have yet.
+/// Proposes the settings and subscription changes that the partition's log does not have yet.
 pub(crate) async fn configure_partition(
-    at: &OpContext<PartitionHandle>,
+    ctx: &OpContext<PartitionHandle>,
 ) -> Result<(), MessageError> {
-    let OpContext { router, handle: partition, group, .. } = at;
-    let term = at.term()?;
+    let OpContext { router, handle: partition, group, .. } = ctx;
+
     let directory = router.node.directory();
     let Some(topic) = partition.topic_in(&directory) else { return Ok(()) };
     let entry = &topic.entry;
-    let look = |machine: &mut PartitionMachine| {
-        let subscriptions = machine.0.subscriptions();
+    let query = |machine: &mut PartitionMachine| {
+        let subscriptions = machine.state.subscriptions();
         let versions = subscriptions.map(|(id, subscription)| (id, subscription.version()));
         let versions: BTreeMap<SubscriptionId, u64> = versions.collect();
-        (machine.0.version(), versions, machine.0.is_upgraded())
+        (machine.state.version(), versions, machine.state.is_upgraded())
     };
-    let (version, has, is_upgraded) = group.local(look).await?;
+    let (version, applied, is_upgraded) = group.local(query).await?;
     if !is_upgraded && !entry.subscriptions.is_empty() {
-        upgrade::propose(at).await?;
+        upgrade::propose(ctx).await?;
     }
     if version < entry.version {
         let (version, retention) = (entry.version, entry.retention);
-        let configure = router.node.payload(&PartitionCommand::Configure { version, retention });
-        propose_leading(group, term, configure, OnFullDisk::Allow).await?;
+        ctx.propose(&PartitionCommand::Configure { version, retention }, OnFullDisk::Allow).await?;
     }
     for (name, subscription) in &entry.subscriptions {
-        if has.get(&subscription.id).is_none_or(|has| *has < subscription.version) {
-            let start = position(at, subscription.start_in(partition.number)).await?;
+        if applied.get(&subscription.id).is_none_or(|version| *version < subscription.version) {
+            let start = position(ctx, subscription.start_in(partition.number)).await?;
             let command = PartitionCommand::PutSubscription {
                 id: subscription.id,
                 name: name.clone(),
@@ -110,22 +108,23 @@ pub(crate) async fn configure_partition(
                 config: subscription.config.clone(),
                 start,
             };
-            propose_leading(group, term, router.node.payload(&command), OnFullDisk::Reject).await?;
+            ctx.propose(&command, OnFullDisk::Reject).await?;
         }
     }
-    let wanted: Vec<_> = entry.subscriptions.values().map(|entry| entry.id).collect();
-    // One that is newer than the catalog as it is known here is not gone, but about to be known.
-    let is_gone = |id: &SubscriptionId| *id < directory.next_subscription && !wanted.contains(id);
-    for id in has.into_keys().filter(is_gone) {
-        let delete = router.node.payload(&PartitionCommand::DeleteSubscription { id });
-        propose_leading(group, term, delete, OnFullDisk::Allow).await?;
+    let current_ids: Vec<_> = entry.subscriptions.values().map(|entry| entry.id).collect();
+    // A subscription that is newer than this broker's directory has not been deleted.
+    let is_deleted =
+        |id: &SubscriptionId| *id < directory.next_subscription && !current_ids.contains(id);
+    for id in applied.into_keys().filter(is_deleted) {
+        ctx.propose(&PartitionCommand::DeleteSubscription { id }, OnFullDisk::Allow).await?;
     }
     Ok(())
 }
 
-/// A start as it is logged: times are looked up here, as only the log knows them.
+/// Converts a start position for the log. A time is resolved to an offset here, because that
+/// requires reading the log.
 pub(crate) async fn position(
-    at: &OpContext<PartitionHandle>,
+    ctx: &OpContext<PartitionHandle>,
     start: Start,
 ) -> Result<Position, LogError> {
     Ok(match start {
@@ -133,8 +132,8 @@ pub(crate) async fn position(
         Start::Latest => Position::Latest,
         Start::Offset(offset) => Position::Offset(offset),
         Start::Time(time) => {
-            let time = at.node().skew().to_service(time);
-            Position::Offset(log::offset_at(&at.group, time).await?.0)
+            let time = ctx.node().skew().to_service(time);
+            Position::Offset(log::offset_at(&ctx.group, time).await?.0)
         }
     })
 }

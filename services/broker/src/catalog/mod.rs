@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use consensus::GroupId;
 use futures_util::future::try_join_all;
-use messaging::catalog::{Catalog, CatalogCommand, CatalogRefused, Changed, Copies, Secret};
+use messaging::catalog::{Catalog, CatalogCommand, CatalogRejection, Changed, ReplicationFactor};
 use messaging::config::QueueConfig;
 use messaging::ids::Name;
 use tokio::sync::{RwLock, Semaphore};
@@ -27,10 +27,9 @@ use sequencer::SettingsVersion;
 
 pub(crate) use sequencer::CatalogWrite;
 
-/// How often settings are put once more when others change the same queue.
-const PUT_TRIES: u32 = 20;
-/// Between two of these.
-const PUT_PAUSE: Duration = Duration::from_millis(25);
+/// Maximum number of retries of a queue `PUT` that conflicts with concurrent changes.
+const MAX_PUT_RETRIES: u32 = 20;
+const PUT_RETRY_DELAY: Duration = Duration::from_millis(25);
 /// An update attempt fails only if another change of the same resource succeeds, so this is also the
 /// number of concurrent updates that are sure to succeed.
 const MAX_UPDATE_ATTEMPTS: u32 = 64;
@@ -60,48 +59,12 @@ impl CatalogAdmin {
         }
     }
 
-    /// The replica count that a request asks for, with the configured default.
-    pub(crate) fn replica_request(&self, asked: Option<u8>) -> Copies {
-        Copies { asked, default: self.default_replicas }
+    /// Combines the requested replica count with the configured default.
+    pub(crate) fn replica_request(&self, requested: Option<u8>) -> ReplicationFactor {
+        ReplicationFactor { asked: requested, default: self.default_replicas }
     }
 
-    /// Deletes a topic with everything in it.
-    pub(crate) async fn delete_topic(&self, name: Name) -> Result<Changed, AdminError> {
-        self.change(CatalogCommand::DeleteTopic { name }).await
-    }
-
-    /// Stops pushing, with a reason, or goes on: if it still pushes there.
-    pub(crate) async fn pause_push(
-        &self,
-        topic: Name,
-        name: Name,
-        url: String,
-        reason: Option<String>,
-    ) -> Result<Changed, AdminError> {
-        self.change(CatalogCommand::SetPaused { topic, name, url, reason }).await
-    }
-
-    /// Signs with another secret, and for a while with the former too.
-    pub(crate) async fn rotate_secret(
-        &self,
-        topic: Name,
-        name: Name,
-        secret: Secret,
-        keep_ms: u64,
-    ) -> Result<Changed, AdminError> {
-        self.change(CatalogCommand::RotateSecret { topic, name, secret, keep_ms }).await
-    }
-
-    /// Deletes a subscription.
-    pub(crate) async fn delete_subscription(
-        &self,
-        topic: Name,
-        name: Name,
-    ) -> Result<Changed, AdminError> {
-        self.change(CatalogCommand::DeleteSubscription { topic, name }).await
-    }
-
-    /// Creates a queue or changes its settings. What only another face can set stays as it is.
+    /// Creates a queue or replaces its settings. Preserves those that only the SQS API can set.
     pub(crate) async fn put_queue(
         &self,
         name: Name,
@@ -109,34 +72,38 @@ impl CatalogAdmin {
         replicas: Option<u8>,
     ) -> Result<Changed, AdminError> {
         let copies = self.replica_request(replicas);
-        let mut tries = 0;
+        let mut retries = 0;
         loop {
-            let known = self.node.directory().queues.get(&name).map(|queue| queue.entry.clone());
-            config.drop_expired = known.as_ref().is_some_and(|known| known.config.drop_expired);
-            if let Some(known) = &known {
-                check_queue_type(&name, &known.config, &config)?;
+            let current = self.node.directory().queues.get(&name).map(|queue| queue.entry.clone());
+            config.drop_expired =
+                current.as_ref().is_some_and(|current| current.config.drop_expired);
+            if let Some(current) = &current {
+                check_queue_type(&name, &current.config, &config)?;
             }
             let change = CatalogCommand::PutQueueAs {
                 name: name.clone(),
-                seen: known.as_ref().map(|known| (known.group, known.version)),
+                seen: current.as_ref().map(|current| (current.group, current.version)),
                 config: config.clone(),
-                notes: known.map_or_else(String::new, |known| known.notes.to_string()),
+                notes: current.map_or_else(String::new, |current| current.notes.to_string()),
                 copies,
             };
             match self.change(change).await {
-                // Somebody was faster, or this broker has not seen yet what is there.
-                Err(AdminError::Refused(CatalogRefused::QueueChanged(_))) if tries < PUT_TRIES => {
-                    tries += 1;
-                    let revision = self.node.catalog.local(|machine| machine.0.revision()).await?;
+                // A concurrent change won, or this broker's directory is stale.
+                Err(AdminError::Catalog(CatalogRejection::QueueChanged(_)))
+                    if retries < MAX_PUT_RETRIES =>
+                {
+                    retries += 1;
+                    let revision =
+                        self.node.catalog.local(|machine| machine.state.revision()).await?;
                     self.node.wait_for_revision(revision).await?;
-                    tokio::time::sleep(PUT_PAUSE).await;
+                    tokio::time::sleep(PUT_RETRY_DELAY).await;
                 }
                 changed => return changed,
             }
         }
     }
 
-    /// Creates a queue with its notes, or changes the one that was seen.
+    /// Creates a queue with its SQS metadata, or changes it if it still has the version `seen`.
     pub(crate) async fn put_queue_as(
         &self,
         name: Name,
@@ -146,11 +113,6 @@ impl CatalogAdmin {
     ) -> Result<Changed, AdminError> {
         let copies = self.replica_request(None);
         self.change(CatalogCommand::PutQueueAs { name, seen, config, notes, copies }).await
-    }
-
-    /// Deletes a queue with everything in it.
-    pub(crate) async fn delete_queue(&self, name: Name) -> Result<Changed, AdminError> {
-        self.change(CatalogCommand::DeleteQueue { name }).await
     }
 
     /// Applies a catalog command and waits until the affected groups have the new settings.
@@ -168,12 +130,13 @@ impl CatalogAdmin {
         mut edit: impl FnMut(&Catalog) -> Result<CatalogCommand, E>,
     ) -> Result<Changed, E> {
         for _ in 0..MAX_UPDATE_ATTEMPTS {
-            let catalog = self.node.catalog.query(|machine| machine.0.clone()).await;
+            let catalog = self.node.catalog.query(|machine| machine.state.clone()).await;
             let catalog = catalog.map_err(AdminError::from)?;
             let command = edit(&catalog)?;
             let expected = SettingsVersion::of(&catalog, &command);
             match self.commit(CatalogWrite { command, expected }).await {
-                Err(AdminError::Stale | AdminError::Refused(CatalogRefused::QueueChanged(_))) => {}
+                Err(AdminError::Stale | AdminError::Catalog(CatalogRejection::QueueChanged(_))) => {
+                }
                 outcome => return Ok(outcome?),
             }
         }
@@ -186,12 +149,16 @@ impl CatalogAdmin {
         };
         let applied = Box::pin(self.write_catalog(&write)).await?;
         self.node.wait_for_revision(applied.revision).await?;
-        self.ready(&write.command, applied.revision).await?;
+        self.configure_groups(&write.command, applied.revision).await?;
         Ok(applied.changed)
     }
 
-    /// Waits until the groups that a change is about have what it says.
-    async fn ready(&self, command: &CatalogCommand, revision: u64) -> Result<(), MessageError> {
+    /// Waits until the groups that `command` affects have applied the new settings.
+    async fn configure_groups(
+        &self,
+        command: &CatalogCommand,
+        revision: u64,
+    ) -> Result<(), MessageError> {
         let directory = self.node.directory();
         match command {
             CatalogCommand::PutQueue { name, .. } | CatalogCommand::PutQueueAs { name, .. } => {
@@ -203,9 +170,12 @@ impl CatalogAdmin {
             | CatalogCommand::PutSubscription { topic, .. }
             | CatalogCommand::DeleteSubscription { topic, .. } => {
                 let Ok(topic) = directory.topic(topic) else { return Ok(()) };
-                let ready = ConfigurePartition { revision };
+                let configure_groups = ConfigurePartition { revision };
                 let partitions = topic.partitions.iter();
-                try_join_all(partitions.map(|partition| self.router.run(partition, ready))).await?;
+                try_join_all(
+                    partitions.map(|partition| self.router.run(partition, configure_groups)),
+                )
+                .await?;
                 Ok(())
             }
             _ => Ok(()),

@@ -94,10 +94,6 @@ impl PeerRequest for CatalogWrite {
     const KIND: OpKind = OpKind::WriteCatalog;
     const IDEMPOTENT: bool = false;
     type Reply = WriteReply;
-
-    fn wait_ms(&self) -> u64 {
-        0
-    }
 }
 
 impl CatalogWrite {
@@ -154,7 +150,7 @@ impl CatalogWrite {
     }
 
     async fn is_current(&self, admin: &CatalogAdmin) -> Result<bool, MessageError> {
-        let catalog = admin.node.catalog.local(|machine| machine.0.clone()).await?;
+        let catalog = admin.node.local_catalog().await?;
         Ok(SettingsVersion::of(&catalog, &self.command) == self.expected)
     }
 
@@ -167,13 +163,13 @@ impl CatalogWrite {
                 .await?
             {
                 Ok(changed) => changed,
-                Err(refused) => {
-                    let problem = Problem::from(AdminError::Refused(refused));
+                Err(rejection) => {
+                    let problem = Problem::from(AdminError::Catalog(rejection));
                     return Ok(WriteReply::Rejected(Rejection::from(&problem)));
                 }
             };
         // The command is applied, so this error must not invite a retry.
-        let revision = catalog.local(|machine| machine.0.revision()).await;
+        let revision = catalog.local(|machine| machine.state.revision()).await;
         let revision = revision.map_err(|_| LogError::Indeterminate)?;
         Ok(WriteReply::Applied(AppliedWrite { changed, revision }))
     }
@@ -223,7 +219,7 @@ impl CatalogAdmin {
             return Err(AdminError::Outdated { broker: self.router.name_of(member) });
         }
         let changed = proposed?.reply?;
-        let revision = catalog.local(|machine| machine.0.revision()).await?;
+        let revision = catalog.local(|machine| machine.state.revision()).await?;
         Ok(AppliedWrite { changed, revision })
     }
 

@@ -13,18 +13,18 @@ use crate::error::MessageError;
 use crate::route::{GroupHandle, OnFullDisk, OpContext, propose_leading};
 
 /// Interval between attempts in a cluster of mixed versions.
-const RETRY_MS: u64 = 5_000;
+const RETRY_DELAY_MS: u64 = 5_000;
 
 /// Proposes the upgrade. Returns the time of the next attempt if a broker does not support it yet.
 pub(crate) async fn propose<H: GroupHandle>(
-    at: &OpContext<H>,
+    ctx: &OpContext<H>,
 ) -> Result<Option<Millis>, MessageError> {
-    let now = at.node().now_ms();
+    let now = ctx.node().now_ms();
     let payload = ExtensionCommand::Upgrade.payload(now, &Records::default());
     // Allowed on a full disk, because a lower retention that frees space follows it.
-    match propose_leading(&at.group, at.term()?, payload, OnFullDisk::Allow).await {
+    match propose_leading(&ctx.group, ctx.term()?, payload, OnFullDisk::Allow).await {
         Ok(_) => Ok(None),
-        Err(ProposeError::Outdated { .. }) => Ok(Some(now + RETRY_MS)),
+        Err(ProposeError::Outdated { .. }) => Ok(Some(now + RETRY_DELAY_MS)),
         Err(error) => Err(error.into()),
     }
 }

@@ -7,50 +7,51 @@ use chassis::{Context, StartError};
 use consensus::Index;
 use messaging::catalog::CATALOG;
 use messaging::frame;
-use raft_node::{Beginning, Entrance, Group, Groups};
+use raft_node::{Group, Groups, InitialMembership, LocalMember};
 
 use crate::config::Config;
 use crate::error::LogError;
 use crate::storage::state_machine::CatalogMachine;
 
-/// Between two attempts. Space comes back when somebody makes some, which nobody tells.
-const RETRY: Duration = Duration::from_secs(1);
-/// What the group writes before it is of use, in bytes.
-const START_BYTES: usize = 1024;
+/// Poll interval while the disk is full. Nothing signals that space has been freed.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Disk space that a group needs to start.
+pub(super) const START_BYTES: usize = 1024;
 
-/// Starts the catalog's group, without which nothing can be served: waits while the disk is full.
+/// Starts the catalog's Raft group. Waits while the disk is full, because nothing can be served
+/// without the catalog.
 pub(super) async fn start(
-    groups: &Groups,
-    entrance: &Entrance,
-    founders: Beginning,
+    member: &LocalMember,
+    initial: InitialMembership,
     context: &Context<Config>,
     check: &Check,
 ) -> Result<Group<CatalogMachine>, StartError> {
+    let LocalMember { startup, groups, .. } = member;
     check.fail("loading the catalog");
     loop {
-        wait_for_room(groups, context, check).await;
-        let waits = |what: &str| check.fail(format!("waiting for {what}"));
+        wait_for_disk_space(groups, context, check).await;
+        let on_wait = |reason: &str| check.fail(format!("waiting for {reason}"));
         let machine = CatalogMachine::default;
-        match entrance.start(groups, machine, founders.clone(), waits).await {
+        match startup.start(groups, machine, initial.clone(), on_wait).await {
             Ok(group) => {
-                // One that joins has nothing of it yet.
+                // A joining broker has no catalog log yet.
                 if groups.has(CATALOG) {
                     check_version(&group).await.map_err(StartError::from_error)?;
                 }
                 return Ok(group);
             }
-            // A log that looks for space answers as if it were busy.
+            // The WAL reports `Overloaded` while it reclaims space.
             Err(raft_node::StartError::DiskFull | raft_node::StartError::Overloaded)
                 if !context.stop.is_cancelled() =>
             {
-                tokio::time::sleep(RETRY).await;
+                tokio::time::sleep(RETRY_INTERVAL).await;
             }
             Err(error) => return Err(StartError::from_error(error)),
         }
     }
 }
 
-/// Waits until the only broker leads the catalog.
+/// Waits until a standalone broker leads the catalog.
 pub(super) async fn lead_alone(
     groups: &Groups,
     group: &Group<CatalogMachine>,
@@ -68,22 +69,23 @@ pub(super) async fn lead_alone(
                     "the catalog stopped during startup; the log has the cause",
                 ));
             }
-            Err(_) => wait_for_room(groups, context, check).await,
+            Err(_) => wait_for_disk_space(groups, context, check).await,
         }
     }
 }
 
-/// Without room nothing can be led.
-async fn wait_for_room(groups: &Groups, context: &Context<Config>, check: &Check) {
+/// Waits for disk space, without which no leader can be elected.
+async fn wait_for_disk_space(groups: &Groups, context: &Context<Config>, check: &Check) {
     while groups.wal().room_for(START_BYTES, true).is_err() && !context.stop.is_cancelled() {
         tracing::warn!("cannot open the catalog: the disk is full");
         check.fail("the disk is full; free some space, the broker retries every second");
-        tokio::time::sleep(RETRY).await;
+        tokio::time::sleep(RETRY_INTERVAL).await;
     }
 }
 
-/// Machines pass over commands that they do not understand, so a log of another version would look
-/// like an empty one. Its first command tells; where that is gone, the snapshot has told.
+/// Rejects the log of an incompatible release. State machines skip commands that they cannot
+/// decode, so such a log would appear empty. If the first command was compacted, restoring the
+/// snapshot has already checked the version.
 async fn check_version(group: &Group<CatalogMachine>) -> Result<(), WrongVersion> {
     let first = group.read(Index(1), 1).await.map_err(|error| WrongVersion::Read(error.into()))?;
     match first.entries.first().map(|entry| frame::stamp(&entry.payload)) {
@@ -111,7 +113,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_log_of_an_earlier_version_is_not_taken_for_an_empty_one() {
+    async fn log_of_earlier_version_is_rejected() {
         let dir = tempfile::tempdir().unwrap();
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let links = stop.clone();
@@ -121,11 +123,8 @@ mod tests {
         let group = groups.start(CATALOG, CatalogMachine::default()).await.unwrap();
         check_version(&group).await.unwrap();
         group.propose(Bytes::from_static(&[1, 0])).await.unwrap().reply.unwrap_err();
-        let refused = check_version(&group).await.unwrap_err();
-        assert!(matches!(
-            refused,
-            WrongVersion::Foreign(frame::DecodeError::Version { version: 1 })
-        ));
+        let error = check_version(&group).await.unwrap_err();
+        assert!(matches!(error, WrongVersion::Foreign(frame::DecodeError::Version { version: 1 })));
         stop.cancel();
         drop((groups, group));
         tasks.close();

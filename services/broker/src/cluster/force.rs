@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use chassis::StartError;
+use chassis::{Context, StartError};
 use consensus::{GroupId, Index};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use raft_node::{DataDirGuard, Entrance, Groups, PendingRecovery};
+use raft_node::{Groups, LocalMember, PendingRecovery};
 
 use super::{Reconciler, RecoverReplica};
 use crate::config::Config;
@@ -21,21 +21,21 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 /// Makes this broker the only one in the catalog, if the settings request it. The result must be
 /// passed to [`recover_groups`] before the broker serves.
 pub(super) async fn recover_catalog(
-    config: &Config,
-    entrance: &Entrance,
-    groups: &Groups,
-    data_dir: &DataDirGuard,
+    context: &Context<Config>,
+    member: &LocalMember,
 ) -> Result<Option<PendingRecovery>, StartError> {
-    let local = groups.clone();
+    let local = member.groups.clone();
     let amend = move |catalog: &mut CatalogMachine| {
-        catalog.0.keep_only(local.node(), |group| is_usable(&local, group));
+        catalog.state.keep_only(local.node(), |group| is_usable(&local, group));
     };
-    let request = config.force_new_cluster.into();
-    let recovery = entrance.recover(data_dir, request, CatalogMachine::default(), amend).await;
-    recovery.map_err(StartError::from_error)
+    let request = context.extensions().force_new_cluster.into();
+    let recovery =
+        member.startup.recover(&member.data_dir, request, CatalogMachine::default(), amend);
+    recovery.await.map_err(StartError::from_error)
 }
 
-/// Whether this broker has a replica of `group` that is neither empty, corrupt nor half received.
+/// Returns true if this broker's replica of `group` is neither empty, corrupt nor still
+/// backfilling.
 fn is_usable(groups: &Groups, group: GroupId) -> bool {
     let state = groups.wal().group(group);
     state.is_some_and(|state| state.last != Index::ZERO && state.faulty.is_none() && !state.filling)
@@ -44,12 +44,12 @@ fn is_usable(groups: &Groups, group: GroupId) -> bool {
 /// Makes this broker the only member of every group that it hosts, and logs the lost groups.
 pub(crate) async fn recover_groups(
     router: &Arc<Router>,
-    reconcile: &mut Reconciler,
+    reconciler: &mut Reconciler,
     recovery: PendingRecovery,
 ) -> Result<(), StartError> {
     loop {
         // The result shows in `behind`, together with replicas that are not started yet.
-        let _ = reconcile.follow().await;
+        let _ = reconciler.reconcile().await;
         let Some(reason) = router.node.behind.borrow().clone() else { break };
         tracing::warn!(reason, "cannot complete --force-new-cluster yet; retrying");
         tokio::time::sleep(RETRY_INTERVAL).await;

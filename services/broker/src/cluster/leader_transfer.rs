@@ -12,47 +12,48 @@ use messaging::catalog::CatalogCommand;
 use serde::{Deserialize, Serialize};
 
 use super::ClusterAdmin;
-use crate::directory::{AnyGroup, PartitionHandle, QueueHandle, StreamsHandle};
+use crate::directory::AnyGroup;
+use crate::directory::with_handle;
 use crate::error::{AdminError, LogError, MessageError};
 use crate::replicas::{CompletenessQuery, HostedGroup};
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 
-/// A copy that lacks more entries than this is not waited for: nothing is written meanwhile.
+/// Maximum lag of the target, in entries. The group accepts no writes while the target catches up.
 const MAX_LAG: u64 = 1_000;
-/// How long the successor may take.
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Groups that are handed over at a time.
-const HANDING: usize = 16;
+/// Maximum time for the target to become leader.
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Maximum number of concurrent transfers.
+const CONCURRENCY: usize = 16;
 
-/// Who leads now.
+/// The leader of a group after a transfer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct NewLeader {
     pub(crate) leader: NodeId,
     pub(crate) term: Term,
-    /// Another led before.
+    /// False if this broker was already the leader.
     pub(crate) is_new: bool,
 }
 
-/// Why a group is led by whom it was led before.
+/// The reason that leadership did not move.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum TransferError {
     #[error("the target broker hosts no replica; GET /v1/cluster/groups lists the replicas")]
-    NoCopy,
+    NoReplica,
     #[error("the target replica is not a voter yet; retry after the replica reassignment")]
     NotVoter,
     #[error("the target broker does not respond to the leader")]
-    Silent,
+    Unresponsive,
     #[error("the target replica lags by {entries} entries; retry when it has caught up")]
     Behind { entries: u64 },
     #[error("the target replica does not have all messages yet; retry when it has caught up")]
     Incomplete,
     #[error("the target broker did not become leader in time; check the current leader and retry")]
-    NotTaken,
+    NotElected,
     #[error("no other replica is eligible to lead")]
-    Nobody,
+    NoEligibleReplica,
 }
 
-/// What was done for all groups that one broker led.
+/// The result of transferring all groups that one broker led.
 #[derive(Debug, Default)]
 pub(crate) struct TransferSummary {
     pub(crate) moved: u64,
@@ -60,70 +61,65 @@ pub(crate) struct TransferSummary {
 }
 
 impl ClusterAdmin {
-    /// Lets this broker lead the group, and prefers it from now on.
+    /// Transfers leadership of a group to `to`, and makes that broker its preferred leader.
     pub(crate) async fn transfer(
         &self,
-        home: &AnyGroup,
+        handle: &AnyGroup,
         to: NodeId,
     ) -> Result<Result<NewLeader, TransferError>, AdminError> {
-        let handed = self.hand_over(home, None, Some(to)).await?;
-        if handed.is_ok() {
-            let moves = vec![(home.id(), to)];
-            let prefer = self.node.payload(&CatalogCommand::SetPreferred { moves });
-            self.node.catalog.propose_freeing(prefer).await?.reply?;
+        let result = self.transfer_group(handle, None, Some(to)).await?;
+        if result.is_ok() {
+            let moves = vec![(handle.id(), to)];
+            self.node.manage(&CatalogCommand::SetPreferred { moves }).await?;
         }
-        Ok(handed)
+        Ok(result)
     }
 
-    /// Lets others lead what `from` leads: `to`, where it has a copy, or whoever has most.
+    /// Transfers leadership of every group that `from` leads: to `to`, or by default to the most
+    /// up-to-date voter.
     pub(crate) async fn transfer_all(&self, from: NodeId, to: Option<NodeId>) -> TransferSummary {
         let directory = self.node.directory();
-        let mut homes: Vec<AnyGroup> = directory.groups.values().cloned().collect();
-        homes.retain(|home| home.is_on(from));
-        let handing = homes
-            .into_iter()
-            .map(|home| async move { (self.hand_over(&home, Some(from), to).await, home) });
-        let mut handing = stream::iter(handing).buffer_unordered(HANDING);
-        let mut all = TransferSummary::default();
-        while let Some((handed, home)) = handing.next().await {
-            let group = home.id();
-            match handed {
-                Ok(Ok(handed)) => all.moved += u64::from(handed.is_new),
-                Ok(Err(stays)) => all.stayed.push((group, format!("{}: {stays}", home.title()))),
-                Err(error) => all.stayed.push((group, error.to_string())),
+        let mut groups: Vec<AnyGroup> = directory.groups.values().cloned().collect();
+        groups.retain(|handle| handle.is_on(from));
+        let transfers = groups.into_iter().map(|handle| async move {
+            (self.transfer_group(&handle, Some(from), to).await, handle)
+        });
+        let mut transfers = stream::iter(transfers).buffer_unordered(CONCURRENCY);
+        let mut summary = TransferSummary::default();
+        while let Some((result, handle)) = transfers.next().await {
+            let id = handle.id();
+            match result {
+                Ok(Ok(result)) => summary.moved += u64::from(result.is_new),
+                Ok(Err(reason)) => {
+                    summary.stayed.push((id, format!("{}: {reason}", handle.title())))
+                }
+                Err(error) => summary.stayed.push((id, error.to_string())),
             }
         }
-        all.stayed.sort_unstable();
-        all
+        summary.stayed.sort_unstable();
+        summary
     }
 
-    async fn hand_over(
+    async fn transfer_group(
         &self,
-        home: &AnyGroup,
+        handle: &AnyGroup,
         from: Option<NodeId>,
         to: Option<NodeId>,
     ) -> Result<Result<NewLeader, TransferError>, MessageError> {
-        match home {
-            AnyGroup::Queue(queue) => {
-                self.router.run(queue, TransferLeadership::new(from, to)).await
-            }
-            AnyGroup::Partition(partition) => {
-                self.router.run(partition, TransferLeadership::new(from, to)).await
-            }
-            AnyGroup::Streams(streams) => {
-                self.router.run(streams, TransferLeadership::new(from, to)).await
-            }
-        }
+        with_handle!(handle, |handle| self
+            .router
+            .run(handle, TransferLeadership::new(from, to))
+            .await)
     }
 }
 
-/// Asks the leader of a group to let another lead.
+/// Makes the leader of a group transfer its leadership.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct TransferLeadership<H> {
-    /// Only if this one leads.
+    /// If set, the transfer happens only if this broker is the leader.
     from: Option<NodeId>,
-    /// None: whoever has most.
+    /// `None` selects the most up-to-date voter.
     to: Option<NodeId>,
     #[serde(skip)]
     on: PhantomData<fn() -> H>,
@@ -141,90 +137,76 @@ impl<H> Clone for TransferLeadership<H> {
     }
 }
 
-/// What can be handed over.
-pub(crate) trait Transferable: HostedGroup {
-    const HAND_OVER: OpKind;
-}
-
-impl Transferable for QueueHandle {
-    const HAND_OVER: OpKind = OpKind::HandOverQueue;
-}
-
-impl Transferable for PartitionHandle {
-    const HAND_OVER: OpKind = OpKind::HandOverPartition;
-}
-
-impl Transferable for StreamsHandle {
-    const HAND_OVER: OpKind = OpKind::HandOverStreams;
-}
-
-impl<H: Transferable> Op for TransferLeadership<H> {
-    const KIND: OpKind = H::HAND_OVER;
+impl<H: HostedGroup> Op for TransferLeadership<H> {
+    const KIND: OpKind = H::TRANSFER_LEADERSHIP;
     const RUNS_ON: RunsOn = RunsOn::Leader;
     type On = H;
     type Reply = Result<NewLeader, TransferError>;
 
-    async fn run(self, at: OpContext<H>) -> Result<Result<NewLeader, TransferError>, MessageError> {
-        let (me, term) = (at.node().id(), at.term()?);
+    async fn run(
+        self,
+        ctx: OpContext<H>,
+    ) -> Result<Result<NewLeader, TransferError>, MessageError> {
+        let (me, term) = (ctx.node().id(), ctx.term()?);
         if self.from.is_some_and(|from| from != me) || self.to == Some(me) {
             return Ok(Ok(NewLeader { leader: me, term, is_new: false }));
         }
-        let status = at.group.status().await.map_err(|_| LogError::Stopped)?;
+        let status = ctx.group.status().await.map_err(|_| LogError::Stopped)?;
         if status.role != RoleName::Leader || status.term != term {
             return Err(LogError::NoLeader { hint: status.leader }.into());
         }
-        let to = match (self.to, best(&status)) {
-            (Some(to), _) if at.handle.route().placement().planned().all(|node| node != to) => {
-                return Ok(Err(TransferError::NoCopy));
+        let to = match (self.to, best_target(&status)) {
+            (Some(to), _) if ctx.handle.route().placement().planned().all(|node| node != to) => {
+                return Ok(Err(TransferError::NoReplica));
             }
             (Some(to), _) | (None, Some(to)) => to,
-            (None, None) => return Ok(Err(TransferError::Nobody)),
+            (None, None) => return Ok(Err(TransferError::NoEligibleReplica)),
         };
-        if let Err(stays) = fits(&status, to) {
-            return Ok(Err(stays));
+        if let Err(reason) = check_target(&status, to) {
+            return Ok(Err(reason));
         }
-        let whole = CompletenessQuery::<H>::default();
-        match at.router.call(to, at.group.id(), &whole).await {
+        let query = CompletenessQuery::<H>::default();
+        match ctx.router.call(to, ctx.group.id(), &query).await {
             Ok(true) => {}
             Ok(false) => return Ok(Err(TransferError::Incomplete)),
             Err(error) => {
-                let title = at.handle.route().title();
+                let title = ctx.handle.route().title();
                 tracing::warn!(title, %error, "cannot reach the target of a leadership transfer");
-                return Ok(Err(TransferError::Silent));
+                return Ok(Err(TransferError::Unresponsive));
             }
         }
-        if at.group.transfer(to).await.map_err(|_| LogError::Stopped)?.is_err() {
-            return Ok(Err(TransferError::Silent));
+        if ctx.group.transfer(to).await.map_err(|_| LogError::Stopped)?.is_err() {
+            return Ok(Err(TransferError::Unresponsive));
         }
-        let mut leadership = at.group.leadership();
-        let taken = leadership.wait_for(|now| term < now.term && now.leader.is_some());
-        let taken = tokio::time::timeout(PATIENCE, taken).await;
-        Ok(match taken.ok().and_then(Result::ok).map(|now| *now) {
+        let mut leadership = ctx.group.leadership();
+        let elected = leadership.wait_for(|now| term < now.term && now.leader.is_some());
+        let elected = tokio::time::timeout(TRANSFER_TIMEOUT, elected).await;
+        Ok(match elected.ok().and_then(Result::ok).map(|now| *now) {
             Some(now) if now.leader == Some(to) => {
                 Ok(NewLeader { leader: to, term: now.term, is_new: true })
             }
-            _ => Err(TransferError::NotTaken),
+            _ => Err(TransferError::NotElected),
         })
     }
 }
 
-/// Whether this member would lead at once.
-fn fits(status: &Status, to: NodeId) -> Result<(), TransferError> {
+/// Checks that `to` can become leader without delay.
+fn check_target(status: &Status, to: NodeId) -> Result<(), TransferError> {
     if !status.membership.voters.contains(&to) {
         return Err(TransferError::NotVoter);
     }
     let peer = status.peers.iter().find(|peer| peer.node == to && peer.reachable);
-    let Index(matched) = peer.ok_or(TransferError::Silent)?.matched;
+    let Index(matched) = peer.ok_or(TransferError::Unresponsive)?.matched;
     match status.last.0.saturating_sub(matched) {
         entries if entries > MAX_LAG => Err(TransferError::Behind { entries }),
         _ => Ok(()),
     }
 }
 
-/// The other voter that has most.
-fn best(status: &Status) -> Option<NodeId> {
-    let fitting = status.peers.iter().filter(|peer| fits(status, peer.node).is_ok());
-    fitting.max_by_key(|peer| peer.matched).map(|peer| peer.node)
+/// Returns the most up-to-date eligible voter.
+fn best_target(status: &Status) -> Option<NodeId> {
+    let eligible = status.peers.iter().filter(|peer| check_target(status, peer.node).is_ok());
+    eligible.max_by_key(|peer| peer.matched).map(|peer| peer.node)
 }
 
 #[cfg(test)]
@@ -236,7 +218,8 @@ mod tests {
 
     use super::*;
 
-    /// Led by 1, with 2,000 entries; what the others have, and whether they are heard.
+    /// Returns the status of leader 1 with 2,000 entries. `peers` has id, match index and
+    /// reachability.
     fn status(peers: &[(u64, u64, bool)]) -> Status {
         let membership = Arc::new(Membership::of((1..=3).map(|node| (NodeId(node), Bytes::new()))));
         let peer = |&(node, matched, reachable): &(u64, u64, bool)| PeerStatus {
@@ -262,23 +245,23 @@ mod tests {
     }
 
     #[test]
-    fn only_a_voter_that_answers_and_is_close_behind_takes_over() {
+    fn target_must_be_reachable_voter_with_small_lag() {
         let status = status(&[(2, 1_000, true), (3, 999, true), (4, 2_000, true)]);
-        assert_eq!(fits(&status, NodeId(2)), Ok(()));
-        assert_eq!(fits(&status, NodeId(3)), Err(TransferError::Behind { entries: 1_001 }));
-        assert_eq!(fits(&status, NodeId(4)), Err(TransferError::NotVoter));
-        assert_eq!(best(&status), Some(NodeId(2)));
+        assert_eq!(check_target(&status, NodeId(2)), Ok(()));
+        assert_eq!(check_target(&status, NodeId(3)), Err(TransferError::Behind { entries: 1_001 }));
+        assert_eq!(check_target(&status, NodeId(4)), Err(TransferError::NotVoter));
+        assert_eq!(best_target(&status), Some(NodeId(2)));
     }
 
     #[test]
-    fn one_that_is_silent_is_not_chosen() {
+    fn unresponsive_voter_is_not_chosen() {
         let status = status(&[(2, 2_000, false), (3, 1_500, true)]);
-        assert_eq!(fits(&status, NodeId(2)), Err(TransferError::Silent));
-        assert_eq!(best(&status), Some(NodeId(3)));
+        assert_eq!(check_target(&status, NodeId(2)), Err(TransferError::Unresponsive));
+        assert_eq!(best_target(&status), Some(NodeId(3)));
     }
 
     #[test]
-    fn where_nobody_fits_nobody_is_chosen() {
-        assert_eq!(best(&status(&[(2, 2_000, false), (3, 10, true)])), None);
+    fn no_eligible_voter_yields_no_target() {
+        assert_eq!(best_target(&status(&[(2, 2_000, false), (3, 10, true)])), None);
     }
 }

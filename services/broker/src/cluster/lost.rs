@@ -12,7 +12,7 @@ use crate::directory::AnyGroup;
 use crate::route::{LOST_GROUP_REMEDY, Router};
 
 /// Maximum number of groups that `/readyz` names.
-const NAMED_MAX: usize = 10;
+const MAX_LISTED: usize = 10;
 
 /// The names of all lost groups.
 pub(super) fn lost_groups(router: &Router) -> Vec<String> {
@@ -28,15 +28,15 @@ pub(crate) fn check_no_lost_groups(router: &Router) -> Result<(), String> {
     if lost.is_empty() {
         return Ok(());
     }
-    if lost.len() > NAMED_MAX {
-        let more = lost.split_off(NAMED_MAX).len();
+    if lost.len() > MAX_LISTED {
+        let more = lost.split_off(MAX_LISTED).len();
         lost.push(format!("and {more} more"));
     }
     Err(format!("no replica survived of {}; {LOST_GROUP_REMEDY}", lost.join(", ")))
 }
 
-/// The commands that remove what lost brokers leave in the catalog: their entries once they host
-/// nothing, and replica removals that they will never confirm.
+/// Returns the commands that clean up after lost brokers: their catalog entries once they host
+/// nothing, and the replica removals that they will never confirm.
 pub(super) fn cleanup(catalog: &Catalog, members: &Membership) -> Vec<CatalogCommand> {
     let mut unconfirmed: BTreeMap<NodeId, Vec<(GroupId, u64)>> = BTreeMap::new();
     for (group, nodes) in catalog.leaving() {
@@ -52,6 +52,7 @@ pub(super) fn cleanup(catalog: &Catalog, members: &Membership) -> Vec<CatalogCom
     };
     let removed = catalog.brokers().keys().copied().filter(|node| !members.is_member(*node));
     let unused = removed.filter(|node| catalog.load().of(*node).replicas == 0 && !is_moving(*node));
-    let left = unconfirmed.into_iter().map(|(node, copies)| CatalogCommand::Left { node, copies });
-    left.chain(unused.map(|node| CatalogCommand::Forget { node })).collect()
+    let removals =
+        unconfirmed.into_iter().map(|(node, copies)| CatalogCommand::Left { node, copies });
+    removals.chain(unused.map(|node| CatalogCommand::Forget { node })).collect()
 }

@@ -1,58 +1,55 @@
 //! Membership administration: lists, adds, drains and removes brokers.
 
 use consensus::NodeId;
-use messaging::catalog::{CATALOG, Catalog, CatalogCommand, CatalogRefused};
+use messaging::catalog::{CATALOG, Catalog, CatalogCommand, CatalogRejection};
 use raft_node::{MemberEntry, MemberError, MemberList, MemberRequest, Members};
 
 use super::ClusterAdmin;
 use crate::error::AdminError;
 
 impl ClusterAdmin {
-    /// The catalog as this broker has it, and the members of its group.
+    /// Returns the locally applied catalog and the members of its Raft group.
     pub(crate) async fn cluster(&self) -> Result<(Catalog, MemberList), AdminError> {
-        let catalog = self.node.catalog.local(|machine| machine.0.clone()).await?;
+        let catalog = self.node.local_catalog().await?;
         Ok((catalog, self.members().list().await?))
     }
 
-    /// Makes a place for a broker that comes later.
+    /// Reserves a member slot for a broker that joins later.
     pub(crate) async fn add_broker(
         &self,
         name: String,
         peer_url: String,
     ) -> Result<(NodeId, MemberList), AdminError> {
-        let node = Members::draw();
+        let node = Members::new_id();
         let peer_urls = vec![peer_url];
-        // It becomes a voter when the catalog should have more.
+        // The planner promotes it if the catalog needs more voters.
         let add = MemberRequest::Add { node, name, peer_urls, votes: false };
-        let changed = self.members().ask(&add).await?;
+        let changed = self.members().change(&add).await?;
         Ok((node, changed.list))
     }
 
-    /// Removes a broker for good. Refused while it has copies.
+    /// Removes a broker permanently. Fails while it hosts replicas.
     pub(crate) async fn remove_broker(&self, node: NodeId) -> Result<(), AdminError> {
-        let forget = self.node.payload(&CatalogCommand::Forget { node });
-        match self.node.catalog.propose_freeing(forget).await?.reply {
-            // One that never came, or a repeat.
-            Ok(_) | Err(CatalogRefused::NoBroker(_)) => (),
-            Err(refused) => return Err(refused.into()),
+        match self.node.manage(&CatalogCommand::Forget { node }).await {
+            // The broker never joined, or this request is a retry.
+            Ok(_) | Err(AdminError::Catalog(CatalogRejection::NoBroker(_))) => (),
+            Err(error) => return Err(error),
         }
-        self.members().ask(&MemberRequest::Remove { node, force: false }).await?;
+        self.members().change(&MemberRequest::Remove { node, force: false }).await?;
         Ok(())
     }
 
-    /// Moves everything off a broker, or lets it have copies again.
+    /// Starts or stops moving all replicas off a broker.
     pub(crate) async fn drain_broker(&self, node: NodeId, on: bool) -> Result<(), AdminError> {
-        let drain = self.node.payload(&CatalogCommand::SetDraining { node, on });
-        self.node.catalog.propose_freeing(drain).await?.reply?;
-        Ok(())
+        self.node.manage(&CatalogCommand::SetDraining { node, on }).await.map(drop)
     }
 
-    /// The broker of this id or name.
+    /// Finds a member by id or name.
     pub(crate) async fn find_broker(&self, text: &str) -> Result<MemberEntry, AdminError> {
         let list = self.members().list().await?;
-        let is_meant =
+        let is_match =
             |member: &MemberEntry| member.info.name == text || member.node.to_string() == text;
-        let found = list.members.into_iter().find(is_meant);
+        let found = list.members.into_iter().find(is_match);
         Ok(found.ok_or_else(|| MemberError::NoSuchName { name: text.to_owned() })?)
     }
 

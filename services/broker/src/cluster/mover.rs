@@ -14,93 +14,89 @@ use messaging::catalog::{Catalog, CatalogCommand, Placement};
 use messaging::placement::{GroupView, Step, step};
 use tokio::time::Instant;
 
-use crate::directory::{AnyGroup, LeaderTerm};
+use crate::directory::{AnyGroup, LeaderTerm, with_handle};
 use crate::error::{AdminError, LogError};
 use crate::replicas::{CompletenessQuery, HostedGroup};
 use crate::route::Router;
 
-/// Between two looks while something moves.
-const TICK: Duration = Duration::from_millis(100);
-/// Between two looks at groups that rest.
-const REST: Duration = Duration::from_secs(1);
-/// Groups at rest that are looked at at a time: one leader may go each time.
-const LOOKS: usize = 20;
+/// Poll interval while a reassignment is in progress.
+const ACTIVE_INTERVAL: Duration = Duration::from_millis(100);
+/// Poll interval for groups without a reassignment.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// Idle groups that are checked per round. This also limits the leadership transfers per round.
+const IDLE_BATCH: usize = 20;
 
 /// Executes replica reassignments for the groups that this broker leads.
 pub(crate) struct ReplicaMover {
     router: Arc<Router>,
-    /// What was committed when a learner was first seen.
-    asked: BTreeMap<GroupId, (NodeId, Term, Index)>,
-    rested: Instant,
-    /// The group at rest that was looked at last.
+    /// The commit index at which each learner was first observed. The learner must catch up to it.
+    catch_up_targets: BTreeMap<GroupId, (NodeId, Term, Index)>,
+    last_idle_check: Instant,
+    /// The idle group that was checked last.
     last: GroupId,
 }
 
 impl ReplicaMover {
     pub(crate) fn new(router: &Arc<Router>) -> Self {
-        let (router, rested) = (router.clone(), Instant::now());
-        Self { router, asked: BTreeMap::new(), rested, last: GroupId(0) }
+        let (router, last_idle_check) = (router.clone(), Instant::now());
+        Self { router, catch_up_targets: BTreeMap::new(), last_idle_check, last: GroupId(0) }
     }
 
-    /// Looks for as long as the process lives.
+    /// Runs until the process stops.
     pub(crate) async fn run(mut self) {
         let node = self.router.node.clone();
         let mut applied = node.catalog.applied();
         loop {
             applied.borrow_and_update();
-            let Ok(catalog) = node.catalog.local(|machine| machine.0.clone()).await else {
+            let Ok(catalog) = node.local_catalog().await else {
                 return;
             };
-            self.look(&catalog).await;
-            let pause = if catalog.moving().is_empty() { REST } else { TICK };
+            self.tick(&catalog).await;
+            let interval =
+                if catalog.moving().is_empty() { IDLE_INTERVAL } else { ACTIVE_INTERVAL };
             tokio::select! {
                 () = node.stop.cancelled() => return,
-                () = tokio::time::sleep(pause) => (),
+                () = tokio::time::sleep(interval) => (),
                 changed = applied.changed() => if changed.is_err() { return },
             }
         }
     }
 
-    async fn look(&mut self, catalog: &Catalog) {
+    async fn tick(&mut self, catalog: &Catalog) {
         if catalog.brokers().len() < 2 {
             return;
         }
-        self.asked.retain(|group, _| catalog.moving().contains(group));
+        self.catch_up_targets.retain(|group, _| catalog.moving().contains(group));
         for group in catalog.moving() {
             self.advance(*group, catalog).await;
         }
-        if self.rested.elapsed() >= REST {
-            self.rested = Instant::now();
-            for group in self.resting(catalog) {
+        if self.last_idle_check.elapsed() >= IDLE_INTERVAL {
+            self.last_idle_check = Instant::now();
+            for group in self.next_idle_groups(catalog) {
                 self.advance(group, catalog).await;
             }
         }
     }
 
-    /// Groups led here that another should lead, and some others: a learner may have been left
-    /// behind by a leader that is no more.
-    fn resting(&mut self, catalog: &Catalog) -> Vec<GroupId> {
+    /// Selects the idle groups to check: those led here that prefer another leader, and a rotating
+    /// sample of all that are led here, because an earlier leader may have left a learner behind.
+    fn next_idle_groups(&mut self, catalog: &Catalog) -> Vec<GroupId> {
         let (me, directory) = (self.router.node.id(), self.router.node.directory());
         let is_led = |group: &GroupId| directory.groups.get(group).is_some_and(AnyGroup::is_led);
-        let is_others = |group: &GroupId| {
+        let prefers_other = |group: &GroupId| {
             catalog.groups().get(group).is_some_and(|placement| placement.preferred != me)
         };
         let groups = || directory.groups.keys().copied().filter(is_led);
-        let strangers = groups().filter(is_others).take(LOOKS);
-        let next: Vec<_> = groups().filter(|group| self.last < *group).take(LOOKS).collect();
+        let misplaced = groups().filter(prefers_other).take(IDLE_BATCH);
+        let next: Vec<_> = groups().filter(|group| self.last < *group).take(IDLE_BATCH).collect();
         self.last = next.last().copied().unwrap_or(GroupId(0));
-        strangers.chain(next).collect()
+        misplaced.chain(next).collect()
     }
 
     async fn advance(&mut self, group: GroupId, catalog: &Catalog) {
-        let home = self.router.node.directory().groups.get(&group).cloned();
-        let advanced = match home {
-            Some(AnyGroup::Queue(queue)) => self.step(&queue, catalog).await,
-            Some(AnyGroup::Partition(partition)) => self.step(&partition, catalog).await,
-            Some(AnyGroup::Streams(streams)) => self.step(&streams, catalog).await,
-            None => Ok(()),
-        };
-        if let Err(error) = advanced {
+        let handle = self.router.node.directory().groups.get(&group).cloned();
+        let Some(handle) = handle else { return };
+        if let Err(error) = with_handle!(&handle, |handle| self.step(handle, catalog).await) {
             tracing::debug!(group = group.0, %error, "replica reassignment postponed");
         }
     }
@@ -108,7 +104,7 @@ impl ReplicaMover {
     async fn step<H: HostedGroup>(
         &mut self,
         handle: &Arc<H>,
-        known: &Catalog,
+        local_catalog: &Catalog,
     ) -> Result<(), AdminError> {
         let (route, me) = (handle.route(), self.router.node.id());
         let (Some(group), Some(led)) = (route.group(), route.led()) else { return Ok(()) };
@@ -117,18 +113,18 @@ impl ReplicaMover {
             return Ok(());
         }
         let id = route.id;
-        let look = move |catalog: &Catalog| {
+        let read = move |catalog: &Catalog| {
             let is_draining = catalog.brokers().get(&me).is_some_and(|broker| broker.draining);
             Some((catalog.groups().get(&id)?.clone(), is_draining))
         };
-        // What is known here tells whether it is worth asking.
-        let Some((placement, is_draining)) = look(known) else { return Ok(()) };
+        // The local catalog shows whether a linearizable read is worthwhile.
+        let Some((placement, is_draining)) = read(local_catalog) else { return Ok(()) };
         let view = self.view(id, &placement, &status, led, is_draining);
         if step(&placement, me, &view) == Step::Wait {
             return Ok(());
         }
-        let looked = self.router.node.catalog.query(move |machine| look(&machine.0)).await?;
-        let Some((placement, is_draining)) = looked else { return Ok(()) };
+        let current = self.router.node.catalog.query(move |machine| read(&machine.state)).await?;
+        let Some((placement, is_draining)) = current else { return Ok(()) };
         let view = self.view(id, &placement, &status, led, is_draining);
         let changes = match step(&placement, me, &view) {
             Step::Wait => return Ok(()),
@@ -144,8 +140,8 @@ impl ReplicaMover {
                 promote.into_iter().chain(remove.map(|node| Change::Remove { node })).collect()
             }
             Step::Transfer(to) => {
-                if let Ok(Err(refused)) = group.transfer(to).await {
-                    tracing::debug!(group = id.0, ?refused, "leadership transfer postponed");
+                if let Ok(Err(error)) = group.transfer(to).await {
+                    tracing::debug!(group = id.0, refused = ?error, "leadership transfer postponed");
                 }
                 return Ok(());
             }
@@ -155,16 +151,11 @@ impl ReplicaMover {
                 }
                 let generation = placement.generation;
                 let end = CatalogCommand::EndMove { group: id, generation, done };
-                self.router
-                    .node
-                    .catalog
-                    .propose_freeing(self.router.node.payload(&end))
-                    .await?
-                    .reply?;
+                self.router.node.manage(&end).await?;
                 return Ok(());
             }
         };
-        // From here on others belong to it.
+        // The group gains members, so reads must confirm leadership from now on.
         route.mark_shared();
         match group.change(led.term, changes).await.map_err(|_| LogError::Stopped)? {
             Ok(_) => tracing::info!(
@@ -172,18 +163,17 @@ impl ReplicaMover {
                 title = handle.route().title(),
                 "replica membership changed"
             ),
-            Err(refused) => {
-                tracing::debug!(group = id.0, ?refused, "replica membership change rejected")
+            Err(error) => {
+                tracing::debug!(group = id.0, refused = ?error, "replica membership change rejected")
             }
         }
         Ok(())
     }
 
-    /// Whether the copy over there has all messages.
+    /// Returns true if the replica on `node` has all messages.
     async fn is_complete<H: HostedGroup>(&self, handle: &Arc<H>, node: NodeId) -> bool {
-        let (router, whole) = (&self.router, CompletenessQuery::<H>::default());
-        let asked = router.call(node, handle.route().id, &whole).await;
-        asked.unwrap_or(false)
+        let query = CompletenessQuery::<H>::default();
+        self.router.call(node, handle.route().id, &query).await.unwrap_or(false)
     }
 
     fn view(
@@ -196,14 +186,15 @@ impl ReplicaMover {
     ) -> GroupView {
         let membership = &status.membership;
         let add = placement.move_.and_then(|moving| moving.add);
-        let asked = match add.filter(|node| membership.learners.contains(node)) {
+        let target = match add.filter(|node| membership.learners.contains(node)) {
             None => status.commit,
             Some(node) => {
-                let asked = self.asked.entry(group).or_insert((node, led.term, status.commit));
-                if (asked.0, asked.1) != (node, led.term) {
-                    *asked = (node, led.term, status.commit);
+                let target =
+                    self.catch_up_targets.entry(group).or_insert((node, led.term, status.commit));
+                if (target.0, target.1) != (node, led.term) {
+                    *target = (node, led.term, status.commit);
                 }
-                asked.2
+                target.2
             }
         };
         let age = u64::try_from(led.since.elapsed().as_millis()).unwrap_or(u64::MAX);
@@ -212,7 +203,7 @@ impl ReplicaMover {
             learners: membership.learners.iter().copied().collect(),
             settled: !membership.is_joint() && status.membership_index <= status.commit,
             commit: status.commit,
-            asked,
+            asked: target,
             matched: status
                 .peers
                 .iter()

@@ -14,34 +14,35 @@ use raft_node::Groups;
 
 use crate::node::Node;
 
-/// Between two looks at all groups.
-const PAUSE: Duration = Duration::from_secs(30);
-/// Before this broker knows all of the catalog.
-const START: Duration = Duration::from_millis(500);
+/// Interval between two counts.
+const COUNT_INTERVAL: Duration = Duration::from_secs(30);
+/// Poll interval until this broker has caught up with the catalog.
+const STARTUP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Counts them for as long as the process lives.
+/// Updates `count` until the process stops.
 pub(crate) async fn count(node: Arc<Node>, count: Arc<AtomicUsize>) {
     let counting = async {
         loop {
             let is_caught_up = node.complete_directory().is_ok();
-            // In this order: what is made meanwhile is in the catalog before it is in the log.
-            let held = node.groups.wal().groups();
-            let Ok(catalog) = node.catalog.local(|machine| machine.0.clone()).await else {
+            // The WAL is read first: a group that is created meanwhile is in the catalog before it
+            // is in the WAL.
+            let stored = node.groups.wal().groups();
+            let Ok(catalog) = node.local_catalog().await else {
                 return;
             };
             if is_caught_up {
-                count.store(orphans(&node.groups, &held, &catalog), Ordering::Relaxed);
+                count.store(orphans(&node.groups, &stored, &catalog), Ordering::Relaxed);
             }
-            tokio::time::sleep(if is_caught_up { PAUSE } else { START }).await;
+            tokio::time::sleep(if is_caught_up { COUNT_INTERVAL } else { STARTUP_INTERVAL }).await;
         }
     };
     node.stop.run_until_cancelled(counting).await;
 }
 
-fn orphans(groups: &Groups, held: &[GroupId], catalog: &Catalog) -> usize {
+fn orphans(groups: &Groups, stored: &[GroupId], catalog: &Catalog) -> usize {
     let me: NodeId = groups.node();
-    let unknown = held.iter().filter(|id| **id != CATALOG && catalog.has_no_copy(**id, me));
-    // One that was left keeps its promises and no entries; one that was deleted meanwhile is gone.
+    let unknown = stored.iter().filter(|id| **id != CATALOG && catalog.has_no_copy(**id, me));
+    // A departed replica keeps its vote but no entries, and a deleted one has no state.
     let has_entries = |id: &&GroupId| {
         let state = groups.wal().group(**id);
         state.is_some_and(|state| state.first > Index(1) || state.first <= state.last)
@@ -60,7 +61,7 @@ mod tests {
     use crate::storage::state_machine::QueueMachine;
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn copies_that_nothing_speaks_of_are_counted_until_they_are_left() {
+    async fn unlisted_replicas_are_counted_until_removed() {
         let dir = tempfile::tempdir().unwrap();
         let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
         let (links, metrics) = (stop.clone(), Registry::default());

@@ -7,8 +7,8 @@ use chassis::health::Health;
 
 use crate::route::Router;
 
-/// Ready is only who knows a leader. An election is no reason to send clients elsewhere: that takes
-/// as long as some of them.
+/// Registers the check. It tolerates several election timeouts without a leader, so that an
+/// ordinary election does not send clients elsewhere.
 pub(crate) fn watch(router: Arc<Router>, health: &Health) {
     let check = health.check("leader", "starting");
     check.pass();

@@ -10,13 +10,16 @@ use std::time::Duration;
 use chassis::problem::chain;
 use consensus::{GroupId, NodeId};
 use futures_util::{StreamExt as _, stream};
-use messaging::catalog::{Announced, Catalog, CatalogCommand, Duty, Placement, Topic, Touched};
+use messaging::catalog::{
+    BrokerRegistration, Catalog, CatalogCommand, ChangedItem, Placement, ReplicaStart, Topic,
+};
 use messaging::ids::Name;
-use raft_node::{Beginning, Group, StartError};
+use raft_node::{Group, InitialMembership, StartError};
 use storage::SubmitError;
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
+use super::catalog_startup::START_BYTES;
 use crate::backup::Sessions;
 use crate::directory::{
     AnyGroup, Directory, GroupRoute, LocalReplica, PartitionHandle, QueueHandle, ReplicaFault,
@@ -31,25 +34,23 @@ use crate::storage::state_machine::HostedMachine;
 use crate::streams::StreamExpiry;
 use crate::webhooks::Webhooks;
 
-/// Between two attempts. Space comes back when somebody makes some, which nobody tells.
-const RETRY: Duration = Duration::from_secs(1);
-/// Groups started at the same time.
-const STARTING: usize = 64;
-/// What a group writes before it is of use, in bytes.
-const START_BYTES: usize = 1024;
+/// Interval between retries, for example while the disk is full.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// Maximum number of replicas that start concurrently.
+const CONCURRENCY: usize = 64;
 
 /// Keeps the directory and the local replicas in line with the catalog.
 pub(crate) struct Reconciler {
     router: Arc<Router>,
     /// The description of this broker that the catalog should have.
-    announced: Announced,
+    announced: BrokerRegistration,
     metrics: Metrics,
     max_waiters: usize,
     webhooks: Arc<Webhooks>,
     backup_sessions: Arc<Sessions>,
-    /// Groups whose copies could not be started or removed.
-    again: BTreeSet<GroupId>,
-    /// Of those, the ones that an old catalog had started here once more.
+    /// Groups whose replicas could not be started or removed.
+    failed: BTreeSet<GroupId>,
+    /// The subset of those that an outdated catalog restarted here.
     stray: BTreeSet<GroupId>,
     /// Groups whose replicas are removed once a backup has read them.
     deferred: BTreeSet<GroupId>,
@@ -58,13 +59,13 @@ pub(crate) struct Reconciler {
 impl Reconciler {
     pub(crate) fn new(
         router: &Arc<Router>,
-        announced: Announced,
+        announced: BrokerRegistration,
         metrics: Metrics,
         max_waiters: usize,
         webhooks: Arc<Webhooks>,
         backup_sessions: Arc<Sessions>,
     ) -> Self {
-        let (again, stray, deferred) = Default::default();
+        let (failed, stray, deferred) = Default::default();
         Self {
             router: router.clone(),
             announced,
@@ -72,24 +73,24 @@ impl Reconciler {
             max_waiters,
             webhooks,
             backup_sessions,
-            again,
+            failed,
             stray,
             deferred,
         }
     }
 
-    /// Follows the catalog for as long as the process lives.
+    /// Follows the catalog until the process stops.
     pub(crate) async fn run(mut self) {
         let node = self.router.node.clone();
         let mut applied = node.catalog.applied();
         loop {
             applied.borrow_and_update();
-            let result = self.follow().await;
+            let result = self.reconcile().await;
             if let Err(error) = &result {
                 tracing::debug!(%error, "cannot apply the catalog yet");
             }
-            let retry = tokio::time::sleep(RETRY);
-            let is_behind = result.is_err() || !self.again.is_empty() || !self.deferred.is_empty();
+            let retry = tokio::time::sleep(RETRY_INTERVAL);
+            let is_behind = result.is_err() || !self.failed.is_empty() || !self.deferred.is_empty();
             tokio::select! {
                 () = node.stop.cancelled() => return,
                 () = retry, if is_behind => (),
@@ -98,90 +99,91 @@ impl Reconciler {
         }
     }
 
-    /// Serves the catalog as it is applied here now.
-    pub(crate) async fn follow(&mut self) -> Result<(), AdminError> {
-        let followed = self.serve().await;
-        let behind = match &followed {
+    /// Reconciles with the locally applied catalog, and reports any lag in `Node::behind`.
+    pub(crate) async fn reconcile(&mut self) -> Result<(), AdminError> {
+        let result = self.apply_catalog().await;
+        let behind = match &result {
             Err(error) => Some(format!("cannot apply the catalog yet: {error}")),
-            Ok(()) if self.again.is_empty() => None,
+            Ok(()) if self.failed.is_empty() => None,
             Ok(()) => Some(
                 "some partition or queue replicas are still starting or being removed".to_owned(),
             ),
         };
-        self.router.node.behind.send_if_modified(|known| {
-            let changed = *known != behind;
-            *known = behind;
+        self.router.node.behind.send_if_modified(|existing| {
+            let changed = *existing != behind;
+            *existing = behind;
             changed
         });
-        followed
+        result
     }
 
-    async fn serve(&mut self) -> Result<(), AdminError> {
+    async fn apply_catalog(&mut self) -> Result<(), AdminError> {
         let router = self.router.clone();
-        let catalog = router.node.catalog.local(|machine| machine.0.clone()).await?;
+        let catalog = router.node.local_catalog().await?;
         let before = router.node.directory();
         let mut directory = Directory::clone(&before);
-        let mut touched = touched(&catalog, &before);
-        touched.extend(std::mem::take(&mut self.again).into_iter().map(Touched::Group));
-        touched.extend(std::mem::take(&mut self.deferred).into_iter().map(Touched::Group));
-        for touched in &touched {
-            match touched {
-                Touched::Broker(node) => self.update_peer(&catalog, *node),
-                Touched::Topic(name) => self.topic(&catalog, &mut directory, name),
-                Touched::Queue(name) => self.queue(&catalog, &mut directory, name),
-                Touched::Streams => self.streams(&catalog, &mut directory),
-                Touched::Group(_) => (),
+        let mut changes = changed_items(&catalog, &before);
+        changes.extend(std::mem::take(&mut self.failed).into_iter().map(ChangedItem::Group));
+        changes.extend(std::mem::take(&mut self.deferred).into_iter().map(ChangedItem::Group));
+        for item in &changes {
+            match item {
+                ChangedItem::Broker(node) => self.update_peer(&catalog, *node),
+                ChangedItem::Topic(name) => self.update_topic(&catalog, &mut directory, name),
+                ChangedItem::Queue(name) => self.update_queue(&catalog, &mut directory, name),
+                ChangedItem::Streams => self.update_streams(&catalog, &mut directory),
+                ChangedItem::Group(_) => (),
             }
         }
-        if touched.iter().any(|touched| matches!(touched, Touched::Broker(_))) {
+        if changes.iter().any(|item| matches!(item, ChangedItem::Broker(_))) {
             let brokers = catalog.brokers().iter();
             let urls = brokers.map(|(node, entry)| (*node, entry.announced.peer_url.clone()));
-            router.node.groups.know(urls.collect()).await;
+            router.node.groups.set_peer_urls(urls.collect()).await;
         }
-        let groups = touched.iter().filter_map(|touched| match touched {
-            Touched::Group(group) => Some(*group),
+        let groups = changes.iter().filter_map(|item| match item {
+            ChangedItem::Group(group) => Some(*group),
             _ => None,
         });
-        self.groups(&catalog, &before, &directory, groups.collect()).await?;
+        self.update_replicas(&catalog, &before, &directory, groups.collect()).await;
         directory.revision = catalog.revision();
         directory.next_subscription = catalog.next_subscription();
-        retire_metrics(&before, &directory, &touched);
+        retire_metrics(&before, &directory, &changes);
         router.node.directory.send_replace(Arc::new(directory));
-        self.end(&before, &touched);
-        self.wake(&touched);
+        self.mark_deleted_groups(&before, &changes);
+        self.wake_leaders(&changes);
         self.announce(&catalog).await
     }
 
-    /// What exists no more ends, now that nobody finds it any longer.
-    fn end(&self, before: &Directory, touched: &[Touched]) {
+    /// Marks deleted groups as gone. This follows the directory update, so that woken requests no
+    /// longer find them.
+    fn mark_deleted_groups(&self, before: &Directory, changes: &[ChangedItem]) {
         let directory = self.router.node.directory();
-        for touched in touched {
-            let Touched::Group(group) = touched else { continue };
-            if let Some(home) = before.groups.get(group)
+        for item in changes {
+            let ChangedItem::Group(group) = item else { continue };
+            if let Some(handle) = before.groups.get(group)
                 && !directory.groups.contains_key(group)
             {
-                home.end();
+                handle.mark_deleted();
             }
         }
     }
 
-    /// Leaders look whether their groups have all their settings.
-    fn wake(&self, touched: &[Touched]) {
+    /// Wakes the leader tasks of changed resources, so that they apply the new settings.
+    fn wake_leaders(&self, changes: &[ChangedItem]) {
         let directory = self.router.node.directory();
-        for touched in touched {
-            match touched {
-                Touched::Topic(name) => {
+        for item in changes {
+            match item {
+                ChangedItem::Topic(name) => {
                     for partition in directory.topics.get(name).iter().flat_map(|t| &t.partitions) {
                         partition.route.maintenance.notify_one();
                         partition.route.wake();
                     }
                 }
-                Touched::Queue(name) => {
+                ChangedItem::Queue(name) => {
                     if let Some(queue) = directory.queues.get(name) {
                         queue.route.maintenance.notify_one();
                     }
                 }
-                Touched::Broker(_) | Touched::Streams | Touched::Group(_) => (),
+                ChangedItem::Broker(_) | ChangedItem::Streams | ChangedItem::Group(_) => (),
             }
         }
     }
@@ -194,7 +196,7 @@ impl Reconciler {
         }
     }
 
-    fn topic(&self, catalog: &Catalog, directory: &mut Directory, name: &Name) {
+    fn update_topic(&self, catalog: &Catalog, directory: &mut Directory, name: &Name) {
         let before = directory.topics.get(name).cloned();
         let Some(entry) = catalog.topics().get(name) else {
             if let Some(before) = directory.topics.remove(name) {
@@ -221,7 +223,7 @@ impl Reconciler {
             partitions.push(partition);
         }
         if let Some(before) = &before {
-            // The name was given to another topic meanwhile.
+            // The topic may have been deleted and re-created under the same name.
             let is_gone = |id: &GroupId| !entry.partitions.contains(id);
             for partition in before.partitions.iter().filter(|one| is_gone(&one.route.id)) {
                 directory.groups.remove(&partition.route.id);
@@ -239,13 +241,13 @@ impl Reconciler {
         before: Option<&Arc<TopicHandle>>,
     ) -> TopicHandle {
         let subscriptions = entry.subscriptions.iter().map(|(subscription, entry)| {
-            let known = before.and_then(|topic| topic.subscriptions.get(subscription));
-            let handle = match known.filter(|known| known.entry == *entry) {
-                Some(known) => known.clone(),
+            let existing = before.and_then(|topic| topic.subscriptions.get(subscription));
+            let handle = match existing.filter(|existing| existing.entry == *entry) {
+                Some(existing) => existing.clone(),
                 None => {
-                    let metrics = known.map_or_else(
+                    let metrics = existing.map_or_else(
                         || self.metrics.destination(name.as_str(), subscription.as_str()),
-                        |known| known.metrics.clone(),
+                        |existing| existing.metrics.clone(),
                     );
                     let max = self.max_waiters;
                     let (name, entry) = (subscription.clone(), entry.clone());
@@ -263,7 +265,7 @@ impl Reconciler {
         TopicHandle::new(name.clone(), entry.clone(), partitions, subscriptions, caught_up, metrics)
     }
 
-    fn queue(&self, catalog: &Catalog, directory: &mut Directory, name: &Name) {
+    fn update_queue(&self, catalog: &Catalog, directory: &mut Directory, name: &Name) {
         let before = directory.queues.get(name).cloned();
         let entry = catalog.queues().get(name);
         if let Some(before) = &before
@@ -282,8 +284,10 @@ impl Reconciler {
             || self.metrics.destination(name.as_str(), ""),
             |before| before.metrics.clone(),
         );
-        let (route, returned, line) = match before {
-            Some(before) => (before.route.clone(), before.returned.clone(), before.line.clone()),
+        let (route, returned, wait_queue) = match before {
+            Some(before) => {
+                (before.route.clone(), before.returned.clone(), before.wait_queue.clone())
+            }
             None => {
                 let placement = catalog.groups().get(&entry.group).cloned();
                 let placement = placement.expect("every queue in the catalog has a placement");
@@ -293,13 +297,13 @@ impl Reconciler {
             }
         };
         let (name, group) = (name.clone(), entry.group);
-        let queue = Arc::new(QueueHandle { name, entry, route, returned, line, metrics });
+        let queue = Arc::new(QueueHandle { name, entry, route, returned, wait_queue, metrics });
         directory.groups.insert(group, AnyGroup::Queue(queue.clone()));
         directory.queues.insert(queue.name.clone(), queue);
     }
 
-    /// They are founded once.
-    fn streams(&self, catalog: &Catalog, directory: &mut Directory) {
+    /// Adds the stream groups, which are created only once.
+    fn update_streams(&self, catalog: &Catalog, directory: &mut Directory) {
         let Some(entry) = catalog.streams() else { return };
         if !directory.streams.is_empty() {
             return;
@@ -309,38 +313,38 @@ impl Reconciler {
             let placement = catalog.groups().get(group).cloned();
             let placement = placement.expect("every stream group in the catalog has a placement");
             let route = Arc::new(GroupRoute::new(*group, me, placement));
-            let places = Arc::new(Semaphore::new(max));
-            let handle = Arc::new(StreamsHandle { entry: entry.clone(), route, places });
+            let permits = Arc::new(Semaphore::new(max));
+            let handle = Arc::new(StreamsHandle { entry: entry.clone(), route, permits });
             directory.groups.insert(*group, AnyGroup::Streams(handle.clone()));
             handle
         });
         directory.streams = handles.collect();
     }
 
-    /// Starts and removes copies.
-    async fn groups(
+    /// Starts and removes local replicas.
+    async fn update_replicas(
         &mut self,
         catalog: &Catalog,
         before: &Directory,
         directory: &Directory,
         groups: Vec<GroupId>,
-    ) -> Result<(), AdminError> {
+    ) {
         let me = self.router.node.id();
-        let mut left = Vec::new();
+        let mut removed_replicas = Vec::new();
         let mut starting = Vec::new();
         for id in groups {
-            let home = directory.groups.get(&id);
+            let handle = directory.groups.get(&id);
             let placement = catalog.groups().get(&id);
-            if let (Some(home), Some(placement)) = (home, placement) {
-                home.set_placement(placement.clone());
+            if let (Some(handle), Some(placement)) = (handle, placement) {
+                handle.set_placement(placement.clone());
             }
             let leaving = catalog.leaving().get(&id).and_then(|nodes| nodes.get(&me));
-            let known = home.or_else(|| before.groups.get(&id));
-            let runs = known.is_some_and(AnyGroup::is_here) || self.stray.contains(&id);
-            let is_stray = runs && catalog.has_no_copy(id, me);
+            let existing = handle.or_else(|| before.groups.get(&id));
+            let is_running = existing.is_some_and(AnyGroup::is_here) || self.stray.contains(&id);
+            let is_stray = is_running && catalog.has_no_copy(id, me);
             if leaving.is_some() || is_stray {
-                if let Some(home) = known {
-                    home.leave();
+                if let Some(handle) = existing {
+                    handle.detach_replica();
                 }
                 if !is_stray && self.is_kept_for_backup(id) {
                     self.deferred.insert(id);
@@ -348,32 +352,32 @@ impl Reconciler {
                 }
                 let groups = &self.router.node.groups;
                 let removed = match placement {
-                    // This node may get another copy later.
+                    // Keeps the replica's vote, because this node may host the group again.
                     Some(_) => groups.leave(id).await,
                     None => groups.remove(id).await,
                 };
                 match removed {
                     Ok(()) => {
                         self.stray.remove(&id);
-                        left.extend(leaving.map(|generation| (id, *generation)));
+                        removed_replicas.extend(leaving.map(|generation| (id, *generation)));
                     }
                     Err(error) => {
                         if is_stray {
                             self.stray.insert(id);
                         }
                         tracing::warn!(group = id.0, %error, "cannot remove a replica yet");
-                        self.again.insert(id);
+                        self.failed.insert(id);
                     }
                 }
-            } else if let (Some(home), Some(placement)) = (home, placement)
-                && let Some(duty) = placement.duty(me)
+            } else if let (Some(handle), Some(placement)) = (handle, placement)
+                && let Some(start_mode) = placement.duty(me)
             {
-                starting.push(self.start(home.clone(), placement.clone(), duty));
+                starting.push(self.start(handle.clone(), placement.clone(), start_mode));
             }
         }
-        let started = stream::iter(starting).buffer_unordered(STARTING);
-        self.again.extend(started.filter_map(std::future::ready).collect::<Vec<_>>().await);
-        self.report_removed(left).await
+        let started = stream::iter(starting).buffer_unordered(CONCURRENCY);
+        self.failed.extend(started.filter_map(std::future::ready).collect::<Vec<_>>().await);
+        self.report_removed(removed_replicas).await;
     }
 
     /// A backup delays the removal of a replica, unless the disk is full and needs the space.
@@ -385,58 +389,52 @@ impl Reconciler {
             )
     }
 
-    /// Starts a copy, unless it runs. What it answers is to be tried again.
+    /// Starts a replica unless it is running. Returns the group's id if the start must be retried.
     fn start(
         &self,
-        home: AnyGroup,
+        handle: AnyGroup,
         placement: Arc<Placement>,
-        duty: Duty,
+        start_mode: ReplicaStart,
     ) -> impl Future<Output = Option<GroupId>> + use<> {
         let (router, webhooks) = (self.router.clone(), self.webhooks.clone());
         async move {
-            match home {
+            match handle {
                 AnyGroup::Queue(queue) => {
-                    start(&router, queue, &placement, duty, || QueueMaintenance).await
+                    start(&router, queue, &placement, start_mode, || QueueMaintenance).await
                 }
                 AnyGroup::Partition(partition) => {
                     let new_task = move || PartitionMaintenance::new(&webhooks);
-                    start(&router, partition, &placement, duty, new_task).await
+                    start(&router, partition, &placement, start_mode, new_task).await
                 }
                 AnyGroup::Streams(streams) => {
-                    start(&router, streams, &placement, duty, || StreamExpiry).await
+                    start(&router, streams, &placement, start_mode, || StreamExpiry).await
                 }
             }
         }
     }
 
-    /// Only the catalog knows that copies are to go, and only from here that they are gone.
-    async fn report_removed(&mut self, copies: Vec<(GroupId, u64)>) -> Result<(), AdminError> {
+    /// Confirms removed replicas to the catalog, which lists them as leaving until then.
+    async fn report_removed(&mut self, copies: Vec<(GroupId, u64)>) {
         if copies.is_empty() {
-            return Ok(());
+            return;
         }
-        let node = self.router.node.id();
         let groups: Vec<_> = copies.iter().map(|(group, _)| *group).collect();
-        let left = self.router.node.payload(&CatalogCommand::Left { node, copies });
-        let said = self.router.node.catalog.propose_freeing(left).await;
-        match said.map_err(AdminError::from).and_then(|said| Ok(said.reply?)) {
-            Ok(_) => Ok(()),
-            Err(error) => {
-                self.again.extend(groups);
-                tracing::debug!(%error, "cannot report removed replicas to the catalog; will retry");
-                Ok(())
-            }
+        let node = &self.router.node;
+        if let Err(error) = node.manage(&CatalogCommand::Left { node: node.id(), copies }).await {
+            self.failed.extend(groups);
+            tracing::debug!(%error, "cannot report removed replicas to the catalog; will retry");
         }
     }
 
-    /// Tells the catalog of this broker, if it does not know it like this: nothing is placed on
-    /// a broker before.
+    /// Registers this broker in the catalog, or updates its entry. Replicas are placed only on
+    /// registered brokers.
     async fn announce(&self, catalog: &Catalog) -> Result<(), AdminError> {
         let node = self.router.node.id();
         let announced = &self.announced;
         if catalog
             .brokers()
             .get(&node)
-            .is_some_and(|known| known.up && known.announced == *announced)
+            .is_some_and(|existing| existing.up && existing.announced == *announced)
         {
             return Ok(());
         }
@@ -448,10 +446,10 @@ impl Reconciler {
 }
 
 /// Removes the series of the topics, subscriptions and queues that were deleted.
-fn retire_metrics(before: &Directory, after: &Directory, touched: &[Touched]) {
-    for touched in touched {
-        match touched {
-            Touched::Topic(name) => {
+fn retire_metrics(before: &Directory, after: &Directory, changes: &[ChangedItem]) {
+    for item in changes {
+        match item {
+            ChangedItem::Topic(name) => {
                 let Some(old) = before.topics.get(name) else { continue };
                 let new = after.topics.get(name);
                 for (name, subscription) in &old.subscriptions {
@@ -460,30 +458,31 @@ fn retire_metrics(before: &Directory, after: &Directory, touched: &[Touched]) {
                 }
                 old.metrics.retire_unless(new.map(|new| &new.metrics));
             }
-            Touched::Queue(name) => {
+            ChangedItem::Queue(name) => {
                 let Some(old) = before.queues.get(name) else { continue };
                 old.metrics.retire_unless(after.queues.get(name).map(|new| &new.metrics));
             }
-            Touched::Broker(_) | Touched::Streams | Touched::Group(_) => (),
+            ChangedItem::Broker(_) | ChangedItem::Streams | ChangedItem::Group(_) => (),
         }
     }
 }
 
-/// What has to be looked at: all, if what changed is not remembered.
-fn touched(catalog: &Catalog, before: &Directory) -> Vec<Touched> {
-    // At the beginning nothing is known, whatever the catalog remembers.
+/// Returns the items that changed since `before`, or all items if the catalog's change history is
+/// too short.
+fn changed_items(catalog: &Catalog, before: &Directory) -> Vec<ChangedItem> {
+    // The first pass must examine everything, whatever the history contains.
     let since = (before.revision != 0).then(|| catalog.since(before.revision)).flatten();
     since.unwrap_or_else(|| {
-        let brokers = catalog.brokers().keys().copied().map(Touched::Broker);
-        let names = |names: Vec<Name>, touch: fn(Name) -> Touched| names.into_iter().map(touch);
-        let known = before.topics.keys().chain(catalog.topics().keys()).cloned().collect();
-        let topics = names(known, Touched::Topic);
-        let known = before.queues.keys().chain(catalog.queues().keys()).cloned().collect();
-        let queues = names(known, Touched::Queue);
+        let brokers = catalog.brokers().keys().copied().map(ChangedItem::Broker);
+        let names = |names: Vec<Name>, touch: fn(Name) -> ChangedItem| names.into_iter().map(touch);
+        let existing = before.topics.keys().chain(catalog.topics().keys()).cloned().collect();
+        let topics = names(existing, ChangedItem::Topic);
+        let existing = before.queues.keys().chain(catalog.queues().keys()).cloned().collect();
+        let queues = names(existing, ChangedItem::Queue);
         let groups = catalog.groups().keys().chain(catalog.leaving().keys());
         let groups = groups.chain(before.groups.keys());
-        let groups = groups.copied().map(Touched::Group);
-        let streams = catalog.streams().map(|_| Touched::Streams);
+        let groups = groups.copied().map(ChangedItem::Group);
+        let streams = catalog.streams().map(|_| ChangedItem::Streams);
         let named = topics.chain(queues).chain(streams);
         let all: BTreeSet<_> = brokers.chain(named).chain(groups).collect();
         all.into_iter().collect()
@@ -494,63 +493,63 @@ async fn start<T: LeaderTask>(
     router: &Arc<Router>,
     handle: Arc<T::On>,
     placement: &Placement,
-    duty: Duty,
+    start_mode: ReplicaStart,
     new_task: impl Fn() -> T + Send + 'static,
 ) -> Option<GroupId> {
     let route = handle.route().clone();
     if route.is_here() && !route.is_start_pending() {
         return None;
     }
-    match begin(router, route.id, placement, duty).await {
+    match start_group(router, route.id, placement, start_mode).await {
         Ok(group) => {
             let end = CancellationToken::new();
             route.set_replica(LocalReplica::Running { group: group.clone(), end: end.clone() });
             replicas::spawn(router, handle, group, end, new_task);
             None
         }
-        Err(unserved) => {
-            let again = matches!(unserved, ReplicaFault::NotYet(_)).then_some(route.id);
-            if again.is_none() {
+        Err(fault) => {
+            let retry = matches!(fault, ReplicaFault::NotReady(_)).then_some(route.id);
+            if retry.is_none() {
                 replicas::report_corrupt(&router.node, &route);
             }
-            route.set_replica(LocalReplica::Faulted(unserved));
-            again
+            route.set_replica(LocalReplica::Faulted(fault));
+            retry
         }
     }
 }
 
-/// A group that does not start is kept as such: the others are served, and requests for this one
-/// are told what is wrong with it.
-async fn begin<M: HostedMachine>(
+/// Starts the Raft group of a replica. A failure becomes a fault that requests for this group
+/// report, and the other groups are still served.
+async fn start_group<M: HostedMachine>(
     router: &Arc<Router>,
     id: GroupId,
     placement: &Placement,
-    duty: Duty,
+    start_mode: ReplicaStart,
 ) -> Result<Group<M>, ReplicaFault> {
     let groups = &router.node.groups;
-    let beginning = match duty {
-        Duty::Found => {
+    let initial = match start_mode {
+        ReplicaStart::Found => {
             let of = placement.founders.clone();
             let first = of.iter().find(|node| **node == placement.preferred).or(of.first());
             let first = *first.expect("a group has at least one initial member");
-            Beginning::Founders { of, first }
+            InitialMembership::Founders { of, first }
         }
-        Duty::Join => Beginning::Member,
+        ReplicaStart::Join => InitialMembership::Member,
     };
     let started = match groups.wal().room_for(START_BYTES, true) {
-        Ok(()) => groups.start_with(id, M::default(), beginning).await,
+        Ok(()) => groups.start_with(id, M::default(), initial).await,
         Err(_) => Err(StartError::DiskFull),
     };
     started.map_err(|error| match error {
-        // Also what a log with too much to do answers.
+        // The WAL reports `Overloaded` while it reclaims space.
         StartError::DiskFull | StartError::Overloaded | StartError::Stopped => {
             let title = &placement.kind;
 tracing::warn!(group = id.0, %title, %error, "cannot start a replica yet");
-            ReplicaFault::NotYet(error.to_string())
+            ReplicaFault::NotReady(error.to_string())
         }
         error => {
             tracing::error!(group = id.0, title = %placement.kind, %error, "cannot start a replica");
-            ReplicaFault::Damaged(chain(&error))
+            ReplicaFault::Corrupt(chain(&error))
         }
     })
 }

@@ -69,7 +69,7 @@ impl ClusterAdmin {
         self.check_upgraded(&lost).await?;
         // The planner must not count on any of them when it starts to move their replicas.
         for node in &lost {
-            self.propose_recovery(&CatalogCommand::SetUp { node: *node, up: false }).await?;
+            self.node.manage(&CatalogCommand::SetUp { node: *node, up: false }).await?;
         }
         for node in lost {
             self.remove_lost_broker(node).await?;
@@ -109,13 +109,13 @@ impl ClusterAdmin {
     }
 
     async fn current_catalog(&self) -> Result<Catalog, AdminError> {
-        Ok(self.node.catalog.query(|machine| machine.0.clone()).await?)
+        Ok(self.node.catalog.query(|machine| machine.state.clone()).await?)
     }
 
     async fn remove_lost_broker(&self, node: NodeId) -> Result<(), AdminError> {
         self.drain_broker(node, true).await?;
         let remove = MemberRequest::Remove { node, force: false };
-        match self.node.groups.members(CATALOG).ask(&remove).await {
+        match self.node.groups.members(CATALOG).change(&remove).await {
             Ok(_) | Err(MemberError::Unknown { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -132,11 +132,6 @@ impl ClusterAdmin {
             return Err(RecoverError::BrokerUp(name.to_owned()));
         }
         Ok(node)
-    }
-
-    async fn propose_recovery(&self, command: &CatalogCommand) -> Result<(), AdminError> {
-        self.node.catalog.propose_freeing(self.node.payload(command)).await?.reply?;
-        Ok(())
     }
 }
 
@@ -175,7 +170,7 @@ impl Recovery<'_> {
             _ if !self.recreate_empty => return Ok(Outcome::Lost),
             // A replica that was still catching up has at least some of the messages.
             Some((node, _)) => (node, Outcome::Recreated),
-            None => (self.begin_empty_replica(group).await?, Outcome::Recreated),
+            None => (self.add_empty_replica(group).await?, Outcome::Recreated),
         };
         // Without a majority no leader executes the move, so it can be ended safely only now.
         self.end_move(group, survivor).await?;
@@ -220,8 +215,8 @@ impl Recovery<'_> {
         }
     }
 
-    /// Begins to place an empty replica on the least loaded broker, and returns that broker.
-    async fn begin_empty_replica(&self, group: GroupId) -> Result<NodeId, RecoverError> {
+    /// Starts placing an empty replica on the least loaded broker, and returns that broker.
+    async fn add_empty_replica(&self, group: GroupId) -> Result<NodeId, RecoverError> {
         self.end_move(group, NodeId::default()).await?;
         let catalog = self.admin.current_catalog().await?;
         let placement = self.placement(group).await?;
@@ -235,14 +230,16 @@ impl Recovery<'_> {
         let no_broker = || RecoverError::NoBroker(placement.kind.to_string());
         let (expect, node) = (placement.generation, add.ok_or_else(no_broker)?);
         self.admin
-            .propose_recovery(&CatalogCommand::BeginMove { group, expect, add, remove: None })
+            .node
+            .manage(&CatalogCommand::BeginMove { group, expect, add, remove: None })
             .await?;
         // A concurrent request may have won with another broker.
         let is_ours = hosts(&*self.placement(group).await?).contains(&node);
         if is_ours { Ok(node) } else { Err(AdminError::Stale.into()) }
     }
 
-    /// Ends the group's move, if any, such that `keeper` has a replica and no other broker gains one.
+    /// Ends the group's reassignment, if any, such that `survivor` has a replica and no other
+    /// broker gains one.
     async fn end_move(&self, group: GroupId, survivor: NodeId) -> Result<(), AdminError> {
         loop {
             let placement = self.placement(group).await?;
@@ -255,12 +252,12 @@ impl Recovery<'_> {
             } else {
                 CatalogCommand::CancelMove { group, generation }
             };
-            self.admin.propose_recovery(&command).await?;
+            self.admin.node.manage(&command).await?;
         }
     }
 
-    /// Removes all replicas but `keeper`'s from the placement. Those on lost brokers go last: they
-    /// mark the recovery as unfinished and keep the planner from moving the group.
+    /// Removes all replicas but `survivor`'s from the placement. Those on lost brokers go last:
+    /// they mark the recovery as unfinished and keep the planner from moving the group.
     async fn drop_other_replicas(
         &self,
         group: GroupId,
@@ -285,7 +282,7 @@ impl Recovery<'_> {
                     }
                     Some(_) => return Err(AdminError::Stale),
                 };
-                self.admin.propose_recovery(&command).await?;
+                self.admin.node.manage(&command).await?;
             }
         }
         Ok(())

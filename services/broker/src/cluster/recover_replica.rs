@@ -6,7 +6,7 @@ use consensus::{GroupId, Index, Membership, Term};
 use messaging::skip::SkipIds;
 use serde::{Deserialize, Serialize};
 
-use crate::directory::{AnyGroup, GroupRoute};
+use crate::directory::{GroupRoute, with_handle};
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
 use crate::route::{OpKind, PeerRequest};
@@ -37,10 +37,6 @@ impl PeerRequest for RecoverReplica {
     const KIND: OpKind = OpKind::RecoverReplica;
     const IDEMPOTENT: bool = false;
     type Reply = Option<ReplicaState>;
-
-    fn wait_ms(&self) -> u64 {
-        0
-    }
 }
 
 impl RecoverReplica {
@@ -50,12 +46,10 @@ impl RecoverReplica {
         node: &Node,
         group: GroupId,
     ) -> Result<Option<ReplicaState>, MessageError> {
-        let home = node.directory().groups.get(&group).cloned();
-        match home.ok_or(LogError::NotHere)? {
-            AnyGroup::Queue(queue) => self.run(node, &queue.route).await,
-            AnyGroup::Partition(partition) => self.run(node, &partition.route).await,
-            AnyGroup::Streams(streams) => self.run(node, &streams.route).await,
-        }
+        let handle = node.directory().groups.get(&group).cloned();
+        with_handle!(handle.ok_or(LogError::NoLocalReplica)?, |handle| self
+            .run(node, &handle.route)
+            .await)
     }
 
     async fn run<M: HostedMachine>(
@@ -66,7 +60,7 @@ impl RecoverReplica {
         let placement = route.placement();
         // A replica that is about to start must not be mistaken for a lost one.
         if route.is_start_pending() || (!route.is_here() && placement.duty(node.id()).is_some()) {
-            return Err(LogError::NotHere.into());
+            return Err(LogError::NoLocalReplica.into());
         }
         let Some(group) = route.group().filter(|group| !group.is_filling()) else {
             return Ok(None);

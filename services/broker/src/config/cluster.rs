@@ -3,20 +3,20 @@
 use messaging::catalog::MAX_BROKER_TEXT;
 use serde::{Deserialize, Serialize};
 
-/// How a cluster comes about, and how it places copies.
+/// The `[cluster]` settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Cluster {
-    /// What clusters of all services have in common.
+    /// Membership settings that all Raft-based services share.
     #[serde(flatten)]
     pub members: raft_node::Cluster,
-    /// A broker that is silent for this long is given up: its copies are made anew elsewhere.
+    /// The replicas of a broker that is down for this long are rebuilt on other brokers.
     pub replace_after_seconds: u64,
-    /// Nothing is spread evenly for so long after a broker has come.
+    /// Delay before rebalancing after a broker has joined.
     pub settle_seconds: u64,
-    /// How fast this broker takes copies that are moved to it or made anew, and how fast it gives
-    /// others theirs, in MiB per second, all together. What is left of disk and network is for those
-    /// who work. A partition that is written faster than this cannot move.
+    /// Bandwidth limit for all replica reassignments of this broker, in MiB per second and per
+    /// direction. It leaves disk and network capacity for clients. A partition that is written
+    /// faster than this cannot be moved.
     pub move_mib_per_second: u64,
 }
 
@@ -56,14 +56,14 @@ mod tests {
     use super::*;
 
     #[track_caller]
-    fn check(change: impl Fn(&mut Cluster), complaint: &str) {
+    fn check(change: impl Fn(&mut Cluster), expected: &str) {
         let mut cluster = Cluster::default();
         change(&mut cluster);
-        assert!(cluster.validate("b1").unwrap_err().contains(complaint));
+        assert!(cluster.validate("b1").unwrap_err().contains(expected));
     }
 
     #[test]
-    fn what_cannot_work_is_named() {
+    fn invalid_setting_is_named_in_error() {
         check(|c| c.members.heartbeat_ms = 0, "heartbeat_ms");
         check(|c| c.replace_after_seconds = 1, "replace_after_seconds");
         check(|c| c.settle_seconds = 3_601, "settle_seconds");

@@ -13,54 +13,52 @@ pub use cluster::Cluster;
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Config {
-    /// What all services share.
+    /// Settings that all services share.
     #[serde(flatten)]
     pub base: Base,
-    /// Continue as the only broker after the permanent loss of a majority.
-    pub force_new_cluster: bool,
-    /// Who may do what.
+
+    /// Authentication and authorization.
     pub auth: Auth,
     /// Limits of messages and consumers.
     pub broker: Limits,
-    /// The brokers that make one cluster.
+    /// Cluster membership and replica placement.
     pub cluster: Cluster,
 }
 
-/// What a user may ask of the broker.
+/// The `[broker]` settings: request limits and protocol options.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Limits {
-    /// Largest message body, in bytes. At most 8 MiB.
+    /// Maximum size of a message body, in bytes. At most 8 MiB.
     pub max_message_bytes: u64,
-    /// Most messages in one batch.
+    /// Maximum number of messages in one batch.
     pub max_batch_messages: usize,
-    /// Requests that may wait for messages of one queue or subscription at a time.
+    /// Maximum number of concurrent long polls per queue or subscription.
     pub max_waiters: usize,
-    /// How the broker looks to clients of SQS.
+    /// Settings of the SQS-compatible API.
     pub sqs: Sqs,
-    /// Streams of `/streams/`.
+    /// Settings of the Durable Streams API.
     pub streams: Streams,
-    /// How many copies a topic or queue gets that does not say so. With fewer brokers there are
-    /// fewer, and more as soon as there are more brokers.
+    /// Default replication factor of topics and queues. A smaller cluster has fewer replicas, and
+    /// adds the rest when brokers join.
     pub default_replicas: u8,
-    /// How webhooks are called.
+    /// Settings of webhook delivery.
     pub webhooks: Webhooks,
 }
 
-/// How webhooks are called.
+/// The `[broker.webhooks]` settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Webhooks {
-    /// Whether private, link-local and other addresses within the site may be called. Loopback may
-    /// while this broker listens on loopback itself.
+    /// Allows requests to private and link-local addresses, which SSRF protection otherwise
+    /// rejects. Loopback addresses are allowed while this broker listens on loopback.
     pub allow_private: bool,
-    /// How long a call may take, unless its subscription says so: 1 to 300.
+    /// Default request timeout, 1 to 300 seconds. A subscription can override it.
     pub timeout_seconds: u64,
-    /// File with certificates, in PEM, of authorities that vouch for endpoints on `https`, besides
-    /// those that the system knows. Read at the start.
+    /// PEM file with additional CA certificates to trust. It is read at startup.
     pub ca_file: String,
-    /// A subscription whose calls have all failed for so long stops pushing, until somebody resumes
-    /// it. 0: it goes on trying.
+    /// Pauses a webhook after all its requests have failed for this long, until it is resumed. 0
+    /// retries forever.
     pub pause_after_seconds: u64,
 }
 
@@ -89,19 +87,18 @@ impl Default for Limits {
     }
 }
 
-/// Streams of `/streams/`.
+/// The `[broker.streams]` settings of the Durable Streams API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Streams {
-    /// How long a reader with `live=long-poll` waits for more, in seconds.
+    /// Maximum duration of a `live=long-poll` read, in seconds.
     pub long_poll_seconds: u64,
-    /// Origins, such as `https://app.example.com`, whose pages may read and write streams in a
-    /// browser. `*`: of any.
+    /// Origins, such as `https://app.example.com`, that CORS allows to read and write streams. `*`
+    /// allows all.
     pub origins: Vec<String>,
 }
 
-/// Stands for every origin.
-const ANY: &str = "*";
+const ANY_ORIGIN: &str = "*";
 
 impl Default for Streams {
     fn default() -> Self {
@@ -109,15 +106,16 @@ impl Default for Streams {
     }
 }
 
-/// How the broker looks to clients of SQS.
+/// The `[broker.sqs]` settings of the SQS-compatible API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Sqs {
-    /// The account in URLs and ARNs of queues: twelve digits.
+    /// The account id in queue URLs and ARNs: 12 digits.
     pub account: String,
-    /// The region in ARNs, for requests that are signed for none.
+    /// The region in ARNs if a request has no signature that names one.
     pub region: String,
-    /// Seconds between two purges of a queue over this face. 0: as often as asked; AWS has 60.
+    /// Minimum interval between two `PurgeQueue` calls on a queue. 0 disables the limit; AWS uses
+    /// 60.
     pub purge_pause_seconds: u64,
 }
 
@@ -137,7 +135,7 @@ impl Default for Config {
             base: Base::new("broker", 7070, 7071),
             auth: Auth::default(),
             broker: Limits::default(),
-            force_new_cluster: false,
+
             cluster: Cluster::default(),
         }
     }
@@ -166,17 +164,17 @@ impl Limits {
         if !(1..=60).contains(&streams.long_poll_seconds) {
             return Err("broker.streams.long_poll_seconds must be 1 to 60".to_owned());
         }
-        if let Some(wrong) = streams.origins.iter().find(|origin| !is_origin(origin)) {
+        if let Some(origin_error) = streams.origins.iter().find(|origin| !is_origin(origin)) {
             return Err(format!(
-                "broker.streams.origins: {wrong:?} must be an origin such as \
+                "broker.streams.origins: {origin_error:?} must be an origin such as \
                  https://app.example.com, without a path, or *"
             ));
         }
         if sqs.account.len() != 12 || !sqs.account.bytes().all(|c| c.is_ascii_digit()) {
             return Err("broker.sqs.account must be a quoted string of 12 digits".to_owned());
         }
-        let fits = |c: u8| c.is_ascii_alphanumeric() || c == b'-';
-        if !(1..=32).contains(&sqs.region.len()) || !sqs.region.bytes().all(fits) {
+        let is_allowed = |c: u8| c.is_ascii_alphanumeric() || c == b'-';
+        if !(1..=32).contains(&sqs.region.len()) || !sqs.region.bytes().all(is_allowed) {
             return Err("broker.sqs.region must be 1 to 32 letters, digits or hyphens".to_owned());
         }
         if !(1..=MAX_REPLICAS).contains(&default_replicas) {
@@ -189,14 +187,14 @@ impl Limits {
     }
 }
 
-/// Scheme, host and perhaps port, as browsers write it.
+/// Returns true for `*` or a serialized origin: scheme, host and optional port.
 fn is_origin(text: &str) -> bool {
     let rest = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
     let is_host = |rest: &str| {
         !rest.is_empty()
             && rest.bytes().all(|byte| byte.is_ascii_graphic() && !b"/?#@*".contains(&byte))
     };
-    text == ANY || rest.is_some_and(is_host)
+    text == ANY_ORIGIN || rest.is_some_and(is_host)
 }
 
 #[cfg(test)]
@@ -206,18 +204,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_deployed_file_says_what_the_defaults_are() {
+    fn deployed_file_matches_defaults() {
         let file = include_str!("../../../../deploy/config/broker.toml");
         chassis::testing::assert_default_file::<Config>(file);
     }
 
     #[test]
-    fn the_defaults_are_valid() {
+    fn defaults_are_valid() {
         assert_eq!(Config::default().validate(), Ok(()));
     }
 
     #[test]
-    fn a_limit_that_makes_no_sense_is_named() {
+    fn invalid_limit_is_named_in_error() {
         let mut config = Config::default();
         config.broker.max_message_bytes = 0;
         assert!(config.validate().unwrap_err().contains("broker.max_message_bytes"));

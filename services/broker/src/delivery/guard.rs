@@ -5,48 +5,48 @@
 
 use std::sync::Arc;
 
-use messaging::dispatch::Taken;
+use messaging::dispatch::LeasedMessage;
 
 use crate::directory::{GroupRoute, ReturnedDeliveries};
 
-/// Taken messages. Dropped before [`DeliveryGuard::deliver`], they go back.
+/// Leased messages that are released if the guard is dropped before [`DeliveryGuard::deliver`].
 #[derive(Debug)]
 pub(crate) struct DeliveryGuard<K: Copy, M> {
-    of: K,
-    taken: Vec<Taken>,
+    scope: K,
+    leased: Vec<LeasedMessage>,
     returned: Arc<ReturnedDeliveries<K>>,
     route: Arc<GroupRoute<M>>,
 }
 
 impl<K: Copy, M> DeliveryGuard<K, M> {
     pub(crate) fn new(
-        of: K,
-        taken: Vec<Taken>,
+        scope: K,
+        leased: Vec<LeasedMessage>,
         returned: Arc<ReturnedDeliveries<K>>,
         route: Arc<GroupRoute<M>>,
     ) -> Self {
-        Self { of, taken, returned, route }
+        Self { scope, leased, returned, route }
     }
 
-    pub(crate) fn taken(&self) -> &[Taken] {
-        &self.taken
+    pub(crate) fn leased(&self) -> &[LeasedMessage] {
+        &self.leased
     }
 
-    /// The first `count` are the consumer's now; the others go back. Either way the keeper is
-    /// told: progress is to be reported.
+    /// Marks the first `count` messages as delivered and releases the rest. Either way, the leader
+    /// maintenance task is woken to log the progress.
     pub(crate) fn deliver(mut self, count: usize) {
-        self.taken.drain(..count.min(self.taken.len()));
-        self.report();
+        self.leased.drain(..count.min(self.leased.len()));
+        self.notify();
     }
 
     /// Like [`Self::deliver`], for the messages of a partition whose offset is below `end`.
     pub(crate) fn deliver_below(mut self, end: u64) {
-        self.taken.retain(|taken| taken.id >= end);
-        self.report();
+        self.leased.retain(|leased| leased.id >= end);
+        self.notify();
     }
 
-    fn report(self) {
-        if self.taken.is_empty() {
+    fn notify(self) {
+        if self.leased.is_empty() {
             self.route.maintenance.notify_one();
         }
     }
@@ -54,8 +54,8 @@ impl<K: Copy, M> DeliveryGuard<K, M> {
 
 impl<K: Copy, M> Drop for DeliveryGuard<K, M> {
     fn drop(&mut self) {
-        if !self.taken.is_empty() {
-            self.returned.put(self.of, std::mem::take(&mut self.taken));
+        if !self.leased.is_empty() {
+            self.returned.put(self.scope, std::mem::take(&mut self.leased));
             self.route.maintenance.notify_one();
         }
     }

@@ -13,38 +13,37 @@ use crate::directory::WaitQueue;
 use crate::error::MessageError;
 use crate::node::Node;
 
-/// How long a request waits for its first message.
+/// The maximum time that a request waits for its first message.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WaitLimit {
-    /// Zero: not at all.
+    /// Zero disables the long poll.
     pub wait: Duration,
-    /// When its caller gives up.
+    /// The client's deadline.
     pub deadline: Option<Deadline>,
 }
 
-/// What a consumer asks for.
+/// The parameters of a receive or pull.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReceiveOptions {
-    /// Most messages.
+    /// Maximum number of messages.
     pub max: usize,
-    /// How long they are the consumer's; absent: as the queue or subscription says.
+    /// Lease duration. `None` uses the setting of the queue or subscription.
     pub ack_timeout_ms: Option<u64>,
-    /// How long to wait for the first.
     pub wait_limit: WaitLimit,
 }
 
-/// Where messages come from.
+/// A queue, subscription or topic that can be long-polled.
 pub(crate) trait MessageSource {
     type Message;
 
-    /// Takes what is there. If there is nothing: when something may be there without a change.
-    async fn take(&mut self) -> Result<PollResult<Self::Message>, MessageError>;
+    /// Returns the available messages without waiting.
+    async fn poll(&mut self) -> Result<PollResult<Self::Message>, MessageError>;
 
-    /// Resolves when a look may find more than before.
+    /// Resolves when another poll may find new messages.
     async fn changed(&mut self);
 }
 
-/// What one look found.
+/// The result of one poll. If it is empty, `next_due` is when a delay or lease next ends.
 pub(crate) struct PollResult<T> {
     pub(crate) messages: Vec<T>,
     pub(crate) next_due: Option<Millis>,
@@ -56,52 +55,52 @@ impl<T> Default for PollResult<T> {
     }
 }
 
-/// Looks no more often than this when something is due but does not come.
-const MIN_PAUSE: Duration = Duration::from_millis(1);
-/// Looks at least this often: a clock that was set back must not hold anyone.
-const MAX_PAUSE: Duration = Duration::from_secs(5);
+/// Minimum poll interval, for a message that is due but not yet available.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
+/// Maximum poll interval, so that a clock that was set back cannot stall a request.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 impl WaitLimit {
-    /// How long to wait, counted from `now`. What is kept back lets the empty answer arrive in
-    /// time.
-    pub(crate) fn left(self, now: Instant) -> Duration {
+    /// Returns the time to wait from `now`. A margin lets the empty response arrive before the
+    /// deadline.
+    pub(crate) fn remaining(self, now: Instant) -> Duration {
         const MARGIN: Duration = Duration::from_millis(50);
         let Some(deadline) = self.deadline else { return self.wait };
-        let left = deadline.remaining(now).unwrap_or_default();
-        self.wait.min(left.saturating_sub(MARGIN))
+        let remaining = deadline.remaining(now).unwrap_or_default();
+        self.wait.min(remaining.saturating_sub(MARGIN))
     }
 }
 
-/// Repeats a long poll on the leader until it returns messages, the wait limit passes or this
+/// Retries a long poll on the leader until it returns messages, the wait limit passes or this
 /// broker drains. One poll may end early, for example when the leader changes.
 pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageError>>>(
     node: &Node,
     gone: &CancellationToken,
     wait_limit: WaitLimit,
-    ask: impl Fn(u64) -> F,
+    poll: impl Fn(u64) -> F,
 ) -> Result<Vec<T>, MessageError> {
     let clock = &node.clock;
     let now = clock.now();
-    let until = now + wait_limit.left(now);
+    let until = now + wait_limit.remaining(now);
     loop {
-        let left = until.saturating_duration_since(clock.now());
-        let asked = ask(u64::try_from(left.as_millis()).unwrap_or(u64::MAX));
-        if left.is_zero() {
-            return asked.await;
+        let remaining = until.saturating_duration_since(clock.now());
+        let request = poll(u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX));
+        if remaining.is_zero() {
+            return request.await;
         }
         let outcome = tokio::select! {
             biased;
-            outcome = asked => outcome,
+            outcome = request => outcome,
             () = node.draining.cancelled() => return Ok(Vec::new()),
         };
-        let nothing = match &outcome {
+        let should_retry = match &outcome {
             Ok(messages) => messages.is_empty(),
             Err(error) => error.is_retryable() && !gone.is_cancelled(),
         };
-        if !nothing || until <= clock.now() || node.draining.is_cancelled() {
+        if !should_retry || until <= clock.now() || node.draining.is_cancelled() {
             return outcome;
         }
-        Box::pin(tokio::time::sleep(MIN_PAUSE * 10)).await;
+        Box::pin(tokio::time::sleep(MIN_POLL_INTERVAL * 10)).await;
     }
 }
 
@@ -109,34 +108,35 @@ pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageErro
 /// limit passes or this broker drains.
 pub(crate) async fn poll_local<S: MessageSource>(
     node: &Node,
-    line: &WaitQueue,
+    wait_queue: &WaitQueue,
     mut source: S,
     wait_limit: WaitLimit,
 ) -> Result<Vec<S::Message>, MessageError> {
     if wait_limit.wait.is_zero() {
-        return Ok(source.take().await?.messages);
+        return Ok(source.poll().await?.messages);
     }
-    let Ok(_place) = line.places.try_acquire() else {
-        return Err(MessageError::TooManyWaiting { max: line.max });
+    let Ok(_permit) = wait_queue.permits.try_acquire() else {
+        return Err(MessageError::TooManyWaiting { max: wait_queue.max });
     };
-    let look = async {
-        let _turn = line.turn.acquire().await.expect("the wait queue semaphore is never closed");
+    let poll = async {
+        let _head =
+            wait_queue.head.acquire().await.expect("the wait queue semaphore is never closed");
         loop {
-            let looked = source.take().await?;
-            if !looked.messages.is_empty() {
-                return Ok(looked.messages);
+            let result = source.poll().await?;
+            if !result.messages.is_empty() {
+                return Ok(result.messages);
             }
-            let pause = looked
-                .next_due
-                .map_or(MAX_PAUSE, |due| Duration::from_millis(due.saturating_sub(node.now_ms())));
+            let interval = result.next_due.map_or(MAX_POLL_INTERVAL, |due| {
+                Duration::from_millis(due.saturating_sub(node.now_ms()))
+            });
             tokio::select! {
                 () = source.changed() => (),
-                () = Box::pin(tokio::time::sleep(pause.clamp(MIN_PAUSE, MAX_PAUSE))) => (),
+                () = Box::pin(tokio::time::sleep(interval.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL))) => (),
             }
         }
     };
     let WaitLimit { wait, deadline } = wait_limit;
-    // In a box: whoever takes what is there need not carry it.
-    let waiting = Box::pin(chassis::long_poll::wait(look, wait, deadline, &node.draining));
+    // Boxed, so that the future of a receive without a long poll stays small.
+    let waiting = Box::pin(chassis::long_poll::wait(poll, wait, deadline, &node.draining));
     waiting.await.unwrap_or(Ok(Vec::new()))
 }

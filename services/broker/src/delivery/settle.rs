@@ -14,22 +14,19 @@ use crate::directory::GroupRoute;
 use crate::error::MessageError;
 use crate::trace;
 
-/// How long a message is kept for an ack that is on its way to the disk.
+/// Time by which a lease is extended while its ack is written to the log.
 pub(crate) const ACK_GRACE_MS: u64 = 30_000;
 
-/// What to do with deliveries.
+/// A consumer's action on its deliveries.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SettleAction {
-    /// They are done.
     Ack,
-    /// They are done, also where their time is over, as long as nobody got them again. In a
-    /// subscription the same as an ack.
+    /// An ack that is also valid after the lease has expired, unless the message was redelivered.
+    /// In a subscription it is the same as `Ack`.
     AckLate,
-    /// They are given back.
     Nack(Release),
-    /// They are held this long from now, or as the policy says.
+    /// Restarts the lease, by default with the configured ack deadline.
     Extend {
-        /// Milliseconds.
         ack_timeout_ms: Option<u64>,
     },
 }
@@ -48,14 +45,13 @@ impl SettleAction {
     }
 }
 
-/// What became of one id.
+/// The result for one ack id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum SettleOutcome {
-    /// As asked.
     Ok,
-    /// Its time was over, or it was delivered again. Nothing was done.
+    /// The lease has expired, or the message was redelivered. Nothing was changed.
     Late,
-    /// Settled already, or never there. Nothing was done.
+    /// The message is already settled, or the id is invalid. Nothing was changed.
     Unknown,
 }
 
@@ -83,30 +79,32 @@ pub(crate) fn finish(
     result
 }
 
-/// A nack may bring a message to whoever waits; nacks and extensions are to be reported.
+/// Wakes the long polls, because a nack may make a message available, and the maintenance task,
+/// which logs nacks and extensions.
 pub(crate) fn wake<M>(route: &GroupRoute<M>) {
     route.maintenance.notify_one();
     route.wake();
 }
 
+/// Returns the ids that match a predicate, with their positions in the request.
 pub(crate) fn selected<'a>(
     ids: &'a [Option<AckId>],
-    mine: impl Fn(&AckId) -> bool + 'a,
+    is_match: impl Fn(&AckId) -> bool + 'a,
 ) -> impl Iterator<Item = (usize, AckId)> + 'a {
-    ids.iter().enumerate().filter_map(move |(at, id)| Some((at, id.filter(&mine)?)))
+    ids.iter().enumerate().filter_map(move |(index, id)| Some((index, id.filter(&is_match)?)))
 }
 
-pub(crate) fn only_ids(mine: &[(usize, AckId)]) -> Vec<AckId> {
-    mine.iter().map(|(_, id)| *id).collect()
+pub(crate) fn only_ids(selected: &[(usize, AckId)]) -> Vec<AckId> {
+    selected.iter().map(|(_, id)| *id).collect()
 }
 
-pub(crate) fn in_flight_items(mine: &[AckId], verdicts: &[Verdict]) -> Vec<(u64, u32)> {
-    let in_flight_items =
-        mine.iter().zip(verdicts).filter(|(_, verdict)| **verdict == Verdict::Held);
-    in_flight_items.map(|(id, _)| (id.message, id.delivery)).collect()
+pub(crate) fn in_flight_items(ids: &[AckId], verdicts: &[Verdict]) -> Vec<(u64, u32)> {
+    let items = ids.iter().zip(verdicts).filter(|(_, verdict)| **verdict == Verdict::Held);
+    items.map(|(id, _)| (id.message, id.delivery)).collect()
 }
 
-/// The log's word counts for what went through it.
+/// Combines the leader's verdicts with the log's replies, which decide for the acks that were
+/// logged.
 pub(crate) fn outcomes(
     verdicts: &[Verdict],
     replies: Option<&[SettleReply]>,
@@ -123,16 +121,16 @@ pub(crate) fn outcomes(
     verdicts.iter().map(outcome).collect()
 }
 
-/// Outcomes in the order of the request. What belongs to nobody here is unknown.
+/// Returns the outcomes in request order. An id that belongs to no group is unknown.
 pub(crate) fn scatter(
     len: usize,
     parts: impl IntoIterator<Item = (Vec<(usize, AckId)>, Vec<SettleOutcome>)>,
 ) -> Vec<SettleOutcome> {
     let mut outcomes = vec![SettleOutcome::Unknown; len];
-    for ((at, _), outcome) in
-        parts.into_iter().flat_map(|(mine, settled)| mine.into_iter().zip(settled))
+    for ((index, _), outcome) in
+        parts.into_iter().flat_map(|(selected, settled)| selected.into_iter().zip(settled))
     {
-        outcomes[at] = outcome;
+        outcomes[index] = outcome;
     }
     outcomes
 }

@@ -4,7 +4,6 @@
 //! log. It does so only for a recorded span, and concurrently with the settlement. A broker without a
 //! replica adds no links; the leader then adds them to its span of the peer call.
 
-use crate::route::LinkLookup;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,10 +16,11 @@ use telemetry::trace::{MAX_LINKS, TraceContext};
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::encoding::message::creation_context;
 use crate::node::Node;
-use crate::storage::log::{self, Locations, MAX_RESPONSE_BYTES, Selection, fitting};
+use crate::route::LinkLookup;
+use crate::storage::log::{self, Locations, MAX_RESPONSE_BYTES, Selection, count_fitting};
 use crate::storage::state_machine::QueueMachine;
 
-/// How long reading the messages may take. After that the span has no links.
+/// Maximum time to read the messages. After that the span has no links.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Reads messages of a queue. `None` if this broker has no replica of it.
@@ -28,11 +28,11 @@ pub(crate) fn in_queue(node: &Arc<Node>, queue: &QueueHandle, ids: &[AckId]) -> 
     let (node, group, ids) = (node.clone(), queue.route.group()?, message_ids(ids));
     Some(Box::pin(async move {
         let find = move |machine: &mut QueueMachine| {
-            ids.into_iter().filter_map(|id| machine.0.get(MessageId(id))).collect::<Vec<_>>()
+            ids.into_iter().filter_map(|id| machine.state.get(MessageId(id))).collect::<Vec<_>>()
         };
         let stored = group.local(find).await?;
-        let fits = fitting(stored.iter().map(|stored| stored.size.total()));
-        let stored: Vec<_> = stored.iter().take(fits).collect();
+        let count = count_fitting(stored.iter().map(|stored| stored.size.total()));
+        let stored: Vec<_> = stored.iter().take(count).collect();
         log::read_queued(&group, &stored, &node.entry_cache).await
     }))
 }
@@ -45,9 +45,10 @@ pub(crate) fn in_partition(partition: &PartitionHandle, ids: &[AckId]) -> Option
         let mut bytes = 0;
         // Sizes are unknown before the read, so small chunks bound the memory.
         for chunk in offsets.chunks(16) {
-            let wanted = chunk.to_vec();
-            let places = group.local(move |machine| Locations::holding(machine, wanted)).await?;
-            let messages = log::read_published(&group, &places, |offset| match offset {
+            let chunk_offsets = chunk.to_vec();
+            let locations =
+                group.local(move |machine| Locations::holding(machine, chunk_offsets)).await?;
+            let messages = log::read_published(&group, &locations, |offset| match offset {
                 offset if chunk.contains(&offset) => Selection::Take,
                 offset if chunk.last().is_some_and(|last| offset < *last) => Selection::Skip,
                 _ => Selection::Stop,

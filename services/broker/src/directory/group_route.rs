@@ -16,16 +16,15 @@ use crate::error::{LogError, MessageError};
 /// The routing state of one group. It lives as long as the group, wherever the replicas move.
 pub(crate) struct GroupRoute<M> {
     pub(crate) id: GroupId,
-    /// This node.
     me: NodeId,
-    here: watch::Sender<LocalReplica<M>>,
+    replica: watch::Sender<LocalReplica<M>>,
     led: watch::Sender<Option<LeaderTerm>>,
     placement: watch::Sender<Arc<Placement>>,
-    /// Who leads, as another broker said. 0: nobody said.
+    /// The leader that another broker last reported, or 0.
     hint: AtomicU64,
-    /// Wakes the keeper: there is progress to report or something to give up.
+    /// Wakes the leader maintenance task, which logs progress and moves dead letters.
     pub(crate) maintenance: Arc<Notify>,
-    /// Counts what brings messages besides log entries.
+    /// Counts events other than log entries that can make messages available.
     changes: watch::Sender<u64>,
     /// Cancelled when the group is deleted.
     pub(crate) gone: CancellationToken,
@@ -35,44 +34,41 @@ pub(crate) struct GroupRoute<M> {
 
 /// The state of this node's replica of a group.
 pub(crate) enum LocalReplica<M> {
-    /// Nothing.
     Absent,
-    /// A copy.
     Running {
         group: Group<M>,
-        /// Cancelled when the copy goes.
+        /// Cancelled when the replica is removed.
         end: CancellationToken,
     },
-    /// A copy that is not served.
     Faulted(ReplicaFault),
 }
 
 /// The reason that a local replica is not served.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReplicaFault {
-    /// Its log or snapshot cannot be used: that stays so.
-    Damaged(String),
-    /// There was no room to start it: that is tried again.
-    NotYet(String),
+    /// Its log or snapshot is unusable. This is permanent.
+    Corrupt(String),
+    /// It could not start, for example on a full disk. The reconciler retries.
+    NotReady(String),
 }
 
 /// A term in which this node leads.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaderTerm {
-    /// What it leads in; also names what it hands out.
+    /// Also the epoch of the leases that this leader grants.
     pub(crate) term: Term,
     pub(crate) since: Instant,
-    /// Nobody else belongs to the group, so nobody else can lead it.
+    /// The group has no other member, so no other node can become leader.
     pub(crate) is_alone: bool,
 }
 
 /// The destination of a request for a group.
 pub(crate) enum RouteTarget<M> {
-    /// It is led here.
+    /// This node leads the group.
     Leader { group: Group<M>, led: LeaderTerm },
-    /// A copy is here, and may be led elsewhere.
+    /// This node has a replica, but is not a confirmed leader.
     Follower { group: Group<M>, leader: Option<NodeId> },
-    /// Nothing is here.
+    /// This node has no usable replica.
     Remote,
 }
 
@@ -95,7 +91,7 @@ impl<M> GroupRoute<M> {
         Self {
             id,
             me,
-            here: watch::Sender::new(LocalReplica::Absent),
+            replica: watch::Sender::new(LocalReplica::Absent),
             led: watch::Sender::new(None),
             placement: watch::Sender::new(placement),
             hint: AtomicU64::new(0),
@@ -106,7 +102,7 @@ impl<M> GroupRoute<M> {
         }
     }
 
-    /// Where it lives, as the catalog said last.
+    /// Returns the placement from the last applied catalog.
     pub(crate) fn placement(&self) -> Arc<Placement> {
         self.placement.borrow().clone()
     }
@@ -120,21 +116,21 @@ impl<M> GroupRoute<M> {
         self.placement.send_replace(placement);
     }
 
-    /// What this node has of it from now on.
-    pub(crate) fn set_replica(&self, here: LocalReplica<M>) {
-        let before = self.here.send_replace(here);
+    /// Replaces the local replica, and cancels the task of the previous one.
+    pub(crate) fn set_replica(&self, replica: LocalReplica<M>) {
+        let before = self.replica.send_replace(replica);
         if let LocalReplica::Running { end, .. } = before {
             end.cancel();
         }
     }
 
-    /// This node leads, or does so no more.
+    /// Records that this node has gained or lost leadership.
     pub(crate) fn set_leader_term(&self, led: Option<LeaderTerm>) {
         self.led.send_replace(led);
         self.wake();
     }
 
-    /// Others are about to belong to the group.
+    /// Records that the group is about to gain members.
     pub(crate) fn mark_shared(&self) {
         self.led.send_modify(|led| {
             if let Some(led) = led {
@@ -147,64 +143,64 @@ impl<M> GroupRoute<M> {
         *self.led.borrow()
     }
 
-    /// It is deleted: whoever waits looks and finds it gone.
-    pub(crate) fn end(&self) {
+    /// Marks the group as deleted and wakes its long polls.
+    pub(crate) fn mark_deleted(&self) {
         self.gone.cancel();
         self.wake();
     }
 
-    /// Whoever waits for messages looks again.
+    /// Wakes the long polls.
     pub(crate) fn wake(&self) {
         self.changes.send_modify(|changes| *changes += 1);
     }
 
-    /// Why it is not served, if it should be.
-    pub(crate) fn unserved(&self) -> Option<MessageError> {
-        let error = match &*self.here.borrow() {
-            LocalReplica::Faulted(unserved) => unserved.error(),
+    /// Returns the error of a faulted local replica.
+    pub(crate) fn fault(&self) -> Option<MessageError> {
+        let error = match &*self.replica.borrow() {
+            LocalReplica::Faulted(fault) => fault.error(),
             _ => return None,
         };
         Some(MessageError::from(error).in_group(|| self.title()))
     }
 
-    /// Whether this broker has a replica that is corrupt.
-    pub(crate) fn is_damaged(&self) -> bool {
-        matches!(&*self.here.borrow(), LocalReplica::Faulted(ReplicaFault::Damaged(_)))
+    /// Returns true if the local replica is corrupt.
+    pub(crate) fn is_corrupt(&self) -> bool {
+        matches!(&*self.replica.borrow(), LocalReplica::Faulted(ReplicaFault::Corrupt(_)))
     }
 
-    /// It may start at the next attempt.
+    /// Returns true if the reconciler will retry starting the local replica.
     pub(crate) fn is_start_pending(&self) -> bool {
-        matches!(&*self.here.borrow(), LocalReplica::Faulted(ReplicaFault::NotYet(_)))
+        matches!(&*self.replica.borrow(), LocalReplica::Faulted(ReplicaFault::NotReady(_)))
     }
 
-    /// There is a copy, served or not.
+    /// Returns true if this node has a replica, running or faulted.
     pub(crate) fn is_here(&self) -> bool {
-        !matches!(&*self.here.borrow(), LocalReplica::Absent)
+        !matches!(&*self.replica.borrow(), LocalReplica::Absent)
     }
 
-    /// Resolves when the copy here goes: at once, if there is none.
+    /// Resolves when the running replica is removed, or immediately if there is none.
     pub(crate) async fn replica_removed(&self) {
-        let end = match &*self.here.borrow() {
+        let end = match &*self.replica.borrow() {
             LocalReplica::Running { end, .. } => end.clone(),
             LocalReplica::Absent | LocalReplica::Faulted(_) => return,
         };
         end.cancelled().await;
     }
 
-    /// The copy that is served here.
+    /// Returns the local replica if it is running.
     pub(crate) fn group(&self) -> Option<Group<M>> {
-        match &*self.here.borrow() {
+        match &*self.replica.borrow() {
             LocalReplica::Running { group, .. } => Some(group.clone()),
             _ => None,
         }
     }
 
-    /// Another broker has said who leads.
+    /// Records the leader that another broker reported.
     pub(crate) fn set_leader_hint(&self, leader: Option<NodeId>) {
         self.hint.store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
     }
 
-    /// Whom to ask, the most likely leader first.
+    /// Returns the brokers to try, starting with the most likely leader.
     pub(crate) fn candidates(&self, me: NodeId) -> Vec<NodeId> {
         let placement = self.placement.borrow().clone();
         let hint = Some(NodeId(self.hint.load(Ordering::Relaxed))).filter(|hint| hint.0 != 0);
@@ -220,16 +216,16 @@ impl<M> GroupRoute<M> {
 }
 
 impl<M: StateMachine> GroupRoute<M> {
-    /// Where a request goes now.
+    /// Returns the current destination of a request.
     pub(crate) fn resolve(&self) -> Result<RouteTarget<M>, LogError> {
-        let group = match &*self.here.borrow() {
+        let group = match &*self.replica.borrow() {
             LocalReplica::Running { group, .. } => group.clone(),
             LocalReplica::Absent => return Ok(RouteTarget::Remote),
-            // The others may have what this one has not.
+            // Another replica may be healthy.
             LocalReplica::Faulted(_) if self.placement.borrow().replicas.len() > 1 => {
                 return Ok(RouteTarget::Remote);
             }
-            LocalReplica::Faulted(unserved) => return Err(unserved.error()),
+            LocalReplica::Faulted(fault) => return Err(fault.error()),
         };
         let now = *group.leadership().borrow();
         Ok(match self.led() {
@@ -239,30 +235,30 @@ impl<M: StateMachine> GroupRoute<M> {
         })
     }
 
-    /// The copy here is still being brought up. Whoever asked it would wait until that is done, which
-    /// may take hours; the others have everything.
+    /// Returns true while the local replica is catching up. A request would have to wait for that,
+    /// possibly for hours, while the other replicas have all the data.
     fn is_joining(&self, group: &Group<M>) -> bool {
         let placement = self.placement.borrow();
         placement.move_.is_some_and(|moving| moving.add == Some(self.me))
             || placement.replicas.len() > 1 && group.is_filling()
     }
 
-    /// The copy here is about to go. What it passed on might be stored after that, and nobody here
-    /// would learn of it.
+    /// Returns true if the local replica is about to be removed. A proposal that it forwards could
+    /// commit after that, and this node would never learn the outcome.
     fn is_leaving(&self) -> bool {
         let moving = self.placement.borrow().move_;
         moving.is_some_and(|moving| moving.remove == Some(self.me) && !moving.cancelled)
     }
 
-    /// The term of the copy that is served here.
+    /// Returns the term of the running replica.
     pub(crate) fn term(&self) -> Option<Term> {
-        match &*self.here.borrow() {
+        match &*self.replica.borrow() {
             LocalReplica::Running { group, .. } => Some(group.leadership().borrow().term),
             _ => None,
         }
     }
 
-    /// Now, as this copy has it.
+    /// Returns the current change token.
     pub(crate) fn version(&self, group: &Group<M>) -> GroupVersion {
         GroupVersion {
             term: self.led().map_or(Term(0), |led| led.term),
@@ -271,7 +267,7 @@ impl<M: StateMachine> GroupRoute<M> {
         }
     }
 
-    /// Resolves when it is another moment. Not when the group has ended and nothing can come.
+    /// Resolves when the version differs from `seen`. Stays pending if the group has stopped.
     pub(crate) async fn changed_since(&self, group: &Group<M>, seen: GroupVersion) {
         let (mut applied, mut changes) = (group.applied(), self.changes.subscribe());
         while self.version(group) == seen {
@@ -283,33 +279,33 @@ impl<M: StateMachine> GroupRoute<M> {
         }
     }
 
-    /// Who leads, as far as is known on this node.
+    /// Returns the last known leader.
     pub(crate) fn leader(&self, me: NodeId) -> Option<NodeId> {
         match self.resolve() {
             Ok(RouteTarget::Leader { .. }) => Some(me),
             Ok(RouteTarget::Follower { leader, .. }) => leader,
             _ => {
-                let known = self.group().and_then(|group| group.leadership().borrow().leader);
+                let local_leader =
+                    self.group().and_then(|group| group.leadership().borrow().leader);
                 let hint = Some(NodeId(self.hint.load(Ordering::Relaxed)));
-                known.or(hint.filter(|hint| hint.0 != 0))
+                local_leader.or(hint.filter(|hint| hint.0 != 0))
             }
         }
     }
 
-    /// A moment in which who leads may have become clear.
+    /// Waits until this node's leadership changes, or briefly for a change elsewhere.
     pub(crate) async fn wait_for_leader_change(&self) {
-        /// The next try comes at the latest then.
-        const PAUSE: std::time::Duration = std::time::Duration::from_millis(25);
+        const RETRY_DELAY: std::time::Duration = std::time::Duration::from_millis(25);
         let mut led = self.led.subscribe();
-        let _ = tokio::time::timeout(PAUSE, led.changed()).await;
+        let _ = tokio::time::timeout(RETRY_DELAY, led.changed()).await;
     }
 }
 
 impl ReplicaFault {
     fn error(&self) -> LogError {
         match self.clone() {
-            Self::Damaged(reason) => LogError::Damaged { reason },
-            Self::NotYet(reason) => LogError::NotYet { reason },
+            Self::Corrupt(reason) => LogError::Corrupt { reason },
+            Self::NotReady(reason) => LogError::NotReady { reason },
         }
     }
 }

@@ -12,11 +12,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use consensus::{GroupId, NodeId, Term};
 use imbl::OrdMap;
 use messaging::catalog::{Placement, QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
-use messaging::dispatch::Taken;
+use messaging::dispatch::LeasedMessage;
 use messaging::ids::{Epoch, Name, SubscriptionId};
 use tokio::sync::Semaphore;
 
-use crate::error::NotFound;
+use crate::error::{MessageError, NotFound};
 use crate::metrics::Destination;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
@@ -24,18 +24,17 @@ pub(crate) use group_route::{
     GroupRoute, GroupVersion, LeaderTerm, LocalReplica, ReplicaFault, RouteTarget,
 };
 
-/// Everything that exists. A clone shares what it can, and costs next to nothing.
+/// A snapshot of all topics, queues and groups. Clones are cheap, because they share structure.
 #[derive(Clone, Debug)]
 pub(crate) struct Directory {
-    /// The catalog's, of which this is made.
+    /// The catalog revision that this directory reflects.
     pub(crate) revision: u64,
-    /// Subscriptions below this exist here, or not any more.
+    /// A subscription with a lower id is either in this directory or deleted.
     pub(crate) next_subscription: SubscriptionId,
     pub(crate) topics: OrdMap<Name, Arc<TopicHandle>>,
     pub(crate) queues: OrdMap<Name, Arc<QueueHandle>>,
-    /// Where streams live: by the hash of their path in one of these. None before there is one.
+    /// The stream groups, indexed by the hash of a stream's path. Empty before the first stream.
     pub(crate) streams: Arc<[Arc<StreamsHandle>]>,
-    /// What lives in each group.
     pub(crate) groups: OrdMap<GroupId, AnyGroup>,
     pub(crate) caught_up: CaughtUp,
 }
@@ -46,19 +45,18 @@ pub(crate) struct Directory {
 pub(crate) struct CaughtUp(Arc<AtomicBool>);
 
 impl CaughtUp {
-    /// From now on.
     pub(crate) fn set(&self) {
         self.0.store(true, Ordering::Release);
     }
 
-    /// Refuses to list what may be more.
+    /// Fails while a listing could be incomplete.
     fn check(&self) -> Result<(), NotFound> {
-        if self.0.load(Ordering::Acquire) { Ok(()) } else { Err(NotFound::Unsure) }
+        if self.0.load(Ordering::Acquire) { Ok(()) } else { Err(NotFound::NotCaughtUp) }
     }
 
-    /// What is said of something that is not here.
-    fn or_unsure(&self, not_found: NotFound) -> NotFound {
-        if self.0.load(Ordering::Acquire) { not_found } else { NotFound::Unsure }
+    /// Returns `not_found`, or a retryable error while the resource may still exist.
+    fn or_not_caught_up(&self, not_found: NotFound) -> NotFound {
+        if self.0.load(Ordering::Acquire) { not_found } else { NotFound::NotCaughtUp }
     }
 }
 
@@ -70,7 +68,7 @@ pub(crate) enum AnyGroup {
     Streams(Arc<StreamsHandle>),
 }
 
-/// A topic.
+/// A topic with its partitions and subscriptions.
 #[derive(Debug)]
 pub(crate) struct TopicHandle {
     pub(crate) name: Name,
@@ -78,22 +76,22 @@ pub(crate) struct TopicHandle {
     pub(crate) partitions: Vec<Arc<PartitionHandle>>,
     pub(crate) subscriptions: BTreeMap<Name, Arc<SubscriptionHandle>>,
     pub(crate) metrics: Destination,
-    /// Where the next batch without a key goes.
-    turn: AtomicU32,
+    /// Round-robin counter for batches without a key.
+    round_robin: AtomicU32,
     caught_up: CaughtUp,
 }
 
-/// One partition.
+/// A partition of a topic.
 #[derive(Debug)]
 pub(crate) struct PartitionHandle {
     pub(crate) route: Arc<GroupRoute<PartitionMachine>>,
     pub(crate) topic: Name,
     pub(crate) number: u32,
-    /// What did not reach a consumer, for the keeper to take back.
+    /// Undelivered messages that the maintenance task must release.
     pub(crate) returned: Arc<ReturnedDeliveries<DeliveryScope>>,
 }
 
-/// What was handed out of: a subscription, its generation, and the life of the leader.
+/// The scope of a lease: the subscription, its generation and the leader's epoch.
 pub(crate) type DeliveryScope = (SubscriptionId, u32, Epoch);
 
 /// A subscription, over all partitions of its topic.
@@ -101,9 +99,9 @@ pub(crate) type DeliveryScope = (SubscriptionId, u32, Epoch);
 pub(crate) struct SubscriptionHandle {
     pub(crate) name: Name,
     pub(crate) entry: SubscriptionEntry,
-    pub(crate) line: WaitQueue,
+    pub(crate) wait_queue: WaitQueue,
     pub(crate) metrics: Destination,
-    /// Which partition the next pull looks at first.
+    /// Round-robin counter for the partition that a pull queries first.
     first: AtomicU32,
 }
 
@@ -114,58 +112,52 @@ pub(crate) struct QueueHandle {
     pub(crate) entry: Arc<QueueEntry>,
     pub(crate) route: Arc<GroupRoute<QueueMachine>>,
     pub(crate) returned: Arc<ReturnedDeliveries<Epoch>>,
-    pub(crate) line: Arc<WaitQueue>,
+    pub(crate) wait_queue: Arc<WaitQueue>,
     pub(crate) metrics: Destination,
 }
 
-/// Streams, those that live in one group.
+/// A Raft group that hosts a shard of the Durable Streams.
 #[derive(Debug)]
 pub(crate) struct StreamsHandle {
     pub(crate) entry: Arc<StreamsEntry>,
     pub(crate) route: Arc<GroupRoute<StreamsMachine>>,
-    /// Live readers that may wait at a time.
-    pub(crate) places: Arc<Semaphore>,
+    /// One permit per live reader.
+    pub(crate) permits: Arc<Semaphore>,
 }
 
 /// The long polls that wait for one queue or subscription. Only the first one polls.
 #[derive(Debug)]
 pub(crate) struct WaitQueue {
-    /// First come, first served.
-    pub(crate) turn: Semaphore,
-    pub(crate) places: Semaphore,
+    /// Held by the request at the head of the queue. The semaphore is FIFO.
+    pub(crate) head: Semaphore,
+    pub(crate) permits: Semaphore,
     pub(crate) max: usize,
 }
 
 /// Deliveries that did not reach their consumer.
 #[derive(Debug)]
-pub(crate) struct ReturnedDeliveries<K>(Mutex<Vec<(K, Vec<Taken>)>>);
+pub(crate) struct ReturnedDeliveries<K>(Mutex<Vec<(K, Vec<LeasedMessage>)>>);
 
 impl Directory {
-    /// Refuses while this broker may not know all that exists: for lists of it, and for whoever would
-    /// do something final about what is not there.
+    /// Fails while the directory may be incomplete. Listings need this check, and so does any
+    /// irreversible action that a missing resource triggers.
     pub(crate) fn check_caught_up(&self) -> Result<(), NotFound> {
         self.caught_up.check()
     }
 
-    /// The topic of this name.
     pub(crate) fn topic(&self, name: &Name) -> Result<Arc<TopicHandle>, NotFound> {
-        let unknown = || self.caught_up.or_unsure(NotFound::Topic(name.clone()));
+        let unknown = || self.caught_up.or_not_caught_up(NotFound::Topic(name.clone()));
         self.topics.get(name).cloned().ok_or_else(unknown)
     }
 
-    /// The queue of this name.
     pub(crate) fn queue(&self, name: &Name) -> Result<Arc<QueueHandle>, NotFound> {
-        let unknown = || self.caught_up.or_unsure(NotFound::Queue(name.clone()));
+        let unknown = || self.caught_up.or_not_caught_up(NotFound::Queue(name.clone()));
         self.queues.get(name).cloned().ok_or_else(unknown)
     }
 
-    /// Why partitions and queues are not served here, if some are not.
-    pub(crate) fn unserved(&self) -> impl Iterator<Item = String> + '_ {
-        let reasons = self.groups.values().filter_map(|home| match home {
-            AnyGroup::Partition(partition) => partition.route.unserved(),
-            AnyGroup::Queue(queue) => queue.route.unserved(),
-            AnyGroup::Streams(streams) => streams.route.unserved(),
-        });
+    /// Describes each local replica that is not served.
+    pub(crate) fn fault(&self) -> impl Iterator<Item = String> + '_ {
+        let reasons = self.groups.values().filter_map(AnyGroup::fault);
         reasons.map(|reason| reason.to_string())
     }
 
@@ -176,12 +168,11 @@ impl Directory {
         of_queues.chain(subscriptions.map(|it| &it.entry.config.dead_letter)).flatten()
     }
 
-    /// Whether some group is led here.
+    /// Returns true if this node leads any group.
     pub(crate) fn leads(&self) -> bool {
         self.groups.values().any(AnyGroup::is_led)
     }
 
-    /// The queue that lives in this group.
     pub(crate) fn queue_in(&self, group: GroupId) -> Option<Arc<QueueHandle>> {
         match self.groups.get(&group)? {
             AnyGroup::Queue(queue) => Some(queue.clone()),
@@ -189,7 +180,6 @@ impl Directory {
         }
     }
 
-    /// The partition that lives in this group.
     pub(crate) fn partition_in(&self, group: GroupId) -> Option<Arc<PartitionHandle>> {
         match self.groups.get(&group)? {
             AnyGroup::Partition(partition) => Some(partition.clone()),
@@ -197,7 +187,6 @@ impl Directory {
         }
     }
 
-    /// The streams that live in this group.
     pub(crate) fn streams_in(&self, group: GroupId) -> Option<Arc<StreamsHandle>> {
         match self.groups.get(&group)? {
             AnyGroup::Streams(streams) => Some(streams.clone()),
@@ -206,50 +195,51 @@ impl Directory {
     }
 }
 
+/// Evaluates an expression with the typed handle of an [`AnyGroup`].
+macro_rules! with_handle {
+    ($group:expr, |$handle:ident| $body:expr) => {
+        match $group {
+            $crate::directory::AnyGroup::Partition($handle) => $body,
+            $crate::directory::AnyGroup::Queue($handle) => $body,
+            $crate::directory::AnyGroup::Streams($handle) => $body,
+        }
+    };
+}
+pub(crate) use with_handle;
+
+/// These methods forward to the group's [`GroupRoute`].
 impl AnyGroup {
-    /// This node leads it.
-    pub(crate) fn is_led(&self) -> bool {
-        match self {
-            Self::Partition(partition) => partition.route.led().is_some(),
-            Self::Queue(queue) => queue.route.led().is_some(),
-            Self::Streams(streams) => streams.route.led().is_some(),
-        }
-    }
-
-    /// Who leads it, as far as is known on this node.
-    pub(crate) fn leader(&self, me: NodeId) -> Option<NodeId> {
-        match self {
-            Self::Partition(partition) => partition.route.leader(me),
-            Self::Queue(queue) => queue.route.leader(me),
-            Self::Streams(streams) => streams.route.leader(me),
-        }
-    }
-
-    /// Whether this broker has a replica that is corrupt.
-    pub(crate) fn is_damaged(&self) -> bool {
-        match self {
-            Self::Partition(partition) => partition.route.is_damaged(),
-            Self::Queue(queue) => queue.route.is_damaged(),
-            Self::Streams(streams) => streams.route.is_damaged(),
-        }
-    }
-
-    /// Its group.
     pub(crate) fn id(&self) -> GroupId {
-        match self {
-            Self::Partition(partition) => partition.route.id,
-            Self::Queue(queue) => queue.route.id,
-            Self::Streams(streams) => streams.route.id,
-        }
+        with_handle!(self, |handle| handle.route.id)
     }
 
-    /// The name of the partition, queue or stream group, for errors and logs.
     pub(crate) fn title(&self) -> String {
-        match self {
-            Self::Partition(partition) => partition.route.title(),
-            Self::Queue(queue) => queue.route.title(),
-            Self::Streams(streams) => streams.route.title(),
-        }
+        with_handle!(self, |handle| handle.route.title())
+    }
+
+    /// Returns true if this node leads the group.
+    pub(crate) fn is_led(&self) -> bool {
+        with_handle!(self, |handle| handle.route.led().is_some())
+    }
+
+    pub(crate) fn leader(&self, me: NodeId) -> Option<NodeId> {
+        with_handle!(self, |handle| handle.route.leader(me))
+    }
+
+    pub(crate) fn term(&self) -> Option<Term> {
+        with_handle!(self, |handle| handle.route.term())
+    }
+
+    pub(crate) fn is_here(&self) -> bool {
+        with_handle!(self, |handle| handle.route.is_here())
+    }
+
+    pub(crate) fn is_corrupt(&self) -> bool {
+        with_handle!(self, |handle| handle.route.is_corrupt())
+    }
+
+    fn fault(&self) -> Option<MessageError> {
+        with_handle!(self, |handle| handle.route.fault())
     }
 
     /// Returns true if `node` hosts a replica of the group.
@@ -258,54 +248,20 @@ impl AnyGroup {
     }
 
     pub(crate) fn placement(&self) -> Arc<Placement> {
-        match self {
-            Self::Partition(partition) => partition.route.placement(),
-            Self::Queue(queue) => queue.route.placement(),
-            Self::Streams(streams) => streams.route.placement(),
-        }
+        with_handle!(self, |handle| handle.route.placement())
     }
 
     pub(crate) fn set_placement(&self, placement: Arc<Placement>) {
-        match self {
-            Self::Queue(queue) => queue.route.set_placement(placement),
-            Self::Streams(streams) => streams.route.set_placement(placement),
-            Self::Partition(partition) => partition.route.set_placement(placement),
-        }
+        with_handle!(self, |handle| handle.route.set_placement(placement));
     }
 
-    pub(crate) fn end(&self) {
-        match self {
-            Self::Queue(queue) => queue.route.end(),
-            Self::Streams(streams) => streams.route.end(),
-            Self::Partition(partition) => partition.route.end(),
-        }
+    pub(crate) fn mark_deleted(&self) {
+        with_handle!(self, |handle| handle.route.mark_deleted());
     }
 
-    /// Whether this node has a copy, served or not.
-    pub(crate) fn is_here(&self) -> bool {
-        match self {
-            Self::Queue(queue) => queue.route.is_here(),
-            Self::Streams(streams) => streams.route.is_here(),
-            Self::Partition(partition) => partition.route.is_here(),
-        }
-    }
-
-    /// This node's copy goes.
-    pub(crate) fn leave(&self) {
-        match self {
-            Self::Queue(queue) => queue.route.set_replica(LocalReplica::Absent),
-            Self::Streams(streams) => streams.route.set_replica(LocalReplica::Absent),
-            Self::Partition(partition) => partition.route.set_replica(LocalReplica::Absent),
-        }
-    }
-
-    /// The term of its copy on this node.
-    pub(crate) fn term(&self) -> Option<Term> {
-        match self {
-            Self::Partition(partition) => partition.route.term(),
-            Self::Queue(queue) => queue.route.term(),
-            Self::Streams(streams) => streams.route.term(),
-        }
+    /// Stops serving the local replica.
+    pub(crate) fn detach_replica(&self) {
+        with_handle!(self, |handle| handle.route.set_replica(LocalReplica::Absent));
     }
 }
 
@@ -324,7 +280,7 @@ impl Default for Directory {
 }
 
 impl PartitionHandle {
-    /// Its topic, unless that is deleted.
+    /// Returns the partition's topic, unless it was deleted.
     pub(crate) fn topic_in(&self, directory: &Directory) -> Option<Arc<TopicHandle>> {
         let topic = directory.topics.get(&self.topic)?;
         let is_same = |one: &Arc<Self>| one.route.id == self.route.id;
@@ -341,19 +297,25 @@ impl TopicHandle {
         caught_up: CaughtUp,
         metrics: Destination,
     ) -> Self {
-        Self { name, entry, partitions, subscriptions, metrics, turn: AtomicU32::new(0), caught_up }
+        Self {
+            name,
+            entry,
+            partitions,
+            subscriptions,
+            metrics,
+            round_robin: AtomicU32::new(0),
+            caught_up,
+        }
     }
 
-    /// The subscription of this name.
     pub(crate) fn subscription(&self, name: &Name) -> Result<Arc<SubscriptionHandle>, NotFound> {
         let unknown = || {
             let (topic, name) = (self.name.clone(), name.clone());
-            self.caught_up.or_unsure(NotFound::Subscription { topic, name })
+            self.caught_up.or_not_caught_up(NotFound::Subscription { topic, name })
         };
         self.subscriptions.get(name).cloned().ok_or_else(unknown)
     }
 
-    /// One partition.
     pub(crate) fn partition(&self, partition: u32) -> Result<&Arc<PartitionHandle>, NotFound> {
         self.partitions.get(partition as usize).ok_or_else(|| NotFound::Partition {
             topic: self.name.clone(),
@@ -362,19 +324,19 @@ impl TopicHandle {
         })
     }
 
-    /// How many partitions it has; at least one.
+    /// Returns the number of partitions, which is at least 1.
     pub(crate) fn partition_count(&self) -> u32 {
         self.entry.partition_count()
     }
 
-    /// The partition for messages without a key: the next one each time.
+    /// Returns the next partition in round-robin order, for messages without a key.
     pub(crate) fn next_partition(&self) -> u32 {
-        self.turn.fetch_add(1, Ordering::Relaxed) % self.partition_count()
+        self.round_robin.fetch_add(1, Ordering::Relaxed) % self.partition_count()
     }
 
-    /// The partition that is next, if nobody takes it.
+    /// Like [`Self::next_partition`], without advancing.
     pub(crate) fn peek_next_partition(&self) -> u32 {
-        self.turn.load(Ordering::Relaxed) % self.partition_count()
+        self.round_robin.load(Ordering::Relaxed) % self.partition_count()
     }
 }
 
@@ -385,10 +347,16 @@ impl SubscriptionHandle {
         max_waiters: usize,
         metrics: Destination,
     ) -> Self {
-        Self { name, entry, line: WaitQueue::new(max_waiters), metrics, first: AtomicU32::new(0) }
+        Self {
+            name,
+            entry,
+            wait_queue: WaitQueue::new(max_waiters),
+            metrics,
+            first: AtomicU32::new(0),
+        }
     }
 
-    /// The partitions in the order this pull looks at them, so that none is always last.
+    /// Returns the partitions in rotating order, so that none is starved.
     pub(crate) fn order(&self, partitions: u32) -> impl Iterator<Item = u32> + use<> {
         let first = self.first.fetch_add(1, Ordering::Relaxed) % partitions;
         (first..partitions).chain(0..first)
@@ -397,7 +365,7 @@ impl SubscriptionHandle {
 
 impl WaitQueue {
     pub(crate) fn new(max: usize) -> Self {
-        Self { turn: Semaphore::new(1), places: Semaphore::new(max), max }
+        Self { head: Semaphore::new(1), permits: Semaphore::new(max), max }
     }
 }
 
@@ -408,11 +376,11 @@ impl<K> Default for ReturnedDeliveries<K> {
 }
 
 impl<K> ReturnedDeliveries<K> {
-    pub(crate) fn put(&self, of: K, taken: Vec<Taken>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((of, taken));
+    pub(crate) fn put(&self, scope: K, leased: Vec<LeasedMessage>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((scope, leased));
     }
 
-    pub(crate) fn take(&self) -> Vec<(K, Vec<Taken>)> {
+    pub(crate) fn take(&self) -> Vec<(K, Vec<LeasedMessage>)> {
         std::mem::take(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
@@ -422,14 +390,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nothing_is_said_not_to_exist_before_all_is_known() {
+    fn missing_resource_is_not_reported_before_catch_up() {
         let directory = Directory::default();
         let name: Name = "orders".parse().expect("a name");
-        // What is built on it knows as soon as it does.
+        // Clones share the flag.
         let later = directory.clone();
-        assert_eq!(later.queue(&name).unwrap_err(), NotFound::Unsure);
-        assert_eq!(later.topic(&name).unwrap_err(), NotFound::Unsure);
-        assert_eq!(later.check_caught_up().unwrap_err(), NotFound::Unsure);
+        assert_eq!(later.queue(&name).unwrap_err(), NotFound::NotCaughtUp);
+        assert_eq!(later.topic(&name).unwrap_err(), NotFound::NotCaughtUp);
+        assert_eq!(later.check_caught_up().unwrap_err(), NotFound::NotCaughtUp);
         directory.caught_up.set();
         later.check_caught_up().unwrap();
         assert_eq!(later.queue(&name).unwrap_err(), NotFound::Queue(name.clone()));

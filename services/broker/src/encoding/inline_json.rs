@@ -5,27 +5,27 @@
 
 use serde_json::value::RawValue;
 
-/// How deep lists and objects may lie in each other: with those around them, within the 100 that some
-/// parsers take.
+/// Maximum nesting depth. With the enclosing response, it stays within the limit of 100 that some
+/// parsers have.
 const MAX_DEPTH: usize = 96;
 
-/// The same as JSON, if it is some that every parser takes.
+/// Returns `text` as raw JSON if it is valid and common parsers accept it.
 pub(crate) fn embed(text: &str) -> Option<Box<RawValue>> {
     let json = RawValue::from_string(text.to_owned()).ok()?;
-    // Most have neither escapes nor so many lists, which is quickly seen.
+    // Fast path: most payloads have no escapes and few brackets.
     let opens = || text.bytes().filter(|byte| matches!(byte, b'[' | b'{')).count();
     let is_plain = !text.contains('\\') && opens() <= MAX_DEPTH;
-    (is_plain || is_common(text.as_bytes())).then_some(json)
+    (is_plain || is_portable(text.as_bytes())).then_some(json)
 }
 
-/// Whether JSON is neither too deep nor has halves of characters.
-fn is_common(mut text: &[u8]) -> bool {
+/// Returns true if the JSON is within the depth limit and has no unpaired surrogates.
+fn is_portable(mut text: &[u8]) -> bool {
     let (mut depth, mut is_quoted) = (0, false);
     while let [byte, rest @ ..] = text {
         text = rest;
         match byte {
             b'"' => is_quoted = !is_quoted,
-            b'\\' => match behind_escape(rest) {
+            b'\\' => match skip_escape(rest) {
                 Some(rest) => text = rest,
                 None => return false,
             },
@@ -40,8 +40,8 @@ fn is_common(mut text: &[u8]) -> bool {
     true
 }
 
-/// What follows a backslash and what belongs to it; `None` behind half of a surrogate pair.
-fn behind_escape(text: &[u8]) -> Option<&[u8]> {
+/// Skips the escape sequence after a backslash. Returns `None` for an unpaired surrogate.
+fn skip_escape(text: &[u8]) -> Option<&[u8]> {
     let Some(unit) = unit(text) else { return text.get(1..) };
     match unit {
         0xD800..=0xDBFF => {
@@ -53,13 +53,13 @@ fn behind_escape(text: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Of `uXXXX`.
+/// Parses the UTF-16 code unit of `uXXXX`.
 fn unit(text: &[u8]) -> Option<u16> {
     let digits = text.strip_prefix(b"u")?.get(..4)?;
     u16::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
 }
 
-/// Whether a content type says that its payload is JSON.
+/// Returns true if the content type declares JSON.
 pub(crate) fn is_json(content_type: &str) -> bool {
     let essence = content_type.split(';').next().unwrap_or_default().trim();
     let is = |name: &str| essence.eq_ignore_ascii_case(name);
@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_some_parsers_refuse_is_not_embedded() {
+    fn json_that_some_parsers_reject_is_not_embedded() {
         let nested = |depth: usize| format!("{}{}", "[".repeat(depth), "]".repeat(depth));
         for json in [
             r#"{"a":"\n\"\\\u00e9\ud83d\ude00","b":["\\ud800"]}"#,

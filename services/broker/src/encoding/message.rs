@@ -6,47 +6,46 @@ use chassis::operation_span::OperationSpan;
 use messaging::frame::Envelope;
 use telemetry::trace::{self, TraceContext};
 
-/// The attribute under which a CloudEvent carries its trace.
+/// The attribute that carries the trace context of a CloudEvent.
 pub(crate) const CE_TRACEPARENT: &str = "ce-traceparent";
 
-/// What a publisher hands in.
+/// A message as a producer submits it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NewMessage {
-    /// The key in a topic, the group in a queue.
+    /// The partition key in a topic, or the message group in a queue.
     pub key: Option<String>,
-    /// What the body is.
     pub content_type: String,
     /// Names are distinct, and lower case if they came from headers.
     pub attributes: Vec<(String, String)>,
-    /// Opaque.
     pub body: Bytes,
 }
 
 impl NewMessage {
-    /// The context of the span that made the message, if its publisher says so.
+    /// Returns the trace context that the producer attached, if any.
     pub(crate) fn creation_context(&self) -> Option<TraceContext> {
         creation_context(&self.attributes)
     }
 
-    /// Says what it answers, whatever it said of that itself.
-    pub(crate) fn note_correlation(&mut self, id: Option<String>) {
+    /// Stores the correlation id, replacing an attribute of that name.
+    pub(crate) fn set_correlation_id(&mut self, id: Option<String>) {
         if let Some(id) = id {
             self.set(CORRELATION_ID, id);
         }
     }
 
-    /// Sets an attribute.
+    /// Adds or replaces an attribute.
     pub(crate) fn set(&mut self, name: &str, value: String) {
         self.attributes.retain(|(other, _)| other != name);
         self.attributes.push((name.to_owned(), value));
     }
 
-    /// How many bytes its record takes, as a rule.
-    pub(crate) fn room(&self) -> usize {
+    /// Estimates the size of the encoded record, for preallocation.
+    pub(crate) fn size_hint(&self) -> usize {
         self.body.len() + 256
     }
 
-    /// What is stored with the body. A message that names no context was made by `creator`.
+    /// Splits the message into envelope and body. A message without a trace context gets that of
+    /// `creator`.
     pub(crate) fn envelope(self, creator: &Creator) -> (Envelope, Bytes) {
         let Self { key, content_type, mut attributes, body } = self;
         if creation_context(&attributes).is_none() {
@@ -69,17 +68,14 @@ impl NewMessage {
 /// A message for a queue. The key of `message` is its group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct NewJob {
-    /// The message itself.
     pub message: NewMessage,
-    /// Higher goes first.
+    /// Higher priorities are delivered first.
     pub priority: u8,
-    /// Not before this much later; absent: as the queue says.
+    /// Delay before the first delivery. `None` uses the queue's setting.
     pub delay_ms: Option<u64>,
-    /// Not from this much later on.
     pub ttl_ms: Option<u64>,
-    /// Stored once within the queue's window.
+    /// Deduplicates the message within the queue's window.
     pub dedup_id: Option<String>,
-    /// What it answers.
     pub correlation_id: Option<String>,
 }
 

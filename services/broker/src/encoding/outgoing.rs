@@ -33,20 +33,20 @@ impl Parts {
         let Envelope { key, content_type, attributes, dead_letter } = record.envelope;
         let attributes =
             attributes.into_iter().filter(|(name, _)| name != cloudevents::JSON_HINTS).collect();
-        let dead_letter = dead_letter.map(|note| shown(*note, skew));
+        let dead_letter = dead_letter.map(|note| dead_letter_view(*note, skew));
         Self { key, data, data_base64, content_type, attributes, dead_letter }
     }
 }
 
-fn shown(note: DeadLetterNote, skew: Skew) -> DeadLetter {
+fn dead_letter_view(note: DeadLetterNote, skew: Skew) -> DeadLetter {
     let DeadLetterNote { source, source_id, reason, failure, deliveries, .. } = note;
     let DeadLetterNote { moved_ms, history, .. } = note;
     let moved_at = rfc3339(skew.to_wall(moved_ms));
     DeadLetter { source, source_id, reason, failure, deliveries, moved_at, history }
 }
 
-/// A payload as it was: JSON as JSON, other text as a string, the rest in base64. JSON that some
-/// parsers refuse is other text.
+/// Returns the `data` and `data_base64` fields: JSON verbatim, other text as a string, and anything
+/// else in base64. JSON that some parsers reject is treated as text.
 fn data(content_type: &str, body: &[u8]) -> (Option<Box<RawValue>>, Option<String>) {
     let Ok(text) = std::str::from_utf8(body) else { return (None, Some(BASE64.encode(body))) };
     let data = is_json(content_type).then(|| embed(text)).flatten();
@@ -65,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn data_is_the_payload_as_it_was() {
+    fn payload_is_encoded_without_loss() {
         let exact = r#"{"a": 1.0,  "b": "\u00e9"}"#;
         check("application/json", exact.as_bytes(), Some(exact), None);
         check("application/cloudevents+json; v=1", b"[1]", Some("[1]"), None);

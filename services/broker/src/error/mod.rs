@@ -7,99 +7,78 @@ use std::fmt;
 use api::problem::Code;
 use chassis::problem::Problem;
 use consensus::NodeId;
-use messaging::catalog::CatalogRefused;
+use messaging::catalog::CatalogRejection;
 use messaging::dispatch::NotLeading;
 use messaging::ids::Name;
 use raft_node::{MemberError, ProposeError, QueryError, ReadError};
 use serde::{Deserialize, Serialize};
 
-/// A command did not go through the log of a group, or may not have. Brokers tell each other.
+/// The failure of a proposal to a group's log, or of a read from it. It is sent between brokers.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum LogError {
-    /// Nothing was done: too many commands are pending, or the memory budget is exhausted.
+    /// Not applied: too many commands are pending, or the memory budget is exhausted.
     #[error(
         "too many requests are waiting for the broker's disk or for memory \
          (`limits.max_buffered_bytes`); reduce the request rate and retry"
     )]
     Overloaded,
-    /// Nothing was done: too long.
+    /// Not applied: the log entry would be too large.
     #[error("the request needs a log entry of {len} bytes, but the limit is {max}; split it")]
-    TooLarge {
-        /// Its length.
-        len: usize,
-        /// The limit.
-        max: usize,
-    },
-    /// Nothing was done.
+    TooLarge { len: usize, max: usize },
+    /// Not applied.
     #[error(
         "the disk is full; acknowledge or purge queued messages, delete queues, topics or streams, \
          lower a topic's retention, or add free space, then retry in a few seconds"
     )]
     DiskFull,
-    /// Nothing was done: nobody here may decide.
+    /// Not applied. `hint` is the leader, if the rejecting broker knows it.
     #[error("no leader is available; retry shortly")]
-    NoLeader {
-        /// Who may, as far as the one that was asked knows.
-        hint: Option<NodeId>,
-    },
-    /// Nothing was done: whoever was asked has no copy.
+    NoLeader { hint: Option<NodeId> },
+    /// Not applied: the addressed broker has no usable replica.
     #[error("the replicas are being reassigned; retry shortly")]
-    NotHere,
-    /// Nothing was done: none of those that have a copy was reached.
+    NoLocalReplica,
+    /// Not applied. `reason` is the error of the last replica that was tried.
     #[error("no replica is reachable ({reason}); retry shortly")]
-    OutOfReach {
-        /// Why not the last one.
-        reason: String,
-    },
-    /// Nothing was done: stopping, or its log is damaged.
+    Unreachable { reason: String },
+    /// Not applied: the replica is stopping, or its log is corrupt.
     #[error("the replica on this broker is stopped; retry shortly")]
     Stopped,
-    /// Its log was found damaged when the broker started.
+    /// The replica's log is corrupt. `reason` names the file and offset.
     #[error("the replica is unusable: {reason}")]
-    Damaged {
-        /// File and offset.
-        reason: String,
-    },
-    /// It could not start yet.
+    Corrupt { reason: String },
+    /// The replica could not start yet.
     #[error("not available yet: {reason}; the broker retries every second")]
-    NotYet {
-        /// What is in the way.
-        reason: String,
-    },
-    /// It may have been done.
+    NotReady { reason: String },
+    /// The command may or may not have been applied.
     #[error(
         "the outcome is unknown: the request may have been applied; retry it, with the same \
          Idempotency-Key if it had one"
     )]
     Indeterminate,
-    /// A message that must be in the log cannot be read.
+    /// A message that must be in the log cannot be read. `source` names the file and offset.
     #[error("cannot read a stored message")]
     Unreadable {
-        /// File and offset.
         #[source]
         #[serde(skip)]
         source: Option<ReadError>,
     },
-    /// A command of this very version was not understood.
+    /// The state machine's reply does not fit the command, which is a bug.
     #[error("the state machine returned an unexpected reply")]
-    Misunderstood,
-    /// Nothing was done: a broker could not apply it.
+    UnexpectedReply,
+    /// Not applied: `member` could not apply the command.
     #[error(
         "broker {member} runs an older release that does not support this request; find it with \
          GET /v1/cluster, upgrade it and retry"
     )]
-    Outdated {
-        /// Who understands least.
-        member: NodeId,
-    },
+    Outdated { member: NodeId },
 }
 
 impl LogError {
-    /// Nothing was done, and another broker may be asked, or this one a moment later.
+    /// Returns true if nothing was applied, and a retry on this or another broker may succeed.
     pub(crate) fn is_retryable(&self) -> bool {
         matches!(
             self,
-            Self::NoLeader { .. } | Self::NotHere | Self::OutOfReach { .. } | Self::Stopped
+            Self::NoLeader { .. } | Self::NoLocalReplica | Self::Unreachable { .. } | Self::Stopped
         )
     }
 }
@@ -140,50 +119,34 @@ impl From<ReadError> for LogError {
     }
 }
 
-/// A name that stands for nothing.
+/// A resource that does not exist.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum NotFound {
-    /// Perhaps it exists.
+    /// The resource may exist.
     #[error(
         "this broker has just started and has not caught up with the catalog yet; retry shortly or \
          use another broker"
     )]
-    Unsure,
-    /// No such topic.
+    NotCaughtUp,
     #[error("topic `{0}` does not exist; create it with PUT /v1/topics/{0}")]
     Topic(Name),
-    /// No such subscription.
     #[error(
         "subscription `{name}` of topic `{topic}` does not exist; create it with PUT \
          /v1/topics/{topic}/subscriptions/{name}"
     )]
-    Subscription {
-        /// Its topic, which exists.
-        topic: Name,
-        /// Its name.
-        name: Name,
-    },
-    /// No such queue.
+    Subscription { topic: Name, name: Name },
     #[error("queue `{0}` does not exist; create it with PUT /v1/queues/{0}")]
     Queue(Name),
-    /// No such partition.
     #[error("topic `{topic}` has no partition {partition}; its partitions are 0 to {last}")]
-    Partition {
-        /// The topic.
-        topic: Name,
-        /// The highest it has.
-        last: u32,
-        /// As asked.
-        partition: u32,
-    },
+    Partition { topic: Name, last: u32, partition: u32 },
 }
 
-/// Why a topic, subscription or queue was not created, changed or deleted.
+/// The reason that a topic, subscription or queue was not created, changed or deleted.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum AdminError {
-    /// The catalog refused.
+    /// The catalog's state machine rejected the command.
     #[error(transparent)]
-    Refused(#[from] CatalogRefused),
+    Catalog(#[from] CatalogRejection),
     /// The catalog's log did not accept the command.
     #[error("catalog: {0}")]
     Log(LogError),
@@ -204,14 +167,10 @@ pub(crate) enum AdminError {
         "broker `{broker}` runs an older release that does not support this request; upgrade it \
          and retry"
     )]
-    Outdated {
-        /// The member's name.
-        broker: String,
-    },
-    /// The brokers stay as they are.
+    Outdated { broker: String },
+    /// A membership change failed.
     #[error(transparent)]
     Member(#[from] MemberError),
-    /// Too many changes at once.
     #[error("too many topic and queue changes are pending; retry shortly")]
     Overloaded,
 }
@@ -247,150 +206,83 @@ impl From<QueryError> for AdminError {
     }
 }
 
-/// Why something was not published, sent, read, taken or settled.
+/// The reason that a publish, send, read, receive or settlement failed.
 #[derive(Debug, thiserror::Error, Serialize, Deserialize)]
 pub(crate) enum MessageError {
-    /// A name that stands for nothing.
     #[error(transparent)]
     NotFound(#[from] NotFound),
     /// A group's log did not accept a command or cannot return a message. The name is not sent to
     /// peers: the broker that routed the request adds it.
     #[error("{1}{0}")]
     Log(LogError, #[serde(skip)] GroupName),
-    /// A send does not fit.
-    #[error("queue `{queue}` is full: {refused}; consume messages or raise its capacity")]
-    QueueFull {
-        /// The queue.
-        queue: Name,
-        /// Which limit.
-        refused: messaging::queue::Refused,
-    },
-    /// A send with a priority the queue does not have.
+    #[error("queue `{queue}` is full: {rejection}; consume messages or raise its capacity")]
+    QueueFull { queue: Name, rejection: messaging::queue::Refused },
+    /// The priority exceeds the queue's `max_priority`.
     #[error("{0}")]
-    Priority(messaging::queue::Refused),
-    /// A producer's publish that may not be appended.
+    Priority(messaging::queue::SendRejection),
+    /// The epoch or sequence number of an idempotent producer was rejected.
     #[error("partition {partition}: {fenced}")]
-    Fenced {
-        /// Where.
-        partition: u32,
-        /// Why.
-        fenced: messaging::partition::Fenced,
-    },
-    /// A producer's batch for several partitions.
+    Fenced { partition: u32, fenced: messaging::partition::Fenced },
     #[error(
         "an idempotent producer must write to one partition per request, but these messages map to \
          several; give them all the same key, or no key"
     )]
     SeveralPartitions,
-    /// A position beyond the end of its partition.
     #[error(
         "offset {offset} is beyond the end of partition {partition}, whose next offset is {next}; \
          if the topic was re-created, read from `earliest`"
     )]
-    Future {
-        /// As asked.
-        offset: u64,
-        /// The end.
-        next: u64,
-        /// Where.
-        partition: u32,
-    },
-    /// A pattern that stands for too many topics.
+    OffsetOutOfRange { offset: u64, next: u64, partition: u32 },
     #[error(
         "the pattern matches more than {max} topics; use several streams with narrower patterns"
     )]
-    TooManyTopics {
-        /// The limit.
-        max: usize,
-    },
-    /// No task was begun: one runs.
+    TooManyTopics { max: usize },
     #[error("redrive task {id} is already running on queue `{queue}`; wait for it or cancel it")]
-    MoveRuns {
-        /// The queue that the messages leave.
-        queue: Name,
-        /// The task.
-        id: u64,
-    },
-    /// No such task.
+    RedriveRunning { queue: Name, id: u64 },
     #[error("queue `{queue}` has no redrive task {id}; only the last 10 tasks are kept")]
-    NoMove {
-        /// The queue that messages would leave.
-        queue: Name,
-        /// As asked.
-        id: u64,
-    },
-    /// A command to a stream that was not carried out.
+    NoRedriveTask { queue: Name, id: u64 },
+    /// A stream rejected the command.
     #[error(transparent)]
-    Stream(#[from] messaging::stream::StreamRefused),
-    /// A position that this server has not given.
+    Stream(#[from] messaging::stream::StreamRejection),
     #[error(
         "the offset does not belong to this stream; use an offset that the stream returned, or `-1`"
     )]
     NoSuchPosition,
-    /// Too many requests wait for messages.
     #[error("the limit of {max} waiting requests (broker.max_waiters) is reached; retry shortly")]
-    TooManyWaiting {
-        /// The limit.
-        max: usize,
-    },
-    /// A message that nothing could take the place of.
+    TooManyWaiting { max: usize },
     #[error(
         "topic `{0}` is compacted, so every message needs a key; set the x-key header, or `key` in \
          each line of a batch"
     )]
     NoKey(Name),
-    /// A compacted partition takes no more keys.
     #[error(
         "partition {partition} has reached the limit of {max} keys; delete keys by publishing \
          tombstones (a key without a body), or use a topic with more partitions"
     )]
-    TooManyKeys {
-        /// Where.
-        partition: u32,
-        /// The limit.
-        max: usize,
-    },
-    /// A send that will never fit.
+    TooManyKeys { partition: u32, max: usize },
+    /// The send exceeds the queue's total capacity, so a retry cannot succeed.
     #[error(
         "queue `{queue}` {}; send a smaller batch or raise its capacity",
-        more_than_it_holds(refused)
+        describe_excess(rejection)
     )]
-    TooMuch {
-        /// The queue.
-        queue: Name,
-        /// Which limit, and what was sent.
-        refused: messaging::queue::Refused,
-    },
-    /// A repeat that is none.
+    ExceedsCapacity { queue: Name, rejection: messaging::queue::Refused },
     #[error(
         "this Idempotency-Key was recently used with different messages; use a new key for new \
          messages, and retry a request without changes"
     )]
-    OtherMessages,
-    /// A message that would expire before it is due.
+    IdempotencyMismatch,
+    /// The message would expire before it is due.
     #[error(
         "queue `{queue}` could never deliver the message: {cause}; shorten the delay, or raise the \
          TTL of the message or the queue"
     )]
-    Undeliverable {
-        /// The queue.
-        queue: Name,
-        /// The delay and the TTL.
-        cause: messaging::config::Undeliverable,
-    },
-    /// A publish that retention would remove immediately.
+    Undeliverable { queue: Name, cause: messaging::config::Undeliverable },
+    /// Retention would remove the messages immediately.
     #[error(
         "topic `{topic}` retains at most {max} bytes per partition, but the request has {bytes} for \
          one partition, including attributes; publish a smaller batch or raise retention.bytes"
     )]
-    ExceedsRetention {
-        /// The topic.
-        topic: Name,
-        /// The size of the messages for one partition.
-        bytes: u64,
-        /// The topic's `retention.bytes`.
-        max: u64,
-    },
+    ExceedsRetention { topic: Name, bytes: u64, max: u64 },
 }
 
 /// The partition or queue in which an error occurred. It displays as the prefix of a message.
@@ -409,13 +301,13 @@ impl From<LogError> for MessageError {
     }
 }
 
-fn more_than_it_holds(refused: &messaging::queue::Refused) -> String {
-    use messaging::queue::Refused;
-    match refused {
-        Refused::TooMany { len, max } => {
+fn describe_excess(rejection: &messaging::queue::SendRejection) -> String {
+    use messaging::queue::SendRejection;
+    match rejection {
+        SendRejection::TooMany { len, max } => {
             format!("holds at most {max} messages, but the request has {len}")
         }
-        Refused::TooBig { bytes, max } => {
+        SendRejection::TooBig { bytes, max } => {
             format!("holds at most {max} bytes, but the request has {bytes}, including attributes")
         }
         other => other.to_string(),
@@ -447,7 +339,7 @@ impl From<NotLeading> for MessageError {
 }
 
 impl MessageError {
-    /// As [`LogError::is_retryable`].
+    /// See [`LogError::is_retryable`].
     pub(crate) fn is_retryable(&self) -> bool {
         matches!(self, Self::Log(error, _) if error.is_retryable())
     }

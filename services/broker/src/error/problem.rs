@@ -4,9 +4,9 @@ use std::fmt::Display;
 
 use api::problem::Code;
 use chassis::problem::{Problem, chain};
-use messaging::catalog::CatalogRefused;
+use messaging::catalog::CatalogRejection;
 use messaging::partition::{Fenced, MAX_PRODUCERS};
-use messaging::queue::Refused;
+use messaging::queue::SendRejection;
 use raft_node::MemberError;
 
 use crate::error::{AdminError, LogError, MessageError, NotFound};
@@ -14,7 +14,7 @@ use crate::error::{AdminError, LogError, MessageError, NotFound};
 impl NotFound {
     const fn code(&self) -> Code {
         match self {
-            Self::Unsure => Code::Unavailable,
+            Self::NotCaughtUp => Code::Unavailable,
             Self::Topic(_) => Code::TopicNotFound,
             Self::Subscription { .. } => Code::SubscriptionNotFound,
             Self::Queue(_) => Code::QueueNotFound,
@@ -35,14 +35,14 @@ const fn log_code(error: &LogError) -> Code {
         LogError::TooLarge { .. } => Code::TooLarge,
         LogError::DiskFull => Code::DiskFull,
         LogError::NoLeader { .. } => Code::NoLeader,
-        LogError::NotHere
-        | LogError::OutOfReach { .. }
+        LogError::NoLocalReplica
+        | LogError::Unreachable { .. }
         | LogError::Stopped
-        | LogError::Damaged { .. }
-        | LogError::NotYet { .. } => Code::Unavailable,
+        | LogError::Corrupt { .. }
+        | LogError::NotReady { .. } => Code::Unavailable,
         LogError::Outdated { .. } => Code::Conflict,
         LogError::Indeterminate => Code::Indeterminate,
-        LogError::Unreadable { .. } | LogError::Misunderstood => Code::Internal,
+        LogError::Unreadable { .. } | LogError::UnexpectedReply => Code::Internal,
     }
 }
 
@@ -56,7 +56,7 @@ fn log_problem(error: &LogError, prefix: impl Display) -> Problem {
     Problem::new(code, format!("{prefix}{error}"))
 }
 
-fn member(error: &MemberError) -> Code {
+fn member_code(error: &MemberError) -> Code {
     match error {
         MemberError::Unknown { .. } | MemberError::NoSuchName { .. } => Code::MemberNotFound,
         MemberError::Exists { .. }
@@ -83,48 +83,48 @@ fn member(error: &MemberError) -> Code {
 
 impl From<AdminError> for Problem {
     fn from(error: AdminError) -> Self {
-        let refused = match error {
+        let rejection = match error {
             AdminError::Log(error) => return log_problem(&error, "catalog: "),
             AdminError::Group(error) => return error.into(),
             AdminError::Rejected(rejection) => return Self::new(rejection.code, rejection.detail),
             AdminError::Stale | AdminError::Outdated { .. } | AdminError::QueueType(_) => {
                 return Self::from_error(Code::Conflict, &error);
             }
-            AdminError::Member(error) => return Self::from_error(member(&error), &error),
+            AdminError::Member(error) => return Self::from_error(member_code(&error), &error),
             AdminError::Overloaded => return Self::from_error(Code::Overloaded, &error),
-            AdminError::Refused(refused) => refused,
+            AdminError::Catalog(rejection) => rejection,
         };
-        let code = match &refused {
-            CatalogRefused::NoTopic(_) => Code::TopicNotFound,
-            CatalogRefused::NoSubscription { .. } => Code::SubscriptionNotFound,
-            CatalogRefused::NoQueue(_) => Code::QueueNotFound,
-            CatalogRefused::NoDeadLetterQueue(_)
-            | CatalogRefused::OwnDeadLetterQueue(_)
-            | CatalogRefused::Notes
-            | CatalogRefused::Partitions
-            | CatalogRefused::Replicas
-            | CatalogRefused::TooFewBrokers { .. }
-            | CatalogRefused::BrokerText
-            | CatalogRefused::TooManyPreferred => Code::InvalidRequest,
-            CatalogRefused::InUse { .. }
-            | CatalogRefused::QueueChanged(_)
-            | CatalogRefused::NoPush { .. }
-            | CatalogRefused::FewerPartitions { .. }
-            | CatalogRefused::Compaction(_)
-            | CatalogRefused::KeysWouldMove { .. }
-            | CatalogRefused::NameTaken { .. }
-            | CatalogRefused::Forgotten(_)
-            | CatalogRefused::TooOld { .. }
-            | CatalogRefused::StillNeeded { .. }
-            | CatalogRefused::NoMove { .. }
-            | CatalogRefused::NotCancelled(_) => Code::Conflict,
-            CatalogRefused::NoBroker(_) => Code::MemberNotFound,
-            CatalogRefused::NoGroup(_) => Code::NotFound,
-            CatalogRefused::NoBrokers => Code::Unavailable,
-            CatalogRefused::Limit { .. } => Code::LimitReached,
-            CatalogRefused::NotUnderstood => Code::Internal,
+        let code = match &rejection {
+            CatalogRejection::NoTopic(_) => Code::TopicNotFound,
+            CatalogRejection::NoSubscription { .. } => Code::SubscriptionNotFound,
+            CatalogRejection::NoQueue(_) => Code::QueueNotFound,
+            CatalogRejection::NoDeadLetterQueue(_)
+            | CatalogRejection::OwnDeadLetterQueue(_)
+            | CatalogRejection::Notes
+            | CatalogRejection::Partitions
+            | CatalogRejection::Replicas
+            | CatalogRejection::TooFewBrokers { .. }
+            | CatalogRejection::BrokerText
+            | CatalogRejection::TooManyPreferred => Code::InvalidRequest,
+            CatalogRejection::InUse { .. }
+            | CatalogRejection::QueueChanged(_)
+            | CatalogRejection::NoPush { .. }
+            | CatalogRejection::FewerPartitions { .. }
+            | CatalogRejection::Compaction(_)
+            | CatalogRejection::KeysWouldMove { .. }
+            | CatalogRejection::NameTaken { .. }
+            | CatalogRejection::Forgotten(_)
+            | CatalogRejection::TooOld { .. }
+            | CatalogRejection::StillNeeded { .. }
+            | CatalogRejection::NoMove { .. }
+            | CatalogRejection::NotCancelled(_) => Code::Conflict,
+            CatalogRejection::NoBroker(_) => Code::MemberNotFound,
+            CatalogRejection::NoGroup(_) => Code::NotFound,
+            CatalogRejection::NoBrokers => Code::Unavailable,
+            CatalogRejection::Limit { .. } => Code::LimitReached,
+            CatalogRejection::NotUnderstood => Code::Internal,
         };
-        Self::from_error(code, &refused)
+        Self::from_error(code, &rejection)
     }
 }
 
@@ -143,13 +143,13 @@ impl MessageError {
             | Self::Fenced { fenced: Fenced::TooMany, .. } => Code::LimitReached,
             Self::Fenced { fenced: Fenced::Stale { .. }, .. } => Code::ProducerFenced,
             Self::Fenced { fenced: Fenced::Gap { .. }, .. } => Code::ProducerGap,
-            Self::Future { .. } => Code::RangeNotSatisfiable,
-            Self::MoveRuns { .. } | Self::Stream(_) | Self::NoSuchPosition => Code::Conflict,
-            Self::NoMove { .. } => Code::NotFound,
-            Self::OtherMessages => Code::IdempotencyMismatch,
+            Self::OffsetOutOfRange { .. } => Code::RangeNotSatisfiable,
+            Self::RedriveRunning { .. } | Self::Stream(_) | Self::NoSuchPosition => Code::Conflict,
+            Self::NoRedriveTask { .. } => Code::NotFound,
+            Self::IdempotencyMismatch => Code::IdempotencyMismatch,
             Self::TooManyWaiting { .. } => Code::Overloaded,
             Self::QueueFull { .. } => Code::QueueFull,
-            Self::TooMuch { .. } | Self::ExceedsRetention { .. } => Code::TooLarge,
+            Self::ExceedsCapacity { .. } | Self::ExceedsRetention { .. } => Code::TooLarge,
         }
     }
 }
@@ -168,29 +168,29 @@ impl From<MessageError> for Problem {
                 Fenced::Gap { expected } => problem.with("expected", expected),
                 Fenced::TooMany => problem.with("limit", "producers").with("max", MAX_PRODUCERS),
             },
-            MessageError::Future { partition, next, .. } => {
+            MessageError::OffsetOutOfRange { partition, next, .. } => {
                 problem.with("partition", partition).with("next", next)
             }
             MessageError::ExceedsRetention { bytes, max, .. } => {
                 problem.with("limit", "retention.bytes").with("max", max).with("value", bytes)
             }
-            MessageError::MoveRuns { id, .. } => problem.with("task", id),
-            MessageError::QueueFull { queue, refused }
-            | MessageError::TooMuch { queue, refused } => {
-                with_limit(problem.with("queue", queue.as_str()), refused)
+            MessageError::RedriveRunning { id, .. } => problem.with("task", id),
+            MessageError::QueueFull { queue, rejection }
+            | MessageError::ExceedsCapacity { queue, rejection } => {
+                with_limit(problem.with("queue", queue.as_str()), rejection)
             }
             _ => problem,
         }
     }
 }
 
-/// Which limit, by its name in the queue's settings, and how much there is.
-fn with_limit(problem: Problem, refused: Refused) -> Problem {
-    let (limit, max, value) = match refused {
-        Refused::TooMany { len, max } => ("capacity.messages", max, len),
-        Refused::TooBig { bytes, max } => ("capacity.bytes", max, bytes),
-        Refused::Priority { priority, max } => ("max_priority", max.into(), priority.into()),
-        Refused::Unconfigured => return problem,
+/// Adds the name of the exceeded queue setting, its limit and the requested value.
+fn with_limit(problem: Problem, rejection: SendRejection) -> Problem {
+    let (limit, max, value) = match rejection {
+        SendRejection::TooMany { len, max } => ("capacity.messages", max, len),
+        SendRejection::TooBig { bytes, max } => ("capacity.bytes", max, bytes),
+        SendRejection::Priority { priority, max } => ("max_priority", max.into(), priority.into()),
+        SendRejection::Unconfigured => return problem,
     };
     problem.with("limit", limit).with("max", max).with("value", value)
 }

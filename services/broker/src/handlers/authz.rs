@@ -51,9 +51,9 @@ pub(crate) const RULES: &[Rule] = &[
     rule(REDRIVE, Named(Admin), Named(Admin)),
     rule(REDRIVES, Named(Read), Named(Admin)),
     rule(REDRIVE_TASK, Named(Read), Named(Admin)),
-    // Whoever uses a stream makes it.
+    // Writers create their own streams.
     rule(STREAM, Named(Read), Named(Write)).delete(Named(Admin)),
-    // The queue is in the body.
+    // The SQS handlers authorize the queue, which the body names.
     rule("/", Known, Known),
     rule("/{account}/{queue}", Known, Known),
     rule(CLUSTER, All(Read), All(Admin)),
@@ -68,7 +68,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule(TRANSFER, All(Admin), All(Admin)),
 ];
 
-/// Fails unless the caller may put messages there, if anywhere: a dead-letter queue, say.
+/// Fails unless the caller may send to `queue`, such as a dead-letter queue, if there is one.
 pub(super) fn may_send_to(caller: &Caller, queue: Option<&Name>) -> Result<(), Problem> {
     queue.map_or(Ok(()), |queue| may_use(caller, Write, queue))
 }

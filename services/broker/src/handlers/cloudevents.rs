@@ -16,18 +16,18 @@ use crate::encoding::message::NewMessage;
 
 const PREFIX: &str = api::headers::CLOUD_EVENT_PREFIX;
 
-/// How a request carries events.
+/// The content mode of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
-    /// One, its attributes in headers; or no event at all.
+    /// One event with its attributes in headers, or a plain message.
     Binary,
     /// One JSON document.
     Structured,
-    /// A JSON list of documents.
+    /// A JSON array of events.
     Batch,
 }
 
-/// By content type, as the HTTP binding has it.
+/// Selects the mode by content type, as the HTTP binding specifies.
 pub(super) fn mode(content_type: &str) -> Result<Mode, Problem> {
     if !cloudevents::is_format(content_type) {
         return Ok(Mode::Binary);
@@ -45,38 +45,38 @@ pub(super) fn mode(content_type: &str) -> Result<Mode, Problem> {
     }
 }
 
-/// Whether a message that came with its attributes in headers is an event: `ce-*` headers are those
-/// of one if they say of which version, else the sender's own.
+/// Validates a binary-mode event. Returns false for a plain message: without `ce-specversion`,
+/// `ce-*` headers are ordinary attributes.
 pub(super) fn binary(message: &mut NewMessage) -> Result<bool, Problem> {
-    let own = message
+    let context = message
         .attributes
         .iter()
         .filter_map(|(name, value)| Some((name.strip_prefix(PREFIX)?.to_owned(), value.clone())));
-    let own: BTreeMap<String, String> = own.collect();
-    if !own.contains_key("specversion") {
+    let context: BTreeMap<String, String> = context.collect();
+    if !context.contains_key("specversion") {
         return Ok(false);
     }
-    if own.contains_key("datacontenttype") {
+    if context.contains_key("datacontenttype") {
         return Err(invalid(
             "the ce-datacontenttype header is not allowed; use Content-Type instead",
         ));
     }
-    check(&own)?;
-    message.key = key(message.key.take(), &own);
+    check(&context)?;
+    message.key = key(message.key.take(), &context);
     Ok(true)
 }
 
-/// The key that the request names, else the event's own.
-fn key(named: Option<String>, own: &BTreeMap<String, String>) -> Option<String> {
-    named.or_else(|| own.get("partitionkey").cloned())
+/// Returns the key from the request header, or else the event's `partitionkey`.
+fn key(header_key: Option<String>, context: &BTreeMap<String, String>) -> Option<String> {
+    header_key.or_else(|| context.get("partitionkey").cloned())
 }
 
-/// One event as a document.
+/// Parses a structured-mode event.
 pub(super) fn structured(document: &[u8], defaults: &NewMessage) -> Result<NewMessage, Problem> {
     read(decode_json(document)?, defaults)
 }
 
-/// A list of events; an error names its place in it.
+/// Parses a batch of events. An error names the event's position.
 pub(super) fn batch(
     document: &[u8],
     defaults: &NewMessage,
@@ -104,30 +104,31 @@ fn read(
     defaults: &NewMessage,
 ) -> Result<NewMessage, Problem> {
     let payload = Payload::take(&mut fields)?;
-    let mut own: BTreeMap<String, String> = BTreeMap::new();
+    let mut context: BTreeMap<String, String> = BTreeMap::new();
     let mut hints = Vec::new();
     for (name, json) in fields {
         let Some(value) = text(&name, &json)? else { continue };
         if cloudevents::is_integer_or_boolean(json.get()) {
             hints.push(name.clone());
         }
-        own.insert(name, value);
+        context.insert(name, value);
     }
-    check(&own)?;
-    let content_type = own.remove("datacontenttype");
+    check(&context)?;
+    let content_type = context.remove("datacontenttype");
     let content_type = content_type.unwrap_or_else(|| payload.default_type().to_owned());
     let member = payload.member(&content_type);
     let body = payload.into_body(&content_type)?;
     let differs =
         |member: &&str| body.is_empty() || *member != cloudevents::default_member(&content_type);
     hints.extend(member.filter(differs).map(str::to_owned));
-    let key = key(defaults.key.clone(), &own);
-    let is_own = |name: &str| {
-        name == JSON_HINTS || name.strip_prefix(PREFIX).is_some_and(|name| own.contains_key(name))
+    let key = key(defaults.key.clone(), &context);
+    let is_overridden = |name: &str| {
+        name == JSON_HINTS
+            || name.strip_prefix(PREFIX).is_some_and(|name| context.contains_key(name))
     };
-    let rest = defaults.attributes.iter().filter(|(name, _)| !is_own(name)).cloned();
+    let rest = defaults.attributes.iter().filter(|(name, _)| !is_overridden(name)).cloned();
     let mut attributes: Vec<_> = rest.collect();
-    attributes.extend(own.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value)));
+    attributes.extend(context.into_iter().map(|(name, value)| (format!("{PREFIX}{name}"), value)));
     if !hints.is_empty() {
         attributes.push((JSON_HINTS.to_owned(), hints.join(",")));
     }
@@ -218,16 +219,16 @@ impl Payload {
 }
 
 /// Validates the context attributes of an event.
-fn check(own: &BTreeMap<String, String>) -> Result<(), Problem> {
+fn check(context: &BTreeMap<String, String>) -> Result<(), Problem> {
     for name in REQUIRED {
-        if own.get(name).is_none_or(String::is_empty) {
+        if context.get(name).is_none_or(String::is_empty) {
             let all = "specversion, id, source and type";
             return Err(invalid(format!(
                 "the CloudEvent has no `{name}` attribute; {all} are required"
             )));
         }
     }
-    own.iter().try_for_each(|(name, value)| {
+    context.iter().try_for_each(|(name, value)| {
         cloudevents::validate(name, value)
             .map_err(|error| invalid(format!("invalid CloudEvents attribute `{name}`: {error}")))
     })

@@ -21,6 +21,7 @@ use raft_node::{MemberEntry, MemberList};
 use serde::Deserialize;
 
 use super::placement::{group_view, name_of};
+use super::settings::invalid;
 use crate::broker::Broker;
 use crate::cluster::{RecoverError, TransferSummary};
 use crate::directory::AnyGroup;
@@ -44,7 +45,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 async fn show(State(broker): State<Arc<Broker>>) -> Result<Json<ClusterResponse>, Problem> {
     let (catalog, members) = broker.cluster.cluster().await?;
     let cluster_id = broker.cluster.data_dir.cluster_id();
-    Ok(Json(ClusterResponse { cluster_id, cluster: described(&broker, &catalog, &members) }))
+    Ok(Json(ClusterResponse { cluster_id, cluster: cluster_view(&broker, &catalog, &members) }))
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -73,8 +74,9 @@ async fn groups(
         None => None,
     };
     let (catalog, _) = broker.cluster.cluster().await?;
-    let has = |placement: &Placement| node.is_none_or(|node| placement.replica(node).is_some());
-    let groups = catalog.groups().iter().filter(|(_, placement)| has(placement));
+    let is_selected =
+        |placement: &Placement| node.is_none_or(|node| placement.replica(node).is_some());
+    let groups = catalog.groups().iter().filter(|(_, placement)| is_selected(placement));
     let groups = groups.map(|(group, placement)| group_view(&broker, &catalog, *group, placement));
     Ok(Json(Groups { groups: groups.collect() }))
 }
@@ -96,7 +98,7 @@ async fn add(
     let BrokerAddRequest { name, peer_url } = request;
     let added = broker.cluster.add_broker(name.unwrap_or_default(), peer_url).await;
     let (node, members) = with_broker_names(&broker, added).await?;
-    let command = command(node, &members);
+    let command = start_command(node, &members);
     Ok((StatusCode::CREATED, Json(BrokerAdded { id: node.to_string(), command })))
 }
 
@@ -206,41 +208,41 @@ async fn transfer(
     State(broker): State<Arc<Broker>>,
     Json(request): Json<TransferRequest>,
 ) -> Result<Json<Transferred>, Problem> {
-    let wish = TransferSource::of(&request)?;
+    let source = TransferSource::of(&request)?;
     let to = match &request.to {
         Some(to) => Some(broker.cluster.find_broker(to).await?),
         None => None,
     };
-    let home = match (wish, &to) {
+    let handle = match (source, &to) {
         (TransferSource::From(from), _) => {
             let from = broker.cluster.find_broker(from).await?.node;
             let to = to.map(|to| to.node);
             if to == Some(from) {
                 return Err(invalid("`from` and `to` must be different brokers"));
             }
-            return Ok(Json(handed_over(broker.cluster.transfer_all(from, to).await)));
+            return Ok(Json(summary_view(broker.cluster.transfer_all(from, to).await)));
         }
         (_, None) => return Err(invalid("`to` is required: the id or name of the new leader")),
-        (wish, Some(_)) => wish.home(&broker)?,
+        (source, Some(_)) => source.group(&broker)?,
     };
     let to = to.expect("`to` was checked above");
-    let handed = broker.cluster.transfer(&home, to.node).await?.map_err(|stays| {
+    let new_leader = broker.cluster.transfer(&handle, to.node).await?.map_err(|reason| {
         let detail = format!(
-            "cannot transfer leadership of {} to broker `{}`: {stays}",
-            home.title(),
+            "cannot transfer leadership of {} to broker `{}`: {reason}",
+            handle.title(),
             to.info.name
         );
         Problem::new(Code::Conflict, detail)
     })?;
     Ok(Json(Transferred {
         leader: Some(to.info.name),
-        term: Some(handed.term.0),
-        moved: handed.is_new.into(),
+        term: Some(new_leader.term.0),
+        moved: new_leader.is_new.into(),
         stayed: Vec::new(),
     }))
 }
 
-/// What is to be led by another.
+/// The groups whose leadership a request transfers.
 enum TransferSource<'a> {
     Partition(&'a str, Option<u32>),
     Queue(&'a str),
@@ -263,7 +265,7 @@ impl<'a> TransferSource<'a> {
         }
     }
 
-    fn home(self, broker: &Broker) -> Result<AnyGroup, Problem> {
+    fn group(self, broker: &Broker) -> Result<AnyGroup, Problem> {
         let name = |name: &str| name.parse::<Name>().map_err(|error| invalid(error.to_string()));
         let directory = broker.node.directory();
         Ok(match self {
@@ -284,7 +286,7 @@ impl<'a> TransferSource<'a> {
             Self::Streams(number) => {
                 directory.check_caught_up()?;
                 let found = directory.streams.get(number as usize).cloned();
-                let nobody = || {
+                let not_found = || {
                     let count = directory.streams.len();
                     let detail = format!(
                         "stream group {number} does not exist; there are {count} stream groups, \
@@ -292,7 +294,7 @@ impl<'a> TransferSource<'a> {
                     );
                     Problem::new(Code::NotFound, detail)
                 };
-                AnyGroup::Streams(found.ok_or_else(nobody)?)
+                AnyGroup::Streams(found.ok_or_else(not_found)?)
             }
             Self::From(_) => return Err(invalid("`from` does not identify a single group")),
         })
@@ -316,19 +318,15 @@ async fn with_broker_names<T>(
     Err(Problem::new(problem.code(), detail))
 }
 
-fn invalid(detail: impl std::fmt::Display) -> Problem {
-    Problem::new(Code::InvalidRequest, detail)
-}
-
-fn handed_over(all: TransferSummary) -> Transferred {
-    /// More are not named.
+fn summary_view(summary: TransferSummary) -> Transferred {
+    /// Limits the size of the response.
     const MAX_STAYED: usize = 100;
-    let stayed = all.stayed.into_iter().take(MAX_STAYED);
+    let stayed = summary.stayed.into_iter().take(MAX_STAYED);
     let stayed = stayed.map(|(group, reason)| GroupStayed { group: group.0, reason });
-    Transferred { leader: None, term: None, moved: all.moved, stayed: stayed.collect() }
+    Transferred { leader: None, term: None, moved: summary.moved, stayed: stayed.collect() }
 }
 
-fn described(broker: &Broker, catalog: &Catalog, members: &MemberList) -> Cluster {
+fn cluster_view(broker: &Broker, catalog: &Catalog, members: &MemberList) -> Cluster {
     let leader = broker.node.catalog.leadership().borrow().leader;
     let is_moving = !catalog.moving().is_empty();
     let lags = broker.node.groups.lags();
@@ -367,8 +365,8 @@ fn broker_view(catalog: &Catalog, member: &MemberEntry, lag_entries: Option<u64>
     }
 }
 
-/// How the broker is started that is to come.
-fn command(node: NodeId, members: &MemberList) -> String {
+/// Returns the command line that starts the new broker.
+fn start_command(node: NodeId, members: &MemberList) -> String {
     let new = members.members.iter().find(|member| member.node == node);
     let (name, url) = new.map_or(("", ""), |new| (&*new.info.name, &*new.info.peer_url));
     let name = if name.is_empty() { "NAME" } else { name };

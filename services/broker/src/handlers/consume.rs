@@ -7,7 +7,7 @@ use api::broker::{
     MAX_ACK_IDS, MAX_REASON_BYTES, MAX_RECEIVE, NackRequest, PullRequest, QUEUE_EXTEND, QUEUE_NACK,
     SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK, Settled,
 };
-use api::problem::Code;
+
 use axum::Router;
 use axum::extract::State;
 use axum::routing::post;
@@ -24,7 +24,7 @@ use crate::delivery::long_poll::{ReceiveOptions, WaitLimit};
 use crate::delivery::settle::{SettleAction, SettleOutcome};
 use crate::error::MessageError;
 
-/// Longest delay of a nack: 24 hours.
+/// Maximum delay of a nack: 24 hours.
 const MAX_NACK_DELAY_MS: u64 = 86_400_000;
 
 pub(super) fn router() -> Router<Arc<Broker>> {
@@ -53,7 +53,7 @@ pub(super) async fn pull(
     deadline: Option<Deadline>,
     request: Option<Json<PullRequest>>,
 ) -> Result<Json<Deliveries>, Problem> {
-    Source::Subscription(topic, name).next(&broker, request, deadline).await
+    Source::Subscription(topic, name).ack_and_receive(&broker, request, deadline).await
 }
 
 /// Receive messages from a queue
@@ -72,7 +72,7 @@ pub(super) async fn receive(
     deadline: Option<Deadline>,
     request: Option<Json<PullRequest>>,
 ) -> Result<Json<Deliveries>, Problem> {
-    Source::Queue(queue).next(&broker, request, deadline).await
+    Source::Queue(queue).ack_and_receive(&broker, request, deadline).await
 }
 
 /// Acknowledge messages of a subscription
@@ -91,7 +91,7 @@ pub(super) async fn ack_messages(
     Path((topic, name)): Path<(Name, Name)>,
     Json(request): Json<AckRequest>,
 ) -> Result<Json<Settled>, Problem> {
-    let ids = Ids::asked(request.ack_ids)?;
+    let ids = AckIds::parse(request.ack_ids)?;
     Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, SettleAction::Ack).await?))
 }
 
@@ -111,9 +111,9 @@ async fn nack_messages(
     Path((topic, name)): Path<(Name, Name)>,
     Json(request): Json<NackRequest>,
 ) -> Result<Json<Settled>, Problem> {
-    let act = nack(&request)?;
-    let ids = Ids::asked(request.ack_ids)?;
-    Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, act).await?))
+    let action = nack(&request)?;
+    let ids = AckIds::parse(request.ack_ids)?;
+    Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, action).await?))
 }
 
 /// Extend ack deadlines in a subscription
@@ -134,9 +134,9 @@ async fn extend_messages(
     Json(request): Json<ExtendRequest>,
 ) -> Result<Json<Settled>, Problem> {
     let ack_timeout_ms = settings::ack_timeout(request.ack_deadline_seconds)?;
-    let act = SettleAction::Extend { ack_timeout_ms };
-    let ids = Ids::asked(request.ack_ids)?;
-    Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, act).await?))
+    let action = SettleAction::Extend { ack_timeout_ms };
+    let ids = AckIds::parse(request.ack_ids)?;
+    Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, action).await?))
 }
 
 /// Acknowledge messages of a queue
@@ -153,7 +153,7 @@ pub(super) async fn ack_jobs(
     Path(queue): Path<Name>,
     Json(request): Json<AckRequest>,
 ) -> Result<Json<Settled>, Problem> {
-    let ids = Ids::asked(request.ack_ids)?;
+    let ids = AckIds::parse(request.ack_ids)?;
     Ok(Json(Source::Queue(queue).settle(&broker, ids, SettleAction::Ack).await?))
 }
 
@@ -171,9 +171,9 @@ async fn nack_jobs(
     Path(queue): Path<Name>,
     Json(request): Json<NackRequest>,
 ) -> Result<Json<Settled>, Problem> {
-    let act = nack(&request)?;
-    let ids = Ids::asked(request.ack_ids)?;
-    Ok(Json(Source::Queue(queue).settle(&broker, ids, act).await?))
+    let action = nack(&request)?;
+    let ids = AckIds::parse(request.ack_ids)?;
+    Ok(Json(Source::Queue(queue).settle(&broker, ids, action).await?))
 }
 
 /// Extend ack deadlines in a queue
@@ -191,13 +191,13 @@ async fn extend_jobs(
     Json(request): Json<ExtendRequest>,
 ) -> Result<Json<Settled>, Problem> {
     let ack_timeout_ms = settings::ack_timeout(request.ack_deadline_seconds)?;
-    let ids = Ids::asked(request.ack_ids)?;
+    let ids = AckIds::parse(request.ack_ids)?;
     Ok(Json(
         Source::Queue(queue).settle(&broker, ids, SettleAction::Extend { ack_timeout_ms }).await?,
     ))
 }
 
-/// Where messages are taken.
+/// The subscription or queue that a request consumes from.
 #[derive(Clone)]
 enum Source {
     Subscription(Name, Name),
@@ -205,51 +205,52 @@ enum Source {
 }
 
 impl Source {
-    /// Settles what the consumer is done with, and takes what comes next.
+    /// Acknowledges the request's `ack_ids`, if any, and receives the next messages.
     ///
-    /// What is there is taken while the acks are on their way to the disk. Where nothing is, it is
-    /// asked for once more after them: they free what stands behind.
-    async fn next(
+    /// Available messages are leased while the acks are written. If there are none, the receive is
+    /// retried afterwards, because the acks may unblock ordered messages.
+    async fn ack_and_receive(
         &self,
         broker: &Arc<Broker>,
         request: Option<Json<PullRequest>>,
         deadline: Option<Deadline>,
     ) -> Result<Json<Deliveries>, Problem> {
-        let (ask, done) = ask(request, deadline)?;
-        if done.is_empty() {
-            let messages = self.take(broker, ask).await?;
+        let (options, ack_ids) = parse_pull(request, deadline)?;
+        if ack_ids.is_empty() {
+            let messages = self.receive(broker, options).await?;
             return Ok(Json(Deliveries { messages, settled: None }));
         }
-        let done = Ids::asked(done)?;
-        let at_once = ReceiveOptions { wait_limit: WaitLimit::default(), ..ask };
-        let take = async {
-            let messages = self.take(broker, at_once).await?;
+        let ack_ids = AckIds::parse(ack_ids)?;
+        let no_wait = ReceiveOptions { wait_limit: WaitLimit::default(), ..options };
+        let receive = async {
+            let messages = self.receive(broker, no_wait).await?;
             Ok::<_, MessageError>(ReleaseGuard { broker, source: self, messages })
         };
-        let (settled, taken) = tokio::join!(self.settle(broker, done, SettleAction::Ack), take);
+        let (settled, received) =
+            tokio::join!(self.settle(broker, ack_ids, SettleAction::Ack), receive);
         let settled = settled?;
-        // Whoever has settled something is told so, also if nothing could be taken then: the next
-        // request meets the error again.
-        let mut messages = taken.map(ReleaseGuard::show).unwrap_or_default();
+        // The result of the acks is returned even if the receive failed. The next request gets that
+        // error.
+        let mut messages = received.map(ReleaseGuard::deliver).unwrap_or_default();
         if messages.is_empty() {
-            messages = self.take(broker, ask).await.unwrap_or_default();
+            messages = self.receive(broker, options).await.unwrap_or_default();
         }
         Ok(Json(Deliveries { messages, settled: Some(settled) }))
     }
 
-    async fn take(
+    async fn receive(
         &self,
         broker: &Broker,
-        ask: ReceiveOptions,
+        options: ReceiveOptions,
     ) -> Result<Vec<Delivery>, MessageError> {
         Ok(match self {
             Self::Subscription(topic, name) => {
-                let taken = broker.subscriptions.pull(topic, name, ask).await?;
-                taken.into_iter().map(|it| outgoing::delivered(it, broker.node.skew())).collect()
+                let received = broker.subscriptions.pull(topic, name, options).await?;
+                received.into_iter().map(|it| outgoing::delivered(it, broker.node.skew())).collect()
             }
             Self::Queue(queue) => {
-                let taken = broker.queues.receive(queue, ask).await?;
-                taken.into_iter().map(|it| outgoing::job(it, broker.node.skew())).collect()
+                let received = broker.queues.receive(queue, options).await?;
+                received.into_iter().map(|it| outgoing::job(it, broker.node.skew())).collect()
             }
         })
     }
@@ -257,46 +258,46 @@ impl Source {
     async fn settle(
         &self,
         broker: &Broker,
-        ids: Ids,
-        act: SettleAction,
+        ids: AckIds,
+        action: SettleAction,
     ) -> Result<Settled, MessageError> {
         let outcomes = match self {
             Self::Subscription(topic, name) => {
-                broker.subscriptions.settle_messages(topic, name, &ids.parsed, act).await?
+                broker.subscriptions.settle_messages(topic, name, &ids.parsed, action).await?
             }
-            Self::Queue(queue) => broker.queues.settle_jobs(queue, &ids.parsed, act).await?,
+            Self::Queue(queue) => broker.queues.settle_jobs(queue, &ids.parsed, action).await?,
         };
         Ok(settled(ids.texts, &outcomes))
     }
 }
 
-/// What a request wants to settle: as it was written, and what that means.
-struct Ids {
+/// The ack ids of a request, as written and parsed.
+struct AckIds {
     texts: Vec<String>,
-    /// A text that is no ack id is unknown here, like any id that was never given out.
+    /// `None` for a malformed id, which is reported as unknown.
     parsed: Vec<Option<AckId>>,
 }
 
-impl Ids {
-    fn asked(texts: Vec<String>) -> Result<Self, Problem> {
+impl AckIds {
+    fn parse(texts: Vec<String>) -> Result<Self, Problem> {
         if !(1..=MAX_ACK_IDS).contains(&texts.len()) {
             let detail =
                 format!("ack_ids must contain 1 to {MAX_ACK_IDS} ids, not {}", texts.len());
-            return Err(Problem::new(Code::InvalidRequest, detail));
+            return Err(settings::invalid(detail));
         }
         Ok(Self::from(texts))
     }
 }
 
-impl From<Vec<String>> for Ids {
+impl From<Vec<String>> for AckIds {
     fn from(texts: Vec<String>) -> Self {
         let parsed = texts.iter().map(|id| id.parse().ok()).collect();
         Self { texts, parsed }
     }
 }
 
-/// Messages for a consumer whose acks are still on their way to the disk. Dropped, as when it leaves
-/// or they fail, the messages go back; where that cannot be told, their time ends by itself.
+/// Messages that were leased while the request's acks are written. Dropping the guard, because the
+/// client disconnected or the acks failed, releases them. If the release fails, the leases expire.
 struct ReleaseGuard<'a> {
     broker: &'a Arc<Broker>,
     source: &'a Source,
@@ -304,7 +305,7 @@ struct ReleaseGuard<'a> {
 }
 
 impl ReleaseGuard<'_> {
-    fn show(mut self) -> Vec<Delivery> {
+    fn deliver(mut self) -> Vec<Delivery> {
         std::mem::take(&mut self.messages)
     }
 }
@@ -317,42 +318,42 @@ impl Drop for ReleaseGuard<'_> {
         let (broker, source) = (self.broker.clone(), self.source.clone());
         let ids: Vec<String> = self.messages.drain(..).map(|message| message.ack_id).collect();
         self.broker.node.tasks.spawn(async move {
-            let give_back = SettleAction::Nack(Release::Free { delay_ms: 0 });
-            let _ = source.settle(&broker, ids.into(), give_back).await;
+            let release = SettleAction::Nack(Release::Free { delay_ms: 0 });
+            let _ = source.settle(&broker, ids.into(), release).await;
         });
     }
 }
 
-/// What is asked for, and what is done.
-fn ask(
+/// Returns the receive options of a request and its ack ids.
+fn parse_pull(
     request: Option<Json<PullRequest>>,
     deadline: Option<Deadline>,
 ) -> Result<(ReceiveOptions, Vec<String>), Problem> {
     let Json(request) = request.unwrap_or_default();
     let PullRequest { max, wait_seconds, ack_deadline_seconds, ack_ids } = request;
     let wait = settings::wait(wait_seconds)?;
-    let ask = ReceiveOptions {
+    let options = ReceiveOptions {
         max: settings::count("max", max, DEFAULT_RECEIVE, MAX_RECEIVE)?,
         ack_timeout_ms: settings::ack_timeout(ack_deadline_seconds)?,
         wait_limit: WaitLimit { wait, deadline },
     };
-    Ok((ask, ack_ids))
+    Ok((options, ack_ids))
 }
 
 fn nack(request: &NackRequest) -> Result<SettleAction, Problem> {
     if request.delay_ms.is_some_and(|delay| delay > MAX_NACK_DELAY_MS) {
         let detail = format!("delay_ms must be at most {MAX_NACK_DELAY_MS} (24 hours)");
-        return Err(Problem::new(Code::InvalidRequest, detail));
+        return Err(settings::invalid(detail));
     }
     let reason = request.reason.clone();
     if reason.as_ref().is_some_and(|reason| reason.len() > MAX_REASON_BYTES) {
         let detail = format!("reason must be at most {MAX_REASON_BYTES} bytes long");
-        return Err(Problem::new(Code::InvalidRequest, detail));
+        return Err(settings::invalid(detail));
     }
     if request.failed == Some(false) && reason.is_some() {
         let detail = "`reason` is only recorded for failed deliveries; omit either `reason` or \
             `failed: false`";
-        return Err(Problem::new(Code::InvalidRequest, detail));
+        return Err(settings::invalid(detail));
     }
     Ok(SettleAction::Nack(match request.failed {
         None | Some(true) => Release::Failed { delay_ms: request.delay_ms, reason },
@@ -361,15 +362,8 @@ fn nack(request: &NackRequest) -> Result<SettleAction, Problem> {
 }
 
 fn settled(ids: Vec<String>, outcomes: &[SettleOutcome]) -> Settled {
-    let results = ids.into_iter().zip(outcomes).map(|(ack_id, outcome)| {
-        let result = match outcome {
-            SettleOutcome::Ok => AckOutcome::Ok,
-            SettleOutcome::Late => AckOutcome::Late,
-            SettleOutcome::Unknown => AckOutcome::Unknown,
-        };
-        AckResult { ack_id, result }
-    });
-    let results: Vec<_> = results.collect();
+    let result = |(ack_id, outcome)| AckResult { ack_id, result: outgoing::ack_outcome(outcome) };
+    let results: Vec<_> = ids.into_iter().zip(outcomes.iter().copied()).map(result).collect();
     let ok = results.iter().filter(|result| result.result == AckOutcome::Ok).count() as u64;
     Settled { ok, results }
 }
@@ -393,43 +387,44 @@ mod tests {
 
     use super::*;
 
-    /// Longer than the test may take.
+    /// Exceeds the duration of the test.
     const ACK_DEADLINE: f64 = 600.0;
 
     #[tokio::test]
-    async fn what_was_taken_for_a_consumer_that_left_before_its_acks_were_stored_goes_back() {
-        let (told, learned) = tokio::sync::oneshot::channel();
+    async fn messages_are_released_if_consumer_disconnects_before_acks_are_stored() {
+        let (sender, receiver) = tokio::sync::oneshot::channel();
         let dir = tempfile::tempdir().unwrap();
         let mut config = crate::Config::default();
         config.base.data_dir = dir.path().to_owned();
         let start = async |context| {
             let (broker, service) = crate::start::open(context).await?;
-            let _ = told.send(broker);
+            let _ = sender.send(broker);
             Ok(service)
         };
         let running = chassis::testing::start(config, start).await;
-        let broker = learned.await.unwrap();
+        let broker = receiver.await.unwrap();
         let url = format!("{}/v1/queues/jobs", running.url);
         let client = reqwest::Client::new();
         let settings = serde_json::json!({ "ack_deadline_seconds": ACK_DEADLINE });
-        let made = client.put(&url).json(&settings).send().await.unwrap();
-        assert!(made.status().is_success());
+        let created = client.put(&url).json(&settings).send().await.unwrap();
+        assert!(created.status().is_success());
         let sent = client.post(format!("{url}/messages")).body("work").send().await.unwrap();
         assert!(sent.status().is_success());
 
         let queue = Source::Queue("jobs".parse().unwrap());
         let wait_limit = WaitLimit { wait: Duration::from_secs(20), deadline: None };
-        let ask = ReceiveOptions { max: 1, ack_timeout_ms: None, wait_limit };
-        let messages = queue.take(&broker, ask).await.unwrap();
+        let options = ReceiveOptions { max: 1, ack_timeout_ms: None, wait_limit };
+        let messages = queue.receive(&broker, options).await.unwrap();
         assert_eq!(messages.len(), 1);
         drop(ReleaseGuard { broker: &broker, source: &queue, messages });
-        let again = queue.take(&broker, ask).await.unwrap();
-        assert_eq!(again.len(), 1, "it goes to the next before its time ends");
-        // And not when somebody has seen it.
-        let seen = ReleaseGuard { broker: &broker, source: &queue, messages: again }.show();
-        assert_eq!(seen.len(), 1);
-        let at_once = ReceiveOptions { wait_limit: WaitLimit::default(), ..ask };
-        assert!(queue.take(&broker, at_once).await.unwrap().is_empty());
+        let redelivered = queue.receive(&broker, options).await.unwrap();
+        assert_eq!(redelivered.len(), 1, "the message is redelivered before its lease expires");
+        // Delivered messages are not released.
+        let delivered =
+            ReleaseGuard { broker: &broker, source: &queue, messages: redelivered }.deliver();
+        assert_eq!(delivered.len(), 1);
+        let no_wait = ReceiveOptions { wait_limit: WaitLimit::default(), ..options };
+        assert!(queue.receive(&broker, no_wait).await.unwrap().is_empty());
         running.stop().await;
     }
 }

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
 use chassis::extract::{decode_json, strip_bom};
-use chassis::field;
+use chassis::find_header;
 use chassis::problem::Problem;
 use http::{HeaderMap, header};
 use messaging::partition::{MAX_PRODUCER_NUMBER, Producer};
@@ -15,23 +15,23 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::value::RawValue;
 
 use super::cloudevents::{self, Mode};
-use super::settings::MAX_AHEAD_MS;
+use super::settings::{MAX_AHEAD_MS, invalid};
 use crate::config::Limits;
 use crate::encoding::cloudevents::decode;
 use crate::encoding::inline_json::is_json;
 use crate::encoding::message::{NewJob, NewMessage};
 
-/// Longest key, group, dedup id, idempotency key or content type, in bytes.
+/// Maximum length of a key, group, deduplication id, idempotency key or content type, in bytes.
 const MAX_TEXT_BYTES: usize = 256;
-/// Most attributes of one message.
+/// Maximum number of attributes per message.
 const MAX_ATTRIBUTES: usize = 64;
-/// Most bytes of the attributes of one message, names and values.
+/// Maximum total size of a message's attribute names and values.
 const MAX_ATTRIBUTE_BYTES: usize = 16 * 1024;
 
 const JSON: &str = "application/json";
 const BYTES: &str = "application/octet-stream";
 
-/// The messages of a publish. Those of a compacted topic may have no body: tombstones.
+/// Parses the messages of a publish. In a compacted topic, a message without a body is a tombstone.
 pub(super) fn messages(
     request: &HeaderMap,
     body: Bytes,
@@ -42,12 +42,13 @@ pub(super) fn messages(
     match cloudevents::mode(&defaults.content_type)? {
         Mode::Binary => (),
         Mode::Structured => {
-            return Ok(vec![checked(cloudevents::structured(&body, &defaults)?, limits)?]);
+            return Ok(vec![validate_message(cloudevents::structured(&body, &defaults)?, limits)?]);
         }
         Mode::Batch => {
             let events = cloudevents::batch(&body, &defaults, limits.max_batch_messages)?;
             let check = |(number, event)| {
-                checked(event, limits).map_err(|problem| cloudevents::at_event(&problem, number))
+                validate_message(event, limits)
+                    .map_err(|problem| cloudevents::at_event(&problem, number))
             };
             return (1..).zip(events).map(check).collect();
         }
@@ -59,7 +60,7 @@ pub(super) fn messages(
         if !cloudevents::binary(&mut message)? && !compacted {
             check_body(&message.body)?;
         }
-        return Ok(vec![checked(message, limits)?]);
+        return Ok(vec![validate_message(message, limits)?]);
     }
     lines(&body, limits, |line: PublishLine| {
         let is_tombstone = compacted && line.data.is_none() && line.data_base64.is_none();
@@ -67,11 +68,11 @@ pub(super) fn messages(
         let (body, content_type) = payload(line.data, data_base64, line.content_type)?;
         let key = line.key.or_else(|| defaults.key.clone());
         let attributes = merged(&defaults.attributes, line.attributes);
-        checked(NewMessage { key, content_type, attributes, body }, limits)
+        validate_message(NewMessage { key, content_type, attributes, body }, limits)
     })
 }
 
-/// The messages of a send.
+/// Parses the messages of a send.
 pub(super) fn jobs(
     request: &HeaderMap,
     body: Bytes,
@@ -89,7 +90,7 @@ pub(super) fn jobs(
     if !is_batch(request) {
         check_body(&body)?;
         let message = NewMessage { body, ..defaults.message };
-        return Ok(vec![checked_job(NewJob { message, ..defaults }, limits)?]);
+        return Ok(vec![validate_job(NewJob { message, ..defaults }, limits)?]);
     }
     lines(&body, limits, |line: SendLine| {
         let (body, content_type) = payload(line.data, line.data_base64, line.content_type)?;
@@ -103,11 +104,11 @@ pub(super) fn jobs(
             dedup_id: line.dedup_id.or_else(|| defaults.dedup_id.clone()),
             correlation_id: line.correlation_id.or_else(|| defaults.correlation_id.clone()),
         };
-        checked_job(job, limits)
+        validate_job(job, limits)
     })
 }
 
-/// The only message of a request.
+/// Parses the single message of a request-reply request.
 pub(super) fn job(request: &HeaderMap, body: Bytes, limits: &Limits) -> Result<NewJob, Problem> {
     if is_batch(request) {
         return Err(invalid(
@@ -119,15 +120,14 @@ pub(super) fn job(request: &HeaderMap, body: Bytes, limits: &Limits) -> Result<N
     job.ok_or_else(|| invalid("the request body is empty; send the message as the body"))
 }
 
-/// An answer to a message.
+/// Parses the message of a reply.
 pub(super) fn reply(reply: ReplyRequest, limits: &Limits) -> Result<NewMessage, Problem> {
     let ReplyRequest { data, data_base64, content_type, attributes, .. } = reply;
     let (body, content_type) = payload(data, data_base64, content_type)?;
     let attributes = attributes.into_iter().collect();
-    checked(NewMessage { key: None, content_type, attributes, body }, limits)
+    validate_message(NewMessage { key: None, content_type, attributes, body }, limits)
 }
 
-/// The key under which a repeat answers the first result.
 pub(super) fn idempotency_key(request: &HeaderMap) -> Result<Option<String>, Problem> {
     text(request, headers::IDEMPOTENCY_KEY)
 }
@@ -144,7 +144,7 @@ pub(super) fn scoped_idempotency_key(
     })
 }
 
-/// Who numbers this publish, if somebody does.
+/// Parses the headers of an idempotent producer, if present.
 pub(super) fn producer(request: &HeaderMap) -> Result<Option<Producer>, Problem> {
     let id = text(request, headers::PRODUCER_ID)?;
     let epoch: Option<u64> = number(request, headers::PRODUCER_EPOCH)?;
@@ -163,7 +163,7 @@ pub(super) fn producer(request: &HeaderMap) -> Result<Option<Producer>, Problem>
             "the producer epoch and sequence must be at most {MAX_PRODUCER_NUMBER}"
         )));
     }
-    if field(request, headers::IDEMPOTENCY_KEY).is_some() {
+    if find_header(request, headers::IDEMPOTENCY_KEY).is_some() {
         let (key, id) = (headers::IDEMPOTENCY_KEY, headers::PRODUCER_ID);
         return Err(invalid(format!(
             "{key} and {id} cannot be combined, because both deduplicate retries; send only one"
@@ -172,7 +172,7 @@ pub(super) fn producer(request: &HeaderMap) -> Result<Option<Producer>, Problem>
     Ok(Some(Producer { id, epoch, seq }))
 }
 
-/// What headers say of a message, or of every line that does not say it itself.
+/// Parses the message headers, which are also the defaults for the lines of a batch.
 fn defaults(request: &HeaderMap, key: &str) -> Result<NewMessage, Problem> {
     let content_type = text(request, header::CONTENT_TYPE.as_str())?;
     Ok(NewMessage {
@@ -207,7 +207,8 @@ fn attributes(request: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
     Ok(attributes)
 }
 
-/// A line's own attributes replace those of the request, whose names have lost their case.
+/// Merges a line's attributes over the request's. Names are compared without case, which headers
+/// lose.
 fn merged(
     defaults: &[(String, String)],
     own: std::collections::BTreeMap<String, String>,
@@ -219,7 +220,7 @@ fn merged(
     merged
 }
 
-/// The body of one line and what it is.
+/// Returns the body and content type of one line.
 fn payload(
     data: Option<Box<RawValue>>,
     data_base64: Option<String>,
@@ -245,32 +246,33 @@ fn payload(
     }
 }
 
-/// Every line decoded; an error names its line. Blank lines are passed over.
+/// Decodes an NDJSON batch and skips blank lines. An error names its line.
 fn lines<L: DeserializeOwned, T>(
     body: &Bytes,
     limits: &Limits,
-    mut take: impl FnMut(L) -> Result<T, Problem>,
+    mut convert: impl FnMut(L) -> Result<T, Problem>,
 ) -> Result<Vec<T>, Problem> {
-    let mut taken = Vec::new();
+    let mut messages = Vec::new();
     for (number, line) in (1..).zip(body.split(|byte| *byte == b'\n')) {
         // Concatenated files can have a byte order mark at the start of any line.
         let line = strip_bom(line);
         if line.trim_ascii().is_empty() {
             continue;
         }
-        if taken.len() >= limits.max_batch_messages {
+        if messages.len() >= limits.max_batch_messages {
             let max = limits.max_batch_messages;
             let detail = format!("the batch exceeds the limit of {max} messages; split it");
             return Err(Problem::new(Code::TooLarge, detail).with("max_messages", max));
         }
-        let message =
-            decode_line(line).and_then(&mut take).map_err(|problem| at_line(&problem, number))?;
-        taken.push(message);
+        let message = decode_line(line)
+            .and_then(&mut convert)
+            .map_err(|problem| at_line(&problem, number))?;
+        messages.push(message);
     }
-    if taken.is_empty() {
+    if messages.is_empty() {
         return Err(invalid("the batch is empty; send one JSON object per line"));
     }
-    Ok(taken)
+    Ok(messages)
 }
 
 fn decode_line<L: DeserializeOwned>(line: &[u8]) -> Result<L, Problem> {
@@ -294,7 +296,7 @@ fn at_line(problem: &Problem, number: u64) -> Problem {
     Problem::new(problem.code(), detail).with("line", number)
 }
 
-fn checked(message: NewMessage, limits: &Limits) -> Result<NewMessage, Problem> {
+fn validate_message(message: NewMessage, limits: &Limits) -> Result<NewMessage, Problem> {
     let (len, max) = (message.body.len() as u64, limits.max_message_bytes);
     if len > max {
         let detail = format!(
@@ -303,8 +305,8 @@ fn checked(message: NewMessage, limits: &Limits) -> Result<NewMessage, Problem> 
         );
         return Err(Problem::new(Code::TooLarge, detail).with("max_bytes", max));
     }
-    short("the key or group", message.key.as_deref())?;
-    short("the content type", Some(&message.content_type))?;
+    check_length("the key or group", message.key.as_deref())?;
+    check_length("the content type", Some(&message.content_type))?;
     let count = message.attributes.len();
     if count > MAX_ATTRIBUTES {
         return Err(invalid(format!(
@@ -324,10 +326,10 @@ fn checked(message: NewMessage, limits: &Limits) -> Result<NewMessage, Problem> 
     Ok(message)
 }
 
-fn checked_job(job: NewJob, limits: &Limits) -> Result<NewJob, Problem> {
-    let message = checked(job.message, limits)?;
-    short("the deduplication id", job.dedup_id.as_deref())?;
-    short("the correlation id", job.correlation_id.as_deref())?;
+fn validate_job(job: NewJob, limits: &Limits) -> Result<NewJob, Problem> {
+    let message = validate_message(job.message, limits)?;
+    check_length("the deduplication id", job.dedup_id.as_deref())?;
+    check_length("the correlation id", job.correlation_id.as_deref())?;
     if job.correlation_id.as_deref() == Some("") {
         return Err(invalid("the correlation id is empty; set a value or omit it"));
     }
@@ -352,24 +354,24 @@ fn check_body(body: &Bytes) -> Result<(), Problem> {
     Ok(())
 }
 
-fn short(what: impl std::fmt::Display, text: Option<&str>) -> Result<(), Problem> {
+fn check_length(subject: impl std::fmt::Display, text: Option<&str>) -> Result<(), Problem> {
     match text.map(str::len) {
         Some(len) if len > MAX_TEXT_BYTES => {
-            Err(invalid(format!("{what} is {len} bytes, but the limit is {MAX_TEXT_BYTES}")))
+            Err(invalid(format!("{subject} is {len} bytes, but the limit is {MAX_TEXT_BYTES}")))
         }
         _ => Ok(()),
     }
 }
 
 fn text(request: &HeaderMap, name: &str) -> Result<Option<String>, Problem> {
-    let Some(value) = field(request, name) else { return Ok(None) };
+    let Some(value) = find_header(request, name) else { return Ok(None) };
     let Ok(text) = std::str::from_utf8(value.as_bytes()) else {
         return Err(invalid(format!("the {name} header is not valid UTF-8")));
     };
     if text.is_empty() {
         return Err(invalid(format!("the {name} header is empty; set a value or omit it")));
     }
-    short(format_args!("the {name} header"), Some(text))?;
+    check_length(format_args!("the {name} header"), Some(text))?;
     Ok(Some(text.to_owned()))
 }
 
@@ -389,8 +391,4 @@ fn is_batch(request: &HeaderMap) -> bool {
         .and_then(|value| value.to_str().ok())
         .map(|text| text.split(';').next().unwrap_or_default().trim());
     essence.is_some_and(|essence| essence.eq_ignore_ascii_case(headers::NDJSON))
-}
-
-fn invalid(detail: impl std::fmt::Display) -> Problem {
-    Problem::new(Code::InvalidRequest, detail)
 }

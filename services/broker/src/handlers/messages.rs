@@ -13,9 +13,9 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use chassis::deadline::Deadline;
-use chassis::extract::{Json, Path, Query, Whole};
+use chassis::extract::{HeadersAndBody, Json, Path, Query};
 use chassis::problem::Problem;
-use chassis::sse::{self, Event, Piece};
+use chassis::sse::{self, Chunk, Event};
 use futures_util::{StreamExt as _, stream};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use messaging::ids::Name;
@@ -28,18 +28,18 @@ use crate::topics::fanout::PartitionEvents;
 use crate::topics::publish::{Batch, Receipt};
 use crate::topics::read::ReadPosition;
 
-/// `from` of the page after an NDJSON page, which has no place for it in its body.
+/// Carries the cursor of the next page for NDJSON, whose body has no field for it.
 const NEXT: HeaderName = HeaderName::from_static("x-next");
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(TOPIC_MESSAGES, get(read))
 }
 
-/// How to publish.
+/// The query of a publish or send.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub(super) struct PublishQuery {
-    /// Only say where the messages would go.
+    /// Reports where the messages would go, and stores nothing.
     pub(super) dry_run: bool,
 }
 
@@ -98,7 +98,7 @@ pub(super) async fn publish(
     Path(topic): Path<Name>,
     Query(PublishQuery { dry_run }): Query<PublishQuery>,
     caller: chassis::Caller,
-    Whole { headers: request, body }: Whole,
+    HeadersAndBody { headers: request, body }: HeadersAndBody,
 ) -> Result<Response, Problem> {
     let topic = broker.node.directory().topic(&topic)?;
     let messages = incoming::messages(&request, body, topic.entry.compacted, &broker.limits)?;
@@ -108,9 +108,9 @@ pub(super) async fn publish(
     }
     if dry_run {
         let producer = incoming::producer(&request)?.map(|producer| producer.id);
-        let remembered = producer.or(incoming::scoped_idempotency_key(&request, &caller)?);
-        let would = broker.topics.dry_run_publish(&topic, messages, remembered.as_deref())?;
-        return Ok(Json(would).into_response());
+        let dedup_key = producer.or(incoming::scoped_idempotency_key(&request, &caller)?);
+        let plan = broker.topics.dry_run_publish(&topic, messages, dedup_key.as_deref())?;
+        return Ok(Json(plan).into_response());
     }
     let batch = Batch {
         messages,
@@ -130,25 +130,21 @@ fn publish_response(Receipt { appended, repeated, creator }: Receipt) -> Respons
         last: it.first + it.count - 1,
     });
     let appended: Vec<_> = appended.collect();
-    let answer = (trace_headers(creator), Json(appended));
-    let Some(newest) = repeated else { return (StatusCode::CREATED, answer).into_response() };
-    let seq = [(HeaderName::from_static(headers::PRODUCER_SEQ), HeaderValue::from(newest))];
-    (StatusCode::OK, seq, answer).into_response()
+    let response = (trace_headers(creator), Json(appended));
+    let Some(highest_seq) = repeated else {
+        return (StatusCode::CREATED, response).into_response();
+    };
+    let seq = [(HeaderName::from_static(headers::PRODUCER_SEQ), HeaderValue::from(highest_seq))];
+    (StatusCode::OK, seq, response).into_response()
 }
 
-/// What to read of a topic.
+/// The query of [`read`], whose OpenAPI description explains the parameters.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct ReadQuery {
-    /// One partition; absent: all of them.
     partition: Option<u32>,
-    /// `earliest`, `latest`, `partition:offset,…`, an offset, or an RFC 3339 time. Partitions that
-    /// are not named are read from the beginning; a bare offset is of the first one, or of
-    /// `partition`. Absent: `earliest` for a page, `latest` for a live stream.
     from: Option<String>,
-    /// Most messages, 1 to 10,000. 100 if absent; a live stream then does not end.
     limit: Option<u32>,
-    /// How long a page waits for its first message, 0 to 60.
     wait_seconds: Option<f64>,
 }
 
@@ -212,67 +208,68 @@ async fn live(
     request: &HeaderMap,
 ) -> Result<Response, Problem> {
     let from = match sse::last_event_id(request) {
-        Some(id) => after(id)?,
+        Some(id) => position_after(id)?,
         None => position::from(query.from.as_deref().unwrap_or("latest"))?,
     };
     let reader = broker.topics.reader(&topic, query.partition, &from, 1).await?;
-    let ids = Ids { at: reader.positions().collect() };
-    let begin = stream::iter([sse::begins_at(ids.text())]);
+    let cursor = SseCursor { offsets: reader.positions().collect() };
+    let first = stream::iter([sse::resume_point(cursor.text())]);
     let live = broker.topics.subscribe(&reader)?;
-    let pieces = stream::unfold(Some((live, ids, query.limit)), |state| async {
-        let (mut live, mut ids, left) = state?;
-        let mut part = match live.next().await {
-            Ok(part) => part,
+    let chunks = stream::unfold(Some((live, cursor, query.limit)), |state| async {
+        let (mut live, mut cursor, remaining) = state?;
+        let mut events = match live.next().await {
+            Ok(events) => events,
             Err(error) => {
                 tracing::debug!(%error, "SSE stream of a topic ended");
                 return None;
             }
         };
-        part.keep(left);
-        let left = left.map(|left| left - part.range.len() as u32);
-        let pieces = ids.pieces(&part);
-        let more = (left != Some(0)).then_some((live, ids, left));
-        Some((stream::iter(pieces), more))
+        events.truncate(remaining);
+        let remaining = remaining.map(|remaining| remaining - events.range.len() as u32);
+        let chunks = cursor.encode(&events);
+        let more = (remaining != Some(0)).then_some((live, cursor, remaining));
+        Some((stream::iter(chunks), more))
     });
-    Ok(sse::response(begin.chain(pieces.flatten()), &broker.node.draining))
+    Ok(sse::response(first.chain(chunks.flatten()), &broker.node.draining))
 }
 
-/// Where a stream is, after each of its events.
-struct Ids {
-    at: BTreeMap<u32, u64>,
+/// The position of an SSE stream: the next offset in each partition.
+struct SseCursor {
+    offsets: BTreeMap<u32, u64>,
 }
 
-impl Ids {
-    /// The id of an event is the offset of its message, as all streams of one partition have it;
-    /// in a stream of several partitions it is the next offset of each, as only that says what was
-    /// seen.
-    fn pieces(&mut self, part: &PartitionEvents) -> Vec<Piece> {
-        let PartitionEvents { partition, run, range } = part;
-        if self.at.keys().eq([partition]) {
-            self.at.extend(range.clone().next_back().map(|at| (*partition, run.offset(at) + 1)));
-            return vec![Piece::Written(run.events().written(range.clone()))];
+impl SseCursor {
+    /// Encodes events with their ids. With one partition, the id is the message's offset, so all
+    /// streams share the encoded bytes. With several, it lists the next offset of each partition.
+    fn encode(&mut self, events: &PartitionEvents) -> Vec<Chunk> {
+        let PartitionEvents { partition, batch, range } = events;
+        if self.offsets.keys().eq([partition]) {
+            self.offsets.extend(
+                range.clone().next_back().map(|index| (*partition, batch.offset(index) + 1)),
+            );
+            return vec![Chunk::Written(batch.events().written(range.clone()))];
         }
-        let event = |at| {
-            self.at.insert(*partition, run.offset(at) + 1);
-            Event::from(run.events().encoded(at)).id(self.text()).into()
+        let event = |index| {
+            self.offsets.insert(*partition, batch.offset(index) + 1);
+            Event::from(batch.events().encoded(index)).id(self.text()).into()
         };
         range.clone().map(event).collect()
     }
 
-    /// The next offset of each partition.
+    /// Formats the cursor as `partition:offset,…`.
     fn text(&self) -> String {
-        let next = self.at.iter().map(|(partition, next)| format!("{partition}:{next}"));
+        let next = self.offsets.iter().map(|(partition, next)| format!("{partition}:{next}"));
         next.collect::<Vec<_>>().join(",")
     }
 }
 
-/// Where to go on after the event of this id.
-fn after(id: &str) -> Result<ReadPosition, Problem> {
+/// Returns the position that follows the event with this id.
+fn position_after(id: &str) -> Result<ReadPosition, Problem> {
     let next = id.parse::<u64>().ok().and_then(|offset| offset.checked_add(1));
     position::from(&next.map_or_else(|| id.to_owned(), |next| next.to_string()))
 }
 
-/// One message a line. A line break inside a payload is white space in its JSON, so a space does.
+/// Encodes an NDJSON page. A line break in a payload is JSON whitespace, so a space replaces it.
 fn lines(messages: &[Message], next: &str) -> Result<Response, Problem> {
     let mut text = Vec::new();
     for message in messages {

@@ -31,7 +31,7 @@ use std::sync::Arc;
 use api::broker::{PULL, QUEUE_ACK, QUEUE_MESSAGES, RECEIVE, SUBSCRIPTION_ACK, TOPIC_MESSAGES};
 use axum::Router;
 use axum::response::IntoResponseParts;
-use chassis::{Front, RouteTable};
+use chassis::{FastPath, RouteTable};
 use http::{Extensions, HeaderMap, HeaderName, HeaderValue, Method, StatusCode, Uri};
 use messaging::catalog::Changed;
 use messaging::ids::Millis;
@@ -45,7 +45,7 @@ use crate::encoding::message::Creator;
 use node_header::WithNodeHeader;
 
 pub(crate) use authz::RULES;
-pub(crate) use snapshot::BOUNDS;
+pub(crate) use snapshot::LIMIT_OVERRIDES;
 
 /// The introduction of the API reference.
 const DESCRIPTION: &str = "Durable topics, subscriptions and queues over HTTP. Any broker accepts \
@@ -65,7 +65,7 @@ const TAGS: [(&str, &str); 6] = [
 ];
 
 /// The router and the fast path of the public listener.
-pub(crate) fn public(broker: Arc<Broker>) -> (Router, Front) {
+pub(crate) fn public(broker: Arc<Broker>) -> (Router, FastPath) {
     let router = Router::new()
         .merge(topics::router())
         .merge(messages::router())
@@ -118,10 +118,10 @@ pub(crate) fn openapi() -> OpenApi {
     document
 }
 
-/// How problems look to clients of other protocols: by which header or path they are known.
-pub(crate) fn faces(faces: &chassis::faces::Faces) {
-    faces.set_header(sqs::TARGET, sqs::render);
-    faces.set([(streams::ROOT, streams::render as chassis::faces::Render)]);
+/// Registers the error formats of the SQS and Durable Streams APIs, selected by header and by path.
+pub(crate) fn register_error_formats(formats: &chassis::error_formats::ErrorFormats) {
+    formats.set_header(sqs::TARGET, sqs::render);
+    formats.set([(streams::ROOT, streams::render as chassis::error_formats::Render)]);
 }
 
 /// The URL under which the client reached this broker, including the path prefix of a proxy.
@@ -130,7 +130,7 @@ fn base_url(broker: &Broker, uri: &Uri, headers: &HeaderMap, extensions: &Extens
         .unwrap_or_else(|| broker.client_url.clone())
 }
 
-const fn created(changed: Changed) -> StatusCode {
+const fn put_status(changed: Changed) -> StatusCode {
     match changed {
         Changed::Created => StatusCode::CREATED,
         Changed::Updated | Changed::Unchanged | Changed::Deleted => StatusCode::OK,

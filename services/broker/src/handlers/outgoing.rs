@@ -1,15 +1,16 @@
 //! Converts delivered and peeked messages to their API representations.
 
-use api::broker::{Delivery, PeekedMessage};
+use api::broker::{AckOutcome, Delivery, PeekedMessage};
 use chassis::clock_file::Skew;
 
+use crate::delivery::settle::SettleOutcome;
 use crate::encoding::outgoing::Parts;
 use crate::encoding::timestamp::rfc3339;
 use crate::queues::peek::StoredMessage;
 use crate::queues::receive::Job;
 use crate::subscriptions::pull::PulledMessage;
 
-/// A message of a subscription.
+/// Converts a message that was pulled from a subscription.
 pub(super) fn delivered(delivered: PulledMessage, skew: Skew) -> Delivery {
     let PulledMessage { ack_id, partition, taken, at_ms, record } = delivered;
     let parts = Parts::new(record, skew);
@@ -32,7 +33,7 @@ pub(super) fn delivered(delivered: PulledMessage, skew: Skew) -> Delivery {
     }
 }
 
-/// A message of a queue.
+/// Converts a message that was received from a queue.
 pub(super) fn job(job: Job, skew: Skew) -> Delivery {
     let Job { ack_id, receipt, record } = job;
     let parts = Parts::new(record, skew);
@@ -55,7 +56,15 @@ pub(super) fn job(job: Job, skew: Skew) -> Delivery {
     }
 }
 
-/// A message of a queue that nobody takes.
+pub(super) const fn ack_outcome(outcome: SettleOutcome) -> AckOutcome {
+    match outcome {
+        SettleOutcome::Ok => AckOutcome::Ok,
+        SettleOutcome::Late => AckOutcome::Late,
+        SettleOutcome::Unknown => AckOutcome::Unknown,
+    }
+}
+
+/// Converts a peeked message.
 pub(super) fn peeked(peeked: StoredMessage, skew: Skew) -> PeekedMessage {
     let StoredMessage { id, deliveries, stored, record } = peeked;
     let parts = Parts::new(record, skew);

@@ -6,9 +6,9 @@
 
 use std::sync::Arc;
 
+use api::broker::latest::{QueueView, SubscriptionView};
 use api::broker::{
-    QUEUE, QueueSpec, QueueView, Retry, SUBSCRIPTION, SubscriptionSpec, SubscriptionView, TOPIC,
-    TopicSpec, TopicView,
+    QUEUE, QueueSpec, Retry, SUBSCRIPTION, SubscriptionSpec, TOPIC, TopicSpec, TopicView,
 };
 use axum::Router;
 use axum::extract::State;
@@ -57,7 +57,7 @@ async fn patch_topic(
         let spec = patch.apply(&TopicSpec {
             partitions: Some(topic.partition_count()),
             replicas: Some(topic.replicas.into()),
-            retention: settings::shown_retention(topic.retention),
+            retention: settings::retention_spec(topic.retention),
             compact_by_key: None,
         })?;
         topics::command(&broker, name.clone(), &spec)
@@ -93,7 +93,7 @@ async fn patch_subscription(
         let missing = || NotFound::Subscription { topic: topic.clone(), name: name.clone() };
         let entry = entry.subscriptions.get(&name).ok_or_else(missing)?;
         // The secret is absent here, which keeps the stored one.
-        let stored = settings::shown_subscription(entry);
+        let stored = settings::subscription_spec(entry);
         let mut spec = patch.apply(&stored)?;
         drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());
         let new = NewSettings::validate(&broker, &caller, spec)?;
@@ -153,7 +153,7 @@ fn patched_queue(
     let stored = QueueSpec {
         replicas: Some(queue.replicas.into()),
         ack_deadline_seconds: None,
-        ..settings::shown_queue(&queue.config)
+        ..settings::queue_spec(&queue.config)
     };
     let mut spec = patch.apply(&stored)?;
     drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());

@@ -17,8 +17,8 @@ use raft_node::PeerService;
 use crate::peer_ops::PeerOps;
 use crate::route::{peer_probe, wire};
 
-/// Where members of groups talk to each other.
-const MEMBERS: &str = "/peer/v1/{*path}";
+/// The routes of the Raft transport.
+const RAFT_PATH: &str = "/peer/v1/{*path}";
 
 /// The dispatcher of peer requests. It is empty until the broker has started.
 type StartupCell = Arc<OnceLock<PeerOps>>;
@@ -30,7 +30,7 @@ pub(crate) fn router(peer_ops: StartupCell, raft: PeerService) -> Router {
         .route(peer_probe::PATH, get(time))
         .layer(DefaultBodyLimit::max(wire::MAX_BYTES))
         .with_state(peer_ops)
-        .route_service(MEMBERS, raft)
+        .route_service(RAFT_PATH, raft)
 }
 
 async fn serve(State(cell): State<StartupCell>, body: Bytes) -> Result<impl IntoResponse, Problem> {

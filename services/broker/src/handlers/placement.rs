@@ -8,18 +8,16 @@ use messaging::catalog::{Catalog, Kind, Placement};
 use crate::broker::Broker;
 use crate::error::AdminError;
 
-/// Where these groups live, in their order. Those that are just deleted are left out.
-pub(super) async fn places(
+/// Returns the placements of `groups` in order, omitting groups that were just deleted.
+pub(super) async fn placements(
     broker: &Broker,
     groups: impl Iterator<Item = GroupId>,
 ) -> Result<Vec<GroupView>, Problem> {
-    let catalog = broker.node.catalog.local(|machine| machine.0.clone());
-    let catalog = catalog.await.map_err(AdminError::from)?;
-    let place = |group| Some(group_view(broker, &catalog, group, catalog.groups().get(&group)?));
-    Ok(groups.filter_map(place).collect())
+    let catalog = broker.node.local_catalog().await.map_err(AdminError::from)?;
+    let view = |group| Some(group_view(broker, &catalog, group, catalog.groups().get(&group)?));
+    Ok(groups.filter_map(view).collect())
 }
 
-/// Where a group lives.
 pub(super) fn group_view(
     broker: &Broker,
     catalog: &Catalog,
@@ -36,9 +34,9 @@ pub(super) fn group_view(
         Kind::Streams { number } => streams = Some(*number),
     }
     let directory = broker.node.directory();
-    let home = directory.groups.get(&group);
-    let leader = home.and_then(|home| home.leader(broker.node.id()));
-    let term = home.and_then(crate::directory::AnyGroup::term);
+    let handle = directory.groups.get(&group);
+    let leader = handle.and_then(|handle| handle.leader(broker.node.id()));
+    let term = handle.and_then(crate::directory::AnyGroup::term);
     GroupView {
         group: group.0,
         topic,
@@ -58,7 +56,7 @@ pub(super) fn group_view(
     }
 }
 
-/// What people call a broker.
+/// Returns a broker's name, or its id if the catalog does not list it.
 pub(super) fn name_of(catalog: &Catalog, node: NodeId) -> String {
     let broker = catalog.brokers().get(&node);
     broker.map_or_else(|| node.to_string(), |broker| broker.announced.name.clone())

@@ -8,7 +8,7 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::topics::read::ReadPosition;
 
-/// Where to start: a word, an offset, a time.
+/// Parses `earliest`, `latest`, an offset or an RFC 3339 time.
 pub(super) fn start(text: &str) -> Result<Start, Problem> {
     match text {
         "earliest" => return Ok(Start::Earliest),
@@ -31,7 +31,7 @@ pub(super) fn start(text: &str) -> Result<Start, Problem> {
     Err(Problem::new(Code::InvalidRequest, detail))
 }
 
-/// The same, or `partition:offset,…`.
+/// Parses a [`start`] position or a cursor, `partition:offset,…`.
 pub(super) fn from(text: &str) -> Result<ReadPosition, Problem> {
     let pair = |part: &str| {
         let (partition, offset) = part.split_once(':')?;
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_form_is_read() {
+    fn every_position_form_is_parsed() {
         assert_eq!(from("earliest").unwrap(), ReadPosition::Start(Start::Earliest));
         assert_eq!(from("42").unwrap(), ReadPosition::Start(Start::Offset(42)));
         assert_eq!(from("0:7,3:0").unwrap(), ReadPosition::Offsets(vec![(0, 7), (3, 0)]));
@@ -68,7 +68,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_else_is_refused() {
+    fn invalid_position_is_rejected() {
         for wrong in ["", "yesterday", "-1", "1:2,", "1:2,1:3", "1.5", "99999999999999999999"] {
             assert!(from(wrong).is_err(), "{wrong}");
         }

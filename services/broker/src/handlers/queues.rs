@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use api::broker::latest::{QueueList, QueueStats, QueueView};
 use api::broker::{
     DEFAULT_RECEIVE, MAX_PRIORITY, MAX_RECEIVE, PEEK, PURGE, Peeked, PriorityDepth, Purged, QUEUE,
-    QUEUES, QueueList, QueueSpec, QueueStats, QueueView, REDRIVE, RedriveRequest, Redriven,
-    SendLine, Sent, WouldSend,
+    QUEUES, QueueSpec, REDRIVE, RedriveRequest, Redriven, SendLine, Sent, WouldSend,
 };
 use api::problem::Code;
 use axum::Router;
@@ -14,16 +14,17 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post, put as put_method};
 use chassis::Caller;
 use chassis::deadline::Deadline;
-use chassis::extract::{Json, Path, Query, Whole};
+use chassis::extract::{HeadersAndBody, Json, Path, Query};
 use chassis::problem::Problem;
 use http::StatusCode;
+use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
 use serde::Deserialize;
 
 use super::authz::{may_redrive, may_send_to};
 use super::messages::PublishQuery;
-use super::placement::places;
-use super::{age_seconds, created, incoming, outgoing, redrives, settings, trace_headers};
+use super::placement::placements;
+use super::{age_seconds, incoming, outgoing, put_status, redrives, settings, trace_headers};
 use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
 use crate::directory::QueueHandle;
@@ -69,7 +70,7 @@ async fn put(
     let config = settings::queue(spec)?;
     may_send_to(&caller, config.dead_letter.as_ref())?;
     let changed = broker.catalog.put_queue(queue.clone(), config, replicas).await?;
-    Ok((created(changed), Json(view(&broker, &queue).await?)))
+    Ok((put_status(changed), Json(view(&broker, &queue).await?)))
 }
 
 /// Get a queue
@@ -114,7 +115,7 @@ async fn delete(
     State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
 ) -> Result<StatusCode, Problem> {
-    broker.catalog.delete_queue(queue).await?;
+    broker.catalog.change(CatalogCommand::DeleteQueue { name: queue }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -166,7 +167,7 @@ pub(super) async fn send(
     Path(queue): Path<Name>,
     Query(PublishQuery { dry_run }): Query<PublishQuery>,
     caller: Caller,
-    Whole { headers: request, body }: Whole,
+    HeadersAndBody { headers: request, body }: HeadersAndBody,
 ) -> Result<Response, Problem> {
     let jobs = incoming::jobs(&request, body, &broker.limits)?;
     if dry_run {
@@ -183,15 +184,12 @@ pub(super) async fn send(
     Ok((StatusCode::CREATED, trace_headers(creator), Json(sent)).into_response())
 }
 
-/// How many messages to look at.
+/// The query of [`peek`], whose OpenAPI description explains the parameters.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct PeekQuery {
-    /// Most messages, 1 to 1,000. 10 if absent.
     limit: Option<u32>,
-    /// Only the first message with this correlation id.
     correlation_id: Option<String>,
-    /// How long to wait for that, 0 to 60.
     wait_seconds: Option<f64>,
 }
 
@@ -218,31 +216,23 @@ async fn peek(
     deadline: Option<Deadline>,
 ) -> Result<Json<Peeked>, Problem> {
     let wait = settings::wait(query.wait_seconds)?;
-    if let Some(id) = query.correlation_id {
-        let found = broker
-            .request_reply
-            .await_reply(&queue, &id, WaitLimit { wait, deadline }, ReplyRetention::Keep)
-            .await?;
-        return Ok(Json(Peeked {
-            messages: found
-                .into_iter()
-                .map(|it| outgoing::peeked(it, broker.node.skew()))
-                .collect(),
-        }));
-    }
-    if !wait.is_zero() {
+    let peeked = if let Some(id) = query.correlation_id {
+        let wait_limit = WaitLimit { wait, deadline };
+        let reply = broker.request_reply.await_reply(&queue, &id, wait_limit, ReplyRetention::Keep);
+        Vec::from_iter(reply.await?)
+    } else if wait.is_zero() {
+        let max = settings::count("limit", query.limit, DEFAULT_RECEIVE, MAX_RECEIVE)?;
+        broker.queues.peek(&queue, max).await?
+    } else {
         let detail =
             "wait_seconds requires correlation_id in a peek; use receive to wait for any message";
         return Err(Problem::new(Code::InvalidRequest, detail));
-    }
-    let max = settings::count("limit", query.limit, DEFAULT_RECEIVE, MAX_RECEIVE)?;
-    let peeked = broker.queues.peek(&queue, max).await?;
-    Ok(Json(Peeked {
-        messages: peeked.into_iter().map(|it| outgoing::peeked(it, broker.node.skew())).collect(),
-    }))
+    };
+    let messages = peeked.into_iter().map(|it| outgoing::peeked(it, broker.node.skew()));
+    Ok(Json(Peeked { messages: messages.collect() }))
 }
 
-/// Nothing can be said of how to purge: who tries to has something else in mind.
+/// Rejects all query parameters: a client that sends one does not expect a full purge.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct PurgeQuery {}
@@ -285,14 +275,14 @@ async fn redrive(
     let max = settings::count("max", max, DEFAULT_REDRIVE, MAX_REDRIVE)?;
     let to = redrives::destination(to.as_deref())?;
     may_redrive(&caller, &broker, &queue, to.as_ref())?;
-    let done = broker.queues.redrive(&queue, to.as_ref(), max).await?;
-    Ok(Json(Redriven { moved: done.moved, left: done.left, reason: done.reason }))
+    let summary = broker.queues.redrive(&queue, to.as_ref(), max).await?;
+    Ok(Json(Redriven { moved: summary.moved, left: summary.left, reason: summary.reason }))
 }
 
 pub(super) async fn view(broker: &Broker, queue: &Name) -> Result<QueueView, Problem> {
     let queue = broker.node.directory().queue(queue)?;
     let mut view = describe(broker, &queue).await?;
-    view.placement = places(broker, [queue.route.id].into_iter()).await?.pop();
+    view.placement = placements(broker, [queue.route.id].into_iter()).await?.pop();
     Ok(view)
 }
 
@@ -305,14 +295,14 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueView
             in_flight: depth.in_flight,
             delayed: depth.delayed,
         });
-    let full = |depth: &PriorityDepth| depth.ready + depth.in_flight + depth.delayed > 0;
-    let by_priority: Vec<_> = by_priority.filter(full).collect();
+    let is_occupied = |depth: &PriorityDepth| depth.ready + depth.in_flight + depth.delayed > 0;
+    let by_priority: Vec<_> = by_priority.filter(is_occupied).collect();
     let sum = |of: fn(&PriorityDepth) -> u64| by_priority.iter().map(of).sum();
     Ok(QueueView {
         name: queue.name.to_string(),
         config: QueueSpec {
             replicas: Some(queue.entry.replicas.into()),
-            ..settings::shown_queue(&queue.entry.config)
+            ..settings::queue_spec(&queue.entry.config)
         },
         created_at: broker.node.timestamp(queue.entry.created_ms),
         stats: QueueStats {

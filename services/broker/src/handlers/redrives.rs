@@ -5,7 +5,7 @@ use std::sync::Arc;
 use api::broker::{
     BeginRedrive, MAX_REDRIVE_RATE, REDRIVE_TASK, REDRIVES, RedriveList, RedriveState, RedriveView,
 };
-use api::problem::Code;
+
 use axum::Router;
 use axum::extract::State;
 use axum::routing::get;
@@ -18,6 +18,7 @@ use messaging::ids::Name;
 use messaging::queue::{MoveOrder, MoveState, MoveTask};
 
 use super::authz::may_redrive;
+use super::settings::invalid;
 use crate::broker::Broker;
 use crate::error::MessageError;
 use crate::queues::redrive::RedriveTo;
@@ -129,7 +130,8 @@ pub(super) fn destination(to: Option<&str>) -> Result<Option<RedriveTo>, Problem
     })
 }
 
-/// The redrives that begin at this queue: of those in its dead-letter queue, only its own.
+/// Returns the source queue and the redrive tasks of `queue`. Of the tasks in its dead-letter
+/// queue, only its own are returned.
 async fn tasks(broker: &Broker, queue: &Name) -> Result<(Name, Vec<MoveTask>), MessageError> {
     let (from, order) = broker.queues.redrive_plan(queue, None)?;
     let mut tasks = broker.queues.redrive_tasks(&from).await?;
@@ -141,7 +143,7 @@ async fn task(broker: &Broker, queue: &Name, id: u64) -> Result<(Name, MoveTask)
     let (from, tasks) = tasks(broker, queue).await?;
     match tasks.into_iter().find(|task| task.id == id) {
         Some(task) => Ok((from, task)),
-        None => Err(MessageError::NoMove { queue: from, id }),
+        None => Err(MessageError::NoRedriveTask { queue: from, id }),
     }
 }
 
@@ -166,10 +168,6 @@ fn view(broker: &Broker, from: &Name, task: MoveTask) -> RedriveView {
         began_at: broker.node.timestamp(task.begun_ms),
         ended_at: (task.ended_ms != 0).then(|| broker.node.timestamp(task.ended_ms)),
     }
-}
-
-fn invalid(detail: impl std::fmt::Display) -> Problem {
-    Problem::new(Code::InvalidRequest, detail)
 }
 
 #[derive(utoipa::OpenApi)]

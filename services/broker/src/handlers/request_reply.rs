@@ -13,7 +13,7 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::post;
 use chassis::Caller;
 use chassis::deadline::Deadline;
-use chassis::extract::{Json, Path, Query, Whole};
+use chassis::extract::{HeadersAndBody, Json, Path, Query};
 use chassis::problem::Problem;
 use http::StatusCode;
 use http::header::LOCATION;
@@ -25,18 +25,16 @@ use telemetry::trace::TraceContext;
 use super::{incoming, outgoing, settings};
 use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
-use crate::delivery::settle::SettleOutcome;
-use crate::request_reply::{ReplyRetention, RequestError, correlation};
+
+use crate::request_reply::{ReplyRetention, correlation};
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(REQUESTS, post(request).get(find)).route(REPLIES, post(reply))
 }
 
-/// How long to wait.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RequestQuery {
-    /// 0 to 60. 30 if absent.
     wait_seconds: Option<f64>,
 }
 
@@ -72,12 +70,12 @@ async fn request(
     caller: Caller,
     Query(query): Query<RequestQuery>,
     deadline: Option<Deadline>,
-    Whole { headers: request, body }: Whole,
+    HeadersAndBody { headers: request, body }: HeadersAndBody,
 ) -> Result<Response, Problem> {
     let wait = settings::wait(Some(query.wait_seconds.unwrap_or(DEFAULT_REPLY_SECONDS)))?;
     let mut job = incoming::job(&request, body, &broker.limits)?;
     let idempotency_key = incoming::idempotency_key(&request)?;
-    // Its caller may come again and find it by a name that he knows.
+    // A caller that knows the id can retry or fetch the reply later.
     let retention = if idempotency_key.is_some() || job.correlation_id.is_some() {
         ReplyRetention::Keep
     } else {
@@ -93,7 +91,7 @@ async fn request(
     let wait_limit = WaitLimit { wait, deadline };
     let found =
         broker.request_reply.request(&queue, job, idempotency_key, wait_limit, retention).await;
-    let reply = found.map_err(problem)?.map(|it| outgoing::peeked(it, broker.node.skew()));
+    let reply = found?.map(|it| outgoing::peeked(it, broker.node.skew()));
     let requested = Requested { correlation_id: id.clone(), reply };
     if requested.reply.is_some() {
         return Ok(Json(requested).into_response());
@@ -103,12 +101,10 @@ async fn request(
     Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(requested)).into_response())
 }
 
-/// Which answer, and how long to wait for it.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct AnswerQuery {
+struct ReplyQuery {
     correlation_id: String,
-    /// 0 to 60. 0 if absent.
     wait_seconds: Option<f64>,
 }
 
@@ -129,22 +125,15 @@ async fn find(
     State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     caller: Caller,
-    Query(query): Query<AnswerQuery>,
+    Query(query): Query<ReplyQuery>,
     deadline: Option<Deadline>,
 ) -> Result<Json<Peeked>, Problem> {
     let wait_limit = WaitLimit { wait: settings::wait(query.wait_seconds)?, deadline };
     let id = correlation(&queue, &caller, &query.correlation_id);
-    let found = broker.request_reply.fetch_reply(&queue, &id, wait_limit).await.map_err(problem)?;
+    let found = broker.request_reply.fetch_reply(&queue, &id, wait_limit).await?;
     Ok(Json(Peeked {
         messages: found.into_iter().map(|it| outgoing::peeked(it, broker.node.skew())).collect(),
     }))
-}
-
-fn problem(error: RequestError) -> Problem {
-    match error {
-        RequestError::Queue(error) => error.into(),
-        RequestError::Message(error) => error.into(),
-    }
 }
 
 /// Reply to a request
@@ -169,18 +158,16 @@ async fn reply(
     let Some(id) = id else {
         return Ok(Json(Replied { result: AckOutcome::Unknown, correlation_id: None }));
     };
-    let Some((outcome, asked)) = broker.request_reply.reply(&queue, id, message, &caller).await?
+    let Some((outcome, address)) = broker.request_reply.reply(&queue, id, message, &caller).await?
     else {
         let detail = "the message is not a request: it has no reply-to and correlation-id \
             attributes; acknowledge it instead";
         return Err(Problem::new(Code::InvalidRequest, detail));
     };
-    let result = match outcome {
-        SettleOutcome::Ok => AckOutcome::Ok,
-        SettleOutcome::Late => AckOutcome::Late,
-        SettleOutcome::Unknown => AckOutcome::Unknown,
-    };
-    Ok(Json(Replied { result, correlation_id: asked.correlation_id }))
+    Ok(Json(Replied {
+        result: outgoing::ack_outcome(outcome),
+        correlation_id: address.correlation_id,
+    }))
 }
 
 /// Percent-encodes a query value.

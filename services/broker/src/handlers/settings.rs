@@ -16,24 +16,24 @@ use messaging::ids::Name;
 
 use super::webhooks;
 
-/// Longest ack deadline: 7 days.
+/// Maximum ack deadline: 7 days.
 const MAX_ACK_SECONDS: f64 = 7.0 * 86_400.0;
-/// Longest retention, time to live and window: 10 years.
+/// Maximum retention and TTL: 10 years.
 const MAX_SECONDS: f64 = 3_650.0 * 86_400.0;
-/// Longest dedup window: 7 days.
+/// Maximum deduplication window: 7 days.
 const MAX_DEDUP_SECONDS: f64 = 7.0 * 86_400.0;
-/// Furthest that a message is put off: 365 days.
+/// Maximum delay or TTL of one message: 365 days.
 pub(super) const MAX_AHEAD_MS: u64 = 365 * 86_400_000;
-/// Longest backoff: 24 hours.
+/// Maximum retry backoff: 24 hours.
 const MAX_BACKOFF_MS: u64 = 86_400_000;
-/// Most deliveries that may be asked for.
+/// Upper limit of `max_deliveries`.
 const MAX_DELIVERIES: u32 = 1_000_000;
-/// Deliveries before a message goes to the dead-letter queue, if nothing is said.
+/// Default of `max_deliveries` if a dead-letter queue is set.
 const DEFAULT_DELIVERIES: u32 = 5;
-/// Most conditions of a filter.
+/// Maximum number of conditions in a filter.
 const MAX_CONDITIONS: usize = 32;
 
-/// A number of seconds within bounds, in milliseconds.
+/// Validates a number of seconds and converts it to milliseconds.
 pub(super) fn milliseconds(
     name: &str,
     seconds: Option<f64>,
@@ -51,25 +51,25 @@ pub(super) fn milliseconds(
     }
 }
 
-/// The ack deadline of a request or a setting.
+/// Validates `ack_deadline_seconds`.
 pub(super) fn ack_timeout(seconds: Option<f64>) -> Result<Option<u64>, Problem> {
     milliseconds("ack_deadline_seconds", seconds, 0.001..=MAX_ACK_SECONDS)
 }
 
-/// How long a request waits.
+/// Validates `wait_seconds`.
 pub(super) fn wait(seconds: Option<f64>) -> Result<Duration, Problem> {
     let wait = milliseconds("wait_seconds", seconds, 0.0..=MAX_WAIT_SECONDS)?;
     Ok(Duration::from_millis(wait.unwrap_or(0)))
 }
 
-/// A count within bounds.
+/// Validates a count from 1 to `max`.
 pub(super) fn count(
     name: &str,
-    given: Option<u32>,
+    value: Option<u32>,
     default: u32,
     max: u32,
 ) -> Result<usize, Problem> {
-    let count = given.unwrap_or(default);
+    let count = value.unwrap_or(default);
     if (1..=max).contains(&count) {
         Ok(count as usize)
     } else {
@@ -77,8 +77,8 @@ pub(super) fn count(
     }
 }
 
-/// The name of a new topic or subscription.
-pub(super) fn plain(name: &Name) -> Result<(), Problem> {
+/// Validates the name of a new topic or subscription.
+pub(super) fn check_name(name: &Name) -> Result<(), Problem> {
     if name.is_plain() {
         return Ok(());
     }
@@ -88,16 +88,15 @@ pub(super) fn plain(name: &Name) -> Result<(), Problem> {
     )))
 }
 
-/// How many copies. Whether there are as many brokers is for the catalog to say.
+/// Validates a replication factor. The catalog checks that there are enough brokers.
 pub(super) fn replicas(replicas: Option<u32>) -> Result<Option<u8>, Problem> {
-    let Some(asked) = replicas else { return Ok(None) };
-    match u8::try_from(asked) {
-        Ok(asked) if (1..=MAX_REPLICAS).contains(&asked) => Ok(Some(asked)),
-        _ => Err(invalid(format!("replicas must be 1 to {MAX_REPLICAS}, not {asked}"))),
+    let Some(requested) = replicas else { return Ok(None) };
+    match u8::try_from(requested) {
+        Ok(requested) if (1..=MAX_REPLICAS).contains(&requested) => Ok(Some(requested)),
+        _ => Err(invalid(format!("replicas must be 1 to {MAX_REPLICAS}, not {requested}"))),
     }
 }
 
-/// When old messages go.
 pub(super) fn retention(spec: Retention) -> Result<config::Retention, Problem> {
     let seconds = spec.seconds.map(|seconds| seconds as f64);
     let age_ms = milliseconds("retention.seconds", seconds, 1.0..=MAX_SECONDS)?;
@@ -107,12 +106,10 @@ pub(super) fn retention(spec: Retention) -> Result<config::Retention, Problem> {
     Ok(config::Retention { age_ms, bytes: spec.bytes })
 }
 
-/// The same, as the API spells it.
-pub(super) fn shown_retention(retention: config::Retention) -> Retention {
+pub(super) fn retention_spec(retention: config::Retention) -> Retention {
     Retention { seconds: retention.age_ms.map(|ms| ms / 1_000), bytes: retention.bytes }
 }
 
-/// A subscription.
 pub(super) fn subscription(spec: SubscriptionSpec) -> Result<SubscriptionConfig, Problem> {
     let dead_letter = dead_letter(spec.dead_letter)?;
     let policy = policy(
@@ -128,7 +125,7 @@ pub(super) fn subscription(spec: SubscriptionSpec) -> Result<SubscriptionConfig,
         Condition::Equals(text) => filter::Condition::Equals(text),
         Condition::Prefix { prefix } => filter::Condition::Prefix(prefix),
     };
-    let filter = spec.filter.into_iter().map(|(name, wanted)| (name, condition(wanted)));
+    let filter = spec.filter.into_iter().map(|(name, rule)| (name, condition(rule)));
     Ok(SubscriptionConfig {
         policy,
         filter: Filter(filter.collect()),
@@ -137,27 +134,25 @@ pub(super) fn subscription(spec: SubscriptionSpec) -> Result<SubscriptionConfig,
     })
 }
 
-/// The same, as the API spells it.
-pub(super) fn shown_subscription(entry: &SubscriptionEntry) -> SubscriptionSpec {
+pub(super) fn subscription_spec(entry: &SubscriptionEntry) -> SubscriptionSpec {
     let config = &entry.config;
     let condition = |condition: &filter::Condition| match condition {
         filter::Condition::Equals(text) => Condition::Equals(text.clone()),
         filter::Condition::Prefix(prefix) => Condition::Prefix { prefix: prefix.clone() },
     };
-    let filter = config.filter.0.iter().map(|(name, wanted)| (name.clone(), condition(wanted)));
+    let filter = config.filter.0.iter().map(|(name, rule)| (name.clone(), condition(rule)));
     SubscriptionSpec {
         start: None,
         ack_deadline_seconds: Some(seconds(config.policy.ack_timeout_ms)),
         max_deliveries: config.policy.max_deliveries,
-        retry: Some(shown_retry(config.policy.backoff)),
+        retry: Some(retry_spec(config.policy.backoff)),
         dead_letter: config.dead_letter.as_ref().map(|name| format!("queue/{name}")),
         filter: filter.collect(),
         ordered_by_key: config.ordered_by_key,
-        push: entry.push.as_ref().map(webhooks::shown),
+        push: entry.push.as_ref().map(webhooks::spec),
     }
 }
 
-/// A queue.
 pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
     let defaults = QueueConfig::default();
     let max_priority = spec.max_priority.unwrap_or(DEFAULT_MAX_PRIORITY);
@@ -210,14 +205,13 @@ pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
     Ok(config)
 }
 
-/// The same, as the API spells it.
-pub(super) fn shown_queue(config: &QueueConfig) -> QueueSpec {
+pub(super) fn queue_spec(config: &QueueConfig) -> QueueSpec {
     QueueSpec {
         capacity: Capacity { messages: Some(config.max_messages), bytes: Some(config.max_bytes) },
         max_priority: Some(config.max_priority),
         ack_deadline_seconds: Some(seconds(config.policy.ack_timeout_ms)),
         max_deliveries: config.policy.max_deliveries,
-        retry: Some(shown_retry(config.policy.backoff)),
+        retry: Some(retry_spec(config.policy.backoff)),
         dead_letter: config.dead_letter.as_ref().map(Name::to_string),
         message_ttl_seconds: config.ttl_ms.map(seconds),
         dedup_window_seconds: Some(seconds(config.dedup_window_ms)),
@@ -267,8 +261,8 @@ fn backoff(retry: Retry) -> Result<Backoff, Problem> {
     Ok(Backoff::Doubling { initial_ms, max_ms })
 }
 
-fn listed(delays_ms: &[u64], alone: bool) -> Result<Backoff, Problem> {
-    if !alone {
+fn listed(delays_ms: &[u64], is_only_form: bool) -> Result<Backoff, Problem> {
+    if !is_only_form {
         return Err(invalid(
             "retry.delays_ms cannot be combined with retry.initial_ms or retry.max_ms",
         ));
@@ -283,7 +277,7 @@ fn listed(delays_ms: &[u64], alone: bool) -> Result<Backoff, Problem> {
     delays.map(Backoff::Listed).ok_or_else(too_many)
 }
 
-fn shown_retry(backoff: Backoff) -> Retry {
+fn retry_spec(backoff: Backoff) -> Retry {
     match backoff {
         Backoff::Doubling { initial_ms, max_ms } => {
             Retry { initial_ms, max_ms, delays_ms: Vec::new() }
@@ -292,7 +286,7 @@ fn shown_retry(backoff: Backoff) -> Retry {
     }
 }
 
-/// `queue/NAME` or just the name.
+/// Parses `queue/NAME` or a bare queue name.
 fn dead_letter(text: Option<String>) -> Result<Option<Name>, Problem> {
     let Some(text) = text else { return Ok(None) };
     let name = text.strip_prefix("queue/").unwrap_or(&text);

@@ -9,8 +9,8 @@ use axum::body::Body;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
-use chassis::bounds::Own;
 use chassis::extract::Query;
+use chassis::limit_overrides::LimitOverride;
 use chassis::problem::Problem;
 use http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE};
 use serde::Deserialize;
@@ -19,7 +19,7 @@ use crate::backup::{BackupError, Freshness};
 use crate::broker::Broker;
 
 /// Capturing many groups can take longer than the request timeout.
-pub(crate) const BOUNDS: &[(&str, Own)] = &[(SNAPSHOT, Own::Time)];
+pub(crate) const LIMIT_OVERRIDES: &[(&str, LimitOverride)] = &[(SNAPSHOT, LimitOverride::Time)];
 
 #[derive(utoipa::OpenApi)]
 #[openapi(paths(snapshot))]

@@ -12,7 +12,7 @@ use axum::response::Response;
 use axum::routing::get;
 use chassis::extract::Query;
 use chassis::problem::Problem;
-use chassis::sse::{self, Event, Piece};
+use chassis::sse::{self, Chunk, Event};
 use futures_util::{StreamExt as _, stream};
 use http::HeaderMap;
 use messaging::config::Start;
@@ -24,26 +24,23 @@ use crate::broker::Broker;
 use crate::topics::fanout::PartitionEvents;
 use crate::topics::wildcard::{Positions, TopicEvents, WildcardSubscriber};
 
-/// Partitions that an id names at most. A stream of more has no ids, for they would outgrow its
-/// messages and the header that brings them back.
-const ID_PARTITIONS: usize = 256;
-/// The id where no topic matches yet.
-const NOTHING: &str = "-";
+/// Maximum number of partitions in an event id. Larger streams have no ids, which would exceed the
+/// size of the messages and the limit of the `Last-Event-ID` header.
+const MAX_ID_PARTITIONS: usize = 256;
+/// The event id while no topic matches.
+const EMPTY_ID: &str = "-";
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new().route(SUBJECTS, get(listen))
 }
 
-/// What to follow.
+/// The query of [`listen`], whose OpenAPI description explains the parameters.
 #[derive(Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct SubjectsQuery {
-    /// Tokens between dots: a name, `*` for any one, `>` at the end for all that follow.
     #[serde(rename = "match")]
     pattern: String,
-    /// `earliest`, `latest` (if absent), or an RFC 3339 time.
     from: Option<String>,
-    /// The stream ends after so many messages. Absent: it does not.
     limit: Option<u32>,
 }
 
@@ -79,52 +76,52 @@ async fn listen(
             earliest, latest or an RFC 3339 time";
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
-    let known = sse::last_event_id(&request).map(known).transpose()?;
-    let listener = broker.topics.listen(pattern, known.as_ref(), from).await?;
-    let begin = has_ids(&listener).then(|| sse::begins_at(id(listener.positions())));
-    let pieces = stream::unfold(Some((listener, query.limit)), |state| async {
-        let (mut listener, left) = state?;
-        let mut heard = match listener.next().await {
-            Ok(heard) => heard,
+    let resumed = sse::last_event_id(&request).map(parse_id).transpose()?;
+    let subscriber = broker.topics.subscribe_wildcard(pattern, resumed.as_ref(), from).await?;
+    let first = has_ids(&subscriber).then(|| sse::resume_point(id(subscriber.positions())));
+    let chunks = stream::unfold(Some((subscriber, query.limit)), |state| async {
+        let (mut subscriber, remaining) = state?;
+        let mut update = match subscriber.next().await {
+            Ok(update) => update,
             Err(error) => {
                 tracing::debug!(%error, "SSE stream of a topic pattern ended");
                 return None;
             }
         };
-        heard.part.keep(left);
-        let left = left.map(|left| left - heard.part.range.len() as u32);
-        let pieces = pieces(&mut listener, &heard);
-        let more = (left != Some(0)).then_some((listener, left));
-        Some((stream::iter(pieces), more))
+        update.events.truncate(remaining);
+        let remaining = remaining.map(|remaining| remaining - update.events.range.len() as u32);
+        let chunks = encode(&mut subscriber, &update);
+        let more = (remaining != Some(0)).then_some((subscriber, remaining));
+        Some((stream::iter(chunks), more))
     });
-    Ok(sse::response(stream::iter(begin).chain(pieces.flatten()), &broker.node.draining))
+    Ok(sse::response(stream::iter(first).chain(chunks.flatten()), &broker.node.draining))
 }
 
-/// The messages with the name of their topic, and ids where those are not too long.
-fn pieces(listener: &mut WildcardSubscriber, heard: &TopicEvents) -> Vec<Piece> {
-    let TopicEvents { topic, part: PartitionEvents { partition, run, range } } = heard;
-    let named = run.named(topic);
-    let has_ids = has_ids(listener);
-    let event = |at| {
-        let event = Event::from(named.encoded(at));
-        listener.note(topic, *partition, run.offset(at) + 1);
-        let event = if has_ids { event.id(id(listener.positions())) } else { event };
+/// Encodes events with their topic name, and with ids unless the stream has too many partitions.
+fn encode(subscriber: &mut WildcardSubscriber, update: &TopicEvents) -> Vec<Chunk> {
+    let TopicEvents { topic, events: PartitionEvents { partition, batch, range } } = update;
+    let named = batch.named(topic);
+    let has_ids = has_ids(subscriber);
+    let event = |index| {
+        let event = Event::from(named.encoded(index));
+        subscriber.advance(topic, *partition, batch.offset(index) + 1);
+        let event = if has_ids { event.id(id(subscriber.positions())) } else { event };
         event.into()
     };
     range.clone().map(event).collect()
 }
 
-fn has_ids(listener: &WildcardSubscriber) -> bool {
-    listener.partitions() <= ID_PARTITIONS
+fn has_ids(subscriber: &WildcardSubscriber) -> bool {
+    subscriber.partitions() <= MAX_ID_PARTITIONS
 }
 
-/// `topic:partition:next,…`: only that says what was seen.
-fn id(at: &BTreeMap<Name, Positions>) -> String {
-    if at.is_empty() {
-        return NOTHING.to_owned();
+/// Formats an event id, `topic:partition:next,…`, which lists every position of the stream.
+fn id(positions: &BTreeMap<Name, Positions>) -> String {
+    if positions.is_empty() {
+        return EMPTY_ID.to_owned();
     }
     let mut text = String::new();
-    for (topic, partitions) in at {
+    for (topic, partitions) in positions {
         for (partition, next) in partitions {
             let comma = if text.is_empty() { "" } else { "," };
             write!(text, "{comma}{topic}:{partition}:{next}")
@@ -134,8 +131,8 @@ fn id(at: &BTreeMap<Name, Positions>) -> String {
     text
 }
 
-fn known(id: &str) -> Result<BTreeMap<Name, Positions>, Problem> {
-    if id == NOTHING {
+fn parse_id(id: &str) -> Result<BTreeMap<Name, Positions>, Problem> {
+    if id == EMPTY_ID {
         return Ok(BTreeMap::new());
     }
     let part = |part: &str| {
@@ -143,16 +140,16 @@ fn known(id: &str) -> Result<BTreeMap<Name, Positions>, Problem> {
         let (topic, partition) = rest.rsplit_once(':')?;
         Some((topic.parse::<Name>().ok()?, partition.parse().ok()?, next.parse().ok()?))
     };
-    let mut known: BTreeMap<Name, Positions> = BTreeMap::new();
+    let mut resumed: BTreeMap<Name, Positions> = BTreeMap::new();
     for text in id.split(',') {
         let Some((topic, partition, next)) = part(text) else {
             let detail =
                 "Last-Event-ID is not an event id of this stream; omit it to start a new stream";
             return Err(Problem::new(Code::InvalidRequest, detail));
         };
-        known.entry(topic).or_default().insert(partition, next);
+        resumed.entry(topic).or_default().insert(partition, next);
     }
-    Ok(known)
+    Ok(resumed)
 }
 
 #[derive(utoipa::OpenApi)]
@@ -164,18 +161,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_id_says_where_the_stream_was() {
+    fn event_id_round_trips() {
         let name = |text: &str| text.parse::<Name>().unwrap();
-        let at = BTreeMap::from([
+        let positions = BTreeMap::from([
             (name("a.b"), Positions::from([(0, 7), (1, 0)])),
             (name("c"), Positions::from([(0, 1)])),
         ]);
-        let text = id(&at);
+        let text = id(&positions);
         assert_eq!(text, "a.b:0:7,a.b:1:0,c:0:1");
-        assert_eq!(known(&text).unwrap(), at);
-        assert_eq!(known(&id(&BTreeMap::new())).unwrap(), BTreeMap::new());
+        assert_eq!(parse_id(&text).unwrap(), positions);
+        assert_eq!(parse_id(&id(&BTreeMap::new())).unwrap(), BTreeMap::new());
         for foreign in ["7", "a:b", "a:b:c", "a:0:1,", "a b:0:1"] {
-            assert!(known(foreign).is_err(), "{foreign}");
+            assert!(parse_id(foreign).is_err(), "{foreign}");
         }
     }
 }

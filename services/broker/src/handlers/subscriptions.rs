@@ -2,10 +2,8 @@
 
 use std::sync::Arc;
 
-use api::broker::{
-    SEEK, SUBSCRIPTION, SUBSCRIPTIONS, SeekRequest, Sought, SubscriptionList, SubscriptionSpec,
-    SubscriptionStats, SubscriptionView,
-};
+use api::broker::latest::{SubscriptionList, SubscriptionStats, SubscriptionView};
+use api::broker::{SEEK, SUBSCRIPTION, SUBSCRIPTIONS, SeekRequest, Sought, SubscriptionSpec};
 use axum::Router;
 use axum::extract::State;
 use axum::routing::{get, post, put as put_method};
@@ -18,7 +16,7 @@ use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
 
 use super::authz::may_send_to;
-use super::{age_seconds, created, position, settings, webhooks};
+use super::{age_seconds, position, put_status, settings, webhooks};
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
 
@@ -51,13 +49,13 @@ async fn put(
     caller: Caller,
     spec: Option<Json<SubscriptionSpec>>,
 ) -> Result<(StatusCode, Json<SubscriptionView>), Problem> {
-    settings::plain(&name)?;
+    settings::check_name(&name)?;
     let Json(spec) = spec.unwrap_or_default();
     let new = NewSettings::validate(&broker, &caller, spec)?;
     let secret = new.generated_secret();
     let changed = broker.catalog.change(new.into_command(topic.clone(), name.clone())).await?;
     let view = view_with_secret(&broker, &topic, &name, secret).await?;
-    Ok((created(changed), Json(view)))
+    Ok((put_status(changed), Json(view)))
 }
 
 /// Get a subscription
@@ -110,7 +108,7 @@ async fn delete(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
 ) -> Result<StatusCode, Problem> {
-    broker.catalog.delete_subscription(topic, name).await?;
+    broker.catalog.change(CatalogCommand::DeleteSubscription { topic, name }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -150,7 +148,7 @@ impl NewSettings {
         caller: &Caller,
         mut spec: SubscriptionSpec,
     ) -> Result<Self, Problem> {
-        let push = spec.push.take().map(|push| webhooks::asked(broker, push)).transpose()?;
+        let push = spec.push.take().map(|push| webhooks::validate(broker, push)).transpose()?;
         let start = spec.start.as_deref().map_or(Ok(Start::Latest), position::start)?;
         let config = settings::subscription(spec)?;
         may_send_to(caller, config.dead_letter.as_ref())?;
@@ -178,7 +176,7 @@ pub(super) async fn view_with_secret(
     let topic = broker.node.directory().topic(topic)?;
     let mut view = describe(broker, &topic, name).await?;
     if let Some(secret) = generated {
-        webhooks::show_new(&mut view, &*topic.subscription(name)?, &secret);
+        webhooks::reveal_secret(&mut view, &*topic.subscription(name)?, &secret);
     }
     Ok(view)
 }
@@ -193,18 +191,18 @@ pub(super) async fn describe(
     Ok(SubscriptionView {
         topic: topic.name.to_string(),
         name: name.to_string(),
-        config: settings::shown_subscription(&subscription.entry),
+        config: settings::subscription_spec(&subscription.entry),
         created_at: broker.node.timestamp(subscription.entry.created_ms),
         push_paused: subscription
             .entry
             .push
             .as_ref()
-            .and_then(|it| webhooks::shown_pause(broker, it)),
+            .and_then(|it| webhooks::pause_view(broker, it)),
         push_failing: broker
             .webhooks
             .push_failing(topic, &subscription)
             .await
-            .map(|it| webhooks::shown_failing(broker, it)),
+            .map(|it| webhooks::failure_view(broker, it)),
         paused: broker.webhooks.delivery_pauses(topic, &subscription).await,
         stats: SubscriptionStats {
             lag: stats.lag,

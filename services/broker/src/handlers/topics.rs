@@ -12,8 +12,8 @@ use http::StatusCode;
 use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
 
-use super::placement::places;
-use super::{age_seconds, created, settings};
+use super::placement::placements;
+use super::{age_seconds, put_status, settings};
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
 
@@ -41,10 +41,10 @@ async fn put(
     Path(topic): Path<Name>,
     spec: Option<Json<TopicSpec>>,
 ) -> Result<(StatusCode, Json<TopicView>), Problem> {
-    settings::plain(&topic)?;
+    settings::check_name(&topic)?;
     let Json(spec) = spec.unwrap_or_default();
     let changed = broker.catalog.change(command(&broker, topic.clone(), &spec)?).await?;
-    Ok((created(changed), Json(view(&broker, &topic).await?)))
+    Ok((put_status(changed), Json(view(&broker, &topic).await?)))
 }
 
 /// Get a topic
@@ -88,7 +88,7 @@ async fn delete(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
 ) -> Result<StatusCode, Problem> {
-    broker.catalog.delete_topic(topic).await?;
+    broker.catalog.change(CatalogCommand::DeleteTopic { name: topic }).await?;
     Ok(StatusCode::NO_CONTENT)
 }
 
@@ -111,7 +111,7 @@ pub(super) fn command(
 pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicView, Problem> {
     let topic = broker.node.directory().topic(topic)?;
     let mut view = describe(broker, &topic).await?;
-    view.placement = places(broker, topic.partitions.iter().map(|one| one.route.id)).await?;
+    view.placement = placements(broker, topic.partitions.iter().map(|one| one.route.id)).await?;
     view.oldest_age_seconds = age_seconds(broker, broker.topics.oldest_ms(&topic).await);
     Ok(view)
 }
@@ -130,7 +130,7 @@ async fn describe(broker: &Broker, topic: &TopicHandle) -> Result<TopicView, Pro
         name: topic.name.to_string(),
         partitions: topic.partition_count(),
         replicas: topic.entry.replicas.into(),
-        retention: settings::shown_retention(topic.entry.retention),
+        retention: settings::retention_spec(topic.entry.retention),
         compact_by_key: topic.entry.compacted,
         created_at: broker.node.timestamp(topic.entry.created_ms),
         subscriptions: topic.subscriptions.keys().map(Name::to_string).collect(),

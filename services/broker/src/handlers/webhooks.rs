@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use api::broker::latest::SubscriptionView;
 use api::broker::{
     PUSH_RESUME, PUSH_ROTATE, PUSH_TEST, PushFailing, PushFormat, PushPaused, PushSpec, PushTested,
-    RotateSecretRequest, RotatedSecret, SubscriptionView,
+    RotateSecretRequest, RotatedSecret,
 };
 use api::problem::Code;
 use axum::Router;
@@ -14,7 +15,9 @@ use chassis::extract::{Json, Path};
 use chassis::problem::Problem;
 use client::Url;
 use client::webhook::sign;
-use messaging::catalog::{self, CatalogRefused, MAX_PUSH_URL, NewPush, Push, Secret};
+use messaging::catalog::{
+    self, CatalogCommand, CatalogRejection, MAX_PUSH_URL, NewPush, Push, Secret,
+};
 use messaging::ids::Name;
 
 use super::settings::{invalid, milliseconds, seconds};
@@ -56,8 +59,14 @@ async fn resume(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
 ) -> Result<Json<SubscriptionView>, Problem> {
-    let (_, push) = pushing(&broker, &topic, &name)?;
-    broker.catalog.pause_push(topic.clone(), name.clone(), push.url, None).await?;
+    let (_, push) = find_webhook(&broker, &topic, &name)?;
+    let resume = CatalogCommand::SetPaused {
+        topic: topic.clone(),
+        name: name.clone(),
+        url: push.url,
+        reason: None,
+    };
+    broker.catalog.change(resume).await?;
     describe(&broker, &*broker.node.directory().topic(&topic)?, &name).await.map(Json)
 }
 
@@ -81,14 +90,15 @@ async fn rotate(
     request: Option<Json<RotateSecretRequest>>,
 ) -> Result<Json<RotatedSecret>, Problem> {
     let Json(RotateSecretRequest { secret, keep_seconds }) = request.unwrap_or_default();
-    pushing(&broker, &topic, &name)?;
+    find_webhook(&broker, &topic, &name)?;
     let (secret, _) = secret_of(secret.as_deref())?;
     let keep_seconds = Some(keep_seconds.unwrap_or(DEFAULT_KEEP_SECONDS));
     let keep_ms =
         milliseconds("keep_seconds", keep_seconds, 0.0..=MAX_KEEP_SECONDS)?.unwrap_or_default();
-    broker.catalog.rotate_secret(topic, name, secret.clone(), keep_ms).await?;
+    let rotate = CatalogCommand::RotateSecret { topic, name, secret: secret.clone(), keep_ms };
+    broker.catalog.change(rotate).await?;
     let former_until = broker.node.timestamp(broker.node.now_ms().saturating_add(keep_ms));
-    Ok(Json(RotatedSecret { secret: sign::show(&secret.0), former_until }))
+    Ok(Json(RotatedSecret { secret: sign::encode(&secret.0), former_until }))
 }
 
 /// Test a webhook
@@ -107,35 +117,28 @@ async fn test(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
 ) -> Result<Json<PushTested>, Problem> {
-    pushing(&broker, &topic, &name)?;
-    let subscription = broker.node.directory().topic(&topic)?.subscription(&name)?;
-    match broker.webhooks.test_push(&subscription).await {
-        Some(tested) => {
-            let crate::webhooks::TestResult { delivered, status, detail } = tested;
-            Ok(Json(PushTested { delivered, status, detail }))
-        }
-        None => Err(refused(topic, name)),
-    }
+    let (subscription, _) = find_webhook(&broker, &topic, &name)?;
+    broker.webhooks.test_push(&subscription).await.map(Json).ok_or_else(|| no_webhook(topic, name))
 }
 
-/// The subscription, with its webhook.
-fn pushing(
+/// Returns the subscription and its webhook. Fails if it has none.
+fn find_webhook(
     broker: &Broker,
     topic: &Name,
     name: &Name,
 ) -> Result<(Arc<SubscriptionHandle>, Push), Problem> {
     let subscription = broker.node.directory().topic(topic)?.subscription(name)?;
     let push = subscription.entry.push.clone();
-    let push = push.ok_or_else(|| refused(topic.clone(), name.clone()))?;
+    let push = push.ok_or_else(|| no_webhook(topic.clone(), name.clone()))?;
     Ok((subscription, push))
 }
 
-fn refused(topic: Name, name: Name) -> Problem {
-    AdminError::Refused(CatalogRefused::NoPush { topic, name }).into()
+fn no_webhook(topic: Name, name: Name) -> Problem {
+    AdminError::Catalog(CatalogRejection::NoPush { topic, name }).into()
 }
 
-/// A webhook as it is asked for.
-pub(super) fn asked(broker: &Broker, spec: PushSpec) -> Result<NewPush, Problem> {
+/// Validates the webhook settings of a request.
+pub(super) fn validate(broker: &Broker, spec: PushSpec) -> Result<NewPush, Problem> {
     let PushSpec { url, secret, format, max_in_flight, timeout_seconds } = spec;
     check_url(broker, &url)?;
     let (secret, is_drawn) = secret_of(secret.as_deref())?;
@@ -190,10 +193,10 @@ fn check_url(broker: &Broker, text: &str) -> Result<(), Problem> {
     })
 }
 
-/// The secret, and whether it was drawn.
+/// Parses a secret or generates one. The flag is true if it was generated.
 fn secret_of(text: Option<&str>) -> Result<(Secret, bool), Problem> {
     match text {
-        None => Ok((Secret(sign::draw()), true)),
+        None => Ok((Secret(sign::generate()), true)),
         Some(text) => match sign::parse(text) {
             Ok(secret) => Ok((Secret(secret), false)),
             Err(error) => Err(Problem::from_error(Code::InvalidRequest, &error)),
@@ -201,8 +204,8 @@ fn secret_of(text: Option<&str>) -> Result<(Secret, bool), Problem> {
     }
 }
 
-/// As it is, without its secret.
-pub(super) fn shown(push: &Push) -> PushSpec {
+/// Converts webhook settings for a response, without the secret.
+pub(super) fn spec(push: &Push) -> PushSpec {
     PushSpec {
         url: push.url.clone(),
         secret: None,
@@ -216,12 +219,12 @@ pub(super) fn shown(push: &Push) -> PushSpec {
     }
 }
 
-pub(super) fn shown_pause(broker: &Broker, push: &Push) -> Option<PushPaused> {
+pub(super) fn pause_view(broker: &Broker, push: &Push) -> Option<PushPaused> {
     let (reason, since) = push.paused.as_ref()?;
     Some(PushPaused { reason: reason.clone(), since: broker.node.timestamp(*since) })
 }
 
-pub(super) fn shown_failing(broker: &Broker, failing: FailureStreak) -> PushFailing {
+pub(super) fn failure_view(broker: &Broker, failing: FailureStreak) -> PushFailing {
     let FailureStreak { reason, since_ms, next_ms, .. } = failing;
     PushFailing {
         reason,
@@ -230,15 +233,15 @@ pub(super) fn shown_failing(broker: &Broker, failing: FailureStreak) -> PushFail
     }
 }
 
-/// Who has caused a secret to be drawn sees it, this once.
-pub(super) fn show_new(
+/// Adds a generated secret to the response of the request that created it.
+pub(super) fn reveal_secret(
     view: &mut SubscriptionView,
     subscription: &SubscriptionHandle,
-    drawn: &Secret,
+    generated: &Secret,
 ) {
-    let is_new = subscription.entry.push.as_ref().is_some_and(|push| push.secret == *drawn);
+    let is_new = subscription.entry.push.as_ref().is_some_and(|push| push.secret == *generated);
     if let Some(push) = view.config.push.as_mut().filter(|_| is_new) {
-        push.secret = Some(sign::show(&drawn.0));
+        push.secret = Some(sign::encode(&generated.0));
     }
 }
 

@@ -7,143 +7,143 @@
 use std::sync::Arc;
 
 use chassis::operation_span::OperationSpan;
-use messaging::dispatch::{Doomed, Reason};
+use messaging::dispatch::{PendingDeadLetter, Reason};
 use messaging::frame::{DeadLetterNote, Record};
 use messaging::ids::{Name, SubscriptionId};
 use messaging::partition::PartitionCommand;
-use messaging::queue::{self, Outgoing, QueueCommand, Source, Stored};
+use messaging::queue::{self, Outgoing, QueueCommand, QueuedMessage, Source};
 use messaging::subscription::{self, Settle};
 
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::MessageError;
 use crate::queues::send::{self, MoveProgress, MovedMessage};
-use crate::route::{OnFullDisk, OpContext, Router, propose_leading};
+use crate::route::{OnFullDisk, OpContext, Router};
 use crate::storage::log::{self, Locations, RedrivenMessages, Selection};
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace;
 
-/// Most earlier moves that a message remembers.
+/// Maximum number of earlier moves in a dead letter's history.
 const MAX_HISTORY: usize = 16;
 
-/// Gives up messages of a queue.
+/// Moves messages of a queue to `target`, or discards them if there is none.
 pub(crate) async fn remove_from_queue(
-    at: &OpContext<QueueHandle>,
-    doomed: &[(Doomed, Stored)],
+    ctx: &OpContext<QueueHandle>,
+    pending: &[(PendingDeadLetter, QueuedMessage)],
     target: Option<&Name>,
 ) -> Result<(), MessageError> {
-    let OpContext { router, handle: queue, group, .. } = at;
-    let term = at.term()?;
+    let OpContext { router, handle: queue, group, .. } = ctx;
+
     let mut full = None;
     if let Some(target) = target {
-        let stored: Vec<_> = doomed.iter().map(|(_, stored)| stored).collect();
+        let stored: Vec<_> = pending.iter().map(|(_, stored)| stored).collect();
         let records = log::read_queued(group, &stored, &router.node.entry_cache).await?;
-        let moves =
-            doomed.iter().zip(records).map(|((doomed, stored), record)| PendingDeadLetter {
-                doomed: doomed.clone(),
-                record,
-                from: Source { group: group.id().0, subscription: 0, message: doomed.id },
-                source: format!("queue/{}", queue.name),
-                source_id: doomed.id.to_string(),
-                priority: stored.priority,
-                group: stored.group,
-            });
+        let moves = pending.iter().zip(records).map(|((pending, stored), record)| DeadLetterMove {
+            pending: pending.clone(),
+            record,
+            from: Source { group: group.id().0, subscription: 0, message: pending.id },
+            source: format!("queue/{}", queue.name),
+            source_id: pending.id.to_string(),
+            priority: stored.priority,
+            group: stored.group,
+        });
         full = store(router, target, moves.collect()).await?;
     }
-    let doomed: Vec<_> = doomed.iter().map(|(doomed, _)| doomed).collect();
-    let doomed = &doomed[..moved(&doomed, full.as_ref())];
+    let pending: Vec<_> = pending.iter().map(|(pending, _)| pending).collect();
+    let pending = &pending[..moved(&pending, full.as_ref())];
     if target.is_some() {
-        queue.metrics.dead_lettered(doomed.len() as u64);
+        queue.metrics.dead_lettered(pending.len() as u64);
     }
     for reason in [Reason::MaxDeliveries, Reason::Expired] {
         let why = match (target, reason) {
-            (Some(_), _) => queue::Why::DeadLettered,
-            (None, Reason::MaxDeliveries) => queue::Why::Discarded,
-            (None, Reason::Expired) => queue::Why::Expired,
+            (Some(_), _) => queue::SettleReason::DeadLettered,
+            (None, Reason::MaxDeliveries) => queue::SettleReason::Discarded,
+            (None, Reason::Expired) => queue::SettleReason::Expired,
         };
-        let items = doomed.iter().filter(|doomed| doomed.reason == reason);
-        let items: Vec<_> = items.map(|doomed| (doomed.id, doomed.attempts)).collect();
+        let items = pending.iter().filter(|pending| pending.reason == reason);
+        let items: Vec<_> = items.map(|pending| (pending.id, pending.attempts)).collect();
         if !items.is_empty() {
-            let settle = router.node.payload(&QueueCommand::Settle { why, items });
-            propose_leading(group, term, settle, OnFullDisk::Allow).await?;
+            ctx.propose(&QueueCommand::Settle { why, items }, OnFullDisk::Allow).await?;
         }
     }
     full.map_or(Ok(()), |full| Err(full.error))
 }
 
-/// Messages of a subscription in one partition that are given up.
+/// The messages that a subscription dead-letters or discards in one partition.
 pub(crate) struct SubscriptionDeadLetters<'a> {
-    pub(crate) at: &'a OpContext<PartitionHandle>,
-    /// Its identity, name and generation.
-    pub(crate) subscription: (SubscriptionId, &'a Name, u32),
-    pub(crate) doomed: &'a [Doomed],
+    pub(crate) ctx: &'a OpContext<PartitionHandle>,
+    pub(crate) id: SubscriptionId,
+    pub(crate) name: &'a Name,
+    pub(crate) generation: u32,
+    pub(crate) pending: &'a [PendingDeadLetter],
 }
 
 impl SubscriptionDeadLetters<'_> {
     pub(crate) async fn remove(&self, target: Option<&Name>) -> Result<(), MessageError> {
-        let OpContext { router, handle: partition, group, .. } = self.at;
-        let term = self.at.term()?;
-        let (id, name, generation) = self.subscription;
+        let OpContext { router, handle: partition, group, .. } = self.ctx;
+
+        let Self { id, name, generation, .. } = *self;
         let mut full = None;
         if let Some(target) = target {
             let (topic, number) = (&partition.topic, partition.number);
             let (records, redriven) = self.records().await?;
-            let moves = records.into_iter().map(|(doomed, record)| PendingDeadLetter {
+            let moves = records.into_iter().map(|(pending, record)| DeadLetterMove {
                 record,
-                from: Source::of_subscription(group.id().0, (id, generation), doomed.id),
+                from: Source::from_subscription(group.id().0, id, generation, pending.id),
                 source: format!("topic/{topic}/subscription/{name}"),
-                source_id: format!("{number}:{}", redriven.offset_of(doomed.id)),
+                source_id: format!("{number}:{}", redriven.offset_of(pending.id)),
                 priority: 0,
                 group: None,
-                doomed,
+                pending,
             });
             full = store(router, target, moves.collect()).await?;
         }
         let why = match target {
-            Some(_) => subscription::Why::DeadLettered,
-            None => subscription::Why::Discarded,
+            Some(_) => subscription::SettleReason::DeadLettered,
+            None => subscription::SettleReason::Discarded,
         };
-        let doomed: Vec<_> = self.doomed.iter().collect();
-        let doomed = &doomed[..moved(&doomed, full.as_ref())];
-        if !doomed.is_empty() {
-            let items = doomed.iter().map(|doomed| (doomed.id, doomed.attempts)).collect();
+        let pending: Vec<_> = self.pending.iter().collect();
+        let pending = &pending[..moved(&pending, full.as_ref())];
+        if !pending.is_empty() {
+            let items = pending.iter().map(|pending| (pending.id, pending.attempts)).collect();
             let settle = Settle { generation, why, items };
-            let settle = router.node.payload(&PartitionCommand::Settle { id, settle });
-            propose_leading(group, term, settle, OnFullDisk::Allow).await?;
+            self.ctx.propose(&PartitionCommand::Settle { id, settle }, OnFullDisk::Allow).await?;
             let topic = partition.topic_in(&router.node.directory()).filter(|_| target.is_some());
             if let Some(subscription) = topic.and_then(|topic| topic.subscription(name).ok()) {
-                subscription.metrics.dead_lettered(doomed.len() as u64);
+                subscription.metrics.dead_lettered(pending.len() as u64);
             }
         }
         full.map_or(Ok(()), |full| Err(full.error))
     }
 
-    async fn records(&self) -> Result<(Vec<(Doomed, Record)>, RedrivenMessages), MessageError> {
-        let group = &self.at.group;
-        let mut doomed = self.doomed.to_vec();
-        doomed.sort_unstable_by_key(|doomed| doomed.id);
-        let offsets: Vec<_> = doomed.iter().map(|doomed| doomed.id).collect();
-        let (id, ids) = (self.subscription.0, offsets.clone());
+    async fn records(
+        &self,
+    ) -> Result<(Vec<(PendingDeadLetter, Record)>, RedrivenMessages), MessageError> {
+        let group = &self.ctx.group;
+        let mut pending = self.pending.to_vec();
+        pending.sort_unstable_by_key(|pending| pending.id);
+        let offsets: Vec<_> = pending.iter().map(|pending| pending.id).collect();
+        let (id, ids) = (self.id, offsets.clone());
         let locate = move |machine: &mut PartitionMachine| {
             (RedrivenMessages::among(machine, id, &ids), Locations::holding(machine, ids))
         };
-        let (redriven, places) = group.local(locate).await?;
-        let messages = log::read_published(group, &places, |offset| {
+        let (redriven, locations) = group.local(locate).await?;
+        let messages = log::read_published(group, &locations, |offset| {
             if offsets.binary_search(&offset).is_ok() { Selection::Take } else { Selection::Skip }
         });
         let mut messages = messages.await?;
-        if let Some(places) = redriven.places() {
-            messages.extend(log::read_published(group, &places, |_| Selection::Take).await?);
+        if let Some(locations) = redriven.locations() {
+            messages.extend(log::read_published(group, &locations, |_| Selection::Take).await?);
         }
         let messages = messages.into_iter().filter_map(|message| {
-            let at = offsets.binary_search(&message.offset).ok()?;
-            Some((doomed[at].clone(), message.record))
+            let index = offsets.binary_search(&message.offset).ok()?;
+            Some((pending[index].clone(), message.record))
         });
         Ok((messages.collect(), redriven))
     }
 }
 
-struct PendingDeadLetter {
-    doomed: Doomed,
+struct DeadLetterMove {
+    pending: PendingDeadLetter,
     record: Record,
     from: Source,
     source: String,
@@ -152,31 +152,31 @@ struct PendingDeadLetter {
     group: Option<u64>,
 }
 
-/// An earlier move, for people.
-fn line(DeadLetterNote { source, reason, failure, .. }: &DeadLetterNote) -> String {
+/// Formats an earlier move for the history.
+fn history_line(DeadLetterNote { source, reason, failure, .. }: &DeadLetterNote) -> String {
     match failure {
         Some(failure) => format!("{source}: {reason}: {failure}"),
         None => format!("{source}: {reason}"),
     }
 }
 
-/// There was no room for all.
+/// A move that the dead-letter queue had no capacity to complete.
 struct PartialMove {
-    /// The first that is not there.
+    /// The id of the first message that was not stored.
     from: u64,
     error: MessageError,
 }
 
-/// How many of these, in order, are in the dead-letter queue.
-fn moved(doomed: &[&Doomed], full: Option<&PartialMove>) -> usize {
-    full.map_or(doomed.len(), |full| doomed.partition_point(|doomed| doomed.id < full.from))
+/// Returns the number of leading messages that the dead-letter queue has stored.
+fn moved(pending: &[&PendingDeadLetter], full: Option<&PartialMove>) -> usize {
+    full.map_or(pending.len(), |full| pending.partition_point(|pending| pending.id < full.from))
 }
 
-/// Stores messages in a dead-letter queue, each once.
+/// Stores messages in a dead-letter queue, deduplicated by their source.
 async fn store(
     router: &Arc<Router>,
     target: &Name,
-    moves: Vec<PendingDeadLetter>,
+    moves: Vec<DeadLetterMove>,
 ) -> Result<Option<PartialMove>, MessageError> {
     let Some(first) = moves.first() else { return Ok(None) };
     let target = router.node.directory().queue(target)?;
@@ -202,9 +202,9 @@ async fn store(
 async fn append(
     router: &Arc<Router>,
     target: &Arc<QueueHandle>,
-    moves: Vec<PendingDeadLetter>,
+    moves: Vec<DeadLetterMove>,
 ) -> Result<Option<PartialMove>, MessageError> {
-    let ids: Vec<u64> = moves.iter().map(|one| one.doomed.id).collect();
+    let ids: Vec<u64> = moves.iter().map(|one| one.pending.id).collect();
     let now = router.node.now_ms();
     let max_priority = target.entry.config.max_priority;
     let moved = moves.into_iter().map(|moved| {
@@ -212,14 +212,14 @@ async fn append(
         let priority = envelope.priority(moved.priority);
         let earlier = envelope.dead_letter.take();
         let mut history = earlier.as_ref().map_or_else(Vec::new, |note| note.history.clone());
-        history.extend(earlier.map(|note| line(&note)));
+        history.extend(earlier.map(|note| history_line(&note)));
         history.drain(..history.len().saturating_sub(MAX_HISTORY));
         envelope.dead_letter = Some(Box::new(DeadLetterNote {
             source: moved.source,
             source_id: moved.source_id,
-            reason: moved.doomed.reason.as_str().to_owned(),
-            failure: moved.doomed.failure.map(String::from),
-            deliveries: moved.doomed.attempts,
+            reason: moved.pending.reason.as_str().to_owned(),
+            failure: moved.pending.failure.map(String::from),
+            deliveries: moved.pending.attempts,
             moved_ms: now,
             history,
             priority: Some(priority).filter(|priority| *priority > max_priority),

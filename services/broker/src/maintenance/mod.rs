@@ -11,7 +11,7 @@ mod queue;
 pub(crate) use partition::PartitionMaintenance;
 pub(crate) use queue::QueueMaintenance;
 
-/// Most messages reported in one log entry.
+/// Maximum number of deliveries in one progress entry.
 const MAX_PROGRESS: usize = 1_000;
-/// Most messages given up at a time.
-const MAX_DOOMED: usize = 64;
+/// Maximum number of messages that are dead-lettered or discarded per run.
+const MAX_DEAD_LETTERS: usize = 64;

@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use messaging::catalog::Topic;
-use messaging::dispatch::Doomed;
+use messaging::dispatch::PendingDeadLetter;
 use messaging::ids::{Epoch, Millis, Name, SubscriptionId};
 use messaging::partition::PartitionCommand;
 use messaging::subscription::Delivered;
 
-use super::{MAX_DOOMED, MAX_PROGRESS, dead_letter};
+use super::{MAX_DEAD_LETTERS, MAX_PROGRESS, dead_letter};
 use crate::catalog::configure::configure_partition;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, PartitionHandle};
 use crate::error::MessageError;
 use crate::replicas::{LeaderTask, NextRun};
-use crate::route::{OnFullDisk, OpContext, propose_leading};
+use crate::route::{OnFullDisk, OpContext};
 use crate::storage::state_machine::PartitionMachine;
 use crate::webhooks::{Pushers, Webhooks};
 
@@ -37,46 +37,45 @@ impl LeaderTask for PartitionMaintenance {
         Some(partition.topic_in(directory)?.entry.clone())
     }
 
-    async fn configure(&mut self, at: &OpContext<PartitionHandle>) -> Result<(), MessageError> {
-        configure_partition(at).await?;
-        self.pushers.follow(at);
+    async fn configure(&mut self, ctx: &OpContext<PartitionHandle>) -> Result<(), MessageError> {
+        configure_partition(ctx).await?;
+        self.pushers.reconcile(ctx);
         Ok(())
     }
 
-    async fn maintain(at: &OpContext<PartitionHandle>) -> Result<NextRun, MessageError> {
-        let OpContext { router, handle: partition, group, .. } = at;
-        let term = at.term()?;
+    async fn maintain(ctx: &OpContext<PartitionHandle>) -> Result<NextRun, MessageError> {
+        let OpContext { router, handle: partition, group, .. } = ctx;
+        let term = ctx.term()?;
         let (now, returned) = (router.node.now_ms(), partition.returned.take());
-        let look = move |machine: &mut PartitionMachine| {
-            let mine = returned.iter().filter(|((.., epoch), _)| *epoch == Epoch(term.0));
-            for ((id, generation, _), taken) in mine {
-                if let Some(mut leading) = machine.0.subscription_mut(*id)
+        let collect = move |machine: &mut PartitionMachine| {
+            let current = returned.iter().filter(|((.., epoch), _)| *epoch == Epoch(term.0));
+            for ((id, generation, _), leased) in current {
+                if let Some(mut leading) = machine.state.subscription_mut(*id)
                     && leading.get().generation() == *generation
                 {
-                    leading.untake(taken);
+                    leading.untake(leased);
                 }
             }
             collect_due_work(machine, now)
         };
-        let look = group.local(look).await?;
+        let work = group.local(collect).await?;
         partition.route.wake();
-        if look.trim {
-            let trim = router.node.payload(&PartitionCommand::Trim);
-            propose_leading(group, term, trim, OnFullDisk::Allow).await?;
+        if work.trim {
+            ctx.propose(&PartitionCommand::Trim, OnFullDisk::Allow).await?;
         }
-        let (mut more, mut failure) = (look.trim, None);
+        let (mut more, mut failure) = (work.trim, None);
         // One subscription's failure, such as a full dead-letter queue, must not hold up the others.
-        for subscription in look.subscriptions {
-            match maintain_subscription(at, subscription).await {
+        for subscription in work.subscriptions {
+            match maintain_subscription(ctx, subscription).await {
                 Ok(has_more) => more |= has_more,
                 Err(error) => failure = Some(error),
             }
         }
-        let upgrade_due = if look.needs_upgrade { upgrade::propose(at).await? } else { None };
+        let upgrade_due = if work.needs_upgrade { upgrade::propose(ctx).await? } else { None };
         match failure {
             _ if more => Ok(NextRun::Now),
             Some(error) => Err(error),
-            None => Ok(NextRun::Due(look.next_due.into_iter().chain(upgrade_due).min())),
+            None => Ok(NextRun::Due(work.next_due.into_iter().chain(upgrade_due).min())),
         }
     }
 }
@@ -93,65 +92,70 @@ struct SubscriptionWork {
     name: Name,
     generation: u32,
     delivered: Option<Delivered>,
-    doomed: Vec<Doomed>,
+    pending: Vec<PendingDeadLetter>,
     dead_letter: Option<Name>,
 }
 
 /// Logs a subscription's delivery progress and moves its dead letters. Returns true if more are due.
 async fn maintain_subscription(
-    at: &OpContext<PartitionHandle>,
+    ctx: &OpContext<PartitionHandle>,
     subscription: SubscriptionWork,
 ) -> Result<bool, MessageError> {
-    let SubscriptionWork { id, name, generation, delivered, doomed, dead_letter } = subscription;
-    let mut more = doomed.len() == MAX_DOOMED;
+    let SubscriptionWork { id, name, generation, delivered, pending, dead_letter } = subscription;
+    let mut more = pending.len() == MAX_DEAD_LETTERS;
     if let Some(delivered) = delivered {
         more |= delivered.progress.len() == MAX_PROGRESS;
         let command = PartitionCommand::Delivered { id, delivered: delivered.clone() };
         // Consumers must be able to drain a full disk.
-        let command = at.node().payload(&command);
-        if let Err(error) = propose_leading(&at.group, at.term()?, command, OnFullDisk::Allow).await
-        {
-            let again = move |machine: &mut PartitionMachine| {
-                if let Some(mut leading) = machine.0.subscription_mut(id) {
+        if let Err(error) = ctx.propose(&command, OnFullDisk::Allow).await {
+            let requeue = move |machine: &mut PartitionMachine| {
+                if let Some(mut leading) = machine.state.subscription_mut(id) {
                     leading.report_again(&delivered);
                 }
             };
-            at.group.local(again).await?;
+            ctx.group.local(requeue).await?;
             return Err(error.into());
         }
     }
-    if !doomed.is_empty() {
-        let subscription = (id, &name, generation);
-        let given_up = dead_letter::SubscriptionDeadLetters { at, subscription, doomed: &doomed };
-        given_up.remove(dead_letter.as_ref()).await?;
+    if !pending.is_empty() {
+        let dead_letters = dead_letter::SubscriptionDeadLetters {
+            ctx,
+            id,
+            name: &name,
+            generation,
+            pending: &pending,
+        };
+        dead_letters.remove(dead_letter.as_ref()).await?;
     }
     Ok(more)
 }
 
 fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
-    let ids: Vec<_> = machine.0.subscriptions().map(|(id, _)| id).collect();
+    let ids: Vec<_> = machine.state.subscriptions().map(|(id, _)| id).collect();
     let mut next_due = None;
     let mut subscriptions = Vec::new();
     for id in ids {
-        let Some(mut leading) = machine.0.subscription_mut(id) else { continue };
+        let Some(mut leading) = machine.state.subscription_mut(id) else { continue };
         leading.advance(now);
-        let (delivered, doomed) = (leading.take_progress(MAX_PROGRESS), leading.doomed(MAX_DOOMED));
+        let (delivered, pending) =
+            (leading.take_progress(MAX_PROGRESS), leading.doomed(MAX_DEAD_LETTERS));
         let subscription = leading.get();
         next_due = next_due.into_iter().chain(subscription.dispatcher().next_due()).min();
-        if delivered.is_some() || !doomed.is_empty() {
+        if delivered.is_some() || !pending.is_empty() {
             subscriptions.push(SubscriptionWork {
                 id,
                 name: subscription.name().clone(),
                 generation: subscription.generation(),
                 delivered,
-                doomed,
+                pending,
                 dead_letter: subscription.config().dead_letter.clone(),
             });
         }
     }
-    let expires = machine.0.next_trim();
-    let trim = expires.is_some_and(|at| at <= now);
+    let expires = machine.state.next_trim();
+    let trim = expires.is_some_and(|due| due <= now);
     let next_due = next_due.into_iter().chain(expires).min();
-    let needs_upgrade = !machine.0.is_upgraded() && machine.0.subscriptions().next().is_some();
+    let needs_upgrade =
+        !machine.state.is_upgraded() && machine.state.subscriptions().next().is_some();
     DueWork { subscriptions, next_due, trim, needs_upgrade }
 }

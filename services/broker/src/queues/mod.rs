@@ -39,7 +39,7 @@ impl Queues {
         let purge = self.node.payload(&QueueCommand::Purge);
         match self.router.propose(&queue, purge, OnFullDisk::Allow, RequestScope).await? {
             QueueReply::Purged(removed) => Ok(removed),
-            _ => Err(LogError::Misunderstood.into()),
+            _ => Err(LogError::UnexpectedReply.into()),
         }
     }
 }

@@ -2,7 +2,7 @@
 
 use messaging::frame::Record;
 use messaging::ids::{MessageId, Name};
-use messaging::queue::Stored;
+use messaging::queue::QueuedMessage;
 use serde::{Deserialize, Serialize};
 
 use super::Queues;
@@ -12,21 +12,17 @@ use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
 
-/// A message looked at, not taken.
+/// A message that is read without being leased.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct StoredMessage {
-    /// Its identity.
     pub id: MessageId,
-    /// How often it was delivered.
     pub deliveries: u32,
-    /// What the queue keeps of it.
-    pub stored: Stored,
-    /// The message.
+    pub stored: QueuedMessage,
     pub record: Record,
 }
 
 impl Queues {
-    /// The next messages of a queue in the order they would be delivered.
+    /// Returns the next messages of a queue in delivery order.
     pub(crate) async fn peek(
         &self,
         queue: &Name,
@@ -37,7 +33,7 @@ impl Queues {
     }
 }
 
-/// A look at the next messages, by the leader.
+/// Reads the next messages on the leader.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Peek {
     max: usize,
@@ -50,17 +46,17 @@ impl Op for Peek {
     type On = QueueHandle;
     type Reply = Vec<StoredMessage>;
 
-    async fn run(self, at: OpContext<QueueHandle>) -> Result<Vec<StoredMessage>, MessageError> {
-        let (now, max) = (at.node().now_ms(), self.max);
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Vec<StoredMessage>, MessageError> {
+        let (now, max) = (ctx.node().now_ms(), self.max);
         let peek = move |machine: &mut QueueMachine| {
-            machine.0.advance(now);
-            machine.0.peek(max)
+            machine.state.advance(now);
+            machine.state.peek(max)
         };
-        let mut peeked = at.group.local(peek).await?;
+        let mut peeked = ctx.group.local(peek).await?;
         peeked.truncate(log::reserve_fitting(&peeked, |(.., stored)| stored.size.total())?);
         let stored: Vec<_> = peeked.iter().map(|(.., stored)| stored).collect();
-        let records = log::read_queued(&at.group, &stored, &at.node().entry_cache).await?;
-        at.confirm().await?;
+        let records = log::read_queued(&ctx.group, &stored, &ctx.node().entry_cache).await?;
+        ctx.confirm().await?;
         let peeked = peeked.into_iter().zip(records);
         Ok(peeked
             .map(|((id, deliveries, stored), record)| StoredMessage {

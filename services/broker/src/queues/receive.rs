@@ -19,28 +19,26 @@ use crate::storage::log;
 use crate::storage::state_machine::QueueMachine;
 use crate::trace::{self, Destination};
 
-/// A message of a queue, handed to a consumer.
+/// A message of a queue that is leased to a consumer.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Job {
-    /// Settles this delivery.
     pub ack_id: AckId,
-    /// Which delivery, until when, and what the queue keeps.
+    /// The lease and the queue's metadata of the message.
     pub receipt: Receipt,
-    /// The message.
     pub record: Record,
 }
 
 impl Queues {
-    /// Takes up to `max` messages. None, when there are none until patience ends.
+    /// Leases up to `max` messages. Returns none if the wait limit passes first.
     pub(crate) async fn receive(
         &self,
         queue: &Name,
-        ask: ReceiveOptions,
+        options: ReceiveOptions,
     ) -> Result<Vec<Job>, MessageError> {
         let queue = self.node.directory().queue(queue)?;
         let from = Destination::named(&queue.name);
         let mut span = trace::receive(from);
-        let ReceiveOptions { max, ack_timeout_ms, wait_limit } = ask;
+        let ReceiveOptions { max, ack_timeout_ms, wait_limit } = options;
         let receive = |wait_ms| self.router.run(&queue, Receive { max, ack_timeout_ms, wait_ms });
         let mut received = span
             .instrument(long_poll::poll_remote(&self.node, &queue.route.gone, wait_limit, receive))
@@ -60,7 +58,7 @@ impl Queues {
     }
 }
 
-/// Messages of a queue, from its leader.
+/// Leases messages on the queue's leader.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Receive {
     max: usize,
@@ -75,11 +73,11 @@ impl Op for Receive {
     type On = QueueHandle;
     type Reply = Vec<Job>;
 
-    async fn run(self, at: OpContext<QueueHandle>) -> Result<Vec<Job>, MessageError> {
-        let (router, line) = (at.router.clone(), at.handle.line.clone());
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Vec<Job>, MessageError> {
+        let (router, wait_queue) = (ctx.router.clone(), ctx.handle.wait_queue.clone());
         let wait_limit = WaitLimit { wait: Duration::from_millis(self.wait_ms), deadline: None };
-        let source = QueueSource { at, ask: self, seen: GroupVersion::default() };
-        long_poll::poll_local(&router.node, &line, source, wait_limit).await
+        let source = QueueSource { ctx, request: self, seen: GroupVersion::default() };
+        long_poll::poll_local(&router.node, &wait_queue, source, wait_limit).await
     }
 
     fn wait_ms(&self) -> u64 {
@@ -88,27 +86,28 @@ impl Op for Receive {
 }
 
 struct QueueSource {
-    at: OpContext<QueueHandle>,
-    ask: Receive,
+    ctx: OpContext<QueueHandle>,
+    request: Receive,
     seen: GroupVersion,
 }
 
 impl MessageSource for QueueSource {
     type Message = Job;
 
-    async fn take(&mut self) -> Result<PollResult<Job>, MessageError> {
-        let OpContext { router, handle: queue, group, .. } = &self.at;
+    async fn poll(&mut self) -> Result<PollResult<Job>, MessageError> {
+        let OpContext { router, handle: queue, group, .. } = &self.ctx;
         self.seen = queue.route.version(group);
-        let begun = router.node.clock.now();
-        let (received, handed) = self.hand_out().await?;
+        let start = router.node.clock.now();
+        let (received, guard) = self.lease().await?;
         if received.receipts.is_empty() {
             return Ok(PollResult { messages: Vec::new(), next_due: received.next_due });
         }
-        let fits = log::reserve_fitting(&received.receipts, |receipt| receipt.stored.size.total())?;
-        let receipts = &received.receipts[..fits];
+        let count =
+            log::reserve_fitting(&received.receipts, |receipt| receipt.stored.size.total())?;
+        let receipts = &received.receipts[..count];
         let stored: Vec<_> = receipts.iter().map(|receipt| &receipt.stored).collect();
         let records = log::read_queued(group, &stored, &router.node.entry_cache);
-        let (records, confirmed) = tokio::join!(records, self.at.confirm());
+        let (records, confirmed) = tokio::join!(records, self.ctx.confirm());
         confirmed?;
         let records = records?;
         let (group, epoch) = (group.id().0, received.epoch);
@@ -119,29 +118,29 @@ impl MessageSource for QueueSource {
             Job { ack_id, receipt, record }
         });
         let jobs: Vec<_> = jobs.collect();
-        handed.deliver(jobs.len());
-        let took = router.node.clock.now() - begun;
-        queue.metrics.consumed(jobs.len() as u64, took);
+        guard.deliver(jobs.len());
+        let elapsed = router.node.clock.now() - start;
+        queue.metrics.consumed(jobs.len() as u64, elapsed);
         Ok(PollResult { messages: jobs, next_due: None })
     }
 
     async fn changed(&mut self) {
-        self.at.handle.route.changed_since(&self.at.group, self.seen).await;
+        self.ctx.handle.route.changed_since(&self.ctx.group, self.seen).await;
     }
 }
 
 impl QueueSource {
-    /// Takes messages. A consumer that leaves drops what is handed here, and it goes back.
-    async fn hand_out(&self) -> Result<(Received, DeliveryGuard<Epoch, QueueMachine>), LogError> {
-        let Receive { max, ack_timeout_ms, .. } = self.ask;
-        let now = self.at.node().now_ms();
-        let (returned, route) = (self.at.handle.returned.clone(), self.at.handle.route.clone());
-        let take = move |machine: &mut QueueMachine| {
-            let received = machine.0.receive(now, max, ack_timeout_ms)?;
-            let taken = received.receipts.iter().map(|receipt| receipt.taken).collect();
-            let handed = DeliveryGuard::new(received.epoch, taken, returned, route);
-            Ok::<_, NotLeading>((received, handed))
+    /// Leases messages. If the consumer disconnects, dropping the guard releases them.
+    async fn lease(&self) -> Result<(Received, DeliveryGuard<Epoch, QueueMachine>), LogError> {
+        let Receive { max, ack_timeout_ms, .. } = self.request;
+        let now = self.ctx.node().now_ms();
+        let (returned, route) = (self.ctx.handle.returned.clone(), self.ctx.handle.route.clone());
+        let receive = move |machine: &mut QueueMachine| {
+            let received = machine.state.receive(now, max, ack_timeout_ms)?;
+            let leased = received.receipts.iter().map(|receipt| receipt.taken).collect();
+            let guard = DeliveryGuard::new(received.epoch, leased, returned, route);
+            Ok::<_, NotLeading>((received, guard))
         };
-        Ok(self.at.group.local(take).await??)
+        Ok(self.ctx.group.local(receive).await??)
     }
 }

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use messaging::config::QueueConfig;
 use messaging::frame::{self, Record, Records};
 use messaging::ids::{Name, stable_hash};
-use messaging::queue::{Outgoing, QueueCommand, QueueReply, Refused, SendReply};
+use messaging::queue::{Outgoing, QueueCommand, QueueReply, SendRejection, SendReply};
 
 use super::Queues;
 use crate::directory::QueueHandle;
@@ -20,27 +20,27 @@ use crate::trace;
 /// A batch for one queue.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// At least one.
+    /// Not empty.
     pub jobs: Vec<NewJob>,
-    /// A repeat under the same key answers the first result.
+    /// A retry with the same key returns the first result.
     pub idempotency_key: Option<String>,
 }
 
 impl Queues {
-    /// Stores a batch. Answers once all of it is on disk.
+    /// Stores a batch and returns once all of it is durable.
     pub(crate) async fn send(
         &self,
         queue: &Name,
         batch: Batch,
     ) -> Result<(Vec<SendReply>, Creator), MessageError> {
-        let begun = self.node.clock.now();
+        let start = self.node.clock.now();
         let queue = self.node.directory().queue(queue)?;
         let Batch { jobs, idempotency_key } = batch;
         jobs.iter().try_for_each(|job| check_deliverable(&queue, job))?;
         let mut span = trace::publish(&queue.name, jobs.iter().map(|job| &job.message));
         let creator = Creator::of(&span);
-        let room = jobs.iter().map(|job| job.message.room()).sum();
-        let mut records = Records::with_capacity(room);
+        let capacity = jobs.iter().map(|job| job.message.size_hint()).sum();
+        let mut records = Records::with_capacity(capacity);
         let messages = jobs.into_iter().map(|job| outgoing(job, &creator, &mut records)).collect();
         let deduplication =
             if idempotency_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
@@ -52,7 +52,7 @@ impl Queues {
             result.map_err(|error| reject_oversized(error, count, bytes, &queue.entry.config));
         if let Ok(stored) = &result {
             let new = stored.iter().filter(|reply| !reply.duplicate).count() as u64;
-            queue.metrics.sent(new, self.node.clock.now() - begun);
+            queue.metrics.sent(new, self.node.clock.now() - start);
             if let (Some(span), [one]) = (span.recorded(), &stored[..]) {
                 span.set("messaging.message.id", one.id.0.to_string());
             }
@@ -61,8 +61,7 @@ impl Queues {
         Ok((result?, creator))
     }
 
-    /// What would become of these messages of one request. Whether there is room for them shows only
-    /// when they come.
+    /// Validates a send without storing it. The queue's capacity is not checked.
     pub(crate) fn dry_run_send(
         &self,
         queue: &Name,
@@ -72,7 +71,10 @@ impl Queues {
         jobs.iter().try_for_each(|job| check_deliverable(&queue, job))?;
         let max = queue.entry.config.max_priority;
         if let Some(NewJob { priority, .. }) = jobs.iter().find(|job| job.priority > max) {
-            return Err(MessageError::Priority(Refused::Priority { priority: *priority, max }));
+            return Err(MessageError::Priority(SendRejection::Priority {
+                priority: *priority,
+                max,
+            }));
         }
         Ok(WouldSend {
             queue: queue.name.to_string(),
@@ -89,27 +91,34 @@ pub(crate) fn check_deliverable(queue: &QueueHandle, job: &NewJob) -> Result<(),
     checked.map_err(|cause| MessageError::Undeliverable { queue: queue.name.clone(), cause })
 }
 
-/// What a queue was too full for comes again later, unless it is more than the queue may ever hold.
+/// Turns a retryable `QueueFull` into a permanent error if the send exceeds the queue's total
+/// capacity.
 fn reject_oversized(
     error: MessageError,
     len: u64,
     bytes: u64,
     config: &QueueConfig,
 ) -> MessageError {
-    let MessageError::QueueFull { queue, refused } = error else { return error };
+    let MessageError::QueueFull { queue, rejection } = error else { return error };
     let (max_messages, max_bytes) = (config.max_messages, config.max_bytes);
     if len > max_messages {
-        MessageError::TooMuch { queue, refused: Refused::TooMany { len, max: max_messages } }
+        MessageError::ExceedsCapacity {
+            queue,
+            rejection: SendRejection::TooMany { len, max: max_messages },
+        }
     } else if bytes > max_bytes {
-        MessageError::TooMuch { queue, refused: Refused::TooBig { bytes, max: max_bytes } }
+        MessageError::ExceedsCapacity {
+            queue,
+            rejection: SendRejection::TooBig { bytes, max: max_bytes },
+        }
     } else {
-        MessageError::QueueFull { queue, refused }
+        MessageError::QueueFull { queue, rejection }
     }
 }
 
 fn outgoing(mut job: NewJob, creator: &Creator, records: &mut Records) -> Outgoing {
     let correlation = job.correlation_id.as_deref().map(|id| stable_hash(id.as_bytes()));
-    job.message.note_correlation(job.correlation_id);
+    job.message.set_correlation_id(job.correlation_id);
     let group = job.message.key.as_deref().map(|group| stable_hash(group.as_bytes()));
     let (envelope, body) = job.message.envelope(creator);
     records.push(&envelope, &body);
@@ -126,7 +135,7 @@ fn outgoing(mut job: NewJob, creator: &Creator, records: &mut Records) -> Outgoi
     }
 }
 
-/// Proposes a send, encoded, and whether it has a key; reads its reply.
+/// Proposes an encoded send and converts its reply.
 async fn propose(
     router: &Arc<Router>,
     queue: &Arc<QueueHandle>,
@@ -135,49 +144,51 @@ async fn propose(
 ) -> Result<Vec<SendReply>, MessageError> {
     match router.propose_messages(queue, payload, deduplication, RequestScope).await? {
         QueueReply::Sent(replies) => Ok(replies),
-        QueueReply::Refused(refused @ (Refused::TooMany { .. } | Refused::TooBig { .. })) => {
-            Err(MessageError::QueueFull { queue: queue.name.clone(), refused })
+        QueueReply::Refused(
+            rejection @ (SendRejection::TooMany { .. } | SendRejection::TooBig { .. }),
+        ) => Err(MessageError::QueueFull { queue: queue.name.clone(), rejection }),
+        QueueReply::Refused(rejection @ SendRejection::Priority { .. }) => {
+            Err(MessageError::Priority(rejection))
         }
-        QueueReply::Refused(refused @ Refused::Priority { .. }) => {
-            Err(MessageError::Priority(refused))
+        QueueReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
+        // The leader is about to configure the queue. Its creation is acknowledged only after that.
+        QueueReply::Refused(SendRejection::Unconfigured) => {
+            Err(LogError::NoLeader { hint: None }.into())
         }
-        QueueReply::OtherMessages => Err(MessageError::OtherMessages),
-        // Its leader tells it in a moment; whoever has made the queue is answered after that.
-        QueueReply::Refused(Refused::Unconfigured) => Err(LogError::NoLeader { hint: None }.into()),
-        _ => Err(LogError::Misunderstood.into()),
+        _ => Err(LogError::UnexpectedReply.into()),
     }
 }
 
-/// A message that is moved here from elsewhere.
+/// A message that is dead-lettered or redriven into a queue.
 pub(crate) struct MovedMessage {
     pub record: Record,
-    /// Its size is found out here.
+    /// Its `size` is set when the record is encoded.
     pub outgoing: Outgoing,
 }
 
-/// How far a move came.
+/// The result of [`store_moved`].
 #[derive(Debug)]
 pub(crate) struct MoveProgress {
-    /// So many messages are there, the first ones.
+    /// The number of leading messages that were stored.
     pub count: usize,
-    /// Why the others are not: there is no room for the next one.
+    /// Set if the queue had no capacity for the next message.
     pub full: Option<MessageError>,
 }
 
-/// Stores messages that are moved from elsewhere, as many as there is room for: in as many commands
-/// as their bytes need. Those that name their source are stored once, however often this is repeated.
+/// Stores as many moved messages as the queue has capacity for, in commands of limited size.
+/// Messages that name their source are deduplicated, so a retry is safe.
 pub(crate) async fn store_moved(
     router: &Arc<Router>,
     target: &Arc<QueueHandle>,
     moved: &[MovedMessage],
 ) -> Result<MoveProgress, MessageError> {
-    let (mut count, mut most) = (0, usize::MAX);
+    let (mut count, mut max_len) = (0, usize::MAX);
     while count < moved.len() {
-        let (len, payload) = command(router, moved[count..].iter().take(most));
+        let (len, payload) = command(router, moved[count..].iter().take(max_len));
         match propose(router, target, payload, Deduplication::None).await {
             Ok(_) => count += len,
-            // A command is taken whole or not at all: fewer may fit.
-            Err(MessageError::QueueFull { .. }) if len > 1 => most = len / 2,
+            // A command is atomic, so a smaller one may fit.
+            Err(MessageError::QueueFull { .. }) if len > 1 => max_len = len / 2,
             Err(full @ MessageError::QueueFull { .. }) => {
                 return Ok(MoveProgress { count, full: Some(full) });
             }
@@ -187,12 +198,12 @@ pub(crate) async fn store_moved(
     Ok(MoveProgress { count, full: None })
 }
 
-/// One that stores the first of these, and how many.
+/// Encodes a send of the leading messages, and returns their number.
 fn command<'a>(
     router: &Arc<Router>,
     moved: impl Iterator<Item = &'a MovedMessage>,
 ) -> (usize, Bytes) {
-    /// It ends with the message that reaches so many bytes.
+    /// A command ends with the message that reaches this size.
     const MAX_BYTES: usize = 1 << 20;
     let (mut records, mut messages) = (Records::default(), Vec::new());
     for MovedMessage { record, outgoing } in moved {

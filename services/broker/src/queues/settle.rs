@@ -17,7 +17,7 @@ use crate::delivery::span_links;
 use crate::directory::QueueHandle;
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
-use crate::route::{LinkLookup, OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
+use crate::route::{LinkLookup, OnFullDisk, Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::QueueMachine;
 use crate::trace::{self, Destination};
 
@@ -28,26 +28,26 @@ impl Queues {
         &self,
         queue: &Name,
         ids: &[Option<AckId>],
-        act: SettleAction,
+        action: SettleAction,
     ) -> Result<Vec<SettleOutcome>, MessageError> {
-        let begun = self.node.clock.now();
+        let start = self.node.clock.now();
         let queue = self.node.directory().queue(queue)?;
-        let here = |id: &AckId| id.group == queue.route.id.0 && id.subscription == 0;
-        let mine: Vec<(usize, AckId)> = selected(ids, here).collect();
-        let mut span = trace::settle(act.name(), Destination::named(&queue.name), ids.len());
+        let is_local = |id: &AckId| id.group == queue.route.id.0 && id.subscription == 0;
+        let matching: Vec<(usize, AckId)> = selected(ids, is_local).collect();
+        let mut span = trace::settle(action.name(), Destination::named(&queue.name), ids.len());
         let mut settled = Ok(Vec::new());
-        if !mine.is_empty() {
-            let op = SettleJobs { ids: only_ids(&mine), act: act.clone() };
+        if !matching.is_empty() {
+            let op = SettleJobs { ids: only_ids(&matching), action: action.clone() };
             let lookup = span.recorded().and_then(|_| op.links(&self.node, &queue));
             let settle = span.instrument(self.router.run(&queue, op));
             let links;
             (links, settled) = span_links::alongside(Vec::from_iter(lookup), settle).await;
             span_links::link(&mut span, links);
         }
-        let outcomes = settled.map(|settled| scatter(ids.len(), [(mine, settled)]));
+        let outcomes = settled.map(|settled| scatter(ids.len(), [(matching, settled)]));
         let outcomes = finish(span, outcomes)?;
-        if act.is_ack() {
-            queue.metrics.settled(count_ok(&outcomes), self.node.clock.now() - begun);
+        if action.is_ack() {
+            queue.metrics.settled(count_ok(&outcomes), self.node.clock.now() - start);
         }
         Ok(outcomes)
     }
@@ -57,7 +57,7 @@ impl Queues {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct SettleJobs {
     ids: Vec<AckId>,
-    act: SettleAction,
+    action: SettleAction,
 }
 
 impl Op for SettleJobs {
@@ -66,8 +66,8 @@ impl Op for SettleJobs {
     type On = QueueHandle;
     type Reply = Vec<SettleOutcome>;
 
-    async fn run(self, at: OpContext<QueueHandle>) -> Result<Vec<SettleOutcome>, MessageError> {
-        Ok(settle_in_queue(&at, self.ids, self.act).await?)
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Vec<SettleOutcome>, MessageError> {
+        Ok(settle_in_queue(&ctx, self.ids, self.action).await?)
     }
 
     fn links(&self, node: &Arc<Node>, queue: &QueueHandle) -> Option<LinkLookup> {
@@ -76,48 +76,51 @@ impl Op for SettleJobs {
 }
 
 async fn settle_in_queue(
-    at: &OpContext<QueueHandle>,
-    mine: Vec<AckId>,
-    act: SettleAction,
+    ctx: &OpContext<QueueHandle>,
+    ids: Vec<AckId>,
+    action: SettleAction,
 ) -> Result<Vec<SettleOutcome>, LogError> {
-    let OpContext { router, handle: queue, group, .. } = at;
-    let term = at.term()?;
-    let (now, is_ack) = (router.node.now_ms(), act.is_ack());
-    let judge = move |machine: &mut QueueMachine| {
-        let policy = machine.0.advance(now);
-        let judge = |id: &AckId| {
+    let OpContext { router, handle: queue, group, .. } = ctx;
+
+    let (now, is_ack) = (router.node.now_ms(), action.is_ack());
+    let validate_all = move |machine: &mut QueueMachine| {
+        let policy = machine.state.advance(now);
+        let validate = |id: &AckId| {
             let message = MessageId(id.message);
-            let mut verdict = machine.0.verdict(message, id.delivery, id.epoch)?;
-            if verdict == Verdict::Late && act == SettleAction::AckLate && machine.0.was_last(id) {
+            let mut verdict = machine.state.verdict(message, id.delivery, id.epoch)?;
+            if verdict == Verdict::Late
+                && action == SettleAction::AckLate
+                && machine.state.was_last(id)
+            {
                 verdict = Verdict::Held;
             }
             if verdict == Verdict::Held {
-                match &act {
+                match &action {
                     SettleAction::Ack | SettleAction::AckLate => {
-                        machine.0.hold_for_ack(message, now + ACK_GRACE_MS)
+                        machine.state.hold_for_ack(message, now + ACK_GRACE_MS)
                     }
-                    SettleAction::Nack(how) => machine.0.release(message, how.clone()),
+                    SettleAction::Nack(release) => machine.state.release(message, release.clone()),
                     SettleAction::Extend { ack_timeout_ms } => {
                         let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
-                        machine.0.extend(message, now.saturating_add(timeout));
+                        machine.state.extend(message, now.saturating_add(timeout));
                     }
                 }
             }
             Ok(verdict)
         };
-        let verdicts = mine.iter().map(judge).collect::<Result<Vec<_>, NotLeading>>()?;
-        Ok::<_, NotLeading>((in_flight_items(&mine, &verdicts), verdicts))
+        let verdicts = ids.iter().map(validate).collect::<Result<Vec<_>, NotLeading>>()?;
+        Ok::<_, NotLeading>((in_flight_items(&ids, &verdicts), verdicts))
     };
-    let (items, verdicts) = group.local(judge).await??;
+    let (items, verdicts) = group.local(validate_all).await??;
     if !is_ack {
         wake(&queue.route);
     }
     if !is_ack || items.is_empty() {
         return Ok(outcomes(&verdicts, None));
     }
-    let payload = router.node.payload(&QueueCommand::Settle { why: queue::Why::Acked, items });
-    match propose_leading(group, term, payload, OnFullDisk::Allow).await? {
+    let command = QueueCommand::Settle { why: queue::SettleReason::Acked, items };
+    match ctx.propose(&command, OnFullDisk::Allow).await? {
         QueueReply::Settled(replies) => Ok(outcomes(&verdicts, Some(&replies))),
-        _ => Err(LogError::Misunderstood),
+        _ => Err(LogError::UnexpectedReply),
     }
 }

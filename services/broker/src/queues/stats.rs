@@ -13,23 +13,19 @@ use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::QueueMachine;
 
-/// A queue.
+/// The statistics of a queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct QueueStats {
-    /// Messages.
     pub messages: u64,
-    /// Their bytes.
     pub bytes: u64,
-    /// How many stand where, by priority from 0 on.
+    /// Message counts by state, indexed by priority.
     pub depths: Vec<Depth>,
-    /// When the oldest message was sent.
+    /// The send time of the oldest message.
     pub oldest_ms: Option<Millis>,
-    /// What has happened so far.
     pub counters: queue::Counters,
 }
 
 impl Queues {
-    /// What is in a queue.
     pub(crate) async fn queue_stats(
         &self,
         queue: &Arc<QueueHandle>,
@@ -38,7 +34,7 @@ impl Queues {
     }
 }
 
-/// A look at a queue, by its leader.
+/// Reads a queue's statistics on its leader.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct QueueStatsQuery;
 
@@ -49,20 +45,20 @@ impl Op for QueueStatsQuery {
     type On = QueueHandle;
     type Reply = QueueStats;
 
-    async fn run(self, at: OpContext<QueueHandle>) -> Result<QueueStats, MessageError> {
-        let now = at.node().now_ms();
-        let look = move |machine: &mut QueueMachine| {
-            machine.0.advance(now);
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<QueueStats, MessageError> {
+        let now = ctx.node().now_ms();
+        let query = move |machine: &mut QueueMachine| {
+            machine.state.advance(now);
             QueueStats {
-                messages: machine.0.len(),
-                bytes: machine.0.bytes(),
-                depths: machine.0.dispatcher().depths().collect(),
-                oldest_ms: machine.0.oldest_ms(),
-                counters: machine.0.counters(),
+                messages: machine.state.len(),
+                bytes: machine.state.bytes(),
+                depths: machine.state.dispatcher().depths().collect(),
+                oldest_ms: machine.state.oldest_ms(),
+                counters: machine.state.counters(),
             }
         };
-        let looked = at.group.local(look).await?;
-        at.confirm().await?;
-        Ok(looked)
+        let stats = ctx.group.local(query).await?;
+        ctx.confirm().await?;
+        Ok(stats)
     }
 }

@@ -18,36 +18,37 @@ use crate::node::Node;
 use crate::route::{GroupHandle, Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::HostedMachine;
 
-/// Between two looks: what was let go between asking the machine and asking the log is not missing.
-const PAUSE: Duration = Duration::from_millis(20);
-const LOOKS: usize = 3;
-/// Before the catalog is told once more what it does not know yet.
-const AGAIN: Duration = Duration::from_secs(1);
+/// Delay between checks. An entry that is compacted between reading the state machine and reading
+/// the log only appears to be missing.
+const RECHECK_DELAY: Duration = Duration::from_millis(20);
+const MAX_CHECKS: usize = 3;
+/// Interval between reports of a corrupt replica.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Whether nothing is missing.
+/// Returns true if no log entry is missing.
 pub(crate) async fn is_complete<M: HostedMachine>(group: &Group<M>) -> Result<bool, QueryError> {
-    for _ in 0..LOOKS {
+    for _ in 0..MAX_CHECKS {
         if group.missing().await?.is_empty() {
             return Ok(true);
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(RECHECK_DELAY).await;
     }
     Ok(false)
 }
 
-/// Tells the catalog that this node cannot use its copy, until it knows: another broker is to have
-/// one, or this one a new one.
+/// Reports the local replica as corrupt until the catalog has recorded that. The planner then
+/// replaces it.
 pub(crate) fn report_corrupt<M: Send + 'static>(node: &Arc<Node>, route: &Arc<GroupRoute<M>>) {
     let (node, route) = (node.clone(), route.clone());
     let (tasks, stop) = (node.tasks.clone(), node.stop.clone());
     tasks.spawn(stop.run_until_cancelled_owned(async move {
         while report_corrupt_once(&node, route.id, &route.placement()).await {
-            tokio::time::sleep(AGAIN).await;
+            tokio::time::sleep(REPORT_INTERVAL).await;
         }
     }));
 }
 
-/// Says so once. False if nobody has to hear it any more.
+/// Sends one report. Returns false if none is needed any more.
 pub(super) async fn report_corrupt_once(
     node: &Node,
     group: GroupId,
@@ -58,14 +59,13 @@ pub(super) async fn report_corrupt_once(
         return false;
     };
     let command = CatalogCommand::ReportDamaged { node: me, group, since: replica.since };
-    let said = node.catalog.propose_freeing(node.payload(&command)).await;
-    if let Err(error) = said {
+    if let Err(error) = node.catalog.propose_freeing(node.payload(&command)).await {
         tracing::debug!(group = group.0, %error, "cannot report a corrupt replica to the catalog");
     }
     true
 }
 
-/// Asks a member whether its copy is whole.
+/// Checks whether the addressed broker's replica is complete.
 #[derive(Serialize, Deserialize)]
 #[serde(bound = "")]
 pub(crate) struct CompletenessQuery<H> {
@@ -85,31 +85,35 @@ impl<H> Clone for CompletenessQuery<H> {
     }
 }
 
-/// What can be asked so.
+/// A group that brokers host, with the operation numbers of its replica management.
 pub(crate) trait HostedGroup: GroupHandle<Machine: HostedMachine> {
-    const KIND: OpKind;
+    const CHECK_COMPLETE: OpKind;
+    const TRANSFER_LEADERSHIP: OpKind;
 }
 
 impl HostedGroup for QueueHandle {
-    const KIND: OpKind = OpKind::WholeQueue;
+    const CHECK_COMPLETE: OpKind = OpKind::WholeQueue;
+    const TRANSFER_LEADERSHIP: OpKind = OpKind::HandOverQueue;
 }
 
 impl HostedGroup for PartitionHandle {
-    const KIND: OpKind = OpKind::WholePartition;
+    const CHECK_COMPLETE: OpKind = OpKind::WholePartition;
+    const TRANSFER_LEADERSHIP: OpKind = OpKind::HandOverPartition;
 }
 
 impl HostedGroup for StreamsHandle {
-    const KIND: OpKind = OpKind::WholeStreams;
+    const CHECK_COMPLETE: OpKind = OpKind::WholeStreams;
+    const TRANSFER_LEADERSHIP: OpKind = OpKind::HandOverStreams;
 }
 
 impl<H: HostedGroup> Op for CompletenessQuery<H> {
-    const KIND: OpKind = H::KIND;
+    const KIND: OpKind = H::CHECK_COMPLETE;
     const RUNS_ON: RunsOn = RunsOn::AddressedReplica;
     const IDEMPOTENT: bool = true;
     type On = H;
     type Reply = bool;
 
-    async fn run(self, at: OpContext<H>) -> Result<bool, MessageError> {
-        Ok(is_complete(&at.group).await?)
+    async fn run(self, ctx: OpContext<H>) -> Result<bool, MessageError> {
+        Ok(is_complete(&ctx.group).await?)
     }
 }

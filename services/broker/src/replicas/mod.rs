@@ -34,10 +34,10 @@ use completeness::report_corrupt_once;
 pub(crate) use completeness::{CompletenessQuery, HostedGroup, is_complete, report_corrupt};
 pub(crate) use sleep::NextRun;
 
-/// Before a copy that is not fit to lead looks again whether it is.
-const UNFIT: Duration = Duration::from_secs(1);
-/// Between two tries to lead, while no majority confirms it.
-const RETRY: Duration = Duration::from_millis(50);
+/// Delay before an incomplete replica checks again whether it may lead.
+const INCOMPLETE_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Interval between attempts to confirm leadership with a quorum.
+const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The background work of a group's leader. An instance lives for one term.
 pub(crate) trait LeaderTask: Send + 'static {
@@ -51,12 +51,12 @@ pub(crate) trait LeaderTask: Send + 'static {
     /// Applies the current settings. Runs at the start of the term and after each change.
     fn configure(
         &mut self,
-        at: &OpContext<Self::On>,
+        ctx: &OpContext<Self::On>,
     ) -> impl Future<Output = Result<(), MessageError>> + Send;
 
     /// Does the work that is due, and returns when to run next.
     fn maintain(
-        at: &OpContext<Self::On>,
+        ctx: &OpContext<Self::On>,
     ) -> impl Future<Output = Result<NextRun, MessageError>> + Send;
 }
 
@@ -85,7 +85,7 @@ group.ended().await
             reason = failed => {
                 let route = handle.route();
                 tracing::error!(group = route.id.0, title = route.title(), %reason, "replica stopped");
-                route.set_replica(LocalReplica::Faulted(ReplicaFault::Damaged(reason.to_string())));
+                route.set_replica(LocalReplica::Faulted(ReplicaFault::Corrupt(reason.to_string())));
                 report_corrupt(&router.node, route);
             }
         }
@@ -103,10 +103,10 @@ async fn serve<H: HostedGroup, T: LeaderTask<On = H>>(
     loop {
         let now = *leadership.borrow_and_update();
         if now.is_here {
-            let at = OpContext::new(router, handle, group.clone(), None, ());
+            let ctx = OpContext::new(router, handle, group.clone(), None, ());
             tokio::select! {
-                () = is_over(leadership.clone(), now.term) => (),
-                () = lead(at, now.term, new_task()) => (),
+                () = leadership_lost(leadership.clone(), now.term) => (),
+                () = lead(ctx, now.term, new_task()) => (),
             }
             handle.route().set_leader_term(None);
             if group.local(HostedMachine::follow).await.is_err() {
@@ -119,64 +119,64 @@ async fn serve<H: HostedGroup, T: LeaderTask<On = H>>(
     }
 }
 
-/// Resolves when this node does not lead in this term any more.
-async fn is_over(mut leadership: watch::Receiver<Leadership>, term: Term) {
-    // A group that has ended leads nothing either.
+/// Resolves when this node no longer leads in `term`.
+async fn leadership_lost(mut leadership: watch::Receiver<Leadership>, term: Term) {
+    // An error means that the group has stopped, which also ends the leadership.
     let _ = leadership.wait_for(|now| !now.is_here || now.term != term).await;
 }
 
-/// Leads until it is cancelled, or the group has ended.
-async fn lead<T: LeaderTask>(mut at: OpContext<T::On>, term: Term, task: T) {
-    while at.group.leading().await != Some(term) {
-        tokio::time::sleep(RETRY).await;
+/// Runs the leader's duties until the future is dropped or the group stops.
+async fn lead<T: LeaderTask>(mut ctx: OpContext<T::On>, term: Term, task: T) {
+    while ctx.group.leading().await != Some(term) {
+        tokio::time::sleep(CONFIRM_INTERVAL).await;
     }
-    let me = at.node().id();
-    let is_alone = at.group.status().await.is_ok_and(|status| {
+    let me = ctx.node().id();
+    let is_alone = ctx.group.status().await.is_ok_and(|status| {
         status.membership.members().into_iter().eq([me]) && !status.membership.is_joint()
     });
-    // Whoever is alone has what there is.
-    while !is_alone && !is_complete(&at.group).await.unwrap_or(true) {
-        let (group, title) = (at.group.id().0, at.handle.route().title());
+    // A sole member has no other replica to defer to.
+    while !is_alone && !is_complete(&ctx.group).await.unwrap_or(true) {
+        let (group, title) = (ctx.group.id().0, ctx.handle.route().title());
         tracing::error!(group, title, "replica is missing messages and cannot lead");
-        report_corrupt_once(at.node(), at.group.id(), &at.handle.route().placement()).await;
-        at.group.resign().await;
-        tokio::time::sleep(UNFIT).await;
+        report_corrupt_once(ctx.node(), ctx.group.id(), &ctx.handle.route().placement()).await;
+        ctx.group.resign().await;
+        tokio::time::sleep(INCOMPLETE_RETRY_DELAY).await;
     }
-    // A term is led by one life of one process, which is all an epoch must be.
+    // Only one incarnation of one process leads a term, so the term can serve as the lease epoch.
     let epoch = Epoch(term.0);
-    let maintenance = at.handle.route().maintenance.clone();
-    if at.group.local(move |machine| machine.lead(epoch, maintenance)).await.is_err() {
+    let maintenance = ctx.handle.route().maintenance.clone();
+    if ctx.group.local(move |machine| machine.lead(epoch, maintenance)).await.is_err() {
         return;
     }
     let led = LeaderTerm { term, since: Instant::now(), is_alone };
-    at.led = Some(led);
-    at.handle.route().set_leader_term(at.led);
-    run_task(&at, task).await;
+    ctx.led = Some(led);
+    ctx.handle.route().set_leader_term(ctx.led);
+    run_task(&ctx, task).await;
 }
 
-async fn run_task<T: LeaderTask>(at: &OpContext<T::On>, mut task: T) {
+async fn run_task<T: LeaderTask>(ctx: &OpContext<T::On>, mut task: T) {
     let mut configured: Option<Arc<T::Entry>> = None;
 
     loop {
-        let entry = T::entry(&at.handle, &at.node().directory());
+        let entry = T::entry(&ctx.handle, &ctx.node().directory());
         let is_new = match (&entry, &configured) {
-            (Some(entry), Some(known)) => !Arc::ptr_eq(entry, known),
+            (Some(entry), Some(previous)) => !Arc::ptr_eq(entry, previous),
             (entry, _) => entry.is_some(),
         };
         let mut outcome = Ok(());
         if is_new {
-            outcome = task.configure(at).await;
+            outcome = task.configure(ctx).await;
             if outcome.is_ok() {
                 configured = entry;
 
-                // Consumers that wait find a subscription gone.
-                at.handle.route().wake();
+                // Long polls must notice a deleted subscription.
+                ctx.handle.route().wake();
             }
         }
         let next = match outcome {
-            Ok(()) => T::maintain(at).await,
+            Ok(()) => T::maintain(ctx).await,
             Err(error) => Err(error),
         };
-        sleep::until(at, next).await;
+        sleep::until(ctx, next).await;
     }
 }

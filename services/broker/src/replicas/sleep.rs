@@ -7,37 +7,38 @@ use messaging::ids::Millis;
 use crate::error::MessageError;
 use crate::route::{GroupHandle, OpContext};
 
-/// How long progress is gathered before it is reported: what a restart may deliver again at once.
-const GATHER: Duration = Duration::from_millis(50);
-/// After a failure, above all a dead-letter queue that is full.
-const RETRY: Duration = Duration::from_secs(1);
-/// Looks at least this often, as clocks are set and delays are long.
-const MAX_SLEEP: Duration = Duration::from_secs(60);
+/// Time for which delivery progress is batched before it is logged. After a restart, these messages
+/// may be redelivered immediately.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
+/// Delay after a failure, such as a full dead-letter queue.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Maximum interval between runs, because the clock may change during a long delay.
+const MAX_INTERVAL: Duration = Duration::from_secs(60);
 
-/// When to look again.
+/// The time of the next run.
 pub(crate) enum NextRun {
-    /// There was more than one look takes.
+    /// More work is already due.
     Now,
-    /// When woken, or at this time.
+    /// At this time, or earlier if the task is woken.
     Due(Option<Millis>),
 }
 
-pub(super) async fn until<H: GroupHandle>(at: &OpContext<H>, next: Result<NextRun, MessageError>) {
-    let pause = match next {
+pub(super) async fn until<H: GroupHandle>(ctx: &OpContext<H>, next: Result<NextRun, MessageError>) {
+    let delay = match next {
         Ok(NextRun::Now) => Duration::ZERO,
-        Ok(NextRun::Due(due)) => due.map_or(MAX_SLEEP, |due| {
-            Duration::from_millis(due.saturating_sub(at.node().now_ms())).min(MAX_SLEEP)
+        Ok(NextRun::Due(due)) => due.map_or(MAX_INTERVAL, |due| {
+            Duration::from_millis(due.saturating_sub(ctx.node().now_ms())).min(MAX_INTERVAL)
         }),
         Err(error) => {
-            if !at.handle.route().gone.is_cancelled() {
-                let name = at.handle.route().title();
+            if !ctx.handle.route().gone.is_cancelled() {
+                let name = ctx.handle.route().title();
                 tracing::debug!(name, %error, "leader maintenance postponed");
             }
-            return tokio::time::sleep(RETRY).await;
+            return tokio::time::sleep(RETRY_DELAY).await;
         }
     };
     tokio::select! {
-        () = tokio::time::sleep(pause) => (),
-        () = at.handle.route().maintenance.notified() => tokio::time::sleep(GATHER).await,
+        () = tokio::time::sleep(delay) => (),
+        () = ctx.handle.route().maintenance.notified() => tokio::time::sleep(BATCH_DELAY).await,
     }
 }

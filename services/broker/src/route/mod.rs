@@ -46,7 +46,7 @@ pub(crate) use op::{GroupHandle, LinkLookup, Op, OpContext, OpKind, RunsOn};
 pub(crate) use peer::{PeerRequest, Peers};
 pub(crate) use propose::{Deduplication, OnFullDisk, Propose, propose_leading};
 
-/// Maximum time to look for a broker that can execute an operation.
+/// Maximum time to find a broker that can execute an operation.
 const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between the rounds of [`Router::run_until_available`].
 const UNAVAILABLE_RETRY_DELAY: Duration = Duration::from_millis(250);
@@ -149,7 +149,7 @@ impl Router {
                 let mut others = route.candidates(me);
                 // Unresponsive brokers are tried last.
                 others.sort_by_key(|node| self.peers.is_unresponsive(*node));
-                *others.get(attempt % others.len().max(1)).ok_or(LogError::NotHere)?
+                *others.get(attempt % others.len().max(1)).ok_or(LogError::NoLocalReplica)?
             }
         };
         // Boxed, so that the future of a local operation stays small.
@@ -202,18 +202,18 @@ impl Router {
             return Ok(());
         }
         let reason = format!("all replicas were on brokers that are lost; {LOST_GROUP_REMEDY}");
-        Err(LogError::Damaged { reason })
+        Err(LogError::Corrupt { reason })
     }
 }
 
 /// Executes an operation on the local replica. A long poll ends early if the replica is removed.
-async fn run_here<S, O: Op<S>>(op: O, at: OpContext<O::On, S>) -> Result<O::Reply, MessageError> {
+async fn run_here<S, O: Op<S>>(op: O, ctx: OpContext<O::On, S>) -> Result<O::Reply, MessageError> {
     if !<O as Op<S>>::IDEMPOTENT || Op::wait_ms(&op) == 0 {
-        return op.run(at).await;
+        return op.run(ctx).await;
     }
-    let handle = at.handle.clone();
+    let handle = ctx.handle.clone();
     tokio::select! {
-        outcome = op.run(at) => outcome,
-        () = handle.route().replica_removed() => Err(LogError::NotHere.into()),
+        outcome = op.run(ctx) => outcome,
+        () = handle.route().replica_removed() => Err(LogError::NoLocalReplica.into()),
     }
 }

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use consensus::{GroupId, Term};
 use futures_util::future::BoxFuture;
-use messaging::frame::Record;
+use messaging::frame::{Command, Record};
 use raft_node::{Group, StateMachine};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Router;
+use super::{OnFullDisk, Router, propose_leading};
 use crate::directory::{
     Directory, GroupRoute, LeaderTerm, PartitionHandle, QueueHandle, StreamsHandle,
 };
@@ -66,9 +66,9 @@ impl GroupHandle for StreamsHandle {
         &self.route
     }
 
-    /// Never: where streams live stays.
+    /// Stream groups are never deleted.
     fn gone(&self) -> MessageError {
-        LogError::NotHere.into()
+        LogError::NoLocalReplica.into()
     }
 
     fn find(directory: &Directory, group: GroupId) -> Option<Arc<Self>> {
@@ -77,7 +77,7 @@ impl GroupHandle for StreamsHandle {
 }
 
 /// The operation number on the wire. Variants are never removed or reordered, and their names
-/// appear in the spans of peer calls.
+/// appear in the spans of peer calls. `peer_ops` maps each to its operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub(crate) enum OpKind {
     ProposeToQueue,
@@ -125,7 +125,7 @@ pub(crate) enum OpKind {
 pub(crate) enum RunsOn {
     Leader,
     AnyReplica,
-    /// Whoever is asked, also while its copy is still being brought up.
+    /// The replica that receives the request, even if it is still catching up.
     AddressedReplica,
 }
 
@@ -148,7 +148,7 @@ pub(crate) trait Op<S = ()>:
 
     fn run(
         self,
-        at: OpContext<Self::On, S>,
+        ctx: OpContext<Self::On, S>,
     ) -> impl Future<Output = Result<Self::Reply, MessageError>> + Send;
 
     /// Returns the duration of the operation's long poll, in milliseconds.
@@ -198,6 +198,17 @@ impl<H: GroupHandle, S> OpContext<H, S> {
         self.led.map(|led| led.term).ok_or(LogError::NoLeader { hint: None })
     }
 
+    /// Proposes a command that depends on leader-local state. Fails unless this node still leads in
+    /// the same term.
+    pub(crate) async fn propose(
+        &self,
+        command: &(impl Command + Sync),
+        on_full_disk: OnFullDisk,
+    ) -> Result<<H::Machine as StateMachine>::Reply, LogError> {
+        let payload = self.node().payload(command);
+        Ok(propose_leading(&self.group, self.term()?, payload, on_full_disk).await?)
+    }
+
     /// Confirms that this node still leads in the same term (ReadIndex). Its leases are then valid,
     /// and it has applied everything that an earlier leader acknowledged.
     pub(crate) async fn confirm(&self) -> Result<(), LogError> {
@@ -205,7 +216,7 @@ impl<H: GroupHandle, S> OpContext<H, S> {
         if led.is_alone && self.handle.route().led().is_some_and(|now| now.is_alone) {
             return Ok(());
         }
-        // In a box, as whoever is alone need not carry it.
+        // Boxed, so that the future stays small for a sole member.
         if Box::pin(self.group.leading()).await == Some(led.term) {
             return Ok(());
         }

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use client::http::{Client, Config};
-use client::{Outcome, Trust, Url};
+use client::http::Client;
+use client::{Outcome, TlsConfig, Url};
 use consensus::{GroupId, NodeId};
 use http::Method;
 use resilience::retry::Repeat;
@@ -19,10 +19,8 @@ use super::{Op, OpKind};
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
 
-/// How long another broker may take, besides what it waits on purpose.
-const ANSWER: Duration = Duration::from_secs(10);
-
-pub(super) const USER_AGENT: &str = concat!("quartet-broker/", env!("CARGO_PKG_VERSION"));
+/// Timeout of a peer call, in addition to the duration of its long poll.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A request that one broker sends to another. The items mean the same as in [`Op`].
 pub(crate) trait PeerRequest<S = ()>: Serialize {
@@ -30,7 +28,9 @@ pub(crate) trait PeerRequest<S = ()>: Serialize {
     const IDEMPOTENT: bool;
     type Reply: DeserializeOwned;
 
-    fn wait_ms(&self) -> u64;
+    fn wait_ms(&self) -> u64 {
+        0
+    }
 }
 
 impl<S, O: Op<S>> PeerRequest<S> for O {
@@ -47,8 +47,8 @@ impl<S, O: Op<S>> PeerRequest<S> for O {
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
     cluster: u64,
-    trust: Arc<Trust>,
-    known: Mutex<BTreeMap<NodeId, Peer>>,
+    trust: Arc<TlsConfig>,
+    peers: Mutex<BTreeMap<NodeId, Peer>>,
 }
 
 #[derive(Clone, Debug)]
@@ -60,60 +60,60 @@ struct Peer {
 }
 
 impl Peers {
-    pub(crate) fn new(cluster: u64, trust: Arc<Trust>) -> Self {
-        Self { cluster, trust, known: Mutex::default() }
+    pub(crate) fn new(cluster: u64, trust: Arc<TlsConfig>) -> Self {
+        Self { cluster, trust, peers: Mutex::default() }
     }
 
     pub(crate) fn cluster(&self) -> u64 {
         self.cluster
     }
 
-    /// A broker is reached there.
+    /// Adds a broker, or updates its name and peer URL.
     pub(crate) fn insert(&self, node: NodeId, name: &str, url: &str) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        if known.get(&node).is_some_and(|peer| peer.url == url && &*peer.name == name) {
+        let mut peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        if peers.get(&node).is_some_and(|peer| peer.url == url && &*peer.name == name) {
             return;
         }
-        let at = Url::parse(url).ok();
-        let client =
-            at.and_then(|at| Some((Client::new(config(&self.trust), [at.clone()]).ok()?, at)));
-        let Some((client, at)) = client else {
+        let base_url = Url::parse(url).ok();
+        let client = base_url.and_then(|base_url| {
+            Some((wire::client(&base_url, &self.trust, wire::MAX_BYTES)?, base_url))
+        });
+        let Some((client, base_url)) = client else {
             return tracing::warn!(name, url, "broker has an invalid peer URL");
         };
-        let probe = Arc::new(PeerProbe::new(&at, &self.trust));
+        let probe = Arc::new(PeerProbe::new(&base_url, &self.trust));
         let peer = Peer { name: name.into(), url: url.to_owned(), client, probe };
-        if let Some(before) = known.insert(node, peer) {
-            before.probe.end();
+        if let Some(previous) = peers.insert(node, peer) {
+            previous.probe.retire();
         }
     }
 
-    /// A broker belongs to the cluster no more.
+    /// Removes a broker that has left the cluster.
     pub(crate) fn remove(&self, node: NodeId) {
-        let gone = self.known.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
-        if let Some(gone) = gone {
-            gone.probe.end();
+        let removed = self.peers.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
+        if let Some(removed) = removed {
+            removed.probe.retire();
         }
     }
 
-    /// A broker was asked and did not answer.
+    /// Returns true if the broker failed its last liveness probe.
     pub(crate) fn is_unresponsive(&self, node: NodeId) -> bool {
         self.get(node).is_some_and(|peer| peer.probe.is_unresponsive())
     }
 
-    /// The other brokers than this one, by name.
+    /// Returns the name and probe of every other broker.
     pub(super) fn probes(&self, me: NodeId) -> Vec<(Arc<str>, Arc<PeerProbe>)> {
-        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
-        let others = known.iter().filter(|(node, _)| **node != me);
+        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        let others = peers.iter().filter(|(node, _)| **node != me);
         others.map(|(_, peer)| (peer.name.clone(), peer.probe.clone())).collect()
     }
 
-    /// What a broker is called, if it is known.
     pub(crate) fn name(&self, node: NodeId) -> Option<Arc<str>> {
         Some(self.get(node)?.name)
     }
 
     fn get(&self, node: NodeId) -> Option<Peer> {
-        self.known.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
+        self.peers.lock().unwrap_or_else(PoisonError::into_inner).get(&node).cloned()
     }
 
     /// Sends one request to the broker `to`, and records that broker if it responds.
@@ -127,48 +127,40 @@ impl Peers {
     ) -> Result<O::Reply, MessageError> {
         let Some(peer) = self.get(to) else {
             let reason = "the address of its broker is not known yet".to_owned();
-            return Err(LogError::OutOfReach { reason }.into());
+            return Err(LogError::Unreachable { reason }.into());
         };
         let (version, cluster, from) = (wire::VERSION, self.cluster, node.id());
-        let head = Header { version, cluster, from, to, kind: O::KIND, group };
+        let header = Header { version, cluster, from, to, kind: O::KIND, group };
         let call = peer.client.call(Method::POST, wire::PATH);
         let call = call
-            .body(wire::MEDIA_TYPE, wire::encode(&head, op))
+            .body(wire::MEDIA_TYPE, wire::encode(&header, op))
             .header(api::headers::FORWARDED_BY, &node.name)
-            .timeout(ANSWER + Duration::from_millis(op.wait_ms()))
+            .timeout(CALL_TIMEOUT + Duration::from_millis(op.wait_ms()))
             .repeat(Repeat::Unsafe);
-        let call = if op.wait_ms() == 0 { call } else { call.waits() };
-        let silent = || LogError::OutOfReach { reason: format!("{} does not respond", peer.name) };
+        let call = if op.wait_ms() == 0 { call } else { call.long_poll() };
+        let unresponsive =
+            || LogError::Unreachable { reason: format!("{} does not respond", peer.name) };
         let sent = match O::IDEMPOTENT {
             false => call.send().await,
             true => tokio::select! {
                 sent = call.send() => sent,
-                () = peer.probe.silence() => return Err(silent().into()),
+                () = peer.probe.unresponsive() => return Err(unresponsive().into()),
             },
         };
         match sent {
             Ok(reply) => {
                 recorder.record(&peer.name);
-                let answer = wire::decode::<Result<O::Reply, MessageError>>(&reply.body);
-                answer.unwrap_or_else(|| Err(LogError::Indeterminate.into()))
+                let decoded = wire::decode::<Result<O::Reply, MessageError>>(&reply.body);
+                decoded.unwrap_or_else(|| Err(LogError::Indeterminate.into()))
             }
             Err(error) if error.outcome == Outcome::NotDone || O::IDEMPOTENT => {
                 let reason = format!("{}: {error}", peer.name);
-                Err(LogError::OutOfReach { reason }.into())
+                Err(LogError::Unreachable { reason }.into())
             }
             Err(error) => {
                 tracing::debug!(broker = &*peer.name, %error, "no response from a peer broker");
                 Err(LogError::Indeterminate.into())
             }
         }
-    }
-}
-
-fn config(trust: &Arc<Trust>) -> Config {
-    Config {
-        max_reply_bytes: wire::MAX_BYTES,
-        user_agent: USER_AGENT,
-        trust: Arc::clone(trust),
-        ..Config::default()
     }
 }

@@ -1,16 +1,15 @@
 //! Peer liveness probe, which also compares clocks.
 //!
-//! A long poll on a peer is silent both when nothing is new and when the peer hangs or is
-//! partitioned. This broker therefore requests the time from each peer that it waits for,
-//! periodically and on a separate connection. If a peer does not respond within an election
-//! timeout, it counts as unresponsive, and its long polls move to another replica. One small
-//! request serves all waiters.
+//! A long poll cannot tell an idle peer from one that hangs or is partitioned. This broker
+//! therefore requests the time from each peer that it waits for, periodically and on a separate
+//! connection. If a peer does not respond within an election timeout, it counts as unresponsive,
+//! and its long polls move to another replica. One small request serves all waiters.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use client::http::{Client, Config};
-use client::{Trust, Url};
+use client::http::Client;
+use client::{TlsConfig, Url};
 use http::Method;
 use resilience::retry::Repeat;
 use serde::{Deserialize, Serialize};
@@ -18,21 +17,21 @@ use telemetry::trace::WithContext as _;
 use tokio::sync::watch;
 
 use super::Router;
-use crate::time::{Clocks, MAX_APART, Time};
+use crate::time::{Clocks, MAX_CLOCK_DIFFERENCE, Time};
 
-/// Where a broker says what time it is, on the peer listener.
+/// The path of the probe on the peer listener.
 pub(crate) const PATH: &str = "/peer/v1/broker/time";
-/// The longest answer, in bytes.
+/// Maximum size of a response.
 const MAX_BYTES: usize = 64 << 10;
-/// Brokers at which nobody waits are asked this often.
-const REST: Duration = Duration::from_secs(5);
-/// An answer that took longer says too little about a clock.
-const MAX_WAY_MS: u64 = 500;
+/// Probe interval for peers that no request waits for.
+const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum round-trip time of a response that is used to compare clocks.
+const MAX_ROUND_TRIP_MS: u64 = 500;
 
-/// What a broker says.
+/// The response to a probe.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct TimeResponse {
-    /// Milliseconds since 1970, by its own clock.
+    /// The peer's wall clock.
     pub(crate) unix_ms: u64,
     /// Its cluster time. Older releases do not send it.
     #[serde(default)]
@@ -42,40 +41,34 @@ pub(crate) struct TimeResponse {
     pub(crate) is_new: bool,
 }
 
-/// Another broker, as it was heard last.
+/// The result of the last probe of one peer.
 #[derive(Debug)]
 pub(super) struct PeerProbe {
-    /// `None`: its address is of no use.
+    /// `None` if the peer's URL is unusable.
     client: Option<Client>,
-    /// It does not answer. Whoever waits there listens to this.
+    /// True while the peer does not respond. Requests that wait for the peer subscribe to this.
     silent: watch::Sender<bool>,
     /// Its clocks, while it is reachable.
     clocks: Mutex<Option<Clocks>>,
 }
 
 impl PeerProbe {
-    pub(super) fn new(url: &Url, trust: &Arc<Trust>) -> Self {
-        let config = Config {
-            max_reply_bytes: MAX_BYTES,
-            user_agent: super::peer::USER_AGENT,
-            trust: Arc::clone(trust),
-            ..Config::default()
-        };
+    pub(super) fn new(url: &Url, trust: &Arc<TlsConfig>) -> Self {
         Self {
-            client: Client::new(config, [url.clone()]).ok(),
+            client: super::wire::client(url, trust, MAX_BYTES),
             silent: watch::Sender::new(false),
             clocks: Mutex::default(),
         }
     }
 
-    /// Resolves when it is not heard any more.
-    pub(super) async fn silence(&self) {
-        // The sender is here.
+    /// Resolves when the peer becomes unresponsive.
+    pub(super) async fn unresponsive(&self) {
+        // Cannot fail, because `self` owns the sender.
         let _ = self.silent.subscribe().wait_for(|silent| *silent).await;
     }
 
-    /// It is another broker's place now, or nobody's.
-    pub(super) fn end(&self) {
+    /// Fails the waiting requests, because the peer was removed or has a new address.
+    pub(super) fn retire(&self) {
         self.silent.send_replace(true);
     }
 
@@ -83,7 +76,7 @@ impl PeerProbe {
         *self.silent.borrow()
     }
 
-    /// What time it was by its clock when this broker started, if it is heard.
+    /// Returns the peer's wall clock at the start of this process, if the peer is reachable.
     fn start_ms(&self) -> Option<i64> {
         self.clocks().as_ref().map(|clocks| clocks.wall)
     }
@@ -92,67 +85,70 @@ impl PeerProbe {
         self.clocks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Somebody has to know soon whether it lives, or what time it is there.
+    /// Returns true if the peer needs frequent probes: a request waits for it, or its state is
+    /// unknown.
     fn is_watched(&self) -> bool {
         self.silent.receiver_count() > 0 || self.is_unresponsive() || self.start_ms().is_none()
     }
 
-    async fn ask(&self, time: &Time, timeout: Duration) {
+    async fn send(&self, time: &Time, timeout: Duration) {
         let Some(client) = &self.client else { return };
         let before = time.now_ms();
         let call = client.call(Method::GET, PATH).timeout(timeout).repeat(Repeat::Unsafe);
-        let (is_heard, said) = match call.send().untraced().await {
+        let (responded, response) = match call.send().untraced().await {
             Ok(reply) => (true, serde_json::from_slice::<TimeResponse>(&reply.body).ok()),
-            // One of an earlier version, or one that starts: it lives.
+            // An error response, from an older or starting broker, still proves liveness.
             Err(error) => (error.status.is_some(), None),
         };
         self.silent.send_if_modified(|silent| {
-            let changed = *silent == is_heard;
-            *silent = !is_heard;
+            let changed = *silent == responded;
+            *silent = !responded;
             changed
         });
-        let way = time.now_ms().saturating_sub(before);
-        match said {
-            // It was said half way, about.
-            Some(TimeResponse { unix_ms, cluster_ms, is_new }) if way <= MAX_WAY_MS => {
-                let at_start = |ms: u64| time.start_of(ms.saturating_add(way / 2));
+        let round_trip_ms = time.now_ms().saturating_sub(before);
+        match response {
+            // Assumes that the peer read its clocks halfway through the round trip.
+            Some(TimeResponse { unix_ms, cluster_ms, is_new })
+                if round_trip_ms <= MAX_ROUND_TRIP_MS =>
+            {
+                let at_start = |ms: u64| time.start_of(ms.saturating_add(round_trip_ms / 2));
                 let (wall, cluster) = (at_start(unix_ms), cluster_ms.map(at_start));
                 *self.clocks() = Some(Clocks { wall, cluster, is_new });
             }
-            _ if !is_heard => *self.clocks() = None,
+            _ if !responded => *self.clocks() = None,
             _ => (),
         }
     }
 }
 
-/// Listens to the others for as long as the process lives.
-pub(crate) async fn listen(router: Arc<Router>) {
+/// Probes the peers until the process stops.
+pub(crate) async fn run(router: Arc<Router>) {
     let timeout = router.election_timeout;
-    let mut rested = tokio::time::Instant::now();
+    let mut last_full_round = tokio::time::Instant::now();
     let stop = router.node.stop.clone();
-    let listening = async {
+    let probing = async {
         loop {
-            let is_everybody = rested.elapsed() >= REST;
-            if is_everybody {
-                rested = tokio::time::Instant::now();
+            let is_full_round = last_full_round.elapsed() >= IDLE_INTERVAL;
+            if is_full_round {
+                last_full_round = tokio::time::Instant::now();
             }
             let probes = router.peers.probes(router.node.id());
-            let asked = probes.iter().filter(|(_, probe)| is_everybody || probe.is_watched());
-            let asked = asked.map(|(_, probe)| {
+            let due = probes.iter().filter(|(_, probe)| is_full_round || probe.is_watched());
+            let requests = due.map(|(_, probe)| {
                 let time = &router.node.time;
-                async move { probe.ask(time, timeout).await }
+                async move { probe.send(time, timeout).await }
             });
-            futures_util::future::join_all(asked).await;
+            futures_util::future::join_all(requests).await;
             let others: Vec<_> = probes.iter().filter_map(|(_, probe)| *probe.clocks()).collect();
             router.node.time.synchronize(&others);
             tokio::time::sleep(timeout / 2).await;
         }
     };
-    stop.run_until_cancelled(listening).await;
+    stop.run_until_cancelled(probing).await;
 }
 
 impl Router {
-    /// Which clock is wrong, if one is: this one, or else another that was heard.
+    /// Describes a clock problem: of this broker, or else of a reachable peer.
     pub(crate) fn clock_problem(&self) -> Option<String> {
         let time = &self.node.time;
         let seconds = |ms: i64| {
@@ -169,12 +165,13 @@ impl Router {
         }
         let own = time.start_of(time.wall_ms());
         let probes = self.peers.probes(self.node.id()).into_iter();
-        let mut apart = probes.filter_map(|(name, probe)| Some((name, probe.start_ms()? - own)));
-        let (name, ahead_ms) =
-            apart.find(|(_, ahead)| u128::from(ahead.unsigned_abs()) > MAX_APART.as_millis())?;
-        let how = seconds(ahead_ms);
+        let mut offsets = probes.filter_map(|(name, probe)| Some((name, probe.start_ms()? - own)));
+        let (name, ahead_ms) = offsets.find(|(_, ahead)| {
+            u128::from(ahead.unsigned_abs()) > MAX_CLOCK_DIFFERENCE.as_millis()
+        })?;
+        let difference = seconds(ahead_ms);
         Some(format!(
-            "the clock of broker `{name}` is {how} this broker's clock; synchronize the clocks \
+            "the clock of broker `{name}` is {difference} this broker's clock; synchronize the clocks \
              with NTP"
         ))
     }
@@ -187,14 +184,17 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn who_takes_calls_and_answers_none_is_silent() {
+    async fn peer_that_accepts_connections_without_responding_is_unresponsive() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let probe = PeerProbe::new(&Url::parse(&url).unwrap(), &Arc::default());
         assert!(!probe.is_unresponsive());
         let time = Time::new(Clock::system(), None);
-        tokio::join!(probe.silence(), probe.ask(&time, Duration::from_millis(50)));
-        assert!(probe.is_unresponsive() && probe.is_watched(), "it is asked until it answers");
+        tokio::join!(probe.unresponsive(), probe.send(&time, Duration::from_millis(50)));
+        assert!(
+            probe.is_unresponsive() && probe.is_watched(),
+            "the peer is probed until it responds"
+        );
         assert_eq!(probe.start_ms(), None);
     }
 }

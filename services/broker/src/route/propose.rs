@@ -93,9 +93,9 @@ impl<H: ProposalTarget> Op for Propose<H> {
     type On = H;
     type Reply = H::Reply;
 
-    async fn run(self, at: OpContext<H>) -> Result<H::Reply, MessageError> {
-        let payload = frame::restamp(self.payload, at.node().now_ms());
-        propose_local(&at.group, payload, self.freeing).await
+    async fn run(self, ctx: OpContext<H>) -> Result<H::Reply, MessageError> {
+        let payload = frame::restamp(self.payload, ctx.node().now_ms());
+        propose_local(&ctx.group, payload, self.freeing).await
     }
 }
 

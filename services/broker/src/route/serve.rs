@@ -41,11 +41,11 @@ impl Router {
         op: O,
         state: S,
     ) -> Result<O::Reply, MessageError> {
-        let handle = O::On::find(&self.node.directory(), group).ok_or(LogError::NotHere)?;
+        let handle = O::On::find(&self.node.directory(), group).ok_or(LogError::NoLocalReplica)?;
         let (group, led) = match handle.route().resolve()? {
             RouteTarget::Leader { group, led } => (group, Some(led)),
             _ if O::RUNS_ON == RunsOn::AddressedReplica => {
-                (handle.route().group().ok_or(LogError::NotHere)?, None)
+                (handle.route().group().ok_or(LogError::NoLocalReplica)?, None)
             }
             RouteTarget::Follower { group, .. } if O::RUNS_ON == RunsOn::AnyReplica => {
                 (group, None)
@@ -54,16 +54,16 @@ impl Router {
                 let hint = leader.filter(|leader| *leader != self.node.id());
                 return Err(LogError::NoLeader { hint }.into());
             }
-            RouteTarget::Remote => return Err(LogError::NotHere.into()),
+            RouteTarget::Remote => return Err(LogError::NoLocalReplica.into()),
         };
-        let at = OpContext::new(self, &handle, group.clone(), led, state);
+        let ctx = OpContext::new(self, &handle, group.clone(), led, state);
         if !O::IDEMPOTENT || op.wait_ms() == 0 {
-            return op.run(at).await;
+            return op.run(ctx).await;
         }
         tokio::select! {
-            outcome = run_here(op, at) => outcome,
+            outcome = run_here(op, ctx) => outcome,
             // A partitioned replica receives no new messages, so the caller should poll another.
-            () = self.leader_lost(group.leadership()) => Err(LogError::NotHere.into()),
+            () = self.leader_lost(group.leadership()) => Err(LogError::NoLocalReplica.into()),
         }
     }
 

@@ -1,25 +1,29 @@
 //! The wire format of the peer RPC: a [`Header`], then the operation, both in postcard.
 
+use std::sync::Arc;
+
+use client::http::{Client, Config};
+use client::{TlsConfig, Url};
 use consensus::{GroupId, NodeId};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
 use super::OpKind;
 
-/// Where brokers call each other, on the peer listener.
+/// The path of the peer RPC on the peer listener.
 pub(crate) const PATH: &str = "/peer/v1/broker";
-/// What calls and answers are.
+/// The media type of requests and replies.
 pub(crate) const MEDIA_TYPE: &str = "application/vnd.quartet.broker.v1+postcard";
 /// The version of [`Header`] and of what follows it.
 pub(crate) const VERSION: u8 = 1;
-/// The longest call or answer, in bytes.
+/// Maximum size of a request or reply.
 pub(crate) const MAX_BYTES: usize = 64 << 20;
 
-/// What stands before an operation.
+/// The header that precedes an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Header {
     pub(crate) version: u8,
-    /// Which cluster both belong to.
+    /// The id of the caller's cluster.
     pub(crate) cluster: u64,
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
@@ -27,14 +31,22 @@ pub(crate) struct Header {
     pub(crate) group: GroupId,
 }
 
-pub(crate) fn encode(head: &Header, op: &impl Serialize) -> Vec<u8> {
+/// Creates an HTTP client for the peer listener at `url`.
+pub(super) fn client(url: &Url, trust: &Arc<TlsConfig>, max_reply_bytes: usize) -> Option<Client> {
+    let user_agent = concat!("quartet-broker/", env!("CARGO_PKG_VERSION"));
+    let config =
+        Config { max_reply_bytes, user_agent, trust: Arc::clone(trust), ..Config::default() };
+    Client::new(config, [url.clone()]).ok()
+}
+
+pub(crate) fn encode(header: &Header, op: &impl Serialize) -> Vec<u8> {
     let bytes =
-        postcard::to_extend(head, Vec::new()).and_then(|head| postcard::to_extend(op, head));
+        postcard::to_extend(header, Vec::new()).and_then(|bytes| postcard::to_extend(op, bytes));
     bytes.expect("encoding an operation into a Vec cannot fail")
 }
 
-pub(crate) fn encode_reply(answer: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(answer, Vec::new()).expect("encoding a reply into a Vec cannot fail")
+pub(crate) fn encode_reply(reply: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(reply, Vec::new()).expect("encoding a reply into a Vec cannot fail")
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
@@ -50,8 +62,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_is_read_as_it_was_written() {
-        let head = Header {
+    fn request_round_trips() {
+        let header = Header {
             version: VERSION,
             cluster: 7,
             from: NodeId(1),
@@ -59,9 +71,9 @@ mod tests {
             kind: OpKind::Peek,
             group: GroupId(9),
         };
-        let bytes = encode(&head, &(3_u64, "x"));
+        let bytes = encode(&header, &(3_u64, "x"));
         let (read, rest) = decode_header(&bytes).unwrap();
-        assert_eq!(read, head);
+        assert_eq!(read, header);
         assert_eq!(decode::<(u64, String)>(rest), Some((3, "x".to_owned())));
         assert!(decode_header(&bytes[..3]).is_none());
     }

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use super::error::{Code, Fault};
 
-/// Most entries of a batch.
+/// Maximum number of entries in a batch.
 pub(crate) const MAX_BATCH: usize = 10;
-/// Longest id of an entry.
+/// Maximum length of an entry id.
 const MAX_ID: usize = 80;
 
-/// Checks the ids of a batch: one to ten, well-formed, distinct.
+/// Checks that a batch has 1 to 10 entries with valid, distinct ids.
 pub(crate) fn check_batch<'a>(ids: impl ExactSizeIterator<Item = &'a str>) -> Result<(), Fault> {
     let count = ids.len();
     if count == 0 {
@@ -24,8 +24,8 @@ pub(crate) fn check_batch<'a>(ids: impl ExactSizeIterator<Item = &'a str>) -> Re
     }
     let mut seen = BTreeSet::new();
     for id in ids {
-        let fits = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
-        if !(1..=MAX_ID).contains(&id.len()) || !id.bytes().all(fits) {
+        let is_allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
+        if !(1..=MAX_ID).contains(&id.len()) || !id.bytes().all(is_allowed) {
             let message = "A batch entry id can only contain alphanumeric characters, hyphens and \
                            underscores. It can be at most 80 letters long.";
             return Err(Fault::new(Code::InvalidBatchEntryId, message));
@@ -46,7 +46,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_has_one_to_ten_entries_with_ids_of_their_own() {
+    fn batch_requires_one_to_ten_distinct_valid_ids() {
         assert_eq!(check(&["a", "B-_9"]), None);
         assert_eq!(check(&[]), Some(Code::EmptyBatchRequest));
         assert_eq!(check(&["a"; 11]), Some(Code::TooManyEntriesInBatchRequest));

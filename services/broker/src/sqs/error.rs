@@ -5,9 +5,26 @@
 
 use std::fmt;
 
-/// Every error that this face answers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Code {
+/// Defines [`Code`] so that each variant has the name of its shape.
+macro_rules! codes {
+    ($($name:ident),* $(,)?) => {
+        /// The errors of the SQS-compatible API.
+        #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+        pub(crate) enum Code { $($name),* }
+
+        impl Code {
+            #[cfg(test)]
+            const ALL: &[Self] = &[$(Self::$name),*];
+
+            /// Returns the name of the error's shape.
+            pub(crate) const fn shape(self) -> &'static str {
+                match self { $(Self::$name => stringify!($name)),* }
+            }
+        }
+    };
+}
+
+codes!(
     AccessDenied,
     BatchEntryIdsNotDistinct,
     BatchRequestTooLong,
@@ -32,72 +49,11 @@ pub(crate) enum Code {
     SerializationException,
     ServiceUnavailable,
     TooManyEntriesInBatchRequest,
-    UnsupportedOperation,
-}
+    UnsupportedOperation
+);
 
 impl Code {
-    /// All of them.
-    #[cfg(test)]
-    pub(crate) const ALL: [Self; 25] = [
-        Self::AccessDenied,
-        Self::BatchEntryIdsNotDistinct,
-        Self::BatchRequestTooLong,
-        Self::EmptyBatchRequest,
-        Self::InternalFailure,
-        Self::InvalidAction,
-        Self::InvalidAddress,
-        Self::InvalidAttributeName,
-        Self::InvalidAttributeValue,
-        Self::InvalidBatchEntryId,
-        Self::InvalidMessageContents,
-        Self::InvalidParameterValue,
-        Self::MessageNotInflight,
-        Self::MissingParameter,
-        Self::OverLimit,
-        Self::PurgeQueueInProgress,
-        Self::QueueDoesNotExist,
-        Self::QueueNameExists,
-        Self::ReceiptHandleIsInvalid,
-        Self::RequestThrottled,
-        Self::ResourceNotFoundException,
-        Self::SerializationException,
-        Self::ServiceUnavailable,
-        Self::TooManyEntriesInBatchRequest,
-        Self::UnsupportedOperation,
-    ];
-
-    /// The name of the error's shape.
-    pub(crate) const fn shape(self) -> &'static str {
-        match self {
-            Self::AccessDenied => "AccessDenied",
-            Self::BatchEntryIdsNotDistinct => "BatchEntryIdsNotDistinct",
-            Self::BatchRequestTooLong => "BatchRequestTooLong",
-            Self::EmptyBatchRequest => "EmptyBatchRequest",
-            Self::InternalFailure => "InternalFailure",
-            Self::InvalidAction => "InvalidAction",
-            Self::InvalidAddress => "InvalidAddress",
-            Self::InvalidAttributeName => "InvalidAttributeName",
-            Self::InvalidAttributeValue => "InvalidAttributeValue",
-            Self::InvalidBatchEntryId => "InvalidBatchEntryId",
-            Self::InvalidMessageContents => "InvalidMessageContents",
-            Self::InvalidParameterValue => "InvalidParameterValue",
-            Self::MessageNotInflight => "MessageNotInflight",
-            Self::MissingParameter => "MissingParameter",
-            Self::OverLimit => "OverLimit",
-            Self::PurgeQueueInProgress => "PurgeQueueInProgress",
-            Self::QueueDoesNotExist => "QueueDoesNotExist",
-            Self::QueueNameExists => "QueueNameExists",
-            Self::ReceiptHandleIsInvalid => "ReceiptHandleIsInvalid",
-            Self::RequestThrottled => "RequestThrottled",
-            Self::ResourceNotFoundException => "ResourceNotFoundException",
-            Self::SerializationException => "SerializationException",
-            Self::ServiceUnavailable => "ServiceUnavailable",
-            Self::TooManyEntriesInBatchRequest => "TooManyEntriesInBatchRequest",
-            Self::UnsupportedOperation => "UnsupportedOperation",
-        }
-    }
-
-    /// The older name.
+    /// Returns the error's name in the query protocol.
     pub(crate) fn query_code(self) -> String {
         match self {
             Self::QueueDoesNotExist => "AWS.SimpleQueueService.NonExistentQueue".to_owned(),
@@ -114,7 +70,6 @@ impl Code {
         }
     }
 
-    /// The HTTP status.
     pub(crate) const fn status(self) -> u16 {
         match self {
             Self::AccessDenied | Self::OverLimit | Self::PurgeQueueInProgress => 403,
@@ -126,19 +81,18 @@ impl Code {
         }
     }
 
-    /// Whether another request would fare better, whenever it came.
-    pub(crate) const fn is_senders(self) -> bool {
+    /// Returns true if the request is at fault, so that a retry would fail too.
+    pub(crate) const fn is_sender_fault(self) -> bool {
         !matches!(self, Self::InternalFailure | Self::ServiceUnavailable | Self::RequestThrottled)
     }
 }
 
-/// An error on its way to a client.
+/// An SQS error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Fault {
     pub(crate) code: Code,
-    /// Says what to do.
     pub(crate) message: String,
-    /// Where it is not the code's.
+    /// Overrides the HTTP status of `code`.
     pub(crate) status: Option<u16>,
 }
 
@@ -147,7 +101,7 @@ impl Fault {
         Self { code, message: message.to_string(), status: None }
     }
 
-    /// A parameter has a value it may not have; in the words AWS uses.
+    /// An invalid parameter value, worded as AWS does.
     pub(crate) fn value(parameter: &str, value: impl fmt::Display, reason: &str) -> Self {
         let value: String = value.to_string().chars().take(200).collect();
         let message =
@@ -155,13 +109,13 @@ impl Fault {
         Self::new(Code::InvalidParameterValue, message)
     }
 
-    /// A parameter is not there.
+    /// A missing parameter.
     pub(crate) fn missing(parameter: &str) -> Self {
         let message = format!("The request must contain the parameter {parameter}.");
         Self::new(Code::MissingParameter, message)
     }
 
-    /// The same for the value of an attribute of a queue.
+    /// An invalid value of a queue attribute.
     pub(crate) fn attribute(name: &str, reason: &str) -> Self {
         let message = format!("Invalid value for the parameter {name}. Reason: {reason}");
         Self::new(Code::InvalidAttributeValue, message)
@@ -177,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn codes_are_spelled_as_the_older_protocol_does() {
+    fn query_codes_and_statuses_match_aws() {
         let code = |code: Code| (code.query_code(), code.status());
         let own = |name: &str, status| (name.to_owned(), status);
         let nonexistent = own("AWS.SimpleQueueService.NonExistentQueue", 400);
@@ -193,14 +147,16 @@ mod tests {
         assert_eq!(code(Code::RequestThrottled), own("RequestThrottled", 429));
     }
 
-    /// The header has two parts with one semicolon between them.
+    /// A semicolon separates the two parts of the `x-amzn-query-error` header.
     #[test]
-    fn every_code_can_stand_in_a_header() {
+    fn every_code_is_valid_in_header() {
         for code in Code::ALL {
             let text = code.query_code();
             assert!(text.bytes().all(|c| c.is_ascii_alphanumeric() || c == b'.'), "{text}");
-            assert!(text.ends_with(code.shape()) || !code.is_senders() || text != code.shape());
-            assert!(code.is_senders() || matches!(code.status(), 429 | 500 | 503), "{text}");
+            assert!(
+                text.ends_with(code.shape()) || !code.is_sender_fault() || text != code.shape()
+            );
+            assert!(code.is_sender_fault() || matches!(code.status(), 429 | 500 | 503), "{text}");
         }
     }
 }

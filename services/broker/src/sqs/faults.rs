@@ -1,18 +1,17 @@
 //! Maps each broker error to an SQS error.
 
-use messaging::catalog::CatalogRefused;
-use messaging::queue::Refused;
+use messaging::catalog::CatalogRejection;
+use messaging::queue::SendRejection;
 
 use super::error::{Code, Fault};
+use super::names::no_such_queue;
 use crate::error::{AdminError, LogError, MessageError, NotFound};
 
 impl From<NotFound> for Fault {
     fn from(error: NotFound) -> Self {
         let code = match &error {
-            NotFound::Queue(_) => {
-                return Self::new(Code::QueueDoesNotExist, "The specified queue does not exist.");
-            }
-            NotFound::Unsure => Code::ServiceUnavailable,
+            NotFound::Queue(_) => return no_such_queue(),
+            NotFound::NotCaughtUp => Code::ServiceUnavailable,
             NotFound::Topic(_) | NotFound::Subscription { .. } | NotFound::Partition { .. } => {
                 Code::ResourceNotFoundException
             }
@@ -28,19 +27,19 @@ impl Fault {
             LogError::Overloaded
             | LogError::DiskFull
             | LogError::NoLeader { .. }
-            | LogError::NotHere
-            | LogError::OutOfReach { .. }
+            | LogError::NoLocalReplica
+            | LogError::Unreachable { .. }
             | LogError::Stopped
             | LogError::Outdated { .. }
-            | LogError::Damaged { .. }
-            | LogError::NotYet { .. } => Code::ServiceUnavailable,
+            | LogError::Corrupt { .. }
+            | LogError::NotReady { .. } => Code::ServiceUnavailable,
             LogError::TooLarge { .. } => Code::BatchRequestTooLong,
             LogError::Indeterminate => {
                 let message =
                     "The outcome is unknown: the request may or may not have been applied.";
                 return Self { status: Some(504), ..Self::new(Code::InternalFailure, message) };
             }
-            LogError::Unreadable { .. } | LogError::Misunderstood => {
+            LogError::Unreadable { .. } | LogError::UnexpectedReply => {
                 tracing::error!(error = chassis::problem::chain(error), "request failed");
                 Code::InternalFailure
             }
@@ -51,7 +50,7 @@ impl Fault {
 
 impl From<AdminError> for Fault {
     fn from(error: AdminError) -> Self {
-        let refused = match error {
+        let rejection = match error {
             AdminError::Log(error) => return Self::from_log(&error, "catalog: "),
             AdminError::Group(error) => return error.into(),
             AdminError::QueueType(error) => return Self::new(Code::InvalidAttributeValue, error),
@@ -62,41 +61,41 @@ impl From<AdminError> for Fault {
             | AdminError::Outdated { .. } => {
                 return Self::new(Code::ServiceUnavailable, error);
             }
-            AdminError::Refused(refused) => refused,
+            AdminError::Catalog(rejection) => rejection,
         };
-        let code = match &refused {
-            CatalogRefused::NoQueue(_) => {
-                return Self::new(Code::QueueDoesNotExist, "The specified queue does not exist.");
+        let code = match &rejection {
+            CatalogRejection::NoQueue(_) => return no_such_queue(),
+            CatalogRejection::NoDeadLetterQueue(_)
+            | CatalogRejection::OwnDeadLetterQueue(_)
+            | CatalogRejection::Notes => Code::InvalidAttributeValue,
+            CatalogRejection::InUse { .. } => Code::UnsupportedOperation,
+            CatalogRejection::Limit { .. } => Code::OverLimit,
+            CatalogRejection::QueueChanged(_) | CatalogRejection::NoBrokers => {
+                Code::ServiceUnavailable
             }
-            CatalogRefused::NoDeadLetterQueue(_)
-            | CatalogRefused::OwnDeadLetterQueue(_)
-            | CatalogRefused::Notes => Code::InvalidAttributeValue,
-            CatalogRefused::InUse { .. } => Code::UnsupportedOperation,
-            CatalogRefused::Limit { .. } => Code::OverLimit,
-            CatalogRefused::QueueChanged(_) | CatalogRefused::NoBrokers => Code::ServiceUnavailable,
-            // None of these comes of what this face asks.
-            CatalogRefused::NoTopic(_)
-            | CatalogRefused::NoSubscription { .. }
-            | CatalogRefused::NoPush { .. }
-            | CatalogRefused::FewerPartitions { .. }
-            | CatalogRefused::Compaction(_)
-            | CatalogRefused::KeysWouldMove { .. }
-            | CatalogRefused::Partitions
-            | CatalogRefused::Replicas
-            | CatalogRefused::TooFewBrokers { .. }
-            | CatalogRefused::BrokerText
-            | CatalogRefused::NoBroker(_)
-            | CatalogRefused::NameTaken { .. }
-            | CatalogRefused::Forgotten(_)
-            | CatalogRefused::TooOld { .. }
-            | CatalogRefused::StillNeeded { .. }
-            | CatalogRefused::NoGroup(_)
-            | CatalogRefused::NoMove { .. }
-            | CatalogRefused::NotCancelled(_)
-            | CatalogRefused::TooManyPreferred
-            | CatalogRefused::NotUnderstood => Code::InternalFailure,
+            // No SQS action can cause these.
+            CatalogRejection::NoTopic(_)
+            | CatalogRejection::NoSubscription { .. }
+            | CatalogRejection::NoPush { .. }
+            | CatalogRejection::FewerPartitions { .. }
+            | CatalogRejection::Compaction(_)
+            | CatalogRejection::KeysWouldMove { .. }
+            | CatalogRejection::Partitions
+            | CatalogRejection::Replicas
+            | CatalogRejection::TooFewBrokers { .. }
+            | CatalogRejection::BrokerText
+            | CatalogRejection::NoBroker(_)
+            | CatalogRejection::NameTaken { .. }
+            | CatalogRejection::Forgotten(_)
+            | CatalogRejection::TooOld { .. }
+            | CatalogRejection::StillNeeded { .. }
+            | CatalogRejection::NoGroup(_)
+            | CatalogRejection::NoMove { .. }
+            | CatalogRejection::NotCancelled(_)
+            | CatalogRejection::TooManyPreferred
+            | CatalogRejection::NotUnderstood => Code::InternalFailure,
         };
-        Self::new(code, refused)
+        Self::new(code, rejection)
     }
 }
 
@@ -105,7 +104,7 @@ impl From<MessageError> for Fault {
         match error {
             MessageError::NotFound(error) => error.into(),
             MessageError::Log(error, group) => Self::from_log(&error, group),
-            MessageError::QueueFull { refused: Refused::Priority { .. }, .. }
+            MessageError::QueueFull { rejection: SendRejection::Priority { .. }, .. }
             | MessageError::Priority(_)
             | MessageError::Fenced { .. }
             | MessageError::SeveralPartitions
@@ -114,13 +113,15 @@ impl From<MessageError> for Fault {
             | MessageError::TooManyTopics { .. }
             | MessageError::Stream(_)
             | MessageError::NoSuchPosition
-            | MessageError::TooMuch { .. }
-            | MessageError::OtherMessages
+            | MessageError::ExceedsCapacity { .. }
+            | MessageError::IdempotencyMismatch
             | MessageError::Undeliverable { .. }
             | MessageError::ExceedsRetention { .. }
-            | MessageError::Future { .. } => Self::new(Code::InvalidParameterValue, error),
-            MessageError::MoveRuns { .. } => Self::new(Code::UnsupportedOperation, error),
-            MessageError::NoMove { .. } => Self::new(Code::ResourceNotFoundException, error),
+            | MessageError::OffsetOutOfRange { .. } => {
+                Self::new(Code::InvalidParameterValue, error)
+            }
+            MessageError::RedriveRunning { .. } => Self::new(Code::UnsupportedOperation, error),
+            MessageError::NoRedriveTask { .. } => Self::new(Code::ResourceNotFoundException, error),
             MessageError::QueueFull { .. } | MessageError::TooManyWaiting { .. } => {
                 Self::new(Code::RequestThrottled, error)
             }

@@ -7,17 +7,17 @@ use messaging::ids::{Epoch, Millis, stable_hash};
 
 use super::error::{Code, Fault};
 
-/// Longest that a consumer may hold a message, all extensions together: 12 hours.
-pub(crate) const MAX_HELD_MS: u64 = 12 * 3_600_000;
+/// Maximum total visibility timeout of a delivery, including extensions: 12 hours.
+pub(crate) const MAX_VISIBILITY_MS: u64 = 12 * 3_600_000;
 
-/// A delivery: its ack id, and when it was made.
+/// The ack id and the time of a delivery.
 ///
 /// ```text
 /// base64( version (1) | group (8) | message (8) | delivery (4) | epoch (8) | received (8) | sum (8) )
 /// ```
 ///
-/// The sum tells a handle that was cut or made up from one that is merely old. It is no secret:
-/// whoever may reach a queue may settle what is in it.
+/// The checksum distinguishes a truncated or invented handle from an expired one. It is not a
+/// secret: any consumer of a queue may settle its messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct ReceiptHandle {
     pub(crate) ack: AckId,
@@ -28,7 +28,7 @@ const VERSION: u8 = 1;
 const LEN: usize = 37;
 
 impl ReceiptHandle {
-    /// As a client sees it.
+    /// Encodes the handle for the client.
     pub(crate) fn text(&self) -> String {
         let AckId { group, message, delivery, epoch, .. } = self.ack;
         let mut bytes = Vec::with_capacity(LEN + 8);
@@ -42,7 +42,7 @@ impl ReceiptHandle {
         BASE64.encode(bytes)
     }
 
-    /// Of a delivery by the queue in `group`.
+    /// Decodes a handle, which must belong to the queue in `group`.
     pub(crate) fn parse(text: &str, group: u64) -> Result<Self, Fault> {
         let handle = BASE64.decode(text).ok().and_then(|bytes| Self::decode(&bytes));
         handle.filter(|handle| handle.ack.group == group).ok_or_else(|| {
@@ -52,23 +52,23 @@ impl ReceiptHandle {
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        let (said, sum) = bytes.split_at_checked(LEN)?;
-        if said[0] != VERSION || sum != stable_hash(said).to_be_bytes() {
+        let (fields, checksum) = bytes.split_at_checked(LEN)?;
+        if fields[0] != VERSION || checksum != stable_hash(fields).to_be_bytes() {
             return None;
         }
-        let long = |at: usize| said[at..at + 8].try_into().map(u64::from_be_bytes).ok();
-        let short = |at: usize| said[at..at + 4].try_into().map(u32::from_be_bytes).ok();
+        let u64_at = |at: usize| fields[at..at + 8].try_into().map(u64::from_be_bytes).ok();
+        let u32_at = |at: usize| fields[at..at + 4].try_into().map(u32::from_be_bytes).ok();
         let (subscription, generation) = (0, 0);
-        let (group, message, delivery) = (long(1)?, long(9)?, short(17)?);
-        let epoch = Epoch(long(21)?);
+        let (group, message, delivery) = (u64_at(1)?, u64_at(9)?, u32_at(17)?);
+        let epoch = Epoch(u64_at(21)?);
         let ack = AckId { group, subscription, generation, message, delivery, epoch };
-        Some(Self { ack, received_ms: long(29)? })
+        Some(Self { ack, received_ms: u64_at(29)? })
     }
 
-    /// Whether holding it this long from now on is too long in all.
-    pub(crate) fn is_beyond(&self, now: Millis, timeout_ms: u64) -> bool {
+    /// Returns true if a new timeout from `now` would exceed the total limit.
+    pub(crate) fn exceeds_max_visibility(&self, now: Millis, timeout_ms: u64) -> bool {
         let since = now.saturating_sub(self.received_ms);
-        since.saturating_add(timeout_ms) > MAX_HELD_MS
+        since.saturating_add(timeout_ms) > MAX_VISIBILITY_MS
     }
 }
 
@@ -89,12 +89,12 @@ mod tests {
     }
 
     #[test]
-    fn a_handle_comes_back_as_it_went() {
+    fn handle_round_trips() {
         assert_eq!(ReceiptHandle::parse(&handle().text(), 7), Ok(handle()));
     }
 
     #[test]
-    fn a_handle_that_was_never_given_out_is_told() {
+    fn corrupt_or_foreign_handle_is_rejected() {
         let text = handle().text();
         let code = |text: &str, group| ReceiptHandle::parse(text, group).unwrap_err().code;
         assert_eq!(code(&text, 8), Code::ReceiptHandleIsInvalid);
@@ -110,10 +110,10 @@ mod tests {
     }
 
     #[test]
-    fn nobody_holds_a_message_longer_than_twelve_hours() {
-        let begun = handle().received_ms;
-        assert!(!handle().is_beyond(begun, MAX_HELD_MS));
-        assert!(handle().is_beyond(begun + 1, MAX_HELD_MS));
-        assert!(!handle().is_beyond(begun + MAX_HELD_MS, 0));
+    fn total_visibility_is_limited_to_twelve_hours() {
+        let start = handle().received_ms;
+        assert!(!handle().exceeds_max_visibility(start, MAX_VISIBILITY_MS));
+        assert!(handle().exceeds_max_visibility(start + 1, MAX_VISIBILITY_MS));
+        assert!(!handle().exceeds_max_visibility(start + MAX_VISIBILITY_MS, 0));
     }
 }

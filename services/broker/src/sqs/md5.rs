@@ -7,13 +7,13 @@ use md5::{Digest as _, Md5};
 
 use super::message::{MessageAttribute, Value};
 
-/// Of a body, as lower-case hexadecimal digits.
+/// Returns the digest of a body, in lowercase hexadecimal.
 pub(crate) fn of_body(body: &str) -> String {
     hex(&Md5::digest(body.as_bytes()))
 }
 
-/// Of attributes, which come in the order of their names. `None` where there are none: then the
-/// answer has no such member.
+/// Returns the digest of attributes, which must be sorted by name. Without attributes there is no
+/// digest, and the response omits the member.
 pub(crate) fn of_attributes<'a>(
     attributes: impl IntoIterator<Item = (&'a str, &'a MessageAttribute)>,
 ) -> Option<String> {
@@ -21,23 +21,23 @@ pub(crate) fn of_attributes<'a>(
     let mut any = false;
     for (name, attribute) in attributes {
         any = true;
-        part(&mut digest, name.as_bytes());
-        part(&mut digest, attribute.data_type.as_bytes());
+        add_length_prefixed(&mut digest, name.as_bytes());
+        add_length_prefixed(&mut digest, attribute.data_type.as_bytes());
         match &attribute.value {
             Value::Text(text) => {
                 digest.update([1]);
-                part(&mut digest, text.as_bytes());
+                add_length_prefixed(&mut digest, text.as_bytes());
             }
             Value::Binary(bytes) => {
                 digest.update([2]);
-                part(&mut digest, bytes);
+                add_length_prefixed(&mut digest, bytes);
             }
         }
     }
     any.then(|| hex(&digest.finalize()))
 }
 
-fn part(digest: &mut Md5, bytes: &[u8]) {
+fn add_length_prefixed(digest: &mut Md5, bytes: &[u8]) {
     let len = u32::try_from(bytes.len()).expect("a message is far below 4 GiB");
     digest.update(len.to_be_bytes());
     digest.update(bytes);
@@ -68,9 +68,9 @@ mod tests {
         of_attributes(attributes.iter().map(|(name, attribute)| (*name, attribute))).unwrap()
     }
 
-    /// As AWS and the tests of its SDKs have them.
+    /// The vectors are from AWS and the tests of its SDKs.
     #[test]
-    fn digests_are_those_of_aws() {
+    fn digests_match_aws() {
         assert_eq!(of_body("This is a test message"), "fafb00f5732ab283681e124bf8747ed1");
         let two = [
             ("my_attribute_name_1", "String", "my_attribute_value_1"),

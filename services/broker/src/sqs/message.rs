@@ -14,29 +14,29 @@ use serde::{Deserialize, Serialize};
 use super::error::{Code, Fault};
 use super::text::forbidden_char;
 
-/// Most attributes of one message.
+/// Maximum number of attributes per message.
 const MAX_ATTRIBUTES: usize = 10;
-/// Longest name or type.
+/// Maximum length of a name or type.
 const MAX_NAME: usize = 256;
-/// Attributes of this face begin so. Those that a user names never have a second dot there.
+/// The prefix of stored SQS attributes. A user's name cannot start with a dot, so `sqs..` is
+/// reserved.
 pub(super) const PREFIX: &str = "sqs.";
 
 /// An attribute of a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct MessageAttribute {
-    /// `String`, `Number` or `Binary`, with a label of the user's behind a dot or without.
+    /// `String`, `Number` or `Binary`, optionally followed by a dot and a custom label.
     pub(crate) data_type: String,
     pub(crate) value: Value,
 }
 
-/// Its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Value {
     Text(String),
     Binary(Vec<u8>),
 }
 
-/// An attribute in JSON.
+/// The JSON form of an attribute.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct Wire {
@@ -48,15 +48,15 @@ pub(crate) struct Wire {
 }
 
 impl MessageAttribute {
-    /// A text.
+    /// Creates a `String` attribute.
     pub(super) fn text(text: &str) -> Self {
         Self { data_type: "String".to_owned(), value: Value::Text(text.to_owned()) }
     }
 
-    /// Checks an attribute of this name.
+    /// Validates the attribute `name` of a request.
     pub(crate) fn read(name: &str, wire: Wire) -> Result<Self, Fault> {
         let Wire { data_type, string_value, binary_value } = wire;
-        let invalid = |why: String| Fault::new(Code::InvalidParameterValue, why);
+        let invalid = |message: String| Fault::new(Code::InvalidParameterValue, message);
         let data_type = data_type.filter(|data_type| !data_type.is_empty()).ok_or_else(|| {
             invalid(format!("The message attribute '{name}' must contain a data type."))
         })?;
@@ -99,7 +99,6 @@ impl MessageAttribute {
         Ok(Self { data_type, value })
     }
 
-    /// In JSON.
     pub(crate) fn wire(&self) -> Wire {
         let data_type = Some(self.data_type.clone());
         match &self.value {
@@ -112,7 +111,7 @@ impl MessageAttribute {
         }
     }
 
-    /// What it counts of a message's size, without its name.
+    /// Returns the bytes that count towards the message size, excluding the name.
     pub(super) fn len(&self) -> usize {
         let value = match &self.value {
             Value::Text(text) => text.len(),
@@ -138,12 +137,12 @@ impl MessageAttribute {
     }
 }
 
-/// Says that a body is base64, and of bytes that are no text: name and attribute.
+/// Returns the attribute that marks a binary body as base64-encoded.
 pub(crate) fn base64_encoding() -> (String, MessageAttribute) {
     ("Quartet-Encoding".to_owned(), MessageAttribute::text("base64"))
 }
 
-/// All attributes of a message that is sent.
+/// Validates all attributes of a message.
 pub(super) fn read_all(
     wire: BTreeMap<String, Wire>,
 ) -> Result<BTreeMap<String, MessageAttribute>, Fault> {
@@ -172,10 +171,10 @@ pub(super) fn read_all(
 
 fn is_name(name: &str) -> bool {
     // AWS documents only ASCII letters, but accepts others.
-    let fits = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.');
+    let is_allowed = |c: char| c.is_alphanumeric() || matches!(c, '_' | '-' | '.');
     let lower = name.to_ascii_lowercase();
     (1..=MAX_NAME).contains(&name.len())
-        && name.chars().all(fits)
+        && name.chars().all(is_allowed)
         && !name.starts_with('.')
         && !name.ends_with('.')
         && !name.contains("..")
@@ -189,16 +188,16 @@ fn base_type(data_type: &str) -> Option<&str> {
     // A label has the character set of a body, except the colon that ends the type when stored.
     let is_label =
         |label: &str| !label.is_empty() && !label.contains(':') && forbidden_char(label).is_none();
-    let is_good = data_type.len() <= MAX_NAME && label.is_none_or(is_label);
-    (is_good && matches!(base, "String" | "Number" | "Binary")).then_some(base)
+    let is_valid = data_type.len() <= MAX_NAME && label.is_none_or(is_label);
+    (is_valid && matches!(base, "String" | "Number" | "Binary")).then_some(base)
 }
 
 fn is_number(text: &str) -> bool {
-    let fits = |c: u8| c.is_ascii_digit() || matches!(c, b'+' | b'-' | b'.' | b'e' | b'E');
-    text.bytes().all(fits) && text.parse::<f64>().is_ok_and(f64::is_finite)
+    let is_allowed = |c: u8| c.is_ascii_digit() || matches!(c, b'+' | b'-' | b'.' | b'e' | b'E');
+    text.bytes().all(is_allowed) && text.parse::<f64>().is_ok_and(f64::is_finite)
 }
 
-/// Which attributes a consumer asks for.
+/// The message attributes that a consumer requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct AttributeFilter {
     all: bool,
@@ -208,43 +207,43 @@ pub(crate) struct AttributeFilter {
 
 impl AttributeFilter {
     /// Parses `MessageAttributeNames`: exact names, `PREFIX.*`, or one of `All`, `*` and `.*`.
-    pub(crate) fn new(asked: Vec<String>) -> Self {
-        let mut wanted = Self::default();
-        for name in asked {
+    pub(crate) fn new(requested: Vec<String>) -> Self {
+        let mut filter = Self::default();
+        for name in requested {
             match name.strip_suffix(".*") {
-                Some("") => wanted.all = true,
-                Some(prefix) => wanted.prefixes.push(prefix.to_owned()),
-                None if name == "All" || name == "*" => wanted.all = true,
-                None => wanted.names.push(name),
+                Some("") => filter.all = true,
+                Some(prefix) => filter.prefixes.push(prefix.to_owned()),
+                None if name == "All" || name == "*" => filter.all = true,
+                None => filter.names.push(name),
             }
         }
-        wanted
+        filter
     }
 
     fn has(&self, name: &str, is_trace: bool) -> bool {
-        let named = || self.names.iter().any(|wanted| wanted == name);
-        let begins = || self.prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()));
-        // The broker puts a trace into every message: only who knows of that asks for it by name.
-        named() || (!is_trace && (self.all || begins()))
+        let named = || self.names.iter().any(|other| other == name);
+        let has_prefix = || self.prefixes.iter().any(|prefix| name.starts_with(prefix.as_str()));
+        // The broker adds a trace context to every message, so only an exact name selects it.
+        named() || (!is_trace && (self.all || has_prefix()))
     }
 
-    /// Those of a message that are asked for.
+    /// Returns the requested attributes of a message.
     pub(crate) fn of(&self, envelope: &Envelope) -> BTreeMap<String, MessageAttribute> {
         if *self == Self::default() {
             return BTreeMap::new();
         }
         let mut found = BTreeMap::new();
         for (key, value) in &envelope.attributes {
-            let own = key.strip_prefix(PREFIX);
-            let (name, attribute) = match own {
+            let sqs_name = key.strip_prefix(PREFIX);
+            let (name, attribute) = match sqs_name {
                 Some(name) => (name, MessageAttribute::from_stored(value)),
                 None => (key.as_str(), Some(MessageAttribute::text(value))),
             };
-            let is_trace = own.is_none()
+            let is_trace = sqs_name.is_none()
                 && matches!(name, api::headers::TRACEPARENT | api::headers::TRACESTATE);
-            let is_told = is_name(name) && !value.is_empty() && self.has(name, is_trace);
-            if let Some(attribute) = attribute.filter(|_| is_told) {
-                match own {
+            let is_selected = is_name(name) && !value.is_empty() && self.has(name, is_trace);
+            if let Some(attribute) = attribute.filter(|_| is_selected) {
+                match sqs_name {
                     Some(_) => drop(found.insert(name.to_owned(), attribute)),
                     None => drop(found.entry(name.to_owned()).or_insert(attribute)),
                 }
@@ -265,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn an_attribute_comes_back_as_it_came() {
+    fn attribute_round_trips() {
         for value in [
             json!({ "DataType": "String", "StringValue": "a:b" }),
             json!({ "DataType": "Number.int", "StringValue": "-1.5e3" }),
@@ -273,13 +272,13 @@ mod tests {
             json!({ "DataType": "String.application/ld+json; v=1", "StringValue": "{}" }),
         ] {
             let attribute = MessageAttribute::read("a", wire(value.clone())).unwrap();
-            let kept = MessageAttribute::from_stored(&attribute.stored()).unwrap();
-            assert_eq!(serde_json::to_value(kept.wire()).unwrap(), value);
+            let restored = MessageAttribute::from_stored(&attribute.stored()).unwrap();
+            assert_eq!(serde_json::to_value(restored.wire()).unwrap(), value);
         }
     }
 
     #[test]
-    fn what_is_no_attribute_is_refused() {
+    fn invalid_attribute_is_rejected() {
         for value in [
             json!({}),
             json!({ "DataType": "String" }),
@@ -306,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_consumer_gets_the_attributes_it_asks_for() {
+    fn filter_selects_requested_attributes() {
         let attributes = [
             ("sqs.a", "String:1"),
             ("sqs.bar.x", "String:2"),
@@ -316,9 +315,9 @@ mod tests {
         ];
         let attributes = attributes.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let envelope = Envelope { attributes: attributes.into(), ..Envelope::default() };
-        let names = |asked: &[&str]| {
-            let asked = asked.iter().map(|name| (*name).to_owned()).collect();
-            let found = AttributeFilter::new(asked).of(&envelope).into_keys();
+        let names = |requested: &[&str]| {
+            let requested = requested.iter().map(|name| (*name).to_owned()).collect();
+            let found = AttributeFilter::new(requested).of(&envelope).into_keys();
             found.collect::<Vec<_>>()
         };
         assert_eq!(names(&[]), [""; 0]);

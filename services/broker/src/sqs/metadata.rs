@@ -7,41 +7,40 @@ use serde::{Deserialize, Serialize};
 
 use super::error::{Code, Fault};
 
-/// Most tags of a queue.
+/// Maximum number of tags per queue.
 pub(crate) const MAX_TAGS: usize = 50;
-/// Longest key and value of a tag, in characters.
+/// Maximum length of a tag's key and value, in characters.
 const MAX_TAG: (usize, usize) = (128, 256);
 
-/// The catalog's notes on a queue, as this face writes them.
+/// The SQS metadata of a queue, which the catalog stores as JSON in the queue's notes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct QueueMetadata {
-    /// Attributes in their canonical form. Those at their default are not here.
+    /// Attributes in canonical form. Those with their default value are omitted.
     pub(super) attributes: BTreeMap<String, String>,
-    /// Tags.
     pub(crate) tags: BTreeMap<String, String>,
-    /// When an attribute was changed last.
+    /// The time of the last attribute change.
     pub(crate) modified_ms: Option<Millis>,
-    /// When the queue was purged last, if purges have to be some time apart.
+    /// The time of the last purge, if purges are rate limited.
     pub(crate) purged_ms: Option<Millis>,
 }
 
 impl QueueMetadata {
-    /// Notes of the catalog. A queue that this face never touched has none.
+    /// Parses the catalog's notes. They are empty for a queue that the SQS API has never changed.
     pub(crate) fn read(text: &str) -> Self {
         serde_json::from_str(text).unwrap_or_default()
     }
 
-    /// For the catalog.
+    /// Encodes the metadata for the catalog.
     pub(crate) fn text(&self) -> String {
         serde_json::to_string(self).expect("encoding string maps as JSON cannot fail")
     }
 
-    /// Adds tags, or replaces them.
+    /// Adds or replaces tags.
     pub(crate) fn tag(&mut self, tags: BTreeMap<String, String>) -> Result<(), Fault> {
         let invalid = |message: &str| Err(Fault::new(Code::InvalidParameterValue, message));
         for (key, value) in &tags {
-            if !(1..=MAX_TAG.0).contains(&key.chars().count()) || MAX_TAG.1 < value.chars().count()
+            if !(1..=MAX_TAG.0).contains(&key.chars().count()) || value.chars().count() > MAX_TAG.1
             {
                 return invalid(
                     "A tag key must be 1 to 128 characters long, and a tag value at most 256.",
@@ -64,20 +63,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn notes_come_back_as_they_were_written() {
-        let mut notes = QueueMetadata { modified_ms: Some(7), ..QueueMetadata::default() };
-        notes.tag(BTreeMap::from([("k".to_owned(), String::new())])).unwrap();
-        assert_eq!(QueueMetadata::read(&notes.text()), notes);
+    fn metadata_round_trips() {
+        let mut metadata = QueueMetadata { modified_ms: Some(7), ..QueueMetadata::default() };
+        metadata.tag(BTreeMap::from([("k".to_owned(), String::new())])).unwrap();
+        assert_eq!(QueueMetadata::read(&metadata.text()), metadata);
         assert_eq!(QueueMetadata::read(""), QueueMetadata::default());
     }
 
     #[test]
-    fn tags_have_bounds() {
+    fn tag_limits_are_enforced() {
         let tags = |count: usize| (0..count).map(|n| (format!("k{n}"), "v".to_owned())).collect();
-        let mut notes = QueueMetadata::default();
-        assert_eq!(notes.tag(tags(50)), Ok(()));
-        assert_eq!(notes.tag(tags(50)), Ok(()), "the same ones again");
-        assert!(notes.tag(tags(51)).is_err());
+        let mut metadata = QueueMetadata::default();
+        assert_eq!(metadata.tag(tags(50)), Ok(()));
+        assert_eq!(metadata.tag(tags(50)), Ok(()), "existing tags are replaced");
+        assert!(metadata.tag(tags(51)).is_err());
         for key in ["", "aws:x", "AWS:x", &"k".repeat(129)] {
             let tag = BTreeMap::from([(key.to_owned(), "v".to_owned())]);
             assert!(QueueMetadata::default().tag(tag).is_err(), "{key}");

@@ -35,7 +35,7 @@ pub(crate) use handle::ReceiptHandle;
 pub(crate) use md5::{of_attributes, of_body};
 pub(crate) use message::{AttributeFilter, base64_encoding};
 pub(crate) use metadata::QueueMetadata;
-pub(crate) use names::{QueueNaming, message_id, sequence_number};
+pub(crate) use names::{QueueNaming, message_id, no_such_queue, sequence_number};
 pub(crate) use outgoing::{Entry, Prepared, prepare};
 pub(crate) use policy::{grant, revoke};
 pub(crate) use queue_type::check_queue_type;

@@ -4,34 +4,32 @@ use messaging::ids::{MessageId, Name};
 
 use super::error::{Code, Fault};
 
-/// Longest name of a queue.
+/// Maximum length of a queue name.
 const MAX_NAME: usize = 80;
-/// What the names of FIFO queues end with.
+/// The suffix of FIFO queue names.
 pub(super) const FIFO: &str = ".fifo";
 
-/// Where a client thinks it is: what its URLs and ARNs are made of.
+/// The parts of the queue URLs and ARNs that one client sees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct QueueNaming {
-    /// Such as `http://localhost:7070`, without a slash at the end.
+    /// The base URL, such as `http://localhost:7070`, without a trailing slash.
     pub(crate) base: String,
-    /// Twelve digits.
+    /// The 12-digit account id.
     pub(crate) account: String,
-    /// As the client signed for it.
+    /// The region of the client's signature, or the configured default.
     pub(crate) region: String,
 }
 
 impl QueueNaming {
-    /// The URL of a queue.
     pub(crate) fn url(&self, queue: &Name) -> String {
         format!("{}/{}/{queue}", self.base, self.account)
     }
 
-    /// The ARN of a queue.
     pub(crate) fn arn(&self, queue: &Name) -> String {
         format!("arn:aws:sqs:{}:{}:{queue}", self.region, self.account)
     }
 
-    /// The queue that an ARN names, if it is of this account. Any region: a broker has none.
+    /// Parses an ARN of this account. The region is ignored, because a broker has none.
     pub(crate) fn queue_of_arn(&self, arn: &str) -> Option<Name> {
         let mut parts = arn.split(':');
         let is_ours =
@@ -41,7 +39,7 @@ impl QueueNaming {
         (is_ours && is_complete && account == self.account).then(|| name.parse().ok()).flatten()
     }
 
-    /// The queue that a URL names; its host is not looked at. A bare name is one too.
+    /// Parses a queue URL or a bare name. The host is ignored.
     pub(crate) fn queue_of_url(&self, url: &str) -> Result<Name, Fault> {
         let path = match url.split_once("://") {
             Some((_, rest)) => rest.split_once('/').map_or("", |(_, path)| path),
@@ -67,17 +65,16 @@ impl QueueNaming {
     }
 }
 
-/// The queue is not there.
 pub(crate) fn no_such_queue() -> Fault {
     Fault::new(Code::QueueDoesNotExist, "The specified queue does not exist.")
 }
 
-/// The name of a queue that is to be created.
+/// Validates the name of a new queue.
 pub(crate) fn new_name(name: &str, is_fifo: bool) -> Result<Name, Fault> {
     let stem = name.strip_suffix(FIFO);
-    let fits = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
+    let is_allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
     let rest = stem.unwrap_or(name);
-    if rest.is_empty() || name.len() > MAX_NAME || !rest.bytes().all(fits) {
+    if rest.is_empty() || name.len() > MAX_NAME || !rest.bytes().all(is_allowed) {
         let reason = "Can only include alphanumeric characters, hyphens, or underscores. 1 to 80 \
                       in length";
         return Err(Fault::value("QueueName", name, reason));
@@ -91,7 +88,7 @@ pub(crate) fn new_name(name: &str, is_fifo: bool) -> Result<Name, Fault> {
     name.parse().map_err(|error| Fault::value("QueueName", name, &format!("{error}")))
 }
 
-/// The identity of a message, as a UUID is written: where it was sent to, and which it is there.
+/// Formats a message id as a UUID, from the queue's group and the message's id in it.
 pub(crate) fn message_id(group: u64, message: MessageId) -> String {
     let (high, low) = (group, message.0);
     format!(
@@ -104,7 +101,7 @@ pub(crate) fn message_id(group: u64, message: MessageId) -> String {
     )
 }
 
-/// Where a message stands in its queue, and so in its group.
+/// Formats the `SequenceNumber` of a message, which orders it in its queue and message group.
 pub(crate) fn sequence_number(message: MessageId) -> String {
     format!("{:020}", message.0)
 }
@@ -113,7 +110,7 @@ pub(crate) fn sequence_number(message: MessageId) -> String {
 mod tests {
     use super::*;
 
-    fn home() -> QueueNaming {
+    fn naming() -> QueueNaming {
         QueueNaming {
             base: "http://localhost:7070".to_owned(),
             account: "000000000000".to_owned(),
@@ -122,10 +119,10 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_is_found_by_all_its_names() {
+    fn queue_is_found_by_url_arn_or_name() {
         let queue: Name = "Orders.fifo".parse().unwrap();
-        assert_eq!(home().url(&queue), "http://localhost:7070/000000000000/Orders.fifo");
-        assert_eq!(home().arn(&queue), "arn:aws:sqs:eu-west-1:000000000000:Orders.fifo");
+        assert_eq!(naming().url(&queue), "http://localhost:7070/000000000000/Orders.fifo");
+        assert_eq!(naming().arn(&queue), "arn:aws:sqs:eu-west-1:000000000000:Orders.fifo");
         for url in [
             "http://localhost:7070/000000000000/Orders.fifo",
             "https://other.example/000000000000/Orders.fifo/",
@@ -133,15 +130,15 @@ mod tests {
             "/000000000000/Orders.fifo",
             "Orders.fifo",
         ] {
-            assert_eq!(home().queue_of_url(url).as_ref(), Ok(&queue), "{url}");
+            assert_eq!(naming().queue_of_url(url).as_ref(), Ok(&queue), "{url}");
         }
         let elsewhere = "arn:aws:sqs:us-east-1:000000000000:Orders.fifo";
-        assert_eq!(home().queue_of_arn(elsewhere), Some(queue));
+        assert_eq!(naming().queue_of_arn(elsewhere), Some(queue));
     }
 
     #[test]
-    fn what_names_no_queue_of_ours_is_told_apart() {
-        let code = |url: &str| home().queue_of_url(url).unwrap_err().code;
+    fn foreign_or_malformed_address_is_rejected() {
+        let code = |url: &str| naming().queue_of_url(url).unwrap_err().code;
         assert_eq!(code("http://localhost/111111111111/q"), Code::QueueDoesNotExist);
         assert_eq!(code("http://localhost"), Code::InvalidAddress);
         assert_eq!(code("a b"), Code::InvalidAddress);
@@ -152,12 +149,12 @@ mod tests {
             "arn:aws:sqs:r:111111111111:q",
             "arn:aws:sqs:r:000000000000:q:more",
         ] {
-            assert_eq!(home().queue_of_arn(arn), None, "{arn}");
+            assert_eq!(naming().queue_of_arn(arn), None, "{arn}");
         }
     }
 
     #[test]
-    fn names_of_new_queues_are_those_of_sqs() {
+    fn new_queue_name_follows_sqs_rules() {
         for (name, is_fifo) in [("a-b_C9", false), ("a.fifo", true), (&"a".repeat(80), false)] {
             assert!(new_name(name, is_fifo).is_ok(), "{name}");
         }
@@ -176,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn identities_differ_wherever_queue_or_message_does() {
+    fn message_id_encodes_queue_and_message() {
         assert_eq!(message_id(7, MessageId(9)), "00000000-0000-0007-0000-000000000009");
         assert_eq!(
             message_id(u64::MAX, MessageId(u64::MAX)),

@@ -15,18 +15,18 @@ use super::text::{check_body, check_token};
 use super::trace_header::traceparent;
 use crate::encoding::message::{NewJob, NewMessage};
 
-/// Longest delay, in seconds.
+/// Maximum delay, in seconds.
 const MAX_DELAY: i64 = 900;
-/// The priority of a message, 0 to the queue's `MaxPriority`: an extension.
+/// Extension attribute: the priority, from 0 to the queue's `MaxPriority`.
 const PRIORITY: &str = "Quartet-Priority";
-/// Seconds after which a message expires: an extension.
+/// Extension attribute: the TTL in seconds.
 const TTL: &str = "Quartet-TTL";
-/// Longest time to live: 365 days.
+/// Maximum TTL: 365 days.
 const MAX_TTL_S: u64 = 365 * 86_400;
-/// What bodies are.
+/// The content type of SQS bodies.
 const TEXT: &str = "text/plain; charset=utf-8";
 
-/// What a client sends: the whole request, or an entry of a batch.
+/// One message of a `SendMessage` or `SendMessageBatch` request.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(crate) struct Entry {
@@ -39,18 +39,18 @@ pub(crate) struct Entry {
     message_group_id: Option<String>,
 }
 
-/// A message to be sent, and what its answer says of it.
+/// A validated message, with the digests for its response.
 #[derive(Debug)]
 pub(crate) struct Prepared {
     pub(crate) job: NewJob,
     pub(crate) body_md5: String,
     pub(crate) attributes_md5: Option<String>,
     pub(crate) system_md5: Option<String>,
-    /// Body and attributes, in bytes.
+    /// The size of the body and attributes, in bytes.
     pub(crate) size: u64,
 }
 
-/// Checks a message for a queue.
+/// Validates a message against the queue's settings.
 pub(crate) fn prepare(entry: Entry, queue: &Settings) -> Result<Prepared, Fault> {
     let body = entry.message_body.filter(|body| !body.is_empty());
     let body = body.ok_or_else(|| Fault::missing("MessageBody"))?;
@@ -67,17 +67,17 @@ pub(crate) fn prepare(entry: Entry, queue: &Settings) -> Result<Prepared, Fault>
         );
         return Err(Fault::new(Code::InvalidParameterValue, message));
     }
-    let mut kept: Vec<(String, String)> = attributes
+    let mut stored: Vec<(String, String)> = attributes
         .iter()
         .map(|(name, attribute)| (format!("{PREFIX}{name}"), attribute.stored()))
         .collect();
     let trace = system.get("AWSTraceHeader").and_then(text_of);
-    kept.extend(trace.map(|trace| (System::TRACE.to_owned(), trace.to_owned())));
+    stored.extend(trace.map(|trace| (System::TRACE.to_owned(), trace.to_owned())));
     let parent = attributes.get(api::headers::TRACEPARENT).and_then(text_of).map(str::to_owned);
     let parent = parent.or_else(|| trace.and_then(traceparent));
-    kept.extend(parent.map(|parent| (api::headers::TRACEPARENT.to_owned(), parent)));
+    stored.extend(parent.map(|parent| (api::headers::TRACEPARENT.to_owned(), parent)));
     let ids = Ids { group: entry.message_group_id, dedup: entry.message_deduplication_id };
-    let (group, dedup_id) = ids.check(&body, queue, &mut kept)?;
+    let (group, dedup_id) = ids.check(&body, queue, &mut stored)?;
     let delay_ms = delay_ms(entry.delay_seconds, queue)?;
     let priority = extension(&attributes, PRIORITY, u64::from(queue.config.max_priority))?;
     let ttl = extension(&attributes, TTL, MAX_TTL_S)?;
@@ -90,7 +90,7 @@ pub(crate) fn prepare(entry: Entry, queue: &Settings) -> Result<Prepared, Fault>
             message: NewMessage {
                 key: group,
                 content_type: TEXT.to_owned(),
-                attributes: kept,
+                attributes: stored,
                 body: Bytes::from(body),
             },
             priority: priority.map_or(0, |priority| u8::try_from(priority).unwrap_or(u8::MAX)),
@@ -131,9 +131,9 @@ fn system_attributes(
     wire.into_iter().map(read).collect()
 }
 
-/// How long a message waits, where it says so itself.
-fn delay_ms(asked: Option<i64>, queue: &Settings) -> Result<Option<u64>, Fault> {
-    match asked {
+/// Validates the message's own `DelaySeconds`.
+fn delay_ms(seconds_param: Option<i64>, queue: &Settings) -> Result<Option<u64>, Fault> {
+    match seconds_param {
         None => Ok(None),
         Some(0) if queue.config.fifo => Ok(None),
         Some(seconds) if queue.config.fifo => {
@@ -147,7 +147,7 @@ fn delay_ms(asked: Option<i64>, queue: &Settings) -> Result<Option<u64>, Fault> 
     }
 }
 
-/// The value of an attribute that the broker understands.
+/// Parses the numeric value of an extension attribute.
 fn extension(
     attributes: &BTreeMap<String, MessageAttribute>,
     name: &str,
@@ -164,19 +164,20 @@ fn extension(
     }
 }
 
-/// What orders and what deduplicates a message, as it was sent.
+/// The message group id and deduplication id of a request.
 struct Ids {
     group: Option<String>,
     dedup: Option<String>,
 }
 
 impl Ids {
-    /// Group and dedup id as the engine takes them. What it would not give back is kept.
+    /// Returns the group and deduplication id for the queue engine. Values that a receive could not
+    /// recover from the engine are added to `stored`.
     fn check(
         self,
         body: &str,
         queue: &Settings,
-        kept: &mut Vec<(String, String)>,
+        stored: &mut Vec<(String, String)>,
     ) -> Result<(Option<String>, Option<String>), Fault> {
         if let Some(group) = &self.group {
             check_token("MessageGroupId", group)?;
@@ -190,7 +191,7 @@ impl Ids {
                     "The request includes a parameter that is not valid for this queue type.";
                 return Err(Fault::value("MessageDeduplicationId", dedup, reason));
             }
-            kept.extend(self.group.map(|group| (System::GROUP.to_owned(), group)));
+            stored.extend(self.group.map(|group| (System::GROUP.to_owned(), group)));
             return Ok((None, None));
         }
         let group = self.group.ok_or_else(|| Fault::missing("MessageGroupId"))?;
@@ -206,7 +207,7 @@ impl Ids {
                 return Err(Fault::new(Code::InvalidParameterValue, message));
             }
         };
-        kept.push((System::DEDUP_ID.to_owned(), dedup.clone()));
+        stored.push((System::DEDUP_ID.to_owned(), dedup.clone()));
         let scoped = if queue.deduplicates_by_group() { format!("{group} {dedup}") } else { dedup };
         Ok((Some(group), Some(scoped)))
     }
@@ -223,11 +224,11 @@ mod tests {
 
     fn queue(fifo: bool, attributes: &[(&str, &str)]) -> Settings {
         let config = QueueConfig { fifo, ..QueueConfig::default() };
-        let mut settings = Settings { config, notes: QueueMetadata::default() };
+        let mut settings = Settings { config, metadata: QueueMetadata::default() };
         let text = str::to_owned;
-        let home = QueueNaming { base: text("b"), account: text("a"), region: text("r") };
+        let naming = QueueNaming { base: text("b"), account: text("a"), region: text("r") };
         let attributes = attributes.iter().map(|(name, value)| (text(name), text(value))).collect();
-        settings.set_all(&attributes, &home).unwrap();
+        settings.set_all(&attributes, &naming).unwrap();
         settings
     }
 
@@ -240,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_engine_understands_is_taken_from_the_message() {
+    fn extension_attributes_and_delay_are_applied() {
         let standard = queue(false, &[]);
         let prepared = send(
             &standard,
@@ -257,13 +258,13 @@ mod tests {
         .unwrap();
         let NewJob { message, priority, delay_ms, ttl_ms, dedup_id, .. } = prepared.job;
         assert_eq!((priority, delay_ms, ttl_ms, dedup_id), (7, Some(5_000), Some(60_000), None));
-        assert_eq!(message.key, None, "a tenant blocks nothing");
+        assert_eq!(message.key, None, "a standard queue does not order by group");
         assert!(message.attributes.contains(&(System::GROUP.to_owned(), "tenant".to_owned())));
         assert_eq!(prepared.body_md5, "92eb5ffee6ae2fec3ad71c777531578f");
     }
 
     #[test]
-    fn a_fifo_queue_wants_group_and_dedup_id() {
+    fn fifo_queue_requires_group_and_dedup_id() {
         let fifo = queue(true, &[]);
         assert_eq!(code(&fifo, json!({ "MessageBody": "b" })), Code::MissingParameter);
         let grouped = json!({ "MessageBody": "b", "MessageGroupId": "g" });
@@ -282,7 +283,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_sent_is_refused() {
+    fn invalid_message_is_rejected() {
         let standard = queue(false, &[("MaximumMessageSize", "1024")]);
         assert_eq!(code(&standard, json!({})), Code::MissingParameter);
         assert_eq!(code(&standard, json!({ "MessageBody": "" })), Code::MissingParameter);

@@ -6,13 +6,13 @@ use serde_json::{Value, json};
 use super::ACTIONS;
 use super::error::{Code, Fault};
 
-/// Longest label of a permission.
+/// Maximum length of a permission's label.
 const MAX_LABEL: usize = 80;
-/// Most actions of one permission, and most statements of a policy.
+/// Maximum number of actions per permission.
 const MAX_ACTIONS: usize = 7;
 const MAX_STATEMENTS: usize = 20;
 
-/// Adds a statement to a policy, or to an empty one.
+/// Adds a statement to a policy, which may be empty.
 pub(crate) fn grant(
     policy: &str,
     arn: &str,
@@ -20,8 +20,8 @@ pub(crate) fn grant(
     accounts: &[String],
     actions: &[String],
 ) -> Result<String, Fault> {
-    let fits = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
-    if !(1..=MAX_LABEL).contains(&label.len()) || !label.bytes().all(fits) {
+    let is_allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'-' | b'_');
+    if !(1..=MAX_LABEL).contains(&label.len()) || !label.bytes().all(is_allowed) {
         return Err(Fault::value(
             "Label",
             label,
@@ -59,7 +59,7 @@ pub(crate) fn grant(
     Ok(policy.to_string())
 }
 
-/// Takes a statement out of a policy. The policy is empty when none is left.
+/// Removes a statement from a policy. Returns an empty string if it was the last one.
 pub(crate) fn revoke(policy: &str, arn: &str, label: &str) -> Result<String, Fault> {
     let mut policy = read(policy, arn);
     let statements = statements(&mut policy);
@@ -72,8 +72,8 @@ pub(crate) fn revoke(policy: &str, arn: &str, label: &str) -> Result<String, Fau
 }
 
 fn read(policy: &str, arn: &str) -> Value {
-    let known = serde_json::from_str(policy).ok().filter(Value::is_object);
-    known.unwrap_or_else(
+    let parsed = serde_json::from_str(policy).ok().filter(Value::is_object);
+    parsed.unwrap_or_else(
         || json!({ "Version": "2012-10-17", "Id": format!("{arn}/SQSDefaultPolicy"), "Statement": [] }),
     )
 }
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permission_is_a_statement_that_can_be_taken_back() {
+    fn granted_permission_can_be_revoked() {
         let (accounts, actions) = (texts(&["123456789012"]), texts(&["SendMessage", "*"]));
         let policy = grant("", ARN, "a", &accounts, &actions).unwrap();
         let both = grant(&policy, ARN, "b", &accounts, &actions).unwrap();
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_permission_that_makes_no_sense_is_refused() {
+    fn invalid_permission_is_rejected() {
         let (accounts, actions) = (texts(&["123456789012"]), texts(&["SendMessage"]));
         let policy = grant("", ARN, "a", &accounts, &actions).unwrap();
         let code = |policy: &str, label: &str, accounts: &[String], actions: &[String]| {

@@ -23,8 +23,8 @@ const SSE: &str = "SqsManagedSseEnabled";
 const THROUGHPUT_LIMIT: &str = "FifoThroughputLimit";
 const WAIT: &str = "ReceiveMessageWaitTimeSeconds";
 
-/// What every queue tells, then what FIFO queues tell besides, then what is told where it is set.
-const TOLD: [&str; 7] = [
+/// The attributes that `All` returns for every queue, for FIFO queues, and only if they are set.
+const COMMON_ATTRIBUTES: [&str; 7] = [
     "VisibilityTimeout",
     MAX_SIZE,
     "MessageRetentionPeriod",
@@ -33,8 +33,8 @@ const TOLD: [&str; 7] = [
     SSE,
     "QueueArn",
 ];
-const FIFO_TOLD: [&str; 4] = ["FifoQueue", CONTENT_BASED, DEDUP_SCOPE, THROUGHPUT_LIMIT];
-const TOLD_IF_SET: [&str; 10] = [
+const FIFO_ATTRIBUTES: [&str; 4] = ["FifoQueue", CONTENT_BASED, DEDUP_SCOPE, THROUGHPUT_LIMIT];
+const OPTIONAL_ATTRIBUTES: [&str; 10] = [
     "RedrivePolicy",
     REDRIVE_ALLOW,
     POLICY,
@@ -47,27 +47,27 @@ const TOLD_IF_SET: [&str; 10] = [
     "OverflowPolicy",
 ];
 
-/// Attributes that follow from what is in the queue.
+/// The attributes that count messages.
 pub(crate) const COUNTS: [&str; 3] = [
     "ApproximateNumberOfMessages",
     "ApproximateNumberOfMessagesNotVisible",
     "ApproximateNumberOfMessagesDelayed",
 ];
-/// Attributes that tell times.
+/// The attributes that are timestamps.
 pub(crate) const TIMES: [&str; 2] = ["CreatedTimestamp", "LastModifiedTimestamp"];
 
-/// Deliveries before a message is a dead letter, where a policy does not say.
+/// Default of `maxReceiveCount`.
 const DEFAULT_RECEIVES: u32 = 10;
-/// Most sources that a queue may name.
+/// Maximum number of `sourceQueueArns`.
 const MAX_SOURCES: usize = 10;
-/// How long a message without an end is said to be kept: the longest there is.
-const LONGEST_S: u64 = 1_209_600;
+/// Maximum retention period in seconds. A queue without a TTL also reports this value.
+const MAX_RETENTION_SECONDS: u64 = 1_209_600;
 
-/// A queue as SQS sees it.
+/// The settings of a queue in the SQS API.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) config: QueueConfig,
-    pub(crate) notes: QueueMetadata,
+    pub(crate) metadata: QueueMetadata,
 }
 
 #[derive(Deserialize)]
@@ -86,7 +86,7 @@ struct RedriveAllowPolicy {
 }
 
 impl Settings {
-    /// A new queue, with what SQS has where nothing is said.
+    /// Returns the name and the SQS default settings of a new queue.
     pub(crate) fn new(
         name: &str,
         attributes: &BTreeMap<String, String>,
@@ -98,32 +98,32 @@ impl Settings {
         let name = new_name(name, fifo)?;
         let ttl_ms = Some(345_600_000);
         let config = QueueConfig { fifo, ttl_ms, drop_expired: true, ..QueueConfig::default() };
-        Ok((name, Self { config, notes: QueueMetadata::default() }))
+        Ok((name, Self { config, metadata: QueueMetadata::default() }))
     }
 
-    /// Sets several attributes. Some only make sense together.
+    /// Sets attributes, then validates their combination.
     pub(crate) fn set_all(
         &mut self,
         attributes: &BTreeMap<String, String>,
-        home: &QueueNaming,
+        naming: &QueueNaming,
     ) -> Result<(), Fault> {
         for (name, value) in attributes {
-            self.set(name, value, home)?;
+            self.set(name, value, naming)?;
         }
         if self.config.check_deliverable(None, None).is_err() {
             let reason =
                 "Must be less than MessageRetentionPeriod, or messages expire undelivered.";
             return Err(Fault::attribute("DelaySeconds", reason));
         }
-        let per_group = self.note(THROUGHPUT_LIMIT) == Some("perMessageGroupId");
-        if per_group && self.note(DEDUP_SCOPE) != Some("messageGroup") {
+        let per_group = self.stored(THROUGHPUT_LIMIT) == Some("perMessageGroupId");
+        if per_group && self.stored(DEDUP_SCOPE) != Some("messageGroup") {
             let reason = "perMessageGroupId requires DeduplicationScope to be messageGroup.";
             return Err(Fault::attribute(THROUGHPUT_LIMIT, reason));
         }
         Ok(())
     }
 
-    fn set(&mut self, name: &str, value: &str, home: &QueueNaming) -> Result<(), Fault> {
+    fn set(&mut self, name: &str, value: &str, naming: &QueueNaming) -> Result<(), Fault> {
         let config = &mut self.config;
         // Policies are JSON documents, often read from a file with a byte order mark.
         let is_json = matches!(name, "RedrivePolicy" | REDRIVE_ALLOW | POLICY);
@@ -133,36 +133,36 @@ impl Settings {
                 config.policy.ack_timeout_ms = number(name, value, 0..=43_200)? * 1_000;
             }
             "MessageRetentionPeriod" => {
-                config.ttl_ms = Some(number(name, value, 60..=LONGEST_S)? * 1_000);
+                config.ttl_ms = Some(number(name, value, 60..=MAX_RETENTION_SECONDS)? * 1_000);
             }
             "DelaySeconds" => config.delay_ms = number(name, value, 0..=900)? * 1_000,
-            MAX_SIZE => self.keep_number(name, value, 1_024..=1_048_576, 1_048_576)?,
-            WAIT => self.keep_number(name, value, 0..=20, 0)?,
-            DATA_KEY_REUSE => self.keep_number(name, value, 60..=86_400, 300)?,
-            "RedrivePolicy" => self.set_redrive_policy(value, home)?,
+            MAX_SIZE => self.store_number(name, value, 1_024..=1_048_576, 1_048_576)?,
+            WAIT => self.store_number(name, value, 0..=20, 0)?,
+            DATA_KEY_REUSE => self.store_number(name, value, 60..=86_400, 300)?,
+            "RedrivePolicy" => self.set_redrive_policy(value, naming)?,
             REDRIVE_ALLOW => {
                 check_allow(value)?;
-                self.keep(name, value, "");
+                self.store(name, value, "");
             }
             POLICY => {
                 if !value.is_empty() && !is_object(value) {
                     return Err(Fault::attribute(name, "Must be a JSON object."));
                 }
-                self.keep(name, value, "");
+                self.store(name, value, "");
             }
-            "KmsMasterKeyId" => self.keep(name, value, ""),
-            SSE => self.keep_choice(name, value, ["false", "true"])?,
+            "KmsMasterKeyId" => self.store(name, value, ""),
+            SSE => self.store_choice(name, value, ["false", "true"])?,
             "FifoQueue" if boolean(name, value)? == config.fifo => (),
             "FifoQueue" if config.fifo => {
                 let reason = "Modifying queue type is not supported. Create a new queue instead.";
                 return Err(Fault::attribute(name, reason));
             }
-            CONTENT_BASED if config.fifo => self.keep_choice(name, value, ["false", "true"])?,
+            CONTENT_BASED if config.fifo => self.store_choice(name, value, ["false", "true"])?,
             DEDUP_SCOPE if config.fifo => {
-                self.keep_choice(name, value, ["queue", "messageGroup"])?
+                self.store_choice(name, value, ["queue", "messageGroup"])?
             }
             THROUGHPUT_LIMIT if config.fifo => {
-                self.keep_choice(name, value, ["perQueue", "perMessageGroupId"])?;
+                self.store_choice(name, value, ["perQueue", "perMessageGroupId"])?;
             }
             "MaxPriority" => {
                 let max = number(name, value, 0..=LEVELS as u64 - 1)?;
@@ -186,7 +186,7 @@ impl Settings {
         Ok(())
     }
 
-    fn set_redrive_policy(&mut self, value: &str, home: &QueueNaming) -> Result<(), Fault> {
+    fn set_redrive_policy(&mut self, value: &str, naming: &QueueNaming) -> Result<(), Fault> {
         if value.is_empty() || value == "{}" {
             self.config.dead_letter = None;
             self.config.policy.max_deliveries = None;
@@ -198,7 +198,7 @@ impl Settings {
         let arn = policy.dead_letter_target_arn;
         let arn =
             arn.ok_or_else(|| invalid("Redrive policy does not contain deadLetterTargetArn."))?;
-        let target = home.queue_of_arn(&arn);
+        let target = naming.queue_of_arn(&arn);
         let target = target.ok_or_else(|| {
             invalid("Dead letter target is not the ARN of a queue on this broker.")
         })?;
@@ -218,12 +218,12 @@ impl Settings {
 
     /// Returns true if both have the same queue attributes. Tags and timestamps are not attributes.
     pub(crate) fn has_same_attributes(&self, other: &Self) -> bool {
-        self.config == other.config && self.notes.attributes == other.notes.attributes
+        self.config == other.config && self.metadata.attributes == other.metadata.attributes
     }
 
-    /// Whether a queue may name this one as its dead-letter queue.
+    /// Returns true if the `RedriveAllowPolicy` lets this source use the queue for dead letters.
     pub(crate) fn allows(&self, source_arn: &str) -> bool {
-        let policy = self.note(REDRIVE_ALLOW).unwrap_or_default();
+        let policy = self.stored(REDRIVE_ALLOW).unwrap_or_default();
         let Ok(policy) = serde_json::from_str::<RedriveAllowPolicy>(policy) else { return true };
         match policy.redrive_permission.as_deref() {
             Some("denyAll") => false,
@@ -232,57 +232,56 @@ impl Settings {
         }
     }
 
-    /// The policy, which permissions are statements of.
+    /// Returns the `Policy` attribute, whose statements are the permissions.
     pub(crate) fn policy(&self) -> &str {
-        self.note(POLICY).unwrap_or_default()
+        self.stored(POLICY).unwrap_or_default()
     }
 
-    /// See [`policy`](Self::policy).
     pub(crate) fn set_policy(&mut self, policy: &str) {
-        self.keep(POLICY, policy, "");
+        self.store(POLICY, policy, "");
     }
 
-    /// How long a receive waits that does not say so, in seconds.
+    /// Returns the default long-poll duration.
     pub(crate) fn wait_seconds(&self) -> u64 {
-        self.noted_number(WAIT, 0)
+        self.stored_number(WAIT, 0)
     }
 
-    /// Longest message, with its attributes, in bytes.
+    /// Returns the maximum size of a message, including its attributes.
     pub(crate) fn max_message_bytes(&self) -> u64 {
-        self.noted_number(MAX_SIZE, 1_048_576)
+        self.stored_number(MAX_SIZE, 1_048_576)
     }
 
-    /// Messages without a dedup id get one from their body.
+    /// Returns true if a message without a deduplication id gets one from its body.
     pub(crate) fn deduplicates_content(&self) -> bool {
-        self.note(CONTENT_BASED) == Some("true")
+        self.stored(CONTENT_BASED) == Some("true")
     }
 
-    /// Dedup ids count within a group.
+    /// Returns true if deduplication ids are scoped to the message group.
     pub(crate) fn deduplicates_by_group(&self) -> bool {
-        self.note(DEDUP_SCOPE) == Some("messageGroup")
+        self.stored(DEDUP_SCOPE) == Some("messageGroup")
     }
 
-    /// The attributes that are asked for, apart from [`COUNTS`] and [`TIMES`].
+    /// Returns the requested attributes, except [`COUNTS`] and [`TIMES`].
     pub(crate) fn show(
         &self,
-        asked: &[String],
+        requested: &[String],
         queue: &Name,
-        home: &QueueNaming,
+        naming: &QueueNaming,
     ) -> Result<BTreeMap<String, String>, Fault> {
         let mut shown = BTreeMap::new();
-        for name in asked {
+        for name in requested {
             if name == "All" {
-                let fifo = FIFO_TOLD.iter().filter(|_| self.config.fifo);
-                let told = TOLD.iter().chain(fifo).map(|name| (*name).to_owned());
-                shown.extend(told.filter_map(|name| {
-                    Some((self.get(&name, queue, home)?, name)).map(|(value, name)| (name, value))
-                }));
-                let plain =
-                    Self { config: QueueConfig::default(), notes: QueueMetadata::default() };
-                for name in TOLD_IF_SET {
-                    let value = self.get(name, queue, home);
-                    if let Some(value) =
-                        value.filter(|value| plain.get(name, queue, home).as_ref() != Some(value))
+                let fifo = FIFO_ATTRIBUTES.iter().filter(|_| self.config.fifo);
+                for name in COMMON_ATTRIBUTES.iter().chain(fifo) {
+                    let value = self.get(name, queue, naming);
+                    shown.extend(value.map(|value| ((*name).to_owned(), value)));
+                }
+                let defaults =
+                    Self { config: QueueConfig::default(), metadata: QueueMetadata::default() };
+                for name in OPTIONAL_ATTRIBUTES {
+                    let value = self.get(name, queue, naming);
+                    if let Some(value) = value
+                        .filter(|value| defaults.get(name, queue, naming).as_ref() != Some(value))
                     {
                         shown.insert(name.to_owned(), value);
                     }
@@ -292,31 +291,31 @@ impl Settings {
             if !is_queue_attribute(name) {
                 return Err(unknown(name));
             }
-            if let Some(value) = self.get(name, queue, home) {
+            if let Some(value) = self.get(name, queue, naming) {
                 shown.insert(name.clone(), value);
             }
         }
         Ok(shown)
     }
 
-    fn get(&self, name: &str, queue: &Name, home: &QueueNaming) -> Option<String> {
+    fn get(&self, name: &str, queue: &Name, naming: &QueueNaming) -> Option<String> {
         let config = &self.config;
-        let or = |default: &str| Some(self.note(name).unwrap_or(default).to_owned());
+        let or = |default: &str| Some(self.stored(name).unwrap_or(default).to_owned());
         let in_fifo = |default: &str| config.fifo.then(|| or(default)).flatten();
         match name {
             "VisibilityTimeout" => Some((config.policy.ack_timeout_ms / 1_000).to_string()),
             "MessageRetentionPeriod" => {
-                Some(config.ttl_ms.map_or(LONGEST_S, |ms| ms / 1_000).to_string())
+                Some(config.ttl_ms.map_or(MAX_RETENTION_SECONDS, |ms| ms / 1_000).to_string())
             }
             "DelaySeconds" => Some((config.delay_ms / 1_000).to_string()),
             WAIT => or("0"),
             MAX_SIZE => or("1048576"),
             SSE => or("false"),
-            DATA_KEY_REUSE if self.note("KmsMasterKeyId").is_some() => or("300"),
+            DATA_KEY_REUSE if self.stored("KmsMasterKeyId").is_some() => or("300"),
             DATA_KEY_REUSE | "KmsMasterKeyId" | REDRIVE_ALLOW | POLICY => {
-                self.note(name).map(str::to_owned)
+                self.stored(name).map(str::to_owned)
             }
-            "QueueArn" => Some(home.arn(queue)),
+            "QueueArn" => Some(naming.arn(queue)),
             "FifoQueue" => config.fifo.then(|| "true".to_owned()),
             CONTENT_BASED => in_fifo("false"),
             DEDUP_SCOPE => in_fifo("queue"),
@@ -324,7 +323,7 @@ impl Settings {
             "RedrivePolicy" => {
                 let (target, max) = (config.dead_letter.as_ref()?, config.policy.max_deliveries?);
                 let policy =
-                    json!({ "deadLetterTargetArn": home.arn(target), "maxReceiveCount": max });
+                    json!({ "deadLetterTargetArn": naming.arn(target), "maxReceiveCount": max });
                 Some(policy.to_string())
             }
             "MaxPriority" => Some(config.max_priority.to_string()),
@@ -339,23 +338,23 @@ impl Settings {
         }
     }
 
-    fn note(&self, name: &str) -> Option<&str> {
-        self.notes.attributes.get(name).map(String::as_str)
+    fn stored(&self, name: &str) -> Option<&str> {
+        self.metadata.attributes.get(name).map(String::as_str)
     }
 
-    fn noted_number(&self, name: &str, default: u64) -> u64 {
-        self.note(name).and_then(|value| value.parse().ok()).unwrap_or(default)
+    fn stored_number(&self, name: &str, default: u64) -> u64 {
+        self.stored(name).and_then(|value| value.parse().ok()).unwrap_or(default)
     }
 
-    fn keep(&mut self, name: &str, value: &str, default: &str) {
+    fn store(&mut self, name: &str, value: &str, default: &str) {
         if value == default {
-            self.notes.attributes.remove(name);
+            self.metadata.attributes.remove(name);
         } else {
-            self.notes.attributes.insert(name.to_owned(), value.to_owned());
+            self.metadata.attributes.insert(name.to_owned(), value.to_owned());
         }
     }
 
-    fn keep_number(
+    fn store_number(
         &mut self,
         name: &str,
         value: &str,
@@ -363,24 +362,29 @@ impl Settings {
         default: u64,
     ) -> Result<(), Fault> {
         let value = number(name, value, bounds)?;
-        self.keep(name, &value.to_string(), &default.to_string());
+        self.store(name, &value.to_string(), &default.to_string());
         Ok(())
     }
 
-    fn keep_choice(&mut self, name: &str, value: &str, choices: [&str; 2]) -> Result<(), Fault> {
+    fn store_choice(&mut self, name: &str, value: &str, choices: [&str; 2]) -> Result<(), Fault> {
         let chosen = choices.iter().find(|choice| choice.eq_ignore_ascii_case(value));
         let chosen = chosen.ok_or_else(|| {
             Fault::attribute(name, &format!("Must be {} or {}.", choices[0], choices[1]))
         })?;
-        self.keep(name, chosen, choices[0]);
+        self.store(name, chosen, choices[0]);
         Ok(())
     }
 }
 
 /// Returns true if `GetQueueAttributes` knows the attribute.
 pub(super) fn is_queue_attribute(name: &str) -> bool {
-    let mut known = TOLD.iter().chain(&FIFO_TOLD).chain(&TOLD_IF_SET).chain(&COUNTS).chain(&TIMES);
-    known.any(|known| *known == name)
+    let mut names = COMMON_ATTRIBUTES
+        .iter()
+        .chain(&FIFO_ATTRIBUTES)
+        .chain(&OPTIONAL_ATTRIBUTES)
+        .chain(&COUNTS)
+        .chain(&TIMES);
+    names.any(|other| *other == name)
 }
 
 fn check_allow(value: &str) -> Result<(), Fault> {
@@ -426,7 +430,7 @@ fn unknown(name: &str) -> Fault {
 mod tests {
     use super::*;
 
-    fn home() -> QueueNaming {
+    fn naming() -> QueueNaming {
         let text = str::to_owned;
         QueueNaming { base: text("http://h"), account: text("000000000000"), region: text("r") }
     }
@@ -439,18 +443,18 @@ mod tests {
         let attributes = map(attributes);
         let name = if attributes.contains_key("FifoQueue") { "q.fifo" } else { "q" };
         let (name, mut settings) = Settings::new(name, &attributes)?;
-        settings.set_all(&attributes, &home())?;
+        settings.set_all(&attributes, &naming())?;
         Ok((name, settings))
     }
 
-    fn shown(attributes: &[(&str, &str)], asked: &[&str]) -> BTreeMap<String, String> {
+    fn shown(attributes: &[(&str, &str)], requested: &[&str]) -> BTreeMap<String, String> {
         let (name, settings) = queue(attributes).unwrap();
-        let asked: Vec<_> = asked.iter().map(|name| (*name).to_owned()).collect();
-        settings.show(&asked, &name, &home()).unwrap()
+        let requested: Vec<_> = requested.iter().map(|name| (*name).to_owned()).collect();
+        settings.show(&requested, &name, &naming()).unwrap()
     }
 
     #[test]
-    fn attributes_come_back_as_they_were_set() {
+    fn attributes_round_trip() {
         let dead =
             "{\"deadLetterTargetArn\":\"arn:aws:sqs:r:000000000000:d\",\"maxReceiveCount\":3}";
         let allow = "{\"redrivePermission\":\"denyAll\"}";
@@ -486,8 +490,8 @@ mod tests {
     }
 
     #[test]
-    fn a_new_queue_has_the_defaults_of_sqs() {
-        let told = shown(&[], &["All"]);
+    fn new_queue_has_sqs_defaults() {
+        let attributes = shown(&[], &["All"]);
         let expected = map(&[
             ("DelaySeconds", "0"),
             ("MaximumMessageSize", "1048576"),
@@ -497,17 +501,17 @@ mod tests {
             ("SqsManagedSseEnabled", "false"),
             ("VisibilityTimeout", "30"),
         ]);
-        assert_eq!(told, expected);
-        let told = shown(&[("FifoQueue", "true")], &["All"]);
-        assert_eq!(told["FifoQueue"], "true");
-        assert_eq!(told["ContentBasedDeduplication"], "false");
-        assert_eq!(told["DeduplicationScope"], "queue");
-        assert_eq!(told["FifoThroughputLimit"], "perQueue");
+        assert_eq!(attributes, expected);
+        let attributes = shown(&[("FifoQueue", "true")], &["All"]);
+        assert_eq!(attributes["FifoQueue"], "true");
+        assert_eq!(attributes["ContentBasedDeduplication"], "false");
+        assert_eq!(attributes["DeduplicationScope"], "queue");
+        assert_eq!(attributes["FifoThroughputLimit"], "perQueue");
         assert_eq!(shown(&[], &[]), BTreeMap::new());
     }
 
     #[test]
-    fn attributes_that_make_no_sense_are_refused() {
+    fn invalid_attribute_is_rejected() {
         for (name, value) in [
             ("VisibilityTimeout", "-1"),
             ("VisibilityTimeout", "43201"),
@@ -549,13 +553,13 @@ mod tests {
     }
 
     #[test]
-    fn the_count_of_a_redrive_policy_may_be_a_text_and_the_policy_may_go() {
+    fn redrive_policy_accepts_string_count_and_can_be_removed() {
         let arn = "arn:aws:sqs:elsewhere:000000000000:d";
         let policy = format!("{{\"deadLetterTargetArn\":\"{arn}\",\"maxReceiveCount\":\"4\"}}");
         let (_, mut settings) = queue(&[("RedrivePolicy", &policy)]).unwrap();
         assert_eq!(settings.config.policy.max_deliveries, Some(4));
         assert_eq!(settings.config.dead_letter.as_ref().map(Name::as_str), Some("d"));
-        settings.set_all(&map(&[("RedrivePolicy", "")]), &home()).unwrap();
+        settings.set_all(&map(&[("RedrivePolicy", "")]), &naming()).unwrap();
         assert_eq!(
             (settings.config.policy.max_deliveries, settings.config.dead_letter),
             (None, None)
@@ -563,7 +567,7 @@ mod tests {
     }
 
     #[test]
-    fn a_queue_says_whose_dead_letters_it_takes() {
+    fn redrive_allow_policy_restricts_sources() {
         let mut allow = queue(&[]).unwrap().1;
         assert!(allow.allows("a"));
         for (policy, a, b) in [
@@ -571,7 +575,7 @@ mod tests {
             ("{\"redrivePermission\":\"denyAll\"}", false, false),
             ("{\"redrivePermission\":\"byQueue\",\"sourceQueueArns\":[\"a\"]}", true, false),
         ] {
-            allow.set_all(&map(&[("RedriveAllowPolicy", policy)]), &home()).unwrap();
+            allow.set_all(&map(&[("RedriveAllowPolicy", policy)]), &naming()).unwrap();
             assert_eq!((allow.allows("a"), allow.allows("b")), (a, b), "{policy}");
         }
     }

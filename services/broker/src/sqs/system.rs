@@ -7,7 +7,7 @@ use messaging::ids::Millis;
 use super::error::{Code, Fault};
 use super::settings::is_queue_attribute;
 
-/// Those there are.
+/// All system attributes, in the order of [`System::show`].
 const NAMES: [&str; 9] = [
     "SenderId",
     "SentTimestamp",
@@ -20,16 +20,16 @@ const NAMES: [&str; 9] = [
     "DeadLetterQueueSourceArn",
 ];
 
-/// Which a consumer asks for.
+/// The system attributes that a consumer requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct SystemNames(BTreeSet<&'static str>);
 
 impl SystemNames {
     /// Parses `MessageSystemAttributeNames` and the older `AttributeNames`. The SDKs declare the
     /// latter as a list of queue attributes, so those names are valid and select nothing.
-    pub(crate) fn new<'a>(asked: impl IntoIterator<Item = &'a String>) -> Result<Self, Fault> {
+    pub(crate) fn new<'a>(requested: impl IntoIterator<Item = &'a String>) -> Result<Self, Fault> {
         let mut names = BTreeSet::new();
-        for name in asked {
+        for name in requested {
             if matches!(name.as_str(), "All" | "*" | ".*") {
                 names.extend(NAMES);
                 continue;
@@ -37,8 +37,8 @@ impl SystemNames {
             if is_queue_attribute(name) {
                 continue;
             }
-            let known = NAMES.iter().find(|known| *known == name);
-            names.insert(*known.ok_or_else(|| {
+            let selected = NAMES.iter().find(|other| *other == name);
+            names.insert(*selected.ok_or_else(|| {
                 let name: String = name.chars().take(100).collect();
                 Fault::new(Code::InvalidAttributeName, format!("Unknown Attribute {name}."))
             })?);
@@ -47,14 +47,14 @@ impl SystemNames {
     }
 }
 
-/// What there is to say.
+/// The system attribute values of one delivery.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct System {
     pub(crate) sender: String,
     pub(crate) sent_ms: Millis,
     pub(crate) received: u32,
     pub(crate) first_ms: Millis,
-    /// Of a FIFO queue.
+    /// Set only in a FIFO queue.
     pub(crate) sequence: Option<String>,
     pub(crate) dedup_id: Option<String>,
     pub(crate) group: Option<String>,
@@ -63,14 +63,14 @@ pub(crate) struct System {
 }
 
 impl System {
-    /// What is kept of them as attributes of the message. No user's attribute is called so.
+    /// The stored name of `AWSTraceHeader`. No user attribute can have the prefix `sqs..`.
     pub(crate) const TRACE: &str = "sqs..AWSTraceHeader";
-    /// The dedup id of a message of a FIFO queue.
+    /// The stored name of a FIFO message's deduplication id.
     pub(crate) const DEDUP_ID: &str = "sqs..MessageDeduplicationId";
-    /// The group of a message of a standard queue, where it blocks nothing.
+    /// The stored name of the message group in a standard queue, where it does not affect ordering.
     pub(crate) const GROUP: &str = "sqs..MessageGroupId";
 
-    /// What is asked for of it.
+    /// Returns the requested attributes that have a value.
     pub(crate) fn show(self, names: &SystemNames) -> BTreeMap<&'static str, String> {
         let all = [
             Some(self.sender),
@@ -83,8 +83,8 @@ impl System {
             self.trace,
             self.dead_letter_source,
         ];
-        let known = NAMES.into_iter().zip(all).filter(|(name, _)| names.0.contains(name));
-        known.filter_map(|(name, value)| Some((name, value?))).collect()
+        let selected = NAMES.into_iter().zip(all).filter(|(name, _)| names.0.contains(name));
+        selected.filter_map(|(name, value)| Some((name, value?))).collect()
     }
 }
 
@@ -93,18 +93,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_consumer_gets_what_it_asks_for_and_what_there_is() {
+    fn only_requested_attributes_with_values_are_returned() {
         let system = System { received: 3, sent_ms: 5, ..System::default() };
-        let ask = |names: &[&str]| {
+        let select = |names: &[&str]| {
             let names: Vec<_> = names.iter().map(|name| (*name).to_owned()).collect();
             SystemNames::new(&names).map(|names| system.clone().show(&names))
         };
-        assert_eq!(ask(&[]), Ok(BTreeMap::new()));
+        assert_eq!(select(&[]), Ok(BTreeMap::new()));
         let count = BTreeMap::from([("ApproximateReceiveCount", "3".to_owned())]);
-        assert_eq!(ask(&["ApproximateReceiveCount", "AWSTraceHeader"]), Ok(count));
-        assert_eq!(ask(&["All"]).unwrap().len(), 4);
-        assert_eq!(ask(&[".*"]), ask(&["All"]));
-        assert_eq!(ask(&["SqsManagedSseEnabled", "VisibilityTimeout"]), Ok(BTreeMap::new()));
-        assert_eq!(ask(&["Colour"]).unwrap_err().code, Code::InvalidAttributeName);
+        assert_eq!(select(&["ApproximateReceiveCount", "AWSTraceHeader"]), Ok(count));
+        assert_eq!(select(&["All"]).unwrap().len(), 4);
+        assert_eq!(select(&[".*"]), select(&["All"]));
+        assert_eq!(select(&["SqsManagedSseEnabled", "VisibilityTimeout"]), Ok(BTreeMap::new()));
+        assert_eq!(select(&["Colour"]).unwrap_err().code, Code::InvalidAttributeName);
     }
 }

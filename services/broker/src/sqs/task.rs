@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::error::Fault;
 
-/// A task of the queue in `group`.
+/// A redrive task of the queue in `group`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Task {
     pub(crate) group: u64,
@@ -13,12 +13,12 @@ pub(crate) struct Task {
 }
 
 impl Task {
-    /// As a client sees it.
+    /// Encodes the `TaskHandle`.
     pub(crate) fn text(self) -> String {
         BASE64.encode(format!("move/{}/{}", self.group, self.id))
     }
 
-    /// What [`text`](Self::text) was.
+    /// Decodes a `TaskHandle`.
     pub(crate) fn parse(text: &str) -> Result<Self, Fault> {
         let parsed = || {
             let text = String::from_utf8(BASE64.decode(text).ok()?).ok()?;
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_is_found_by_its_handle() {
+    fn task_handle_round_trips() {
         let task = Task { group: 7, id: u64::MAX };
         assert_eq!(Task::parse(&task.text()), Ok(task));
         for bad in ["", "x", "bW92ZS83", &BASE64.encode("move/7/x")] {

@@ -2,7 +2,7 @@
 
 use super::error::{Code, Fault};
 
-/// Longest group, dedup id and attempt id.
+/// Maximum length of a message group id, deduplication id or attempt id.
 const MAX_TOKEN: usize = 128;
 
 /// The first character that XML 1.0, and therefore SQS, forbids.
@@ -25,7 +25,7 @@ pub(super) fn check_body(body: &str) -> Result<(), Fault> {
     }
 }
 
-/// A group, dedup id or attempt id: 1 to 128 letters, digits and punctuation marks.
+/// Checks that an id has 1 to 128 letters, digits or punctuation marks.
 pub(crate) fn check_token(parameter: &str, token: &str) -> Result<(), Fault> {
     if (1..=MAX_TOKEN).contains(&token.len()) && token.bytes().all(|c| c.is_ascii_graphic()) {
         return Ok(());
@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bodies_consist_of_what_xml_allows() {
+    fn body_allows_only_xml_characters() {
         for good in ["a", "\t\r\n", "\u{20}\u{d7ff}\u{e000}\u{fffd}\u{10000}\u{10ffff}"] {
             assert_eq!(check_body(good), Ok(()), "{good:?}");
         }
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_letters_digits_and_punctuation() {
+    fn token_allows_only_letters_digits_and_punctuation() {
         assert_eq!(check_token("MessageGroupId", "aZ9!\"#$%&'()*+,-./:;<=>?@[\\]^_`{|}~"), Ok(()));
         for bad in ["", "a b", "ä", &"a".repeat(129)] {
             assert!(check_token("MessageGroupId", bad).is_err(), "{bad}");

@@ -17,7 +17,7 @@ use crate::storage::state_machine::{
     HostedMachine, PartitionMachine, QueueMachine, StreamsMachine,
 };
 
-/// One backup's hold on one replica. Dropping it releases the log entries.
+/// One backup's pin on the log entries of one replica. Dropping it releases them.
 #[derive(Debug, Default)]
 pub(crate) struct Capture {
     stage: Mutex<Stage>,
@@ -67,7 +67,7 @@ impl Capture {
 pub(crate) struct Captures(Vec<Weak<Capture>>);
 
 impl Captures {
-    /// Shows an applied entry of a queue to the open captures.
+    /// Passes an applied entry of a queue to the open captures.
     pub(crate) fn observe(&mut self, entry: &Entry, reply: &QueueReply) {
         self.0.retain(|capture| {
             let Some(capture) = capture.upgrade() else { return false };
@@ -144,7 +144,7 @@ pub(crate) trait Capturable: HostedMachine {
     /// Completes a draft. Returns `None` if it is that of another kind of state machine.
     fn export(&self, draft: Draft) -> Option<Export>;
 
-    /// Whether the group has ever moved a message to a queue.
+    /// Returns true if the group has ever moved a message to a queue.
     fn has_moved_messages(&self) -> bool;
 
     /// Fixes which messages count as settled.
@@ -178,11 +178,11 @@ impl Capturable for QueueMachine {
     }
 
     fn captures(&mut self) -> &mut Captures {
-        &mut self.3
+        &mut self.captures
     }
 
     fn draft(&self) -> Draft {
-        Draft::Queue(Box::new(self.0.draft()))
+        Draft::Queue(Box::new(self.state.draft()))
     }
 
     fn export(&self, draft: Draft) -> Option<Export> {
@@ -191,7 +191,7 @@ impl Capturable for QueueMachine {
     }
 
     fn has_moved_messages(&self) -> bool {
-        let counters = self.0.counters();
+        let counters = self.state.counters();
         counters.dead_lettered > 0 || counters.redriven > 0
     }
 }
@@ -202,20 +202,22 @@ impl Capturable for PartitionMachine {
     }
 
     fn captures(&mut self) -> &mut Captures {
-        &mut self.2
+        &mut self.captures
     }
 
     fn draft(&self) -> Draft {
-        Draft::Partition(self.0.draft())
+        Draft::Partition(self.state.draft())
     }
 
     fn export(&self, draft: Draft) -> Option<Export> {
         let Draft::Partition(draft) = draft else { return None };
-        Some(self.0.export(draft))
+        Some(self.state.export(draft))
     }
 
     fn has_moved_messages(&self) -> bool {
-        self.0.subscriptions().any(|(_, subscription)| subscription.counters().dead_lettered > 0)
+        self.state
+            .subscriptions()
+            .any(|(_, subscription)| subscription.counters().dead_lettered > 0)
     }
 }
 
@@ -233,7 +235,7 @@ impl Capturable for StreamsMachine {
     }
 
     fn export(&self, _: Draft) -> Option<Export> {
-        Some(self.streams.export())
+        Some(self.state.export())
     }
 
     fn has_moved_messages(&self) -> bool {

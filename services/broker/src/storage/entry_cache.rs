@@ -10,44 +10,46 @@ use std::sync::{Mutex, PoisonError};
 use consensus::{GroupId, Index};
 use raft_node::Entry;
 
-/// Most entries: they are searched one by one.
+/// Maximum number of entries. It is small because the search is linear.
 const MAX_ENTRIES: usize = 64;
-/// Most bytes of them.
+/// Maximum total size of the entries.
 const MAX_BYTES: usize = 8 << 20;
 
-/// The entries read last, of all groups.
+/// The most recently read entries of all groups.
 #[derive(Debug, Default)]
 pub(crate) struct EntryCache {
-    kept: Mutex<CachedEntries>,
+    cached: Mutex<CachedEntries>,
 }
 
 #[derive(Debug, Default)]
 struct CachedEntries {
-    /// The oldest first.
+    /// Oldest first.
     entries: VecDeque<(GroupId, Entry)>,
     bytes: usize,
 }
 
 impl EntryCache {
     pub(crate) fn get(&self, group: GroupId, index: Index) -> Option<Entry> {
-        let kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        let is_wanted = |(of, entry): &&(GroupId, Entry)| (*of, entry.index) == (group, index);
-        // Who comes next most likely wants what came last.
-        kept.entries.iter().rev().find(is_wanted).map(|(_, entry)| entry.clone())
+        let cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_match = |(entry_group, entry): &&(GroupId, Entry)| {
+            (*entry_group, entry.index) == (group, index)
+        };
+        // The newest entry is the most likely hit.
+        cached.entries.iter().rev().find(is_match).map(|(_, entry)| entry.clone())
     }
 
-    /// Keeps an entry in place of the oldest. One that is kept already, or too large, is not.
-    pub(crate) fn keep(&self, group: GroupId, entry: &Entry) {
+    /// Adds an entry and evicts the oldest. Ignores an entry that is already cached or too large.
+    pub(crate) fn insert(&self, group: GroupId, entry: &Entry) {
         let len = entry.payload.len();
         if len > MAX_BYTES / 4 || self.get(group, entry.index).is_some() {
             return;
         }
-        let mut kept = self.kept.lock().unwrap_or_else(PoisonError::into_inner);
-        kept.bytes += len;
-        kept.entries.push_back((group, entry.clone()));
-        while kept.entries.len() > MAX_ENTRIES || kept.bytes > MAX_BYTES {
-            let Some((_, oldest)) = kept.entries.pop_front() else { return };
-            kept.bytes -= oldest.payload.len();
+        let mut cached = self.cached.lock().unwrap_or_else(PoisonError::into_inner);
+        cached.bytes += len;
+        cached.entries.push_back((group, entry.clone()));
+        while cached.entries.len() > MAX_ENTRIES || cached.bytes > MAX_BYTES {
+            let Some((_, oldest)) = cached.entries.pop_front() else { return };
+            cached.bytes -= oldest.payload.len();
         }
     }
 }
@@ -64,21 +66,21 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_go_when_there_are_too_many_or_they_are_too_large() {
-        let (recent, group) = (EntryCache::default(), GroupId(7));
+    fn oldest_entries_are_evicted_at_count_or_size_limit() {
+        let (cache, group) = (EntryCache::default(), GroupId(7));
         for index in 1..=MAX_ENTRIES as u64 + 1 {
-            recent.keep(group, &entry(index, 10));
+            cache.insert(group, &entry(index, 10));
         }
-        assert!(recent.get(group, Index(1)).is_none());
-        assert_eq!(recent.get(group, Index(2)), Some(entry(2, 10)));
-        assert!(recent.get(GroupId(8), Index(2)).is_none(), "another group's");
+        assert!(cache.get(group, Index(1)).is_none());
+        assert_eq!(cache.get(group, Index(2)), Some(entry(2, 10)));
+        assert!(cache.get(GroupId(8), Index(2)).is_none(), "entries are cached per group");
         for index in 100..105 {
-            recent.keep(group, &entry(index, MAX_BYTES / 4));
-            recent.keep(group, &entry(index, MAX_BYTES / 4));
+            cache.insert(group, &entry(index, MAX_BYTES / 4));
+            cache.insert(group, &entry(index, MAX_BYTES / 4));
         }
-        let kept: Vec<_> = (1..200).filter(|at| recent.get(group, Index(*at)).is_some()).collect();
-        assert_eq!(kept, [101, 102, 103, 104]);
-        recent.keep(group, &entry(300, MAX_BYTES / 4 + 1));
-        assert!(recent.get(group, Index(300)).is_none());
+        let cached: Vec<_> = (1..200).filter(|at| cache.get(group, Index(*at)).is_some()).collect();
+        assert_eq!(cached, [101, 102, 103, 104]);
+        cache.insert(group, &entry(300, MAX_BYTES / 4 + 1));
+        assert!(cache.get(group, Index(300)).is_none());
     }
 }

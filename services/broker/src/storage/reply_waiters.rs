@@ -4,35 +4,35 @@ use std::collections::BTreeMap;
 
 use tokio::sync::oneshot;
 
-/// Those who wait for answers, at the leader.
+/// The waiting requests, by the hash of their correlation id.
 #[derive(Debug, Default)]
 pub(crate) struct ReplyWaiters {
     by_correlation: BTreeMap<u64, Vec<oneshot::Sender<()>>>,
-    /// When there are so many, those that have left are looked for.
+    /// The size at which cancelled waiters are removed.
     sweep_at: usize,
 }
 
 impl ReplyWaiters {
-    /// Told when there is an answer, or when nobody can tell any more.
+    /// Returns a channel that resolves when the message arrives, and closes if leadership is lost.
     pub(crate) fn wait(&mut self, correlation: u64) -> oneshot::Receiver<()> {
         const MIN: usize = 64;
-        if self.sweep_at.max(MIN) <= self.by_correlation.len() {
+        if self.by_correlation.len() >= self.sweep_at.max(MIN) {
             self.by_correlation.retain(|_, waiters| {
                 waiters.retain(|waiter| !waiter.is_closed());
                 !waiters.is_empty()
             });
             self.sweep_at = 2 * self.by_correlation.len();
         }
-        let (sender, told) = oneshot::channel();
+        let (sender, receiver) = oneshot::channel();
         let waiters = self.by_correlation.entry(correlation).or_default();
         waiters.retain(|waiter| !waiter.is_closed());
         waiters.push(sender);
-        told
+        receiver
     }
 
     pub(crate) fn wake(&mut self, correlation: u64) {
         for waiter in self.by_correlation.remove(&correlation).into_iter().flatten() {
-            // It may have left.
+            // The waiter may have been cancelled.
             let _ = waiter.send(());
         }
     }
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn everybody_who_waits_is_told_and_who_left_is_forgotten() {
+    fn all_waiters_are_woken_and_cancelled_ones_removed() {
         let mut waiters = ReplyWaiters::default();
         let (mut first, mut second, mut other) =
             (waiters.wait(1), waiters.wait(1), waiters.wait(2));

@@ -16,34 +16,46 @@ use super::capture::Captures;
 use super::reply_waiters::ReplyWaiters;
 use super::stream_waiters::StreamWaiters;
 
-/// What exists.
+/// The state machine of the catalog.
 #[derive(Debug, Default)]
-pub(crate) struct CatalogMachine(pub Catalog);
+pub(crate) struct CatalogMachine {
+    pub state: Catalog,
+}
 
-/// One partition of a topic.
+/// The state machine of a partition.
 #[derive(Debug, Default)]
-pub(crate) struct PartitionMachine(pub Partition, MaintenanceWaker, pub Captures);
+pub(crate) struct PartitionMachine {
+    pub state: Partition,
+    waker: MaintenanceWaker,
+    pub captures: Captures,
+}
 
-/// One queue.
+/// The state machine of a queue.
 #[derive(Debug, Default)]
-pub(crate) struct QueueMachine(pub Queue, pub ReplyWaiters, MaintenanceWaker, pub Captures);
+pub(crate) struct QueueMachine {
+    pub state: Queue,
+    pub reply_waiters: ReplyWaiters,
+    waker: MaintenanceWaker,
+    pub captures: Captures,
+}
 
-/// The streams of one group, and who waits for them on this node.
+/// The state machine of a stream group.
 #[derive(Debug, Default)]
 pub(crate) struct StreamsMachine {
-    pub streams: Streams,
+    pub state: Streams,
     pub waiters: StreamWaiters,
     pub captures: Captures,
 }
 
-/// Wakes the keeper of a group that is led here. It sleeps until something is due, and entries bring
-/// what is due earlier, whichever broker took them.
+/// Wakes the maintenance task of a group that this node leads. The task sleeps until work is due,
+/// and an entry that any broker proposed can make work due earlier.
 #[derive(Debug, Default)]
 pub(crate) struct MaintenanceWaker(Option<Arc<Notify>>);
 
 impl MaintenanceWaker {
-    /// An entry was applied; this is when something was due before it, and now.
-    fn hear(&self, before: Option<Millis>, now: Option<Millis>) {
+    /// Wakes the task if an applied entry moved the next due time from `before` to an earlier
+    /// `now`.
+    fn wake_if_earlier(&self, before: Option<Millis>, now: Option<Millis>) {
         let is_earlier = now.is_some_and(|now| before.is_none_or(|before| now < before));
         if is_earlier && let Some(maintenance) = &self.0 {
             maintenance.notify_one();
@@ -51,11 +63,12 @@ impl MaintenanceWaker {
     }
 }
 
-/// A machine whose leader hands out messages.
+/// A state machine with leader-local state, such as leases.
 pub(crate) trait HostedMachine: StateMachine + Default {
-    /// From now on this node leads; `epoch` names this life of it, `keeper` wakes its keeper.
+    /// Starts leadership. `epoch` identifies this term's leases, and `maintenance` wakes the leader
+    /// task.
     fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>);
-    /// It leads no more: what it knew alone is forgotten.
+    /// Ends leadership and drops the leader-local state.
     fn follow(&mut self);
 }
 
@@ -63,16 +76,16 @@ impl StateMachine for CatalogMachine {
     type Reply = CatalogReply;
 
     fn apply(&mut self, entry: &Entry) -> CatalogReply {
-        self.0.apply(&entry.payload)
+        self.state.apply(&entry.payload)
     }
 
     fn snapshot(&self) -> Encode {
-        let encode = self.0.snapshot();
+        let encode = self.state.snapshot();
         Box::new(move |file| file.write_all(&encode()))
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.0.restore(snapshot).map_err(unreadable)
+        self.state.restore(snapshot).map_err(unreadable)
     }
 }
 
@@ -80,37 +93,37 @@ impl StateMachine for PartitionMachine {
     type Reply = PartitionReply;
 
     fn apply(&mut self, entry: &Entry) -> PartitionReply {
-        let due = self.0.next_trim();
-        let reply = self.0.apply(entry.index, &entry.payload);
-        self.1.hear(due, self.0.next_trim());
-        self.2.observe_partition(entry, &self.0);
+        let due = self.state.next_trim();
+        let reply = self.state.apply(entry.index, &entry.payload);
+        self.waker.wake_if_earlier(due, self.state.next_trim());
+        self.captures.observe_partition(entry, &self.state);
         reply
     }
 
     fn snapshot(&self) -> Encode {
-        self.2.note_snapshot();
-        let encode = self.0.snapshot();
+        self.captures.note_snapshot();
+        let encode = self.state.snapshot();
         Box::new(move |file| file.write_all(&encode()))
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.0.restore(snapshot).map_err(unreadable)
+        self.state.restore(snapshot).map_err(unreadable)
     }
 
     fn retained(&self) -> Vec<RangeInclusive<Index>> {
-        self.2.pin(self.0.retained())
+        self.captures.pin(self.state.retained())
     }
 }
 
 impl HostedMachine for PartitionMachine {
     fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>) {
-        self.0.lead(epoch);
-        self.1 = MaintenanceWaker(Some(maintenance));
+        self.state.lead(epoch);
+        self.waker = MaintenanceWaker(Some(maintenance));
     }
 
     fn follow(&mut self) {
-        self.0.follow();
-        self.1 = MaintenanceWaker::default();
+        self.state.follow();
+        self.waker = MaintenanceWaker::default();
     }
 }
 
@@ -118,43 +131,43 @@ impl StateMachine for QueueMachine {
     type Reply = QueueReply;
 
     fn apply(&mut self, entry: &Entry) -> QueueReply {
-        let due = self.0.dispatcher().next_due();
-        let reply = self.0.apply(entry.index, &entry.payload);
-        self.2.hear(due, self.0.dispatcher().next_due());
-        self.3.observe(entry, &reply);
-        for answered in self.0.take_answered() {
-            self.1.wake(answered);
+        let due = self.state.dispatcher().next_due();
+        let reply = self.state.apply(entry.index, &entry.payload);
+        self.waker.wake_if_earlier(due, self.state.dispatcher().next_due());
+        self.captures.observe(entry, &reply);
+        for correlation in self.state.take_answered() {
+            self.reply_waiters.wake(correlation);
         }
         reply
     }
 
     fn snapshot(&self) -> Encode {
-        self.3.note_snapshot();
-        let encode = self.0.snapshot();
+        self.captures.note_snapshot();
+        let encode = self.state.snapshot();
         Box::new(move |file| file.write_all(&encode()))
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
-        self.3.interrupt();
-        self.0.restore(snapshot).map_err(unreadable)
+        self.captures.interrupt();
+        self.state.restore(snapshot).map_err(unreadable)
     }
 
     fn retained(&self) -> Vec<RangeInclusive<Index>> {
-        self.3.pin(self.0.retained())
+        self.captures.pin(self.state.retained())
     }
 }
 
 impl HostedMachine for QueueMachine {
     fn lead(&mut self, epoch: Epoch, maintenance: Arc<Notify>) {
-        self.0.lead(epoch);
-        self.2 = MaintenanceWaker(Some(maintenance));
+        self.state.lead(epoch);
+        self.waker = MaintenanceWaker(Some(maintenance));
     }
 
     fn follow(&mut self) {
-        self.0.follow();
-        // They look for the next leader.
-        self.1.clear();
-        self.2 = MaintenanceWaker::default();
+        self.state.follow();
+        // The waiters retry on the next leader.
+        self.reply_waiters.clear();
+        self.waker = MaintenanceWaker::default();
     }
 }
 
@@ -162,34 +175,34 @@ impl StateMachine for StreamsMachine {
     type Reply = StreamReply;
 
     fn apply(&mut self, entry: &Entry) -> StreamReply {
-        let reply = self.streams.apply(entry.index, &entry.payload);
-        self.waiters.notify(self.streams.touched());
+        let reply = self.state.apply(entry.index, &entry.payload);
+        self.waiters.notify(self.state.touched());
         reply
     }
 
     fn snapshot(&self) -> Encode {
         self.captures.note_snapshot();
-        let encode = self.streams.snapshot();
+        let encode = self.state.snapshot();
         Box::new(move |file| file.write_all(&encode()))
     }
 
     fn restore(&mut self, snapshot: &[u8]) -> Result<(), RestoreError> {
         self.waiters.notify_all();
-        self.streams.restore(snapshot).map_err(unreadable)
+        self.state.restore(snapshot).map_err(unreadable)
     }
 
     fn retained(&self) -> Vec<RangeInclusive<Index>> {
-        self.captures.pin(self.streams.retained())
+        self.captures.pin(self.state.retained())
     }
 }
 
 impl HostedMachine for StreamsMachine {
-    /// Whoever makes or reads a stream tells the keeper: see `streams::Used`.
+    /// Creates and reads wake the expiry task themselves, with `TouchStream`.
     fn lead(&mut self, epoch: Epoch, _: Arc<Notify>) {
-        self.streams.lead(epoch);
+        self.state.lead(epoch);
     }
 
-    /// What a former leader heard of readers is of no use to anybody.
+    /// The read times of a former leader are never used again.
     fn follow(&mut self) {}
 }
 

@@ -5,47 +5,46 @@ use std::collections::BTreeMap;
 use messaging::stream::StreamPath;
 use tokio::sync::watch;
 
-/// Bells that nobody hears are thrown away when there are so many, and twice as many as were heard
-/// the last time.
+/// Unused channels are removed when the map has this size, and twice its size after the last sweep.
 const MIN_SWEEP: usize = 256;
 
-/// One bell for each stream somebody waits for.
+/// One watch channel per stream that has a live reader.
 #[derive(Debug, Default)]
 pub(crate) struct StreamWaiters {
     waiters: BTreeMap<StreamPath, watch::Sender<u64>>,
-    heard: usize,
+    len_after_sweep: usize,
 }
 
 impl StreamWaiters {
-    /// Resolves at every change from now on. The receiver ends with the copy of the group.
+    /// Subscribes to the changes of a stream. The channel closes when the replica is dropped.
     pub(crate) fn subscribe(&mut self, path: &StreamPath) -> watch::Receiver<u64> {
-        if MIN_SWEEP.max(2 * self.heard) <= self.waiters.len() {
-            self.waiters.retain(|_, bell| bell.receiver_count() > 0);
-            self.heard = self.waiters.len();
+        if self.waiters.len() >= MIN_SWEEP.max(2 * self.len_after_sweep) {
+            self.waiters.retain(|_, sender| sender.receiver_count() > 0);
+            self.len_after_sweep = self.waiters.len();
         }
         self.waiters.entry(path.clone()).or_default().subscribe()
     }
 
-    /// Something happened to these streams.
+    /// Wakes the readers of these streams.
     pub(crate) fn notify(&mut self, paths: &[StreamPath]) {
         if self.waiters.is_empty() {
             return;
         }
         for path in paths {
-            if let Some(bell) = self.waiters.get(path)
-                && bell.receiver_count() == 0
+            if let Some(sender) = self.waiters.get(path)
+                && sender.receiver_count() == 0
             {
                 self.waiters.remove(path);
-            } else if let Some(bell) = self.waiters.get(path) {
-                bell.send_modify(|count| *count += 1);
+            } else if let Some(sender) = self.waiters.get(path) {
+                sender.send_modify(|count| *count += 1);
             }
         }
     }
 
-    /// Something may have happened to any stream.
+    /// Wakes all readers.
     pub(crate) fn notify_all(&mut self) {
-        for bell in self.waiters.values() {
-            bell.send_modify(|count| *count += 1);
+        for sender in self.waiters.values() {
+            sender.send_modify(|count| *count += 1);
         }
     }
 }
@@ -55,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bell_is_heard_by_those_who_wait_and_forgotten_after_them() {
+    fn waiters_are_notified_and_unused_channels_removed() {
         let path = |number: usize| format!("s{number}").parse::<StreamPath>().unwrap();
         let mut waiters = StreamWaiters::default();
         let (one, other) = (waiters.subscribe(&path(1)), waiters.subscribe(&path(2)));

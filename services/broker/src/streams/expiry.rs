@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use crate::directory::{Directory, StreamsHandle};
 use crate::error::MessageError;
 use crate::replicas::{LeaderTask, NextRun};
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
 
-/// Most streams that expire with one log entry.
+/// Maximum number of streams that one log entry expires.
 const MAX_OVERDUE: usize = 256;
 
 /// The leader task of a stream group.
@@ -25,29 +25,28 @@ impl LeaderTask for StreamExpiry {
         Some(streams.entry.clone())
     }
 
-    /// Streams bring their settings with them.
+    /// Stream groups have no settings in the catalog.
     async fn configure(&mut self, _: &OpContext<StreamsHandle>) -> Result<(), MessageError> {
         Ok(())
     }
 
-    async fn maintain(at: &OpContext<StreamsHandle>) -> Result<NextRun, MessageError> {
-        let now = at.node().now_ms();
-        let look = at.group.local(move |machine| machine.streams.overdue(now, MAX_OVERDUE));
-        let (streams, next) = look.await?;
+    async fn maintain(ctx: &OpContext<StreamsHandle>) -> Result<NextRun, MessageError> {
+        let now = ctx.node().now_ms();
+        let overdue = ctx.group.local(move |machine| machine.state.overdue(now, MAX_OVERDUE));
+        let (streams, next) = overdue.await?;
         if streams.is_empty() {
             return Ok(NextRun::Due(next));
         }
-        let expire = at.node().payload(&StreamCommand::Expire { streams });
-        propose_leading(&at.group, at.term()?, expire, OnFullDisk::Allow).await??;
+        ctx.propose(&StreamCommand::Expire { streams }, OnFullDisk::Allow).await??;
         Ok(NextRun::Now)
     }
 }
 
-/// Tells the leader that a stream is used: if it expires when it is idle, that begins anew.
+/// Resets the idle TTL of a stream on its leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct TouchStream {
     pub(super) path: StreamPath,
-    /// It may be due earlier than anything the leader waits for.
+    /// The stream was just created, and may expire before the leader's next scheduled run.
     pub(super) is_new: bool,
 }
 
@@ -58,12 +57,12 @@ impl Op for TouchStream {
     type On = StreamsHandle;
     type Reply = ();
 
-    async fn run(self, at: OpContext<StreamsHandle>) -> Result<(), MessageError> {
+    async fn run(self, ctx: OpContext<StreamsHandle>) -> Result<(), MessageError> {
         let Self { path, is_new } = self;
-        let now = at.node().now_ms();
-        at.group.local(move |machine| machine.streams.touch(&path, now)).await?;
+        let now = ctx.node().now_ms();
+        ctx.group.local(move |machine| machine.state.touch(&path, now)).await?;
         if is_new {
-            at.handle.route.maintenance.notify_one();
+            ctx.handle.route.maintenance.notify_one();
         }
         Ok(())
     }

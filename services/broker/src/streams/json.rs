@@ -8,8 +8,8 @@ use serde_json::value::RawValue;
 #[error("{0}")]
 pub(crate) struct InvalidJson(String);
 
-/// The messages of a body, with commas between them: the elements of an array, or the value
-/// itself. They stay as they were written. Empty if there are none.
+/// Returns the comma-separated messages of a body, verbatim: the elements of an array, or else the
+/// value itself.
 pub(crate) fn messages(body: &[u8]) -> Result<Vec<u8>, InvalidJson> {
     let value: Box<RawValue> =
         decode_json(body).map_err(|problem| InvalidJson(problem.details().detail.clone()))?;
@@ -17,11 +17,11 @@ pub(crate) fn messages(body: &[u8]) -> Result<Vec<u8>, InvalidJson> {
     let Some(inside) = text.strip_prefix('[').and_then(|text| text.strip_suffix(']')) else {
         return Ok(text.as_bytes().to_vec());
     };
-    // What stands between the brackets of an array is this already.
+    // The inside of an array already has this form.
     Ok(inside.trim().as_bytes().to_vec())
 }
 
-/// Messages of several appends as one array.
+/// Joins the messages of several appends into one array.
 pub(crate) fn array(appends: &[bytes::Bytes]) -> Vec<u8> {
     let mut text = Vec::with_capacity(appends.iter().map(|part| part.len() + 1).sum::<usize>() + 2);
     text.push(b'[');
@@ -44,7 +44,7 @@ mod tests {
     }
 
     #[test]
-    fn one_level_of_an_array_is_messages() {
+    fn only_outer_array_is_flattened() {
         assert_eq!(stored("{\"a\": 1.0e5}"), "{\"a\": 1.0e5}");
         assert_eq!(stored(" [ 1 , \"]\" ] "), "1 , \"]\"");
         assert_eq!(stored("[[1,2],[3]]"), "[1,2],[3]");
@@ -60,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_appended_is_read_as_one_array() {
+    fn appends_are_read_as_one_array() {
         let appends: Vec<bytes::Bytes> = ["[1,2]", "{\"a\":[]}", "[[3]]"]
             .map(|it| messages(it.as_bytes()).unwrap().into())
             .into();
@@ -69,7 +69,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deep_value_is_read_or_refused_but_harms_nobody() {
+    fn deeply_nested_value_does_not_overflow_stack() {
         let deep = format!("{}{}", "[".repeat(100_000), "]".repeat(100_000));
         let _ = messages(deep.as_bytes());
     }

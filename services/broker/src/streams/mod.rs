@@ -23,7 +23,7 @@ use bytes::Bytes;
 use messaging::catalog::CatalogCommand;
 use messaging::frame;
 use messaging::ids::stable_hash;
-use messaging::stream::{Lifetime, StreamCommand, StreamDone, StreamPath, StreamRefused};
+use messaging::stream::{Lifetime, StreamCommand, StreamDone, StreamPath, StreamRejection};
 
 use crate::catalog::CatalogAdmin;
 use crate::directory::StreamsHandle;
@@ -37,18 +37,18 @@ pub(crate) use expiry::{StreamExpiry, TouchStream};
 pub(crate) use live::{LiveReader, WaitOutcome};
 pub(crate) use read::{ReadStream, Start, StreamView, WaitForChange};
 
-/// Groups that share the streams. Fixed by the first stream of a cluster.
+/// Number of stream groups. It is fixed when a cluster creates its first stream.
 const GROUPS: u32 = 16;
-/// How long somebody is looked for who takes a command.
-const PATIENCE: std::time::Duration = std::time::Duration::from_secs(5);
+/// Maximum time to find a replica that accepts a command.
+const PROPOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
-/// Why a stream was not created.
+/// The reason that a stream was not created.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CreateStreamError {
-    /// The groups for streams could not be made.
+    /// The stream groups could not be created.
     #[error(transparent)]
-    Found(#[from] AdminError),
-    /// It was refused, or its group did not take it.
+    Groups(#[from] AdminError),
+    /// The command was rejected or not committed.
     #[error(transparent)]
     Stream(#[from] MessageError),
 }
@@ -71,17 +71,17 @@ impl Streams {
         Self { node: router.node.clone(), router: router.clone(), catalog, max_waiters }
     }
 
-    /// Where a stream of this path lives, if there are streams at all.
+    /// Returns the group of a stream path, or `None` if the stream groups do not exist yet.
     pub(crate) async fn stream_group(
         &self,
         path: &StreamPath,
     ) -> Result<Option<Arc<StreamsHandle>>, LogError> {
         if self.node.directory().streams.is_empty() {
-            // A broker that has just started does not know yet what there is.
-            let look = |machine: &CatalogMachine| {
-                machine.0.streams().is_some().then(|| machine.0.revision())
+            // The directory of a broker that has just started may be stale.
+            let query = |machine: &CatalogMachine| {
+                machine.state.streams().is_some().then(|| machine.state.revision())
             };
-            let Some(revision) = self.node.catalog.query(look).await? else { return Ok(None) };
+            let Some(revision) = self.node.catalog.query(query).await? else { return Ok(None) };
             self.node.wait_for_revision(revision).await?;
         }
         let streams = self.node.directory().streams.clone();
@@ -89,34 +89,34 @@ impl Streams {
         Ok(usize::try_from(number).ok().and_then(|number| streams.get(number).cloned()))
     }
 
-    /// Creates a stream with its first content, unless it is there.
+    /// Creates a stream with its initial content, unless it exists.
     pub(crate) async fn create_stream(
         &self,
         command: StreamCommand,
         content: &[u8],
     ) -> Result<StreamDone, CreateStreamError> {
         let StreamCommand::Create { path, config, .. } = &command else {
-            return Err(MessageError::from(LogError::Misunderstood).into());
+            return Err(MessageError::from(LogError::UnexpectedReply).into());
         };
-        let home = match self.stream_group(path).await.map_err(MessageError::from)? {
-            Some(home) => home,
+        let group = match self.stream_group(path).await.map_err(MessageError::from)? {
+            Some(group) => group,
             None => {
                 let copies = self.catalog.replica_request(None);
                 self.catalog
                     .change(CatalogCommand::FoundStreams { groups: GROUPS, copies })
                     .await?;
-                let home = self.stream_group(path).await.map_err(MessageError::from)?;
-                home.ok_or(MessageError::from(LogError::NotHere))?
+                let group = self.stream_group(path).await.map_err(MessageError::from)?;
+                group.ok_or(MessageError::from(LogError::NoLocalReplica))?
             }
         };
         let (path, lifetime) = (path.clone(), config.lifetime);
         let payload = frame::encode_with(self.node.now_ms(), &command, content);
-        let done = self.command(&home, payload, OnFullDisk::Reject).await?;
+        let result = self.propose(&group, payload, OnFullDisk::Reject).await?;
         if lifetime != Lifetime::Unbounded {
-            // Its leader has to know when it is due, but is none the wiser for being told twice.
-            let _ = self.router.run(&home, TouchStream { path, is_new: true }).await;
+            // The leader must schedule the expiry. A duplicate notification is harmless.
+            let _ = self.router.run(&group, TouchStream { path, is_new: true }).await;
         }
-        Ok(done)
+        Ok(result)
     }
 
     /// Appends to a stream, closes or deletes it.
@@ -126,27 +126,27 @@ impl Streams {
         command: &StreamCommand,
         content: &[u8],
     ) -> Result<StreamDone, MessageError> {
-        let home = self.stream_group(path).await?.ok_or(StreamRefused::NoStream)?;
+        let group = self.stream_group(path).await?.ok_or(StreamRejection::NoStream)?;
         let payload = frame::encode_with(self.node.now_ms(), command, content);
         let on_full_disk = match command {
             StreamCommand::Delete { .. } => OnFullDisk::Allow,
             _ => OnFullDisk::Reject,
         };
-        self.command(&home, payload, on_full_disk).await
+        self.propose(&group, payload, on_full_disk).await
     }
 
-    /// Repeats what was certainly not done.
-    async fn command(
+    /// Proposes a command, and retries while it was certainly not applied.
+    async fn propose(
         &self,
-        home: &Arc<StreamsHandle>,
+        group: &Arc<StreamsHandle>,
         payload: Bytes,
         on_full_disk: OnFullDisk,
     ) -> Result<StreamDone, MessageError> {
-        let until = self.node.clock.now() + PATIENCE;
+        let until = self.node.clock.now() + PROPOSE_TIMEOUT;
         loop {
-            match self.router.propose(home, payload.clone(), on_full_disk, RequestScope).await {
+            match self.router.propose(group, payload.clone(), on_full_disk, RequestScope).await {
                 Err(error) if error.is_retryable() && self.node.clock.now() < until => {
-                    home.route.wait_for_leader_change().await;
+                    group.route.wait_for_leader_change().await;
                 }
                 reply => return Ok(reply??),
             }

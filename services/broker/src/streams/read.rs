@@ -9,7 +9,7 @@ use consensus::Index;
 use messaging::frame::{self, Decoded};
 use messaging::stream::{
     Lifetime, Piece, Position, Stream, StreamCommand, StreamConfig, StreamId, StreamPath,
-    StreamRefused,
+    StreamRejection,
 };
 use raft_node::Group;
 use serde::{Deserialize, Serialize};
@@ -21,100 +21,99 @@ use crate::error::{LogError, MessageError};
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::StreamsMachine;
 
-/// Bytes after which an answer takes no further append.
+/// A response takes no further append once it has this size.
 const MAX_PAGE_BYTES: u64 = 1 << 20;
-/// Bytes asked of the log at once.
+/// Maximum size of one read from the log.
 const READ_BYTES: usize = 1 << 20;
 
-/// Looks at a stream that is deleted and made again meanwhile.
-const LOOKS: usize = 3;
+/// Maximum number of attempts to read a stream that is concurrently deleted and re-created.
+const MAX_ATTEMPTS: usize = 3;
 
-/// Where to read from.
+/// The start position of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Start {
-    /// Its beginning.
     Beginning,
-    /// Its end: there is nothing to read.
+    /// The current end, so that the read returns no data.
     Tail,
-    /// A position that was given.
+    /// An offset that the stream returned earlier.
     At(Position),
 }
 
-/// A stream, and a part of it.
+/// The metadata of a stream and one range of its data.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct StreamView {
     pub(crate) id: StreamId,
     pub(crate) config: Arc<StreamConfig>,
-    /// Where the part begins.
+    /// The start of the range.
     pub(crate) start: Position,
-    /// Where it ends.
+    /// The end of the range.
     pub(crate) next: Position,
-    /// Where the stream ends, as yet.
+    /// The current end of the stream.
     pub(crate) tail: Position,
     pub(crate) closed: bool,
-    /// The part, append by append.
+    /// The data of the range, one element per append.
     pub(crate) appends: Vec<Bytes>,
 }
 
 impl StreamView {
-    /// There is no more, as yet.
+    /// Returns true if the range reaches the current end of the stream.
     pub(crate) fn is_up_to_date(&self) -> bool {
         self.next == self.tail
     }
 
-    /// There will be no more.
+    /// Returns true if the range reaches the end of a closed stream.
     pub(crate) fn is_end(&self) -> bool {
         self.is_up_to_date() && self.closed
     }
 }
 
 impl Streams {
-    /// Looks at a stream without using it.
+    /// Reads a stream without resetting its idle TTL.
     pub(crate) async fn peek_stream(
         &self,
         path: &StreamPath,
         start: Start,
     ) -> Result<(Arc<StreamsHandle>, StreamView), MessageError> {
-        let home = self.stream_group(path).await?.ok_or(StreamRefused::NoStream)?;
-        let view = self.router.run(&home, ReadStream { path: path.clone(), start }).await?;
-        Ok((home, view))
+        let group = self.stream_group(path).await?.ok_or(StreamRejection::NoStream)?;
+        let view = self.router.run(&group, ReadStream { path: path.clone(), start }).await?;
+        Ok((group, view))
     }
 
-    /// Reads of a stream.
+    /// Reads a stream and resets its idle TTL.
     pub(crate) async fn read_stream(
         &self,
         path: &StreamPath,
         start: Start,
     ) -> Result<(Arc<StreamsHandle>, StreamView), MessageError> {
-        let (home, view) = self.peek_stream(path, start).await?;
-        self.touch_stream(&home, path, &view.config).await;
-        Ok((home, view))
+        let (group, view) = self.peek_stream(path, start).await?;
+        self.touch_stream(&group, path, &view.config).await;
+        Ok((group, view))
     }
 
-    /// A stream that expires when it is idle is not.
+    /// Resets the stream's idle TTL, if it has one.
     pub(super) async fn touch_stream(
         &self,
-        home: &Arc<StreamsHandle>,
+        group: &Arc<StreamsHandle>,
         path: &StreamPath,
         config: &StreamConfig,
     ) {
         if matches!(config.lifetime, Lifetime::Idle(_)) {
-            let used = TouchStream { path: path.clone(), is_new: false };
-            if let Err(error) = self.router.run(home, used).await {
+            let touch = TouchStream { path: path.clone(), is_new: false };
+            if let Err(error) = self.router.run(group, touch).await {
                 tracing::debug!(%error, "cannot report a stream read to its leader");
             }
         }
     }
 }
 
-/// Looks at a stream, at any member.
+/// Reads a range of a stream on any replica.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadStream {
     path: StreamPath,
     start: Start,
 }
 
-/// What of a stream is to be read from the log.
+/// The log locations of a range.
 struct Plan {
     stream: Arc<Stream>,
     start: Position,
@@ -128,11 +127,12 @@ impl Op for ReadStream {
     type On = StreamsHandle;
     type Reply = StreamView;
 
-    async fn run(self, at: OpContext<StreamsHandle>) -> Result<StreamView, MessageError> {
-        for _ in 0..LOOKS {
-            let plan = self.plan(&at).await?;
-            let Some((appends, next)) = bodies(&at.group, &plan).await? else {
-                // Deleted between the two, so the next look says so, or finds another stream.
+    async fn run(self, ctx: OpContext<StreamsHandle>) -> Result<StreamView, MessageError> {
+        for _ in 0..MAX_ATTEMPTS {
+            let plan = self.plan(&ctx).await?;
+            let Some((appends, next)) = bodies(&ctx.group, &plan).await? else {
+                // The stream was deleted after the lookup. The next attempt reports that, or finds
+                // its successor.
                 continue;
             };
             let Plan { stream, start, .. } = plan;
@@ -146,18 +146,22 @@ impl Op for ReadStream {
                 appends,
             });
         }
-        // A copy that is still being filled lacks what others have: that passes.
-        let is_leader = at.handle.route.led().is_some();
-        Err(if is_leader { LogError::Unreadable { source: None } } else { LogError::NotHere }
-            .into())
+        // A follower that is still backfilling lacks entries, so another replica is tried.
+        let is_leader = ctx.handle.route.led().is_some();
+        Err(if is_leader {
+            LogError::Unreadable { source: None }
+        } else {
+            LogError::NoLocalReplica
+        }
+        .into())
     }
 }
 
 impl ReadStream {
-    async fn plan(&self, at: &OpContext<StreamsHandle>) -> Result<Plan, MessageError> {
-        let (path, start, now) = (self.path.clone(), self.start, at.node().now_ms());
-        let look = move |machine: &StreamsMachine| {
-            let stream = machine.streams.get(&path, now).ok_or(StreamRefused::NoStream)?.clone();
+    async fn plan(&self, ctx: &OpContext<StreamsHandle>) -> Result<Plan, MessageError> {
+        let (path, start, now) = (self.path.clone(), self.start, ctx.node().now_ms());
+        let query = move |machine: &StreamsMachine| {
+            let stream = machine.state.get(&path, now).ok_or(StreamRejection::NoStream)?.clone();
             let start = match start {
                 Start::Beginning => Position::default(),
                 Start::Tail => stream.tail,
@@ -169,11 +173,11 @@ impl ReadStream {
             let plan = Plan { stream, start, pieces };
             if is_within { Ok(plan) } else { Err(MessageError::NoSuchPosition) }
         };
-        at.group.query(look).await?
+        ctx.group.query(query).await?
     }
 }
 
-/// The appends from the start on, and where they end. Nothing, if they are gone from the log.
+/// Reads the appends of a plan and returns their end. Returns `None` if the log no longer has them.
 async fn bodies(
     group: &Group<StreamsMachine>,
     plan: &Plan,
@@ -184,11 +188,11 @@ async fn bodies(
     let unread = plan.stream.tail.bytes.saturating_sub(start.bytes);
     charge.wait_for(unread.min(MAX_PAGE_BYTES)).await.map_err(|_| LogError::Overloaded)?;
     for piece in &plan.pieces {
-        let mut at = piece.start;
+        let mut position = piece.start;
         let (mut index, last) = (piece.first.0, *piece.indexes().end());
         while index <= last {
-            let (back, from) = (group.read(Index(index), READ_BYTES).await?, index);
-            for entry in back.entries {
+            let (read, from) = (group.read(Index(index), READ_BYTES).await?, index);
+            for entry in read.entries {
                 if last < index || end.bytes - start.bytes >= MAX_PAGE_BYTES {
                     break;
                 }
@@ -199,16 +203,18 @@ async fn bodies(
                 let Decoded { records, .. } =
                     decoded.map_err(|_| LogError::Unreadable { source: None })?;
                 let body = entry.payload.slice(records..);
-                let after =
-                    Position { appends: at.appends + 1, bytes: at.bytes + body.len() as u64 };
-                if at.appends == start.appends && at.bytes != start.bytes {
+                let after = Position {
+                    appends: position.appends + 1,
+                    bytes: position.bytes + body.len() as u64,
+                };
+                if position.appends == start.appends && position.bytes != start.bytes {
                     return Err(MessageError::NoSuchPosition);
                 }
-                if start.appends <= at.appends {
+                if start.appends <= position.appends {
                     appends.push(body);
                     end = after;
                 }
-                (at, index) = (after, index + 1);
+                (position, index) = (after, index + 1);
             }
             if end.bytes - start.bytes >= MAX_PAGE_BYTES {
                 return Ok(Some((appends, end)));
@@ -221,7 +227,7 @@ async fn bodies(
     Ok(Some((appends, end)))
 }
 
-/// Waits until a stream is another than it was seen, at any member.
+/// Long-polls any replica until a stream grows, closes or is deleted.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct WaitForChange {
     pub(super) path: StreamPath,
@@ -237,20 +243,20 @@ impl Op for WaitForChange {
     type On = StreamsHandle;
     type Reply = ();
 
-    async fn run(self, at: OpContext<StreamsHandle>) -> Result<(), MessageError> {
+    async fn run(self, ctx: OpContext<StreamsHandle>) -> Result<(), MessageError> {
         let Self { path, id, tail, wait_ms } = self;
-        let listen = move |machine: &mut StreamsMachine| {
-            let stream = machine.streams.get(&path, 0);
-            // A copy that lags has less: then it is worth waiting.
+        let subscribe = move |machine: &mut StreamsMachine| {
+            let stream = machine.state.get(&path, 0);
+            // A lagging replica has a smaller tail, and also waits.
             let is_same = stream.is_some_and(|stream| {
                 stream.id == id && stream.tail <= tail && !stream.is_closed()
             });
             is_same.then(|| machine.waiters.subscribe(&path))
         };
-        let Some(mut bell) = at.group.local(listen).await? else { return Ok(()) };
-        let (wait, draining) = (Duration::from_millis(wait_ms), &at.node().draining);
-        // A bell that is gone says that this copy is: somebody else is asked then.
-        chassis::long_poll::wait(bell.changed(), wait, None, draining).await;
+        let Some(mut changes) = ctx.group.local(subscribe).await? else { return Ok(()) };
+        let (wait, draining) = (Duration::from_millis(wait_ms), &ctx.node().draining);
+        // A closed channel means that the replica was removed, and the caller retries on another.
+        chassis::long_poll::wait(changes.changed(), wait, None, draining).await;
         Ok(())
     }
 

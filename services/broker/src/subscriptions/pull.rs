@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use futures_util::future::select_all;
 use messaging::ack::AckId;
-use messaging::dispatch::{NotLeading, PerGroup, Taken};
+use messaging::dispatch::{LeasedMessage, NotLeading, PerGroup};
 use messaging::frame::Record;
 use messaging::ids::{Millis, Name, SubscriptionId, stable_hash};
-use messaging::subscription::{Fed, Pulled};
+use messaging::subscription::{Pulled, ScannedMessage};
 use serde::{Deserialize, Serialize};
 
 use super::Subscriptions;
@@ -30,34 +30,31 @@ use crate::storage::log::{
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace::{self, Destination};
 
-/// How long a partition is asked to wait at a time.
-const READY_MS: u64 = 30_000;
-/// Before a partition that cannot be asked is asked again.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Duration of one long poll on a partition.
+const POLL_TIMEOUT_MS: u64 = 30_000;
+/// Delay before an unavailable partition is polled again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// A message of a subscription, handed to a consumer.
+/// A message of a subscription that is leased to a consumer.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PulledMessage {
-    /// Settles this delivery.
     pub ack_id: AckId,
-    /// Where the message is.
     pub partition: u32,
     /// The offset, the number of the delivery and its deadline. A redriven message has its original
     /// offset here, and its own id in `ack_id`.
-    pub taken: Taken,
+    pub taken: LeasedMessage,
     /// The time at which it was published or redriven.
     pub at_ms: Millis,
-    /// The message.
     pub record: Record,
 }
 
 impl Subscriptions {
-    /// Takes up to `max` messages. None, when there are none until patience ends.
+    /// Leases up to `max` messages. Returns none if the wait limit passes first.
     pub(crate) async fn pull(
         &self,
         topic: &Name,
         subscription: &Name,
-        ask: ReceiveOptions,
+        options: ReceiveOptions,
     ) -> Result<Vec<PulledMessage>, MessageError> {
         let topic = self.node.directory().topic(topic)?;
         let subscription = topic.subscription(subscription)?;
@@ -68,9 +65,10 @@ impl Subscriptions {
             topic: topic.clone(),
             subscription: subscription.clone(),
             seen: vec![GroupVersion::default(); topic.partitions.len()],
-            ask,
+            options,
         };
-        let wait = long_poll::poll_local(&self.node, &subscription.line, source, ask.wait_limit);
+        let wait =
+            long_poll::poll_local(&self.node, &subscription.wait_queue, source, options.wait_limit);
         let mut pulled: Result<Vec<PulledMessage>, _> = span.instrument(wait).await;
         if matches!(pulled, Err(MessageError::Log(..)))
             && let Err(deleted) = self.node.directory().topic(&topic.name)
@@ -91,61 +89,62 @@ struct SubscriptionSource {
     router: Arc<Router>,
     topic: Arc<TopicHandle>,
     subscription: Arc<SubscriptionHandle>,
-    /// The moment of each partition when it was last looked at.
+    /// The version of each partition at its last poll.
     seen: Vec<GroupVersion>,
-    ask: ReceiveOptions,
+    options: ReceiveOptions,
 }
 
 impl MessageSource for SubscriptionSource {
     type Message = PulledMessage;
 
-    async fn take(&mut self) -> Result<PollResult<PulledMessage>, MessageError> {
-        let begun = self.router.node.clock.now();
-        let mut looked = PollResult::default();
+    async fn poll(&mut self) -> Result<PollResult<PulledMessage>, MessageError> {
+        let start = self.router.node.clock.now();
+        let mut result = PollResult::default();
         let mut bytes = 0;
         for number in self.subscription.order(self.topic.partition_count()) {
-            let left = self.ask.max - looked.messages.len();
-            if left == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
+            let remaining = self.options.max - result.messages.len();
+            if remaining == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
                 break;
             }
             let partition = self.topic.partition(number)?;
             let (subscription, ack_timeout_ms) =
-                (self.subscription.entry.id, self.ask.ack_timeout_ms);
+                (self.subscription.entry.id, self.options.ack_timeout_ms);
             let per_group = PerGroup::Many;
-            let take = PullPartition { subscription, max: left, ack_timeout_ms, per_group };
-            match self.router.run(partition, take).await {
+            let pull = PullPartition { subscription, max: remaining, ack_timeout_ms, per_group };
+            match self.router.run(partition, pull).await {
                 Ok(None) => return Err(self.gone().into()),
-                Ok(Some(here)) => {
-                    self.seen[number as usize] = here.seen;
-                    bytes += here.messages.iter().map(|it| record_bytes(&it.record)).sum::<u64>();
-                    looked.messages.extend(here.messages);
+                Ok(Some(reply)) => {
+                    self.seen[number as usize] = reply.seen;
+                    bytes += reply.messages.iter().map(|it| record_bytes(&it.record)).sum::<u64>();
+                    result.messages.extend(reply.messages);
                     let due =
-                        here.due_in_ms.map(|due| self.router.node.now_ms().saturating_add(due));
-                    looked.next_due = looked.next_due.into_iter().chain(due).min();
+                        reply.due_in_ms.map(|due| self.router.node.now_ms().saturating_add(due));
+                    result.next_due = result.next_due.into_iter().chain(due).min();
                 }
-                // What other partitions gave is delivered; the next pull meets the error again.
-                Err(_) if !looked.messages.is_empty() => break,
-                // Whoever waits can wait for another leader too.
+                // The messages of the other partitions are delivered, and the next pull gets the
+                // error.
+                Err(_) if !result.messages.is_empty() => break,
+                // A long poll also waits for a new leader.
                 Err(error) if self.may_wait(partition, &error) => (),
                 Err(error) => return Err(error),
             }
         }
-        let count = looked.messages.len() as u64;
+        let count = result.messages.len() as u64;
         if count > 0 {
-            let took = self.router.node.clock.now() - begun;
-            self.subscription.metrics.consumed(count, took);
+            let elapsed = self.router.node.clock.now() - start;
+            self.subscription.metrics.consumed(count, elapsed);
         }
-        Ok(looked)
+        Ok(result)
     }
 
     async fn changed(&mut self) {
         let partitions = self.topic.partitions.iter().zip(&self.seen);
         let changes = partitions.map(|(partition, seen)| {
-            let (router, ready) =
-                (&self.router, WaitForMessages { seen: *seen, wait_ms: READY_MS });
+            let (router, request) =
+                (&self.router, WaitForMessages { seen: *seen, wait_ms: POLL_TIMEOUT_MS });
             Box::pin(async move {
-                if router.run(partition, ready).await.is_err() {
-                    tokio::time::sleep(PAUSE).await;
+                if router.run(partition, request).await.is_err() {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             })
         });
@@ -160,29 +159,29 @@ impl SubscriptionSource {
     }
 
     fn may_wait(&self, partition: &PartitionHandle, error: &MessageError) -> bool {
-        let waits = !self.ask.wait_limit.wait.is_zero();
-        waits && error.is_retryable() && !partition.route.gone.is_cancelled()
+        let is_long_poll = !self.options.wait_limit.wait.is_zero();
+        is_long_poll && error.is_retryable() && !partition.route.gone.is_cancelled()
     }
 }
 
-/// Messages of a subscription in one partition, from its leader.
+/// Leases messages of a subscription on the leader of one partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct PullPartition {
     pub(crate) subscription: SubscriptionId,
     pub(crate) max: usize,
     pub(crate) ack_timeout_ms: Option<u64>,
-    /// Does not travel: only who pushes asks for one, and it asks no other broker.
+    /// Not sent to peers: only webhook pushers set it, and they run on the leader.
     #[serde(skip)]
     pub(crate) per_group: PerGroup,
 }
 
-/// What was taken of one partition.
+/// The messages that were leased in one partition.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PullReply {
     pub(crate) messages: Vec<PulledMessage>,
-    /// When there may be more although nothing changes.
+    /// Time until a delay or lease next ends.
     pub(crate) due_in_ms: Option<u64>,
-    /// As it was looked at.
+    /// The partition's version before the pull.
     pub(crate) seen: GroupVersion,
 }
 
@@ -191,21 +190,21 @@ impl Op for PullPartition {
     const RUNS_ON: RunsOn = RunsOn::Leader;
     const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
-    /// None: there is no such subscription.
+    /// `None` if the subscription does not exist.
     type Reply = Option<PullReply>;
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<Option<PullReply>, MessageError> {
-        let seen = at.handle.route.version(&at.group);
-        let Some(looked) = (PartitionSource { at: &at, ask: self }).take().await? else {
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Option<PullReply>, MessageError> {
+        let seen = ctx.handle.route.version(&ctx.group);
+        let Some(result) = (PartitionSource { ctx: &ctx, options: self }).pull().await? else {
             return Ok(None);
         };
-        let now = at.node().now_ms();
-        let due_in_ms = looked.next_due.map(|due| due.saturating_sub(now));
-        Ok(Some(PullReply { messages: looked.messages, due_in_ms, seen }))
+        let now = ctx.node().now_ms();
+        let due_in_ms = result.next_due.map(|due| due.saturating_sub(now));
+        Ok(Some(PullReply { messages: result.messages, due_in_ms, seen }))
     }
 }
 
-/// Waits until a partition may have more than it had.
+/// Long-polls the leader of a partition until it may have new messages.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct WaitForMessages {
     seen: GroupVersion,
@@ -219,12 +218,12 @@ impl Op for WaitForMessages {
     type On = PartitionHandle;
     type Reply = ();
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<(), MessageError> {
-        let (wait, draining) = (Duration::from_millis(self.wait_ms), &at.node().draining);
-        let change = at.handle.route.changed_since(&at.group, self.seen);
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<(), MessageError> {
+        let (wait, draining) = (Duration::from_millis(self.wait_ms), &ctx.node().draining);
+        let change = ctx.handle.route.changed_since(&ctx.group, self.seen);
         if chassis::long_poll::wait(change, wait, None, draining).await.is_none() {
-            // Another leads soon; until then nobody has to ask without a pause.
-            tokio::time::sleep(PAUSE).await;
+            // The broker may be draining. The delay keeps the caller from busy polling.
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
@@ -234,77 +233,85 @@ impl Op for WaitForMessages {
     }
 }
 
-/// One partition, for one pull.
+/// One pull on the local replica of a partition.
 struct PartitionSource<'a> {
-    at: &'a OpContext<PartitionHandle>,
-    ask: PullPartition,
+    ctx: &'a OpContext<PartitionHandle>,
+    options: PullPartition,
 }
 
-/// What the machine handed out, and where to read it.
+/// Leased messages and their locations in the log.
 struct LeasedBatch {
     pulled: Pulled,
-    places: Locations,
+    locations: Locations,
     redriven: RedrivenMessages,
-    handed: DeliveryGuard<DeliveryScope, PartitionMachine>,
+    guard: DeliveryGuard<DeliveryScope, PartitionMachine>,
     generation: u32,
 }
 
 impl PartitionSource<'_> {
-    /// None: there is no such subscription.
-    async fn take(&self) -> Result<Option<PollResult<PulledMessage>>, MessageError> {
+    /// Returns `None` if the subscription does not exist.
+    async fn pull(&self) -> Result<Option<PollResult<PulledMessage>>, MessageError> {
         loop {
-            let Some(out) = self.hand_out().await? else { return Ok(None) };
-            match out.pulled.feed.clone() {
-                // Nothing to deliver before more is looked at.
-                Some(range) if out.pulled.taken.is_empty() => self.feed(range, out.places).await?,
-                _ => return Ok(Some(self.read(out).await?)),
+            let Some(leased) = self.lease().await? else { return Ok(None) };
+            match leased.pulled.feed.clone() {
+                // More messages must be scanned before any can be delivered.
+                Some(range) if leased.pulled.taken.is_empty() => {
+                    self.scan(range, leased.locations).await?
+                }
+                _ => return Ok(Some(self.read(leased).await?)),
             }
         }
     }
 
-    /// Takes messages, as `receive` does.
-    async fn hand_out(&self) -> Result<Option<LeasedBatch>, LogError> {
-        let (now, id) = (self.at.node().now_ms(), self.ask.subscription);
-        let PullPartition { max, ack_timeout_ms, per_group, .. } = self.ask;
-        let (returned, route) = (self.at.handle.returned.clone(), self.at.handle.route.clone());
-        let take = move |machine: &mut PartitionMachine| {
-            let Some(mut leading) = machine.0.subscription_mut(id) else { return Ok(None) };
+    /// Leases messages. If the consumer disconnects, dropping the guard releases them.
+    async fn lease(&self) -> Result<Option<LeasedBatch>, LogError> {
+        let (now, id) = (self.ctx.node().now_ms(), self.options.subscription);
+        let PullPartition { max, ack_timeout_ms, per_group, .. } = self.options;
+        let (returned, route) = (self.ctx.handle.returned.clone(), self.ctx.handle.route.clone());
+        let pull = move |machine: &mut PartitionMachine| {
+            let Some(mut leading) = machine.state.subscription_mut(id) else { return Ok(None) };
             let pulled = leading.pull(now, max, per_group, ack_timeout_ms)?;
             let generation = leading.get().generation();
             let mut offsets: Vec<_> = pulled.taken.iter().map(|taken| taken.id).collect();
             offsets.sort_unstable();
             let redriven = RedrivenMessages::among(machine, id, &offsets);
-            let looking = pulled.feed.clone().filter(|_| offsets.is_empty());
-            let places = match looking {
+            let scan_range = pulled.feed.clone().filter(|_| offsets.is_empty());
+            let locations = match scan_range {
                 Some(range) => Locations::within(machine, &range),
                 None => Locations::holding(machine, offsets),
             };
             let taken = pulled.taken.clone();
-            let handed = DeliveryGuard::new((id, generation, pulled.epoch), taken, returned, route);
-            Ok::<_, NotLeading>(Some(LeasedBatch { pulled, places, redriven, handed, generation }))
+            let guard = DeliveryGuard::new((id, generation, pulled.epoch), taken, returned, route);
+            Ok::<_, NotLeading>(Some(LeasedBatch {
+                pulled,
+                locations,
+                redriven,
+                guard,
+                generation,
+            }))
         };
-        Ok(self.at.group.local(take).await??)
+        Ok(self.ctx.group.local(pull).await??)
     }
 
-    /// Looks at messages for the filter and the key order.
-    async fn feed(&self, range: Range<u64>, places: Locations) -> Result<(), LogError> {
-        let group = &self.at.group;
-        let wanted = range.clone();
-        let batch = log::read_batch(group, &places, move |offset| match offset {
-            offset if offset < wanted.start => Selection::Skip,
-            offset if offset < wanted.end => Selection::Take,
+    /// Scans messages and passes their filter results and ordering keys to the subscription.
+    async fn scan(&self, range: Range<u64>, locations: Locations) -> Result<(), LogError> {
+        let group = &self.ctx.group;
+        let scanned = range.clone();
+        let batch = log::read_batch(group, &locations, move |offset| match offset {
+            offset if offset < scanned.start => Selection::Skip,
+            offset if offset < scanned.end => Selection::Take,
             _ => Selection::Stop,
         });
         let batch = batch.await?;
         let range = range.start..batch.truncated_at().unwrap_or(range.end);
         let messages = batch.messages;
-        let id = self.ask.subscription;
+        let id = self.options.subscription;
         let feed = move |machine: &mut PartitionMachine| {
-            let Some(mut leading) = machine.0.subscription_mut(id) else { return };
+            let Some(mut leading) = machine.state.subscription_mut(id) else { return };
             let config = leading.get().config();
             let fed: Vec<_> = messages
                 .iter()
-                .map(|message| Fed {
+                .map(|message| ScannedMessage {
                     offset: message.offset,
                     wanted: config.filter.matches(&message.record.envelope),
                     group: config.ordered_by_key.then(|| group_of(message)).flatten(),
@@ -313,49 +320,49 @@ impl PartitionSource<'_> {
             leading.feed(range, &fed);
         };
         group.local(feed).await?;
-        // What the filter passed over is to be reported.
-        self.at.handle.route.maintenance.notify_one();
+        // Messages that the filter skipped count as progress, which must be logged.
+        self.ctx.handle.route.maintenance.notify_one();
         Ok(())
     }
 
-    async fn read(&self, out: LeasedBatch) -> Result<PollResult<PulledMessage>, LogError> {
-        let LeasedBatch { pulled, places, redriven, handed, generation } = out;
+    async fn read(&self, leased: LeasedBatch) -> Result<PollResult<PulledMessage>, LogError> {
+        let LeasedBatch { pulled, locations, redriven, guard, generation } = leased;
         if pulled.taken.is_empty() {
             return Ok(PollResult { messages: Vec::new(), next_due: pulled.next_due });
         }
         let mut offsets: Vec<_> = pulled.taken.iter().map(|taken| taken.id).collect();
         offsets.sort_unstable();
         let last = *offsets.last().expect("at least one message was leased");
-        let group = &self.at.group;
-        let batch = log::read_batch(group, &places, |offset| match offset {
+        let group = &self.ctx.group;
+        let batch = log::read_batch(group, &locations, |offset| match offset {
             offset if last < offset => Selection::Stop,
             offset if offsets.binary_search(&offset).is_ok() => Selection::Take,
             _ => Selection::Skip,
         });
-        let (batch, confirmed) = tokio::join!(batch, self.at.confirm());
+        let (batch, confirmed) = tokio::join!(batch, self.ctx.confirm());
         confirmed?;
         let batch = batch?.with_redriven(group, &redriven).await?.reserve()?;
         let end = batch.truncated_at().unwrap_or(u64::MAX);
         let messages = batch.messages;
         let mut delivered = Vec::with_capacity(messages.len());
-        for taken in handed.taken() {
+        for taken in guard.leased() {
             // A missing message is beyond `end`, or was removed and is therefore settled.
             let found = messages.binary_search_by_key(&taken.id, |message| message.offset);
-            let Ok(at) = found else { continue };
-            let PartitionMessage { offset, at_ms, record } = messages[at].clone();
+            let Ok(index) = found else { continue };
+            let PartitionMessage { offset, at_ms, record } = messages[index].clone();
             let ack_id = AckId {
                 group: group.id().0,
-                subscription: self.ask.subscription.0,
+                subscription: self.options.subscription.0,
                 generation,
                 message: offset,
                 delivery: taken.delivery,
                 epoch: pulled.epoch,
             };
-            let partition = self.at.handle.number;
-            let taken = Taken { id: redriven.offset_of(offset), ..*taken };
+            let partition = self.ctx.handle.number;
+            let taken = LeasedMessage { id: redriven.offset_of(offset), ..*taken };
             delivered.push(PulledMessage { ack_id, partition, taken, at_ms, record });
         }
-        handed.deliver_below(end);
+        guard.deliver_below(end);
         Ok(PollResult { messages: delivered, next_due: None })
     }
 }

@@ -10,11 +10,11 @@ use super::Subscriptions;
 use crate::catalog::configure::position;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
 use crate::topics::read::ReadPosition;
 
 impl Subscriptions {
-    /// Moves a subscription. Answers the new position in each partition.
+    /// Moves a subscription and returns its new position in each partition.
     pub(crate) async fn seek(
         &self,
         topic: &Name,
@@ -31,18 +31,19 @@ impl Subscriptions {
         let mut positions = Vec::with_capacity(topic.partitions.len());
         for number in 0..topic.partition_count() {
             let partition = topic.partition(number)?;
-            let sought = self.router.run(partition, Seek { id, to: start_in(to, number) }).await?;
-            positions.push(sought.ok_or_else(|| gone(&topic, name))?);
+            let offset_after =
+                self.router.run(partition, Seek { id, to: start_in(to, number) }).await?;
+            positions.push(offset_after.ok_or_else(|| gone(&topic, name))?);
         }
         Ok(positions)
     }
 }
 
-/// Moves a subscription in one partition, by its leader. None: it is not there.
+/// Moves a subscription on the leader of one partition. The reply is `None` if it does not exist.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Seek {
     id: SubscriptionId,
-    /// Nothing: it stays.
+    /// `None` keeps the position.
     to: Option<Start>,
 }
 
@@ -52,26 +53,27 @@ impl Op for Seek {
     type On = PartitionHandle;
     type Reply = Option<u64>;
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<Option<u64>, MessageError> {
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Option<u64>, MessageError> {
         let Self { id, to } = self;
-        let OpContext { router, handle: partition, group, .. } = &at;
+        let OpContext { handle: partition, group, .. } = &ctx;
         let Some(to) = to else {
-            let floor = group.query(move |machine| machine.0.subscription(id).map(|it| it.floor()));
+            let floor =
+                group.query(move |machine| machine.state.subscription(id).map(|it| it.floor()));
             return Ok(Some(floor.await?.unwrap_or_default()));
         };
-        let to: Position = position(&at, to).await?;
-        let seek = router.node.payload(&PartitionCommand::Seek { id, to });
-        let sought = match propose_leading(group, at.term()?, seek, OnFullDisk::Reject).await? {
-            PartitionReply::Sought(offset) => Some(offset.0),
-            PartitionReply::NoSubscription => None,
-            _ => return Err(LogError::Misunderstood.into()),
-        };
+        let to: Position = position(&ctx, to).await?;
+        let offset_after =
+            match ctx.propose(&PartitionCommand::Seek { id, to }, OnFullDisk::Reject).await? {
+                PartitionReply::Sought(offset) => Some(offset.0),
+                PartitionReply::NoSubscription => None,
+                _ => return Err(LogError::UnexpectedReply.into()),
+            };
         partition.route.wake();
-        Ok(sought)
+        Ok(offset_after)
     }
 }
 
-/// Where to go in this partition; `None`: stay.
+/// Returns the target in one partition, or `None` if the position stays.
 fn start_in(to: &ReadPosition, partition: u32) -> Option<Start> {
     match to {
         ReadPosition::Start(start) => Some(*start),

@@ -19,7 +19,7 @@ use crate::delivery::span_links;
 use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
-use crate::route::{LinkLookup, OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
+use crate::route::{LinkLookup, OnFullDisk, Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace::{self, Destination};
 
@@ -31,37 +31,43 @@ impl Subscriptions {
         topic: &Name,
         subscription: &Name,
         ids: &[Option<AckId>],
-        act: SettleAction,
+        action: SettleAction,
     ) -> Result<Vec<SettleOutcome>, MessageError> {
-        let begun = self.node.clock.now();
+        let start = self.node.clock.now();
         let topic = self.node.directory().topic(topic)?;
         let subscription = topic.subscription(subscription)?;
-        let (id, act) = (subscription.entry.id, &act);
+        let (id, action) = (subscription.entry.id, &action);
         let destination = Destination::subscription(&topic.name, &subscription.name);
-        let mut span = trace::settle(act.name(), destination, ids.len());
+        let mut span = trace::settle(action.name(), destination, ids.len());
         let (is_recorded, mut lookups) = (span.recorded().is_some(), Vec::new());
-        let settles = topic.partitions.iter().filter_map(|partition| {
-            let here = |ack: &AckId| ack.group == partition.route.id.0 && ack.subscription == id.0;
-            let mine: Vec<(usize, AckId)> = selected(ids, here).collect();
-            if mine.is_empty() {
-                return None;
-            }
-            let op = SettleMessages { subscription: id, ids: only_ids(&mine), act: act.clone() };
-            if is_recorded {
-                lookups.extend(op.links(&self.node, partition));
-            }
-            Some(
-                async move { Ok::<_, MessageError>((mine, self.router.run(partition, op).await?)) },
-            )
-        });
+        let settles =
+            topic.partitions.iter().filter_map(|partition| {
+                let is_local =
+                    |ack: &AckId| ack.group == partition.route.id.0 && ack.subscription == id.0;
+                let matching: Vec<(usize, AckId)> = selected(ids, is_local).collect();
+                if matching.is_empty() {
+                    return None;
+                }
+                let op = SettleMessages {
+                    subscription: id,
+                    ids: only_ids(&matching),
+                    action: action.clone(),
+                };
+                if is_recorded {
+                    lookups.extend(op.links(&self.node, partition));
+                }
+                Some(async move {
+                    Ok::<_, MessageError>((matching, self.router.run(partition, op).await?))
+                })
+            });
         // Concurrently, so that all partitions share an fsync.
         let settles = span.instrument(join_all(settles));
         let (links, settled) = span_links::alongside(lookups, settles).await;
         span_links::link(&mut span, links);
         let parts: Result<Vec<_>, _> = settled.into_iter().collect();
         let outcomes = finish(span, parts.map(|parts| scatter(ids.len(), parts)))?;
-        if act.is_ack() {
-            subscription.metrics.settled(count_ok(&outcomes), self.node.clock.now() - begun);
+        if action.is_ack() {
+            subscription.metrics.settled(count_ok(&outcomes), self.node.clock.now() - start);
         }
         Ok(outcomes)
     }
@@ -72,7 +78,7 @@ impl Subscriptions {
 pub(crate) struct SettleMessages {
     pub(crate) subscription: SubscriptionId,
     pub(crate) ids: Vec<AckId>,
-    pub(crate) act: SettleAction,
+    pub(crate) action: SettleAction,
 }
 
 impl Op for SettleMessages {
@@ -81,8 +87,11 @@ impl Op for SettleMessages {
     type On = PartitionHandle;
     type Reply = Vec<SettleOutcome>;
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<Vec<SettleOutcome>, MessageError> {
-        Ok(settle_in_partition(&at, self.subscription, self.ids, self.act).await?)
+    async fn run(
+        self,
+        ctx: OpContext<PartitionHandle>,
+    ) -> Result<Vec<SettleOutcome>, MessageError> {
+        Ok(settle_in_partition(&ctx, self.subscription, self.ids, self.action).await?)
     }
 
     fn links(&self, _: &Arc<Node>, partition: &PartitionHandle) -> Option<LinkLookup> {
@@ -91,28 +100,28 @@ impl Op for SettleMessages {
 }
 
 async fn settle_in_partition(
-    at: &OpContext<PartitionHandle>,
+    ctx: &OpContext<PartitionHandle>,
     id: SubscriptionId,
-    mine: Vec<AckId>,
-    act: SettleAction,
+    ids: Vec<AckId>,
+    action: SettleAction,
 ) -> Result<Vec<SettleOutcome>, LogError> {
-    let OpContext { router, handle: partition, group, .. } = at;
-    let term = at.term()?;
-    let (now, is_ack) = (router.node.now_ms(), act.is_ack());
-    let judge = move |machine: &mut PartitionMachine| {
-        let Some(mut leading) = machine.0.subscription_mut(id) else {
-            return Ok((Vec::new(), vec![Verdict::Unknown; mine.len()], 0));
+    let OpContext { router, handle: partition, group, .. } = ctx;
+
+    let (now, is_ack) = (router.node.now_ms(), action.is_ack());
+    let validate_all = move |machine: &mut PartitionMachine| {
+        let Some(mut leading) = machine.state.subscription_mut(id) else {
+            return Ok((Vec::new(), vec![Verdict::Unknown; ids.len()], 0));
         };
         leading.advance(now);
         let (policy, generation) = (leading.get().config().policy, leading.get().generation());
-        let judge = |id: &AckId| {
+        let validate = |id: &AckId| {
             let verdict = leading.verdict(id.generation, id.message, id.delivery, id.epoch)?;
             if verdict == Verdict::Held {
-                match &act {
+                match &action {
                     SettleAction::Ack | SettleAction::AckLate => {
                         leading.hold_for_ack(id.message, now + ACK_GRACE_MS)
                     }
-                    SettleAction::Nack(how) => leading.release(id.message, how.clone()),
+                    SettleAction::Nack(release) => leading.release(id.message, release.clone()),
                     SettleAction::Extend { ack_timeout_ms } => {
                         let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
                         leading.extend(id.message, now.saturating_add(timeout));
@@ -121,21 +130,20 @@ async fn settle_in_partition(
             }
             Ok(verdict)
         };
-        let verdicts = mine.iter().map(judge).collect::<Result<Vec<_>, NotLeading>>()?;
-        Ok::<_, NotLeading>((in_flight_items(&mine, &verdicts), verdicts, generation))
+        let verdicts = ids.iter().map(validate).collect::<Result<Vec<_>, NotLeading>>()?;
+        Ok::<_, NotLeading>((in_flight_items(&ids, &verdicts), verdicts, generation))
     };
-    let (items, verdicts, generation) = group.local(judge).await??;
+    let (items, verdicts, generation) = group.local(validate_all).await??;
     if !is_ack {
         wake(&partition.route);
     }
     if !is_ack || items.is_empty() {
         return Ok(outcomes(&verdicts, None));
     }
-    let settle = Settle { generation, why: subscription::Why::Acked, items };
-    let payload = router.node.payload(&PartitionCommand::Settle { id, settle });
-    match propose_leading(group, term, payload, OnFullDisk::Allow).await? {
+    let settle = Settle { generation, why: subscription::SettleReason::Acked, items };
+    match ctx.propose(&PartitionCommand::Settle { id, settle }, OnFullDisk::Allow).await? {
         PartitionReply::Settled(replies) => Ok(outcomes(&verdicts, Some(&replies))),
         PartitionReply::NoSubscription => Ok(vec![SettleOutcome::Unknown; verdicts.len()]),
-        _ => Err(LogError::Misunderstood),
+        _ => Err(LogError::UnexpectedReply),
     }
 }

@@ -13,16 +13,15 @@ use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::log::{self, Locations};
 use crate::storage::state_machine::PartitionMachine;
 
-/// A subscription, over all partitions.
+/// The statistics of a subscription, in one partition or summed over all.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct SubscriptionStats {
-    /// Messages not settled.
+    /// The number of unsettled messages.
     pub lag: u64,
-    /// Who holds what.
+    /// Message counts by delivery state.
     pub depth: Depth,
-    /// When the oldest unsettled message was published.
+    /// The publish time of the oldest unsettled message.
     pub oldest_ms: Option<Millis>,
-    /// What has happened so far.
     pub counters: subscription::Counters,
     /// Must stay last: release 013e6e4 ends its reply before this field, and ignores it in ours.
     #[serde(deserialize_with = "zero_if_absent")]
@@ -53,24 +52,24 @@ impl SubscriptionStats {
 }
 
 impl Subscriptions {
-    /// Where a subscription is.
     pub(crate) async fn subscription_stats(
         &self,
         topic: &TopicHandle,
         name: &Name,
     ) -> Result<SubscriptionStats, MessageError> {
         let id = topic.subscription(name)?.entry.id;
-        let look = SubscriptionStatsQuery { id };
-        let looks = topic.partitions.iter().map(|partition| self.router.run(partition, look));
+        let query = SubscriptionStatsQuery { id };
+        let queries = topic.partitions.iter().map(|partition| self.router.run(partition, query));
         let mut sum = SubscriptionStats::default();
-        for here in join_all(looks).await {
-            sum.add(&here?.unwrap_or_default());
+        for reply in join_all(queries).await {
+            sum.add(&reply?.unwrap_or_default());
         }
         Ok(sum)
     }
 }
 
-/// A look at a subscription in one partition, by its leader. None: it is not there.
+/// Reads a subscription's statistics on the leader of one partition. The reply is `None` if it does
+/// not exist.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct SubscriptionStatsQuery {
     id: SubscriptionId,
@@ -85,28 +84,28 @@ impl Op for SubscriptionStatsQuery {
 
     async fn run(
         self,
-        at: OpContext<PartitionHandle>,
+        ctx: OpContext<PartitionHandle>,
     ) -> Result<Option<SubscriptionStats>, MessageError> {
-        let (now, id) = (at.node().now_ms(), self.id);
-        let look = move |machine: &mut PartitionMachine| {
-            machine.0.subscription_mut(id)?.advance(now);
-            let subscription = machine.0.subscription(id)?;
+        let (now, id) = (ctx.node().now_ms(), self.id);
+        let query = move |machine: &mut PartitionMachine| {
+            machine.state.subscription_mut(id)?.advance(now);
+            let subscription = machine.state.subscription(id)?;
             let oldest = subscription.floor();
             let stats = SubscriptionStats {
-                lag: machine.0.lag(id)?,
+                lag: machine.state.lag(id)?,
                 depth: subscription.dispatcher().depth(),
-                oldest_ms: machine.0.published_by(Offset(oldest)),
+                oldest_ms: machine.state.published_by(Offset(oldest)),
                 counters: subscription.counters(),
                 drops: subscription.drops(),
             };
             let redriven_ms = subscription.oldest_redriven_ms();
             Some((stats, oldest, Locations::page(machine, oldest, 1), redriven_ms))
         };
-        let looked = at.group.local(look).await?;
-        at.confirm().await?;
-        let Some((mut stats, oldest, places, redriven_ms)) = looked else { return Ok(None) };
-        if let Ok(exactly) = log::published_at(&at.group, &places, oldest).await {
-            stats.oldest_ms = exactly;
+        let result = ctx.group.local(query).await?;
+        ctx.confirm().await?;
+        let Some((mut stats, oldest, locations, redriven_ms)) = result else { return Ok(None) };
+        if let Ok(exact_ms) = log::published_at(&ctx.group, &locations, oldest).await {
+            stats.oldest_ms = exact_ms;
         }
         stats.oldest_ms = stats.oldest_ms.into_iter().chain(redriven_ms).min();
         Ok(Some(stats))

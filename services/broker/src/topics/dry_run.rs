@@ -12,27 +12,27 @@ use crate::error::MessageError;
 use crate::topics::publish::partition_for_key;
 
 impl Topics {
-    /// What would become of each of these messages of one request. Those without a key go by what
-    /// the request is `remembered` under.
+    /// Reports the destination of each message. Messages without a key are partitioned by
+    /// `dedup_key`, the producer id or idempotency key.
     pub(crate) fn dry_run_publish(
         &self,
         topic: &TopicHandle,
         messages: Vec<NewMessage>,
-        remembered: Option<&str>,
+        dedup_key: Option<&str>,
     ) -> Result<Vec<WouldPublish>, MessageError> {
         check_keys(topic, &messages)?;
         let partitions = topic.partition_count();
-        let keyless = remembered.map_or_else(
+        let keyless = dedup_key.map_or_else(
             || topic.peek_next_partition(),
             |text| partition_for_key(text, partitions),
         );
         check_retention_of(topic, &messages, keyless)?;
-        let would = messages.into_iter().map(|message| {
+        let results = messages.into_iter().map(|message| {
             let by_key = message.key.is_some();
             let partition =
                 message.key.as_deref().map_or(keyless, |key| partition_for_key(key, partitions));
             let route = &topic.partition(partition)?.route;
-            let subscriptions = wanted(topic, message);
+            let subscriptions = subscription_matches(topic, message);
             Ok(WouldPublish {
                 partition,
                 by_key,
@@ -41,14 +41,14 @@ impl Topics {
                 subscriptions,
             })
         });
-        would.collect()
+        results.collect()
     }
 }
 
-fn wanted(topic: &TopicHandle, message: NewMessage) -> Vec<WouldDeliver> {
+fn subscription_matches(topic: &TopicHandle, message: NewMessage) -> Vec<WouldDeliver> {
     let NewMessage { key, content_type, attributes, .. } = message;
     let envelope = Envelope { key, content_type, attributes, dead_letter: None };
-    let would = topic.subscriptions.values().map(|subscription| {
+    let results = topic.subscriptions.values().map(|subscription| {
         let config = &subscription.entry.config;
         WouldDeliver {
             name: subscription.name.to_string(),
@@ -56,5 +56,5 @@ fn wanted(topic: &TopicHandle, message: NewMessage) -> Vec<WouldDeliver> {
             dead_letter: config.dead_letter.as_ref().map(|queue| format!("queue/{queue}")),
         }
     });
-    would.collect()
+    results.collect()
 }

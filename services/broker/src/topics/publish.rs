@@ -21,34 +21,31 @@ use crate::trace;
 /// A batch for one topic.
 #[derive(Debug, Default)]
 pub(crate) struct Batch {
-    /// At least one.
+    /// Not empty.
     pub messages: Vec<NewMessage>,
-    /// A repeat under the same key answers the first result.
+    /// A retry with the same key returns the first result.
     pub idempotency_key: Option<String>,
-    /// Who numbers this publish. Then all messages have to fall into one partition.
+    /// The idempotent producer. If it is set, all messages must map to one partition.
     pub producer: Option<Producer>,
 }
 
-/// What became of a batch.
+/// The result of a publish.
 #[derive(Debug)]
 pub(crate) struct Receipt {
-    /// What it appended, once for each partition that it touched.
+    /// The appended offsets, per partition.
     pub appended: Vec<Appended>,
-    /// Its producer had published it before: the newest number taken of that. `appended` is what
-    /// was appended then, or nothing if that was long ago.
+    /// For a duplicate, the producer's highest sequence number. `appended` is then the original
+    /// result, or empty if the partition no longer remembers it.
     pub repeated: Option<u64>,
     /// The creation context of the messages that did not have their own.
     pub creator: Creator,
 }
 
-/// What a batch appended to one partition.
+/// The range of offsets that a batch appended to one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Appended {
-    /// Which partition.
     pub partition: u32,
-    /// Offset of the first message.
     pub first: u64,
-    /// How many.
     pub count: u64,
 }
 
@@ -88,11 +85,11 @@ impl Topics {
     ) -> Result<(Vec<Appended>, Option<u64>), MessageError> {
         let Batch { messages, idempotency_key, producer } = batch;
         check_keys(topic, &messages)?;
-        // What a producer sends without a key stays in order: in the partition that knows it.
+        // A producer's messages without a key go to one partition, which keeps them in order.
         let id = producer.as_ref().map(|producer| producer.id.as_str());
         // A retry must reach the partition that remembers its producer or idempotency key.
-        let remembered = id.or(idempotency_key.as_deref());
-        let keyless = remembered.map_or_else(
+        let dedup_key = id.or(idempotency_key.as_deref());
+        let keyless = dedup_key.map_or_else(
             || topic.next_partition(),
             |text| partition_for_key(text, topic.partition_count()),
         );
@@ -101,9 +98,9 @@ impl Topics {
         if producer.is_some() && parts.len() != 1 {
             return Err(MessageError::SeveralPartitions);
         }
-        let is_one = parts.len() == 1;
+        let is_single_partition = parts.len() == 1;
         let deduplication =
-            if remembered.is_some() { Deduplication::Keyed } else { Deduplication::None };
+            if dedup_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
         let now = self.node.now_ms();
         let mut payloads = parts.into_iter().map(|part| {
             let Part { partition, mut records, keys } = part;
@@ -121,12 +118,12 @@ impl Topics {
             };
             (partition, frame::encode(now, &command, &records))
         });
-        if is_one && let Some((partition, payload)) = payloads.next() {
+        if is_single_partition && let Some((partition, payload)) = payloads.next() {
             let (appended, repeated) =
                 self.append_to(topic, partition, payload, deduplication, served_by).await?;
-            // Of a repeat that is long ago, nobody knows any more what was appended.
-            let is_known = appended.count > 0;
-            return Ok((if is_known { vec![appended] } else { Vec::new() }, repeated));
+            // The partition no longer remembers the result of an old duplicate.
+            let has_result = appended.count > 0;
+            return Ok((if has_result { vec![appended] } else { Vec::new() }, repeated));
         }
         let appends = payloads.map(|(partition, payload)| async move {
             let mut served_by = ServedBy::None;
@@ -139,15 +136,15 @@ impl Topics {
             result
         });
         let results: Vec<_> = results.collect();
-        if results.iter().any(|result| matches!(result, Err(MessageError::OtherMessages))) {
-            return Err(MessageError::OtherMessages);
+        if results.iter().any(|result| matches!(result, Err(MessageError::IdempotencyMismatch))) {
+            return Err(MessageError::IdempotencyMismatch);
         }
-        let some = results.iter().any(Result::is_ok);
+        let any_stored = results.iter().any(Result::is_ok);
         let appended: Result<Vec<_>, _> =
             results.into_iter().map(|result| result.map(|(appended, _)| appended)).collect();
-        // A batch that is stored in part is neither done nor not done.
-        let appended =
-            appended.map_err(|error| if some { LogError::Indeterminate.into() } else { error })?;
+        // A partially stored batch has an indeterminate outcome.
+        let appended = appended
+            .map_err(|error| if any_stored { LogError::Indeterminate.into() } else { error })?;
         Ok((appended, None))
     }
 
@@ -172,20 +169,20 @@ impl Topics {
                 let result = result.unwrap_or(Published { first: Offset(0), count: 0 });
                 Ok((appended(result), Some(highest)))
             }
-            PartitionReply::OtherMessages => Err(MessageError::OtherMessages),
+            PartitionReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
             PartitionReply::Fenced(fenced) => Err(MessageError::Fenced { partition, fenced }),
             PartitionReply::TooManyKeys => {
                 Err(MessageError::TooManyKeys { partition, max: MAX_KEYS })
             }
-            _ => Err(LogError::Misunderstood.into()),
+            _ => Err(LogError::UnexpectedReply.into()),
         }
     }
 }
 
 /// Rejects messages without a key if the topic is compacted.
 pub(super) fn check_keys(topic: &TopicHandle, messages: &[NewMessage]) -> Result<(), MessageError> {
-    let is_refused = topic.entry.compacted && messages.iter().any(|it| it.key.is_none());
-    if is_refused { Err(MessageError::NoKey(topic.name.clone())) } else { Ok(()) }
+    let lacks_key = topic.entry.compacted && messages.iter().any(|it| it.key.is_none());
+    if lacks_key { Err(MessageError::NoKey(topic.name.clone())) } else { Ok(()) }
 }
 
 /// Rejects records for one partition that retention would remove as soon as they are stored.
@@ -222,16 +219,16 @@ fn compaction_key(key: &str) -> Key {
     Key(*digest.first_chunk().expect("a SHA-256 digest has 32 bytes"))
 }
 
-/// What one partition gets.
+/// The records of a batch for one partition.
 struct Part {
     partition: u32,
     records: Records,
-    /// Of each record, if the topic is compacted.
+    /// The compaction key of each record, if the topic is compacted.
     keys: Vec<Key>,
 }
 
-/// The records of each partition that gets some, in the order they came. Those without a key go to
-/// the partition `keyless`.
+/// Groups messages by partition, in their original order. Those without a key go to the partition
+/// `keyless`.
 fn split(
     topic: &TopicHandle,
     messages: Vec<NewMessage>,
@@ -244,14 +241,14 @@ fn split(
     let mut parts: Vec<_> = (0..partitions).map(part).collect();
     for message in messages {
         let partition = message.key.as_deref().map_or(keyless, partition_for_key);
-        let room = message.room();
+        let capacity = message.size_hint();
         let (envelope, body) = message.envelope(creator);
         let Part { records, keys, .. } = &mut parts[partition as usize];
         if topic.entry.compacted {
             keys.extend(envelope.key.as_deref().map(compaction_key));
         }
         if records.is_empty() {
-            *records = Records::with_capacity(room);
+            *records = Records::with_capacity(capacity);
         }
         records.push(&envelope, &body);
     }

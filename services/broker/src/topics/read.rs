@@ -1,9 +1,9 @@
 //! Reads a topic by offset, without a subscription: pages and long polls.
 
-use api::broker::Message;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::broker::Message;
 use chassis::clock_file::Skew;
 use futures_util::future::try_join_all;
 use messaging::config::Start;
@@ -11,7 +11,7 @@ use messaging::ids::Name;
 use serde::{Deserialize, Serialize};
 
 use super::Topics;
-use crate::delivery::long_poll::{MessageSource, PollResult};
+use crate::delivery::long_poll::{MessageSource, PollResult, WaitLimit};
 use crate::directory::{GroupVersion, PartitionHandle, TopicHandle};
 use crate::encoding::outgoing::Parts;
 use crate::encoding::timestamp::rfc3339;
@@ -21,19 +21,19 @@ use crate::storage::log::{
     self, Locations, MAX_RESPONSE_BYTES, PartitionMessage, Selection, record_bytes,
 };
 
-/// How long a partition is asked to wait at a time.
-const GROWN_MS: u64 = 30_000;
-/// Before a partition that cannot be asked is asked again.
-const PAUSE: Duration = Duration::from_millis(50);
-/// How often a page is looked up whose messages are all gone before they are read.
-const LOOKS: usize = 5;
+/// Duration of one long poll on a partition.
+const POLL_TIMEOUT_MS: u64 = 30_000;
+/// Delay before an unavailable partition is polled again.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Maximum number of attempts at a page whose messages are all removed between lookup and read.
+const MAX_ATTEMPTS: usize = 5;
 
-/// A reader of some partitions of a topic: where it is in each.
+/// A reader of some partitions of a topic, with its offset in each.
 pub(crate) struct Reader {
     router: Arc<Router>,
     pub(super) topic: Arc<TopicHandle>,
     positions: Vec<Position>,
-    /// Reads every partition, also those that are added.
+    /// Also reads partitions that are added later.
     pub(super) includes_new_partitions: bool,
     max: usize,
     /// The position that is read first next time, so that a busy partition starves none.
@@ -43,31 +43,29 @@ pub(crate) struct Reader {
 struct Position {
     partition: u32,
     offset: u64,
-    /// The moment when it was last looked at.
+    /// The partition's version at the last read.
     seen: GroupVersion,
 }
 
-/// Where to read from.
+/// The start position of a read or the target of a seek.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ReadPosition {
-    /// The same place in every partition.
+    /// The same position in every partition.
     Start(Start),
-    /// An offset for each of these partitions, in the order they are read. Others were added since,
-    /// and begin with their first message.
+    /// An offset per partition, in reading order. Other partitions were added later, and are read
+    /// from their start.
     Offsets(Vec<(u32, u64)>),
 }
 
 /// A message with its partition.
 #[derive(Debug)]
 pub(crate) struct ReadMessage {
-    /// Which partition.
     pub partition: u32,
-    /// The message.
     pub message: PartitionMessage,
 }
 
 impl Topics {
-    /// A reader of one partition or of all, `max` messages at a time.
+    /// Opens a reader of one partition or of all, which returns up to `max` messages per read.
     pub(crate) async fn reader(
         &self,
         topic: &Name,
@@ -84,22 +82,24 @@ impl Topics {
         for number in partitions {
             let handle = topic.partition(number)?;
             let offset = match from {
-                // Without a partition it is from when the first one was all there was.
+                // A bare offset refers to partition 0, and dates from when the topic had only that
+                // one.
                 ReadPosition::Start(Start::Offset(_)) if partition.is_none() && number > 0 => 0,
                 ReadPosition::Start(Start::Offset(offset)) => *offset,
                 ReadPosition::Start(Start::Earliest) => 0,
                 ReadPosition::Start(from) => {
                     self.router.run(handle, Locate { from: *from }).await?
                 }
-                ReadPosition::Offsets(offsets) => {
-                    offsets.iter().find(|(other, _)| *other == number).map_or(0, |(_, at)| *at)
-                }
+                ReadPosition::Offsets(offsets) => offsets
+                    .iter()
+                    .find(|(other, _)| *other == number)
+                    .map_or(0, |(_, offset)| *offset),
             };
             positions.push(Position { partition: number, offset, seen: GroupVersion::default() });
         }
         if matches!(from, ReadPosition::Offsets(_) | ReadPosition::Start(Start::Offset(_))) {
-            let given = positions.iter().filter(|at| at.offset > 0);
-            try_join_all(given.map(|at| self.check(&topic, at))).await?;
+            let explicit = positions.iter().filter(|position| position.offset > 0);
+            try_join_all(explicit.map(|position| self.check(&topic, position))).await?;
         }
         let includes_new_partitions = partition.is_none();
         Ok(Reader {
@@ -112,21 +112,21 @@ impl Topics {
         })
     }
 
-    /// Refuses a position that its partition has not come to. Whoever waited there would miss what is
-    /// published meanwhile: it may be one of a topic that had this name before.
-    async fn check(&self, topic: &TopicHandle, at: &Position) -> Result<(), MessageError> {
-        let Position { partition, offset, .. } = *at;
+    /// Rejects an offset beyond the end of its partition. It may come from a deleted topic of the
+    /// same name, and waiting there would skip new messages.
+    async fn check(&self, topic: &TopicHandle, position: &Position) -> Result<(), MessageError> {
+        let Position { partition, offset, .. } = *position;
         let next =
             self.router.run(topic.partition(partition)?, Locate { from: Start::Latest }).await?;
         if offset <= next {
             return Ok(());
         }
-        Err(MessageError::Future { offset, next, partition })
+        Err(MessageError::OffsetOutOfRange { offset, next, partition })
     }
 }
 
 impl ReadPosition {
-    /// All of so many partitions, in the order they are read.
+    /// Returns all `count` partitions in reading order.
     fn order(&self, count: u32) -> Vec<u32> {
         let Self::Offsets(offsets) = self else { return (0..count).collect() };
         let mut order: Vec<u32> = offsets.iter().map(|(number, _)| *number).collect();
@@ -137,21 +137,24 @@ impl ReadPosition {
 }
 
 impl Reader {
-    /// Where it is: `partition:offset,…`, and first what is to be read first next time.
+    /// Returns the cursor, `partition:offset,…`, starting with the partition to read next.
     #[must_use]
     pub(crate) fn cursor(&self) -> String {
         let (after, first) = self.positions.split_at(self.turn);
-        let text = first.iter().chain(after).map(|at| format!("{}:{}", at.partition, at.offset));
+        let text = first
+            .iter()
+            .chain(after)
+            .map(|position| format!("{}:{}", position.partition, position.offset));
         text.collect::<Vec<_>>().join(",")
     }
 
-    /// Where it is in each partition it reads.
+    /// Returns the next offset in each partition.
     pub(crate) fn positions(&self) -> impl Iterator<Item = (u32, u64)> + '_ {
-        self.positions.iter().map(|at| (at.partition, at.offset))
+        self.positions.iter().map(|position| (position.partition, position.offset))
     }
 }
 
-/// Where something is in a partition, by any member.
+/// Resolves a start position to an offset, on any replica.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Locate {
     pub(crate) from: Start,
@@ -164,26 +167,26 @@ impl Op for Locate {
     type On = PartitionHandle;
     type Reply = u64;
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<u64, MessageError> {
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<u64, MessageError> {
         Ok(match self.from {
             Start::Offset(offset) => offset,
             Start::Earliest => 0,
             Start::Time(time) => {
-                log::offset_at(&at.group, at.node().skew().to_service(time)).await?.0
+                log::offset_at(&ctx.group, ctx.node().skew().to_service(time)).await?.0
             }
-            Start::Latest => at.group.query(|machine| machine.0.next()).await?.0,
+            Start::Latest => ctx.group.query(|machine| machine.state.next()).await?.0,
         })
     }
 }
 
-/// The next messages of one partition, by any member.
+/// Reads the next messages of one partition, on any replica.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct ReadPage {
     pub(crate) from: u64,
     pub(crate) max: usize,
 }
 
-/// See [`ReadPage`].
+/// The reply to [`ReadPage`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PageReply {
     pub(crate) messages: Vec<PartitionMessage>,
@@ -197,14 +200,14 @@ impl Op for ReadPage {
     type On = PartitionHandle;
     type Reply = PageReply;
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<PageReply, MessageError> {
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<PageReply, MessageError> {
         let Self { from, max } = self;
-        let group = &at.group;
-        let seen = at.handle.route.version(group);
-        for _ in 0..LOOKS {
-            let places = group.query(move |machine| Locations::page(machine, from, max)).await?;
+        let group = &ctx.group;
+        let seen = ctx.handle.route.version(group);
+        for _ in 0..MAX_ATTEMPTS {
+            let locations = group.query(move |machine| Locations::page(machine, from, max)).await?;
             let mut count = 0;
-            let batch = log::read_batch(group, &places, |offset| {
+            let batch = log::read_batch(group, &locations, |offset| {
                 if offset < from {
                     return Selection::Skip;
                 }
@@ -212,8 +215,9 @@ impl Op for ReadPage {
                 if count <= max { Selection::Take } else { Selection::Stop }
             });
             let messages = batch.await?.reserve()?.messages;
-            // An empty page says that this is the end.
-            if !messages.is_empty() || places.is_empty() {
+            // An empty page means the end of the partition, so a page that was just removed is
+            // retried.
+            if !messages.is_empty() || locations.is_empty() {
                 return Ok(PageReply { messages, seen });
             }
         }
@@ -221,7 +225,7 @@ impl Op for ReadPage {
     }
 }
 
-/// Waits until a partition has more than it had, at any member.
+/// Long-polls any replica of a partition until it may have new messages.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct WaitForAppend {
     seen: GroupVersion,
@@ -235,12 +239,12 @@ impl Op for WaitForAppend {
     type On = PartitionHandle;
     type Reply = ();
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<(), MessageError> {
-        let (wait, draining) = (Duration::from_millis(self.wait_ms), &at.node().draining);
-        let growth = at.handle.route.changed_since(&at.group, self.seen);
-        if chassis::long_poll::wait(growth, wait, None, draining).await.is_none() {
-            // It may be draining: nobody has to ask without a pause.
-            tokio::time::sleep(PAUSE).await;
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<(), MessageError> {
+        let (wait, draining) = (Duration::from_millis(self.wait_ms), &ctx.node().draining);
+        let change = ctx.handle.route.changed_since(&ctx.group, self.seen);
+        if chassis::long_poll::wait(change, wait, None, draining).await.is_none() {
+            // The broker may be draining. The delay keeps the caller from busy polling.
+            tokio::time::sleep(RETRY_DELAY).await;
         }
         Ok(())
     }
@@ -253,47 +257,48 @@ impl Op for WaitForAppend {
 impl MessageSource for Reader {
     type Message = ReadMessage;
 
-    async fn take(&mut self) -> Result<PollResult<ReadMessage>, MessageError> {
-        let mut looked = PollResult::default();
+    async fn poll(&mut self) -> Result<PollResult<ReadMessage>, MessageError> {
+        let mut result = PollResult::default();
         let count = self.positions.len();
         let mut read_to = Vec::new();
         let mut bytes = 0;
         for step in 0..count {
-            let left = self.max - looked.messages.len();
-            if left == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
+            let remaining = self.max - result.messages.len();
+            if remaining == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
                 break;
             }
             let number = (self.turn + step) % count;
-            let at = &mut self.positions[number];
-            let page = ReadPage { from: at.offset, max: left };
-            let paged = match self.router.run(self.topic.partition(at.partition)?, page).await {
+            let position = &mut self.positions[number];
+            let page = ReadPage { from: position.offset, max: remaining };
+            let reply = match self.router.run(self.topic.partition(position.partition)?, page).await
+            {
                 // The messages that were read may be the ones that exhaust the memory budget.
                 Err(MessageError::Log(LogError::Overloaded, _)) if bytes > 0 => break,
-                paged => paged?,
+                reply => reply?,
             };
-            let messages = paged.messages;
+            let messages = reply.messages;
             bytes += messages.iter().map(|message| record_bytes(&message.record)).sum::<u64>();
-            at.seen = paged.seen;
+            position.seen = reply.seen;
             read_to.extend(messages.last().map(|last| (number, last.offset + 1)));
-            let partition = at.partition;
+            let partition = position.partition;
             let messages = messages.into_iter();
-            looked.messages.extend(messages.map(|message| ReadMessage { partition, message }));
+            result.messages.extend(messages.map(|message| ReadMessage { partition, message }));
         }
         for (number, offset) in read_to {
             self.positions[number].offset = offset;
         }
         self.turn = (self.turn + 1) % count.max(1);
-        Ok(looked)
+        Ok(result)
     }
 
     async fn changed(&mut self) {
         let (router, topic) = (&self.router, &self.topic);
-        let changes = self.positions.iter().map(|at| {
+        let changes = self.positions.iter().map(|position| {
             Box::pin(async move {
-                let grown = WaitForAppend { seen: at.seen, wait_ms: GROWN_MS };
-                let Ok(partition) = topic.partition(at.partition) else { return };
-                if router.run(partition, grown).await.is_err() {
-                    tokio::time::sleep(PAUSE).await;
+                let request = WaitForAppend { seen: position.seen, wait_ms: POLL_TIMEOUT_MS };
+                let Ok(partition) = topic.partition(position.partition) else { return };
+                if router.run(partition, request).await.is_err() {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             })
         });
@@ -305,9 +310,9 @@ impl Reader {
     /// Waits for the next messages.
     async fn next(&mut self) -> Result<Vec<ReadMessage>, MessageError> {
         loop {
-            let looked = self.take().await?;
-            if !looked.messages.is_empty() {
-                return Ok(looked.messages);
+            let result = self.poll().await?;
+            if !result.messages.is_empty() {
+                return Ok(result.messages);
             }
             let gone = self.topic.partitions[0].route.gone.clone();
             tokio::select! {
@@ -319,14 +324,14 @@ impl Reader {
         }
     }
 
-    /// The first messages within this patience, or none.
+    /// Returns the next messages, or none if the wait limit passes first.
     pub(crate) async fn read(
         &mut self,
-        wait_limit: crate::delivery::long_poll::WaitLimit,
+        wait_limit: WaitLimit,
     ) -> Result<Vec<ReadMessage>, MessageError> {
-        let looked = self.take().await?;
-        if !looked.messages.is_empty() || wait_limit.wait.is_zero() {
-            return Ok(looked.messages);
+        let result = self.poll().await?;
+        if !result.messages.is_empty() || wait_limit.wait.is_zero() {
+            return Ok(result.messages);
         }
         let draining = self.router.node.draining.clone();
         let wait =

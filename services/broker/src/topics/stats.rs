@@ -10,43 +10,41 @@ use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 
-/// One partition.
+/// The statistics of a partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct PartitionStats {
     /// Offset of the oldest message.
     pub earliest: u64,
     /// Offset of the next message.
     pub next: u64,
-    /// How many messages there are.
     pub messages: u64,
-    /// Bytes of all messages.
     pub bytes: u64,
 }
 
 impl Topics {
-    /// The partitions of a topic, in order.
+    /// Returns the statistics of each partition, in order.
     pub(crate) async fn topic_stats(
         &self,
         topic: &TopicHandle,
     ) -> Result<Vec<PartitionStats>, MessageError> {
-        let looks = topic
+        let queries = topic
             .partitions
             .iter()
             .map(|partition| self.router.run(partition, PartitionStatsQuery));
-        join_all(looks).await.into_iter().collect()
+        join_all(queries).await.into_iter().collect()
     }
 
-    /// When the oldest message of a topic was published. None as well while a partition does not say:
-    /// brokers of before know no [`OldestMessageQuery`].
+    /// Returns the publish time of a topic's oldest message. Also returns `None` if a partition
+    /// fails, because older releases do not support [`OldestMessageQuery`].
     pub(crate) async fn oldest_ms(&self, topic: &TopicHandle) -> Option<Millis> {
-        let looks =
+        let queries =
             topic.partitions.iter().map(|partition| self.router.run(partition, OldestMessageQuery));
-        let oldest: Result<Vec<_>, _> = join_all(looks).await.into_iter().collect();
+        let oldest: Result<Vec<_>, _> = join_all(queries).await.into_iter().collect();
         oldest.ok()?.into_iter().flatten().min()
     }
 }
 
-/// A look at a partition, by any member.
+/// Reads a partition's statistics on any replica.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct PartitionStatsQuery;
 
@@ -57,18 +55,18 @@ impl Op for PartitionStatsQuery {
     type On = PartitionHandle;
     type Reply = PartitionStats;
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<PartitionStats, MessageError> {
-        let look = |machine: &PartitionMachine| PartitionStats {
-            earliest: machine.0.earliest().0,
-            next: machine.0.next().0,
-            messages: machine.0.messages(),
-            bytes: machine.0.bytes(),
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<PartitionStats, MessageError> {
+        let query = |machine: &PartitionMachine| PartitionStats {
+            earliest: machine.state.earliest().0,
+            next: machine.state.next().0,
+            messages: machine.state.messages(),
+            bytes: machine.state.bytes(),
         };
-        Ok(at.group.query(look).await?)
+        Ok(ctx.group.query(query).await?)
     }
 }
 
-/// When the oldest message of a partition was published, by any member.
+/// Reads the publish time of a partition's oldest message on any replica.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct OldestMessageQuery;
 
@@ -79,7 +77,7 @@ impl Op for OldestMessageQuery {
     type On = PartitionHandle;
     type Reply = Option<Millis>;
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<Option<Millis>, MessageError> {
-        Ok(at.group.query(|machine| machine.0.oldest_ms()).await?)
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Option<Millis>, MessageError> {
+        Ok(ctx.group.query(|machine| machine.state.oldest_ms()).await?)
     }
 }

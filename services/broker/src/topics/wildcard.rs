@@ -19,19 +19,19 @@ use crate::error::{MessageError, NotFound};
 use crate::topics::fanout::{PartitionEvents, TopicSubscriber};
 use crate::topics::read::ReadPosition;
 
-/// Most topics that one stream follows.
+/// Maximum number of topics per subscriber.
 pub(crate) const MAX_TOPICS: usize = 1_000;
-/// Readers opened at a time.
-const OPENING: usize = 32;
+/// Maximum number of readers that are opened concurrently.
+const CONCURRENCY: usize = 32;
 
-/// Where a stream is in each partition of a topic.
+/// The next offset in each partition of a topic.
 pub(crate) type Positions = BTreeMap<u32, u64>;
 
-/// Messages with the topic they are of.
+/// Events of one partition, with the name of their topic.
 #[derive(Debug)]
 pub(crate) struct TopicEvents {
     pub(crate) topic: Name,
-    pub(crate) part: PartitionEvents,
+    pub(crate) events: PartitionEvents,
 }
 
 /// A live subscriber of all topics that match a pattern.
@@ -40,25 +40,25 @@ pub(crate) struct WildcardSubscriber {
     pattern: Pattern,
     directory: watch::Receiver<Arc<Directory>>,
     topics: SelectAll<BoxStream<'static, Result<TopicEvents, MessageError>>>,
-    /// By topic, as far as was noted.
+    /// The positions by topic, as recorded by [`Self::advance`].
     positions: BTreeMap<Name, Positions>,
     partitions: usize,
 }
 
 impl Topics {
-    /// Follows what matches. Topics that are `known` go on from there; others begin at `from`, and
-    /// those made later at their first message.
-    pub(crate) async fn listen(
+    /// Subscribes to all matching topics. Topics in `resumed` continue from there. Others start at
+    /// `from`, or at their first message if they were created later.
+    pub(crate) async fn subscribe_wildcard(
         &self,
         pattern: Pattern,
-        known: Option<&BTreeMap<Name, Positions>>,
+        resumed: Option<&BTreeMap<Name, Positions>>,
         from: Start,
     ) -> Result<WildcardSubscriber, MessageError> {
         let mut directory = self.node.directory.subscribe();
         let now = directory.borrow_and_update().clone();
-        // What is seen later counts as made later, and begins at its first message.
+        // A topic that appears later is treated as new, so the directory must be complete.
         now.check_caught_up()?;
-        let mut listener = WildcardSubscriber {
+        let mut subscriber = WildcardSubscriber {
             source: self.clone(),
             pattern,
             directory,
@@ -66,23 +66,23 @@ impl Topics {
             positions: BTreeMap::new(),
             partitions: 0,
         };
-        let place = |name: &Name| match known.map(|known| known.get(name)) {
-            Some(Some(known)) => ReadPosition::Offsets(known.clone().into_iter().collect()),
-            // It was made since.
+        let start_of = |name: &Name| match resumed.map(|resumed| resumed.get(name)) {
+            Some(Some(offsets)) => ReadPosition::Offsets(offsets.clone().into_iter().collect()),
+            // The topic was created after the event from which the stream resumes.
             Some(None) => ReadPosition::Start(Start::Earliest),
             None => ReadPosition::Start(from),
         };
-        listener.follow(&now, place).await?;
-        Ok(listener)
+        subscriber.follow(&now, start_of).await?;
+        Ok(subscriber)
     }
 }
 
 impl WildcardSubscriber {
-    /// The next messages of some topic. An error ends it.
+    /// Returns the next events of any topic. An error ends the subscription.
     pub(crate) async fn next(&mut self) -> Result<TopicEvents, MessageError> {
         loop {
             tokio::select! {
-                Some(heard) = self.topics.next() => return heard,
+                Some(events) = self.topics.next() => return events,
                 changed = self.directory.changed() => {
                     if changed.is_err() {
                         return Err(crate::error::LogError::Stopped.into());
@@ -95,20 +95,19 @@ impl WildcardSubscriber {
         }
     }
 
-    /// A message was sent on, and this one comes next.
-    pub(crate) fn note(&mut self, topic: &Name, partition: u32, next: u64) {
+    /// Records that a message was sent, and that `next` is the following offset.
+    pub(crate) fn advance(&mut self, topic: &Name, partition: u32, next: u64) {
         // A topic may be deleted while its last messages are sent.
-        if let Some(at) = self.positions.get_mut(topic) {
-            at.insert(partition, next);
+        if let Some(offsets) = self.positions.get_mut(topic) {
+            offsets.insert(partition, next);
         }
     }
 
-    /// Where it is, as far as was [noted](Self::note).
     pub(crate) fn positions(&self) -> &BTreeMap<Name, Positions> {
         &self.positions
     }
 
-    /// How many partitions it follows.
+    /// Returns the number of subscribed partitions.
     pub(crate) fn partitions(&self) -> usize {
         self.partitions
     }
@@ -116,7 +115,7 @@ impl WildcardSubscriber {
     async fn follow(
         &mut self,
         directory: &Directory,
-        place: impl Fn(&Name) -> ReadPosition,
+        start_of: impl Fn(&Name) -> ReadPosition,
     ) -> Result<(), MessageError> {
         let is_new =
             |name: &Name| !self.positions.contains_key(name) && self.pattern.matches(name.as_str());
@@ -127,12 +126,12 @@ impl WildcardSubscriber {
         }
         let source = self.source.clone();
         let open = |name: Name| {
-            let (source, from) = (source.clone(), place(&name));
+            let (source, from) = (source.clone(), start_of(&name));
             async move {
                 let reader = match source.reader(&name, None, &from, 1).await {
-                    // It was deleted and made anew since: it begins at its first message.
+                    // The topic was re-created, so it is read from its start.
                     Err(
-                        MessageError::Future { .. }
+                        MessageError::OffsetOutOfRange { .. }
                         | MessageError::NotFound(NotFound::Partition { .. }),
                     ) => source.reader(&name, None, &ReadPosition::Start(Start::Earliest), 1).await,
                     reader => reader,
@@ -140,15 +139,15 @@ impl WildcardSubscriber {
                 reader.map(|it| (name, it))
             }
         };
-        let opened = stream::iter(names).map(open).buffer_unordered(OPENING);
-        // A topic that was deleted meanwhile matches nothing.
-        let there = opened.filter_map(async |opened| match opened {
+        let opened = stream::iter(names).map(open).buffer_unordered(CONCURRENCY);
+        // A topic that was deleted in the meantime is skipped.
+        let existing = opened.filter_map(async |opened| match opened {
             Err(MessageError::NotFound(_)) => None,
             opened => Some(opened),
         });
-        for (name, reader) in there.try_collect::<Vec<_>>().await? {
+        for (name, reader) in existing.try_collect::<Vec<_>>().await? {
             self.positions.insert(name.clone(), reader.positions().collect());
-            self.topics.push(parts(name, self.source.subscribe(&reader)?));
+            self.topics.push(topic_events(name, self.source.subscribe(&reader)?));
         }
         let followed = self.positions.keys().filter_map(|name| directory.topics.get(name));
         self.partitions = followed.map(|topic| topic.partitions.len()).sum();
@@ -156,19 +155,21 @@ impl WildcardSubscriber {
     }
 }
 
-/// Until the topic is deleted. Whatever else ends it has to end the whole stream: its listener
-/// would take the silence of one topic for its having nothing to say.
-fn parts(
+/// Streams the events of one topic until it is deleted. Any other error ends the whole
+/// subscription, because the client would mistake a missing topic for an idle one.
+fn topic_events(
     name: Name,
-    live: TopicSubscriber,
+    subscriber: TopicSubscriber,
 ) -> BoxStream<'static, Result<TopicEvents, MessageError>> {
     let next = async |state: Option<(Name, TopicSubscriber)>| {
-        let (topic, mut live) = state?;
-        match live.next().await {
-            Ok(part) => Some((Ok(TopicEvents { topic: topic.clone(), part }), Some((topic, live)))),
+        let (topic, mut subscriber) = state?;
+        match subscriber.next().await {
+            Ok(events) => {
+                Some((Ok(TopicEvents { topic: topic.clone(), events }), Some((topic, subscriber))))
+            }
             Err(MessageError::NotFound(_)) => None,
             Err(error) => Some((Err(error), None)),
         }
     };
-    stream::unfold(Some((name, live)), next).boxed()
+    stream::unfold(Some((name, subscriber)), next).boxed()
 }

@@ -51,7 +51,7 @@ pub(super) struct Failure {
     pub(super) others: Others,
     /// The status was 429 or 503, which a rate limiter returns for arbitrary messages.
     pub(super) is_overload: bool,
-    /// The subscription gives up a message after one counted failure.
+    /// The subscription dead-letters or discards a message after one counted failure.
     pub(super) is_only_delivery: bool,
 }
 
@@ -193,7 +193,7 @@ impl Attribution {
         self.failures += 1;
         self.latest_failure_ms = Some(failure.now);
         if self.suspects.len() >= MAX_TRACKED {
-            // Dead-lettered messages are never removed, so the least recent failures make room.
+            // Dead-lettered messages are never removed, so the least recent failures are evicted.
             let oldest = self.failures - (MAX_TRACKED / 2) as u64;
             self.suspects.retain(|_, suspect| suspect.sequence > oldest);
         }
@@ -292,16 +292,16 @@ mod tests {
     }
 
     #[test]
-    fn outage_of_ordered_key_gives_up_messages_at_doubling_intervals() {
+    fn outage_of_ordered_key_exhausts_messages_at_doubling_intervals() {
         let mut state = Attribution::default();
-        let mut given_up = Vec::new();
+        let mut exhausted = Vec::new();
         for second in 0..600 {
-            let head = failure(given_up.len() as u64, second, Others::None);
+            let head = failure(exhausted.len() as u64, second, Others::None);
             if state.failed(&head) != Fault::Endpoint {
-                given_up.push(second);
+                exhausted.push(second);
             }
         }
-        assert_eq!(given_up, [0, 10, 30, 70, 150, 310]);
+        assert_eq!(exhausted, [0, 10, 30, 70, 150, 310]);
     }
 
     #[test]

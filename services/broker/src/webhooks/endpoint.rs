@@ -16,10 +16,10 @@ use tokio::sync::Notify;
 use super::attribution::Attribution;
 use super::health::{FailureStreak, Health};
 
-/// A call that was lost ends at its own time limit, the longest of which is 300 seconds.
+/// Exceeds the maximum request timeout of 300 seconds, so that a probe always ends first.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(330);
 
-/// All endpoints that are pushed to from here.
+/// The endpoints that this broker pushes to.
 #[derive(Debug, Default)]
 pub(crate) struct Endpoints {
     hosts: Mutex<BTreeMap<String, Weak<BreakerHandle>>>,
@@ -27,7 +27,7 @@ pub(crate) struct Endpoints {
     webhooks: Mutex<BTreeMap<SubscriptionId, Weak<Webhook>>>,
 }
 
-/// Where a subscription pushes, over its partitions that are led here.
+/// The endpoint of one subscription, shared by the partitions that this broker leads.
 #[derive(Debug)]
 pub(super) struct Webhook {
     pub(super) url: Url,
@@ -41,7 +41,7 @@ pub(super) struct Webhook {
     pub(super) health: Health,
 }
 
-/// The right to make one call: of the host, and of the webhook.
+/// Admission of one request by the breakers of the host and of the webhook.
 #[derive(Debug)]
 pub(super) struct Permit {
     of_host: Guard,
@@ -49,10 +49,10 @@ pub(super) struct Permit {
 }
 
 impl Webhook {
-    /// The right to make one call, or for how long there is none.
+    /// Admits one request, or returns the time until the next may be admitted.
     pub(super) fn enter(&self, now: Instant) -> Result<Permit, Duration> {
-        if let Some(left) = self.requested_delay(now) {
-            return Err(left);
+        if let Some(remaining) = self.requested_delay(now) {
+            return Err(remaining);
         }
         let admit = |breaker: &BreakerHandle| breaker.try_admit().map_err(|it| it.retry_after);
         let own = admit(&self.own)?;
@@ -73,8 +73,12 @@ impl Webhook {
 
     /// The time until the next probe, and the trigger of the breaker that is open.
     pub(super) fn open_breaker(&self) -> Option<(Duration, &'static str)> {
-        let host = self.host.retry_after().map(|left| (left, "connections to the host fail"));
-        let own = self.own.retry_after().map(|left| (left, "requests for several messages failed"));
+        let host =
+            self.host.retry_after().map(|remaining| (remaining, "connections to the host fail"));
+        let own = self
+            .own
+            .retry_after()
+            .map(|remaining| (remaining, "requests for several messages failed"));
         host.max(own)
     }
 
@@ -97,14 +101,14 @@ impl Permit {
 }
 
 impl Endpoints {
-    /// How another URL went says nothing of this one.
+    /// Returns the state of a subscription's webhook. A changed URL starts with new state.
     pub(super) fn webhook(&self, id: SubscriptionId, url: &Url) -> Arc<Webhook> {
         let host = self.host(url);
         let mut webhooks = self.webhooks.lock().unwrap_or_else(PoisonError::into_inner);
         webhooks.retain(|_, webhook| webhook.strong_count() > 0);
-        let known = webhooks.get(&id).and_then(Weak::upgrade);
-        if let Some(known) = known.filter(|known| known.url == *url) {
-            return known;
+        let existing = webhooks.get(&id).and_then(Weak::upgrade);
+        if let Some(existing) = existing.filter(|existing| existing.url == *url) {
+            return existing;
         }
         let webhook = Arc::new(Webhook {
             url: url.clone(),
@@ -130,8 +134,10 @@ impl Endpoints {
         now: Instant,
     ) -> Option<(FailureStreak, Duration)> {
         let webhook = self.find(id)?;
-        let left = webhook.requested_delay(now).max(webhook.open_breaker().map(|(left, _)| left));
-        Some((webhook.health.failing()?, left.unwrap_or_default()))
+        let remaining = webhook
+            .requested_delay(now)
+            .max(webhook.open_breaker().map(|(remaining, _)| remaining));
+        Some((webhook.health.failing()?, remaining.unwrap_or_default()))
     }
 
     /// The breaker of one scheme, host and port.
@@ -139,7 +145,8 @@ impl Endpoints {
         shared(&self.hosts, url.origin().ascii_serialization(), new_breaker)
     }
 
-    /// Of one subscription, over its partitions that are led here.
+    /// Returns the concurrency limiter of a subscription, shared by the partitions that this broker
+    /// leads.
     pub(super) fn slots(&self, id: SubscriptionId) -> Arc<Slots> {
         shared(&self.slots, id, Slots::default)
     }
@@ -148,8 +155,8 @@ impl Endpoints {
 fn shared<K: Ord, T>(map: &Mutex<BTreeMap<K, Weak<T>>>, key: K, new: impl FnOnce() -> T) -> Arc<T> {
     let mut map = map.lock().unwrap_or_else(PoisonError::into_inner);
     map.retain(|_, value| value.strong_count() > 0);
-    if let Some(known) = map.get(&key).and_then(Weak::upgrade) {
-        return known;
+    if let Some(existing) = map.get(&key).and_then(Weak::upgrade) {
+        return existing;
     }
     let value = Arc::new(new());
     map.insert(key, Arc::downgrade(&value));
@@ -160,7 +167,7 @@ fn new_breaker() -> BreakerHandle {
     BreakerHandle::new(breaker::Config { probe_timeout: PROBE_TIMEOUT, ..Default::default() })
 }
 
-/// Calls of one subscription that run here.
+/// Counts the requests in flight of one subscription.
 #[derive(Debug, Default)]
 pub(super) struct Slots {
     taken: AtomicUsize,
@@ -168,7 +175,7 @@ pub(super) struct Slots {
 }
 
 impl Slots {
-    /// One more call, unless there are so many.
+    /// Takes a slot, unless `max` are taken.
     pub(super) fn take(self: &Arc<Self>, max: usize) -> Option<Slot> {
         let one_more = |taken| (taken < max).then_some(taken + 1);
         self.taken.fetch_update(Relaxed, Relaxed, one_more).ok().map(|_| Slot(self.clone()))
@@ -179,13 +186,13 @@ impl Slots {
         self.taken.load(Relaxed)
     }
 
-    /// Resolves when one has ended.
+    /// Resolves when a slot is released.
     pub(super) async fn freed(&self) {
         self.freed.notified().await;
     }
 }
 
-/// The right to run one call.
+/// The slot of one request in flight.
 #[derive(Debug)]
 pub(super) struct Slot(Arc<Slots>);
 
@@ -201,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_endpoint_is_known_by_its_origin_while_somebody_calls_it() {
+    fn host_breaker_is_shared_by_origin() {
         let endpoints = Endpoints::default();
         let gate = |url: &str| endpoints.host(&url.parse().unwrap());
         let one = gate("http://a/x");
@@ -210,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_webhook_is_one_for_all_partitions_until_its_url_changes() {
+    fn webhook_is_shared_until_url_changes() {
         let endpoints = Endpoints::default();
         let webhook = |url: &str| endpoints.webhook(SubscriptionId(1), &url.parse().unwrap());
         let one = webhook("http://a/x");
@@ -235,7 +242,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_asked_to_be_left_alone_is() {
+    async fn longest_retry_after_delay_is_honoured() {
         let gate = Endpoints::default().webhook(SubscriptionId(1), &"http://a/".parse().unwrap());
         let now = tokio::time::Instant::now().into_std();
         gate.close(now + Duration::from_secs(3));
@@ -245,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_only_so_many_slots() {
+    fn slots_are_limited() {
         let slots = Arc::new(Slots::default());
         let one = slots.take(1);
         assert!(one.is_some() && slots.take(1).is_none() && slots.take(2).is_some());

@@ -23,10 +23,11 @@ mod settlement;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use api::broker::PushTested;
 use chassis::StartError;
 use chassis::config::Correlation;
-use client::webhook::{Caller, Reach};
-use client::{Trust, Url};
+use client::webhook::{AddressPolicy, Caller};
+use client::{TlsConfig, Url};
 use futures_util::future::join_all;
 use messaging::ids::Name;
 use tokio_util::sync::{CancellationToken, DropGuard};
@@ -74,58 +75,58 @@ impl Webhooks {
         }
     }
 
-    /// How the webhook of a subscription fails, if it does: from who calls it.
+    /// Returns the webhook's current failure streak, merged from the leaders of all partitions.
     pub(crate) async fn push_failing(
         &self,
         topic: &TopicHandle,
         subscription: &SubscriptionHandle,
     ) -> Option<FailureStreak> {
         subscription.entry.push.as_ref().filter(|push| push.paused.is_none())?;
-        let look = FailureQuery { id: subscription.entry.id };
-        let looks = topic.partitions.iter().map(|partition| {
-            self.router.run_with(partition, look, self.endpoints.clone(), RequestScope)
+        let query = FailureQuery { id: subscription.entry.id };
+        let queries = topic.partitions.iter().map(|partition| {
+            self.router.run_with(partition, query, self.endpoints.clone(), RequestScope)
         });
-        // Who cannot be asked calls nobody.
-        let seen = join_all(looks).await.into_iter().filter_map(|seen| seen.ok().flatten());
-        seen.reduce(FailureStreak::and)
+        // An unreachable leader is assumed to send no requests.
+        let streaks = join_all(queries).await.into_iter().filter_map(|reply| reply.ok().flatten());
+        streaks.reduce(FailureStreak::merge)
     }
 
-    /// Calls the endpoint of a subscription once, with a made-up message. None: it has no endpoint.
-    pub(crate) async fn test_push(&self, subscription: &SubscriptionHandle) -> Option<TestResult> {
-        /// As much of an answer as is shown.
-        const SHOWN: usize = 1_024;
+    /// Sends one test message to the subscription's endpoint. Returns `None` if it has no webhook.
+    pub(crate) async fn test_push(&self, subscription: &SubscriptionHandle) -> Option<PushTested> {
+        /// Maximum size of the response body that is reported.
+        const MAX_DETAIL_BYTES: usize = 1_024;
         let push = subscription.entry.push.as_ref()?;
         let url: Url = push.url.parse().ok()?;
-        let letter = request::test(&url, push, &self.node.time);
-        let called = self.caller.post(letter).await;
-        let delivered = classify(&called).class == Class::Delivered;
-        let detail = match &called {
-            Ok(answered) => {
-                let shown = &answered.body[..answered.body.len().min(SHOWN)];
-                String::from_utf8_lossy(shown).into_owned()
+        let request = request::test(&url, push, &self.node.time);
+        let result = self.caller.post(request).await;
+        let delivered = classify(&result).class == Class::Delivered;
+        let detail = match &result {
+            Ok(response) => {
+                let prefix = &response.body[..response.body.len().min(MAX_DETAIL_BYTES)];
+                String::from_utf8_lossy(prefix).into_owned()
             }
             Err(error) => error.to_string(),
         };
-        let status = called.ok().map(|answered| answered.status);
-        Some(TestResult { delivered, status, detail })
+        let status = result.ok().map(|response| response.status);
+        Some(PushTested { delivered, status, detail })
     }
 }
 
 /// Builds the HTTP client for webhook requests. Fails if `broker.webhooks.ca_file` is unusable.
 pub(crate) fn caller(config: &Config) -> Result<Caller, StartError> {
-    let reach = match (config.broker.webhooks.allow_private, config.base.listen.ip()) {
-        (true, _) => Reach::Everything,
-        // Whoever can ask for it is on this machine already.
-        (false, listen) if listen.is_loopback() => Reach::Loopback,
-        (false, _) => Reach::Public,
+    let policy = match (config.broker.webhooks.allow_private, config.base.listen.ip()) {
+        (true, _) => AddressPolicy::Everything,
+        // Only local clients can configure a webhook then.
+        (false, listen) if listen.is_loopback() => AddressPolicy::Loopback,
+        (false, _) => AddressPolicy::Public,
     };
     let trust = match &*config.broker.webhooks.ca_file {
-        "" => Trust::default(),
-        file => Trust::with_file(file.as_ref()).map_err(|error| {
+        "" => TlsConfig::default(),
+        file => TlsConfig::with_file(file.as_ref()).map_err(|error| {
             StartError::with_source("cannot load broker.webhooks.ca_file", error)
         })?,
     };
-    Ok(Caller::new(reach, trust))
+    Ok(Caller::new(policy, trust))
 }
 
 /// The pushers of one partition in one term. Dropping this stops them.
@@ -139,19 +140,19 @@ impl Pushers {
         Self { webhooks: webhooks.clone(), running: BTreeMap::new() }
     }
 
-    /// Replaces those whose settings have changed, and starts those that are missing. Who is
-    /// replaced takes nothing more, and its calls end as they would.
-    pub(crate) fn follow(&mut self, at: &OpContext<PartitionHandle>) {
-        let Some(topic) = at.handle.topic_in(&at.node().directory()) else {
+    /// Starts the missing pushers and replaces those whose settings have changed. A replaced pusher
+    /// leases no more messages, and completes its requests in flight.
+    pub(crate) fn reconcile(&mut self, ctx: &OpContext<PartitionHandle>) {
+        let Some(topic) = ctx.handle.topic_in(&ctx.node().directory()) else {
             return self.running.clear();
         };
-        let is_same = |name: &Name, known: &Arc<SubscriptionHandle>| {
-            topic.subscriptions.get(name).is_some_and(|now| Arc::ptr_eq(known, now))
+        let is_same = |name: &Name, running: &Arc<SubscriptionHandle>| {
+            topic.subscriptions.get(name).is_some_and(|now| Arc::ptr_eq(running, now))
         };
         let replaced: Vec<Name> = self
             .running
             .iter()
-            .filter(|(name, (known, _))| !is_same(name, known))
+            .filter(|(name, (running, _))| !is_same(name, running))
             .map(|(name, _)| name.clone())
             .collect();
         for name in replaced {
@@ -161,7 +162,7 @@ impl Pushers {
         }
         for (name, subscription) in &topic.subscriptions {
             if !self.running.contains_key(name)
-                && let Some(end) = spawn(&self.webhooks, at, subscription)
+                && let Some(end) = spawn(&self.webhooks, ctx, subscription)
             {
                 self.running.insert(name.clone(), (subscription.clone(), end));
             }
@@ -169,10 +170,10 @@ impl Pushers {
     }
 }
 
-/// None if it does not push.
+/// Starts a pusher. Returns `None` if the subscription has no active webhook.
 fn spawn(
     webhooks: &Arc<Webhooks>,
-    at: &OpContext<PartitionHandle>,
+    ctx: &OpContext<PartitionHandle>,
     subscription: &Arc<SubscriptionHandle>,
 ) -> Option<DropGuard> {
     let push = subscription.entry.push.clone().filter(|push| push.paused.is_none())?;
@@ -182,10 +183,10 @@ fn spawn(
     let (webhook, slots) = (endpoints.webhook(id, &url), endpoints.slots(id));
     let subscription = subscription.clone();
     let pusher =
-        Pusher { webhooks: webhooks.clone(), at: at.clone(), subscription, push, webhook, slots };
-    let (end, stop) = (CancellationToken::new(), at.node().stop.clone());
+        Pusher { webhooks: webhooks.clone(), ctx: ctx.clone(), subscription, push, webhook, slots };
+    let (end, stop) = (CancellationToken::new(), ctx.node().stop.clone());
     let guard = end.clone().drop_guard();
-    at.node().tasks.spawn(async move {
+    ctx.node().tasks.spawn(async move {
         tokio::select! {
             () = stop.cancelled() => (),
             () = end.cancelled() => (),
@@ -193,11 +194,4 @@ fn spawn(
         }
     });
     Some(guard)
-}
-
-/// What an endpoint made of a made-up message.
-pub(crate) struct TestResult {
-    pub(crate) delivered: bool,
-    pub(crate) status: Option<u16>,
-    pub(crate) detail: String,
 }

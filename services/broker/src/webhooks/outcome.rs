@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use client::webhook::{Answered, CallError};
+use client::webhook::{CallError, WebhookResponse};
 
 /// Delay after a 429 response without `Retry-After`.
 const THROTTLE_DELAY: Duration = Duration::from_secs(1);
@@ -36,7 +36,7 @@ pub(super) struct Outcome {
     pub(super) retry_after: Option<Duration>,
 }
 
-pub(super) fn classify(result: &Result<Answered, CallError>) -> Outcome {
+pub(super) fn classify(result: &Result<WebhookResponse, CallError>) -> Outcome {
     match result {
         Ok(response) => classify_response(response),
         Err(error) => {
@@ -53,8 +53,8 @@ pub(super) fn classify(result: &Result<Answered, CallError>) -> Outcome {
     }
 }
 
-fn classify_response(response: &Answered) -> Outcome {
-    let Answered { status, retry_after, .. } = *response;
+fn classify_response(response: &WebhookResponse) -> Outcome {
+    let WebhookResponse { status, retry_after, .. } = *response;
     let (class, hint, retry_after) = match status {
         200..=299 => {
             return Outcome { class: Class::Delivered, reason: String::new(), retry_after: None };
@@ -76,7 +76,7 @@ mod tests {
 
     fn response(status: u16, retry_after: Option<u64>) -> Outcome {
         let retry_after = retry_after.map(Duration::from_secs);
-        classify(&Ok(Answered { status, retry_after, body: bytes::Bytes::new() }))
+        classify(&Ok(WebhookResponse { status, retry_after, body: bytes::Bytes::new() }))
     }
 
     #[test]
@@ -102,8 +102,8 @@ mod tests {
     #[test]
     fn connection_errors_are_distinguished_from_lost_responses() {
         let (host, reason) = ("h".to_owned(), "UnknownIssuer".to_owned());
-        let refused = CallError::NotReached { host: host.clone(), reason: reason.clone() };
-        assert_eq!(classify(&Err(refused)).class, Class::Unreachable);
+        let error = CallError::NotReached { host: host.clone(), reason: reason.clone() };
+        assert_eq!(classify(&Err(error)).class, Class::Unreachable);
         let untrusted = classify(&Err(CallError::Untrusted { host, reason }));
         assert_eq!(untrusted.class, Class::Unreachable);
         assert!(untrusted.reason.contains("ca_file"));

@@ -96,14 +96,14 @@ impl Webhooks {
                 }
             }
         }
-        let shown = merged.into_values().map(|(pause, partitions)| DeliveryPause {
+        let pauses = merged.into_values().map(|(pause, partitions)| DeliveryPause {
             cause: pause.cause.name().to_owned(),
             reason: pause.reason,
             until: pause.until_ms.map(|ms| self.node.timestamp(ms)),
             resumes_when: pause.cause.resumes_when().to_owned(),
             partitions,
         });
-        shown.collect()
+        pauses.collect()
     }
 }
 
@@ -122,14 +122,14 @@ impl Op<Arc<Endpoints>> for PauseQuery {
 
     async fn run(
         self,
-        at: OpContext<PartitionHandle, Arc<Endpoints>>,
+        ctx: OpContext<PartitionHandle, Arc<Endpoints>>,
     ) -> Result<Vec<Pause>, MessageError> {
-        let (id, now) = (self.id, at.node().now_ms());
+        let (id, now) = (self.id, ctx.node().now_ms());
         let read = move |machine: &mut PartitionMachine| Backlog::read(machine, id, now);
-        let Some(backlog) = at.group.local(read).await? else { return Ok(Vec::new()) };
-        let mut pauses = webhook_pauses(&at, id, backlog.has_ready);
+        let Some(backlog) = ctx.group.local(read).await? else { return Ok(Vec::new()) };
+        let mut pauses = webhook_pauses(&ctx, id, backlog.has_ready);
         let dead_letter = backlog.blocked_dead_letter_queue.as_ref();
-        pauses.extend(dead_letter.and_then(|queue| dead_letter_pause(at.node(), queue)));
+        pauses.extend(dead_letter.and_then(|queue| dead_letter_pause(ctx.node(), queue)));
         pauses.extend(backlog.pause);
         Ok(pauses)
     }
@@ -146,7 +146,7 @@ struct Backlog {
 
 impl Backlog {
     fn read(machine: &mut PartitionMachine, id: SubscriptionId, now: Millis) -> Option<Self> {
-        let mut leading = machine.0.subscription_mut(id)?;
+        let mut leading = machine.state.subscription_mut(id)?;
         leading.advance(now);
         let (subscription, next_turn) = (leading.get(), leading.next_turn());
         let depth = subscription.dispatcher().depth();
@@ -189,30 +189,30 @@ fn dead_letter_pause(node: &Node, queue: &Name) -> Option<Pause> {
 
 /// The webhook's pauses in one partition. `has_ready` is true if a message is waiting to be sent.
 fn webhook_pauses(
-    at: &OpContext<PartitionHandle, Arc<Endpoints>>,
+    ctx: &OpContext<PartitionHandle, Arc<Endpoints>>,
     id: SubscriptionId,
     has_ready: bool,
 ) -> Vec<Pause> {
-    let endpoints = &at.state;
-    let topic = at.handle.topic_in(&at.node().directory());
+    let endpoints = &ctx.state;
+    let topic = ctx.handle.topic_in(&ctx.node().directory());
     let push = topic.as_ref().and_then(|topic| {
         topic.subscriptions.values().find(|it| it.entry.id == id)?.entry.push.as_ref()
     });
     let push = push.filter(|push| push.paused.is_none());
     let (Some(push), Some(webhook)) = (push, endpoints.find(id)) else { return Vec::new() };
-    let until = |left| Some(at.node().now_ms().saturating_add(millis(left)));
+    let until = |remaining| Some(ctx.node().now_ms().saturating_add(millis(remaining)));
     let latest = webhook.health.failing().map(|failing| failing.reason);
     let latest = latest.map_or_else(String::new, |reason| format!("; last error: {reason}"));
     let mut pauses = Vec::new();
-    if let Some(left) = webhook.requested_delay(at.node().clock.now()) {
+    if let Some(remaining) = webhook.requested_delay(ctx.node().clock.now()) {
         let reason = format!("the endpoint requested a delay{latest}");
-        pauses.push(Pause { cause: Cause::RetryAfter, reason, until_ms: until(left) });
+        pauses.push(Pause { cause: Cause::RetryAfter, reason, until_ms: until(remaining) });
     }
-    if let Some((left, trigger)) = webhook.open_breaker() {
+    if let Some((remaining, trigger)) = webhook.open_breaker() {
         let reason = format!("the circuit breaker is open because {trigger}{latest}");
-        pauses.push(Pause { cause: Cause::CircuitOpen, reason, until_ms: until(left) });
+        pauses.push(Pause { cause: Cause::CircuitOpen, reason, until_ms: until(remaining) });
     }
-    let max = share(at.node(), &at.handle, push);
+    let max = share(ctx.node(), &ctx.handle, push);
     if has_ready && endpoints.slots(id).taken() >= max {
         let reason =
             format!("the partition leader has reached its share of push.max_in_flight, {max}");

@@ -7,7 +7,7 @@ use api::problem::Code;
 use chassis::operation_span::OperationSpan;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
-use messaging::catalog::Push;
+use messaging::catalog::{CatalogCommand, Push};
 use messaging::dispatch::{PerGroup, Release};
 
 use super::Webhooks;
@@ -24,39 +24,39 @@ use crate::subscriptions::pull::{PullPartition, PulledMessage};
 use crate::subscriptions::settle::SettleMessages;
 use crate::trace::{self, Destination};
 
-/// Most messages taken at a time.
-const MAX_TAKE: usize = 64;
-/// How much longer than its call a message is held: for the ack.
+/// Maximum number of messages per pull.
+const MAX_PULL: usize = 64;
+/// Time by which a lease exceeds the request timeout, to allow for the ack.
 const GRACE_MS: u64 = 10_000;
-/// After something that passes, such as a partition that is not configured yet.
-const PAUSE: Duration = Duration::from_millis(200);
-/// Looks at least this often: clocks are set.
-const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// How often an ack is tried while the log is too busy.
-const ACK_TRIES: u32 = 5;
+/// Delay after a transient failure, such as a partition that is not configured yet.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// Maximum poll interval, because the clock may change.
+const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// Maximum number of attempts at a settlement while the log is overloaded.
+const MAX_SETTLE_ATTEMPTS: u32 = 5;
 
 pub(super) struct Pusher {
     pub(super) webhooks: Arc<Webhooks>,
-    pub(super) at: OpContext<PartitionHandle>,
+    pub(super) ctx: OpContext<PartitionHandle>,
     pub(super) subscription: Arc<SubscriptionHandle>,
     pub(super) push: Push,
     pub(super) webhook: Arc<Webhook>,
     pub(super) slots: Arc<Slots>,
 }
 
-/// The right to make one call.
-struct Admitted {
+/// The breaker permit and concurrency slot of one request.
+struct Admission {
     permit: Permit,
     slot: Slot,
 }
 
-/// What to wait for when nothing can be sent.
+/// The event to wait for when nothing can be sent.
 enum Wait {
-    /// Its settings are not these any more: another pusher takes its place.
-    End,
+    /// The settings have changed, and another pusher replaces this one.
+    Replaced,
     For(Duration),
-    Freed,
-    More(GroupVersion, Duration),
+    FreeSlot,
+    Messages(GroupVersion, Duration),
 }
 
 /// This broker's part of `max_in_flight`, in proportion to the partitions that it leads.
@@ -68,18 +68,18 @@ pub(super) fn share(node: &Node, partition: &PartitionHandle, push: &Push) -> us
 }
 
 impl Pusher {
-    /// Takes and calls until it is cancelled or the broker drains.
+    /// Pulls and sends messages until the pusher is cancelled or the broker drains.
     pub(super) async fn run(self) {
-        let draining = self.at.node().draining.clone();
+        let draining = self.ctx.node().draining.clone();
         let mut calls = FuturesUnordered::new();
         while !draining.is_cancelled() {
-            let wait = match self.turn().await {
-                Ok(taken) => {
-                    let taken = taken.into_iter();
-                    calls.extend(taken.map(|(message, admitted)| self.deliver(message, admitted)));
+            let wait = match self.pull().await {
+                Ok(pulled) => {
+                    let pulled = pulled.into_iter();
+                    calls.extend(pulled.map(|(message, admitted)| self.deliver(message, admitted)));
                     continue;
                 }
-                Err(Wait::End) => break,
+                Err(Wait::Replaced) => break,
                 Err(wait) => wait,
             };
             tokio::select! {
@@ -91,71 +91,74 @@ impl Pusher {
         while calls.next().await.is_some() {}
     }
 
-    /// Takes no more than may be called now: what is not taken waits, and nothing is used up.
-    async fn turn(&self) -> Result<Vec<(PulledMessage, Admitted)>, Wait> {
+    /// Leases only as many messages as can be sent now, so that waiting uses up no deliveries.
+    async fn pull(&self) -> Result<Vec<(PulledMessage, Admission)>, Wait> {
         if !self.is_current() {
-            return Err(Wait::End);
+            return Err(Wait::Replaced);
         }
         let admitted = self.admit()?;
         let ack_timeout_ms = Some(self.push.timeout_ms + GRACE_MS);
         let (subscription, max) = (self.subscription.entry.id, admitted.len());
-        // All that is taken is called at once, which would not keep the order of a key.
-        let take = PullPartition { subscription, max, ack_timeout_ms, per_group: PerGroup::One };
-        match take.run(self.at.clone()).await {
-            Ok(Some(taken)) if taken.messages.is_empty() => {
-                let due = taken.due_in_ms.map_or(MAX_PAUSE, Duration::from_millis);
-                Err(Wait::More(taken.seen, due.clamp(Duration::from_millis(1), MAX_PAUSE)))
+        // The messages are sent concurrently, so only one per ordering key may be leased.
+        let request = PullPartition { subscription, max, ack_timeout_ms, per_group: PerGroup::One };
+        match request.run(self.ctx.clone()).await {
+            Ok(Some(pulled)) if pulled.messages.is_empty() => {
+                let due = pulled.due_in_ms.map_or(MAX_POLL_INTERVAL, Duration::from_millis);
+                Err(Wait::Messages(
+                    pulled.seen,
+                    due.clamp(Duration::from_millis(1), MAX_POLL_INTERVAL),
+                ))
             }
-            Ok(Some(taken)) => Ok(taken.messages.into_iter().zip(admitted).collect()),
-            // Not configured yet, or led by another in a moment.
-            Ok(None) | Err(_) => Err(Wait::For(PAUSE)),
+            Ok(Some(pulled)) => Ok(pulled.messages.into_iter().zip(admitted).collect()),
+            // The partition is not configured yet, or its leadership is changing.
+            Ok(None) | Err(_) => Err(Wait::For(RETRY_DELAY)),
         }
     }
 
     fn is_current(&self) -> bool {
-        let topic = self.at.handle.topic_in(&self.at.node().directory());
+        let topic = self.ctx.handle.topic_in(&self.ctx.node().directory());
         let now = topic.as_ref().and_then(|topic| topic.subscriptions.get(&self.subscription.name));
         now.is_some_and(|now| Arc::ptr_eq(now, &self.subscription))
     }
 
-    fn admit(&self) -> Result<Vec<Admitted>, Wait> {
-        let now = self.at.node().clock.now();
-        let share = share(self.at.node(), &self.at.handle, &self.push);
+    fn admit(&self) -> Result<Vec<Admission>, Wait> {
+        let now = self.ctx.node().clock.now();
+        let share = share(self.ctx.node(), &self.ctx.handle, &self.push);
         let mut admitted = Vec::new();
-        while admitted.len() < MAX_TAKE
+        while admitted.len() < MAX_PULL
             && let Some(slot) = self.slots.take(share)
         {
             match self.webhook.enter(now) {
-                Ok(permit) => admitted.push(Admitted { permit, slot }),
-                Err(left) if admitted.is_empty() => return Err(Wait::For(left)),
+                Ok(permit) => admitted.push(Admission { permit, slot }),
+                Err(remaining) if admitted.is_empty() => return Err(Wait::For(remaining)),
                 Err(_) => break,
             }
         }
-        if admitted.is_empty() { Err(Wait::Freed) } else { Ok(admitted) }
+        if admitted.is_empty() { Err(Wait::FreeSlot) } else { Ok(admitted) }
     }
 
     async fn wait(&self, wait: Wait) {
         match wait {
-            Wait::End => (),
-            // A breaker may be asked again earlier than an hour: it may be somebody else's probe.
-            Wait::For(left) => tokio::time::sleep(left.min(MAX_PAUSE)).await,
-            Wait::Freed => {
-                let _ = tokio::time::timeout(PAUSE, self.slots.freed()).await;
+            Wait::Replaced => (),
+            // Checks again early, because another pusher's probe may close the breaker.
+            Wait::For(remaining) => tokio::time::sleep(remaining.min(MAX_POLL_INTERVAL)).await,
+            Wait::FreeSlot => {
+                let _ = tokio::time::timeout(RETRY_DELAY, self.slots.freed()).await;
             }
-            Wait::More(seen, due) => {
-                let more = self.at.handle.route.changed_since(&self.at.group, seen);
+            Wait::Messages(seen, due) => {
+                let more = self.ctx.handle.route.changed_since(&self.ctx.group, seen);
                 let _ = tokio::time::timeout(due, more).await;
             }
         }
     }
 
-    async fn deliver(&self, message: PulledMessage, Admitted { permit, slot }: Admitted) {
+    async fn deliver(&self, message: PulledMessage, Admission { permit, slot }: Admission) {
         if let Some(release) = self.skip_probe(&message).await {
             drop(permit);
             return self.apply(&message, SettleAction::Nack(release)).await;
         }
-        let node = self.at.node();
-        let (topic, begun) = (&self.at.handle.topic, node.clock.now());
+        let node = self.ctx.node();
+        let (topic, start) = (&self.ctx.handle.topic, node.clock.now());
         let correlation = self.webhooks.correlation;
         let subscription = &self.subscription.name;
         let envelope = &message.record.envelope;
@@ -169,19 +172,19 @@ impl Pusher {
             message: &message,
         };
         let call = async {
-            let letter = request::write(&subject, &self.webhook.url, &self.push, &node.time);
-            self.webhooks.caller.post(letter).await
+            let request = request::write(&subject, &self.webhook.url, &self.push, &node.time);
+            self.webhooks.caller.post(request).await
         };
-        let called = span.instrument(call).await;
+        let result = span.instrument(call).await;
         if let Some(span) = span.recorded() {
             span.set("messaging.message.id", id.clone());
             span.set("quartet.delivery", message.taken.delivery);
-            if let Ok(answered) = &called {
-                span.set("http.response.status_code", answered.status);
+            if let Ok(response) = &result {
+                span.set("http.response.status_code", response.status);
             }
         }
-        let outcome = self.note(classify(&called));
-        let elapsed = node.clock.now() - begun;
+        let outcome = self.record_health(classify(&result));
+        let elapsed = node.clock.now() - start;
         let attempt = Attempt { message: &message, outcome: &outcome, elapsed };
         let settlement = self.settlement(&attempt, permit).await;
         let metrics = &self.subscription.metrics;
@@ -197,18 +200,18 @@ impl Pusher {
     }
 
     /// Records the outcome, and turns it into a stop after `pause_after_seconds` without a success.
-    fn note(&self, outcome: Outcome) -> Outcome {
-        let node = self.at.node();
+    fn record_health(&self, outcome: Outcome) -> Outcome {
+        let node = self.ctx.node();
         let (now, max) = (node.now_ms(), self.webhooks.pause_after_ms);
         if outcome.class == Class::Delivered {
             self.log(self.webhook.health.succeeded(), "");
             return outcome;
         }
         let reason = &outcome.reason;
-        let (since, news) = self.webhook.health.failed(now, reason);
-        self.log(news, reason);
-        let is_over = max > 0 && now.saturating_sub(since) >= max;
-        if !is_over || outcome.class == Class::Stop {
+        let (since, change) = self.webhook.health.failed(now, reason);
+        self.log(change, reason);
+        let is_expired = max > 0 && now.saturating_sub(since) >= max;
+        if !is_expired || outcome.class == Class::Stop {
             return outcome;
         }
         let reason =
@@ -216,39 +219,39 @@ impl Pusher {
         Outcome { class: Class::Stop, reason, retry_after: None }
     }
 
-    fn log(&self, news: Option<HealthChange>, reason: &str) {
-        let (topic, subscription) = (&self.at.handle.topic, &self.subscription.name);
-        match news {
+    fn log(&self, change: Option<HealthChange>, reason: &str) {
+        let (topic, subscription) = (&self.ctx.handle.topic, &self.subscription.name);
+        match change {
             None => (),
-            Some(HealthChange::Fails(since)) => {
-                let since = self.at.node().timestamp(since);
+            Some(HealthChange::Failing(since)) => {
+                let since = self.ctx.node().timestamp(since);
                 tracing::warn!(%topic, %subscription, since, reason, "webhook requests are failing");
             }
-            Some(HealthChange::IsWell(since)) => {
-                let since = self.at.node().timestamp(since);
+            Some(HealthChange::Recovered(since)) => {
+                let since = self.ctx.node().timestamp(since);
                 tracing::info!(%topic, %subscription, since, "webhook requests succeed again");
             }
         }
     }
 
     async fn settle(&self, attempt: &Attempt<'_>, settlement: Settlement) {
-        let act = match settlement {
+        let action = match settlement {
             Settlement::Ack => SettleAction::Ack,
             Settlement::Nack(release) => SettleAction::Nack(release),
             Settlement::Pause => {
-                self.stop(attempt.outcome.reason.clone()).await;
+                self.pause(attempt.outcome.reason.clone()).await;
                 SettleAction::Nack(Release::Free { delay_ms: 0 })
             }
         };
-        self.apply(attempt.message, act).await;
+        self.apply(attempt.message, action).await;
     }
 
-    async fn apply(&self, message: &PulledMessage, act: SettleAction) {
-        for _ in 0..ACK_TRIES {
+    async fn apply(&self, message: &PulledMessage, action: SettleAction) {
+        for _ in 0..MAX_SETTLE_ATTEMPTS {
             let (subscription, ids) = (self.subscription.entry.id, vec![message.ack_id]);
-            let op = SettleMessages { subscription, ids, act: act.clone() };
-            match op.run(self.at.clone()).await {
-                Ok(_) if act == SettleAction::Ack => {
+            let op = SettleMessages { subscription, ids, action: action.clone() };
+            match op.run(self.ctx.clone()).await {
+                Ok(_) if action == SettleAction::Ack => {
                     return self.subscription.metrics.settled(1, Duration::ZERO);
                 }
                 Ok(_) => return,
@@ -257,26 +260,27 @@ impl Pusher {
                     tracing::debug!(offset, %error, "cannot record the result of a webhook request");
                 }
             }
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        // It comes again when its time is over.
+        // After the last attempt, the lease expires and the message is redelivered.
     }
 
-    /// All brokers stop: this one with the catalog's answer, before it takes anything more.
-    async fn stop(&self, reason: String) {
-        let (topic, name) = (self.at.handle.topic.clone(), self.subscription.name.clone());
+    /// Pauses the webhook on all brokers. This pusher waits for the catalog before it pulls again.
+    async fn pause(&self, reason: String) {
+        let (topic, name) = (self.ctx.handle.topic.clone(), self.subscription.name.clone());
         tracing::warn!(%topic, subscription = %name, reason, "pausing a webhook");
-        let node = self.at.node();
+        let node = self.ctx.node();
         self.webhook.health.forget();
-        let paused = self
-            .webhooks
-            .catalog
-            .pause_push(topic, name, self.push.url.clone(), Some(reason))
-            .await;
-        if let Err(error) = paused {
+        let command = CatalogCommand::SetPaused {
+            topic,
+            name,
+            url: self.push.url.clone(),
+            reason: Some(reason),
+        };
+        if let Err(error) = self.webhooks.catalog.change(command).await {
             tracing::warn!(%error, "cannot record a webhook pause in the catalog");
-            // Until the next answer says the same.
-            self.webhook.close(node.clock.now() + MAX_PAUSE);
+            // Backs off until the next response triggers the pause again.
+            self.webhook.close(node.clock.now() + MAX_POLL_INTERVAL);
         }
     }
 }

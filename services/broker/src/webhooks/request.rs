@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use client::Url;
-use client::webhook::{Letter, sign};
+use client::webhook::{WebhookRequest, sign};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 use messaging::catalog::{Push, PushFormat};
 use messaging::frame::{Envelope, Record};
@@ -13,7 +13,7 @@ use crate::encoding::cloudevents::{self, Event};
 use crate::subscriptions::pull::PulledMessage;
 use crate::time::Time;
 
-/// What a letter is about.
+/// A message with the identifiers that its request carries.
 pub(super) struct Subject<'a> {
     /// The `webhook-id`.
     pub(super) id: &'a str,
@@ -46,17 +46,14 @@ pub(super) fn id(created_ms: Millis, message: &PulledMessage) -> String {
 }
 
 /// The webhook request for a message. It carries the context of the current span.
-pub(super) fn write(subject: &Subject<'_>, url: &Url, push: &Push, time: &Time) -> Letter {
+pub(super) fn write(subject: &Subject<'_>, url: &Url, push: &Push, time: &Time) -> WebhookRequest {
     let (id, message) = (subject.id, subject.message);
     let mut headers = HeaderMap::new();
-    let place = |headers: &mut HeaderMap| {
-        put(headers, "x-topic", subject.topic);
-        put(headers, "x-subscription", subject.subscription);
-        put(headers, "x-partition", &message.partition.to_string());
-        put(headers, "x-offset", &message.taken.id.to_string());
-        put(headers, "x-delivery", &message.taken.delivery.to_string());
-    };
-    place(&mut headers);
+    put(&mut headers, "x-topic", subject.topic);
+    put(&mut headers, "x-subscription", subject.subscription);
+    put(&mut headers, "x-partition", &message.partition.to_string());
+    put(&mut headers, "x-offset", &message.taken.id.to_string());
+    put(&mut headers, "x-delivery", &message.taken.delivery.to_string());
     let envelope = &message.record.envelope;
     let mut body = message.record.body.clone();
     if let PushFormat::Raw = push.format {
@@ -76,36 +73,36 @@ pub(super) fn write(subject: &Subject<'_>, url: &Url, push: &Push, time: &Time) 
             body = event.document(&body);
         }
     }
-    sign_and_seal(headers, body, url, push, id, time)
+    signed_request(headers, body, url, push, id, time)
 }
 
-/// A made-up message, to see whether anybody is there.
-pub(super) fn test(url: &Url, push: &Push, time: &Time) -> Letter {
+/// Builds the request of a webhook test.
+pub(super) fn test(url: &Url, push: &Push, time: &Time) -> WebhookRequest {
     let mut headers = HeaderMap::new();
     put(&mut headers, header::CONTENT_TYPE.as_str(), "application/json");
     let body = Bytes::from_static(br#"{"type":"quartet.test"}"#);
     let id = format!("msg_test_{:032x}", rand::random::<u128>());
-    sign_and_seal(headers, body, url, push, &id, time)
+    signed_request(headers, body, url, push, &id, time)
 }
 
-fn sign_and_seal(
+fn signed_request(
     mut headers: HeaderMap,
     body: Bytes,
     url: &Url,
     push: &Push,
     id: &str,
     time: &Time,
-) -> Letter {
+) -> WebhookRequest {
     let now_ms = time.now_ms();
     let seconds = time.skew().to_wall(now_ms) / 1_000;
     put(&mut headers, "webhook-id", id);
     put(&mut headers, "webhook-timestamp", &seconds.to_string());
     let secrets = push.secrets(now_ms).map(|secret| &secret.0[..]);
-    let signature = sign::signature(secrets, (id, seconds), &body);
+    let signature = sign::signature_header(secrets, id, seconds, &body);
     put(&mut headers, "webhook-signature", &signature);
     telemetry::trace::inject(&mut headers);
     let timeout = std::time::Duration::from_millis(push.timeout_ms);
-    Letter { url: url.clone(), headers, body, timeout }
+    WebhookRequest { url: url.clone(), headers, body, timeout }
 }
 
 fn raw(headers: &mut HeaderMap, envelope: &Envelope) {
@@ -124,7 +121,7 @@ fn raw(headers: &mut HeaderMap, envelope: &Envelope) {
     }
 }
 
-/// What no header can carry stays behind.
+/// Sets a header, unless the name or value is invalid in HTTP.
 fn put(headers: &mut HeaderMap, name: &str, value: &str) {
     let name = HeaderName::from_bytes(name.as_bytes());
     let value = HeaderValue::from_bytes(value.as_bytes());

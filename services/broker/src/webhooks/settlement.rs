@@ -76,8 +76,8 @@ impl Pusher {
         }
         let id = self.subscription.entry.id;
         let read =
-            move |machine: &mut PartitionMachine| machine.0.subscription_mut(id)?.next_turn();
-        let is_other_ready = matches!(self.at.group.local(read).await, Ok(Some(0)));
+            move |machine: &mut PartitionMachine| machine.state.subscription_mut(id)?.next_turn();
+        let is_other_ready = matches!(self.ctx.group.local(read).await, Ok(Some(0)));
         is_other_ready.then_some(Release::Free { delay_ms: FIRST_RETRY_MS })
     }
 
@@ -113,7 +113,7 @@ impl Pusher {
         let is_repeat = attribution.is_suspect(attempt.key());
         let fault = attribution.failed(&attribution::Failure {
             message: attempt.key(),
-            now: self.at.node().now_ms(),
+            now: self.ctx.node().now_ms(),
             others,
             is_overload: *class == Class::Overloaded,
             is_only_delivery: max_deliveries == Some(1),
@@ -123,10 +123,10 @@ impl Pusher {
         drop(attribution);
 
         // Without a limit, retrying a whole backlog would fill the log with deliveries.
-        let is_hopeless =
+        let is_persistent_outage =
             max_deliveries.is_none() && failing >= MANY_MESSAGES && self.webhook.health.is_long();
         let breaker = match class {
-            _ if is_hopeless => Failure,
+            _ if is_persistent_outage => Failure,
             Class::Rejected => Success,
             // Each message counts once, so its retries cannot open the breaker or keep it open.
             _ if is_repeat => Cancelled,
@@ -134,7 +134,7 @@ impl Pusher {
             _ => Failure,
         };
         if let Some(delay) = retry_after.filter(|_| fault != Fault::Message) {
-            self.webhook.close(self.at.node().clock.now() + delay);
+            self.webhook.close(self.ctx.node().clock.now() + delay);
         }
         permit.record(Success, breaker);
 
@@ -161,11 +161,11 @@ impl Pusher {
     async fn others(&self) -> Others {
         let id = self.subscription.entry.id;
         let read = move |machine: &mut PartitionMachine| {
-            let leading = machine.0.subscription_mut(id)?;
+            let leading = machine.state.subscription_mut(id)?;
             let in_flight = leading.get().dispatcher().depth().in_flight;
             Some(in_flight <= 1 && leading.next_turn().is_none())
         };
-        match self.at.group.local(read).await {
+        match self.ctx.group.local(read).await {
             Ok(Some(true)) => Others::None,
             _ if self.subscription.entry.config.ordered_by_key => Others::Ordered,
             _ => Others::Independent,

@@ -27,9 +27,9 @@ pub(crate) use validate::{CORE, validate};
 
 /// The content type of one event as a JSON document.
 pub(crate) const STRUCTURED: &str = "application/cloudevents+json";
-/// What every event has.
+/// The attributes that every event must have.
 pub(crate) const REQUIRED: [&str; 4] = ["specversion", "id", "source", "type"];
-/// The only version there is.
+/// The supported `specversion`.
 pub(crate) const VERSION: &str = "1.0";
 
 const PREFIX: &str = api::headers::CLOUD_EVENT_PREFIX;
@@ -123,15 +123,15 @@ pub(crate) fn is_format(content_type: &str) -> bool {
     essence(content_type).get(..START.len()).is_some_and(|start| start.eq_ignore_ascii_case(START))
 }
 
-/// A value as a header carries it: what is not printable ASCII, and space, quote and percent, as
-/// percent-encoded UTF-8.
+/// Percent-encodes a header value as UTF-8: space, quote, percent and everything outside printable
+/// ASCII.
 pub(crate) fn encode(value: &str) -> String {
     const ESCAPED: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'%');
     utf8_percent_encode(value, ESCAPED).to_string()
 }
 
-/// The same back: quotes are taken off, then what is percent-encoded is decoded, once. `None` if
-/// that is not UTF-8.
+/// Decodes a header value: removes quoting, then percent-decodes once. Returns `None` for invalid
+/// UTF-8.
 pub(crate) fn decode(value: &str) -> Option<String> {
     let inner = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
     let unquoted = inner.map(|inner| {
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn values_survive_headers() {
+    fn header_value_round_trips() {
         // The example of the HTTP binding.
         assert_eq!(encode("Euro € 😀"), "Euro%20%E2%82%AC%20%F0%9F%98%80");
         for value in ["Euro € 😀", "100%", "%41", "a\"b\\c", " ", "plain"] {
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_message_that_is_no_event_becomes_one() {
+    fn plain_message_converts_to_event() {
         let envelope = envelope("text/plain", &[("kind", "x"), ("not-a-name", "y")]);
         let event = Event::of(&envelope, "t", "msg_7_1", 0);
         let document: serde_json::Value =
@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_text_by_its_type_stays_bytes() {
+    fn non_text_content_type_is_base64_encoded() {
         for (content_type, body, member) in [
             ("image/png", "PNG", r#""data_base64":"UE5H""#),
             ("application/protobuf", "\u{8}\u{1}", r#""data_base64":"CAE=""#),
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_stays_what_it_was() {
+    fn event_keeps_its_attributes_and_data() {
         let own =
             [("ce-specversion", "1.0"), ("ce-id", "1"), ("ce-source", "/s"), ("ce-type", "é")];
         let envelope = envelope("application/json", &own);

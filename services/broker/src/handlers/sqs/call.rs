@@ -11,7 +11,7 @@ use chassis::deadline::Deadline;
 use chassis::extract::{decode_json, strip_bom};
 use chassis::problem::Problem;
 use http::{HeaderMap, header};
-use messaging::catalog::CatalogRefused;
+use messaging::catalog::CatalogRejection;
 use messaging::ids::{Millis, Name};
 use serde::de::DeserializeOwned;
 
@@ -22,19 +22,18 @@ use crate::handlers::base_url;
 use crate::queues::access::{may_return_dead_letters, may_use};
 use crate::sqs::{Attempts, Code, Fault, QueueMetadata, QueueNaming, Settings, TraceHeader};
 
-/// How often a change is tried when others change the same queue.
-const TRIES: u32 = 20;
-/// Between two of them.
-const PAUSE: Duration = Duration::from_millis(25);
+/// Maximum number of attempts at a change that conflicts with concurrent changes.
+const MAX_ATTEMPTS: u32 = 20;
+const RETRY_DELAY: Duration = Duration::from_millis(25);
 
-/// A request of a client.
+/// The context of one SQS request.
 pub(super) struct Call {
     pub(super) broker: Arc<Broker>,
-    pub(super) home: QueueNaming,
+    pub(super) naming: QueueNaming,
     pub(super) deadline: Option<Deadline>,
     pub(super) trace_header: Option<TraceHeader>,
     caller: Caller,
-    /// What the action needs for the queues that it names; `None`: any role.
+    /// The role that the action requires on its queues. `None` means any role.
     role: Option<Role>,
     attempts: Arc<Mutex<Attempts>>,
 }
@@ -52,27 +51,27 @@ impl Call {
         let headers = request.headers();
         let base = base_url(&broker, request.uri(), headers, request.extensions());
         let region = signed_region(headers).unwrap_or_else(|| settings.region.clone());
-        let home = QueueNaming { base, account: settings.account.clone(), region };
+        let naming = QueueNaming { base, account: settings.account.clone(), region };
         let trace_header = TraceHeader::of(headers);
-        Self { broker, home, deadline, trace_header, caller, role, attempts }
+        Self { broker, naming, deadline, trace_header, caller, role, attempts }
     }
 
-    /// Answers that may be asked for again. Locked for a look only.
-    pub(super) fn attempts<R>(&self, look: impl FnOnce(&mut Attempts, Millis) -> R) -> R {
+    /// Runs `access` with the locked cache of receive attempts.
+    pub(super) fn attempts<R>(&self, access: impl FnOnce(&mut Attempts, Millis) -> R) -> R {
         let now = self.broker.node.now_ms();
-        look(&mut self.attempts.lock().unwrap_or_else(PoisonError::into_inner), now)
+        access(&mut self.attempts.lock().unwrap_or_else(PoisonError::into_inner), now)
     }
 
-    /// The queue that a request names.
+    /// Looks up and authorizes the queue of a `QueueUrl`.
     pub(super) fn queue(&self, url: Option<&str>) -> Result<Arc<QueueHandle>, Fault> {
         let url = url.filter(|url| !url.is_empty()).ok_or_else(|| Fault::missing("QueueUrl"))?;
-        let name = self.home.queue_of_url(url)?;
+        let name = self.naming.queue_of_url(url)?;
         telemetry::trace::annotate_request("messaging.destination.name", name.as_str());
         self.allow(&name)?;
         Ok(self.broker.node.directory().queue(&name)?)
     }
 
-    /// Fails unless the caller may do this to a queue.
+    /// Fails unless the caller has the action's role on the queue.
     pub(super) fn allow(&self, name: &Name) -> Result<(), Fault> {
         match self.role {
             // These actions show settings and statistics, but no messages.
@@ -80,7 +79,7 @@ impl Call {
                 self.caller.may(Role::Read, name.as_str()).map_err(|problem| denied(&problem))
             }
             Some(role) => may_use(&self.caller, role, name).map_err(|problem| denied(&problem)),
-            None if self.is_shown(name) => Ok(()),
+            None if self.is_visible(name) => Ok(()),
             None => Err(Fault::new(
                 Code::AccessDenied,
                 format!("The token does not grant access to queue {name}."),
@@ -88,7 +87,7 @@ impl Call {
         }
     }
 
-    /// Fails unless the caller may put messages there.
+    /// Fails unless the caller may send to the queue.
     pub(super) fn allow_sending(&self, name: &Name) -> Result<(), Fault> {
         may_use(&self.caller, Role::Write, name).map_err(|problem| denied(&problem))
     }
@@ -104,18 +103,18 @@ impl Call {
         self.caller.principal().map(|principal| principal.scope(id.as_bytes())).unwrap_or(id)
     }
 
-    /// Whether a queue is in the part of the caller.
-    pub(super) fn is_shown(&self, name: &Name) -> bool {
+    /// Returns true if the caller's token covers the queue.
+    pub(super) fn is_visible(&self, name: &Name) -> bool {
         self.caller.knows(name.as_str())
     }
 
-    /// Changes a queue. `edit` sees it as it is, once more when somebody else was faster.
+    /// Changes a queue's settings atomically. `edit` runs again after a concurrent change.
     pub(super) async fn change(
         &self,
         name: &Name,
         mut edit: impl FnMut(&mut Settings) -> Result<(), Fault>,
     ) -> Result<(), Fault> {
-        for _ in 0..TRIES {
+        for _ in 0..MAX_ATTEMPTS {
             let queue = self.broker.node.directory().queue(name)?;
             let before = settings(&queue);
             let mut after = before.clone();
@@ -124,13 +123,18 @@ impl Call {
                 return Ok(());
             }
             if !after.has_same_attributes(&before) {
-                after.notes.modified_ms = Some(self.broker.node.now_ms());
+                after.metadata.modified_ms = Some(self.broker.node.now_ms());
             }
-            let seen = Some((queue.entry.group, queue.entry.version));
-            let notes = after.notes.text();
-            match self.broker.catalog.put_queue_as(name.clone(), seen, after.config, notes).await {
-                Err(AdminError::Refused(CatalogRefused::QueueChanged(_))) => {
-                    tokio::time::sleep(PAUSE).await;
+            let version = Some((queue.entry.group, queue.entry.version));
+            let metadata = after.metadata.text();
+            match self
+                .broker
+                .catalog
+                .put_queue_as(name.clone(), version, after.config, metadata)
+                .await
+            {
+                Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) => {
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
                 result => return result.map(|_changed| ()).map_err(Fault::from),
             }
@@ -144,12 +148,14 @@ fn denied(problem: &Problem) -> Fault {
     Fault::new(Code::AccessDenied, &problem.details().detail)
 }
 
-/// A queue as SQS sees it.
 pub(super) fn settings(queue: &QueueHandle) -> Settings {
-    Settings { config: queue.entry.config.clone(), notes: QueueMetadata::read(&queue.entry.notes) }
+    Settings {
+        config: queue.entry.config.clone(),
+        metadata: QueueMetadata::read(&queue.entry.notes),
+    }
 }
 
-/// A request's members. Those that are not known are newer than this broker, and left alone.
+/// Parses a request body. Unknown members are ignored, because they may come from a newer SDK.
 pub(super) fn parse<T: DeserializeOwned>(body: &[u8]) -> Result<T, Fault> {
     let body = if strip_bom(body).trim_ascii().is_empty() { b"{}" } else { body };
     decode_json(body).map_err(|problem| {
@@ -163,24 +169,24 @@ fn signed_region(headers: &HeaderMap) -> Option<String> {
     let header = headers.get(header::AUTHORIZATION)?.to_str().ok()?;
     let (_, credential) = header.split_once("Credential=")?;
     let region = credential.split(',').next()?.split('/').nth(2)?;
-    let fits = |c: u8| c.is_ascii_alphanumeric() || c == b'-';
-    let is_region = (1..=32).contains(&region.len()) && region.bytes().all(fits);
+    let is_allowed = |c: u8| c.is_ascii_alphanumeric() || c == b'-';
+    let is_region = (1..=32).contains(&region.len()) && region.bytes().all(is_allowed);
     is_region.then(|| region.to_owned())
 }
 
-/// A number of a request within its bounds.
+/// Validates an optional integer parameter.
 pub(super) fn bounded(
     name: &str,
-    given: Option<i64>,
+    value: Option<i64>,
     bounds: RangeInclusive<u32>,
     default: u32,
 ) -> Result<u32, Fault> {
-    let Some(given) = given else { return Ok(default) };
-    let number = u32::try_from(given).ok().filter(|number| bounds.contains(number));
+    let Some(value) = value else { return Ok(default) };
+    let number = u32::try_from(value).ok().filter(|number| bounds.contains(number));
     number.ok_or_else(|| {
         let reason =
             format!("Must be between {} and {}, if provided.", bounds.start(), bounds.end());
-        Fault::value(name, given, &reason)
+        Fault::value(name, value, &reason)
     })
 }
 
@@ -189,7 +195,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_region_is_the_one_that_was_signed_for() {
+    fn region_is_taken_from_signature() {
         let mut headers = HeaderMap::new();
         assert_eq!(signed_region(&headers), None);
         let signature = "AWS4-HMAC-SHA256 Credential=AKID/20261123/eu-central-1/sqs/aws4_request, \

@@ -22,7 +22,7 @@ use axum::routing::any;
 use axum::{Extension, Router};
 use bytes::Bytes;
 use chassis::Caller;
-use chassis::auth::Act;
+use chassis::auth::AuditRecord;
 use chassis::deadline::Deadline;
 use chassis::extract::Body;
 use chassis::problem::Problem;
@@ -36,9 +36,9 @@ use call::{Call, parse};
 
 pub(crate) use response::render;
 
-/// Names the action.
+/// The header that names the action.
 pub(crate) const TARGET: &str = "x-amz-target";
-/// Before the action in it.
+/// The prefix of the action in that header.
 const SERVICE: &str = "AmazonSQS.";
 
 pub(super) fn router() -> Router<Arc<Broker>> {
@@ -75,7 +75,7 @@ async fn serve(
         return if is_post && is_form(&request) {
             Ok(response::query_protocol())
         } else {
-            Err(Problem::nothing_at(request.uri().path()))
+            Err(Problem::no_such_path(request.uri().path()))
         };
     };
     let action = target.strip_prefix(SERVICE);
@@ -86,11 +86,11 @@ async fn serve(
     let audit = action.and_then(|action| audit_record(&request, action));
     let call = Call::new(broker, attempts, deadline, caller, action.and_then(role), &request);
     let Body(body) = Body::from_request(request, &()).await?;
-    let answered = match action {
+    let result = match action {
         Some(action) => dispatch(&call, action, &body).await,
         None => Err(unknown_action(&target)),
     };
-    let response = match answered {
+    let response = match result {
         Ok(value) => response::success(&value),
         Err(fault) => response::fault(&fault).into_response(),
     };
@@ -101,12 +101,12 @@ async fn serve(
 }
 
 /// Starts the audit record of an action that requires `admin`.
-fn audit_record(request: &Request, action: &str) -> Option<Act> {
+fn audit_record(request: &Request, action: &str) -> Option<AuditRecord> {
     if role(action) != Some(Role::Admin) || !ACTIONS.contains(&action) {
         return None;
     }
     let caller = Caller::of(request.extensions());
-    Some(Act::new(caller.name()?, request).with_action(action))
+    Some(AuditRecord::new(caller.name()?, request).with_action(action))
 }
 
 /// Names the server span after the action, because all actions have the same method and path.
@@ -123,15 +123,15 @@ fn describe_span(target: &str, action: &str) {
     }
 }
 
-/// What SDKs spoke until the end of 2023.
+/// Returns true for the query protocol, which the SDKs used until late 2023.
 fn is_form(request: &Request) -> bool {
     let content_type = request.headers().get(header::CONTENT_TYPE);
     content_type
         .is_some_and(|value| value.as_bytes().starts_with(b"application/x-www-form-urlencoded"))
 }
 
-/// What an action needs for the queues that it names; `None`: any role, as whoever uses a queue asks for its
-/// URL first.
+/// Returns the role that an action requires on its queues. `None` means any role, because every
+/// client must look up a queue's URL first.
 fn role(action: &str) -> Option<Role> {
     Some(match action {
         "GetQueueUrl" | "ListQueues" => return None,

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use consensus::GroupId;
-use messaging::ids::Name;
+
 use messaging::queue::{MoveOrder, MoveState, MoveTask};
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use crate::directory::QueueHandle;
 use crate::error::{MessageError, NotFound};
 use crate::sqs::{Code, Fault, Task};
 
-/// Highest rate, in messages a second, and most tasks told.
+/// Maximum rate, in messages per second.
 const MAX_RATE: u32 = 500;
 const MAX_RESULTS: u32 = 10;
 
@@ -27,18 +27,18 @@ pub(super) struct Request {
     max_results: Option<i64>,
 }
 
-/// The queue of an ARN.
+/// Looks up and authorizes the queue of an ARN.
 fn queue_of(call: &Call, arn: Option<&str>, parameter: &str) -> Result<Arc<QueueHandle>, Fault> {
     let arn = arn.filter(|arn| !arn.is_empty()).ok_or_else(|| Fault::missing(parameter))?;
     if !arn.starts_with("arn:") {
         return Err(Fault::value(parameter, arn, "The value is not an ARN."));
     }
-    let name = call.home.queue_of_arn(arn);
+    let name = call.naming.queue_of_arn(arn);
     if let Some(name) = &name {
         call.allow(name)?;
     }
     let queue = match name.map(|name| call.broker.node.directory().queue(&name)) {
-        Some(Err(NotFound::Unsure)) => return Err(NotFound::Unsure.into()),
+        Some(Err(NotFound::NotCaughtUp)) => return Err(NotFound::NotCaughtUp.into()),
         found => found.and_then(Result::ok),
     };
     queue.ok_or_else(|| {
@@ -48,7 +48,7 @@ fn queue_of(call: &Call, arn: Option<&str>, parameter: &str) -> Result<Arc<Queue
     })
 }
 
-/// A queue that others name as their dead-letter queue.
+/// Returns the source queue, which must be a dead-letter queue.
 fn source(call: &Call, request: &Request) -> Result<Arc<QueueHandle>, Fault> {
     let queue = queue_of(call, request.source_arn.as_deref(), "SourceArn")?;
     let directory = call.broker.node.complete_directory()?;
@@ -88,7 +88,7 @@ pub(super) async fn start(call: &Call, request: Request) -> Result<Value, Fault>
             let task = Task { group: from.entry.group.0, id: task.id };
             Ok(json!({ "TaskHandle": task.text() }))
         }
-        Err(MessageError::MoveRuns { .. }) => Err(Fault::new(
+        Err(MessageError::RedriveRunning { .. }) => Err(Fault::new(
             Code::UnsupportedOperation,
             "There is already a task running. Only one active task is allowed for a source queue \
              arn at a given time.",
@@ -100,33 +100,33 @@ pub(super) async fn start(call: &Call, request: Request) -> Result<Value, Fault>
 pub(super) async fn cancel(call: &Call, request: Request) -> Result<Value, Fault> {
     let handle = request.task_handle.ok_or_else(|| Fault::missing("TaskHandle"))?;
     let task = Task::parse(&handle)?;
-    let nobody = || Fault::new(Code::ResourceNotFoundException, "Task does not exist.");
-    let queue = call.broker.node.directory().queue_in(GroupId(task.group)).ok_or_else(nobody)?;
+    let not_found = || Fault::new(Code::ResourceNotFoundException, "Task does not exist.");
+    let queue = call.broker.node.directory().queue_in(GroupId(task.group)).ok_or_else(not_found)?;
     call.allow(&queue.name)?;
-    let known = call.broker.queues.redrive_tasks(&queue.name).await?;
-    let known = known.iter().find(|known| known.id == task.id).ok_or_else(nobody)?;
-    if known.state != MoveState::Running {
+    let tasks = call.broker.queues.redrive_tasks(&queue.name).await?;
+    let current = tasks.iter().find(|other| other.id == task.id).ok_or_else(not_found)?;
+    if current.state != MoveState::Running {
         let message = "Only active tasks can be cancelled.";
         return Err(Fault::new(Code::UnsupportedOperation, message));
     }
     match call.broker.queues.cancel_redrive_task(&queue.name, task.id).await {
         Ok(task) => Ok(json!({ "ApproximateNumberOfMessagesMoved": task.moved })),
-        Err(MessageError::NoMove { .. }) => Err(nobody()),
+        Err(MessageError::NoRedriveTask { .. }) => Err(not_found()),
         Err(error) => Err(error.into()),
     }
 }
 
-/// The latest first.
+/// `ListMessageMoveTasks`: returns the newest tasks first.
 pub(super) async fn list(call: &Call, request: Request) -> Result<Value, Fault> {
     let max = bounded("MaxResults", request.max_results, 1..=MAX_RESULTS, 1)?;
     let queue = queue_of(call, request.source_arn.as_deref(), "SourceArn")?;
     let tasks = call.broker.queues.redrive_tasks(&queue.name).await?;
     let tasks = tasks.iter().rev().take(max as usize);
-    let results: Vec<_> = tasks.map(|task| told(call, &queue, task)).collect();
+    let results: Vec<_> = tasks.map(|task| task_view(call, &queue, task)).collect();
     Ok(json!({ "Results": results }))
 }
 
-fn told(call: &Call, queue: &QueueHandle, task: &MoveTask) -> Value {
+fn task_view(call: &Call, queue: &QueueHandle, task: &MoveTask) -> Value {
     let status = match task.state {
         MoveState::Running => "RUNNING",
         MoveState::Done => "COMPLETED",
@@ -135,7 +135,7 @@ fn told(call: &Call, queue: &QueueHandle, task: &MoveTask) -> Value {
     };
     let mut result = json!({
         "Status": status,
-        "SourceArn": call.home.arn(&queue.name),
+        "SourceArn": call.naming.arn(&queue.name),
         "ApproximateNumberOfMessagesMoved": task.moved,
         "ApproximateNumberOfMessagesToMove": task.moved + task.left + task.ahead(),
         "StartedTimestamp": call.broker.node.skew().to_wall(task.begun_ms),
@@ -145,8 +145,7 @@ fn told(call: &Call, queue: &QueueHandle, task: &MoveTask) -> Value {
         result["TaskHandle"] = task.text().into();
     }
     if let Some(to) = &task.order.to {
-        let to: &Name = to;
-        result["DestinationArn"] = call.home.arn(to).into();
+        result["DestinationArn"] = call.naming.arn(to).into();
     }
     if let Some(rate) = task.order.rate {
         result["MaxNumberOfMessagesPerSecond"] = rate.into();

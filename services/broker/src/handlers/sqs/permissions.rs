@@ -23,7 +23,7 @@ pub(super) async fn add(call: &Call, request: Request) -> Result<Value, Fault> {
     let accounts = accounts.ok_or_else(|| Fault::missing("AWSAccountIds"))?;
     let actions = request.actions.filter(|actions| !actions.is_empty());
     let actions = actions.ok_or_else(|| Fault::missing("Actions"))?;
-    let arn = call.home.arn(&queue.name);
+    let arn = call.naming.arn(&queue.name);
     let edit = |settings: &mut Settings| {
         let policy = grant(settings.policy(), &arn, &label, &accounts, &actions)?;
         settings.set_policy(&policy);
@@ -36,7 +36,7 @@ pub(super) async fn add(call: &Call, request: Request) -> Result<Value, Fault> {
 pub(super) async fn remove(call: &Call, request: Request) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let label = request.label.ok_or_else(|| Fault::missing("Label"))?;
-    let arn = call.home.arn(&queue.name);
+    let arn = call.naming.arn(&queue.name);
     let edit = |settings: &mut Settings| {
         let policy = revoke(settings.policy(), &arn, &label)?;
         settings.set_policy(&policy);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use messaging::catalog::CatalogRefused;
+use messaging::catalog::{CatalogCommand, CatalogRejection};
 use messaging::ids::Name;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -13,9 +13,9 @@ use serde_json::{Value, json};
 use super::call::{Call, bounded, settings};
 use crate::directory::QueueHandle;
 use crate::error::{AdminError, NotFound};
-use crate::sqs::{COUNTS, Code, Fault, Settings, TIMES};
+use crate::sqs::{COUNTS, Code, Fault, Settings, TIMES, no_such_queue};
 
-/// Most queues in one answer.
+/// Maximum number of queues in one response.
 const MAX_RESULTS: u32 = 1_000;
 
 #[derive(Default, Deserialize)]
@@ -46,56 +46,56 @@ pub(super) struct ByUrl {
     max_results: Option<i64>,
 }
 
-/// A queue of this name, as it is or new.
+/// `CreateQueue`, which is idempotent.
 pub(super) async fn create(call: &Call, request: Create) -> Result<Value, Fault> {
     let name = request.queue_name.filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| Fault::missing("QueueName"))?;
     let attributes = request.attributes.unwrap_or_default();
-    let (name, mut wanted) = Settings::new(&name, &attributes)?;
+    let (name, mut requested) = Settings::new(&name, &attributes)?;
     call.allow(&name)?;
-    if let Ok(known) = call.broker.node.directory().queue(&name) {
-        return same(call, &known, &attributes);
+    if let Ok(existing) = call.broker.node.directory().queue(&name) {
+        return check_existing(call, &existing, &attributes);
     }
-    wanted.set_all(&attributes, &call.home)?;
-    check_dead_letter(call, &name, &wanted)?;
-    wanted.notes.tag(request.tags.unwrap_or_default())?;
-    let notes = wanted.notes.text();
-    match call.broker.catalog.put_queue_as(name.clone(), None, wanted.config, notes).await {
-        Err(AdminError::Refused(CatalogRefused::QueueChanged(_))) => {
-            same(call, &*call.broker.node.directory().queue(&name)?, &attributes)
+    requested.set_all(&attributes, &call.naming)?;
+    check_dead_letter(call, &name, &requested)?;
+    requested.metadata.tag(request.tags.unwrap_or_default())?;
+    let metadata = requested.metadata.text();
+    match call.broker.catalog.put_queue_as(name.clone(), None, requested.config, metadata).await {
+        Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) => {
+            check_existing(call, &*call.broker.node.directory().queue(&name)?, &attributes)
         }
         result => {
             result?;
-            Ok(json!({ "QueueUrl": call.home.url(&name) }))
+            Ok(json!({ "QueueUrl": call.naming.url(&name) }))
         }
     }
 }
 
-/// A queue that is there already may be created once more, with the attributes it has.
-fn same(
+/// Succeeds if the existing queue already has the requested attributes.
+fn check_existing(
     call: &Call,
-    known: &QueueHandle,
+    existing: &QueueHandle,
     attributes: &BTreeMap<String, String>,
 ) -> Result<Value, Fault> {
-    let has = settings(known);
-    let (_, new) = Settings::new(known.name.as_str(), attributes)?;
-    if new.config.fifo && !has.config.fifo {
-        let message = format!("Queue {} already exists and is not a FIFO queue.", known.name);
+    let current = settings(existing);
+    let (_, new) = Settings::new(existing.name.as_str(), attributes)?;
+    if new.config.fifo && !current.config.fifo {
+        let message = format!("Queue {} already exists and is not a FIFO queue.", existing.name);
         return Err(Fault::new(Code::QueueNameExists, message));
     }
-    let mut wanted = has.clone();
-    wanted.set_all(attributes, &call.home)?;
-    if wanted != has {
+    let mut requested = current.clone();
+    requested.set_all(attributes, &call.naming)?;
+    if requested != current {
         let message = "A queue already exists with the same name and a different value for an \
                        attribute.";
         return Err(Fault::new(Code::QueueNameExists, message));
     }
-    Ok(json!({ "QueueUrl": call.home.url(&known.name) }))
+    Ok(json!({ "QueueUrl": call.naming.url(&existing.name) }))
 }
 
-/// A dead-letter queue is there, is of the same kind, and lets itself be used.
-fn check_dead_letter(call: &Call, name: &Name, wanted: &Settings) -> Result<(), Fault> {
-    let Some(target) = &wanted.config.dead_letter else { return Ok(()) };
+/// Checks that the dead-letter queue exists, has the same type and allows this source.
+fn check_dead_letter(call: &Call, name: &Name, requested: &Settings) -> Result<(), Fault> {
+    let Some(target) = &requested.config.dead_letter else { return Ok(()) };
     let invalid = |reason: &str| Err(Fault::attribute("RedrivePolicy", reason));
     if target == name {
         return invalid("A queue cannot be its own dead letter queue.");
@@ -103,14 +103,14 @@ fn check_dead_letter(call: &Call, name: &Name, wanted: &Settings) -> Result<(), 
     call.allow_sending(target)?;
     let target = match call.broker.node.directory().queue(target) {
         Ok(target) => target,
-        Err(NotFound::Unsure) => return Err(NotFound::Unsure.into()),
+        Err(NotFound::NotCaughtUp) => return Err(NotFound::NotCaughtUp.into()),
         Err(_) => return invalid("Dead letter target does not exist."),
     };
     let target = settings(&target);
-    if target.config.fifo != wanted.config.fifo {
+    if target.config.fifo != requested.config.fifo {
         return invalid("Dead letter target must be same type of queue as the source.");
     }
-    if !target.allows(&call.home.arn(name)) {
+    if !target.allows(&call.naming.arn(name)) {
         return invalid(
             "The RedriveAllowPolicy of the dead letter target does not allow this queue.",
         );
@@ -118,21 +118,21 @@ fn check_dead_letter(call: &Call, name: &Name, wanted: &Settings) -> Result<(), 
     Ok(())
 }
 
-/// The URL of a queue.
+/// `GetQueueUrl`.
 pub(super) fn url(call: &Call, request: ByName) -> Result<Value, Fault> {
     let name = request.queue_name.filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| Fault::missing("QueueName"))?;
-    let nobody = || Fault::new(Code::QueueDoesNotExist, "The specified queue does not exist.");
-    if request.owner.is_some_and(|owner| owner != call.home.account) {
-        return Err(nobody());
+
+    if request.owner.is_some_and(|owner| owner != call.naming.account) {
+        return Err(no_such_queue());
     }
-    let name: Name = name.parse().map_err(|_| nobody())?;
+    let name: Name = name.parse().map_err(|_| no_such_queue())?;
     call.allow(&name)?;
     let queue = call.broker.node.directory().queue(&name)?;
-    Ok(json!({ "QueueUrl": call.home.url(&queue.name) }))
+    Ok(json!({ "QueueUrl": call.naming.url(&queue.name) }))
 }
 
-/// Queues, by name.
+/// `ListQueues`.
 pub(super) fn list(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let prefix = request.queue_name_prefix.as_deref().unwrap_or_default();
     let directory = call.broker.node.complete_directory()?;
@@ -140,7 +140,7 @@ pub(super) fn list(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     page(call, names, &request, "QueueUrls")
 }
 
-/// Queues whose dead letters go to this one.
+/// `ListDeadLetterSourceQueues`.
 pub(super) fn sources(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let target = call.queue(request.queue_url.as_deref())?;
     let directory = call.broker.node.complete_directory()?;
@@ -151,7 +151,7 @@ pub(super) fn sources(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     page(call, names.map(|(name, _)| name), &request, "queueUrls")
 }
 
-/// Names in order, up to as many as are asked for. A token is the last name of a page.
+/// Returns one page of queue URLs. `NextToken` encodes the last name of the page.
 fn page<'a>(
     call: &Call,
     names: impl Iterator<Item = &'a Name>,
@@ -169,41 +169,41 @@ fn page<'a>(
             })?)
         }
     };
-    let names = names.filter(|name| call.is_shown(name));
+    let names = names.filter(|name| call.is_visible(name));
     let mut names =
         names.filter(|name| after.as_ref().is_none_or(|after| after < *name)).peekable();
     let page: Vec<&Name> = names.by_ref().take(max as usize).collect();
-    let urls: Vec<String> = page.iter().map(|name| call.home.url(name)).collect();
-    let mut answer = json!({ member: urls });
+    let urls: Vec<String> = page.iter().map(|name| call.naming.url(name)).collect();
+    let mut response = json!({ member: urls });
     if request.max_results.is_some()
         && names.peek().is_some()
         && let Some(last) = page.last()
     {
-        answer["NextToken"] = BASE64.encode(last.as_str()).into();
+        response["NextToken"] = BASE64.encode(last.as_str()).into();
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// Deletes a queue.
+/// `DeleteQueue`.
 pub(super) async fn delete(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
-    call.broker.catalog.delete_queue(queue.name.clone()).await?;
+    call.broker.catalog.change(CatalogCommand::DeleteQueue { name: queue.name.clone() }).await?;
     Ok(json!({}))
 }
 
-/// Removes every message.
+/// `PurgeQueue`.
 pub(super) async fn purge(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
-    let pause_ms = call.broker.limits.sqs.purge_pause_seconds.saturating_mul(1_000);
-    if pause_ms > 0 {
+    let interval_ms = call.broker.limits.sqs.purge_pause_seconds.saturating_mul(1_000);
+    if interval_ms > 0 {
         let now = call.broker.node.now_ms();
         let check = |settings: &mut Settings| {
-            let last = settings.notes.purged_ms.replace(now);
-            if last.is_some_and(|last| now < last.saturating_add(pause_ms)) {
+            let last = settings.metadata.purged_ms.replace(now);
+            if last.is_some_and(|last| now < last.saturating_add(interval_ms)) {
                 let message = format!(
                     "Only one PurgeQueue operation on {} is allowed every {} seconds.",
                     queue.name,
-                    pause_ms / 1_000
+                    interval_ms / 1_000
                 );
                 return Err(Fault::new(Code::PurgeQueueInProgress, message));
             }
@@ -215,41 +215,41 @@ pub(super) async fn purge(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     Ok(json!({}))
 }
 
-/// What is asked for of a queue.
+/// `GetQueueAttributes`.
 pub(super) async fn get_attributes(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
-    let asked = request.attribute_names.unwrap_or_default();
+    let names = request.attribute_names.unwrap_or_default();
     let settings = settings(&queue);
-    let mut shown = settings.show(&asked, &queue.name, &call.home)?;
-    let is_asked = |name: &&str| asked.iter().any(|asked| asked == "All" || asked == name);
+    let mut attributes = settings.show(&names, &queue.name, &call.naming)?;
+    let is_requested = |name: &&str| names.iter().any(|other| other == "All" || other == name);
     let created_ms = queue.entry.created_ms;
-    let times = [created_ms, settings.notes.modified_ms.unwrap_or(created_ms)];
+    let times = [created_ms, settings.metadata.modified_ms.unwrap_or(created_ms)];
     let times = times.map(|ms| call.broker.node.skew().to_wall(ms) / 1_000);
-    let told = TIMES.into_iter().zip(times).filter(|(name, _)| is_asked(name));
-    shown.extend(told.map(|(name, value)| (name.to_owned(), value.to_string())));
-    if COUNTS.iter().any(&is_asked) {
+    let selected = TIMES.into_iter().zip(times).filter(|(name, _)| is_requested(name));
+    attributes.extend(selected.map(|(name, value)| (name.to_owned(), value.to_string())));
+    if COUNTS.iter().any(&is_requested) {
         let counts = counts(call, &queue).await?;
-        let told = COUNTS.into_iter().zip(counts).filter(|(name, _)| is_asked(name));
-        shown.extend(told.map(|(name, value)| (name.to_owned(), value.to_string())));
+        let selected = COUNTS.into_iter().zip(counts).filter(|(name, _)| is_requested(name));
+        attributes.extend(selected.map(|(name, value)| (name.to_owned(), value.to_string())));
     }
-    Ok(if shown.is_empty() { json!({}) } else { json!({ "Attributes": shown }) })
+    Ok(if attributes.is_empty() { json!({}) } else { json!({ "Attributes": attributes }) })
 }
 
-/// In the order of [`COUNTS`].
+/// Returns the message counts in the order of [`COUNTS`].
 async fn counts(call: &Call, queue: &Arc<QueueHandle>) -> Result<[u64; 3], Fault> {
     let stats = call.broker.queues.queue_stats(queue).await?;
-    Ok(stats.depths.iter().fold([0; 3], |[ready, held, delayed], depth| {
-        [ready + depth.ready, held + depth.in_flight, delayed + depth.delayed]
+    Ok(stats.depths.iter().fold([0; 3], |[ready, in_flight, delayed], depth| {
+        [ready + depth.ready, in_flight + depth.in_flight, delayed + depth.delayed]
     }))
 }
 
-/// Changes attributes.
+/// `SetQueueAttributes`.
 pub(super) async fn set_attributes(call: &Call, request: ByUrl) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let attributes = request.attributes.ok_or_else(|| Fault::missing("Attributes"))?;
     let edit = |settings: &mut Settings| {
         let dead_letter = settings.config.dead_letter.clone();
-        settings.set_all(&attributes, &call.home)?;
+        settings.set_all(&attributes, &call.naming)?;
         if settings.config.dead_letter != dead_letter {
             check_dead_letter(call, &queue.name, settings)?;
         }

@@ -19,7 +19,7 @@ use crate::sqs::{
     message_id, of_attributes, of_body, sequence_number,
 };
 
-/// Most messages, longest wait and longest visibility timeout of one receive.
+/// Limits of one receive. The wait and the visibility timeout are in seconds.
 const MAX_MESSAGES: u32 = 10;
 const MAX_WAIT: u32 = 20;
 const MAX_TIMEOUT: u32 = 43_200;
@@ -37,11 +37,11 @@ pub(super) struct Request {
     receive_request_attempt_id: Option<String>,
 }
 
-/// What is told of every message.
+/// Encodes the messages of one response with the requested attributes.
 struct MessageEncoder<'a> {
     call: &'a Call,
     queue: &'a QueueHandle,
-    wanted: AttributeFilter,
+    filter: AttributeFilter,
     names: SystemNames,
     now: Millis,
 }
@@ -60,51 +60,52 @@ pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Faul
     let old = request.attribute_names.iter().flatten();
     let names =
         SystemNames::new(old.chain(request.message_system_attribute_names.iter().flatten()))?;
-    let wanted = AttributeFilter::new(request.message_attribute_names.unwrap_or_default());
+    let filter = AttributeFilter::new(request.message_attribute_names.unwrap_or_default());
     let attempt = attempt(&queue, request.receive_request_attempt_id)?;
     let attempt = attempt.map(|(group, id)| (group, call.scoped(id)));
-    if let Some(again) = repeated(call, &queue, attempt.as_ref(), ack_timeout_ms).await? {
-        return Ok((*again).clone());
+    if let Some(cached) = cached_response(call, &queue, attempt.as_ref(), ack_timeout_ms).await? {
+        return Ok((*cached).clone());
     }
     let wait_limit = WaitLimit { wait: Duration::from_secs(wait.into()), deadline: call.deadline };
-    let ask =
+    let options =
         ReceiveOptions { max: max as usize, ack_timeout_ms: Some(ack_timeout_ms), wait_limit };
-    let jobs = call.broker.queues.receive(&queue.name, ask).await?;
+    let jobs = call.broker.queues.receive(&queue.name, options).await?;
     if jobs.is_empty() {
         check_in_flight(call, &queue).await?;
         return Ok(json!({}));
     }
     let acks = jobs.iter().map(|job| job.ack_id).collect();
     let bytes = jobs.iter().map(|job| job.record.body.len() + 1_024).sum();
-    let telling =
-        MessageEncoder { call, queue: &queue, wanted, names, now: call.broker.node.now_ms() };
-    let messages: Vec<_> = jobs.into_iter().map(|job| telling.tell(job)).collect();
-    let answer = json!({ "Messages": messages });
+    let encoder =
+        MessageEncoder { call, queue: &queue, filter, names, now: call.broker.node.now_ms() };
+    let messages: Vec<_> = jobs.into_iter().map(|job| encoder.encode(job)).collect();
+    let response = json!({ "Messages": messages });
     if let Some(attempt) = attempt {
-        let answer = Arc::new(answer.clone());
-        let remembered = CachedReceive { acks, answer, bytes };
-        call.attempts(|attempts, now| attempts.put(now, attempt, remembered));
+        let response = Arc::new(response.clone());
+        let cached_receive = CachedReceive { acks, response, bytes };
+        call.attempts(|attempts, now| attempts.put(now, attempt, cached_receive));
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// Nothing was received: because too much is held already? A FIFO queue just gives less.
+/// Fails an empty receive if the `MaxInFlight` limit caused it. A FIFO queue just returns fewer
+/// messages.
 async fn check_in_flight(call: &Call, queue: &Arc<QueueHandle>) -> Result<(), Fault> {
     let config = &queue.entry.config;
     let Some(max) = config.max_in_flight.filter(|_| !config.fifo) else { return Ok(()) };
     let stats = call.broker.queues.queue_stats(queue).await?;
-    let held: u64 = stats.depths.iter().map(|depth| depth.in_flight).sum();
+    let in_flight: u64 = stats.depths.iter().map(|depth| depth.in_flight).sum();
     let ready: u64 = stats.depths.iter().map(|depth| depth.ready).sum();
-    if ready == 0 || held < max {
+    if ready == 0 || in_flight < max {
         return Ok(());
     }
     let message = format!(
-        "{held} messages are in flight, which is the MaxInFlight limit. Delete some messages first."
+        "{in_flight} messages are in flight, which is the MaxInFlight limit. Delete some messages first."
     );
     Err(Fault::new(Code::OverLimit, message))
 }
 
-/// The id under which a receive may be repeated.
+/// Validates `ReceiveRequestAttemptId` and returns its cache key.
 fn attempt(queue: &QueueHandle, id: Option<String>) -> Result<Option<(u64, String)>, Fault> {
     let Some(id) = id else { return Ok(None) };
     if !queue.entry.config.fifo {
@@ -115,30 +116,31 @@ fn attempt(queue: &QueueHandle, id: Option<String>) -> Result<Option<(u64, Strin
     Ok(Some((queue.entry.group.0, id)))
 }
 
-/// The answer to the same attempt, if all of it is still held. Its visibility begins anew.
-async fn repeated(
+/// Returns the cached response of a retried attempt if all its messages are still in flight, and
+/// restarts their visibility timeouts.
+async fn cached_response(
     call: &Call,
     queue: &QueueHandle,
     attempt: Option<&(u64, String)>,
     ack_timeout_ms: u64,
 ) -> Result<Option<Arc<Value>>, Fault> {
     let Some(attempt) = attempt else { return Ok(None) };
-    let known = call.attempts(|attempts, now| attempts.get(now, attempt));
-    let Some(CachedReceive { acks, answer, .. }) = known else { return Ok(None) };
+    let cached = call.attempts(|attempts, now| attempts.get(now, attempt));
+    let Some(CachedReceive { acks, response, .. }) = cached else { return Ok(None) };
     let ids: Vec<_> = acks.iter().map(|ack| Some(*ack)).collect();
-    let act = SettleAction::Extend { ack_timeout_ms: Some(ack_timeout_ms) };
-    let outcomes = call.broker.queues.settle_jobs(&queue.name, &ids, act).await?;
-    Ok(outcomes.iter().all(|outcome| *outcome == SettleOutcome::Ok).then_some(answer))
+    let action = SettleAction::Extend { ack_timeout_ms: Some(ack_timeout_ms) };
+    let outcomes = call.broker.queues.settle_jobs(&queue.name, &ids, action).await?;
+    Ok(outcomes.iter().all(|outcome| *outcome == SettleOutcome::Ok).then_some(response))
 }
 
 impl MessageEncoder<'_> {
-    fn tell(&self, job: Job) -> Value {
+    fn encode(&self, job: Job) -> Value {
         let Job { ack_id, receipt, record } = job;
         let handle = ReceiptHandle { ack: ack_id, received_ms: self.now };
         let (group, id) = (self.queue.entry.group.0, MessageId(receipt.taken.id));
         let stored = &receipt.stored;
-        // A dead letter is the message it was.
-        let id_here = match &stored.source {
+        // A dead letter keeps its original message id.
+        let sqs_id = match &stored.source {
             Some(source) if source.subscription == 0 => {
                 message_id(source.group, MessageId(source.message))
             }
@@ -150,20 +152,21 @@ impl MessageEncoder<'_> {
         let dead_letter = envelope.dead_letter.as_ref().filter(|_| stored.source.is_some());
         let earlier_receives = dead_letter.map_or(0, |note| note.deliveries);
         let system = System {
-            sender: self.call.home.account.clone(),
+            sender: self.call.naming.account.clone(),
             sent_ms: self.call.broker.node.skew().to_wall(stored.sent_ms),
             received: receipt.taken.delivery.saturating_add(earlier_receives),
             first_ms: self.call.broker.node.skew().to_wall(receipt.first_ms),
             sequence: is_fifo.then(|| sequence_number(id)),
-            group: envelope.key.clone().or_else(|| kept(envelope, System::GROUP)),
-            dedup_id: kept(envelope, System::DEDUP_ID),
-            trace: kept(envelope, System::TRACE),
+            group: envelope.key.clone().or_else(|| stored_attribute(envelope, System::GROUP)),
+            dedup_id: stored_attribute(envelope, System::DEDUP_ID),
+            trace: stored_attribute(envelope, System::TRACE),
             dead_letter_source: stored.source.and_then(|_| self.dead_letter_source(envelope)),
         };
-        let mut attributes = self.wanted.of(envelope);
+        let mut attributes = self.filter.of(envelope);
         let body = match std::str::from_utf8(&record.body) {
             Ok(text) => text.to_owned(),
-            // It came over another face. SQS has no bytes, so it is said how to read them.
+            // The message came from the native API. SQS bodies are text, so an attribute marks the
+            // encoding.
             Err(_) => {
                 let (name, encoding) = crate::sqs::base64_encoding();
                 attributes.insert(name, encoding);
@@ -171,7 +174,7 @@ impl MessageEncoder<'_> {
             }
         };
         let mut message = json!({
-            "MessageId": id_here,
+            "MessageId": sqs_id,
             "ReceiptHandle": handle.text(),
             "MD5OfBody": of_body(&body),
             "Body": body,
@@ -193,10 +196,10 @@ impl MessageEncoder<'_> {
     fn dead_letter_source(&self, envelope: &messaging::frame::Envelope) -> Option<String> {
         let source = envelope.dead_letter.as_ref()?.source.strip_prefix("queue/")?;
         let source: Name = source.parse().ok()?;
-        Some(self.call.home.arn(&source))
+        Some(self.call.naming.arn(&source))
     }
 }
 
-fn kept(envelope: &messaging::frame::Envelope, name: &str) -> Option<String> {
+fn stored_attribute(envelope: &messaging::frame::Envelope, name: &str) -> Option<String> {
     envelope.attribute(name).map(str::to_owned)
 }

@@ -12,19 +12,19 @@ use crate::sqs::{Code, Fault};
 const JSON: &str = "application/x-amz-json-1.0";
 const REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
 const QUERY_ERROR: HeaderName = HeaderName::from_static("x-amzn-query-error");
-/// Where shapes are defined.
+/// The namespace of the error shapes.
 const SHAPES: &str = "com.amazonaws.sqs";
-/// When to come back, in seconds.
+/// The `Retry-After` delay, in seconds.
 const RETRY_AFTER: &str = "1";
 
 pub(super) fn success(value: &Value) -> Response {
-    (head(), value.to_string()).into_response()
+    (common_headers(), value.to_string()).into_response()
 }
 
-/// An error. botocore takes its code from the header and its class from `__type`.
+/// Encodes an error. botocore takes its code from the header and its class from `__type`.
 pub(super) fn fault(fault: &Fault) -> Response {
-    let mut headers = head();
-    let blame = if fault.code.is_senders() { "Sender" } else { "Receiver" };
+    let mut headers = common_headers();
+    let blame = if fault.code.is_sender_fault() { "Sender" } else { "Receiver" };
     let code = format!("{};{blame}", fault.code.query_code());
     let code = HeaderValue::try_from(code).expect("an error code is a valid header value");
     headers.insert(QUERY_ERROR, code);
@@ -40,7 +40,7 @@ pub(super) fn fault(fault: &Fault) -> Response {
     (status, headers, Extension(failure), body.to_string()).into_response()
 }
 
-/// What is refused before a handler runs, or by the layers around it.
+/// Converts an error of the middleware or an extractor to the SQS format.
 pub(crate) fn render(details: &ProblemDetails) -> Response {
     let code = match details.status {
         401 | 403 => Code::AccessDenied,
@@ -54,7 +54,7 @@ pub(crate) fn render(details: &ProblemDetails) -> Response {
     fault(&Fault { status: Some(details.status), ..Fault::new(code, &details.detail) })
 }
 
-/// The answer to the protocol before this one, in its own form.
+/// Rejects a request in the older query protocol, in that protocol's XML format.
 pub(super) fn query_protocol() -> Response {
     let body = format!(
         "<?xml version=\"1.0\"?>\n\
@@ -75,7 +75,7 @@ pub(super) fn query_protocol() -> Response {
     response
 }
 
-fn head() -> HeaderMap {
+fn common_headers() -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(4);
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
     if let Ok(id) = HeaderValue::try_from(request_id()) {
@@ -84,7 +84,7 @@ fn head() -> HeaderMap {
     headers
 }
 
-/// The trace of the request, as a UUID is written: logs and traces know it.
+/// Formats the trace id as a UUID, so that the request can be found in logs and traces.
 fn request_id() -> String {
     let trace = telemetry::trace::current().map(|context| context.trace_id.to_string());
     let trace = trace.unwrap_or_else(|| "0".repeat(32));

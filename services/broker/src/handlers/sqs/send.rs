@@ -11,7 +11,7 @@ use crate::encoding::message::NewJob;
 use crate::queues::send::{Batch, check_deliverable};
 use crate::sqs::{Code, Entry, Fault, Prepared, check_batch, message_id, prepare, sequence_number};
 
-/// Most bytes of a batch, bodies and attributes.
+/// Maximum total size of the bodies and attributes of a batch.
 const MAX_BATCH_BYTES: u64 = 1_048_576;
 
 #[derive(Default, Deserialize)]
@@ -33,7 +33,7 @@ pub(super) async fn one(call: &Call, to: ToQueue, entry: Entry) -> Result<Value,
         prepare(entry, &settings(&queue))?;
     let stored = send(call, &queue, vec![job]).await?;
     let digests = [body_md5.into(), attributes_md5, system_md5];
-    let stored = stored.first().ok_or_else(lost)?;
+    let stored = stored.first().ok_or_else(missing_result)?;
     Ok(sent(&queue, *stored, digests))
 }
 
@@ -42,7 +42,7 @@ pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, F
     let entries = request.entries.ok_or_else(|| Fault::missing("Entries"))?;
     check_batch(entries.iter().map(|entry| entry.id.as_deref().unwrap_or_default()))?;
     let settings = settings(&queue);
-    let (mut jobs, mut good, mut bad) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut jobs, mut accepted, mut rejected) = (Vec::new(), Vec::new(), Vec::new());
     let mut bytes = 0;
     for mut entry in entries {
         let id = entry.id.take().unwrap_or_default();
@@ -54,9 +54,9 @@ pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, F
             Ok(Prepared { job, body_md5, attributes_md5, system_md5, size }) => {
                 bytes += size;
                 jobs.push(job);
-                good.push((id, [Some(body_md5), attributes_md5, system_md5]));
+                accepted.push((id, [Some(body_md5), attributes_md5, system_md5]));
             }
-            Err(fault) => bad.push(failed(&id, &fault)),
+            Err(fault) => rejected.push(failed(&id, &fault)),
         }
     }
     if bytes > MAX_BATCH_BYTES {
@@ -69,19 +69,20 @@ pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, F
     let mut successful = Vec::new();
     match stored {
         Ok(stored) => {
-            for ((id, digests), stored) in good.into_iter().zip(stored) {
+            for ((id, digests), stored) in accepted.into_iter().zip(stored) {
                 let mut entry = sent(&queue, stored, digests);
                 entry["Id"] = id.into();
                 successful.push(entry);
             }
         }
-        // The queue is full: that may pass, and what else was in the batch is told by itself.
+        // A full queue is transient. It fails the valid entries, and the invalid ones keep their
+        // own errors.
         Err(fault) if fault.code == Code::RequestThrottled => {
-            bad.extend(good.iter().map(|(id, _)| failed(id, &fault)));
+            rejected.extend(accepted.iter().map(|(id, _)| failed(id, &fault)));
         }
         Err(fault) => return Err(fault),
     }
-    Ok(json!({ "Successful": successful, "Failed": bad }))
+    Ok(json!({ "Successful": successful, "Failed": rejected }))
 }
 
 async fn send(
@@ -98,21 +99,21 @@ async fn send(
     Ok(call.broker.queues.send(&queue.name, batch).await?.0)
 }
 
-/// `digests`: of the body, the attributes, the system attributes.
+/// Encodes the result for one message. `digests` cover the body, attributes and system attributes.
 fn sent(queue: &QueueHandle, stored: SendReply, digests: [Option<String>; 3]) -> Value {
-    let mut answer = json!({ "MessageId": message_id(queue.entry.group.0, stored.id) });
+    let mut response = json!({ "MessageId": message_id(queue.entry.group.0, stored.id) });
     let names = ["MD5OfMessageBody", "MD5OfMessageAttributes", "MD5OfMessageSystemAttributes"];
     for (name, digest) in names.into_iter().zip(digests) {
         if let Some(digest) = digest {
-            answer[name] = digest.into();
+            response[name] = digest.into();
         }
     }
     if queue.entry.config.fifo {
-        answer["SequenceNumber"] = sequence_number(stored.id).into();
+        response["SequenceNumber"] = sequence_number(stored.id).into();
     }
-    answer
+    response
 }
 
-fn lost() -> Fault {
+fn missing_result() -> Fault {
     Fault::new(Code::InternalFailure, "The queue returned no result for the message.")
 }

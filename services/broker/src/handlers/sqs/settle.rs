@@ -11,12 +11,12 @@ use crate::delivery::settle::{SettleAction, SettleOutcome};
 use crate::directory::QueueHandle;
 use crate::sqs::{Code, Fault, ReceiptHandle, check_batch};
 
-/// Longest time that a message may be held from now on, in seconds.
+/// Maximum visibility timeout, in seconds.
 const MAX_TIMEOUT: i64 = 43_200;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(super) struct One {
+pub(super) struct SingleRequest {
     queue_url: Option<String>,
     #[serde(flatten)]
     entry: Entry,
@@ -24,7 +24,7 @@ pub(super) struct One {
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(super) struct Many {
+pub(super) struct BatchRequest {
     queue_url: Option<String>,
     entries: Option<Vec<Entry>>,
 }
@@ -49,7 +49,7 @@ impl Entry {
     }
 }
 
-pub(super) async fn delete(call: &Call, request: One) -> Result<Value, Fault> {
+pub(super) async fn delete(call: &Call, request: SingleRequest) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let handle = request.entry.handle(&queue)?;
     let outcomes = delete_all(call, &queue, &[handle.ack]).await?;
@@ -57,7 +57,7 @@ pub(super) async fn delete(call: &Call, request: One) -> Result<Value, Fault> {
     Ok(json!({}))
 }
 
-pub(super) async fn delete_batch(call: &Call, request: Many) -> Result<Value, Fault> {
+pub(super) async fn delete_batch(call: &Call, request: BatchRequest) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let entries = request.entries.ok_or_else(|| Fault::missing("Entries"))?;
     check_batch(entries.iter().map(Entry::id))?;
@@ -67,10 +67,10 @@ pub(super) async fn delete_batch(call: &Call, request: Many) -> Result<Value, Fa
     let mut deleted = delete_all(call, &queue, &acks).await?.into_iter();
     let outcomes =
         handles.into_iter().map(|handle| handle.and_then(|_| deleted.next().unwrap_or(Ok(()))));
-    Ok(answer(&entries, outcomes))
+    Ok(batch_response(&entries, outcomes))
 }
 
-/// One outcome for each delivery. What is gone already is deleted.
+/// Returns one result per delivery. Deleting a message that no longer exists succeeds.
 async fn delete_all(
     call: &Call,
     queue: &QueueHandle,
@@ -82,8 +82,8 @@ async fn delete_all(
     call.attempts(|attempts, _| attempts.forget(acks));
     let ids: Vec<_> = acks.iter().map(|ack| Some(*ack)).collect();
     let is_fifo = queue.entry.config.fifo;
-    let act = if is_fifo { SettleAction::Ack } else { SettleAction::AckLate };
-    let outcomes = call.broker.queues.settle_jobs(&queue.name, &ids, act).await?;
+    let action = if is_fifo { SettleAction::Ack } else { SettleAction::AckLate };
+    let outcomes = call.broker.queues.settle_jobs(&queue.name, &ids, action).await?;
     let outcome = |outcome| match outcome {
         SettleOutcome::Late if is_fifo => {
             let reason = "The receipt handle has expired.";
@@ -94,18 +94,18 @@ async fn delete_all(
     Ok(outcomes.into_iter().map(outcome).collect())
 }
 
-pub(super) async fn change(call: &Call, request: One) -> Result<Value, Fault> {
+pub(super) async fn change(call: &Call, request: SingleRequest) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     change_one(call, &queue, &request.entry).await?;
     Ok(json!({}))
 }
 
-pub(super) async fn change_batch(call: &Call, request: Many) -> Result<Value, Fault> {
+pub(super) async fn change_batch(call: &Call, request: BatchRequest) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let entries = request.entries.ok_or_else(|| Fault::missing("Entries"))?;
     check_batch(entries.iter().map(Entry::id))?;
     let changes = entries.iter().map(|entry| change_one(call, &queue, entry));
-    Ok(answer(&entries, join_all(changes).await))
+    Ok(batch_response(&entries, join_all(changes).await))
 }
 
 async fn change_one(call: &Call, queue: &QueueHandle, entry: &Entry) -> Result<(), Fault> {
@@ -117,17 +117,17 @@ async fn change_one(call: &Call, queue: &QueueHandle, entry: &Entry) -> Result<(
         return Err(Fault::value("VisibilityTimeout", timeout, reason));
     }
     let timeout_ms = timeout.unsigned_abs() * 1_000;
-    if handle.is_beyond(call.broker.node.now_ms(), timeout_ms) {
+    if handle.exceeds_max_visibility(call.broker.node.now_ms(), timeout_ms) {
         let reason = "Total VisibilityTimeout for the message is beyond the limit [43200 seconds]";
         return Err(Fault::value("VisibilityTimeout", timeout, reason));
     }
     call.attempts(|attempts, _| attempts.forget(&[handle.ack]));
-    let act = match timeout_ms {
-        // It comes again at once, and was received: that counts.
+    let action = match timeout_ms {
+        // The message becomes visible immediately, and the receive still counts.
         0 => SettleAction::Nack(Release::Failed { delay_ms: Some(0), reason: None }),
         timeout_ms => SettleAction::Extend { ack_timeout_ms: Some(timeout_ms) },
     };
-    let outcomes = call.broker.queues.settle_jobs(&queue.name, &[Some(handle.ack)], act).await?;
+    let outcomes = call.broker.queues.settle_jobs(&queue.name, &[Some(handle.ack)], action).await?;
     match outcomes.first() {
         Some(SettleOutcome::Ok) => Ok(()),
         Some(SettleOutcome::Late) => Err(Fault::new(
@@ -142,23 +142,26 @@ async fn change_one(call: &Call, queue: &QueueHandle, entry: &Entry) -> Result<(
     }
 }
 
-/// The answer to a batch whose entries stand for themselves.
-fn answer(entries: &[Entry], outcomes: impl IntoIterator<Item = Result<(), Fault>>) -> Value {
-    let (mut successful, mut bad) = (Vec::new(), Vec::new());
+/// Encodes the per-entry results of a batch.
+fn batch_response(
+    entries: &[Entry],
+    outcomes: impl IntoIterator<Item = Result<(), Fault>>,
+) -> Value {
+    let (mut successful, mut rejected) = (Vec::new(), Vec::new());
     for (entry, outcome) in entries.iter().zip(outcomes) {
         match outcome {
             Ok(()) => successful.push(json!({ "Id": entry.id() })),
-            Err(fault) => bad.push(failed(entry.id(), &fault)),
+            Err(fault) => rejected.push(failed(entry.id(), &fault)),
         }
     }
-    json!({ "Successful": successful, "Failed": bad })
+    json!({ "Successful": successful, "Failed": rejected })
 }
 
-/// An entry that failed.
+/// Encodes a `BatchResultErrorEntry`.
 pub(super) fn failed(id: &str, fault: &Fault) -> Value {
     json!({
         "Id": id,
-        "SenderFault": fault.code.is_senders(),
+        "SenderFault": fault.code.is_sender_fault(),
         "Code": fault.code.query_code(),
         "Message": fault.message,
     })

@@ -20,7 +20,7 @@ pub(super) async fn tag(call: &Call, request: Request) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let tags = request.tags.filter(|tags| !tags.is_empty());
     let tags = tags.ok_or_else(|| Fault::missing("Tags"))?;
-    let edit = |settings: &mut Settings| settings.notes.tag(tags.clone());
+    let edit = |settings: &mut Settings| settings.metadata.tag(tags.clone());
     call.change(&queue.name, edit).await?;
     Ok(json!({}))
 }
@@ -30,7 +30,7 @@ pub(super) async fn untag(call: &Call, request: Request) -> Result<Value, Fault>
     let keys = request.tag_keys.filter(|keys| !keys.is_empty());
     let keys = keys.ok_or_else(|| Fault::missing("TagKeys"))?;
     let edit = |settings: &mut Settings| {
-        settings.notes.tags.retain(|key, _| !keys.contains(key));
+        settings.metadata.tags.retain(|key, _| !keys.contains(key));
         Ok(())
     };
     call.change(&queue.name, edit).await?;
@@ -39,6 +39,6 @@ pub(super) async fn untag(call: &Call, request: Request) -> Result<Value, Fault>
 
 pub(super) fn list(call: &Call, request: Request) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
-    let tags = settings(&queue).notes.tags;
+    let tags = settings(&queue).metadata.tags;
     Ok(if tags.is_empty() { json!({}) } else { json!({ "Tags": tags }) })
 }

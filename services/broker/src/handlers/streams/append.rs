@@ -59,35 +59,36 @@ pub(super) async fn append(
     let (content_type, content) = content(&headers, body, close)?;
     let epoch = producer.as_ref().map(|producer| (producer.epoch, producer.seq));
     let command = StreamCommand::Append { path: path.clone(), content_type, seq, producer, close };
-    let done = broker.streams.change_stream(&path, &command, &content).await?;
-    let (mut status, tail, closed, newest) = match done {
+    let result = broker.streams.change_stream(&path, &command, &content).await?;
+    let (mut status, tail, closed, highest_seq) = match result {
         StreamDone::Appended { tail, closed } => (StatusCode::OK, tail, closed, None),
         StreamDone::Repeated { tail, closed, seq } => {
             (StatusCode::NO_CONTENT, tail, closed, Some(seq))
         }
-        _ => return Err(LogError::Misunderstood.into()),
+        _ => return Err(LogError::UnexpectedReply.into()),
     };
     if epoch.is_none() || content.is_empty() {
         status = StatusCode::NO_CONTENT;
     }
-    let mut answer = state(tail, closed);
+    let mut response_headers = state(tail, closed);
     if let Some((epoch, seq)) = epoch {
-        answer.insert(PRODUCER_EPOCH, HeaderValue::from(epoch));
-        answer.insert(PRODUCER_SEQ, HeaderValue::from(newest.unwrap_or(seq)));
+        response_headers.insert(PRODUCER_EPOCH, HeaderValue::from(epoch));
+        response_headers.insert(PRODUCER_SEQ, HeaderValue::from(highest_seq.unwrap_or(seq)));
     }
-    Ok((status, answer).into_response())
+    Ok((status, response_headers).into_response())
 }
 
-/// What is to be appended, and of what type it is. Nothing, if the stream is only to be closed.
+/// Returns the content type and the bytes to append. Both are empty if the request only closes the
+/// stream.
 fn content(
     headers: &HeaderMap,
     body: Bytes,
     close: bool,
 ) -> Result<(Option<String>, Bytes), Failure> {
     if body.is_empty() {
-        let wanted = "an append requires a body; to close the stream without one, send \
+        let detail = "an append requires a body; to close the stream without one, send \
             `Stream-Closed: true`";
-        return if close { Ok((None, body)) } else { Err(request::invalid(wanted)) };
+        return if close { Ok((None, body)) } else { Err(request::invalid(detail)) };
     }
     let content_type = request::content_type(headers)?;
     let content_type =

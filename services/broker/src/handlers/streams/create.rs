@@ -17,7 +17,7 @@ use crate::error::LogError;
 use crate::handlers::base_url;
 use crate::streams::json;
 
-/// What a stream is of whose creator does not say it.
+/// The default content type.
 const BYTES: &str = "application/octet-stream";
 
 /// Create a stream
@@ -67,17 +67,17 @@ pub(super) async fn create(
     };
     let closed = request::closes(headers);
     let command = StreamCommand::Create { path, config, closed };
-    let done = broker.streams.create_stream(command, &content).await?;
-    let (status, content_type, tail) = match done {
+    let result = broker.streams.create_stream(command, &content).await?;
+    let (status, content_type, tail) = match result {
         StreamDone::Created { tail } => (StatusCode::CREATED, content_type, tail),
         StreamDone::Exists { content_type, tail } => (StatusCode::OK, content_type, tail),
-        _ => return Err(LogError::Misunderstood.into()),
+        _ => return Err(LogError::UnexpectedReply.into()),
     };
-    let mut answer = state(tail, closed);
-    answer.insert(CONTENT_TYPE, text(&content_type));
+    let mut response_headers = state(tail, closed);
+    response_headers.insert(CONTENT_TYPE, text(&content_type));
     if status == StatusCode::CREATED {
         let base = base_url(&broker, uri, headers, extensions);
-        answer.insert(LOCATION, text(&format!("{base}{}", uri.path())));
+        response_headers.insert(LOCATION, text(&format!("{base}{}", uri.path())));
     }
-    Ok((status, answer).into_response())
+    Ok((status, response_headers).into_response())
 }

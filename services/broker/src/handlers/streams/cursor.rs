@@ -3,14 +3,14 @@
 
 use messaging::ids::Millis;
 
-/// 2024-10-09T00:00:00Z.
+/// The cursor epoch, 2024-10-09T00:00:00Z.
 const SINCE_MS: Millis = 1_728_432_000_000;
-/// One cursor lasts so long.
+/// Lifetime of one cursor value.
 const INTERVAL_MS: Millis = 20_000;
-/// Who comes back with the cursor of now, or a later one, is sent ahead by up to an hour.
+/// Maximum random jitter, 1 hour, for a client that sends the current cursor or a later one.
 const MAX_AHEAD: u64 = 3_600_000 / INTERVAL_MS;
 
-/// The cursor of an answer.
+/// Returns the cursor for a response.
 pub(super) fn next(now: Millis, client: Option<u64>) -> u64 {
     let current = now.saturating_sub(SINCE_MS) / INTERVAL_MS;
     match client.filter(|client| current <= *client) {
@@ -24,7 +24,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_grows_with_time_and_never_stands_still_for_a_client() {
+    fn cursor_grows_with_time_and_exceeds_client_cursor() {
         assert_eq!(next(SINCE_MS + 19_999, None), 0);
         assert_eq!(next(SINCE_MS + 20_000, None), 1);
         assert_eq!(next(SINCE_MS + 100_000, Some(3)), 5);

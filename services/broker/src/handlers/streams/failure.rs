@@ -7,7 +7,7 @@ use axum::response::{IntoResponse, Response};
 use chassis::problem::Problem;
 use http::header::{CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
-use messaging::stream::StreamRefused;
+use messaging::stream::StreamRejection;
 use serde_json::json;
 
 use super::{CLOSED, EXPECTED_SEQ, NEXT_OFFSET, PRODUCER_EPOCH, RECEIVED_SEQ, TRUE, secure, text};
@@ -18,10 +18,10 @@ pub(super) const INVALID_REQUEST: &str = "INVALID_REQUEST";
 pub(super) const INVALID_OFFSET: &str = "INVALID_OFFSET";
 pub(super) const NOT_IMPLEMENTED: &str = "NOT_IMPLEMENTED";
 
-/// When to come back, in seconds.
-const AGAIN: HeaderValue = HeaderValue::from_static("1");
+/// The `Retry-After` delay, in seconds.
+const RETRY_AFTER_SECONDS: HeaderValue = HeaderValue::from_static("1");
 
-/// Why a request is not answered as it hoped.
+/// An error response.
 #[derive(Debug)]
 pub(super) struct Failure {
     status: StatusCode,
@@ -36,6 +36,12 @@ impl Failure {
         Self { status, code, message, headers: Vec::new() }
     }
 
+    fn from_details(details: &ProblemDetails) -> Self {
+        let status = StatusCode::from_u16(details.status);
+        let code = details.code.to_uppercase().replace('-', "_");
+        Self::new(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), &code, &details.detail)
+    }
+
     fn with(mut self, name: HeaderName, value: HeaderValue) -> Self {
         self.headers.push((name, value));
         self
@@ -48,7 +54,7 @@ impl IntoResponse for Failure {
         let mut headers: HeaderMap = headers.into_iter().collect();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
-            headers.insert(RETRY_AFTER, AGAIN);
+            headers.insert(RETRY_AFTER, RETRY_AFTER_SECONDS);
         }
         secure(&mut headers);
         let body = json!({ "error": { "code": code, "message": message } });
@@ -57,19 +63,14 @@ impl IntoResponse for Failure {
     }
 }
 
-/// What is refused before a handler runs, or by the layers around it.
+/// Converts an error of the middleware or an extractor to this protocol's format.
 pub(crate) fn render(details: &ProblemDetails) -> Response {
-    let status = StatusCode::from_u16(details.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let code = details.code.to_uppercase().replace('-', "_");
-    Failure::new(status, &code, &details.detail).into_response()
+    Failure::from_details(details).into_response()
 }
 
 impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {
-        let details = problem.details();
-        let status = StatusCode::from_u16(details.status);
-        let code = details.code.to_uppercase().replace('-', "_");
-        Self::new(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), &code, &details.detail)
+        Self::from_details(problem.details())
     }
 }
 
@@ -82,8 +83,8 @@ impl From<LogError> for Failure {
 impl From<CreateStreamError> for Failure {
     fn from(error: CreateStreamError) -> Self {
         match error {
-            CreateStreamError::Found(AdminError::Log(error)) => error.into(),
-            CreateStreamError::Found(error) => Problem::from(error).into(),
+            CreateStreamError::Groups(AdminError::Log(error)) => error.into(),
+            CreateStreamError::Groups(error) => Problem::from(error).into(),
             CreateStreamError::Stream(error) => error.into(),
         }
     }
@@ -92,7 +93,7 @@ impl From<CreateStreamError> for Failure {
 impl From<MessageError> for Failure {
     fn from(error: MessageError) -> Self {
         match error {
-            MessageError::Stream(refused) => refused.into(),
+            MessageError::Stream(rejection) => rejection.into(),
             MessageError::Log(LogError::Indeterminate, _) => {
                 // Streams have no idempotency keys.
                 let detail = "the outcome is unknown; retry with the same Producer-Id, \
@@ -110,27 +111,33 @@ impl From<MessageError> for Failure {
     }
 }
 
-impl From<StreamRefused> for Failure {
-    fn from(refused: StreamRefused) -> Self {
-        let of = |status, code| Self::new(status, code, &refused);
-        match &refused {
-            StreamRefused::NoStream => of(StatusCode::NOT_FOUND, "STREAM_NOT_FOUND"),
-            StreamRefused::Differs { .. } => of(StatusCode::CONFLICT, "STREAM_EXISTS"),
-            StreamRefused::Closed { tail } => of(StatusCode::CONFLICT, "STREAM_CLOSED")
+impl From<StreamRejection> for Failure {
+    fn from(rejection: StreamRejection) -> Self {
+        let failure = |status, code| Self::new(status, code, &rejection);
+        match &rejection {
+            StreamRejection::NoStream => failure(StatusCode::NOT_FOUND, "STREAM_NOT_FOUND"),
+            StreamRejection::Differs { .. } => failure(StatusCode::CONFLICT, "STREAM_EXISTS"),
+            StreamRejection::Closed { tail } => failure(StatusCode::CONFLICT, "STREAM_CLOSED")
                 .with(NEXT_OFFSET, text(&tail.to_string()))
                 .with(CLOSED, TRUE),
-            StreamRefused::ContentType { .. } => of(StatusCode::CONFLICT, "CONTENT_TYPE_MISMATCH"),
-            StreamRefused::Seq { .. } => of(StatusCode::CONFLICT, "SEQUENCE_CONFLICT"),
-            StreamRefused::Stale { known } => of(StatusCode::FORBIDDEN, "STALE_EPOCH")
-                .with(PRODUCER_EPOCH, HeaderValue::from(*known)),
-            StreamRefused::Epoch => of(StatusCode::BAD_REQUEST, INVALID_REQUEST),
-            StreamRefused::Gap { expected, received } => of(StatusCode::CONFLICT, "SEQUENCE_GAP")
-                .with(EXPECTED_SEQ, HeaderValue::from(*expected))
-                .with(RECEIVED_SEQ, HeaderValue::from(*received)),
-            StreamRefused::Producers | StreamRefused::Streams | StreamRefused::Pieces => {
-                of(StatusCode::TOO_MANY_REQUESTS, "LIMIT_REACHED")
+            StreamRejection::ContentType { .. } => {
+                failure(StatusCode::CONFLICT, "CONTENT_TYPE_MISMATCH")
             }
-            StreamRefused::NotUnderstood => of(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL"),
+            StreamRejection::Seq { .. } => failure(StatusCode::CONFLICT, "SEQUENCE_CONFLICT"),
+            StreamRejection::Stale { known } => failure(StatusCode::FORBIDDEN, "STALE_EPOCH")
+                .with(PRODUCER_EPOCH, HeaderValue::from(*known)),
+            StreamRejection::Epoch => failure(StatusCode::BAD_REQUEST, INVALID_REQUEST),
+            StreamRejection::Gap { expected, received } => {
+                failure(StatusCode::CONFLICT, "SEQUENCE_GAP")
+                    .with(EXPECTED_SEQ, HeaderValue::from(*expected))
+                    .with(RECEIVED_SEQ, HeaderValue::from(*received))
+            }
+            StreamRejection::Producers | StreamRejection::Streams | StreamRejection::Pieces => {
+                failure(StatusCode::TOO_MANY_REQUESTS, "LIMIT_REACHED")
+            }
+            StreamRejection::NotUnderstood => {
+                failure(StatusCode::INTERNAL_SERVER_ERROR, "INTERNAL")
+            }
         }
     }
 }

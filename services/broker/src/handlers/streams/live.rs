@@ -7,7 +7,7 @@ use axum::response::Response;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::Bytes;
-use chassis::sse::{self, Piece};
+use chassis::sse::{self, Chunk};
 use futures_util::stream;
 use http::HeaderValue;
 use http::header::CACHE_CONTROL;
@@ -23,37 +23,38 @@ use crate::broker::Broker;
 use crate::node::Node;
 use crate::streams::{LiveReader, StreamView, WaitOutcome};
 
-/// A connection is closed after so long: its client goes on where it was, perhaps elsewhere.
-const LIFE: Duration = Duration::from_secs(60);
+/// Maximum duration of a connection. The client then resumes at its offset, possibly on another
+/// broker.
+const CONNECTION_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A stream of events on its way.
+/// The state of one SSE response.
 struct SseSession {
     node: Arc<Node>,
     reader: LiveReader,
     cursor: Option<u64>,
     until: Instant,
-    /// Nothing was said yet: where it is, is said at once.
+    /// True until the first event, which is sent without waiting.
     is_new: bool,
 }
 
 pub(super) async fn events(
     broker: &Broker,
     path: &StreamPath,
-    wanted: &ReadOptions,
+    options: &ReadOptions,
 ) -> Result<Response, Failure> {
-    let reader = broker.streams.live_stream(path, wanted.start).await?;
+    let reader = broker.streams.live_stream(path, options.start).await?;
     let is_text = reader.view().config.is_text();
-    let telling = SseSession {
+    let session = SseSession {
         node: broker.node.clone(),
         reader,
-        cursor: wanted.cursor,
-        until: Instant::now() + LIFE,
+        cursor: options.cursor,
+        until: Instant::now() + CONNECTION_TIMEOUT,
         is_new: true,
     };
-    let events = stream::unfold(Some(telling), |telling| async {
-        let mut telling = telling?;
-        let (text, is_last) = telling.next().await?;
-        Some((Piece::Written(text), (!is_last).then_some(telling)))
+    let events = stream::unfold(Some(session), |session| async {
+        let mut session = session?;
+        let (text, is_last) = session.next().await?;
+        Some((Chunk::Written(text), (!is_last).then_some(session)))
     });
     let mut response = sse::response(events, &broker.node.draining);
     let headers = response.headers_mut();
@@ -65,15 +66,15 @@ pub(super) async fn events(
 }
 
 impl SseSession {
-    /// What is said next, and whether it is the last. Nothing: the connection ends.
+    /// Returns the next events and whether they are the last. `None` closes the connection.
     async fn next(&mut self) -> Option<(Bytes, bool)> {
         if !std::mem::take(&mut self.is_new) {
-            let gone_on = match self.reader.read_on().await {
+            let outcome = match self.reader.read_next().await {
                 Ok(()) => self.reader.wait(self.until).await,
                 Err(error) => Err(error),
             };
-            match gone_on {
-                Ok(WaitOutcome::Over) => {}
+            match outcome {
+                Ok(WaitOutcome::Changed) => {}
                 Ok(WaitOutcome::TimedOut) => return None,
                 Err(error) => {
                     tracing::debug!(%error, "SSE read of a stream ended");
@@ -83,12 +84,12 @@ impl SseSession {
         }
         let view = self.reader.view();
         let cursor = cursor::next(self.node.now_ms(), self.cursor);
-        Some((told(view, cursor), view.is_end()))
+        Some((encode_events(view, cursor), view.is_end()))
     }
 }
 
-/// A part as events.
-fn told(view: &StreamView, cursor: u64) -> Bytes {
+/// Encodes a data event, if there is data, and a control event.
+fn encode_events(view: &StreamView, cursor: u64) -> Bytes {
     let mut text = String::new();
     if !view.appends.is_empty() {
         let body = body(view);
@@ -111,8 +112,8 @@ fn told(view: &StreamView, cursor: u64) -> Bytes {
     text.into()
 }
 
-/// Clients take off one space after the colon, so that a line that begins with one gets another.
-/// Every line break of the data begins a line: what follows it must not be taken for a field.
+/// Appends one SSE event. Clients strip one space after the colon, so a leading space is doubled.
+/// Every line break starts a new `data` line, so that the data cannot inject fields.
 fn event(text: &mut String, name: &str, data: &str) {
     text.push_str("event: ");
     text.push_str(name);
@@ -130,7 +131,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn data_cannot_pose_as_events() {
+    fn data_cannot_inject_events() {
         let mut text = String::new();
         event(&mut text, "data", "a\r\nevent: control\rdata: x\n b\n");
         let lines = [

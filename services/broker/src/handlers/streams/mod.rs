@@ -28,9 +28,9 @@ use failure::Failure;
 
 pub(crate) use failure::render;
 
-/// Where streams are.
+/// The path prefix of the API.
 pub(crate) const ROOT: &str = "/streams";
-/// Every path below it.
+/// The route of a stream.
 pub(super) const STREAM: &str = "/streams/{*path}";
 
 const NEXT_OFFSET: HeaderName = HeaderName::from_static("stream-next-offset");
@@ -58,7 +58,7 @@ pub(super) fn router(broker: &Broker) -> Router<Arc<Broker>> {
     Router::new().route(STREAM, stream).layer(from_fn_with_state(policy, cors::secured))
 }
 
-/// No browser takes an answer for what it does not say it is.
+/// Adds the browser security headers, which prevent MIME sniffing.
 fn secure(headers: &mut HeaderMap) {
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     headers.insert(RESOURCE_POLICY, HeaderValue::from_static("cross-origin"));
@@ -118,7 +118,7 @@ async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Where a stream ends, and whether for good.
+/// Returns the `Stream-Next-Offset` and `Stream-Closed` headers.
 fn state(tail: Position, closed: bool) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(8);
     headers.insert(NEXT_OFFSET, text(&tail.to_string()));
@@ -128,7 +128,7 @@ fn state(tail: Position, closed: bool) -> HeaderMap {
     headers
 }
 
-/// A text that came in a header, or is of digits and signs.
+/// Converts text that is known to be a valid header value.
 fn text(text: &str) -> HeaderValue {
     HeaderValue::from_str(text).unwrap_or_else(|_| HeaderValue::from_static(""))
 }

@@ -20,7 +20,7 @@ use crate::delivery::long_poll::WaitLimit;
 use crate::directory::StreamsHandle;
 use crate::streams::{Start, StreamView, WaitOutcome, json};
 
-/// What is at a position stays there: caches may answer for it.
+/// Data at an offset is immutable, so caches may serve it.
 const CACHED: HeaderValue =
     HeaderValue::from_static("public, max-age=60, stale-while-revalidate=300");
 
@@ -55,72 +55,75 @@ pub(super) async fn read(
 ) -> Result<Response, Failure> {
     let path = request::path(&path)?;
     crate::trace::stream_request("read", path.as_str());
-    let wanted = request::wanted(&parameters)?;
-    match wanted.mode {
+    let options = request::read_options(&parameters)?;
+    match options.mode {
         Mode::CatchUp => {
-            let (home, view) = broker.streams.read_stream(&path, wanted.start).await?;
-            Ok(page(&home, &view, &wanted, &headers))
+            let (group, view) = broker.streams.read_stream(&path, options.start).await?;
+            Ok(page(&group, &view, &options, &headers))
         }
-        Mode::LongPoll => long_poll(&broker, &path, &wanted, deadline, &headers).await,
-        Mode::Events => live::events(&broker, &path, &wanted).await,
+        Mode::LongPoll => long_poll(&broker, &path, &options, deadline, &headers).await,
+        Mode::Events => live::events(&broker, &path, &options).await,
     }
 }
 
 async fn long_poll(
     broker: &Broker,
     path: &StreamPath,
-    wanted: &ReadOptions,
+    options: &ReadOptions,
     deadline: Option<Deadline>,
     headers: &HeaderMap,
 ) -> Result<Response, Failure> {
-    let mut reader = broker.streams.live_stream(path, wanted.start).await?;
+    let mut reader = broker.streams.live_stream(path, options.start).await?;
     let wait = Duration::from_secs(broker.limits.streams.long_poll_seconds);
     let now = broker.node.clock.now();
-    let until = Instant::now() + WaitLimit { wait, deadline }.left(now);
-    let waited = reader.wait(until).await?;
-    let (view, cursor) = (reader.view(), cursor::next(broker.node.now_ms(), wanted.cursor));
-    let mut response = match waited {
-        WaitOutcome::Over if !view.appends.is_empty() => page(reader.home(), view, wanted, headers),
-        WaitOutcome::Over | WaitOutcome::TimedOut => {
-            let mut answer = state(view.tail, view.closed);
-            answer.insert(UP_TO_DATE, TRUE);
-            answer.insert(CACHE_CONTROL, NO_STORE);
-            (StatusCode::NO_CONTENT, answer).into_response()
+    let until = Instant::now() + WaitLimit { wait, deadline }.remaining(now);
+    let outcome = reader.wait(until).await?;
+    let (view, cursor) = (reader.view(), cursor::next(broker.node.now_ms(), options.cursor));
+    let mut response = match outcome {
+        WaitOutcome::Changed if !view.appends.is_empty() => {
+            page(reader.group(), view, options, headers)
+        }
+        WaitOutcome::Changed | WaitOutcome::TimedOut => {
+            let mut response_headers = state(view.tail, view.closed);
+            response_headers.insert(UP_TO_DATE, TRUE);
+            response_headers.insert(CACHE_CONTROL, NO_STORE);
+            (StatusCode::NO_CONTENT, response_headers).into_response()
         }
     };
     response.headers_mut().insert(CURSOR, HeaderValue::from(cursor));
     Ok(response)
 }
 
-/// A part of a stream.
+/// Builds the response for a range of a stream.
 fn page(
-    home: &StreamsHandle,
+    group: &StreamsHandle,
     view: &StreamView,
-    wanted: &ReadOptions,
+    options: &ReadOptions,
     headers: &HeaderMap,
 ) -> Response {
-    let mut answer = state(view.next, view.is_end());
-    answer.insert(CONTENT_TYPE, text(&view.config.content_type));
+    let mut response_headers = state(view.next, view.is_end());
+    response_headers.insert(CONTENT_TYPE, text(&view.config.content_type));
     if view.is_up_to_date() {
-        answer.insert(UP_TO_DATE, TRUE);
+        response_headers.insert(UP_TO_DATE, TRUE);
     }
-    if wanted.start == Start::Tail {
-        // Where the end is changes, and is never what anybody asked for before.
-        answer.insert(CACHE_CONTROL, NO_STORE);
+    if options.start == Start::Tail {
+        // The tail moves, so this response must not be cached.
+        response_headers.insert(CACHE_CONTROL, NO_STORE);
     } else {
-        let tag = tag(home, view);
-        let is_known = headers.get_all(IF_NONE_MATCH).iter().any(|known| names(known, &tag));
-        answer.insert(CACHE_CONTROL, CACHED);
-        answer.insert(ETAG, text(&tag));
-        if is_known {
-            answer.remove(CONTENT_TYPE);
-            return (StatusCode::NOT_MODIFIED, answer).into_response();
+        let tag = tag(group, view);
+        let is_unmodified =
+            headers.get_all(IF_NONE_MATCH).iter().any(|list| matches_etag(list, &tag));
+        response_headers.insert(CACHE_CONTROL, CACHED);
+        response_headers.insert(ETAG, text(&tag));
+        if is_unmodified {
+            response_headers.remove(CONTENT_TYPE);
+            return (StatusCode::NOT_MODIFIED, response_headers).into_response();
         }
     }
-    (answer, body(view)).into_response()
+    (response_headers, body(view)).into_response()
 }
 
-/// The content of a part, as readers get it at once.
+/// Returns the body for a range of a stream.
 pub(super) fn body(view: &StreamView) -> Vec<u8> {
     match view.config.is_json() {
         true => json::array(&view.appends),
@@ -128,15 +131,15 @@ pub(super) fn body(view: &StreamView) -> Vec<u8> {
     }
 }
 
-/// Names a part of one stream. Another has another identity, also at the same path.
-fn tag(home: &StreamsHandle, view: &StreamView) -> String {
+/// Returns the ETag of a range. A stream that is re-created at the same path has another id.
+fn tag(group: &StreamsHandle, view: &StreamView) -> String {
     let StreamView { id, start, next, .. } = view;
     let closed = if view.is_end() { ":c" } else { "" };
-    format!("\"{}-{}:{start}:{next}{closed}\"", home.route.id.0, id.0)
+    format!("\"{}-{}:{start}:{next}{closed}\"", group.route.id.0, id.0)
 }
 
-/// Whether a list of tags names this one.
-fn names(list: &HeaderValue, tag: &str) -> bool {
+/// Returns true if an `If-None-Match` list matches `tag`.
+fn matches_etag(list: &HeaderValue, tag: &str) -> bool {
     let tags = list.to_str().unwrap_or_default().split(',').map(str::trim);
     tags.map(|one| one.strip_prefix("W/").unwrap_or(one)).any(|one| one == tag || one == "*")
 }

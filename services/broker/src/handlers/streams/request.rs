@@ -10,10 +10,10 @@ use super::failure::{self, Failure};
 use super::{CLOSED, EXPIRES_AT, PRODUCER_EPOCH, PRODUCER_ID, PRODUCER_SEQ, TTL};
 use crate::streams::Start;
 
-/// Headers of forks begin so.
+/// The prefix of the fork headers.
 const FORK: &str = "stream-fork";
 
-/// The stream that is meant.
+/// Parses the stream path.
 pub(super) fn path(text: &str) -> Result<StreamPath, Failure> {
     text.parse().map_err(|error| match error {
         InvalidPath::Reserved => {
@@ -25,7 +25,7 @@ pub(super) fn path(text: &str) -> Result<StreamPath, Failure> {
     })
 }
 
-/// Forks are asked for by headers alone: whoever sends them must not get an empty stream instead.
+/// Rejects a fork request. Only headers mark it, so ignoring them would create an empty stream.
 pub(super) fn no_fork(headers: &HeaderMap) -> Result<(), Failure> {
     match headers.keys().any(|name| name.as_str().starts_with(FORK)) {
         false => Ok(()),
@@ -36,7 +36,7 @@ pub(super) fn no_fork(headers: &HeaderMap) -> Result<(), Failure> {
     }
 }
 
-/// The value of a header, if it is there once and is printable ASCII.
+/// Returns a header's value. Fails if it is repeated, too long or not printable ASCII.
 pub(super) fn value<'a>(
     headers: &'a HeaderMap,
     name: &HeaderName,
@@ -58,7 +58,7 @@ pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>, Failur
     Ok(value.filter(|value| !value.is_empty()).map(str::to_owned))
 }
 
-/// Anything but `true` is as if it were not there.
+/// Returns true for `Stream-Closed: true`. Any other value is ignored.
 pub(super) fn closes(headers: &HeaderMap) -> bool {
     headers.get(CLOSED).is_some_and(|value| value.as_bytes().eq_ignore_ascii_case(b"true"))
 }
@@ -68,14 +68,14 @@ pub(super) fn lifetime(headers: &HeaderMap) -> Result<Lifetime, Failure> {
         (None, None) => Ok(Lifetime::Unbounded),
         (Some(_), Some(_)) => Err(invalid(format!("send {TTL} or {EXPIRES_AT}, not both"))),
         (Some(ttl), None) => {
-            let seconds = whole(ttl).filter(|_| ttl == "0" || !ttl.starts_with('0'));
-            let wanted = || {
+            let seconds = parse_digits(ttl).filter(|_| ttl == "0" || !ttl.starts_with('0'));
+            let error = || {
                 invalid(format!(
                     "{TTL} must be a number of seconds without a sign, decimal point or leading \
                      zeros"
                 ))
             };
-            seconds.map(Lifetime::Idle).ok_or_else(wanted)
+            seconds.map(Lifetime::Idle).ok_or_else(error)
         }
         (None, Some(at)) => {
             let at = OffsetDateTime::parse(at, &Rfc3339);
@@ -90,7 +90,7 @@ pub(super) fn lifetime(headers: &HeaderMap) -> Result<Lifetime, Failure> {
     }
 }
 
-/// Who appends, and which of its requests it is.
+/// Parses the headers of an idempotent producer, if present.
 pub(super) fn producer(headers: &HeaderMap) -> Result<Option<Producer>, Failure> {
     let id = value(headers, &PRODUCER_ID)?;
     let epoch = value(headers, &PRODUCER_EPOCH)?;
@@ -106,7 +106,7 @@ pub(super) fn producer(headers: &HeaderMap) -> Result<Option<Producer>, Failure>
         }
     };
     let number = |name: HeaderName, text: &str| {
-        let number = whole(text).filter(|number| *number <= MAX_PRODUCER_NUMBER);
+        let number = parse_digits(text).filter(|number| *number <= MAX_PRODUCER_NUMBER);
         number.ok_or_else(|| {
             invalid(format!("{name} must be an integer from 0 to {MAX_PRODUCER_NUMBER}"))
         })
@@ -115,12 +115,12 @@ pub(super) fn producer(headers: &HeaderMap) -> Result<Option<Producer>, Failure>
     Ok(Some(Producer { id: id.to_owned(), epoch, seq }))
 }
 
-/// Digits only.
-fn whole(text: &str) -> Option<u64> {
+/// Parses a number that has only digits.
+fn parse_digits(text: &str) -> Option<u64> {
     text.bytes().all(|byte| byte.is_ascii_digit()).then(|| text.parse().ok()).flatten()
 }
 
-/// How a stream is read.
+/// The `live` mode of a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Mode {
     CatchUp,
@@ -128,7 +128,7 @@ pub(super) enum Mode {
     Events,
 }
 
-/// What of a stream is read, and how.
+/// The query of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ReadOptions {
     pub(super) start: Start,
@@ -136,8 +136,8 @@ pub(super) struct ReadOptions {
     pub(super) cursor: Option<u64>,
 }
 
-/// Parameters that are not known are nobody's mistake.
-pub(super) fn wanted(parameters: &[(String, String)]) -> Result<ReadOptions, Failure> {
+/// Parses the query of a read. Unknown parameters are ignored.
+pub(super) fn read_options(parameters: &[(String, String)]) -> Result<ReadOptions, Failure> {
     let once = |name: &str| {
         let mut values = parameters.iter().filter(|(key, _)| key == name);
         match (values.next(), values.next()) {
@@ -166,8 +166,8 @@ pub(super) fn wanted(parameters: &[(String, String)]) -> Result<ReadOptions, Fai
             Start::At(position.map_err(failure)?)
         }
     };
-    // One that is not ours is of no use, and no harm.
-    let cursor = once("cursor")?.and_then(whole);
+    // An invalid cursor is harmless, and is ignored.
+    let cursor = once("cursor")?.and_then(parse_digits);
     Ok(ReadOptions { start, mode, cursor })
 }
 
@@ -187,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn lifetimes_are_exact() {
+    fn lifetime_headers_are_parsed_strictly() {
         let ttl = |text| lifetime(&headers(&[("stream-ttl", text)])).ok();
         assert_eq!(ttl("0"), Some(Lifetime::Idle(0)));
         assert_eq!(ttl("3600"), Some(Lifetime::Idle(3_600)));
@@ -204,13 +204,13 @@ mod tests {
     }
 
     #[test]
-    fn a_producer_says_all_or_nothing() {
+    fn producer_headers_are_all_or_none() {
         let one = [("producer-id", "p"), ("producer-epoch", "1"), ("producer-seq", "0")];
         assert!(producer(&headers(&one)).unwrap().is_some());
         assert!(producer(&headers(&[])).unwrap().is_none());
-        for left_out in 0..3 {
+        for omitted in 0..3 {
             let mut some = one.to_vec();
-            some.remove(left_out);
+            some.remove(omitted);
             assert!(producer(&headers(&some)).is_err());
         }
         for bad in ["", "-1", "1.0", "x", "9007199254740992"] {
@@ -219,10 +219,10 @@ mod tests {
     }
 
     #[test]
-    fn a_read_says_where_it_begins_and_how_it_waits() {
+    fn read_query_selects_start_and_mode() {
         let read = |pairs: &[(&str, &str)]| {
             let pairs = pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
-            wanted(&pairs.collect::<Vec<_>>()).ok().map(|it| (it.start, it.mode, it.cursor))
+            read_options(&pairs.collect::<Vec<_>>()).ok().map(|it| (it.start, it.mode, it.cursor))
         };
         let (start, mode) = (Start::Beginning, Mode::CatchUp);
         assert_eq!(read(&[]), Some((start, mode, None)));

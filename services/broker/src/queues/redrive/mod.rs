@@ -10,19 +10,19 @@ use std::str::FromStr;
 use std::sync::Arc;
 
 use messaging::ids::{InvalidName, MessageId, Name};
-use messaging::queue::{QueueCommand, Stored, Why};
+use messaging::queue::{QueueCommand, QueuedMessage, SettleReason};
 use serde::{Deserialize, Serialize};
 
 use super::Queues;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::QueueMachine;
 use target::Target;
 
 pub(crate) use target::{NO_SOURCE, Obstacle, Routed, Transfer};
 
-/// Messages moved at a time.
+/// Maximum number of messages per batch.
 const BATCH: usize = 100;
 
 /// The destination that a redrive request names.
@@ -48,21 +48,20 @@ impl FromStr for RedriveTo {
     }
 }
 
-/// What a redrive did.
+/// The result of a synchronous redrive.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct RedriveSummary {
-    /// Messages moved.
     pub moved: u64,
-    /// Messages looked at and left.
+    /// The number of messages that were examined but not moved.
     pub left: u64,
-    /// Why the last one was left.
+    /// The reason that the last of them was not moved.
     pub reason: Option<String>,
 }
 
-pub(crate) type Reserved = (MessageId, u32, Stored);
+pub(crate) type Reserved = (MessageId, u32, QueuedMessage);
 
 impl Queues {
-    /// Moves dead letters back at once: as [`Self::redrive_plan`] says.
+    /// Moves dead letters synchronously, as [`Self::redrive_plan`] selects them.
     pub(crate) async fn redrive(
         &self,
         queue: &Name,
@@ -75,10 +74,10 @@ impl Queues {
     }
 }
 
-/// Dead letters moved out of a queue, by its leader.
+/// Moves dead letters out of a queue, on its leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Redrive {
-    /// Where to; if not given, to where they came from.
+    /// The destination. `None` returns each message to its source.
     to: Option<Name>,
     max: usize,
     /// As [`messaging::queue::MoveOrder::only`].
@@ -91,80 +90,73 @@ impl Op for Redrive {
     type On = QueueHandle;
     type Reply = RedriveSummary;
 
-    async fn run(self, at: OpContext<QueueHandle>) -> Result<RedriveSummary, MessageError> {
-        let directory = at.node().directory();
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<RedriveSummary, MessageError> {
+        let directory = ctx.node().directory();
         let to = self.to.as_ref().map(|to| directory.queue(to)).transpose()?;
-        let mover = Redriver { at, directory, to };
-        let mut done = RedriveSummary::default();
-        let mut seen = Vec::new();
-        while seen.len() < self.max {
-            let batch = mover.reserve((self.max - seen.len()).min(BATCH), self.only).await?;
+        let redriver = Redriver { ctx, directory, to };
+        let mut summary = RedriveSummary::default();
+        let mut reserved = Vec::new();
+        while reserved.len() < self.max {
+            let batch = redriver.reserve((self.max - reserved.len()).min(BATCH), self.only).await?;
             if batch.is_empty() {
                 break;
             }
-            seen.extend(batch.iter().map(|(id, ..)| *id));
-            let result = mover.move_batch(batch).await;
-            if let Err(error) = mover.count(&mut done, result) {
-                mover.unreserve(seen).await?;
+            reserved.extend(batch.iter().map(|(id, ..)| *id));
+            if let Err(error) = redriver.move_batch(batch, &mut summary).await {
+                redriver.unreserve(reserved).await?;
                 return Err(error);
             }
-            // All go there, and there is no room.
-            if mover.to.is_some() && done.left > 0 {
+            // The only destination is full.
+            if redriver.to.is_some() && summary.left > 0 {
                 break;
             }
         }
-        // What was left stays reserved until here, so that no batch meets it twice.
-        mover.unreserve(seen).await?;
-        Ok(done)
+        // Skipped messages stay reserved until now, so that no batch selects them again.
+        redriver.unreserve(reserved).await?;
+        Ok(summary)
     }
 }
 
 /// Moves messages out of one queue.
 struct Redriver {
-    at: OpContext<QueueHandle>,
+    ctx: OpContext<QueueHandle>,
     directory: Arc<Directory>,
-    /// For all of them.
+    /// The destination of all messages, if the request names one.
     to: Option<Arc<QueueHandle>>,
 }
 
 impl Redriver {
-    fn count(
-        &self,
-        done: &mut RedriveSummary,
-        batch: Result<RedriveSummary, MessageError>,
-    ) -> Result<(), MessageError> {
-        let batch = batch?;
-        done.moved += batch.moved;
-        done.left += batch.left;
-        done.reason = batch.reason.or(done.reason.take());
-        Ok(())
-    }
-
     async fn reserve(&self, max: usize, only: Option<u64>) -> Result<Vec<Reserved>, LogError> {
-        let now = self.at.node().now_ms();
-        let reserve = move |machine: &mut QueueMachine| machine.0.reserve(now, max, only);
-        Ok(self.at.group.local(reserve).await??)
+        let now = self.ctx.node().now_ms();
+        let reserve = move |machine: &mut QueueMachine| machine.state.reserve(now, max, only);
+        Ok(self.ctx.group.local(reserve).await??)
     }
 
     async fn unreserve(&self, ids: Vec<MessageId>) -> Result<(), LogError> {
-        self.at.group.local(move |machine| machine.0.unreserve(&ids)).await?;
-        self.at.handle.route.wake();
+        self.ctx.group.local(move |machine| machine.state.unreserve(&ids)).await?;
+        self.ctx.handle.route.wake();
         Ok(())
     }
 
-    async fn move_batch(&self, batch: Vec<Reserved>) -> Result<RedriveSummary, MessageError> {
+    async fn move_batch(
+        &self,
+        batch: Vec<Reserved>,
+        summary: &mut RedriveSummary,
+    ) -> Result<(), MessageError> {
         let Routed { targets, unroutable } = Routed::new(batch, self.to.as_ref(), &self.directory);
-        let reason = (!unroutable.is_empty()).then(|| NO_SOURCE.to_owned());
-        let mut done = RedriveSummary { moved: 0, left: unroutable.len() as u64, reason };
+        if !unroutable.is_empty() {
+            summary.left += unroutable.len() as u64;
+            summary.reason = Some(NO_SOURCE.to_owned());
+        }
         for (target, messages) in targets {
             let Transfer { count, obstacle } = self.move_to(&target, &messages).await?;
-            done.moved += count as u64;
-            done.left += (messages.len() - count) as u64;
+            summary.moved += count as u64;
+            summary.left += (messages.len() - count) as u64;
             if let Some(Obstacle::Full(reason) | Obstacle::Unavailable(reason)) = obstacle {
-                done.reason = Some(reason);
+                summary.reason = Some(reason);
             }
         }
-        Ok(done)
+        Ok(())
     }
 
     /// Stores messages in `target`, and only then removes them from this queue.
@@ -173,13 +165,12 @@ impl Redriver {
         target: &Target,
         messages: &[Reserved],
     ) -> Result<Transfer, MessageError> {
-        let OpContext { router, group, .. } = &self.at;
-        let transfer = target.store(&self.at, messages).await?;
+        let transfer = target.store(&self.ctx, messages).await?;
         if transfer.count > 0 {
             let items = messages[..transfer.count].iter();
             let items = items.map(|(id, attempts, _)| (id.0, *attempts)).collect();
-            let settle = router.node.payload(&QueueCommand::Settle { why: Why::Redriven, items });
-            propose_leading(group, self.at.term()?, settle, OnFullDisk::Allow).await?;
+            let settle = QueueCommand::Settle { why: SettleReason::Redriven, items };
+            self.ctx.propose(&settle, OnFullDisk::Allow).await?;
         }
         Ok(transfer)
     }

@@ -89,7 +89,7 @@ pub(super) async fn store(
         return Ok(Transfer { count, obstacle: Some(origin.deleted()) });
     };
     // The proposal may pass through an older broker, which does not check its own version.
-    let oldest = router.node.catalog.local(|machine| machine.0.min_version()).await?;
+    let oldest = router.node.catalog.local(|machine| machine.state.min_version()).await?;
     let outdated = || Obstacle::Unavailable(OUTDATED.to_owned());
     let mut obstacle = (oldest < u32::from(ExtensionCommand::VERSION)).then(outdated);
     while obstacle.is_none() && count < letters.len() {
@@ -112,7 +112,7 @@ pub(super) async fn store(
                 obstacle = (accepted < len).then(|| origin.full());
             }
             Ok(PartitionReply::NoSubscription) => obstacle = Some(origin.deleted()),
-            Ok(_) => return Err(LogError::Misunderstood.into()),
+            Ok(_) => return Err(LogError::UnexpectedReply.into()),
             Err(MessageError::Log(LogError::Outdated { .. }, _)) => obstacle = Some(outdated()),
             Err(error) => return Err(error),
         }

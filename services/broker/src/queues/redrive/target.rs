@@ -6,7 +6,7 @@ use std::sync::Arc;
 use consensus::GroupId;
 use messaging::frame::Record;
 use messaging::ids::{MessageId, SubscriptionId};
-use messaging::queue::{Outgoing, Source, Stored};
+use messaging::queue::{Outgoing, QueuedMessage, Source};
 
 use super::{Reserved, subscription};
 use crate::directory::{Directory, QueueHandle};
@@ -108,7 +108,12 @@ impl Target {
     }
 }
 
-fn to_queue(queue: &QueueHandle, source: Source, stored: &Stored, record: Record) -> MovedMessage {
+fn to_queue(
+    queue: &QueueHandle,
+    source: Source,
+    stored: &QueuedMessage,
+    record: Record,
+) -> MovedMessage {
     let outgoing = Outgoing {
         priority: record.envelope.priority(stored.priority).min(queue.entry.config.max_priority),
         group: stored.group,

@@ -15,23 +15,23 @@ use crate::error::{LogError, MessageError};
 use crate::queues::Queues;
 use crate::queues::redrive::{NO_SOURCE, Obstacle, RedriveTo, Routed, Transfer};
 use crate::replicas::NextRun;
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn, propose_leading};
+use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
 
-/// Most messages moved at a time.
+/// Maximum number of messages per step.
 const BATCH: usize = 100;
-/// How long a task waits for room where it moves messages to, in milliseconds.
-const FULL_MS: u64 = 1_000;
+/// Delay before a task retries a full destination.
+const FULL_RETRY_DELAY_MS: u64 = 1_000;
 
-/// What is asked about the tasks of a queue.
+/// Starts, cancels or lists the redrive tasks of a queue, on its leader.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) enum RedriveTaskRequest {
-    Begin(MoveOrder),
+    Start(MoveOrder),
     Cancel(u64),
     List,
 }
 
 impl Queues {
-    /// Begins to move messages out of `from`, which goes on by itself.
+    /// Starts a task that moves messages out of `from`.
     pub(crate) async fn start_redrive_task(
         &self,
         from: &Name,
@@ -41,26 +41,28 @@ impl Queues {
         if let Some(to) = &order.to {
             directory.queue(to)?;
         }
-        self.ask(&directory.queue(from)?, RedriveTaskRequest::Begin(order)).await
+        self.request_task(&directory.queue(from)?, RedriveTaskRequest::Start(order)).await
     }
 
-    /// Ends a task. What it has moved stays moved.
+    /// Cancels a task. Messages that it has moved stay in their destination.
     pub(crate) async fn cancel_redrive_task(
         &self,
         from: &Name,
         id: u64,
     ) -> Result<MoveTask, MessageError> {
-        self.ask(&self.node.directory().queue(from)?, RedriveTaskRequest::Cancel(id)).await
+        self.request_task(&self.node.directory().queue(from)?, RedriveTaskRequest::Cancel(id)).await
     }
 
-    /// The last tasks of a queue, the oldest first.
+    /// Returns the recent tasks of a queue, oldest first.
     pub(crate) async fn redrive_tasks(&self, from: &Name) -> Result<Vec<MoveTask>, MessageError> {
         self.router.run(&self.node.directory().queue(from)?, RedriveTaskRequest::List).await
     }
 
-    /// Where the dead letters of a queue are, and what brings them back: those of `queue` from its
-    /// dead-letter queue; or, if it has none, those it holds to where they came from. With `to`,
-    /// there instead. If `to` is a subscription, `queue` is the one that holds its dead letters.
+    /// Returns the source queue of a redrive of `queue`, and the order to execute there.
+    ///
+    /// If `queue` has a dead-letter queue, its own dead letters return from there. Otherwise, the
+    /// messages in `queue` return to their sources. `to` overrides the destination. If it is a
+    /// subscription, `queue` is the one that holds its dead letters.
     pub(crate) fn redrive_plan(
         &self,
         queue: &Name,
@@ -78,21 +80,21 @@ impl Queues {
             }
         };
         Ok(match &queue.entry.config.dead_letter {
-            Some(dead) => {
+            Some(dead_letter_queue) => {
                 let (to, only) = (to.or_else(|| Some(queue.name.clone())), Some(queue.route.id.0));
-                (dead.clone(), MoveOrder { to, only, ..MoveOrder::default() })
+                (dead_letter_queue.clone(), MoveOrder { to, only, ..MoveOrder::default() })
             }
             None => (queue.name.clone(), MoveOrder { to, ..MoveOrder::default() }),
         })
     }
 
-    async fn ask(
+    async fn request_task(
         &self,
         queue: &Arc<QueueHandle>,
-        what: RedriveTaskRequest,
+        request: RedriveTaskRequest,
     ) -> Result<MoveTask, MessageError> {
-        let tasks = self.router.run(queue, what).await?;
-        tasks.into_iter().next().ok_or_else(|| LogError::Misunderstood.into())
+        let tasks = self.router.run(queue, request).await?;
+        tasks.into_iter().next().ok_or_else(|| LogError::UnexpectedReply.into())
     }
 }
 
@@ -102,74 +104,76 @@ impl Op for RedriveTaskRequest {
     type On = QueueHandle;
     type Reply = Vec<MoveTask>;
 
-    async fn run(self, at: OpContext<QueueHandle>) -> Result<Vec<MoveTask>, MessageError> {
-        let queue = &at.handle.name;
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Vec<MoveTask>, MessageError> {
+        let queue = &ctx.handle.name;
         let (command, id) = match self {
-            Self::Begin(order) => (QueueCommand::BeginMove(order), 0),
+            Self::Start(order) => (QueueCommand::BeginMove(order), 0),
             Self::Cancel(id) => (QueueCommand::CancelMove(id), id),
             Self::List => {
-                let tasks = at.group.local(|machine| machine.0.tasks().cloned().collect()).await?;
-                at.confirm().await?;
+                let tasks =
+                    ctx.group.local(|machine| machine.state.tasks().cloned().collect()).await?;
+                ctx.confirm().await?;
                 return Ok(tasks);
             }
         };
-        let command = at.node().payload(&command);
-        let reply = propose_leading(&at.group, at.term()?, command, OnFullDisk::Reject).await?;
-        at.handle.route.maintenance.notify_one();
+        let reply = ctx.propose(&command, OnFullDisk::Reject).await?;
+        ctx.handle.route.maintenance.notify_one();
         match reply {
             QueueReply::Move(task) => Ok(vec![task]),
             QueueReply::Moving(MoveTask { id, .. }) => {
-                Err(MessageError::MoveRuns { queue: queue.clone(), id })
+                Err(MessageError::RedriveRunning { queue: queue.clone(), id })
             }
-            QueueReply::NoMove => Err(MessageError::NoMove { queue: queue.clone(), id }),
-            _ => Err(LogError::Misunderstood.into()),
+            QueueReply::NoMove => Err(MessageError::NoRedriveTask { queue: queue.clone(), id }),
+            _ => Err(LogError::UnexpectedReply.into()),
         }
     }
 }
 
-/// The next step of the task that runs, if one does.
-pub(crate) async fn advance(at: &OpContext<QueueHandle>) -> Result<NextRun, MessageError> {
-    let now = at.node().now_ms();
-    let next = at.group.local(move |machine| machine.0.next_move(now, BATCH)).await?;
+/// Executes the next step of the running task, if there is one.
+pub(crate) async fn advance(ctx: &OpContext<QueueHandle>) -> Result<NextRun, MessageError> {
+    let now = ctx.node().now_ms();
+    let next = ctx.group.local(move |machine| machine.state.next_move(now, BATCH)).await?;
     let batch = match next {
         NextMove::Idle => return Ok(NextRun::Due(None)),
         NextMove::Wait(due) => return Ok(NextRun::Due(Some(due))),
         NextMove::Batch(batch) => batch,
     };
     let ids: Vec<MessageId> = batch.messages.iter().map(|(id, ..)| *id).collect();
-    let outcome = step(at, batch).await;
-    let now = at.node().now_ms();
+    let outcome = step(ctx, batch).await;
+    let now = ctx.node().now_ms();
     let full = matches!(outcome, Ok(Outcome::Full));
     let settle = move |machine: &mut crate::storage::state_machine::QueueMachine| {
-        // What was moved is not there any more.
-        machine.0.unreserve(&ids);
+        // Moved messages no longer exist, so this affects only the others.
+        machine.state.unreserve(&ids);
         if full {
-            machine.0.put_off_move(now + FULL_MS);
+            machine.state.put_off_move(now + FULL_RETRY_DELAY_MS);
         }
     };
-    at.group.local(settle).await?;
-    at.handle.route.wake();
+    ctx.group.local(settle).await?;
+    ctx.handle.route.wake();
     outcome.map(|_| NextRun::Now)
 }
 
 enum Outcome {
     Moved,
-    /// There is no room for some.
+    /// The destination had no capacity for some messages.
     Full,
 }
 
-/// Stored there before they are removed here, and stored there once.
-async fn step(at: &OpContext<QueueHandle>, batch: MoveBatch) -> Result<Outcome, MessageError> {
-    let directory = at.node().directory();
-    // What is not known yet is not gone: right after a start the task would fail for good.
+/// Moves one batch. The destination stores and deduplicates messages before the source removes
+/// them.
+async fn step(ctx: &OpContext<QueueHandle>, batch: MoveBatch) -> Result<Outcome, MessageError> {
+    let directory = ctx.node().directory();
+    // Right after a start the directory is incomplete, and a missing queue would fail the task
+    // permanently.
     directory.check_caught_up()?;
-    let MoveBatch { task, to, messages, held, through } = batch;
-    let held_by = (!held.is_empty()).then(|| "the message was in flight".to_owned());
+    let MoveBatch { task, to, messages, held: in_flight, through } = batch;
+    let reason = (!in_flight.is_empty()).then(|| "the message was in flight".to_owned());
     let (moved, left, failed) = (Vec::new(), 0, false);
-    let mut step = MoveStep { task, moved, left, reason: held_by, through, failed };
+    let mut step = MoveStep { task, moved, left, reason, through, failed };
     let mut outcome = Outcome::Moved;
     match to.map(|to| directory.queue(&to)).transpose() {
-        Err(gone) => step = MoveStep { failed: true, reason: Some(gone.to_string()), ..step },
+        Err(error) => step = MoveStep { failed: true, reason: Some(error.to_string()), ..step },
         Ok(to) => {
             let Routed { targets, unroutable: mut skipped } =
                 Routed::new(messages, to.as_ref(), &directory);
@@ -177,9 +181,9 @@ async fn step(at: &OpContext<QueueHandle>, batch: MoveBatch) -> Result<Outcome, 
                 step.reason = Some(NO_SOURCE.to_owned());
             }
             for (target, messages) in targets {
-                let Transfer { count, obstacle } = target.store(at, &messages).await?;
-                let (there, rest) = messages.split_at(count);
-                step.moved.extend(there.iter().map(|(id, last, _)| (id.0, *last)));
+                let Transfer { count, obstacle } = target.store(ctx, &messages).await?;
+                let (stored, rest) = messages.split_at(count);
+                step.moved.extend(stored.iter().map(|(id, last, _)| (id.0, *last)));
                 let rest = rest.iter().map(|(id, ..)| *id);
                 match obstacle {
                     None => (),
@@ -196,11 +200,10 @@ async fn step(at: &OpContext<QueueHandle>, batch: MoveBatch) -> Result<Outcome, 
                     }
                 }
             }
-            let left = held.iter().chain(&skipped).filter(|id| **id < step.through);
+            let left = in_flight.iter().chain(&skipped).filter(|id| **id < step.through);
             step.left = left.count() as u64;
         }
     }
-    let command = at.node().payload(&QueueCommand::AdvanceMove(step));
-    propose_leading(&at.group, at.term()?, command, OnFullDisk::Allow).await?;
+    ctx.propose(&QueueCommand::AdvanceMove(step), OnFullDisk::Allow).await?;
     Ok(outcome)
 }

@@ -4,20 +4,18 @@ use chassis::budget::Charge;
 use messaging::frame::Record;
 use raft_node::Group;
 
-use super::{
-    Locations, PartitionMessage, RedrivenMessages, Selection, published_in, read_published,
-};
+use super::{Locations, PartitionMessage, RedrivenMessages, Selection, read_published, read_spans};
 use crate::error::LogError;
 use crate::storage::state_machine::PartitionMachine;
 
-/// Bytes of messages that one answer holds; one message is always answered.
+/// Maximum size of the messages in one response. A single larger message is still returned.
 pub(crate) const MAX_RESPONSE_BYTES: u64 = 8 << 20;
 
-/// The first of the wanted messages, oldest first.
+/// A prefix of the selected messages, oldest first.
 #[derive(Debug)]
 pub(crate) struct Batch {
     pub(crate) messages: Vec<PartitionMessage>,
-    /// Further messages may be wanted, but were not read. `messages` is then not empty.
+    /// More selected messages may follow, but were not read. `messages` is then not empty.
     is_truncated: bool,
 }
 
@@ -34,9 +32,9 @@ impl Batch {
         redriven: &RedrivenMessages,
     ) -> Result<Self, LogError> {
         if !self.is_truncated
-            && let Some(places) = redriven.places()
+            && let Some(locations) = redriven.locations()
         {
-            let mut more = Box::pin(read_batch(group, &places, |_| Selection::Take)).await?;
+            let mut more = Box::pin(read_batch(group, &locations, |_| Selection::Take)).await?;
             self.messages.append(&mut more.messages);
             self.is_truncated = more.is_truncated;
         }
@@ -66,7 +64,7 @@ pub(crate) fn reserve_fitting<T>(
     size: impl Fn(&T) -> u64,
 ) -> Result<usize, LogError> {
     let bytes = |count| messages.iter().take(count).map(&size).sum::<u64>();
-    let mut count = fitting(messages.iter().map(&size)).min(messages.len());
+    let mut count = count_fitting(messages.iter().map(&size)).min(messages.len());
     while count > 1 {
         if chassis::budget::try_reserve(bytes(count)) {
             return Ok(count);
@@ -80,25 +78,25 @@ pub(crate) fn reserve_fitting<T>(
 /// Like [`read_published`], but stops after about [`MAX_RESPONSE_BYTES`] of the log are in memory.
 pub(crate) async fn read_batch(
     group: &Group<PartitionMachine>,
-    places: &Locations,
-    mut want: impl FnMut(u64) -> Selection,
+    locations: &Locations,
+    mut select: impl FnMut(u64) -> Selection,
 ) -> Result<Batch, LogError> {
     let mut charge = Charge::current();
-    let spans = match places {
+    let spans = match locations {
         Locations::Spans(spans) => spans,
         Locations::Single(single) => {
-            let mut wanted: Vec<_> = single
+            let mut selected: Vec<_> = single
                 .iter()
                 .copied()
-                .filter(|(offset, _)| want(*offset) == Selection::Take)
+                .filter(|(offset, _)| select(*offset) == Selection::Take)
                 .collect();
-            let count = fitting(wanted.iter().map(|(_, kept)| kept.size.total()));
-            let is_truncated = count < wanted.len();
-            let unread = wanted.split_off(count.min(wanted.len()));
-            let bytes = wanted.iter().map(|(_, kept)| kept.size.total()).sum();
+            let count = count_fitting(selected.iter().map(|(_, record)| record.size.total()));
+            let is_truncated = count < selected.len();
+            let unread = selected.split_off(count.min(selected.len()));
+            let bytes = selected.iter().map(|(_, record)| record.size.total()).sum();
             charge.wait_for(bytes).await.map_err(|_| LogError::Overloaded)?;
             let messages =
-                read_published(group, &Locations::Single(wanted), |_| Selection::Take).await?;
+                read_published(group, &Locations::Single(selected), |_| Selection::Take).await?;
             if messages.is_empty() && is_truncated {
                 // Compaction removed them all, and an empty batch would mean that none follow.
                 let messages =
@@ -116,10 +114,10 @@ pub(crate) async fn read_batch(
         } else if retained >= MAX_RESPONSE_BYTES || !charge.try_overdraw(bytes) {
             return Ok(Batch { messages, is_truncated: true });
         }
-        let mut found = published_in(group, std::slice::from_ref(span), |offset| {
-            let wanted = want(offset);
-            is_complete |= wanted == Selection::Stop;
-            wanted
+        let mut found = read_spans(group, std::slice::from_ref(span), |offset| {
+            let selection = select(offset);
+            is_complete |= selection == Selection::Stop;
+            selection
         })
         .await?;
         if !found.is_empty() {
@@ -141,8 +139,8 @@ pub(crate) fn record_bytes(record: &Record) -> u64 {
     (record.body.len() + attributes.sum::<usize>()) as u64
 }
 
-/// How many messages fit into one answer.
-pub(crate) fn fitting(sizes: impl Iterator<Item = u64>) -> usize {
+/// Returns the number of leading messages that fit into one response, at least 1.
+pub(crate) fn count_fitting(sizes: impl Iterator<Item = u64>) -> usize {
     let mut total = 0;
     let fits = sizes.take_while(|size| {
         total += size;

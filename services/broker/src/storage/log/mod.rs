@@ -9,7 +9,7 @@ use consensus::Index;
 use messaging::frame::{self, Decoded, Record};
 use messaging::ids::{Millis, Offset};
 use messaging::partition::{PartitionCommand, Span};
-use messaging::queue::Stored;
+use messaging::queue::QueuedMessage;
 use raft_node::{Entry, Group};
 use serde::{Deserialize, Serialize};
 
@@ -17,59 +17,60 @@ use crate::error::LogError;
 use crate::storage::entry_cache::EntryCache;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
-pub(crate) use batch::{MAX_RESPONSE_BYTES, fitting, read_batch, record_bytes, reserve_fitting};
+pub(crate) use batch::{
+    MAX_RESPONSE_BYTES, count_fitting, read_batch, record_bytes, reserve_fitting,
+};
 pub(crate) use locations::{Locations, published_at, read_published, read_scattered};
 pub(crate) use redriven::RedrivenMessages;
 
-/// Bytes asked of the log at once.
+/// Maximum size of one read from the log.
 const READ_BYTES: usize = 1 << 20;
-/// What an entry takes besides its records, roughly; only sizes a read.
+/// Estimated overhead of an entry beyond its records, used only to size reads.
 const ENTRY_BYTES: usize = 256;
 
 /// A message of a partition.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct PartitionMessage {
-    /// Where it is.
     pub offset: u64,
-    /// When it was taken.
+    /// The publish time.
     pub at_ms: Millis,
-    /// What was published.
     pub record: Record,
 }
 
-/// Where a reader is in the log, for it to go on there and count on.
+/// A reader's position in the log, from which it can resume without rescanning its span.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct LogCursor {
-    /// The next message.
+    /// The offset of the next message.
     pub(crate) offset: u64,
-    /// What comes at or after this index.
+    /// The log index at or after which that message is.
     pub(crate) index: Index,
-    /// When the message before it was published.
+    /// The publish time of the previous message.
     pub(crate) at_ms: Millis,
 }
 
-/// Reads the messages of these spans, oldest first, as long as `want` says so. Messages that
-/// retention has dropped meanwhile are left out.
-async fn published_in(
+/// Reads the messages of `spans` that `select` takes, oldest first. Messages that retention has
+/// removed in the meantime are omitted.
+async fn read_spans(
     group: &Group<PartitionMachine>,
     spans: &[Span],
-    mut want: impl FnMut(u64) -> Selection,
+    mut select: impl FnMut(u64) -> Selection,
 ) -> Result<Vec<PartitionMessage>, LogError> {
     let mut found = Vec::new();
     for span in spans {
-        let mut walk = Walk { offset: span.first.0, at_ms: span.first_ms };
+        let mut scanner = OffsetScanner { offset: span.first.0, at_ms: span.first_ms };
         let mut next = span.first_index;
         while next <= span.last_index {
-            let left = (span.last_index.0 - next.0 + 1) as usize;
-            let bytes = (span.bytes as usize + left * ENTRY_BYTES).min(READ_BYTES);
-            let back = group.read(next, bytes).await?;
-            // Dropped since the span was looked up: with a gap there is no counting on.
-            if back.next == next || back.gap.is_some_and(|gap| gap <= span.last_index) {
+            let remaining = (span.last_index.0 - next.0 + 1) as usize;
+            let bytes = (span.bytes as usize + remaining * ENTRY_BYTES).min(READ_BYTES);
+            let read = group.read(next, bytes).await?;
+            // Retention removed entries after the span was looked up, and offsets cannot be counted
+            // across a gap.
+            if read.next == next || read.gap.is_some_and(|gap| gap <= span.last_index) {
                 break;
             }
-            next = back.next;
-            for entry in back.entries.iter().take_while(|entry| entry.index <= span.last_index) {
-                if !walk.entry(&entry.payload, &mut want, &mut found)? {
+            next = read.next;
+            for entry in read.entries.iter().take_while(|entry| entry.index <= span.last_index) {
+                if !scanner.entry(&entry.payload, &mut select, &mut found)? {
                     return Ok(found);
                 }
             }
@@ -78,9 +79,9 @@ async fn published_in(
     Ok(found)
 }
 
-/// Reads messages of a span from a place on, about so many bytes of them, and the place behind
-/// them. A place that is not in the span's log is found by counting from its beginning.
-pub(crate) async fn read_on(
+/// Reads about `bytes` of a span's messages from a cursor, and returns the cursor after them. If
+/// the cursor is outside the span, offsets are counted from the span's start.
+pub(crate) async fn read_next(
     group: &Group<PartitionMachine>,
     span: &Span,
     from: LogCursor,
@@ -88,54 +89,53 @@ pub(crate) async fn read_on(
 ) -> Result<(Vec<PartitionMessage>, LogCursor), LogError> {
     let is_within =
         span.first.0 < from.offset && (span.first_index..=span.last_index).contains(&from.index);
-    let (mut walk, mut index) = if is_within {
-        (Walk { offset: from.offset, at_ms: from.at_ms }, from.index)
+    let (mut scanner, mut index) = if is_within {
+        (OffsetScanner { offset: from.offset, at_ms: from.at_ms }, from.index)
     } else {
-        (Walk { offset: span.first.0, at_ms: span.first_ms }, span.first_index)
+        (OffsetScanner { offset: span.first.0, at_ms: span.first_ms }, span.first_index)
     };
     let mut found = Vec::new();
-    let mut want = |offset| if offset < from.offset { Selection::Skip } else { Selection::Take };
+    let mut select = |offset| if offset < from.offset { Selection::Skip } else { Selection::Take };
     while index <= span.last_index && found.is_empty() {
-        let back = group.read(index, bytes).await?;
-        if back.next == index || back.gap.is_some_and(|gap| gap <= span.last_index) {
+        let read = group.read(index, bytes).await?;
+        if read.next == index || read.gap.is_some_and(|gap| gap <= span.last_index) {
             break;
         }
-        // What comes after the span may be in it later.
-        index = back.next.min(span.last_index.next());
-        for entry in back.entries.iter().take_while(|entry| entry.index <= span.last_index) {
-            walk.entry(&entry.payload, &mut want, &mut found)?;
+        // The span may grow to include later entries.
+        index = read.next.min(span.last_index.next());
+        for entry in read.entries.iter().take_while(|entry| entry.index <= span.last_index) {
+            scanner.entry(&entry.payload, &mut select, &mut found)?;
         }
     }
-    let offset = walk.offset.max(from.offset);
-    Ok((found, LogCursor { offset, index, at_ms: walk.at_ms }))
+    let offset = scanner.offset.max(from.offset);
+    Ok((found, LogCursor { offset, index, at_ms: scanner.at_ms }))
 }
 
-/// What to do with a message on the way.
+/// A reader's decision on one message during a scan.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Selection {
-    /// Take it.
     Take,
-    /// Go on.
     Skip,
-    /// Neither it nor anything after it.
+    /// Skips this message and all later ones.
     Stop,
 }
 
-struct Walk {
+/// Assigns offsets and publish times to the messages of consecutive log entries.
+struct OffsetScanner {
     offset: u64,
     at_ms: Millis,
 }
 
-impl Walk {
+impl OffsetScanner {
     fn entry(
         &mut self,
         payload: &Bytes,
-        want: &mut impl FnMut(u64) -> Selection,
+        select: &mut impl FnMut(u64) -> Selection,
         found: &mut Vec<PartitionMessage>,
     ) -> Result<bool, LogError> {
         let Decoded { stamp, command, records: mut at } =
             frame::decode(payload).map_err(|_| LogError::Unreadable { source: None })?;
-        // As the machine does it, with every command.
+        // The state machine advances its time in the same way, for every command.
         self.at_ms = self.at_ms.max(stamp);
         let (PartitionCommand::Publish { sizes, .. } | PartitionCommand::PublishAs { sizes, .. }) =
             command
@@ -143,7 +143,7 @@ impl Walk {
             return Ok(true);
         };
         for size in sizes {
-            match want(self.offset) {
+            match select(self.offset) {
                 Selection::Stop => return Ok(false),
                 Selection::Skip => (),
                 Selection::Take => {
@@ -159,47 +159,47 @@ impl Walk {
     }
 }
 
-/// The offset of the first message published at this time or later.
+/// Returns the offset of the first message that was published at or after `time`.
 pub(crate) async fn offset_at(
     group: &Group<PartitionMachine>,
     time: Millis,
 ) -> Result<Offset, LogError> {
-    let look = move |machine: &PartitionMachine| match machine.0.keyed() {
+    let query = move |machine: &PartitionMachine| match machine.state.keyed() {
         Some(keyed) => (None, keyed.since(time)),
-        None => (machine.0.spans().since(time), machine.0.next()),
+        None => (machine.state.spans().since(time), machine.state.next()),
     };
-    let (span, offset) = group.query(look).await?;
+    let (span, offset) = group.query(query).await?;
     let Some(span) = span else { return Ok(offset) };
-    let messages = published_in(group, &[span], |_| Selection::Take).await?;
+    let messages = read_spans(group, &[span], |_| Selection::Take).await?;
     let first = messages.iter().find(|message| time <= message.at_ms);
     Ok(first.map_or(Offset(span.end()), |message| Offset(message.offset)))
 }
 
-/// Reads messages of a queue, in the order they are given.
+/// Reads messages of a queue, in the given order.
 pub(crate) async fn read_queued(
     group: &Group<QueueMachine>,
-    wanted: &[&Stored],
-    recent: &EntryCache,
+    messages: &[&QueuedMessage],
+    cache: &EntryCache,
 ) -> Result<Vec<Record>, LogError> {
-    let mut indexes: Vec<Index> = wanted.iter().map(|stored| stored.index).collect();
+    let mut indexes: Vec<Index> = messages.iter().map(|stored| stored.index).collect();
     indexes.sort_unstable();
     indexes.dedup();
-    let bytes: u64 = wanted.iter().map(|stored| stored.size.total()).sum();
-    let entries = entries(group, &indexes, bytes as usize, recent).await?;
+    let bytes: u64 = messages.iter().map(|stored| stored.size.total()).sum();
+    let entries = entries(group, &indexes, bytes as usize, cache).await?;
     if entries.len() < indexes.len() {
-        return Box::pin(scattered(group, wanted, &indexes, recent)).await;
+        return Box::pin(scattered(group, messages, &indexes, cache)).await;
     }
     if let [one] = &entries[..]
         && 2 * bytes < one.payload.len() as u64
     {
-        // The rest of a batch is likely to be asked for next.
-        recent.keep(group.id(), one);
+        // The rest of the batch is likely to be read next.
+        cache.insert(group.id(), one);
     }
-    let record = |stored: &&Stored| {
+    let record = |stored: &&QueuedMessage| {
         let at = entries.binary_search_by_key(&stored.index, |entry| entry.index).ok()?;
         frame::record(&entries[at].payload, stored.at as usize, stored.size)
     };
-    wanted
+    messages
         .iter()
         .map(|stored| record(stored).ok_or(LogError::Unreadable { source: None }))
         .collect()
@@ -208,19 +208,19 @@ pub(crate) async fn read_queued(
 /// Reads messages whose log entries are too large to be in memory together, by copying them out.
 async fn scattered(
     group: &Group<QueueMachine>,
-    wanted: &[&Stored],
+    messages: &[&QueuedMessage],
     mut indexes: &[Index],
-    recent: &EntryCache,
+    cache: &EntryCache,
 ) -> Result<Vec<Record>, LogError> {
-    let mut records = vec![None; wanted.len()];
+    let mut records = vec![None; messages.len()];
     while !indexes.is_empty() {
-        let entries = entries(group, indexes, READ_BYTES, recent).await?;
+        let entries = entries(group, indexes, READ_BYTES, cache).await?;
         indexes = &indexes[entries.len()..];
-        for (stored, record) in wanted.iter().zip(&mut records) {
+        for (stored, record) in messages.iter().zip(&mut records) {
             if let Ok(at) = entries.binary_search_by_key(&stored.index, |entry| entry.index) {
                 let payload = &entries[at].payload;
                 let shared = frame::record(payload, stored.at as usize, stored.size);
-                *record = shared.map(|shared| locations::alone(shared, payload));
+                *record = shared.map(|shared| locations::detach_body(shared, payload));
             }
         }
     }
@@ -233,20 +233,22 @@ async fn entries(
     group: &Group<QueueMachine>,
     indexes: &[Index],
     bytes: usize,
-    recent: &EntryCache,
+    cache: &EntryCache,
 ) -> Result<Vec<Entry>, LogError> {
     let mut found: Vec<Entry> = Vec::with_capacity(indexes.len());
     let mut retained = 0;
     while let Some(next) = indexes.get(found.len())
         && retained <= 2 * MAX_RESPONSE_BYTES
     {
-        if let Some(entry) = recent.get(group.id(), *next) {
+        if let Some(entry) = cache.get(group.id(), *next) {
             retained += entry.payload.len() as u64;
             found.push(entry);
             continue;
         }
-        let run = indexes[found.len()..].windows(2).take_while(|w| w[0].0 + 1 == w[1].0).count();
-        let budget = if run == 0 { 1 } else { (bytes + run * ENTRY_BYTES).min(READ_BYTES) };
+        let adjacent =
+            indexes[found.len()..].windows(2).take_while(|w| w[0].0 + 1 == w[1].0).count();
+        let budget =
+            if adjacent == 0 { 1 } else { (bytes + adjacent * ENTRY_BYTES).min(READ_BYTES) };
         let entries = group.read(*next, budget).await?.entries;
         let before = found.len();
         for entry in entries {
@@ -274,16 +276,16 @@ mod tests {
 
     const GROUP: consensus::GroupId = consensus::GroupId(7);
 
-    /// One life of a partition. It begins with a blank entry in the log.
-    pub(crate) struct Life {
+    /// One incarnation of a partition. It starts with a blank log entry.
+    pub(crate) struct Incarnation {
         pub(crate) groups: Groups,
         pub(crate) group: Group<PartitionMachine>,
         tasks: TaskTracker,
         stop: CancellationToken,
     }
 
-    impl Life {
-        pub(crate) async fn begin(config: Config) -> Self {
+    impl Incarnation {
+        pub(crate) async fn start(config: Config) -> Self {
             let (tasks, stop) = (TaskTracker::new(), CancellationToken::new());
             let host = Host {
                 tasks: tasks.clone(),
@@ -313,24 +315,24 @@ mod tests {
         }
     }
 
-    /// Also when what is read at once ends just before an entry that is no command.
+    /// Includes a read that ends just before an entry that is not a command.
     #[tokio::test(flavor = "multi_thread")]
-    async fn a_span_is_read_through_a_restart_in_its_middle() {
+    async fn span_is_read_across_restart() {
         let dir = tempfile::tempdir().unwrap();
         let body = vec![b'x'; 2_000];
         let config = Config::new(dir.path().to_owned());
-        let first = Life::begin(config.clone()).await;
+        let first = Incarnation::start(config.clone()).await;
         first.publish(&body).await;
         first.end().await;
-        let second = Life::begin(config).await;
+        let second = Incarnation::start(config).await;
         second.publish(&body).await;
         second.publish(&body).await;
-        let look = |machine: &PartitionMachine| machine.0.spans().from(Offset(0), 9);
-        let mut spans = second.group.query(look).await.unwrap();
+        let query = |machine: &PartitionMachine| machine.state.spans().from(Offset(0), 9);
+        let mut spans = second.group.query(query).await.unwrap();
         assert_eq!(spans.len(), 1);
-        // A span's bytes only size the reads: so they are small.
+        // A span's `bytes` only sizes the reads, so this makes them small.
         spans[0].bytes = 0;
-        let found = published_in(&second.group, &spans, |_| Selection::Take).await.unwrap();
+        let found = read_spans(&second.group, &spans, |_| Selection::Take).await.unwrap();
         let offsets: Vec<_> = found.iter().map(|message| message.offset).collect();
         assert_eq!(offsets, [0, 1, 2]);
         second.end().await;

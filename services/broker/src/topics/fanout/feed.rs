@@ -10,21 +10,21 @@ use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::log::{self, Locations, LogCursor, PartitionMessage};
 use crate::storage::state_machine::PartitionMachine;
 
-/// Bytes that are read at a time, about.
+/// Approximate size of one read.
 const READ_BYTES: usize = 1 << 20;
-/// Messages of a compacted partition that are read at a time.
+/// Maximum number of messages in one read of a compacted partition.
 const READ_MESSAGES: usize = 1_000;
-/// Before a look at what should be there but cannot be read.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Delay before retrying a read that found nothing.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Waits for the messages from a place on, at any member and as far as it has applied.
+/// Long-polls any replica for the messages after a cursor, as far as that replica has applied them.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Feed {
     pub(crate) from: LogCursor,
     pub(crate) wait_ms: u64,
 }
 
-/// See [`Feed`].
+/// The reply to [`Feed`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FeedReply {
     pub(crate) messages: Vec<PartitionMessage>,
@@ -38,15 +38,15 @@ impl Op for Feed {
     type On = PartitionHandle;
     type Reply = FeedReply;
 
-    async fn run(self, at: OpContext<PartitionHandle>) -> Result<FeedReply, MessageError> {
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<FeedReply, MessageError> {
         let Self { from, wait_ms } = self;
-        let (wait, draining) = (Duration::from_millis(wait_ms), &at.node().draining);
-        let fed = chassis::long_poll::wait(next(&at, from), wait, None, draining).await;
-        if fed.is_none() && draining.is_cancelled() {
-            // Nobody has to ask without a pause.
-            tokio::time::sleep(PAUSE).await;
+        let (wait, draining) = (Duration::from_millis(wait_ms), &ctx.node().draining);
+        let reply = chassis::long_poll::wait(next(&ctx, from), wait, None, draining).await;
+        if reply.is_none() && draining.is_cancelled() {
+            // Keeps the caller from busy polling.
+            tokio::time::sleep(RETRY_DELAY).await;
         }
-        fed.unwrap_or(Ok(FeedReply { messages: Vec::new(), next: from }))
+        reply.unwrap_or(Ok(FeedReply { messages: Vec::new(), next: from }))
     }
 
     fn wait_ms(&self) -> u64 {
@@ -54,21 +54,24 @@ impl Op for Feed {
     }
 }
 
-async fn next(at: &OpContext<PartitionHandle>, from: LogCursor) -> Result<FeedReply, MessageError> {
-    let (group, route) = (&at.group, &at.handle.route);
+async fn next(
+    ctx: &OpContext<PartitionHandle>,
+    from: LogCursor,
+) -> Result<FeedReply, MessageError> {
+    let (group, route) = (&ctx.group, &ctx.handle.route);
     loop {
         let seen = route.version(group);
-        let look = move |machine: &mut PartitionMachine| {
+        let locate = move |machine: &mut PartitionMachine| {
             Locations::page(machine, from.offset, READ_MESSAGES)
         };
-        match group.local(look).await? {
-            places if places.is_empty() => route.changed_since(group, seen).await,
+        match group.local(locate).await? {
+            locations if locations.is_empty() => route.changed_since(group, seen).await,
             Locations::Spans(spans) => {
-                let (messages, next) = log::read_on(group, &spans[0], from, READ_BYTES).await?;
+                let (messages, next) = log::read_next(group, &spans[0], from, READ_BYTES).await?;
                 if from.offset < next.offset {
                     return Ok(FeedReply { messages, next });
                 }
-                tokio::time::sleep(PAUSE).await;
+                tokio::time::sleep(RETRY_DELAY).await;
             }
             Locations::Single(single) => {
                 let (last, _) = single[single.len() - 1];

@@ -32,10 +32,10 @@ use tail::Tail;
 pub(crate) use feed::Feed;
 pub(crate) use subscriber::{PartitionEvents, TopicSubscriber};
 
-/// Bytes that all rings keep together. Above, each keeps only what it read last.
+/// Maximum total size of all rings. Above it, each ring keeps only its newest batch.
 const MAX_BYTES: usize = 64 << 20;
 
-/// The tails of this process, while somebody listens.
+/// The tails of the partitions that have subscribers on this broker.
 pub(crate) struct Fanout {
     router: Arc<Router>,
     tails: Mutex<BTreeMap<GroupId, Arc<Tail>>>,
@@ -47,7 +47,8 @@ impl Fanout {
         Self { router: router.clone(), tails: Mutex::default(), bytes: AtomicUsize::new(0) }
     }
 
-    /// The tail of a partition, which lives until nobody is told of its changes any more.
+    /// Returns the tail of a partition, starting it if necessary. It runs until all receivers are
+    /// dropped.
     fn tail(
         self: &Arc<Self>,
         partition: &Arc<PartitionHandle>,
@@ -66,17 +67,18 @@ impl Fanout {
         (tail, changes)
     }
 
-    /// Ends a tail, unless somebody listens and it can go on.
-    fn end(&self, id: GroupId, tail: &Tail, is_over: bool) -> bool {
+    /// Unregisters a tail, unless it is healthy and has gained a subscriber. Returns true if it was
+    /// removed.
+    fn remove(&self, id: GroupId, tail: &Tail, has_failed: bool) -> bool {
         let mut tails = self.tails.lock().unwrap_or_else(PoisonError::into_inner);
-        if !is_over && tail.is_heard() {
+        if !has_failed && tail.has_subscribers() {
             return false;
         }
         tails.remove(&id);
         true
     }
 
-    fn count(&self, before: usize, after: usize) {
+    fn update_bytes(&self, before: usize, after: usize) {
         self.bytes.fetch_add(after, Ordering::Relaxed);
         self.bytes.fetch_sub(before, Ordering::Relaxed);
     }

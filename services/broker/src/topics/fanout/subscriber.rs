@@ -16,71 +16,72 @@ use crate::error::{LogError, MessageError, NotFound};
 use crate::storage::log::record_bytes;
 use crate::topics::read::{ReadMessage, ReadPage};
 
-/// Messages that are read at a time by one that is behind.
+/// Maximum number of messages in a page that a lagging subscriber reads from the log.
 const PAGE: usize = 100;
 /// Target size of such a page. A subscriber that stops reading keeps one page in memory.
 const PAGE_BYTES: u64 = 128 * 1024;
 /// Delay before a page is read again after the broker was overloaded.
 const OVERLOAD_BACKOFF: Duration = Duration::from_millis(250);
 
-/// Messages of one partition, some of a run.
+/// A range of events in one batch of a partition.
 #[derive(Debug)]
 pub(crate) struct PartitionEvents {
     pub(crate) partition: u32,
-    pub(crate) run: Arc<EventBatch>,
+    pub(crate) batch: Arc<EventBatch>,
     pub(crate) range: Range<usize>,
 }
 
 impl PartitionEvents {
-    /// No more messages than there are places left, if there is a limit.
-    pub(crate) fn keep(&mut self, left: Option<u32>) {
-        let left = left.map_or(usize::MAX, |left| left as usize);
-        self.range.end = self.range.end.min(self.range.start.saturating_add(left));
+    /// Limits the range to `limit` messages, if there is a limit.
+    pub(crate) fn truncate(&mut self, limit: Option<u32>) {
+        let limit = limit.map_or(usize::MAX, |limit| limit as usize);
+        self.range.end = self.range.end.min(self.range.start.saturating_add(limit));
     }
 }
 
-/// Listens to some partitions of a topic, or to all. None is asked for more before what it brought
-/// was taken.
+/// A subscriber of some or all partitions of a topic. A partition is polled again only after its
+/// previous events were consumed (backpressure).
 pub(crate) struct TopicSubscriber {
     fanout: Arc<Fanout>,
-    news: SelectAll<BoxStream<'static, Result<SubscriberUpdate, MessageError>>>,
+    updates: SelectAll<BoxStream<'static, Result<SubscriberUpdate, MessageError>>>,
 }
 
 enum SubscriberUpdate {
-    Part(PartitionEvents),
-    /// Partitions that the topic did not have before.
+    Events(PartitionEvents),
+    /// Partitions that were added to the topic.
     Added(Vec<Arc<PartitionHandle>>),
 }
 
 impl TopicSubscriber {
-    /// From these offsets on. `includes_new_partitions`: partitions that are not among them are added as soon as
-    /// there are some.
+    /// Subscribes from these offsets. With `includes_new_partitions`, partitions that are added
+    /// later are read from their start.
     pub(crate) fn new(
         fanout: &Arc<Fanout>,
         topic: Arc<TopicHandle>,
         positions: impl IntoIterator<Item = (u32, u64)>,
         includes_new_partitions: bool,
     ) -> Result<Self, MessageError> {
-        let mut news = SelectAll::new();
+        let mut updates = SelectAll::new();
         for (number, offset) in positions {
             let partition = topic.partition(number)?;
-            news.push(PartitionSubscriber::new(fanout, partition, offset).parts());
+            updates.push(PartitionSubscriber::new(fanout, partition, offset).into_stream());
         }
         if includes_new_partitions {
-            news.push(added(topic, fanout.router.node.directory.subscribe()));
+            updates.push(added(topic, fanout.router.node.directory.subscribe()));
         }
-        Ok(Self { fanout: fanout.clone(), news })
+        Ok(Self { fanout: fanout.clone(), updates })
     }
 
-    /// The next messages. After an error there are no more.
+    /// Returns the next events. An error ends the subscription.
     pub(crate) async fn next(&mut self) -> Result<PartitionEvents, MessageError> {
         loop {
-            match self.news.next().await {
-                Some(Ok(SubscriberUpdate::Part(part))) => return Ok(part),
+            match self.updates.next().await {
+                Some(Ok(SubscriberUpdate::Events(events))) => return Ok(events),
                 Some(Ok(SubscriberUpdate::Added(partitions))) => {
-                    let listen =
-                        |partition| PartitionSubscriber::new(&self.fanout, partition, 0).parts();
-                    self.news.extend(partitions.iter().map(listen));
+                    let subscribe = |partition| {
+                        PartitionSubscriber::new(&self.fanout, partition, 0).into_stream()
+                    };
+                    self.updates.extend(partitions.iter().map(subscribe));
                 }
                 Some(Err(error)) => return Err(error),
                 None => return Err(LogError::Stopped.into()),
@@ -89,7 +90,7 @@ impl TopicSubscriber {
     }
 }
 
-/// Tells of partitions that are added, until the topic is deleted.
+/// Streams the partitions that are added to a topic, until it is deleted.
 fn added(
     topic: Arc<TopicHandle>,
     mut directory: watch::Receiver<Arc<Directory>>,
@@ -98,12 +99,12 @@ fn added(
     directory.mark_changed();
     let next =
         async |(topic, mut directory): (Arc<TopicHandle>, watch::Receiver<Arc<Directory>>)| {
-            let had = topic.partitions.len();
+            let count = topic.partitions.len();
             loop {
                 directory.changed().await.ok()?;
                 let now = topic.partitions[0].topic_in(&directory.borrow_and_update())?;
-                if had < now.partitions.len() {
-                    let added = SubscriberUpdate::Added(now.partitions[had..].to_vec());
+                if count < now.partitions.len() {
+                    let added = SubscriberUpdate::Added(now.partitions[count..].to_vec());
                     return Some((Ok(added), (now, directory)));
                 }
             }
@@ -111,7 +112,7 @@ fn added(
     stream::unfold((topic, directory), next).boxed()
 }
 
-/// Listens to one partition.
+/// A subscriber of one partition.
 struct PartitionSubscriber {
     fanout: Arc<Fanout>,
     partition: Arc<PartitionHandle>,
@@ -135,11 +136,11 @@ impl PartitionSubscriber {
         }
     }
 
-    fn parts(self) -> BoxStream<'static, Result<SubscriberUpdate, MessageError>> {
-        let next = async |listener: Option<Self>| {
-            let mut listener = listener?;
-            Some(match listener.next().await {
-                Ok(part) => (Ok(SubscriberUpdate::Part(part)), Some(listener)),
+    fn into_stream(self) -> BoxStream<'static, Result<SubscriberUpdate, MessageError>> {
+        let next = async |subscriber: Option<Self>| {
+            let mut subscriber = subscriber?;
+            Some(match subscriber.next().await {
+                Ok(events) => (Ok(SubscriberUpdate::Events(events)), Some(subscriber)),
                 Err(error) => (Err(error), None),
             })
         };
@@ -148,40 +149,40 @@ impl PartitionSubscriber {
 
     async fn next(&mut self) -> Result<PartitionEvents, MessageError> {
         loop {
-            // Before the look: what comes after it is a change.
+            // Marked before the read, so that no later change is missed.
             self.changes.mark_unchanged();
-            match self.tail.look(self.offset) {
-                TailRead::Ring(RingRead::Run(run)) => {
-                    let range = run.from(self.offset);
-                    self.offset = run.end();
+            match self.tail.read(self.offset) {
+                TailRead::Ring(RingRead::Batch(batch)) => {
+                    let range = batch.from(self.offset);
+                    self.offset = batch.end();
                     if !range.is_empty() {
-                        return Ok(self.part(run, range));
+                        return Ok(self.events(batch, range));
                     }
                 }
-                TailRead::Ring(RingRead::Nothing) => {
-                    // Who makes changes is kept by `tail`.
+                TailRead::Ring(RingRead::Empty) => {
+                    // Cannot fail, because `tail` owns the sender.
                     let _ = self.changes.changed().await;
                 }
-                TailRead::Ring(RingRead::Behind(start)) => {
-                    if let Some(run) = self.page(start).await? {
-                        let range = run.from(self.offset);
-                        self.offset = run.end();
-                        return Ok(self.part(Arc::new(run), range));
+                TailRead::Ring(RingRead::Evicted(start)) => {
+                    if let Some(batch) = self.page(start).await? {
+                        let range = batch.from(self.offset);
+                        self.offset = batch.end();
+                        return Ok(self.events(Arc::new(batch), range));
                     }
                 }
-                TailRead::Over if self.partition.route.gone.is_cancelled() => {
+                TailRead::Stopped if self.partition.route.gone.is_cancelled() => {
                     return Err(NotFound::Topic(self.partition.topic.clone()).into());
                 }
-                TailRead::Over => return Err(LogError::Stopped.into()),
+                TailRead::Stopped => return Err(LogError::Stopped.into()),
             }
         }
     }
 
-    fn part(&self, run: Arc<EventBatch>, range: Range<usize>) -> PartitionEvents {
-        PartitionEvents { partition: self.partition.number, run, range }
+    fn events(&self, batch: Arc<EventBatch>, range: Range<usize>) -> PartitionEvents {
+        PartitionEvents { partition: self.partition.number, batch, range }
     }
 
-    /// What the ring, which begins at `start`, has no more.
+    /// Reads a page from the log, because the ring starts at the later offset `start`.
     async fn page(&mut self, start: u64) -> Result<Option<EventBatch>, MessageError> {
         let page = ReadPage { from: self.offset, max: self.page_len };
         let messages = match self.fanout.router.run_until_available(&self.partition, page).await {
@@ -189,12 +190,12 @@ impl PartitionSubscriber {
                 tokio::time::sleep(OVERLOAD_BACKOFF).await;
                 return Ok(None);
             }
-            paged => paged?.messages,
+            reply => reply?.messages,
         };
         let largest = messages.iter().map(|message| record_bytes(&message.record)).max();
         self.page_len = ((PAGE_BYTES / largest.unwrap_or(0).max(1)) as usize).clamp(1, PAGE);
         let Some(last) = messages.last() else {
-            // Retention has dropped all that was before it.
+            // Retention has removed everything before the ring.
             self.offset = start;
             return Ok(None);
         };

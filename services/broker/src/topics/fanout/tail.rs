@@ -14,13 +14,13 @@ use crate::error::MessageError;
 use crate::storage::log::LogCursor;
 use crate::topics::read::{Locate, ReadMessage};
 
-/// How long a member is asked to wait at a time.
-const WAIT_MS: u64 = 30_000;
-/// What it takes to write to one listener, about. So many at a time are given to all of them that
-/// they do not keep the processors busy with single messages.
-const LISTENER: Duration = Duration::from_micros(25);
-/// The longest that messages are held back for that.
-const MAX_PAUSE: Duration = Duration::from_millis(50);
+/// Duration of one long poll on a replica.
+const POLL_TIMEOUT_MS: u64 = 30_000;
+/// Approximate cost of a write to one subscriber. The tail waits this long per subscriber between
+/// reads, so that a large audience gets batches instead of single messages.
+const DELAY_PER_SUBSCRIBER: Duration = Duration::from_micros(25);
+/// Maximum of that delay.
+const MAX_BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The newest messages of a partition.
 #[derive(Debug)]
@@ -33,15 +33,15 @@ pub(super) struct Tail {
 enum State {
     Starting,
     Running(Ring),
-    /// It was deleted, or cannot be read.
-    Over,
+    /// The partition was deleted or is unreadable.
+    Stopped,
 }
 
-/// What a tail has for a listener.
+/// The result of reading a tail at an offset.
 #[derive(Debug)]
 pub(super) enum TailRead {
     Ring(RingRead),
-    Over,
+    Stopped,
 }
 
 impl Default for Tail {
@@ -51,36 +51,35 @@ impl Default for Tail {
 }
 
 impl Tail {
-    /// Tells of every change, and keeps it alive.
+    /// Subscribes to changes. The receiver also keeps the tail running.
     pub(super) fn changes(&self) -> watch::Receiver<()> {
         self.changes.subscribe()
     }
 
-    pub(super) fn is_heard(&self) -> bool {
+    pub(super) fn has_subscribers(&self) -> bool {
         self.changes.receiver_count() > 0
     }
 
-    /// What there is from an offset on.
-    pub(super) fn look(&self, offset: u64) -> TailRead {
+    pub(super) fn read(&self, offset: u64) -> TailRead {
         match &*self.state.lock().unwrap_or_else(PoisonError::into_inner) {
-            State::Starting => TailRead::Ring(RingRead::Nothing),
-            State::Running(ring) => TailRead::Ring(ring.look(offset)),
-            State::Over => TailRead::Over,
+            State::Starting => TailRead::Ring(RingRead::Empty),
+            State::Running(ring) => TailRead::Ring(ring.read(offset)),
+            State::Stopped => TailRead::Stopped,
         }
     }
 
-    fn be(&self, state: State) {
+    fn set_state(&self, state: State) {
         *self.state.lock().unwrap_or_else(PoisonError::into_inner) = state;
         self.changes.send_replace(());
     }
 
-    fn push(&self, fanout: &Arc<Fanout>, run: EventBatch) {
+    fn push(&self, fanout: &Arc<Fanout>, batch: EventBatch) {
         if let State::Running(ring) =
             &mut *self.state.lock().unwrap_or_else(PoisonError::into_inner)
         {
             let before = ring.bytes();
-            ring.push(run, fanout.is_full());
-            fanout.count(before, ring.bytes());
+            ring.push(batch, fanout.is_full());
+            fanout.update_bytes(before, ring.bytes());
         }
         self.changes.send_replace(());
     }
@@ -93,13 +92,13 @@ impl Tail {
     }
 }
 
-/// Follows a partition until nobody listens.
+/// Tails a partition until it has no subscribers.
 pub(super) async fn run(fanout: Arc<Fanout>, partition: Arc<PartitionHandle>, tail: Arc<Tail>) {
     let id = partition.route.id;
-    let is_over = loop {
+    let has_failed = loop {
         tokio::select! {
             () = tail.changes.closed() => {
-                if fanout.end(id, &tail, false) {
+                if fanout.remove(id, &tail, false) {
                     break false;
                 }
             }
@@ -112,12 +111,12 @@ pub(super) async fn run(fanout: Arc<Fanout>, partition: Arc<PartitionHandle>, ta
             }
         }
     };
-    fanout.end(id, &tail, is_over);
-    fanout.count(tail.bytes(), 0);
-    tail.be(State::Over);
+    fanout.remove(id, &tail, has_failed);
+    fanout.update_bytes(tail.bytes(), 0);
+    tail.set_state(State::Stopped);
 }
 
-/// Ends with an error.
+/// Fills the ring. Returns only on an error.
 async fn follow(
     fanout: &Arc<Fanout>,
     partition: &Arc<PartitionHandle>,
@@ -126,22 +125,25 @@ async fn follow(
     let start =
         fanout.router.run_until_available(partition, Locate { from: Start::Latest }).await?;
     let mut from = LogCursor { offset: start, ..LogCursor::default() };
-    tail.be(State::Running(Ring::new(start)));
+    tail.set_state(State::Running(Ring::new(start)));
     let number = partition.number;
     loop {
-        let fed =
-            fanout.router.run_until_available(partition, Feed { from, wait_ms: WAIT_MS }).await?;
-        if fed.messages.is_empty() && fed.next == from {
+        let reply = fanout
+            .router
+            .run_until_available(partition, Feed { from, wait_ms: POLL_TIMEOUT_MS })
+            .await?;
+        if reply.messages.is_empty() && reply.next == from {
             continue;
         }
-        from = fed.next;
+        from = reply.next;
         tail.push(
             fanout,
-            EventBatch::new(fed.messages, from.offset, |message| {
+            EventBatch::new(reply.messages, from.offset, |message| {
                 ReadMessage { partition: number, message }.into_json(fanout.router.node.skew())
             }),
         );
-        let listeners = u32::try_from(tail.changes.receiver_count()).unwrap_or(u32::MAX);
-        tokio::time::sleep(LISTENER.saturating_mul(listeners).min(MAX_PAUSE)).await;
+        let subscribers = u32::try_from(tail.changes.receiver_count()).unwrap_or(u32::MAX);
+        tokio::time::sleep(DELAY_PER_SUBSCRIBER.saturating_mul(subscribers).min(MAX_BATCH_DELAY))
+            .await;
     }
 }
