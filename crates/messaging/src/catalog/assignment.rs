@@ -68,7 +68,6 @@ pub(crate) fn shares_zone(brokers: &Brokers, beside: &[NodeId], node: NodeId) ->
     beside.iter().any(|other| *other != node && self::zone(brokers, *other) == zone)
 }
 
-/// Counts the distinct zones of `nodes`.
 pub(crate) fn zones(brokers: &Brokers, nodes: &[NodeId]) -> usize {
     let first = |at: &usize| !shares_zone(brokers, &nodes[..*at], nodes[*at]);
     (0..nodes.len()).filter(first).count()

@@ -27,12 +27,10 @@ impl Groups {
         self.0.get(&group).is_some_and(|ids| ids.first() == Some(&id))
     }
 
-    /// Returns the number of messages in `group`.
     pub(super) fn len(&self, group: u64) -> usize {
         self.0.get(&group).map_or(0, BTreeSet::len)
     }
 
-    /// The highest id in a group.
     pub(super) fn last(&self, group: u64) -> Option<u64> {
         self.0.get(&group)?.last().copied()
     }

@@ -68,9 +68,9 @@ impl Dispatcher {
     pub fn untake(&mut self, taken: &[LeasedMessage]) {
         for LeasedMessage { id, delivery, .. } in taken {
             let Some(message) = self.tracked.get_mut(id) else { continue };
-            let is_held =
+            let is_leased =
                 matches!(message.state, State::Leased { epoch, .. } if epoch != RESERVATION);
-            if message.attempts != *delivery || !is_held {
+            if message.attempts != *delivery || !is_leased {
                 continue;
             }
             if !message.reported {
@@ -135,12 +135,12 @@ impl Dispatcher {
     }
 
     /// Returns a leased message for redelivery.
-    pub fn release(&mut self, id: u64, how: Release, policy: &Policy) {
+    pub fn release(&mut self, id: u64, release: Release, policy: &Policy) {
         if !matches!(self.tracked.get(&id).map(|message| message.state), Some(State::Leased { .. }))
         {
             return;
         }
-        match how {
+        match release {
             Release::Failed { delay_ms, reason } => {
                 if let Some(mut reason) = reason {
                     reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
@@ -158,14 +158,14 @@ impl Dispatcher {
     /// Withholds a message from consumers during a redrive, without counting a delivery. Returns
     /// false if it is in flight, reserved or awaiting dead-lettering.
     pub fn reserve(&mut self, id: u64, until: Millis) -> bool {
-        let free = self.lookup(id).is_some_and(|message| {
+        let is_available = self.lookup(id).is_some_and(|message| {
             matches!(message.state, State::Ready | State::Delayed { .. } | State::Blocked)
         });
-        if free {
+        if is_available {
             self.enter(id, State::Leased { until, epoch: RESERVATION, since: self.now });
             self.diverged.insert(id);
         }
-        free
+        is_available
     }
 
     /// Releases a reservation.

@@ -152,7 +152,6 @@ enum State {
     DeadLettering(Reason),
 }
 
-/// The delivery state of one message.
 #[derive(Clone, Copy, Debug)]
 struct Tracked {
     spec: Spec,
@@ -401,7 +400,6 @@ impl Dispatcher {
         !self.unreported.is_empty()
     }
 
-    /// Marks a message for the next progress report.
     fn report(&mut self, id: u64) {
         self.unreported.insert(id);
         self.diverged.insert(id);
@@ -412,7 +410,7 @@ impl Dispatcher {
         let Tracked { attempts, failed, first_ms, .. } = message;
         let reason = self.reasons.get(&id).cloned();
         let group = message.spec.group;
-        let free = Progress {
+        let unleased = Progress {
             attempts,
             failed,
             epoch,
@@ -425,10 +423,12 @@ impl Dispatcher {
         };
         match message.state {
             State::Leased { until, epoch, since } => {
-                Progress { held: true, until, epoch, since_ms: since, ..free }
+                Progress { held: true, until, epoch, since_ms: since, ..unleased }
             }
-            State::Delayed { .. } | State::Blocked => Progress { until: message.spec.due, ..free },
-            State::Ready | State::DeadLettering(_) => free,
+            State::Delayed { .. } | State::Blocked => {
+                Progress { until: message.spec.due, ..unleased }
+            }
+            State::Ready | State::DeadLettering(_) => unleased,
         }
     }
 
@@ -445,12 +445,12 @@ impl Dispatcher {
             self.expiries.insert((message.spec.expires, id));
         }
         let Some(group) = message.spec.group else { return self.unblock(id) };
-        let joined = self.groups.insert(group, id);
-        if joined.first {
+        let insertion = self.groups.insert(group, id);
+        if insertion.first {
             self.unblock(id);
         }
         // Only a replay inserts an earlier message after a later one.
-        if let Some(overtaken) = joined.overtaken
+        if let Some(overtaken) = insertion.overtaken
             && matches!(self.tracked[&overtaken].state, State::Ready | State::Delayed { .. })
         {
             self.enter(overtaken, State::Blocked);

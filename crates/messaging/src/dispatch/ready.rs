@@ -40,7 +40,6 @@ impl Ready {
         self.level(priority).ready.remove(id);
     }
 
-    /// Returns the next message to deliver.
     pub(super) fn first(&self) -> Option<u64> {
         self.levels.iter().rev().find_map(|level| level.ready.first())
     }

@@ -80,7 +80,6 @@ pub(crate) enum Removal {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(crate) struct Messages {
     next: u64,
-    /// By offset.
     by_offset: OrdMap<u64, RetainedRecord>,
 }
 
@@ -150,7 +149,7 @@ impl Keyed {
         self.messages.by_offset.get(&offset.0)
     }
 
-    /// Offset of the first message of this time or later.
+    /// Returns the offset of the first message published at or after `time`.
     #[must_use]
     pub fn since(&self, time: Millis) -> Offset {
         let (mut low, mut high) = (0, self.messages.next);
@@ -169,7 +168,7 @@ impl Keyed {
         self.messages.by_offset.get_next(&offset).map_or(self.messages.next, |(offset, _)| *offset)
     }
 
-    /// The last message before this offset.
+    /// Returns the last retained offset below `offset`.
     pub(crate) fn before(&self, offset: u64) -> Option<u64> {
         self.messages.by_offset.get_prev(&offset.checked_sub(1)?).map(|(offset, _)| *offset)
     }

@@ -25,7 +25,7 @@ pub struct Span {
     pub first: Offset,
     /// The number of messages.
     pub count: u64,
-    /// Their bytes.
+    /// The total size of the messages.
     pub bytes: u64,
     /// The number of publishes.
     pub entries: u32,
@@ -115,7 +115,7 @@ impl Spans {
         self.spans.get(after).copied()
     }
 
-    /// The spans from the one that holds this offset on, up to `max` of them.
+    /// Returns up to `max` spans, starting with the one that contains `offset`.
     #[must_use]
     pub fn from(&self, offset: Offset, max: usize) -> Vec<Span> {
         let first = self.spans.partition_point(|span| span.end() <= offset.0);
@@ -136,7 +136,7 @@ impl Spans {
         spans
     }
 
-    /// The first span with a message of this time or later.
+    /// Returns the first span with a message published at or after `time`.
     #[must_use]
     pub fn since(&self, time: Millis) -> Option<Span> {
         let after = self.spans.partition_point(|span| span.last_ms < time);
@@ -222,7 +222,6 @@ impl Spans {
         &self.gaps
     }
 
-    /// Derives the gaps from the spans.
     pub(crate) fn find_gaps(&mut self) {
         let starts = self.spans.iter().skip(1).map(|span| span.first).chain([self.next]);
         let between = self.spans.iter().zip(starts).map(|(span, start)| span.end()..start.0);

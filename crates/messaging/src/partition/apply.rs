@@ -56,7 +56,6 @@ pub enum PartitionReply {
     OtherMessages,
 }
 
-/// The messages of a publish.
 #[derive(Clone, Copy, Debug)]
 enum Batch<'a> {
     Plain(&'a [RecordSize]),
@@ -202,11 +201,15 @@ impl Partition {
     fn append(&mut self, index: Index, batch: Batch<'_>) -> Result<Published, PartitionReply> {
         let (records, at) = match batch {
             Batch::Plain(sizes) if self.keyed.is_none() => {
+                let count = sizes.len() as u64;
+                let bytes = sizes.iter().map(|size| size.total()).sum();
                 if let Some(max) = self.state.retention.bytes.filter(|_| self.is_upgraded()) {
-                    let bytes = sizes.iter().map(|size| size.total()).sum();
                     self.state.spans.close_before_exceeding(bytes, max);
                 }
-                return Ok(self.state.append(index, sizes));
+                let state = &mut self.state;
+                let entry = Entry { index, count, bytes, now: state.now };
+                let first = state.spans.append(entry, span_limits(state.retention));
+                return Ok(Published { first, count });
             }
             Batch::Keyed(records, at) if self.accepts_keyed() => (records, at),
             Batch::Plain(_) | Batch::Keyed(..) => return Err(PartitionReply::NotUnderstood),
@@ -310,16 +313,6 @@ impl Partition {
             Some(subscription) => act(subscription, Offsets::new(spans, self.keyed.as_deref())),
             None => PartitionReply::NoSubscription,
         }
-    }
-}
-
-impl State {
-    fn append(&mut self, index: Index, sizes: &[RecordSize]) -> Published {
-        let count = sizes.len() as u64;
-        let bytes = sizes.iter().map(|size| size.total()).sum();
-        let entry = Entry { index, count, bytes, now: self.now };
-        let first = self.spans.append(entry, span_limits(self.retention));
-        Published { first, count }
     }
 }
 

@@ -21,7 +21,7 @@ pub const PRODUCER_WINDOW_MS: u64 = 3_600_000;
 /// Maximum epoch and sequence number: the largest integer that a JSON number holds exactly.
 pub const MAX_PRODUCER_NUMBER: u64 = (1 << 53) - 1;
 /// Number of results stored per producer, and thus of requests that it can safely have in flight.
-const RESULTS: usize = 5;
+const MAX_RESULTS: usize = 5;
 
 /// The producer and sequence number of a request.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -65,7 +65,6 @@ pub enum Fenced {
     TooMany,
 }
 
-/// The result of checking a publish against the producer's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SequenceCheck {
     /// It has the expected sequence number.
@@ -76,7 +75,6 @@ pub(super) enum SequenceCheck {
     Fenced(Fenced),
 }
 
-/// The state of one producer.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct ProducerState {
     epoch: u64,
@@ -100,7 +98,7 @@ impl Producers {
     pub(super) fn check(&self, producer: &Producer, now: Millis) -> SequenceCheck {
         let Producer { id, epoch, seq } = producer;
         let Some(state) = self.by_id.get(id.as_str()) else {
-            return match (self.has_room(now), seq) {
+            return match (self.has_capacity(now), seq) {
                 (false, _) => SequenceCheck::Fenced(Fenced::TooMany),
                 (true, 0) => SequenceCheck::Append,
                 (true, _) => SequenceCheck::Fenced(Fenced::Gap { expected: 0 }),
@@ -115,8 +113,7 @@ impl Producers {
             std::cmp::Ordering::Greater => SequenceCheck::Fenced(Fenced::Gap { expected }),
             std::cmp::Ordering::Less => {
                 let age = usize::try_from(state.seq - seq).unwrap_or(usize::MAX);
-                let at = state.results.len().checked_sub(1).and_then(|last| last.checked_sub(age));
-                let result = at.map(|at| state.results[at]);
+                let result = state.results.iter().nth_back(age).copied();
                 SequenceCheck::Duplicate { result, highest: state.seq }
             }
         }
@@ -126,11 +123,11 @@ impl Producers {
     pub(super) fn record(&mut self, producer: &Producer, published: Published, now: Millis) {
         let id: Arc<str> = producer.id.as_str().into();
         let before = self.by_id.get(&id).cloned();
-        let mut results = Vec::with_capacity(RESULTS);
+        let mut results = Vec::with_capacity(MAX_RESULTS);
         if let Some(before) = before {
             self.used.remove(&(before.used, Arc::clone(&id)));
             if before.epoch == producer.epoch {
-                let surplus = (before.results.len() + 1).saturating_sub(RESULTS);
+                let surplus = (before.results.len() + 1).saturating_sub(MAX_RESULTS);
                 results.extend_from_slice(&before.results[surplus..]);
             }
         }
@@ -146,7 +143,7 @@ impl Producers {
     }
 
     /// Returns true if a new producer can be tracked.
-    fn has_room(&self, now: Millis) -> bool {
+    fn has_capacity(&self, now: Millis) -> bool {
         let is_evictable =
             |(used, _): &(Millis, Arc<str>)| used.saturating_add(PRODUCER_WINDOW_MS) <= now;
         self.by_id.len() < MAX_PRODUCERS || self.used.get_min().is_some_and(is_evictable)
@@ -202,7 +199,7 @@ mod tests {
                         SequenceCheck::Fenced(Fenced::Gap { expected: mine.len() as u64 })
                     }
                     _ => {
-                        let kept = mine.iter().rev().take(RESULTS).find(|(at, _)| *at == seq);
+                        let kept = mine.iter().rev().take(MAX_RESULTS).find(|(at, _)| *at == seq);
                         let result = kept.map(|(_, at)| Published { first: Offset(*at), count: 1 });
                         SequenceCheck::Duplicate { result, highest: mine.len() as u64 - 1 }
                     }

@@ -17,18 +17,18 @@ pub(super) fn balance(plan: &mut Plan<'_>, is_stable: bool) {
     if !TransferGraph::is_needed(plan, is_stable) {
         return;
     }
-    let mut chains = TransferGraph::new(plan);
-    while chains.changed.len() < plan.limits.preferred {
-        let Some(path) = chains.sources(plan, is_stable).find_map(|from| chains.path(plan, from))
+    let mut graph = TransferGraph::new(plan);
+    while graph.changed.len() < plan.limits.preferred {
+        let Some(path) = graph.sources(plan, is_stable).find_map(|from| graph.path(plan, from))
         else {
             break;
         };
         for hop in path.windows(2) {
-            chains.transfer(plan, hop[0], hop[1]);
+            graph.transfer(plan, hop[0], hop[1]);
         }
     }
-    if !chains.changed.is_empty() {
-        let moves = chains.changed.into_iter().collect();
+    if !graph.changed.is_empty() {
+        let moves = graph.changed.into_iter().collect();
         plan.commands.push(CatalogCommand::SetPreferred { moves });
     }
 }
@@ -53,11 +53,11 @@ impl<'a> TransferGraph<'a> {
 
     /// Builds the graph. Each edge lists at most as many groups as one plan can change.
     fn new(plan: &Plan<'a>) -> Self {
-        let mut chains = Self { groups: BTreeMap::new(), changed: BTreeMap::new() };
+        let mut graph = Self { groups: BTreeMap::new(), changed: BTreeMap::new() };
         for (group, placement) in plan.idle_groups().filter(|(group, _)| !plan.is_planned(*group)) {
-            chains.add_edges(plan, group, placement, placement.preferred);
+            graph.add_edges(plan, group, placement, placement.preferred);
         }
-        chains
+        graph
     }
 
     fn add_edges(

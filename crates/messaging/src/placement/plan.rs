@@ -68,7 +68,6 @@ pub fn plan(catalog: &Catalog, clock: &PlannerClock, limits: PlanLimits) -> Vec<
     plan.commands
 }
 
-/// A plan under construction.
 pub(super) struct Plan<'a> {
     pub(super) catalog: &'a Catalog,
     pub(super) limits: PlanLimits,
@@ -164,7 +163,7 @@ impl<'a> Plan<'a> {
 
     fn has_majority(&self, placement: &Placement, nodes: &[NodeId]) -> bool {
         let up = nodes.iter().filter(|node| self.is_up(placement, **node)).count();
-        nodes.len() < 2 * up
+        2 * up > nodes.len()
     }
 
     /// Returns true if the broker can be given a replica of the group now.
@@ -234,10 +233,7 @@ impl<'a> Plan<'a> {
             let bad = placement.replicas.iter();
             let bad = bad.filter(|replica| replica.damaged || !self.is_in_service(replica.node));
             // Unavailable replicas go first.
-            let bad = bad.min_by_key(|replica| {
-                let up = self.is_up(placement, replica.node);
-                (up, replica.node)
-            });
+            let bad = bad.min_by_key(|replica| (self.is_up(placement, replica.node), replica.node));
             let Some(bad) = bad else { continue };
             let add = self.spare(group, placement, Some(bad.node));
             let draining = self.brokers().get(&bad.node).is_some_and(|broker| broker.draining);
@@ -312,12 +308,10 @@ impl<'a> Plan<'a> {
                 self.can_host(group, placement, node)
                     && !shares_zone(self.brokers(), &remaining, node)
             };
-            let add = choose(self.brokers(), &self.load, &remaining, free);
-            let better = add.is_some()
-                && zones(self.brokers(), &nodes)
-                    < zones(self.brokers(), &[&remaining[..], &[add.unwrap_or(remove)]].concat());
-            if better {
-                self.start_move(group, placement, add, Some(remove));
+            let Some(add) = choose(self.brokers(), &self.load, &remaining, free) else { continue };
+            let after = [&remaining[..], &[add]].concat();
+            if zones(self.brokers(), &after) > zones(self.brokers(), &nodes) {
+                self.start_move(group, placement, Some(add), Some(remove));
             }
         }
     }

@@ -91,7 +91,7 @@ fn finish(promote: Option<NodeId>, remove: Option<NodeId>, here: NodeId, view: &
     let remaining = view.voters.iter().copied().filter(|node| Some(*node) != remove);
     let after: Vec<_> = remaining.chain(promote).collect();
     let reachable = after.iter().filter(|node| view.is_reachable(here, **node)).count();
-    if after.len() < 2 * reachable { Step::Finish { promote, remove } } else { Step::Wait }
+    if 2 * reachable > after.len() { Step::Finish { promote, remove } } else { Step::Wait }
 }
 
 fn maintain(placement: &Placement, here: NodeId, view: &GroupView) -> Step {

@@ -107,7 +107,7 @@ impl Queue {
                 self.send(location, key, &messages)
             }
             QueueCommand::Configure { version, config } => self.configure(version, config),
-            QueueCommand::Delivered { progress } => self.delivered(&progress),
+            QueueCommand::Delivered { progress } => self.record_progress(&progress),
             QueueCommand::Settle { why, items } => QueueReply::Settled(self.settle(why, &items)),
             QueueCommand::Purge => self.purge(),
             QueueCommand::BeginMove(order) => self.begin_move(order),
@@ -174,13 +174,8 @@ impl Queue {
             if let Some(id) = self.state.dedup.get(&key) {
                 return DedupStatus::InWindow(*id);
             }
-            match in_batch.get(&key) {
-                Some(first) => DedupStatus::InBatch(*first),
-                None => {
-                    in_batch.insert(key, at);
-                    DedupStatus::New
-                }
-            }
+            let first = *in_batch.entry(key).or_insert(at);
+            if first == at { DedupStatus::New } else { DedupStatus::InBatch(first) }
         });
         dedup.collect()
     }
@@ -280,7 +275,7 @@ impl Queue {
         QueueReply::Done
     }
 
-    fn delivered(&mut self, progress: &[(u64, Progress)]) -> QueueReply {
+    fn record_progress(&mut self, progress: &[(u64, Progress)]) -> QueueReply {
         for (id, progress) in progress {
             let Some(slot) = self.state.table.get_mut(*id) else { continue };
             self.state.counters.redelivered += redeliveries(slot.attempts(), progress.attempts);
@@ -318,7 +313,7 @@ impl Queue {
     /// Removes a message from the table and all indexes.
     pub(super) fn remove(&mut self, id: MessageId) {
         let Some(Removed { slot, alone }) = self.state.table.remove(id.0) else { return };
-        self.state.bytes -= slot.size().total();
+        self.state.bytes -= slot.size.total();
         self.state.replies.remove(id.0);
         if let Some(masked) = &mut self.state.masked_expiries {
             masked.remove(id.0);
@@ -326,10 +321,10 @@ impl Queue {
         self.dispatcher.forget(id.0);
         let ignores_neighbors = mutants::is(Mutant::NeighbourDropped);
         if alone || ignores_neighbors {
-            self.live.remove(slot.index().0);
+            self.live.remove(slot.index.0);
         }
         if let Some(eviction) = &mut self.eviction {
-            eviction.remove(id.0, slot.priority(), slot.size());
+            eviction.remove(id.0, slot.priority, slot.size);
         }
     }
 
@@ -348,7 +343,7 @@ impl Queue {
         QueueReply::Purged(removed)
     }
 
-    /// The highest time seen in commands.
+    /// Returns the highest stamp applied.
     #[must_use]
     pub fn now(&self) -> Millis {
         self.state.now
@@ -386,14 +381,12 @@ fn runs(replies: &[SendReply]) -> Vec<Run> {
     runs
 }
 
-/// The location of a record in the log.
 #[derive(Clone, Copy)]
 pub(super) struct RecordLocation {
     pub(super) index: Index,
     pub(super) at: usize,
 }
 
-/// The deduplication status of one message of a send.
 enum DedupStatus {
     New,
     InWindow(MessageId),

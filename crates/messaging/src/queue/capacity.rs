@@ -30,7 +30,7 @@ impl EvictionIndex {
         }
         let mut eviction = Self { levels: vec![Level::default(); LEVELS] };
         for (id, slot) in table.iter() {
-            eviction.insert(id, slot.priority(), slot.size());
+            eviction.insert(id, slot.priority, slot.size);
         }
         Some(eviction)
     }

@@ -10,7 +10,7 @@ use crate::export::{Export, StatePart};
 use crate::frame::{self, Decoded};
 use crate::snapshot::{EXTENDED, VERSION};
 
-/// A queue that gains the messages that its original stores, and never loses one.
+/// A clone of a queue that also stores the original's later sends, and removes no message.
 ///
 /// It ignores the capacity, because it does not see the acks that made room in the original.
 #[derive(Debug)]
@@ -59,7 +59,7 @@ impl QueueDraft {
         &self.entries
     }
 
-    /// Freezes it.
+    /// Freezes the draft into an export.
     #[must_use]
     pub fn finish(self) -> Export {
         let State {

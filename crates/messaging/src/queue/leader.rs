@@ -50,11 +50,8 @@ impl Queue {
         let epoch = self.epoch.ok_or(NotLeading)?;
         let policy = self.advance(now);
         let until = now.saturating_add(ack_timeout_ms.unwrap_or(policy.ack_timeout_ms));
-        let free_slots = self
-            .state
-            .config
-            .max_in_flight
-            .map_or(u64::MAX, |limit| limit.saturating_sub(self.dispatcher.depth().in_flight));
+        let unused = |limit: u64| limit.saturating_sub(self.dispatcher.depth().in_flight);
+        let free_slots = self.state.config.max_in_flight.map_or(u64::MAX, unused);
         let allowed = usize::try_from(free_slots).unwrap_or(usize::MAX);
         let taken = self.dispatcher.take(max.min(allowed), PerGroup::Many, until, epoch);
         let capped = allowed < max && taken.len() == allowed;
@@ -139,13 +136,11 @@ impl Queue {
     /// leasing them.
     #[must_use]
     pub fn peek(&self, max: usize) -> Vec<(MessageId, u32, QueuedMessage)> {
-        let upcoming = self.dispatcher.upcoming().take(max);
-        upcoming
-            .filter_map(|id| {
-                let stored = self.state.table.get(id)?.stored();
-                Some((MessageId(id), self.dispatcher.attempts(id), stored))
-            })
-            .collect()
+        let describe = |id| {
+            let stored = self.state.table.get(id)?.stored();
+            Some((MessageId(id), self.dispatcher.attempts(id), stored))
+        };
+        self.dispatcher.upcoming().take(max).filter_map(describe).collect()
     }
 
     /// Reserves up to `max` messages for a redrive. `group` selects dead letters by source, like
@@ -186,10 +181,7 @@ impl Queue {
 
     /// Takes the unreported delivery progress of up to `max` messages.
     pub fn take_progress(&mut self, max: usize) -> Vec<(u64, Progress)> {
-        match self.epoch {
-            Some(epoch) => self.dispatcher.take_progress(max, epoch),
-            None => Vec::new(),
-        }
+        self.epoch.map_or_else(Vec::new, |epoch| self.dispatcher.take_progress(max, epoch))
     }
 
     /// Requeues progress from [`Self::take_progress`] that failed to reach the log.

@@ -297,11 +297,10 @@ impl Queue {
             replies: correlation_index::CorrelationIndex::default(),
             masked_expiries: None,
         };
-        let (dispatcher, live) = (Dispatcher::default(), Bits::default());
         Self {
             state,
-            dispatcher,
-            live,
+            dispatcher: Dispatcher::default(),
+            live: Bits::default(),
             eviction: None,
             epoch: None,
             move_due: 0,
@@ -377,7 +376,7 @@ impl Queue {
     /// Returns the send time of the oldest message.
     #[must_use]
     pub fn oldest_ms(&self) -> Option<Millis> {
-        self.state.table.iter().next().map(|(_, slot)| slot.sent_ms())
+        self.state.table.iter().next().map(|(_, slot)| slot.sent_ms)
     }
 
     /// The local delivery state.
@@ -417,7 +416,7 @@ impl Queue {
         self.new_replies.clear();
         self.dispatcher.clear();
         for (id, slot) in self.state.table.iter() {
-            self.live.insert(slot.index().0);
+            self.live.insert(slot.index.0);
             match slot.progress() {
                 Some(progress) => self.dispatcher.restore(id, slot.spec(), progress),
                 None => self.dispatcher.add(id, slot.spec()),

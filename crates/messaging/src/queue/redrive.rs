@@ -172,7 +172,7 @@ impl Queue {
                 continue;
             }
             if dispatcher.reserve(id, now.saturating_add(super::RESERVATION_TIMEOUT_MS)) {
-                bytes += slot.size().total();
+                bytes += slot.size.total();
                 batch.messages.push((MessageId(id), dispatcher.attempts(id), slot.stored()));
             } else {
                 batch.held.push(MessageId(id));

@@ -61,9 +61,9 @@ impl Queue {
         };
         state.table.for_each_mut(|id, slot| {
             let current = Some(slot.spec().expires).filter(|expires| *expires != 0);
-            let previous = expiry(slot.sent_ms(), previous_ttl_ms);
+            let previous = expiry(slot.sent_ms, previous_ttl_ms);
             let own = masked.remove(id).or(current.filter(|_| current != previous));
-            let of_queue = expiry(slot.sent_ms(), ttl_ms);
+            let of_queue = expiry(slot.sent_ms, ttl_ms);
             masked.insert(id, own, of_queue);
             let expires = earlier(own, of_queue);
             slot.set_expiry(expires);

@@ -26,17 +26,16 @@ pub(super) struct Table {
     len: u64,
 }
 
-/// One message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Slot {
-    index: Index,
-    sent_ms: Millis,
+    pub(super) index: Index,
+    pub(super) sent_ms: Millis,
     extras: Option<Box<Extras>>,
     at: u32,
-    size: RecordSize,
+    pub(super) size: RecordSize,
     /// The low bits of the id.
     low: u8,
-    priority: u8,
+    pub(super) priority: u8,
 }
 
 const _: () = assert!(size_of::<Slot>() == 40, "a slot must stay at 40 bytes per message");
@@ -52,23 +51,6 @@ struct Extras {
 }
 
 impl Slot {
-    pub(super) const fn size(&self) -> RecordSize {
-        self.size
-    }
-
-    pub(super) const fn priority(&self) -> u8 {
-        self.priority
-    }
-
-    pub(super) const fn index(&self) -> Index {
-        self.index
-    }
-
-    pub(super) const fn sent_ms(&self) -> Millis {
-        self.sent_ms
-    }
-
-    /// Returns the origin of a dead letter.
     pub(super) fn source(&self) -> Option<Source> {
         self.extras.as_ref()?.source
     }
@@ -105,7 +87,6 @@ impl Slot {
         })
     }
 
-    /// Returns the message's metadata.
     pub(super) fn stored(&self) -> QueuedMessage {
         let Self { index, at, size, priority, sent_ms, .. } = *self;
         let Spec { group, due: due_ms, expires: expires_ms, .. } = self.spec();
@@ -122,7 +103,6 @@ impl Slot {
     }
 }
 
-/// A removed message.
 #[derive(Debug)]
 pub(super) struct Removed {
     pub(super) slot: Slot,
@@ -150,7 +130,6 @@ impl Table {
     pub(super) fn push(&mut self, id: u64, stored: &QueuedMessage) {
         let key = id >> CHUNK_BITS;
         if self.last != key {
-            // Drop the previous chunk if it is empty.
             if self.chunks.get(&self.last).is_some_and(|chunk| chunk.is_empty()) {
                 self.chunks.remove(&self.last);
             }
@@ -190,7 +169,7 @@ impl Table {
 
     /// All messages, by id.
     pub(super) fn iter(&self) -> impl Iterator<Item = (u64, &Slot)> + '_ {
-        self.chunks.iter().flat_map(numbered)
+        self.chunks.iter().flat_map(with_ids)
     }
 
     /// Calls `update` for every message, by id.
@@ -206,21 +185,21 @@ impl Table {
 
     /// Messages from this id on.
     pub(super) fn from(&self, id: u64) -> impl Iterator<Item = (u64, &Slot)> + '_ {
-        self.chunks.range(id >> CHUNK_BITS..).flat_map(numbered).skip_while(move |(at, _)| *at < id)
+        self.chunks.range(id >> CHUNK_BITS..).flat_map(with_ids).skip_while(move |(at, _)| *at < id)
     }
 
     fn last_before(&self, key: u64) -> Option<Index> {
         let (_, chunk) = self.chunks.get_prev(&key.checked_sub(1)?)?;
-        chunk.last().map(Slot::index)
+        chunk.last().map(|slot| slot.index)
     }
 
     fn first_after(&self, key: u64) -> Option<Index> {
         let (_, chunk) = self.chunks.get_next(&(key + 1))?;
-        chunk.first().map(Slot::index)
+        chunk.first().map(|slot| slot.index)
     }
 }
 
-fn numbered<'a>(
+fn with_ids<'a>(
     (key, chunk): (&'a u64, &'a Arc<Vec<Slot>>),
 ) -> impl Iterator<Item = (u64, &'a Slot)> + use<'a> {
     chunk.iter().map(move |slot| ((key << CHUNK_BITS) + u64::from(slot.low), slot))

@@ -126,13 +126,11 @@ pub enum StreamRejection {
 /// The reply to a command.
 pub type StreamReply = Result<StreamDone, StreamRejection>;
 
-/// An append request.
 struct Append {
     content_type: Option<String>,
     seq: Option<String>,
     producer: Option<Producer>,
     close: bool,
-    /// The length of the content.
     bytes: u64,
 }
 
@@ -154,11 +152,7 @@ impl Streams {
             }
             StreamCommand::Delete { path } => {
                 self.remove_if_expired(&path);
-                if self.remove(&path) {
-                    Ok(StreamDone::Deleted)
-                } else {
-                    Err(StreamRejection::NoStream)
-                }
+                self.remove(&path).then_some(StreamDone::Deleted).ok_or(StreamRejection::NoStream)
             }
             StreamCommand::Expire { streams } => Ok(self.expire(&streams)),
         }
@@ -199,7 +193,7 @@ impl Streams {
             self.live.insert(index.0, index.0);
         }
         let tail = stream.tail;
-        self.due.set(&path, expiry::at(lifetime, self.state.now));
+        self.timers.set(&path, expiry::at(lifetime, self.state.now));
         self.touched.push(path.clone());
         self.state.streams.insert(path, Arc::new(stream));
         Ok(StreamDone::Created { tail })
@@ -208,12 +202,10 @@ impl Streams {
     fn append(&mut self, index: Index, path: &StreamPath, append: Append) -> StreamReply {
         self.remove_if_expired(path);
         let now = self.state.now;
-        let Some(stream) = self.state.streams.get_mut(path) else {
-            return Err(StreamRejection::NoStream);
-        };
+        let stream = self.state.streams.get_mut(path).ok_or(StreamRejection::NoStream)?;
         let lifetime = stream.config.lifetime;
         if let Some(done) = check(stream, &append)? {
-            self.due.set(path, expiry::at(lifetime, now));
+            self.timers.set(path, expiry::at(lifetime, now));
             return Ok(done);
         }
         if self.state.pieces >= MAX_PIECES && append.bytes != 0 {
@@ -236,7 +228,7 @@ impl Streams {
         }
         let (tail, closed) = (stream.tail, stream.is_closed());
         self.touched.push(path.clone());
-        self.due.set(path, expiry::at(lifetime, now));
+        self.timers.set(path, expiry::at(lifetime, now));
         Ok(StreamDone::Appended { tail, closed })
     }
 
@@ -260,7 +252,7 @@ impl Streams {
     }
 
     fn remove(&mut self, path: &StreamPath) -> bool {
-        self.due.set(path, None);
+        self.timers.set(path, None);
         let Some(stream) = self.state.streams.remove(path) else { return false };
         self.touched.push(path.clone());
         self.state.pieces -= stream.pieces.len() as u64;
@@ -271,12 +263,13 @@ impl Streams {
     }
 }
 
+fn has_media_type(stream: &Stream, content_type: &str) -> bool {
+    media_type(content_type).eq_ignore_ascii_case(media_type(&stream.config.content_type))
+}
+
 /// Compares an existing stream with a request to create it.
 fn exists(stream: &Stream, config: &StreamConfig, closed: bool) -> StreamReply {
-    let of = |content_type| media_type(content_type);
-    let is_same_type =
-        of(&stream.config.content_type).eq_ignore_ascii_case(of(&config.content_type));
-    let what = if !is_same_type {
+    let what = if !has_media_type(stream, &config.content_type) {
         "content type"
     } else if stream.config.lifetime != config.lifetime {
         "lifetime"
@@ -295,9 +288,7 @@ fn check(stream: &Stream, append: &Append) -> Result<Option<StreamDone>, StreamR
     if let Some(closed) = &stream.closed {
         return on_closed(stream, closed, append).map(Some);
     }
-    let is_same_type = append.content_type.as_deref().is_none_or(|content_type| {
-        media_type(content_type).eq_ignore_ascii_case(media_type(&stream.config.content_type))
-    });
+    let is_same_type = append.content_type.as_ref().is_none_or(|it| has_media_type(stream, it));
     if append.bytes != 0 && !is_same_type {
         return Err(StreamRejection::ContentType { stream: stream.config.content_type.clone() });
     }

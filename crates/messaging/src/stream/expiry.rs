@@ -18,7 +18,6 @@ pub struct Overdue {
     pub changes: u64,
 }
 
-/// The expiry times, by path and by time.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExpiryTimers {
     by_path: BTreeMap<StreamPath, Millis>,

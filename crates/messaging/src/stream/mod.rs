@@ -179,7 +179,6 @@ pub struct Stream {
     pub config: Arc<StreamConfig>,
     /// The position of the next append.
     pub tail: Position,
-    /// Set once the stream is closed.
     closed: Option<Closed>,
     pieces: Vector<Piece>,
     seq: Option<String>,
@@ -188,7 +187,6 @@ pub struct Stream {
     changes: u64,
 }
 
-/// The closure of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Closed {
     /// The idempotent producer's request that closed it, so that a retry succeeds.
@@ -243,8 +241,7 @@ pub struct Streams {
     first_append: u64,
     /// The log entries that hold content. Derived from the state.
     live: Ranges,
-    /// The local expiry times.
-    due: ExpiryTimers,
+    timers: ExpiryTimers,
     /// The streams that the last entry changed.
     touched: Vec<StreamPath>,
 }
@@ -276,24 +273,24 @@ impl Streams {
 
     /// Takes over expiry as the leader. Reads are not replicated, so all idle timers restart.
     pub fn lead(&mut self, _epoch: Epoch) {
-        self.due.restart();
+        self.timers.restart();
     }
 
     /// Restarts a stream's idle timer for a read. Only the leader's timers have an effect.
     pub fn touch(&mut self, path: &StreamPath, now: Millis) {
         if let Some(stream) = self.state.streams.get(path) {
-            self.due.set(path, expiry::at(stream.config.lifetime, now));
+            self.timers.set(path, expiry::at(stream.config.lifetime, now));
         }
     }
 
     /// Returns up to `max` streams that have expired at `now`, and the next expiry time.
     pub fn overdue(&mut self, now: Millis, max: usize) -> (Vec<Overdue>, Option<Millis>) {
-        if self.due.take_restart() {
+        if self.timers.take_restart() {
             for (path, stream) in &self.state.streams {
-                self.due.set(path, expiry::at(stream.config.lifetime, now));
+                self.timers.set(path, expiry::at(stream.config.lifetime, now));
             }
         }
-        let (paths, next) = self.due.until(now, max);
+        let (paths, next) = self.timers.until(now, max);
         let overdue = paths.into_iter().filter_map(|path| {
             let stream = self.state.streams.get(&path)?;
             Some(Overdue { id: stream.id, changes: stream.changes, path })
@@ -335,14 +332,14 @@ impl Streams {
                 None => (snapshot::decode(snapshot)?, 0),
             };
         self.live = Ranges::default();
-        self.due = ExpiryTimers::default();
+        self.timers = ExpiryTimers::default();
         for (path, stream) in &self.state.streams {
             for piece in &stream.pieces {
                 self.live.insert(*piece.indexes().start(), *piece.indexes().end());
             }
-            self.due.set(path, expiry::at(stream.config.lifetime, self.state.now));
+            self.timers.set(path, expiry::at(stream.config.lifetime, self.state.now));
         }
-        self.due.restart();
+        self.timers.restart();
         Ok(())
     }
 }

@@ -19,7 +19,6 @@ pub struct Position {
 #[error("offset must be `-1`, `now` or an offset that this server returned")]
 pub struct InvalidPosition;
 
-/// Digits of each half.
 const DIGITS: usize = 16;
 
 impl fmt::Display for Position {

@@ -18,11 +18,9 @@ struct ProducerState {
     seq: u64,
 }
 
-/// The producers of a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Producers(OrdMap<Arc<str>, ProducerState>);
 
-/// The result of checking an append against the producer's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SequenceCheck {
     /// It has the expected sequence number.
@@ -53,11 +51,7 @@ impl Producers {
             return Err(StreamRejection::Stale { known: state.epoch });
         }
         if *epoch > state.epoch {
-            return if received == 0 {
-                Ok(SequenceCheck::Append)
-            } else {
-                Err(StreamRejection::Epoch)
-            };
+            return (received == 0).then_some(SequenceCheck::Append).ok_or(StreamRejection::Epoch);
         }
         let expected = state.seq + 1;
         match received.cmp(&expected) {
@@ -67,7 +61,6 @@ impl Producers {
         }
     }
 
-    /// Records an accepted append.
     pub(super) fn record(&mut self, producer: &Producer) {
         let Producer { id, epoch, seq } = producer;
         self.0.insert(id.as_str().into(), ProducerState { epoch: *epoch, seq: *seq });

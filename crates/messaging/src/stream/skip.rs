@@ -10,7 +10,7 @@ use crate::skip::Skip;
 impl Streams {
     /// Applies an entry that is not a [`StreamCommand`](super::StreamCommand).
     ///
-    /// Streams that are created later also start behind the gap, because the lost history may have
+    /// Streams that are created later also start after the gap, because the lost history may have
     /// had a stream at the same path.
     #[cold]
     pub(super) fn skip_ids(&mut self, payload: &[u8]) -> StreamReply {
@@ -31,7 +31,7 @@ impl Streams {
 }
 
 impl Stream {
-    /// The first position behind the gap that contains `position`, or else `position` itself.
+    /// The first position after the gap that contains `position`, or else `position` itself.
     #[must_use]
     pub fn skip_gap(&self, position: Position) -> Position {
         if position.appends >= self.tail.appends {

@@ -52,7 +52,7 @@ pub struct SubscriptionLeader<'a> {
 }
 
 impl SubscriptionLeader<'_> {
-    /// Its settings and counters.
+    /// Returns the subscription.
     #[must_use]
     pub fn get(&self) -> &Subscription {
         self.subscription

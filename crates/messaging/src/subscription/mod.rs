@@ -375,7 +375,7 @@ impl Subscription {
         self.settled_above += self.settled.insert(first.max(self.floor), last);
     }
 
-    /// Lifts the floor to `least`, and over what is settled or missing there.
+    /// Raises the floor to the first unsettled message at or after `least`.
     fn raise_floor(&mut self, least: u64, offsets: Offsets<'_>) {
         self.floor = self.unsettled(self.floor.max(least), offsets);
         self.settled_above -= self.settled.remove_below(self.floor);

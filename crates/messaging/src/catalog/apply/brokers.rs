@@ -8,9 +8,9 @@ use crate::catalog::{MAX_BROKER_TEXT, MAX_BROKERS, MAX_FORGOTTEN};
 
 impl Catalog {
     /// Registers a broker, which also marks it as up.
-    pub(super) fn announce(&mut self, node: NodeId, announced: BrokerRegistration) -> CatalogReply {
+    pub(super) fn register(&mut self, node: NodeId, announced: BrokerRegistration) -> CatalogReply {
         let existing = self.state.brokers.get(&node);
-        self.check_announced(node, &announced)?;
+        self.check_registration(node, &announced)?;
         let changed = match existing {
             None if self.state.brokers.len() >= MAX_BROKERS => {
                 return Err(CatalogRejection::Limit { what: "brokers", max: MAX_BROKERS });
@@ -20,10 +20,8 @@ impl Catalog {
             Some(_) => Changed::Updated,
         };
         if changed != Changed::Unchanged {
-            let since_ms = match existing.filter(|existing| existing.up) {
-                Some(existing) => existing.since_ms,
-                None => self.state.now,
-            };
+            let was_up = existing.filter(|existing| existing.up);
+            let since_ms = was_up.map_or(self.state.now, |existing| existing.since_ms);
             let draining = existing.is_some_and(|existing| existing.draining);
             let entry = BrokerEntry { announced, up: true, since_ms, draining };
             self.state.brokers.insert(node, entry);
@@ -33,7 +31,7 @@ impl Catalog {
         Ok(changed)
     }
 
-    fn check_announced(
+    fn check_registration(
         &self,
         node: NodeId,
         announced: &BrokerRegistration,

@@ -11,7 +11,6 @@ mod streams;
 mod topics;
 
 use bytes::Bytes;
-use consensus::GroupId;
 use serde::{Deserialize, Serialize};
 
 use super::{Catalog, CatalogCommand};
@@ -75,7 +74,7 @@ impl Catalog {
             CatalogCommand::FoundStreams { groups, copies } => {
                 self.create_stream_groups(groups, copies)
             }
-            CatalogCommand::Announce { node, announced } => self.announce(node, announced),
+            CatalogCommand::Announce { node, announced } => self.register(node, announced),
             CatalogCommand::SetUp { node, up } => self.set_up(node, up),
             CatalogCommand::SetDraining { node, on } => self.set_draining(node, on),
             CatalogCommand::Forget { node } => self.forget(node),
@@ -102,15 +101,9 @@ impl Catalog {
             _ => Ok(()),
         }
     }
-
-    fn new_group(&mut self) -> GroupId {
-        let group = GroupId(self.state.next_group);
-        self.state.next_group += 1;
-        group
-    }
 }
 
-const fn change(is_new: bool, differs: bool) -> Changed {
+const fn effect(is_new: bool, differs: bool) -> Changed {
     match (is_new, differs) {
         (true, _) => Changed::Created,
         (false, true) => Changed::Updated,

@@ -45,7 +45,8 @@ impl Catalog {
 
     /// Creates a group. Call [`check_groups`](Self::check_groups) first.
     pub(super) fn create_group(&mut self, kind: Kind, wanted: u8) -> GroupId {
-        let group = self.new_group();
+        let group = GroupId(self.state.next_group);
+        self.state.next_group += 1;
         let placement = place(&self.state.brokers, &self.load, wanted, kind);
         let placement = placement.expect("check_groups found an eligible broker");
         self.load.add(&placement);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use consensus::GroupId;
 
-use super::{CatalogRejection, CatalogReply, Changed, change};
+use super::{CatalogRejection, CatalogReply, Changed};
 use crate::catalog::{
     Catalog, ChangedItem, Kind, MAX_NOTES, MAX_QUEUES, QueueEntry, ReplicationFactor,
 };
@@ -67,20 +67,17 @@ impl Catalog {
             self.touch(ChangedItem::Queue(name));
             return Ok(Changed::Created);
         };
-        let changed = change(
-            false,
-            existing.config != config || existing.replicas != replicas || existing.notes != notes,
-        );
-        if changed == Changed::Updated {
-            if existing.replicas != replicas {
-                self.set_replication_factor(existing.group, replicas);
-            }
-            let version = existing.version + 1;
-            let queue = QueueEntry { version, replicas, config, notes, ..*existing };
-            self.state.queues.insert(name.clone(), Arc::new(queue));
-            self.touch(ChangedItem::Queue(name));
+        if existing.config == config && existing.replicas == replicas && existing.notes == notes {
+            return Ok(Changed::Unchanged);
         }
-        Ok(changed)
+        if existing.replicas != replicas {
+            self.set_replication_factor(existing.group, replicas);
+        }
+        let version = existing.version + 1;
+        let queue = QueueEntry { version, replicas, config, notes, ..*existing };
+        self.state.queues.insert(name.clone(), Arc::new(queue));
+        self.touch(ChangedItem::Queue(name));
+        Ok(Changed::Updated)
     }
 
     pub(super) fn delete_queue(&mut self, name: Name) -> CatalogReply {

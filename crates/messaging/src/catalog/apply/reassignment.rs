@@ -17,13 +17,11 @@ impl Catalog {
         add: Option<NodeId>,
         remove: Option<NodeId>,
     ) -> CatalogReply {
-        let Some(placement) = self.state.groups.get(&group).map(Arc::clone) else {
-            return Err(CatalogRejection::NoGroup(group));
-        };
+        let placement = self.state.groups.get(&group).ok_or(CatalogRejection::NoGroup(group))?;
         if placement.generation != expect || placement.move_.is_some() {
             return Ok(Changed::Unchanged);
         }
-        if let Some(why) = self.move_obstacle(group, &placement, add, remove) {
+        if let Some(why) = self.move_obstacle(group, placement, add, remove) {
             return Err(CatalogRejection::NoMove { group, why });
         }
         let since_ms = self.state.now;

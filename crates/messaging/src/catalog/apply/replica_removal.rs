@@ -1,7 +1,5 @@
 //! Replica removal: the catalog orders it, and the broker confirms it.
 
-use std::sync::Arc;
-
 use consensus::{GroupId, NodeId};
 
 use super::Changed;
@@ -51,15 +49,12 @@ impl Catalog {
 
     /// Marks a replica as corrupt, unless it has been removed or replaced since the report.
     pub(super) fn report_damaged(&mut self, node: NodeId, group: GroupId, since: u64) -> Changed {
-        let Some(placement) = self.state.groups.get(&group).map(Arc::clone) else {
-            return Changed::Unchanged;
-        };
-        let reported = placement.replica(node);
+        let reported = self.state.groups.get(&group).and_then(|placement| placement.replica(node));
         if reported.is_none_or(|reported| reported.since != since || reported.damaged) {
             return Changed::Unchanged;
         }
         self.change_group(group, |placement| {
-            for replica in placement.replicas.iter_mut().filter(|reported| reported.node == node) {
+            for replica in placement.replicas.iter_mut().filter(|replica| replica.node == node) {
                 replica.damaged = true;
             }
         });

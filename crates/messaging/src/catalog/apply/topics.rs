@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{CatalogRejection, CatalogReply, Changed, change};
+use super::{CatalogRejection, CatalogReply, Changed, effect};
 use crate::catalog::{
     Catalog, ChangedItem, Kind, NewPush, Push, ReplicationFactor, SubscriptionEntry, Topic,
 };
@@ -23,7 +23,7 @@ impl Catalog {
         let existing = self.state.topics.get(&name).map(Arc::clone);
         let has = existing.as_ref().map_or(0, |topic| topic.partition_count());
         let is_compacted = existing.as_ref().map(|topic| topic.compacted);
-        if is_compacted.zip(compacted).is_some_and(|(is, asked)| is != asked) {
+        if is_compacted.zip(compacted).is_some_and(|(current, requested)| current != requested) {
             return Err(CatalogRejection::Compaction(name));
         }
         let wanted = partitions.unwrap_or(has.max(1));
@@ -45,11 +45,19 @@ impl Catalog {
         let differs = existing.as_ref().is_some_and(|topic| {
             has != wanted || topic.retention != retention || topic.replicas != replicas
         });
-        let changed = change(existing.is_none(), differs);
+        let changed = effect(existing.is_none(), differs);
         if changed == Changed::Unchanged {
             return Ok(changed);
         }
-        let new = || self.new_topic(retention, compacted.unwrap_or_default());
+        let new = || Topic {
+            version: 0,
+            partitions: Vec::new(),
+            replicas: 0,
+            retention,
+            created_ms: self.state.now,
+            subscriptions: Default::default(),
+            compacted: compacted.unwrap_or_default(),
+        };
         let mut topic = existing.map_or_else(new, Arc::unwrap_or_clone);
         if topic.replicas != replicas {
             topic.partitions.iter().for_each(|group| self.set_replication_factor(*group, replicas));
@@ -64,18 +72,6 @@ impl Catalog {
         self.state.topics.insert(name.clone(), Arc::new(topic));
         self.touch(ChangedItem::Topic(name));
         Ok(changed)
-    }
-
-    fn new_topic(&self, retention: Retention, compacted: bool) -> Topic {
-        Topic {
-            version: 0,
-            partitions: Vec::new(),
-            replicas: 0,
-            retention,
-            created_ms: self.state.now,
-            subscriptions: Default::default(),
-            compacted,
-        }
     }
 
     pub(super) fn delete_topic(&mut self, name: Name) -> CatalogReply {
@@ -105,7 +101,7 @@ impl Catalog {
         let before = existing.and_then(|entry| entry.push.as_ref());
         let push = push.map(|new| Push::updated(before, new));
         let differs = existing.is_some_and(|entry| entry.config != config || entry.push != push);
-        let changed = change(existing.is_none(), differs);
+        let changed = effect(existing.is_none(), differs);
         if changed == Changed::Unchanged {
             return Ok(changed);
         }
