@@ -103,22 +103,22 @@ impl Error {
         };
         let outcome = outcome(status, problem.known_code());
         let detail = if problem.detail.is_empty() { problem.title } else { problem.detail };
-        let mut error = Self::local(Code::Internal, outcome, detail);
-        error.status = Some(status);
-        error.code = problem.code.into_boxed_str();
-        error.trace_id = problem.trace_id.map(String::into_boxed_str);
-        error.extensions = (!problem.extensions.is_empty()).then(|| Box::new(problem.extensions));
-        error
+        Self {
+            status: Some(status),
+            code: problem.code.into_boxed_str(),
+            trace_id: problem.trace_id.map(String::into_boxed_str),
+            extensions: (!problem.extensions.is_empty()).then(|| Box::new(problem.extensions)),
+            ..Self::local(Code::Internal, outcome, detail)
+        }
     }
 
     /// Parses an error response of the etcd API.
     pub(crate) fn from_etcd_response(status: StatusCode, body: &[u8]) -> Self {
-        let mut error = match serde_json::from_slice::<ErrorStatus>(body) {
+        let error = match serde_json::from_slice::<ErrorStatus>(body) {
             Ok(grpc_status) if grpc_status.code() != 0 => Self::from_etcd_status(&grpc_status),
             _ => Self::from_response(status, body),
         };
-        error.status = Some(status);
-        error
+        Self { status: Some(status), ..error }
     }
 
     /// Converts a gRPC error of the etcd API.
@@ -150,13 +150,8 @@ impl Error {
             400..=499 => Code::InvalidRequest,
             _ => Code::Internal,
         };
-        let mut error = Self::local(
-            code,
-            outcome(status, None),
-            format!("the server responded with {status}: {excerpt}"),
-        );
-        error.status = Some(status);
-        error
+        let detail = format!("the server responded with {status}: {excerpt}");
+        Self { status: Some(status), ..Self::local(code, outcome(status, None), detail) }
     }
 
     /// Returns the problem code, or `None` if this version does not know it.

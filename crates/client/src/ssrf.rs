@@ -55,12 +55,13 @@ fn is_public_v4(address: Ipv4Addr) -> bool {
     // broadcast.
     let in_large_block = matches!(a, 0 | 10 | 127 | 224..);
     // Carrier-grade NAT, link-local (including cloud metadata services), private and benchmarking.
-    let in_medium_block =
-        matches!((a, b), (100, 64..=127) | (169, 254) | (172, 16..=31) | (192, 168))
-            || matches!((a, b), (198, 18 | 19));
+    let in_medium_block = matches!(
+        (a, b),
+        (100, 64..=127) | (169, 254) | (172, 16..=31) | (192, 168) | (198, 18 | 19)
+    );
     // The /24 blocks: protocol assignments, 6to4 relays and documentation.
-    let in_small_block = matches!((a, b, c), (192, 0, 0 | 2) | (192, 88, 99) | (198, 51, 100))
-        || matches!((a, b, c), (203, 0, 113));
+    let in_small_block =
+        matches!((a, b, c), (192, 0, 0 | 2) | (192, 88, 99) | (198, 51, 100) | (203, 0, 113));
     !(in_large_block || in_medium_block || in_small_block)
 }
 

@@ -18,7 +18,6 @@ use url::Url;
 use crate::ssrf::{AddressPolicy, Resolver};
 use crate::tls::{self, TlsConfig};
 
-/// Connection settings of a [`Transport`].
 #[derive(Debug)]
 pub(crate) struct TransportConfig {
     /// The addresses that a host name may resolve to.

@@ -44,11 +44,8 @@ impl Coordinator {
         name: &str,
         request: &CampaignRequest,
     ) -> Result<Candidate, Error> {
-        self.requests()
-            .campaign(name, request)
-            .idempotency_key(Some(&idempotency_key()))
-            .fetch()
-            .await
+        let campaign = self.requests().campaign(name, request);
+        campaign.idempotency_key(Some(&idempotency_key())).fetch().await
     }
 
     /// Gives up leadership or withdraws a candidacy.
@@ -68,8 +65,7 @@ impl Coordinator {
     /// Streams the current leader and every change, as the events `leader` (a [`Candidate`]) and
     /// `vacant`.
     pub async fn observe(&self, name: &str) -> Result<Events, Error> {
-        Events::open(self.http.call(Method::GET, Path::fill(OBSERVE, &[name])?))
-            .await
-            .map(Events::failing_over)
+        let call = self.http.call(Method::GET, Path::fill(OBSERVE, &[name])?);
+        Events::open(call).await.map(Events::failing_over)
     }
 }

@@ -30,7 +30,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
-    /// Creates credentials.
+    /// Creates the credentials of the user `name`.
     #[must_use]
     pub fn new(name: impl Into<String>, password: impl Into<String>) -> Self {
         Self { name: name.into(), password: password.into() }
@@ -58,7 +58,6 @@ pub(super) struct Token {
 }
 
 impl Token {
-    /// Adds the token to a request.
     pub(super) fn add_to(&self, request: &mut Request) {
         request.authorization.clone_from(&self.value);
     }

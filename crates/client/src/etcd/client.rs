@@ -6,7 +6,7 @@ use std::time::Duration;
 use api::etcd::{self as wire, Int};
 use http::HeaderValue;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use url::Url;
 
 use super::auth::{self, Credentials, Session};
@@ -128,9 +128,7 @@ impl Etcd {
     /// Revokes a lease and deletes its keys. Revoking a lease that has already ended succeeds.
     pub async fn revoke(&self, id: LeaseId) -> Result<(), Error> {
         let request = wire::LeaseRequest { id: Int(id.0) };
-        let response: Result<serde::de::IgnoredAny, Error> =
-            self.unary("/v3/lease/revoke", &request, Resend::Hedged).await;
-        match response {
+        match self.unary::<IgnoredAny>("/v3/lease/revoke", &request, Resend::Hedged).await {
             Err(error) if error.etcd_code() == Some(5) => Ok(()),
             other => other.map(|_| ()),
         }

@@ -44,12 +44,9 @@ impl Services {
     /// Returns the URLs of the instances of a service, except those whose health check is failing.
     #[must_use]
     pub fn urls(&self, service: &str) -> Vec<Url> {
-        let is_healthy =
-            |instance: &Instance| instance.value.status != Some(InstanceStatus::Failing);
-        let instances = self.instances(service).map(|(_, instance)| instance);
-        instances
-            .filter(|instance| is_healthy(instance))
-            .map(|instance| instance.url.clone())
+        self.instances(service)
+            .filter(|(_, instance)| instance.value.status != Some(InstanceStatus::Failing))
+            .map(|(_, instance)| instance.url.clone())
             .collect()
     }
 
@@ -175,12 +172,8 @@ where
     let (sender, derived) = watch::channel(Arc::new(first));
     let follow = async move {
         while source.changed().await.is_ok() {
-            let next = compute(&source.borrow_and_update());
-            sender.send_if_modified(|current| {
-                let changed = **current != next;
-                *current = Arc::new(next);
-                changed
-            });
+            let next = Arc::new(compute(&source.borrow_and_update()));
+            sender.send_if_modified(|current| std::mem::replace(current, next) != *current);
         }
     };
     tasks.spawn(async move { stop.run_until_cancelled(follow).await });

@@ -5,7 +5,6 @@ use bytes::Bytes;
 
 use crate::Error;
 
-/// Maximum size of one object, in bytes.
 const OBJECT_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 /// A [`JsonSplitter`] that accepts only objects of up to 64 MiB.

@@ -77,13 +77,8 @@ impl RangeRequest {
 
     /// Reads the keys from `key` up to `range_end`, or only `key` if that is empty.
     pub(super) fn between(key: Vec<u8>, range_end: Vec<u8>) -> Self {
-        Self {
-            message: wire::RangeRequest {
-                key: Blob(key.into()),
-                range_end: Blob(range_end.into()),
-                ..Default::default()
-            },
-        }
+        let (key, range_end) = (Blob(key.into()), Blob(range_end.into()));
+        Self { message: wire::RangeRequest { key, range_end, ..Default::default() } }
     }
 
     /// Returns only keys modified after `revision`. The count still covers the whole range.
@@ -192,13 +187,8 @@ impl DeleteRequest {
     }
 
     fn between(key: Vec<u8>, range_end: Vec<u8>) -> Self {
-        Self {
-            message: wire::DeleteRangeRequest {
-                key: Blob(key.into()),
-                range_end: Blob(range_end.into()),
-                prev_kv: false,
-            },
-        }
+        let (key, range_end) = (Blob(key.into()), Blob(range_end.into()));
+        Self { message: wire::DeleteRangeRequest { key, range_end, prev_kv: false } }
     }
 }
 

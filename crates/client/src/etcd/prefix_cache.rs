@@ -33,7 +33,6 @@ pub struct Mirror {
     snapshot: watch::Receiver<Arc<Snapshot>>,
 }
 
-/// Backoff between attempts to reconnect.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(50), cap: Duration::from_secs(2) };
 /// A watch that lasted this long resets the backoff.
 const BACKOFF_RESET_DELAY: Duration = Duration::from_secs(1);
@@ -64,9 +63,7 @@ impl Mirror {
     ) -> Self {
         let (sender, snapshot) = watch::channel(Arc::default());
         let task = MirrorTask { etcd, prefix: prefix.into(), fallback: last, sender };
-        tasks.spawn(async move {
-            stop.run_until_cancelled(task.run()).await;
-        });
+        tasks.spawn(async move { stop.run_until_cancelled(task.run()).await });
         Self { snapshot }
     }
 
@@ -186,11 +183,8 @@ impl MirrorTask {
     }
 
     fn publish(&self, snapshot: Snapshot) {
-        self.sender.send_if_modified(|current| {
-            let changed = **current != snapshot;
-            *current = Arc::new(snapshot);
-            changed
-        });
+        let snapshot = Arc::new(snapshot);
+        self.sender.send_if_modified(|current| std::mem::replace(current, snapshot) != *current);
     }
 }
 

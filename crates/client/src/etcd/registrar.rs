@@ -13,11 +13,11 @@ use resilience::{Clock as _, SystemClock};
 use serde::Serialize;
 use tokio::net::TcpStream;
 
-use super::admission::{Admission, Decision, Reachability, Registered, Verdict};
+use super::admission::{Admission, Decision, Reachability, Registered, Verdict, identity};
 use super::identity::{record_key, rejection_prefix};
 use super::{
-    ClusterIdentity, ClusterKeys, Compare, DeleteRequest, Etcd, KeyValue, LeaseId, PutRequest,
-    RangeRequest, RegistrationConfig, TxnOp, TxnRequest,
+    ClusterKeys, Compare, DeleteRequest, Etcd, KeyValue, LeaseId, PutRequest, RangeRequest,
+    RegistrationConfig, TxnOp, TxnRequest,
 };
 use crate::Error;
 
@@ -53,13 +53,9 @@ impl Registrar<'_> {
         }
         admission.handle_commit(&decision);
         for previous in &decision.replaced {
-            tracing::warn!(%previous, current = %self.identity(), "this cluster has replaced the one that provided the service");
+            tracing::warn!(%previous, current = %identity(self.node), "this cluster has replaced the one that provided the service");
         }
         Ok(Some(decision.verdict))
-    }
-
-    fn identity(&self) -> ClusterIdentity {
-        ClusterIdentity::from_meta(&self.node.value.meta)
     }
 
     fn prefix(&self) -> String {
@@ -70,7 +66,7 @@ impl Registrar<'_> {
     async fn read(&self) -> Result<Keys, Error> {
         let clusters = RangeRequest::prefix(record_key(&self.node.service).as_bytes());
         let clusters = self.etcd.range(&clusters).await?.kvs;
-        let registrations = match self.identity().is_published() {
+        let registrations = match identity(self.node).is_published() {
             true => RangeRequest::prefix(self.prefix().as_bytes()),
             false => RangeRequest::key(self.node.key()),
         };
@@ -119,7 +115,7 @@ impl Registrar<'_> {
                 txn.success.push(TxnOp::Delete(DeleteRequest::key(evicted_key)));
             }
         }
-        let is_member = is_admitted && self.identity().id().is_some();
+        let is_member = is_admitted && identity(self.node).id().is_some();
         if is_member || decision.record != keys.decoded.record {
             txn.success.push(TxnOp::Put(PutRequest::new(record_key, json(&decision.record)?)));
         }

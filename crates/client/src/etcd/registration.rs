@@ -65,7 +65,6 @@ pub struct Registration {
     rejection: watch::Receiver<Option<Rejection>>,
 }
 
-/// Backoff between failed attempts.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(2) };
 /// Maximum time by which deregistration may delay shutdown.
 const REVOKE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -85,7 +84,7 @@ impl Registration {
         tasks: &TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        Self::spawn(RegistrationTask::new(etcd, config, None), tasks, stop)
+        RegistrationTask::new(etcd, config).spawn(tasks, stop)
     }
 
     /// Like [`Registration::start`], for a member of a cluster. The registration carries the
@@ -98,13 +97,8 @@ impl Registration {
         tasks: &TaskTracker,
         stop: CancellationToken,
     ) -> Self {
-        Self::spawn(RegistrationTask::new(etcd, config, Some(cluster_id)), tasks, stop)
-    }
-
-    fn spawn(task: RegistrationTask, tasks: &TaskTracker, stop: CancellationToken) -> Self {
-        let (state, rejection) = (task.state.subscribe(), task.rejection.subscribe());
-        tasks.spawn(task.run(stop));
-        Self { state, rejection }
+        let task = RegistrationTask::new(etcd, config);
+        RegistrationTask { cluster_id: Some(cluster_id), ..task }.spawn(tasks, stop)
     }
 
     /// Subscribes to the reason for which the registration is rejected. The node keeps retrying.
@@ -143,21 +137,23 @@ struct RegistrationTask {
 }
 
 impl RegistrationTask {
-    fn new(
-        etcd: Etcd,
-        config: RegistrationConfig,
-        cluster_id: Option<watch::Receiver<Option<String>>>,
-    ) -> Self {
+    fn new(etcd: Etcd, config: RegistrationConfig) -> Self {
         Self {
             etcd,
             config,
             state: watch::Sender::new(RegistrationState::Pending { error: None }),
             rejection: watch::Sender::new(None),
-            cluster_id,
+            cluster_id: None,
             admission: Admission::default(),
             lease: None,
             is_written: false,
         }
+    }
+
+    fn spawn(self, tasks: &TaskTracker, stop: CancellationToken) -> Registration {
+        let (state, rejection) = (self.state.subscribe(), self.rejection.subscribe());
+        tasks.spawn(self.run(stop));
+        Registration { state, rejection }
     }
 
     async fn run(mut self, stop: CancellationToken) {
@@ -282,10 +278,6 @@ impl RegistrationTask {
     }
 
     fn set_state(&self, state: RegistrationState) {
-        self.state.send_if_modified(|current| {
-            let changed = *current != state;
-            *current = state;
-            changed
-        });
+        self.state.send_if_modified(|current| std::mem::replace(current, state) != *current);
     }
 }

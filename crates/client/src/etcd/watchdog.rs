@@ -15,7 +15,6 @@ use api::problem::Code;
 use super::{Etcd, Header, RangeRequest, RangeResponse, WatchRequest};
 use crate::{Error, Outcome};
 
-/// Time between two probes.
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 /// Time in which an endpoint must respond to a probe.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(2_500);
@@ -38,7 +37,6 @@ pub(super) struct Baseline {
     pub(super) count: Option<i64>,
 }
 
-/// Monitors one watch.
 pub(super) struct Watchdog {
     pub(super) etcd: Etcd,
     pub(super) endpoint: usize,

@@ -5,8 +5,8 @@ mod requests;
 use std::time::Duration;
 
 use api::gateway::{
-    METHOD, MethodList, MethodSpec, MethodView, ROUTE, RouteList, RouteSpec, RouteView, RpcId,
-    RpcRequest, RpcResponse, ServiceList, UpstreamList,
+    MethodList, MethodSpec, RouteList, RouteSpec, RpcId, RpcRequest, RpcResponse, ServiceList,
+    UpstreamList,
 };
 use serde::Serialize;
 use serde_json::value::to_raw_value;
@@ -88,19 +88,6 @@ impl Gateway {
         self.requests().method(name).put(spec).send().await.map(drop)
     }
 
-    /// Applies a JSON merge patch (RFC 7396) to a registered method and returns the result.
-    ///
-    /// # Errors
-    ///
-    /// `method-not-found`, a validation error for the patched method, or a transport error.
-    pub async fn patch_method(
-        &self,
-        name: &str,
-        patch: &impl Serialize,
-    ) -> Result<MethodView, Error> {
-        self.requests().0.patch(METHOD, &[name]).json(patch).fetch().await
-    }
-
     /// Lists the built-in and registered methods.
     pub async fn methods(&self) -> Result<MethodList, Error> {
         self.requests().methods().fetch().await
@@ -118,19 +105,6 @@ impl Gateway {
     /// Creates or replaces a route.
     pub async fn put_route(&self, name: &str, spec: &RouteSpec) -> Result<(), Error> {
         self.requests().route(name).put(spec).send().await.map(drop)
-    }
-
-    /// Applies a JSON merge patch (RFC 7396) to a route and returns the result.
-    ///
-    /// # Errors
-    ///
-    /// `route-not-found`, a validation error for the patched route, or a transport error.
-    pub async fn patch_route(
-        &self,
-        name: &str,
-        patch: &impl Serialize,
-    ) -> Result<RouteView, Error> {
-        self.requests().0.patch(ROUTE, &[name]).json(patch).fetch().await
     }
 
     /// Lists the routes.

@@ -45,7 +45,6 @@ pub(super) enum Body {
     Streaming(Box<Response>),
 }
 
-/// Sends one attempt of a call.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct AttemptService;
 
@@ -177,11 +176,8 @@ impl ActiveCall {
         measurement.answered(status.as_u16());
         let success = status.is_success() || status == StatusCode::NOT_MODIFIED;
         if success && self.read_mode == ReadMode::HeadersOnly {
-            return Ok(AttemptResponse {
-                status,
-                headers,
-                body: Body::Streaming(Box::new(response)),
-            });
+            let body = Body::Streaming(Box::new(response));
+            return Ok(AttemptResponse { status, headers, body });
         }
         let body = within(self.deadline, self.read_body(base, &mut response)).await;
         let body = body.map_err(|_| self.timed_out(base, started_at))??;

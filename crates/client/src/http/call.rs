@@ -32,7 +32,6 @@ pub struct Call {
     pub(super) body: Bytes,
     timeout: Option<Duration>,
     repeat: Option<Repeat>,
-    /// See [`Call::long_poll`].
     pub(super) is_long_poll: bool,
     error: Option<String>,
 }
@@ -168,10 +167,10 @@ impl Call {
     ///
     /// See [`Call::send`]. The stream returns later errors.
     pub async fn stream(self) -> Result<Streaming, Error> {
-        let idle_timeout = self.client.shared.config.stream_idle_timeout;
+        let idle = self.client.shared.config.stream_idle_timeout;
         let AttemptResponse { status, headers, body } = self.run(ReadMode::HeadersOnly).await?;
         match body {
-            Body::Streaming(body) => Ok(Streaming::new(status, headers, body, idle_timeout)),
+            Body::Streaming(body) => Ok(Streaming { status, headers, body, idle }),
             Body::Buffered(_) => unreachable!("the body was requested as a stream"),
         }
     }

@@ -14,7 +14,6 @@ use super::{ErrorFormat, is_from_running_node};
 use crate::transport::{find_cause, root_cause};
 use crate::{Error, Outcome};
 
-/// A failed attempt.
 #[derive(Debug)]
 pub(super) struct AttemptError {
     /// Boxed to keep the `Result` of a successful attempt small.
@@ -106,11 +105,8 @@ impl AttemptError {
         let detail = format!(
             "the response from {base} exceeds the limit of {max_bytes} bytes; request a smaller page"
         );
-        Self::new(
-            Error::invalid_response(detail),
-            Failure::Final,
-            Some(Feedback::Report(Report::Answered)),
-        )
+        let feedback = Feedback::Report(Report::Answered);
+        Self::new(Error::invalid_response(detail), Failure::Final, Some(feedback))
     }
 
     /// The endpoint returned an error response.

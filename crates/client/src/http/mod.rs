@@ -154,7 +154,6 @@ impl Client {
     }
 }
 
-/// Creates the client metrics of an endpoint.
 fn peer_metrics(endpoint: &Url) -> Peer {
     let host = endpoint.host_str().unwrap_or_default();
     Peer::new(host, endpoint.port_or_known_default().unwrap_or_default())

@@ -8,7 +8,6 @@ use serde::de::DeserializeOwned;
 use super::Streaming;
 use crate::Error;
 
-/// Maximum length of a line, in bytes.
 pub(super) const LINE_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// A response stream with one `T` per line.
@@ -30,11 +29,7 @@ impl<T: DeserializeOwned> Lines<T> {
     ///
     /// Fails if the connection breaks or a line is not a valid `T`.
     pub async fn next(&mut self) -> Result<Option<T>, Error> {
-        let next = self.next_line().await;
-        if next.is_err() {
-            self.body = None;
-        }
-        next
+        self.next_line().await.inspect_err(|_| self.body = None)
     }
 
     async fn next_line(&mut self) -> Result<Option<T>, Error> {

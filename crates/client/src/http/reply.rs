@@ -54,20 +54,11 @@ impl Reply {
 pub struct Streaming {
     pub status: StatusCode,
     pub headers: HeaderMap,
-    body: Box<Response>,
-    idle: Duration,
+    pub(super) body: Box<Response>,
+    pub(super) idle: Duration,
 }
 
 impl Streaming {
-    pub(super) const fn new(
-        status: StatusCode,
-        headers: HeaderMap,
-        body: Box<Response>,
-        idle: Duration,
-    ) -> Self {
-        Self { status, headers, body, idle }
-    }
-
     /// Sets the time without data after which the stream fails.
     #[must_use]
     pub fn idle_timeout(self, idle: Duration) -> Self {

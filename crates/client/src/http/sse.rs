@@ -56,12 +56,10 @@ impl EventParser {
             let line = String::from_utf8_lossy(&line);
             let line = if self.started { &*line } else { line.trim_start_matches('\u{feff}') };
             self.started = true;
-            if line.is_empty() {
-                if let Some(event) = self.end_block() {
-                    return Ok(Some(event));
-                }
-            } else {
+            if !line.is_empty() {
                 self.parse_field(line)?;
+            } else if let Some(event) = self.end_block() {
+                return Ok(Some(event));
             }
         }
         Ok(None)
@@ -114,14 +112,12 @@ pub struct Events {
     last_id: Option<String>,
     failures: u32,
     give_up_after: u32,
-    /// See [`Events::failing_over`].
     fails_over: bool,
     /// Set from an `error` event until the stream is resumed or the failure is reported.
     is_failing_over: bool,
     trace_id: Option<String>,
 }
 
-/// Backoff between attempts to reconnect.
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(5) };
 
 /// Attempts per endpoint to resume after an `error` event.

@@ -73,13 +73,12 @@ impl<T> Request<T> {
     ///
     /// # Errors
     ///
-    /// If the request is invalid, no response arrives, or the response has an error status.
+    /// Fails if the request is invalid, no response arrives, or the response has an error status.
     pub async fn send(self) -> Result<Response<T>, Error> {
         let reply = self.into_call()?.send().await?;
         Ok(Response { reply, body: PhantomData })
     }
 
-    /// Sends the request and parses the response.
     pub(crate) async fn fetch(self) -> Result<T, Error>
     where
         T: DeserializeOwned,
@@ -87,7 +86,6 @@ impl<T> Request<T> {
         self.send().await?.parse()
     }
 
-    /// Adds a header if there is a value.
     pub(crate) fn header(mut self, name: &str, value: Option<impl Display>) -> Self {
         let Some(value) = value.map(|value| value.to_string()) else { return self };
         // The server would strip the whitespace and use a different key or ID.
@@ -101,7 +99,6 @@ impl<T> Request<T> {
         self.map(|call| call.header(name, &value))
     }
 
-    /// Adds a query parameter if there is a value.
     pub(crate) fn parameter(mut self, name: &str, value: Option<impl Display>) -> Self {
         self.query = self.query.maybe(name, value);
         self
@@ -148,7 +145,7 @@ impl Request<Streaming> {
     ///
     /// # Errors
     ///
-    /// As [`Request::send`]. Later errors are returned by the stream.
+    /// See [`Request::send`]. Later errors are returned by the stream.
     pub async fn stream(self) -> Result<Streaming, Error> {
         self.into_call()?.stream().await
     }
@@ -159,7 +156,7 @@ impl Request<Events> {
     ///
     /// # Errors
     ///
-    /// As [`Request::send`]. Later errors are returned by the stream.
+    /// See [`Request::send`]. Later errors are returned by the stream.
     pub async fn open(self) -> Result<Events, Error> {
         Events::open(self.into_call()?).await
     }
@@ -198,7 +195,7 @@ impl<T: DeserializeOwned> Response<T> {
     ///
     /// # Errors
     ///
-    /// If the body is not a `T`. The operation itself has succeeded.
+    /// Fails if the body is not a `T`. The operation itself has succeeded.
     pub fn parse(&self) -> Result<T, Error> {
         self.reply.json()
     }

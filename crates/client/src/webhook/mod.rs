@@ -29,7 +29,6 @@ const USER_AGENT: &str = concat!("quartet-webhooks/", env!("CARGO_PKG_VERSION"))
 const MAX_RESPONSE_BYTES: usize = 64 * 1024;
 /// Covers name resolution, the TCP handshake and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Idle connections are closed after this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(20);
 /// Maximum number of idle connections per endpoint.
 const MAX_IDLE_CONNECTIONS: usize = 32;

@@ -272,7 +272,7 @@ fn grace(node: &RegistrationConfig) -> Duration {
     node.ttl * 3 / 2
 }
 
-fn identity(node: &RegistrationConfig) -> ClusterIdentity {
+pub(super) fn identity(node: &RegistrationConfig) -> ClusterIdentity {
     ClusterIdentity::from_meta(&node.value.meta)
 }
 
