@@ -26,7 +26,7 @@ impl<const SLOTS: usize> Window<SLOTS> {
     /// Creates an empty window that starts at `start`. `slot` is the slot length, at least 1 µs.
     pub(crate) fn new(slot: Duration, start: Instant) -> Self {
         let slot_nanos = u64::try_from(slot.as_nanos()).unwrap_or(u64::MAX).max(1_000);
-        Self { start, slot_nanos, slots: [const { Slot(AtomicU64::new(0)) }; SLOTS] }
+        Self { start, slot_nanos, slots: [const { Slot::new(0) }; SLOTS] }
     }
 
     /// Returns the number of the slot that contains `now`.
@@ -41,10 +41,20 @@ impl<const SLOTS: usize> Window<SLOTS> {
     /// suspended.
     pub(crate) fn update(&self, number: u64, change: impl Fn(&mut Counts)) -> Option<Counts> {
         let (slot, epoch) = self.slot(number);
-        slot.update(epoch, change)
+        let mut word = slot.load(SeqCst);
+        while !is_newer(word, epoch) {
+            let mut counts = unpack(word, epoch);
+            change(&mut counts);
+            counts.calls = counts.calls.min(COUNT_MAX);
+            counts.marked = counts.marked.min(COUNT_MAX);
+            match slot.compare_exchange_weak(word, pack(epoch, counts), SeqCst, SeqCst) {
+                Ok(_) => return Some(counts),
+                Err(current) => word = current,
+            }
+        }
+        None
     }
 
-    /// Counts one call.
     pub(crate) fn count(&self, marked: bool, now: Instant) {
         self.update(self.number(now), |counts| {
             counts.calls += 1;
@@ -57,16 +67,15 @@ impl<const SLOTS: usize> Window<SLOTS> {
         let mut total = Counts::default();
         for age in 0..(SLOTS as u64).min(number + 1) {
             let (slot, epoch) = self.slot(number - age);
-            let counts = unpack(slot.0.load(SeqCst), epoch);
+            let counts = unpack(slot.load(SeqCst), epoch);
             total.calls += counts.calls;
             total.marked += counts.marked;
         }
         total
     }
 
-    /// Resets all counters.
     pub(crate) fn clear(&self) {
-        self.slots.iter().for_each(|slot| slot.0.store(0, SeqCst));
+        self.slots.iter().for_each(|slot| slot.store(0, SeqCst));
     }
 
     /// Returns the ring entry and the epoch of slot `number`. Epochs start at 1, so that a zero
@@ -78,32 +87,12 @@ impl<const SLOTS: usize> Window<SLOTS> {
 }
 
 /// One word: 20 bits of epoch, 22 bits of calls and 22 bits of marked calls.
-#[derive(Debug)]
-struct Slot(AtomicU64);
+type Slot = AtomicU64;
 
 const COUNT_BITS: u32 = 22;
 /// The value at which a slot's counters saturate, about 4 million.
 const COUNT_MAX: u64 = (1 << COUNT_BITS) - 1;
 const EPOCH_MASK: u64 = (1 << (64 - 2 * COUNT_BITS)) - 1;
-
-impl Slot {
-    fn update(&self, epoch: u64, change: impl Fn(&mut Counts)) -> Option<Counts> {
-        let mut word = self.0.load(SeqCst);
-        loop {
-            if is_newer(word, epoch) {
-                return None;
-            }
-            let mut counts = unpack(word, epoch);
-            change(&mut counts);
-            counts.calls = counts.calls.min(COUNT_MAX);
-            counts.marked = counts.marked.min(COUNT_MAX);
-            match self.0.compare_exchange_weak(word, pack(epoch, counts), SeqCst, SeqCst) {
-                Ok(_) => return Some(counts),
-                Err(current) => word = current,
-            }
-        }
-    }
-}
 
 const fn is_newer(word: u64, epoch: u64) -> bool {
     let ahead = (word >> (2 * COUNT_BITS)).wrapping_sub(epoch) & EPOCH_MASK;

@@ -44,7 +44,7 @@ pub struct Endpoint<K, V, C = SystemClock> {
     pub value: V,
     pub(super) load: Arc<Load>,
     pub(super) breaker: BreakerHandle<C>,
-    pub(super) record: OutlierStats,
+    pub(super) outlier_stats: OutlierStats,
     pub(super) unhealthy: AtomicBool,
 }
 
@@ -107,7 +107,7 @@ const TRIED_MAX: usize = 8;
 pub(super) struct TriedEndpoints {
     addresses: [usize; TRIED_MAX],
     count: usize,
-    /// Bit `i` is set once a failure of the endpoint in `last[i]` has been counted.
+    /// Bit `i` is set once a failure of the endpoint in `addresses[i]` has been counted.
     counted: u8,
 }
 
@@ -169,10 +169,9 @@ impl<K, V, C: Clock> Picked<K, V, C> {
         permit: Option<Guard<C>>,
         clock: &C,
     ) -> Self {
-        let in_flight = endpoint.load.begin();
         Self {
             endpoint: Arc::clone(endpoint),
-            in_flight,
+            in_flight: endpoint.load.begin(),
             permit,
             started_at: clock.now(),
             clock: clock.clone(),
@@ -191,7 +190,7 @@ impl<K, V, C: Clock> Picked<K, V, C> {
             Report::Failed { retry_after } => (Sample::Failed { retry_after }, Outcome::Failure),
         };
         self.in_flight.finish(sample, now);
-        self.endpoint.record.count(matches!(report, Report::Erred | Report::Failed { .. }));
+        self.endpoint.outlier_stats.count(matches!(report, Report::Erred | Report::Failed { .. }));
         if let Some(permit) = self.permit {
             permit.record(outcome);
         }

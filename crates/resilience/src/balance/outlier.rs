@@ -53,7 +53,6 @@ impl Default for Config {
     }
 }
 
-/// The outlier detection state of one endpoint.
 #[derive(Debug, Default)]
 pub(super) struct OutlierStats {
     /// Calls (high 32 bits) and failures (low 32 bits) since the last sweep.
@@ -72,7 +71,6 @@ impl OutlierStats {
     }
 }
 
-/// The outlier detector of one endpoint set.
 #[derive(Debug)]
 pub(super) struct OutlierDetector {
     config: Config,
@@ -86,8 +84,8 @@ impl OutlierDetector {
     }
 
     /// Returns the remaining ejection time, or `None` if the endpoint is not ejected.
-    pub(super) fn ejected_for(&self, record: &OutlierStats, now: Instant) -> Option<Duration> {
-        let remaining_ms = record.ejected_until.load(Acquire).checked_sub(self.millis(now))?;
+    pub(super) fn ejected_for(&self, stats: &OutlierStats, now: Instant) -> Option<Duration> {
+        let remaining_ms = stats.ejected_until.load(Acquire).checked_sub(self.millis(now))?;
         (remaining_ms > 0).then(|| Duration::from_millis(remaining_ms))
     }
 
@@ -95,54 +93,51 @@ impl OutlierDetector {
     /// work.
     pub(super) fn sweep<'a>(
         &self,
-        records: impl Iterator<Item = &'a OutlierStats> + Clone,
+        all_stats: impl Iterator<Item = &'a OutlierStats> + Clone,
         now: Instant,
     ) {
         let now_ms = self.millis(now);
         let next_sweep_ms = self.next_sweep_ms.load(Acquire);
         let following_ms = now_ms + millis(self.config.interval);
-        if now_ms >= next_sweep_ms
-            && self
-                .next_sweep_ms
-                .compare_exchange(next_sweep_ms, following_ms, AcqRel, Acquire)
-                .is_ok()
-        {
-            self.eject_outliers(records, now_ms);
+        let claim =
+            || self.next_sweep_ms.compare_exchange(next_sweep_ms, following_ms, AcqRel, Acquire);
+        if now_ms >= next_sweep_ms && claim().is_ok() {
+            self.eject_outliers(all_stats, now_ms);
         }
     }
 
     fn eject_outliers<'a>(
         &self,
-        records: impl Iterator<Item = &'a OutlierStats> + Clone,
+        all_stats: impl Iterator<Item = &'a OutlierStats> + Clone,
         now_ms: u64,
     ) {
         let mut rates = Vec::new();
-        for record in records.clone() {
-            let counts = record.counts.swap(0, AcqRel);
+        for stats in all_stats.clone() {
+            let counts = stats.counts.swap(0, AcqRel);
             let (calls, failed) = (counts >> 32, counts & u64::from(u32::MAX));
             if calls >= u64::from(self.config.min_calls) {
-                rates.push((record, 1.0 - failed as f64 / calls as f64));
+                rates.push((stats, 1.0 - failed as f64 / calls as f64));
             }
         }
         let threshold = self.threshold(rates.iter().map(|(_, rate)| *rate));
         // Worst first, because the ejection limit may not allow all of them.
         rates.sort_by(|(_, a), (_, b)| a.total_cmp(b));
-        let total = records.clone().count();
-        let ejected = records.filter(|record| now_ms < record.ejected_until.load(Acquire)).count();
+        let total = all_stats.clone().count();
+        let ejected = all_stats.filter(|stats| now_ms < stats.ejected_until.load(Acquire)).count();
         let max_ejected = total * self.config.ejected_max_permille as usize / 1000;
         let mut allowance = max_ejected.saturating_sub(ejected);
-        for (record, rate) in rates {
-            let is_ejected = now_ms < record.ejected_until.load(Acquire);
+        for (stats, rate) in rates {
+            let is_ejected = now_ms < stats.ejected_until.load(Acquire);
             match threshold {
                 Some(threshold) if rate < threshold && !is_ejected => {
                     if allowance > 0 {
                         allowance -= 1;
-                        self.eject(record, now_ms);
+                        self.eject(stats, now_ms);
                     }
                 }
                 _ => {
                     let decrement = |multiplier: u32| Some(multiplier.saturating_sub(1));
-                    let _ = record.multiplier.fetch_update(AcqRel, Acquire, decrement);
+                    let _ = stats.multiplier.fetch_update(AcqRel, Acquire, decrement);
                 }
             }
         }
@@ -165,11 +160,11 @@ impl OutlierDetector {
         Some(below_mean.max(floor))
     }
 
-    fn eject(&self, record: &OutlierStats, now_ms: u64) {
-        let multiplier = record.multiplier.fetch_add(1, AcqRel) + 1;
+    fn eject(&self, stats: &OutlierStats, now_ms: u64) {
+        let multiplier = stats.multiplier.fetch_add(1, AcqRel) + 1;
         let max_duration = self.config.ejection_max.max(self.config.ejection_min);
         let duration = self.config.ejection_min.saturating_mul(multiplier).min(max_duration);
-        record.ejected_until.store(now_ms + millis(duration), Release);
+        stats.ejected_until.store(now_ms + millis(duration), Release);
     }
 
     fn millis(&self, now: Instant) -> u64 {
@@ -196,14 +191,14 @@ mod tests {
     impl Fixture {
         fn new(endpoints: usize) -> Self {
             let now = sim::start();
-            let records = (0..endpoints).map(|_| OutlierStats::default()).collect();
-            Self { outliers: OutlierDetector::new(Config::default(), now), records, now }
+            let all_stats = (0..endpoints).map(|_| OutlierStats::default()).collect();
+            Self { outliers: OutlierDetector::new(Config::default(), now), records: all_stats, now }
         }
 
         /// Simulates one interval with 100 calls per endpoint, of which `failures` fail.
         fn interval(&mut self, failures: &[u32]) {
-            for (record, failures) in self.records.iter().zip(failures) {
-                (0..100).for_each(|call| record.count(call < *failures));
+            for (stats, failures) in self.records.iter().zip(failures) {
+                (0..100).for_each(|call| stats.count(call < *failures));
             }
             self.now += 10 * SECOND;
             self.outliers.sweep(self.records.iter(), self.now);

@@ -22,7 +22,7 @@ impl RoundRobin {
         let weights = reduce_weights(weights);
         let total: i64 = weights.iter().sum();
         let mut credits = vec![0; weights.len()];
-        let mut next_entry = |_| {
+        let next_entry = |_| {
             credits.iter_mut().zip(&weights).for_each(|(credit, weight)| *credit += weight);
             // `max_by_key` returns the last maximum, so reverse to break ties by the lowest index.
             let (index, credit) =
@@ -30,10 +30,7 @@ impl RoundRobin {
             *credit -= total;
             Some(index as u32)
         };
-        Self {
-            schedule: (0..total).filter_map(&mut next_entry).collect(),
-            next: AtomicUsize::new(0),
-        }
+        Self { schedule: (0..total).filter_map(next_entry).collect(), next: AtomicUsize::new(0) }
     }
 
     /// Returns the index of the next eligible endpoint.

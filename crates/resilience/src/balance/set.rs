@@ -83,11 +83,8 @@ impl<K, V, C> Endpoints<K, V, C> {
     fn new(all: Vec<Entry<K, V, C>>) -> Self {
         let weights: Vec<_> = all.iter().map(|entry| entry.weight).collect();
         let local = all.iter().filter(|entry| entry.is_near).count();
-        Self {
-            is_mixed: local > 0 && local < all.len(),
-            round_robin: RoundRobin::new(&weights),
-            all,
-        }
+        let is_mixed = local > 0 && local < all.len();
+        Self { all, round_robin: RoundRobin::new(&weights), is_mixed }
     }
 
     /// Iterates over the endpoints in key order.
@@ -141,14 +138,8 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
     fn endpoint(&self, key: K, value: V) -> Endpoint<K, V, C> {
         let load = Arc::new(Load::new(self.config.load, self.clock.now()));
         let breaker = BreakerHandle::with(self.config.breaker, self.clock.clone(), self.random);
-        Endpoint {
-            key,
-            value,
-            load,
-            breaker,
-            record: OutlierStats::default(),
-            unhealthy: false.into(),
-        }
+        let outlier_stats = OutlierStats::default();
+        Endpoint { key, value, load, breaker, outlier_stats, unhealthy: false.into() }
     }
 
     /// Returns the current endpoints.
@@ -161,7 +152,7 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
     /// it is not ejected.
     #[must_use]
     pub fn ejected_for(&self, endpoint: &Endpoint<K, V, C>) -> Option<Duration> {
-        self.outliers.ejected_for(&endpoint.record, self.clock.now())
+        self.outliers.ejected_for(&endpoint.outlier_stats, self.clock.now())
     }
 
     /// Picks the endpoint for the next attempt of a request, adds it to `tried` and acquires its
@@ -199,10 +190,8 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
         }
         let picker = Picker::new(self, &endpoints, &tried);
         let ramping = picker.choose_ramping(strategy, (self.random)());
-        let endpoint = match ramping {
-            Some(index) => &endpoints.all[index].endpoint,
-            None => return Err(all_rejected(&endpoints)),
-        };
+        let Some(index) = ramping else { return Err(all_rejected(&endpoints)) };
+        let endpoint = &endpoints.all[index].endpoint;
         tried.push(endpoint);
         Ok(Picked::new(endpoint, None, &self.clock))
     }
@@ -238,7 +227,8 @@ impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
     /// Chooses from the best non-empty tier: local, then not ejected, then untried, then any
     /// endpoint whose breaker admits the call.
     fn choose(&self, strategy: Strategy, random: u64) -> Option<usize> {
-        self.set.outliers.sweep(self.endpoints.iter().map(|endpoint| &endpoint.record), self.now);
+        let stats = self.endpoints.iter().map(|endpoint| &endpoint.outlier_stats);
+        self.set.outliers.sweep(stats, self.now);
         let local = self.endpoints.is_mixed && self.stays_local(random);
         let all = &self.endpoints.all;
         let admits = |index: usize| all[index].endpoint.breaker.would_admit_at(self.now);
@@ -319,7 +309,7 @@ impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
 
     fn is_ejected(&self, entry: &Entry<K, V, C>) -> bool {
         !entry.endpoint.is_healthy()
-            || self.set.outliers.ejected_for(&entry.endpoint.record, self.now).is_some()
+            || self.set.outliers.ejected_for(&entry.endpoint.outlier_stats, self.now).is_some()
     }
 }
 

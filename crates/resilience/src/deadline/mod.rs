@@ -97,10 +97,9 @@ pub fn parse_ms(value: &str) -> Result<Duration, ParseDeadlineError> {
 ///
 /// Fails if the value has any other form.
 pub fn parse_grpc(value: &str) -> Result<Duration, ParseDeadlineError> {
-    let (digits, unit) = value
-        .trim()
-        .split_at_checked(value.trim().len().saturating_sub(1))
-        .ok_or(ParseDeadlineError)?;
+    let value = value.trim();
+    let unit_at = value.len().saturating_sub(1);
+    let (digits, unit) = value.split_at_checked(unit_at).ok_or(ParseDeadlineError)?;
     if digits.is_empty() || digits.len() > 8 || !digits.bytes().all(|b| b.is_ascii_digit()) {
         return Err(ParseDeadlineError);
     }

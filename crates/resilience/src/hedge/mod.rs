@@ -52,7 +52,6 @@ pub struct Latencies {
     start: Instant,
     /// The histograms of the current and the previous period, indexed by period number modulo 2.
     counts: [[AtomicU32; BUCKETS]; 2],
-    /// Number of the current period.
     period: AtomicU64,
     /// Hedge delay in microseconds, or 0 if it is unknown.
     delay: AtomicU64,

@@ -96,7 +96,6 @@ impl<S: BuildHasher> KeyedLimit<S> {
         self.gcra.next(now + self.debt(word, now), now, permits).map(|_| ())
     }
 
-    /// Returns the bucket and the tag of a key.
     fn locate<K: Hash + ?Sized>(&self, key: &K) -> (&[AtomicU64; WAYS], u64) {
         let hash = self.hasher.hash_one(key);
         let bucket = &self.buckets[hash as usize & (self.buckets.len() - 1)].0;

@@ -187,11 +187,8 @@ where
         let (parts, body) = request.into_parts();
         Box::pin(async move {
             let replay = ReplayHandle::new(body);
-            let deadline = parts
-                .extensions
-                .get::<Deadline>()
-                .copied()
-                .unwrap_or_else(|| Deadline::after(retry.retrier.clock.now(), retry.timeout));
+            let default_deadline = || Deadline::after(retry.retrier.clock.now(), retry.timeout);
+            let deadline = parts.extensions.get().copied().unwrap_or_else(default_deadline);
             let repeat = Repeat::of(&parts.method, &parts.headers);
             let plan = Plan { repeat, deadline, typical: Duration::ZERO };
             let (bodies, inner) = (replay.clone(), retry.inner);

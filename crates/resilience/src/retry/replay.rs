@@ -41,6 +41,13 @@ impl BufferedFrame {
             Self::Trailers(trailers) => Frame::trailers(trailers),
         }
     }
+
+    fn len(&self) -> u64 {
+        match self {
+            Self::Data(data) => data.len() as u64,
+            Self::Trailers(_) => 0,
+        }
+    }
 }
 
 /// Creates the body for each attempt, and reports whether it can be replayed.
@@ -82,10 +89,8 @@ impl<B: Body<Data = Bytes>> ReplayHandle<B> {
             return None;
         }
         shared.attempt += 1;
-        let replayed: VecDeque<BufferedFrame> = shared.buffered.iter().cloned().collect();
-        let attempt = shared.attempt;
-        drop(shared);
-        Some(ReplayBody { shared: Arc::clone(&self.0), attempt, replayed })
+        let replayed = shared.buffered.iter().cloned().collect();
+        Some(ReplayBody { shared: Arc::clone(&self.0), attempt: shared.attempt, replayed })
     }
 }
 
@@ -152,15 +157,6 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ReplayBody<B> {
             hint.set_upper(upper + replayed);
         }
         hint
-    }
-}
-
-impl BufferedFrame {
-    fn len(&self) -> u64 {
-        match self {
-            Self::Data(data) => data.len() as u64,
-            Self::Trailers(_) => 0,
-        }
     }
 }
 
