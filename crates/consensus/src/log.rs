@@ -18,7 +18,6 @@ pub struct TermRun {
     pub term: Term,
 }
 
-/// Result of [`Log::slice`].
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Slice {
     Entries(Vec<Entry>),
@@ -110,11 +109,9 @@ impl Log {
         self.recent.push_back(entry);
     }
 
-    /// Removes the entries from `from` on.
     pub(crate) fn truncate(&mut self, from: Index) {
-        while self.recent.back().is_some_and(|entry| from <= entry.index) {
-            self.recent_bytes -=
-                self.recent.pop_back().expect("the entry cache is not empty").cost();
+        while let Some(entry) = self.recent.pop_back_if(|entry| entry.index >= from) {
+            self.recent_bytes -= entry.cost();
         }
         while self.runs.back().is_some_and(|run| from <= run.first) {
             self.runs.pop_back();
@@ -123,7 +120,6 @@ impl Log {
         self.durable = self.durable.min(self.last);
     }
 
-    /// Records that the entries up to `through` are durable.
     pub(crate) fn set_durable(&mut self, through: Index) {
         self.durable = self.durable.max(through.min(self.last));
     }
@@ -143,7 +139,9 @@ impl Log {
         } else if let Some(run) = self.runs.front_mut() {
             run.first = run.first.max(through.next());
         }
-        self.drop_recent_through(through);
+        while let Some(entry) = self.recent.pop_front_if(|entry| entry.index <= through) {
+            self.recent_bytes -= entry.cost();
+        }
     }
 
     /// Restarts the log after a snapshot. The durable index is zero until the snapshot is durable.
@@ -162,20 +160,12 @@ impl Log {
     pub(crate) fn shrink(&mut self, max_bytes: usize, settled: Index) {
         let settled = settled.min(self.durable);
         while self.recent_bytes > max_bytes
-            && self.recent.front().is_some_and(|entry| entry.index <= settled)
+            && let Some(entry) = self.recent.pop_front_if(|entry| entry.index <= settled)
         {
-            self.recent_bytes -=
-                self.recent.pop_front().expect("the entry cache is not empty").cost();
+            self.recent_bytes -= entry.cost();
         }
         if self.recent.is_empty() {
             self.recent = VecDeque::new();
-        }
-    }
-
-    fn drop_recent_through(&mut self, through: Index) {
-        while self.recent.front().is_some_and(|entry| entry.index <= through) {
-            self.recent_bytes -=
-                self.recent.pop_front().expect("the entry cache is not empty").cost();
         }
     }
 

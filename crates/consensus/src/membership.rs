@@ -146,7 +146,7 @@ impl Membership {
     ///
     /// # Errors
     ///
-    /// If any change is invalid. None of them is applied then.
+    /// Fails if any change is invalid. None of them is applied then.
     pub fn change(&self, changes: &[Change]) -> Result<Self, ChangeError> {
         let allows_overlap = mutants::is(Mutant::SecondChange);
         if self.is_joint() && !allows_overlap {
@@ -168,49 +168,41 @@ impl Membership {
     }
 
     fn apply(&mut self, change: &Change) -> Result<(), ChangeError> {
+        let (Change::AddLearner { node, .. }
+        | Change::Promote { node }
+        | Change::Remove { node }
+        | Change::Update { node, .. }
+        | Change::Renew { node }) = *change;
+        let is_last_voter = self.voters.len() == 1 && self.voters.contains(&node);
         match change {
-            Change::AddLearner { node, info } => {
-                if self.is_member(*node) {
-                    return Err(ChangeError::Exists(*node));
+            Change::AddLearner { info, .. } => {
+                if self.is_member(node) {
+                    return Err(ChangeError::Exists(node));
                 }
-                self.learners.insert(*node);
-                self.info.insert(*node, info.clone());
+                self.learners.insert(node);
+                self.info.insert(node, info.clone());
             }
-            Change::Promote { node } => {
-                if !self.is_member(*node) {
-                    return Err(ChangeError::Unknown(*node));
+            _ if !self.is_member(node) => return Err(ChangeError::Unknown(node)),
+            Change::Promote { .. } => {
+                if !self.learners.remove(&node) {
+                    return Err(ChangeError::NotLearner(node));
                 }
-                if !self.learners.remove(node) {
-                    return Err(ChangeError::NotLearner(*node));
-                }
-                self.voters.insert(*node);
+                self.voters.insert(node);
             }
-            Change::Remove { node } => {
-                if !self.is_member(*node) {
-                    return Err(ChangeError::Unknown(*node));
-                }
-                if self.voters.len() == 1 && self.voters.contains(node) {
-                    return Err(ChangeError::LastVoter(*node));
-                }
-                self.voters.remove(node);
-                self.learners.remove(node);
-                self.info.remove(node);
+            Change::Remove { .. } | Change::Renew { .. } if is_last_voter => {
+                return Err(ChangeError::LastVoter(node));
             }
-            Change::Update { node, info } => {
-                if !self.is_member(*node) {
-                    return Err(ChangeError::Unknown(*node));
-                }
-                self.info.insert(*node, info.clone());
+            Change::Remove { .. } => {
+                self.voters.remove(&node);
+                self.learners.remove(&node);
+                self.info.remove(&node);
             }
-            Change::Renew { node } => {
-                if !self.is_member(*node) {
-                    return Err(ChangeError::Unknown(*node));
-                }
-                if self.voters.len() == 1 && self.voters.contains(node) {
-                    return Err(ChangeError::LastVoter(*node));
-                }
-                self.voters.remove(node);
-                self.learners.insert(*node);
+            Change::Update { info, .. } => {
+                self.info.insert(node, info.clone());
+            }
+            Change::Renew { .. } => {
+                self.voters.remove(&node);
+                self.learners.insert(node);
             }
         }
         Ok(())

@@ -5,7 +5,6 @@ use std::collections::VecDeque;
 use crate::ids::Index;
 use crate::mutants::{self, Mutant};
 
-/// Replication mode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Mode {
     /// The match point is unknown: the leader sends one append at a time.
@@ -31,8 +30,8 @@ impl InFlight {
     }
 
     pub(crate) fn free_through(&mut self, matched: Index) {
-        while self.appends.front().is_some_and(|(last, _)| *last <= matched) {
-            self.bytes -= self.appends.pop_front().expect("an append is in flight").1;
+        while let Some((_, bytes)) = self.appends.pop_front_if(|(last, _)| *last <= matched) {
+            self.bytes -= bytes;
         }
         if self.appends.is_empty() {
             self.appends = VecDeque::new();
@@ -57,7 +56,6 @@ pub(crate) struct Progress {
     /// The match index: the follower's log equals the leader's, durably, up to here. Only
     /// `Raft::reset_progress` and a renewal lower it.
     pub(crate) matched: Index,
-    /// The next entry to send.
     pub(crate) next: Index,
     pub(crate) mode: Mode,
     pub(crate) in_flight: InFlight,

@@ -152,16 +152,14 @@ impl Command {
 
     /// Decodes the command of the entry at `at`.
     pub fn decode(at: Position, bytes: &[u8]) -> Result<Self, UnknownCommand> {
-        let (&format, rest) =
-            bytes.split_first().ok_or(UnknownCommand { at, format: 0, source: None })?;
-        if format != FORMAT {
-            return Err(UnknownCommand { at, format, source: None });
+        let unknown = |format, source| UnknownCommand { at, format, source };
+        match bytes {
+            [] => Err(unknown(0, None)),
+            [FORMAT, rest @ ..] => {
+                postcard::from_bytes(rest).map_err(|error| unknown(FORMAT, Some(error)))
+            }
+            [format, ..] => Err(unknown(*format, None)),
         }
-        postcard::from_bytes(rest).map_err(|source| UnknownCommand {
-            at,
-            format,
-            source: Some(source),
-        })
     }
 
     /// Returns true if the command is allowed on a full disk, because it reclaims space or starts

@@ -30,10 +30,7 @@ impl Tokens {
     /// pending.
     pub(crate) fn durable(&mut self, token: IoToken) -> Option<Index> {
         let mut durable = None;
-        while let Some(&(pending, head)) = self.pending.front()
-            && pending <= token
-        {
-            self.pending.pop_front();
+        while let Some((_, head)) = self.pending.pop_front_if(|(pending, _)| *pending <= token) {
             durable = Some(head);
         }
         durable

@@ -53,7 +53,7 @@ pub fn assess(
     let ours = if is_member { digests(&[own]) } else { Vec::new() };
     let votes = [&theirs[..], &ours].concat();
     let has_majority =
-        |digest: &&Sum| members / 2 < votes.iter().filter(|vote| vote == digest).count();
+        |digest: &&Sum| votes.iter().filter(|vote| vote == digest).count() > members / 2;
     let majority = votes.iter().find(has_majority).copied();
     if !own.is_credible() {
         let agree = theirs.windows(2).all(|pair| pair[0] == pair[1]);

@@ -13,10 +13,8 @@ use std::collections::VecDeque;
 use crate::Ticket;
 use crate::mutants::{self, Mutant};
 
-/// The confirmation rounds of one primary.
 #[derive(Debug, Default)]
 pub(crate) struct Rounds {
-    /// The newest round that was started.
     started: u64,
     /// The newest round that a majority has confirmed.
     confirmed: u64,
@@ -64,7 +62,6 @@ impl Rounds {
         }
     }
 
-    /// Removes all waiting requests.
     pub(crate) fn take_all(&mut self) -> impl Iterator<Item = Ticket> {
         std::mem::take(&mut self.waiting).into_iter().map(|(_, ticket)| ticket)
     }

@@ -13,17 +13,11 @@ use crate::{
     Recovered,
 };
 
-/// The names that a replica sends in its [`Hello`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Identity {
-    group: String,
-    member: String,
-}
-
 /// The state machine of a replica. The [crate] documentation explains how to drive it.
 #[derive(Debug)]
 pub struct Replica {
-    identity: Identity,
+    group: String,
+    member: String,
     birth: Option<Hash>,
     /// The highest epoch seen. Messages from lower epochs are rejected.
     epoch: Epoch,
@@ -59,7 +53,8 @@ impl Replica {
     ) -> Self {
         let Recovered { epoch, head, commit, epochs, is_filling } = recovered;
         Self {
-            identity: Identity { group, member },
+            group,
+            member,
             birth,
             epoch: epoch.max(head.position.epoch),
             head,
@@ -186,8 +181,8 @@ impl Replica {
         self.log_matches = false;
         self.catch_up.reset_target();
         Hello {
-            group: self.identity.group.clone(),
-            member: self.identity.member.clone(),
+            group: self.group.clone(),
+            member: self.member.clone(),
             epoch: self.epoch,
             birth: self.birth,
             head: self.head,
@@ -229,7 +224,8 @@ impl Replica {
             return self.effects.push(Effect::Leave);
         }
         match message {
-            FromPrimary::Refused(refusal) => self.handle_refused(&refusal),
+            FromPrimary::Refused(Refusal::ForeignHistory) => self.halt(Fault::ForeignHistory),
+            FromPrimary::Refused(_) => self.effects.push(Effect::Leave),
             FromPrimary::Welcome { epoch, plan, at } => self.handle_welcome(epoch, plan, at),
             FromPrimary::Entries { epoch, entries, commit, stamp } => {
                 if self.follows(epoch) {
@@ -254,16 +250,6 @@ impl Replica {
             | FromPrimary::Records { .. }
             | FromPrimary::SnapshotEnd { .. }
             | FromPrimary::Relayed { .. } => (),
-        }
-    }
-
-    fn handle_refused(&mut self, refusal: &Refusal) {
-        match refusal {
-            Refusal::ForeignHistory => self.halt(Fault::ForeignHistory),
-            Refusal::NotPrimary
-            | Refusal::OtherGroup { .. }
-            | Refusal::UnknownMember { .. }
-            | Refusal::StalePrimary { .. } => self.effects.push(Effect::Leave),
         }
     }
 

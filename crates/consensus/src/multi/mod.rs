@@ -179,10 +179,9 @@ impl Multi {
         self.now_ms = self.now_ms.max(now_ms);
         let changes = self.liveness.tick(self.now_ms);
         self.apply_changes(changes);
-        while let Some(&(deadline_ms, group)) = self.timers.first() {
-            if self.now_ms < deadline_ms {
-                break;
-            }
+        while let Some(&(deadline_ms, group)) = self.timers.first()
+            && deadline_ms <= self.now_ms
+        {
             self.timers.pop_first();
             if let Some(hosted) = self.groups.get_mut(&group) {
                 hosted.deadline_ms = None;

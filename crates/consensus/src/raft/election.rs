@@ -15,7 +15,6 @@ pub(super) struct Candidate {
     votes: NodeMap<bool>,
 }
 
-/// The kind of an election.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Campaign {
     /// Checks that an election could be won, without changing any term.

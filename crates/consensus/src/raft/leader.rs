@@ -112,15 +112,17 @@ impl Raft {
         self.advance_commit();
     }
 
-    pub(super) fn propose_entries(
-        &mut self,
-        payloads: Vec<Bytes>,
-    ) -> Result<Proposed, ProposeRefused> {
-        let leader = self.leader;
-        let Role::Leader(role) = &self.role else {
-            return Err(ProposeRefused::NotLeader { leader });
+    /// Appends `payloads` to the log as consecutive commands.
+    ///
+    /// # Errors
+    ///
+    /// Fails if this node is not the leader, is transferring leadership, or has too many
+    /// uncommitted bytes.
+    pub fn propose(&mut self, payloads: Vec<Bytes>) -> Result<Proposed, ProposeRefused> {
+        let Role::Leader(leader) = &self.role else {
+            return Err(ProposeRefused::NotLeader { leader: self.leader });
         };
-        if role.transfer.is_some() {
+        if leader.transfer.is_some() {
             return Err(ProposeRefused::Transferring);
         }
         if self.log.bytes_after(self.commit()) >= self.config.max_uncommitted_bytes {
@@ -267,7 +269,6 @@ impl Raft {
         leader.peers.insert(node, Progress::new(next, reachable));
     }
 
-    /// Adds and removes peers to match a new membership.
     pub(super) fn sync_peers(&mut self, membership: &Membership) {
         let (me, next) = (self.node(), self.log.last().next());
         let unreachable = &self.unreachable;

@@ -33,25 +33,22 @@ impl Memberships {
         &self.newest().1
     }
 
-    /// Returns the index of the current membership's entry.
     pub(super) fn current_index(&self) -> Index {
         self.newest().0
     }
 
     /// Iterates over the membership in effect at `index` and all later ones.
     fn since(&self, index: Index) -> impl Iterator<Item = &Arc<Membership>> {
-        let after = self.0.partition_point(|(since, _)| *since <= index);
-        self.0[after.max(1) - 1..].iter().map(|(_, membership)| membership)
+        self.0[self.position_at(index)..].iter().map(|(_, membership)| membership)
     }
 
     /// Returns the membership in effect at `index`, with the index of its entry.
     pub(super) fn at(&self, index: Index) -> &(Index, Arc<Membership>) {
-        let after = self.0.partition_point(|(since, _)| *since <= index);
-        &self.0[after.max(1) - 1]
+        &self.0[self.position_at(index)]
     }
 
-    fn push(&mut self, index: Index, membership: Arc<Membership>) {
-        self.0.push((index, membership));
+    fn position_at(&self, index: Index) -> usize {
+        self.0.partition_point(|(since, _)| *since <= index).saturating_sub(1)
     }
 
     /// Drops the memberships from index `from` on. Returns true if the current one changed.
@@ -63,8 +60,7 @@ impl Memberships {
     }
 
     pub(super) fn compact(&mut self, through: Index) {
-        let needed = self.0.partition_point(|(since, _)| *since <= through).max(1) - 1;
-        self.0.drain(..needed);
+        self.0.drain(..self.position_at(through));
     }
 
     pub(super) fn reset(&mut self, index: Index, membership: Arc<Membership>) {
@@ -110,8 +106,8 @@ impl Raft {
     ///
     /// # Errors
     ///
-    /// If this node is not the leader, another change is in progress, or the change is invalid or
-    /// unsafe.
+    /// Fails if this node is not the leader, another change is in progress, or the change is
+    /// invalid or unsafe.
     pub fn change(&mut self, changes: &[Change]) -> Result<Index, ChangeRefused> {
         self.change_since(changes, self.commit())
     }
@@ -128,12 +124,11 @@ impl Raft {
         changes: &[Change],
         commit_at_request: Index,
     ) -> Result<Index, ChangeRefused> {
-        let leader = self.leader;
-        let Role::Leader(role) = &self.role else {
-            return Err(ChangeRefused::NotLeader { leader });
+        let Role::Leader(leader) = &self.role else {
+            return Err(ChangeRefused::NotLeader { leader: self.leader });
         };
         // The leader must first commit an entry of its term (dissertation 4.1; raft-dev, 2015).
-        if role.transfer.is_some() || self.commit() < role.term_start {
+        if leader.transfer.is_some() || self.commit() < leader.term_start {
             return Err(ChangeRefused::NotReady);
         }
         let allows_overlap = mutants::is(Mutant::SecondChange);
@@ -144,7 +139,7 @@ impl Raft {
         let needed = commit_at_request.min(self.commit());
         for change in changes {
             let Change::Promote { node } = *change else { continue };
-            let matched = role.progress(node).filter(|progress| progress.reachable);
+            let matched = leader.progress(node).filter(|progress| progress.reachable);
             let matched = matched.map_or(Index::ZERO, |progress| progress.matched);
             if matched < needed {
                 return Err(ChangeRefused::Behind { node, matched, needed });
@@ -180,7 +175,7 @@ impl Raft {
             self.poison("cannot decode a membership entry in the log");
             return false;
         };
-        self.memberships.push(entry.index, Arc::new(membership));
+        self.memberships.0.push((entry.index, Arc::new(membership)));
         self.announce_membership();
         true
     }
@@ -228,8 +223,8 @@ impl Raft {
         if let Some(&(to, _)) = successor {
             let last_index = self.commit();
             let last_term = self.log.term(last_index).expect("the commit index is in the log");
-            let now = TimeoutNow { term: self.term(), last_index, last_term };
-            self.send(to, Message::TimeoutNow(now));
+            let timeout_now = TimeoutNow { term: self.term(), last_index, last_term };
+            self.send(to, Message::TimeoutNow(timeout_now));
         }
         self.step_down();
     }

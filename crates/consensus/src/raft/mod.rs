@@ -1,8 +1,8 @@
 //! The Raft state machine of one group on one node.
 //!
-//! This file holds the state, the host's inputs and [`Raft::flush`], which turns state changes into
-//! effects. `term` applies the term rules to each incoming message and dispatches it. Every other
-//! file implements one part of the protocol.
+//! This file holds the state, the timer, the liveness inputs and [`Raft::flush`], which turns state
+//! changes into effects. `term` applies the term rules to each incoming message and dispatches it.
+//! Every other file implements one part of the protocol.
 
 mod bootstrap;
 mod election;
@@ -22,9 +22,7 @@ mod transfer;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bytes::Bytes;
-
-use crate::effect::{Effect, ReadId};
+use crate::effect::Effect;
 use crate::entry::{Entry, EntryKind};
 use crate::ids::{HardState, Index, NodeId, Term};
 use crate::log::{Log, TermRun};
@@ -295,22 +293,6 @@ impl Raft {
         self.effects = Vec::new();
     }
 
-    /// Appends `payloads` to the log as consecutive commands.
-    ///
-    /// # Errors
-    ///
-    /// If this node is not the leader, is transferring leadership, or has too many uncommitted
-    /// bytes.
-    pub fn propose(&mut self, payloads: Vec<Bytes>) -> Result<Proposed, ProposeRefused> {
-        self.propose_entries(payloads)
-    }
-
-    /// Starts a linearizable read on any member. The result is [`Effect::ReadReady`] or
-    /// [`Effect::ReadFailed`].
-    pub fn read(&mut self, read: ReadId) {
-        self.enqueue_read(read);
-    }
-
     fn node(&self) -> NodeId {
         self.config.node
     }
@@ -369,10 +351,10 @@ impl Raft {
     }
 
     fn flush_leader(&mut self) {
-        let now = (self.term(), self.leader);
-        if self.reported_leader != now {
-            self.reported_leader = now;
-            self.effects.push(Effect::Leader { term: now.0, leader: now.1 });
+        let (term, leader) = (self.term(), self.leader);
+        if self.reported_leader != (term, leader) {
+            self.reported_leader = (term, leader);
+            self.effects.push(Effect::Leader { term, leader });
         }
     }
 

@@ -108,12 +108,12 @@ impl Raft {
         }
         self.pending.durable = ticket;
         while let Some((_, last)) =
-            self.pending.writes.pop_front_if(|(awaited_ticket, _)| *awaited_ticket <= ticket)
+            self.pending.writes.pop_front_if(|(awaited, _)| *awaited <= ticket)
         {
             self.log.set_durable(last);
         }
         while let Some((_, to, message)) =
-            self.pending.delayed.pop_front_if(|(awaited_ticket, _, _)| *awaited_ticket <= ticket)
+            self.pending.delayed.pop_front_if(|(awaited, _, _)| *awaited <= ticket)
         {
             self.release(to, message);
         }

@@ -13,7 +13,6 @@ use crate::ids::{Index, NodeId};
 use crate::message::{Confirm, Message, ReadIndex, ReadIndexReply, StepDown};
 use crate::mutants::{self, Mutant};
 
-/// The leader's pending reads.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct Reads {
     /// Reads that wait for the next round.
@@ -43,7 +42,6 @@ impl Reads {
     }
 }
 
-/// A follower's pending reads.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(super) struct RemoteReads {
     waiting: Vec<ReadId>,
@@ -59,7 +57,9 @@ impl RemoteReads {
 }
 
 impl Raft {
-    pub(super) fn enqueue_read(&mut self, read: ReadId) {
+    /// Starts a linearizable read on any member. The result is [`Effect::ReadReady`] or
+    /// [`Effect::ReadFailed`].
+    pub fn read(&mut self, read: ReadId) {
         let knows_leader = self.leader.is_some() && !self.poisoned;
         match &mut self.role {
             Role::Leader(leader) => leader.reads.waiting.local.push(read),

@@ -26,26 +26,22 @@ impl Raft {
     }
 
     pub(super) fn flush_appends(&mut self) {
-        let Role::Leader(role) = &mut self.role else { return };
-        let peers: Vec<NodeId> = role
-            .peers
-            .iter()
-            .filter(|(_, progress)| progress.reachable)
-            .map(|(node, _)| *node)
-            .collect();
+        let Role::Leader(leader) = &mut self.role else { return };
+        let reachable = leader.peers.iter().filter(|(_, progress)| progress.reachable);
+        let peers: Vec<NodeId> = reachable.map(|(node, _)| *node).collect();
         for peer in peers {
             while self.send_next(peer) {}
         }
-        if let Role::Leader(role) = &mut self.role {
-            role.loaded = Vec::new();
+        if let Role::Leader(leader) = &mut self.role {
+            leader.loaded = Vec::new();
         }
     }
 
     /// Sends the next append or snapshot offer, if any. Returns true if there may be more to send.
     fn send_next(&mut self, to: NodeId) -> bool {
         let (commit, last, config) = (self.commit(), self.log.last(), self.config);
-        let Role::Leader(role) = &mut self.role else { return false };
-        let Some(progress) = role.peer(to) else { return false };
+        let Role::Leader(leader) = &mut self.role else { return false };
+        let Some(progress) = leader.peer(to) else { return false };
         if progress.paused {
             return false;
         }
@@ -61,16 +57,13 @@ impl Raft {
         let has_entries = progress.next <= last && has_capacity;
         let needs_empty_append =
             progress.must_send || progress.sent_commit < commit.min(prev_index);
-        let entries = match has_entries {
-            true => self.entries_for(to),
-            false => Some(Vec::new()),
-        };
-        let entries = entries.unwrap_or_default();
+        let entries =
+            if has_entries { self.entries_for(to).unwrap_or_default() } else { Vec::new() };
         if entries.is_empty() && !needs_empty_append {
             return false;
         }
-        let Role::Leader(role) = &mut self.role else { return false };
-        let Some(progress) = role.peer(to) else { return false };
+        let Role::Leader(leader) = &mut self.role else { return false };
+        let Some(progress) = leader.peer(to) else { return false };
         record_sent(progress, &entries, commit);
         let append = Append { term: self.hard_state.term, prev_index, prev_term, commit, entries };
         self.send(to, Message::Append(append));
@@ -81,17 +74,17 @@ impl Raft {
     /// load if they are on disk.
     fn entries_for(&mut self, to: NodeId) -> Option<Vec<Entry>> {
         let max_bytes = self.config.max_append_bytes;
-        let Role::Leader(role) = &mut self.role else { return None };
-        let next = role.progress(to)?.next;
+        let Role::Leader(leader) = &mut self.role else { return None };
+        let next = leader.progress(to)?.next;
         match self.log.slice(next, max_bytes) {
             Slice::Entries(entries) => Some(entries),
             Slice::Compacted => None,
             Slice::OnDisk => {
-                if role.loaded.first().is_some_and(|entry| entry.index == next) {
-                    return Some(role.loaded.clone());
+                if leader.loaded.first().is_some_and(|entry| entry.index == next) {
+                    return Some(leader.loaded.clone());
                 }
-                if role.loading.is_none() {
-                    role.loading = Some(next);
+                if leader.loading.is_none() {
+                    leader.loading = Some(next);
                     let through = self.log.durable();
                     self.effects.push(Effect::Load { from: next, through, max_bytes });
                 }
@@ -102,8 +95,8 @@ impl Raft {
 
     fn offer_snapshot(&mut self, to: NodeId) -> bool {
         let Some(snapshot) = self.snapshot.clone() else { return false };
-        let Role::Leader(role) = &mut self.role else { return false };
-        let Some(progress) = role.peer(to) else { return false };
+        let Role::Leader(leader) = &mut self.role else { return false };
+        let Some(progress) = leader.peer(to) else { return false };
         progress.fetch(snapshot.index);
         progress.must_send = false;
         let offer = SnapshotOffer { term: self.hard_state.term, snapshot };
@@ -115,8 +108,8 @@ impl Raft {
     /// last fired.
     pub(super) fn handle_retry_timeout(&mut self) {
         let (last, commit) = (self.log.last(), self.commit());
-        let Role::Leader(role) = &mut self.role else { return };
-        for progress in role.peers.values_mut() {
+        let Role::Leader(leader) = &mut self.role else { return };
+        for progress in leader.peers.values_mut() {
             if !progress.recently_active && progress.is_waiting(last, commit) {
                 progress.retry();
             }
@@ -129,11 +122,11 @@ impl Raft {
     /// Arms the retry timer while anything is outstanding. An idle leader has no timer.
     pub(super) fn arm_retry(&mut self) {
         let (last, commit) = (self.log.last(), self.commit());
-        let Role::Leader(role) = &self.role else { return };
+        let Role::Leader(leader) = &self.role else { return };
         let has_outstanding =
-            role.peers.iter().any(|(_, progress)| progress.is_waiting(last, commit))
-                || role.reads.is_waiting()
-                || role.transfer.is_some();
+            leader.peers.iter().any(|(_, progress)| progress.is_waiting(last, commit))
+                || leader.reads.is_waiting()
+                || leader.transfer.is_some();
         self.deadline_ms = match (has_outstanding, self.deadline_ms) {
             (false, _) => None,
             (true, None) => Some(self.now_ms + self.config.retry_ms),

@@ -74,7 +74,7 @@ impl Raft {
             Message::ConfirmReply(confirm) => self.handle_confirm_reply(from, confirm),
             Message::ReadIndex(read) => self.handle_read_index(from, read),
             Message::ReadIndexReply(reply) => self.handle_read_index_reply(reply),
-            Message::TimeoutNow(now) => self.handle_timeout_now(from, now),
+            Message::TimeoutNow(timeout_now) => self.handle_timeout_now(from, timeout_now),
             Message::StepDown(_) => self.handle_step_down(from),
         }
     }

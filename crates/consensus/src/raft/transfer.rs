@@ -43,13 +43,12 @@ impl Raft {
     ///
     /// # Errors
     ///
-    /// If this node is not the leader, or `to` is not a reachable voter.
+    /// Fails if this node is not the leader, or `to` is not a reachable voter.
     pub fn transfer(&mut self, to: NodeId) -> Result<(), TransferRefused> {
-        let leader = self.leader;
         let (me, membership) = (self.node(), self.membership().clone());
         let deadline_ms = self.now_ms + self.config.election_ms;
-        let Role::Leader(role) = &mut self.role else {
-            return Err(TransferRefused::NotLeader { leader });
+        let Role::Leader(leader) = &mut self.role else {
+            return Err(TransferRefused::NotLeader { leader: self.leader });
         };
         if !membership.voters.contains(&to) {
             return Err(TransferRefused::NotVoter(to));
@@ -57,10 +56,10 @@ impl Raft {
         if to == me {
             return Ok(());
         }
-        if !role.progress(to).is_some_and(|progress| progress.reachable) {
+        if !leader.progress(to).is_some_and(|progress| progress.reachable) {
             return Err(TransferRefused::Unreachable(to));
         }
-        role.transfer = Some(Transfer { to, deadline_ms, timeout_now_sent: false });
+        leader.transfer = Some(Transfer { to, deadline_ms, timeout_now_sent: false });
         Ok(())
     }
 
@@ -91,29 +90,26 @@ impl Raft {
     pub(super) fn flush_transfer(&mut self) {
         let (last_index, last_term) = (self.log.last(), self.log.last_term());
         let term = self.term();
-        let Role::Leader(role) = &mut self.role else { return };
-        let Some(transfer) = role.transfer else { return };
+        let Role::Leader(leader) = &mut self.role else { return };
+        let Some(transfer) = leader.transfer else { return };
         let caught_up =
-            role.progress(transfer.to).is_some_and(|progress| progress.matched == last_index);
+            leader.progress(transfer.to).is_some_and(|progress| progress.matched == last_index);
         if caught_up && !transfer.timeout_now_sent {
-            role.transfer = Some(Transfer { timeout_now_sent: true, ..transfer });
-            let now = TimeoutNow { term, last_index, last_term };
-            self.send(transfer.to, Message::TimeoutNow(now));
+            leader.transfer = Some(Transfer { timeout_now_sent: true, ..transfer });
+            let timeout_now = TimeoutNow { term, last_index, last_term };
+            self.send(transfer.to, Message::TimeoutNow(timeout_now));
         }
     }
 
     pub(super) fn expire_transfer(&mut self) {
-        let now_ms = self.now_ms;
-        if let Role::Leader(role) = &mut self.role
-            && role.transfer.is_some_and(|transfer| now_ms >= transfer.deadline_ms)
-        {
-            role.transfer = None;
+        if let Role::Leader(leader) = &mut self.role {
+            leader.transfer.take_if(|transfer| self.now_ms >= transfer.deadline_ms);
         }
     }
 
-    pub(super) fn handle_timeout_now(&mut self, from: NodeId, now: TimeoutNow) {
+    pub(super) fn handle_timeout_now(&mut self, from: NodeId, timeout_now: TimeoutNow) {
         // A stale request must not elect a node that lacks newer entries.
-        if self.follow(from) && self.log.matches(now.last_index, now.last_term) {
+        if self.follow(from) && self.log.matches(timeout_now.last_index, timeout_now.last_term) {
             self.campaign(Campaign::Transfer);
         }
     }

@@ -31,11 +31,10 @@ impl Fences {
     /// Returns true if writes to `slot` are blocked.
     #[must_use]
     pub fn holds(&self, slot: Slot, epoch: Epoch, now_ms: u64) -> bool {
-        !mutants::is(Mutant::FencedWritesGoOn)
-            && self
-                .0
-                .iter()
-                .any(|fence| fence.is_valid(epoch, now_ms) && fence.slots.contains(slot))
+        if mutants::is(Mutant::FencedWritesGoOn) {
+            return false;
+        }
+        self.0.iter().any(|fence| fence.is_valid(epoch, now_ms) && fence.slots.contains(slot))
     }
 
     /// Raises a fence, replacing any fence for the same destination.

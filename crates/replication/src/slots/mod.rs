@@ -65,15 +65,13 @@ impl Slot {
     #[must_use]
     pub fn of_stored(key: &[u8], value: Option<&[u8]>) -> Option<Self> {
         let (space, name) = key.split_first()?;
-        match (*space, value) {
-            (space, _) if space == Space::User as u8 => Some(Self::of(name)),
-            (space, Some(value)) if space == Space::Request as u8 => {
-                // Further fields may follow the slot.
-                let slot = value.get(FINGERPRINT_BYTES..)?.first_chunk()?;
-                Self::new(u16::from_le_bytes(*slot))
-            }
-            _ => None,
+        if *space == Space::User as u8 {
+            return Some(Self::of(name));
         }
+        let request = value.filter(|_| *space == Space::Request as u8)?;
+        // Further fields may follow the slot.
+        let slot = request.get(FINGERPRINT_BYTES..)?.first_chunk()?;
+        Self::new(u16::from_le_bytes(*slot))
     }
 
     /// Returns the slot with this number, if it is in range.

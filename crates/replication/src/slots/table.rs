@@ -103,15 +103,9 @@ impl Table {
 
     /// Decodes the output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidTable> {
-        let table = match bytes.split_first() {
-            Some((&FORMAT, rest)) => postcard::from_bytes::<Self>(rest),
-            Some(_) | None => return Err(InvalidTable(None)),
-        };
-        let table = table.map_err(|error| InvalidTable(Some(error)))?;
-        match table.epochs.len() == usize::from(SLOTS) {
-            true => Ok(table),
-            false => Err(InvalidTable(None)),
-        }
+        let [FORMAT, rest @ ..] = bytes else { return Err(InvalidTable(None)) };
+        let table: Self = postcard::from_bytes(rest).map_err(|error| InvalidTable(Some(error)))?;
+        (table.epochs.len() == usize::from(SLOTS)).then_some(table).ok_or(InvalidTable(None))
     }
 
     /// Returns true if the group has never owned or expected a slot.
