@@ -20,11 +20,10 @@ use crate::blocking;
 use crate::config::Role;
 use crate::driver::Input;
 use crate::encoding::{from_wire, to_wire};
-use crate::failover::promotion::Promotion;
 use crate::peer::fetch::{FetchRequest, fetch};
 use crate::peer::rpc::{MemberOp, MemberReply, MemberRequest, Members};
 use crate::peer::{PeerConnector, PeerError, hash_at};
-use crate::replica::ReplicaHandle;
+use crate::replica::{ReplicaHandle, Shared};
 use crate::store::engine::Engine;
 use crate::store::engine::generations::{Generations, InstalledSnapshot};
 use crate::store::verify::matches_digest;
@@ -45,7 +44,6 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct DivergenceChecker {
     replica: ReplicaHandle,
     members: Members,
-    promotion: Promotion,
     generations: Generations,
     connector: PeerConnector,
     /// Notified when a member reports that this node's digest differs from its own.
@@ -78,14 +76,18 @@ impl DivergenceChecker {
         generations: Generations,
         connector: PeerConnector,
     ) -> Self {
-        let promotion = replica.shared.promotion.clone();
-        let (replica, check_requested) = (replica.clone(), Arc::default());
-        Self { replica, members, promotion, generations, connector, check_requested }
+        Self {
+            replica: replica.clone(),
+            members,
+            generations,
+            connector,
+            check_requested: Arc::default(),
+        }
     }
 
-    /// Handles a request from another member, and passes election requests to [`Promotion`].
+    /// Handles a request from another member, and passes election requests to `Promotion`.
     pub(crate) async fn handle_request(&self, request: MemberRequest) -> MemberReply {
-        let survey = &self.replica.shared.survey;
+        let Shared { survey, promotion, .. } = &*self.replica.shared;
         if let Some(reply) = survey.screen(&request).await {
             return reply;
         }
@@ -99,7 +101,7 @@ impl DivergenceChecker {
             _ => {
                 let history = request.sender.as_ref().and_then(|it| it.log.committed_history());
                 return survey
-                    .discount_other_history(history, self.promotion.handle_request(request).await);
+                    .discount_other_history(history, promotion.handle_request(request).await);
             }
         };
         let deadline = self.replica.shared.clock.now() + operation.timeout() / 2;
@@ -112,7 +114,8 @@ impl DivergenceChecker {
         }
     }
 
-    /// Returns this node's digest and history hash at `at`.
+    /// Returns this node's digest and history hash at `at`. With `count`, it also scans all
+    /// records.
     async fn local_report(
         &self,
         at: Position,
@@ -263,13 +266,14 @@ impl DivergenceChecker {
 
     /// Switches over if this node is an elected primary. A static primary pauses writes instead.
     async fn switch_over(&self, successors: &[MemberId]) {
-        if !self.promotion.elects() || self.replica.view().role != Role::Primary {
+        let promotion = &self.replica.shared.promotion;
+        if !promotion.elects() || self.replica.view().role != Role::Primary {
             return;
         }
         let deadline = self.replica.shared.clock.now() + STEP_TIMEOUT;
         for member in successors {
             let name = self.members.name(*member);
-            match self.promotion.switch_over(Some(name), deadline).await {
+            match promotion.switch_over(Some(name), deadline).await {
                 Ok(_) => return,
                 Err(error) => {
                     tracing::warn!(to = name, %error, "switchover before the rebuild failed")
@@ -325,7 +329,7 @@ impl DivergenceChecker {
             Ok(_) => Err("the node sent an unexpected reply".to_owned()),
             Err(error) => Err(error.to_string()),
         };
-        verified(self.members.name(member), result)
+        to_verified_node(self.members.name(member), result)
     }
 
     /// Compares the members' digests at the commit index. With `count`, each also scans its
@@ -340,14 +344,11 @@ impl DivergenceChecker {
         };
         let own = async {
             let result = self.local_report(at, count, until).await;
-            verified(&self.replica.shared.node, result)
+            to_verified_node(&self.replica.shared.node, result)
         };
         let left = until.saturating_duration_since(self.replica.shared.clock.now());
-        let others = (0..self.members.others()).map(|id| MemberId(id as u32));
-        let (own, mut nodes) = tokio::join!(
-            own,
-            join_all(others.map(|member| self.verify_member(member, operation, left)))
-        );
+        let others = self.members.all().map(|member| self.verify_member(member, operation, left));
+        let (own, mut nodes) = tokio::join!(own, join_all(others));
         nodes.push(own);
         nodes.sort_by(|one, other| one.node.cmp(&other.node));
         let first = nodes[0].clone();
@@ -363,7 +364,7 @@ const fn needs_check(quarantine: Option<Quarantine>) -> bool {
     matches!(quarantine, Some(Quarantine::Suspected(_) | Quarantine::Corrupt(_)))
 }
 
-fn verified(node: &str, result: Result<(DigestReport, Hash), String>) -> VerifiedNode {
+fn to_verified_node(node: &str, result: Result<(DigestReport, Hash), String>) -> VerifiedNode {
     let node = node.to_owned();
     match result {
         Ok((DigestReport { digest, adds_up }, history)) => VerifiedNode {

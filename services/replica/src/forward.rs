@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use api::headers;
 use bytes::Bytes;
@@ -14,8 +14,9 @@ use resilience::retry::Repeat;
 
 use crate::config::{Member, Replication};
 
-/// Headers that decide what a request means. The rest belongs to this hop: with a browser's `User-Agent`,
-/// the next node would check the member's host name against `browser.hosts`.
+/// End-to-end headers, which determine the meaning of a request. The others apply to one hop: with
+/// a browser's `User-Agent`, the next node would check the member's host name against
+/// `browser.hosts`.
 const FORWARDED_HEADERS: [&str; 8] = [
     "accept",
     "authorization",
@@ -132,11 +133,6 @@ impl Forwarder {
             .timeout(timeout)
             .repeat(Repeat::Unsafe))
     }
-}
-
-/// Returns the time from `now` to `deadline`, or zero.
-pub(crate) fn time_left(deadline: Instant, now: Instant) -> Duration {
-    deadline.saturating_duration_since(now)
 }
 
 /// Creates a client for one node. `context` starts the error message.

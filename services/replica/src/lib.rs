@@ -42,7 +42,6 @@ mod groups;
 mod handlers;
 mod log;
 mod migration;
-
 mod peer;
 mod replica;
 mod restore;
@@ -92,7 +91,8 @@ pub fn run() -> ExitCode {
 pub async fn start(mut context: Context<Config>) -> Result<Service, StartError> {
     let (tasks, trust) = (context.tasks.clone(), Arc::clone(&context.peer_trust));
     let connector = PeerConnector { tasks, trust, process: peer::Process::new(&context.config) };
-    // Before `prepare` narrows the member list: old members must get through to learn of their fencing.
+    // Set before `prepare` narrows the member list, so that old members can still connect and learn
+    // that they are fenced.
     let hosts = context.config.replication.hosts();
     context.members.set(move |is| hosts.iter().any(|host| is(host)));
     let mut dir = data_dir::prepare(&mut context, &connector).await?;

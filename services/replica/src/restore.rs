@@ -76,7 +76,7 @@ struct SnapshotTrailer {
 /// Any line after the first.
 enum Line {
     Item(Box<Item>),
-    SnapshotTrailer(SnapshotTrailer),
+    Trailer(SnapshotTrailer),
 }
 
 impl Line {
@@ -86,7 +86,7 @@ impl Line {
             Err(error) => error,
         };
         if let Ok(last) = decode_line(text, number) {
-            return Ok(Self::SnapshotTrailer(last));
+            return Ok(Self::Trailer(last));
         }
         match serde_json::from_slice::<IgnoredAny>(strip_bom(text)) {
             Err(syntax) if syntax.is_eof() => Err(RestoreError::Incomplete("a line is incomplete")),
@@ -139,16 +139,16 @@ fn restore(from: &Path, data_dir: &Path) -> Result<Restored, RestoreError> {
 }
 
 fn load_snapshot(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
-    let file = File::open(from).map_err(failed("read", from))?;
+    let file = File::open(from).map_err(io_error("read", from))?;
     let lines = BufReader::new(file).split(b'\n').zip(1..);
     let mut lines = lines.filter(|(text, _)| !text.as_ref().is_ok_and(|text| is_blank(text)));
-    let unreadable = failed("read", from);
+    let unreadable = io_error("read", from);
     let Some((first, number)) = lines.next() else {
         return Err(RestoreError::Incomplete("the file is empty"));
     };
     let SnapshotHeader { group, position } =
         decode_line(&first.map_err(&unreadable)?, number).map_err(RestoreError::Malformed)?;
-    let (position, mark) = (from_wire(position), GroupTag::of(&group));
+    let (position, tag) = (from_wire(position), GroupTag::of(&group));
     if position.index.0 > u64::MAX / 2 || position.epoch.0 > u64::MAX / 2 {
         return Err(RestoreError::Malformed(format!("line {number}: `position` is out of range")));
     }
@@ -159,18 +159,18 @@ fn load_snapshot(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
         let malformed = |cause| RestoreError::Malformed(format!("line {number}: {cause}"));
         match Line::parse(&text.map_err(&unreadable)?, number)? {
             Line::Item(item) => {
-                chunk.push(record(*item, mark).map_err(malformed)?);
+                chunk.push(record(*item, tag).map_err(malformed)?);
                 count += 1;
                 if chunk.len() == CHUNK {
                     store.load(std::mem::take(&mut chunk))?;
                 }
             }
-            Line::SnapshotTrailer(_) if lines.next().is_some() => {
+            Line::Trailer(_) if lines.next().is_some() => {
                 return Err(malformed(
                     "data follows the final line; restore one snapshot at a time",
                 ));
             }
-            Line::SnapshotTrailer(SnapshotTrailer { count: all, records }) => {
+            Line::Trailer(SnapshotTrailer { count: all, records }) => {
                 store.load(chunk)?;
                 if all != count {
                     return Err(RestoreError::Incomplete(
@@ -195,11 +195,9 @@ fn start_history(store: &Store, dir: &Path, from: Position) -> Result<(), Restor
     let position = first_position(from);
     let (hash, epochs) = (Hash(nonce()), Epochs::restored(from, position));
     store.loaded(Applied { head: Head { position, hash }, birth: Some(hash), epochs })?;
-    let log = |error: StartError| RestoreError::Log(error.into());
     let (wal, _) =
         Wal::open(Arc::new(RealFileSystem), &dir.join("log"), storage::Config::default())
-            .map_err(StartError::from_error)
-            .map_err(log)?;
+            .map_err(|error| RestoreError::Log(StartError::from_error(error).into()))?;
     let epoch = consensus::Term(position.epoch.0);
     let reset = storage::Write::reset(GROUP, position.index.next(), epoch);
     let token = wal.submit(vec![reset]).map_err(|error| RestoreError::Log(error.into()))?;
@@ -232,7 +230,7 @@ fn first_position(snapshot: Position) -> Position {
 }
 
 /// Converts a snapshot line to a key and its record.
-fn record(item: Item, mark: GroupTag) -> Result<(Bytes, Record), &'static str> {
+fn record(item: Item, tag: GroupTag) -> Result<(Bytes, Record), &'static str> {
     use base64::Engine as _;
     let value = match (item.value, item.value_base64) {
         (Some(text), None) => Bytes::from(text),
@@ -243,7 +241,7 @@ fn record(item: Item, mark: GroupTag) -> Result<(Bytes, Record), &'static str> {
         _ => return Err("a key must have exactly one of `value` and `value_base64`"),
     };
     let record = Record {
-        version: mark.take(from_wire(item.version)),
+        version: tag.take(from_wire(item.version)),
         expires_at_ms: item.expires_at_ms,
         content_type: item.content_type,
         value,
@@ -252,7 +250,7 @@ fn record(item: Item, mark: GroupTag) -> Result<(Bytes, Record), &'static str> {
     Ok((Space::User.key(&key), record))
 }
 
-fn failed(action: &'static str, path: &Path) -> impl Fn(std::io::Error) -> RestoreError {
+fn io_error(action: &'static str, path: &Path) -> impl Fn(std::io::Error) -> RestoreError {
     let path = path.to_owned();
     move |source| RestoreError::Io { action, path: path.clone(), source }
 }

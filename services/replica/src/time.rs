@@ -37,9 +37,9 @@ impl GroupTime {
     /// Group time minus this machine's wall clock, in which clients see expiry times.
     pub(crate) fn skew(&self) -> Skew {
         let measured_ms = self.now_ms().cast_signed() - self.clock.unix_ms().cast_signed();
-        let known = Skew::from_ms(self.skew_ms.load(Relaxed));
-        let skew = known.updated(measured_ms);
-        if skew != known {
+        let previous = Skew::from_ms(self.skew_ms.load(Relaxed));
+        let skew = previous.updated(measured_ms);
+        if skew != previous {
             self.skew_ms.store(skew.ms(), Relaxed);
             tracing::warn!(
                 skew_ms = skew.ms(),

@@ -1,6 +1,5 @@
 //! The view: an immutable snapshot of the node's state, which the driver publishes for readers.
 
-use std::fmt;
 use std::ops::Bound;
 use std::sync::Arc;
 
@@ -47,35 +46,21 @@ pub(crate) struct View {
 }
 
 /// The reason why a node serves no reads.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Quarantine {
-    /// Its digest differs from the primary's at this index, and the members are being compared.
+    #[error(
+        "this node is quarantined: its state digest differed from the primary's at index \
+         {0}, and it serves no reads while it compares its state with the other members"
+    )]
     Suspected(Index),
-    /// Its state differs from the majority's, or is corrupt.
+    #[error(
+        "this node is quarantined: its state at index {0} is corrupt or differs from \
+         the majority's, and it serves no reads until it has been rebuilt from another member"
+    )]
     Corrupt(Index),
     /// Its state has been replaced, and the log is being replayed.
+    #[error("this node is quarantined: its state is being rebuilt")]
     Rebuilding,
-}
-
-impl fmt::Display for Quarantine {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Suspected(at) => write!(
-                f,
-                "this node is quarantined: its state digest differed from the primary's at index \
-                 {at}, and it serves no reads while it compares its state with the other members"
-            ),
-            Self::Corrupt(at) => write!(
-                f,
-                "this node is quarantined: its state at index {at} is corrupt or differs from \
-                 the majority's, and it serves no reads until it has been rebuilt from another \
-                 member"
-            ),
-            Self::Rebuilding => {
-                write!(f, "this node is quarantined: its state is being rebuilt")
-            }
-        }
-    }
 }
 
 /// The part of a view that depends on the role.

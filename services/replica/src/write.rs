@@ -84,23 +84,18 @@ impl WriteResponder {
 /// The result to report once the ack level is reached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
-    Written {
-        replayed: bool,
-    },
+    /// The write is in the log. `replayed` marks the recorded result of a retried request.
+    Written { replayed: bool },
     /// A retry of a write that another group executed before the slot moved here.
-    Moved {
-        first: Position,
-    },
+    Moved { first: Position },
     /// A condition failed on a version that is as durable as the ack level requires.
-    Failed {
-        key: Bytes,
-        version: Option<Position>,
-    },
+    Failed { key: Bytes, version: Option<Position> },
 }
 
 /// The end of the wait for acknowledgements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckOutcome {
+    /// This many members have the write.
     By(u32),
     /// A newer primary took over.
     Lost,
@@ -113,6 +108,15 @@ pub(crate) enum AckOutcome {
 pub(crate) enum LogRejection {
     QueueFull,
     DiskFull,
+}
+
+impl From<LogRejection> for WriteError {
+    fn from(rejection: LogRejection) -> Self {
+        match rejection {
+            LogRejection::QueueFull => Self::Overloaded,
+            LogRejection::DiskFull => Self::DiskFull,
+        }
+    }
 }
 
 /// A write failed, or its outcome is unknown.

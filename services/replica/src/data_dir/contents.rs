@@ -10,7 +10,7 @@ use super::{DataDir, DirectoryError};
 use crate::config::{Config, Role};
 use crate::log::Log;
 
-/// Facts from the opened log and state.
+/// The properties of the opened log and state that the checks need.
 #[derive(Debug)]
 pub(crate) struct Contents {
     /// Index of the last log entry.

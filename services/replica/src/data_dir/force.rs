@@ -123,9 +123,9 @@ fn old_members(dir: &DataDir, config: &Config) -> Vec<Member> {
 
 /// Starts the new history. Blocks on the disk.
 fn force(mut dir: DataDir, config: &Config, now_seconds: u64) -> Result<DataDir, StartError> {
-    let nothing = DirectoryError::NothingToForce { dir: dir.path.clone() };
+    let no_data = DirectoryError::NothingToForce { dir: dir.path.clone() };
     if !dir.path.join("log").exists() && !dir.path.join("state").exists() {
-        return Err(nothing.into());
+        return Err(no_data.into());
     }
     let Survivor { log, engine, tail, epoch } = open_survivor(config)?;
     let failed = |error| StartError::with_source("cannot start the new history", error);
@@ -133,13 +133,13 @@ fn force(mut dir: DataDir, config: &Config, now_seconds: u64) -> Result<DataDir,
         engine.apply(batch).map_err(failed)?;
     }
     let Applied { head: last, birth: Some(old), mut epochs } = engine.applied() else {
-        return Err(nothing.into());
+        return Err(no_data.into());
     };
     dir.add_replaced([old.to_string()]);
     dir.store().map_err(StartError::from_error)?;
 
-    let known = epoch.max(last.position.epoch);
-    let epoch = Epoch((known.0 + EPOCH_MARGIN).max(now_seconds.min(CLOCK_EPOCH_MAX)));
+    let highest = epoch.max(last.position.epoch);
+    let epoch = Epoch((highest.0 + EPOCH_MARGIN).max(now_seconds.min(CLOCK_EPOCH_MAX)));
     let position = Position { epoch, index: last.index().next() };
     let history = Hash(log::nonce());
     epochs.push(position);

@@ -27,7 +27,6 @@ pub(crate) use contents::Contents;
 use error::DirectoryError;
 pub(crate) use force::prepare;
 
-/// Name of the replication group.
 const GROUP: &str = "group";
 /// Present if the node is a non-member follower; names its source.
 const FOLLOW: &str = "follow";
@@ -158,7 +157,6 @@ impl DataDir {
         self.set(LOG_CREATED, log_created(&self.path));
     }
 
-    /// Records the identity of the history.
     pub(crate) fn set_history(&mut self, history: String) {
         self.manifest.cluster = Some(history);
     }
@@ -178,7 +176,6 @@ impl DataDir {
         self.names(REPLACES).unwrap_or_default()
     }
 
-    /// Adds to [`Self::replaced_histories`].
     pub(crate) fn add_replaced(&mut self, histories: impl IntoIterator<Item = String>) {
         let mut all = self.replaced_histories();
         all.extend(histories);

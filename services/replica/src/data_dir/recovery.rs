@@ -1,13 +1,12 @@
 //! Crash recovery: opens the WAL and the engine, reconciles them, and reads the unapplied entries.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use chassis::StartError;
 use chassis::problem::chain;
 use consensus::HardState;
 use replication::{Entry, Epoch, Head, Index, Recovered};
-use storage::{FileSystem, GroupState, RealFileSystem, Wal};
+use storage::{GroupState, RealFileSystem, Wal};
 
 use super::contents::check_group;
 use crate::config::{Config, Role};
@@ -35,7 +34,7 @@ pub(crate) struct Survivor {
 pub(crate) fn open_survivor(config: &Config) -> Result<Survivor, StartError> {
     let (log, _, engine) = open_stores(config, false)?;
     let applied = engine.applied();
-    let state = log.wal().group(GROUP).unwrap_or_else(empty);
+    let state = log.wal().group(GROUP).unwrap_or_else(empty_group);
     let epoch = Epoch(state.hard_state.term.0);
     if state.faulty.is_none() && state.last < applied.head.index() {
         tracing::warn!("the WAL is missing or incomplete; continuing from the stored state");
@@ -46,13 +45,15 @@ pub(crate) fn open_survivor(config: &Config) -> Result<Survivor, StartError> {
     Ok(Survivor { log, engine, tail, epoch })
 }
 
-/// `can_resync`: this node can fetch missing data from another member.
+/// Opens the WAL and the engine. A corrupt engine is replaced with an empty one if the log is
+/// complete or if this node `can_resync` from another member.
 pub(crate) fn open_stores(
     config: &Config,
     can_resync: bool,
 ) -> Result<(Log, Generations, Store), StartError> {
     let dir = &config.base.data_dir;
-    let (wal, recovery) = open_log(&dir.join("log"))?;
+    let opened = Wal::open(Arc::new(RealFileSystem), &dir.join("log"), storage::Config::default());
+    let (wal, recovery) = opened.map_err(StartError::from_error)?;
     if let Some(torn) = recovery.torn {
         tracing::info!(%torn, "truncated a torn WAL tail; no acknowledged write was lost");
     }
@@ -63,9 +64,9 @@ pub(crate) fn open_stores(
     let log = Log::new(wal, group);
     check_group(config, &log)?;
     let cache_bytes = config.store.cache_bytes;
-    let has_all = log.wal().group(GROUP).is_none_or(|state| state.first == Index(1));
+    let is_log_complete = log.wal().group(GROUP).is_none_or(|state| state.first == Index(1));
     let (generations, store) = match Generations::open(dir.join("state"), group, cache_bytes) {
-        Err(error) if error.is_corruption() && (has_all || can_resync) => {
+        Err(error) if error.is_corruption() && (is_log_complete || can_resync) => {
             let error = chain(&error);
             tracing::error!(
                 error,
@@ -82,20 +83,15 @@ pub(crate) fn open_stores(
     Ok((log, generations, store))
 }
 
-fn open_log(dir: &Path) -> Result<(Wal, storage::Recovery), StartError> {
-    let file_system: Arc<dyn FileSystem> = Arc::new(RealFileSystem);
-    Wal::open(file_system, dir, storage::Config::default()).map_err(StartError::from_error)
-}
-
-/// Makes the log reach the engine's state. It may not after log corruption, or after a crash
-/// between the two steps of a snapshot install.
+/// Ensures that the log continues from the engine's last applied entry. It may not after log
+/// corruption, or after a crash between the two steps of a snapshot install.
 pub(crate) fn reconcile(
     log: &Log,
     applied: &Applied,
     role: Role,
 ) -> Result<GroupState, StartError> {
     let head = applied.head;
-    let state = log.wal().group(GROUP).unwrap_or_else(empty);
+    let state = log.wal().group(GROUP).unwrap_or_else(empty_group);
     let problem = match &state.faulty {
         Some(fault) => Some(format!("the WAL is corrupt: {fault}")),
         None if state.last < head.index() => Some(format!(
@@ -103,7 +99,7 @@ pub(crate) fn reconcile(
             state.last,
             head.index()
         )),
-        None if !agrees(log, &state, head)? => Some(format!(
+        None if !has_applied_entry(log, &state, head)? => Some(format!(
             "the WAL and the storage engine disagree on the entry at index {}",
             head.index()
         )),
@@ -146,7 +142,7 @@ fn reset(log: &Log, last: Index, epoch: consensus::Term) -> Result<(), StartErro
     Ok(())
 }
 
-fn empty() -> GroupState {
+fn empty_group() -> GroupState {
     GroupState {
         hard_state: HardState::default(),
         first: Index(1),
@@ -160,7 +156,7 @@ fn empty() -> GroupState {
 }
 
 /// Returns whether the log's entry at the engine's head is the one that the engine applied.
-fn agrees(log: &Log, state: &GroupState, head: Head) -> Result<bool, StartError> {
+fn has_applied_entry(log: &Log, state: &GroupState, head: Head) -> Result<bool, StartError> {
     if head.index() < state.first {
         // The entry is compacted, so the log must at least continue without a gap.
         return Ok(head.index().next() == state.first);

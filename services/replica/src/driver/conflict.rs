@@ -29,8 +29,8 @@ impl Driver {
             tracing::error!(%reason, "replication stopped; operator action required");
         }
         self.conflict = Some(Conflict { member, reason, found_at: self.clock.now() });
-        self.as_replica.forget();
-        self.as_replica.leave();
+        self.as_replica.forget_primary();
+        self.as_replica.disconnect();
     }
 
     /// Forgets the conflict with `member`, which is not a primary any more.

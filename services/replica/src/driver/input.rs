@@ -20,67 +20,35 @@ use crate::write::{Write, WriteResponder};
 /// A message to the driver.
 pub(crate) enum Input {
     /// A replica has started a handshake.
-    Join {
-        hello: Hello,
-        reply: oneshot::Sender<Result<JoinContext, Refusal>>,
-    },
+    Join { hello: Hello, reply: oneshot::Sender<Result<JoinContext, Refusal>> },
     /// The handshake is complete. Retain the entries from `from` on for the stream.
-    Stream {
-        member: MemberId,
-        from: Index,
-        reply: oneshot::Sender<StreamSession>,
-    },
-    Report {
-        member: MemberId,
-        session: u64,
-        confirmed: Confirmed,
-        applied: Index,
-    },
+    Stream { member: MemberId, from: Index, reply: oneshot::Sender<StreamSession> },
+    /// A replica has reported its progress.
+    Report { member: MemberId, session: u64, confirmed: Confirmed, applied: Index },
     /// A replica has confirmed this round of leadership checks.
-    Followed {
-        member: MemberId,
-        session: u64,
-        round: u64,
-    },
-    StreamEnded {
-        member: MemberId,
-        session: u64,
-    },
+    Followed { member: MemberId, session: u64, round: u64 },
+    /// The stream to a replica has closed.
+    StreamEnded { member: MemberId, session: u64 },
     /// Requests a leadership check for a strong read. The driver replies once a majority has
     /// confirmed it, and drops the sender if this node is not the primary.
     CheckLeadership(oneshot::Sender<()>),
     /// A connection to a possible primary has opened. The reply is the hello to send.
-    Connect {
-        connection: Connection,
-        reply: oneshot::Sender<Option<Hello>>,
-    },
-    FromPrimary {
-        connection: u64,
-        message: FromPrimary,
-    },
-    Installed {
-        connection: u64,
-        installed: Box<InstalledSnapshot>,
-    },
-    Disconnected {
-        connection: u64,
-    },
+    Connect { connection: Connection, reply: oneshot::Sender<Option<Hello>> },
+    /// A message has arrived on the connection to the primary.
+    FromPrimary { connection: u64, message: FromPrimary },
+    /// The primary's snapshot is durable in a new generation.
+    Installed { connection: u64, installed: Box<InstalledSnapshot> },
+    /// The connection to the primary has closed.
+    Disconnected { connection: u64 },
     /// The result of a divergence check of `target`, which may have been replaced since. `None`
     /// means that its state is correct.
-    Verdict {
-        target: Arc<dyn Engine>,
-        quarantine: Option<Quarantine>,
-    },
+    Verdict { target: Arc<dyn Engine>, quarantine: Option<Quarantine> },
     /// A reader has found corruption in `target`.
-    Corrupt {
-        target: Arc<dyn Engine>,
-    },
-    /// Another member's snapshot, to replace the local state.
-    Rebuilt {
-        installed: Box<InstalledSnapshot>,
-        /// Retains the entries that the snapshot lacks.
-        log_pin: LogPin,
-    },
+    Corrupt { target: Arc<dyn Engine> },
+    /// Another member's snapshot replaces the local state. `log_pin` retains the entries that it
+    /// lacks.
+    Rebuilt { installed: Box<InstalledSnapshot>, log_pin: LogPin },
+    /// Requests a role change at the end of the iteration.
     Role(RoleChange),
 }
 

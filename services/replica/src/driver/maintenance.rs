@@ -40,6 +40,7 @@ pub(super) struct Maintenance {
     /// Index of a full expiry entry, after which more keys may have expired.
     expiring: Option<Index>,
     digest_at: Index,
+    /// The commit index that was last written to the WAL.
     hinted: Index,
     pub(super) growth: LogGrowth,
     checkpoint_bytes: u64,
@@ -101,7 +102,7 @@ impl Driver {
         self.manage_disk_space()?;
         self.expire_fences();
         self.expire_conflict();
-        if let Some(offset_ms) = self.as_replica.offset_ms() {
+        if let Some(offset_ms) = self.as_replica.lag.offset_ms() {
             self.time.follow(offset_ms);
         }
         // A replica reports a new applied index on the next tick, and sends a heartbeat every second.

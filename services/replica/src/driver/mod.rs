@@ -85,7 +85,6 @@ pub(crate) enum DriverError {
     Discarded(#[source] std::io::Error),
 }
 
-/// State of the driver task.
 pub(crate) struct Driver {
     config: Arc<Config>,
     node: String,
@@ -147,11 +146,11 @@ impl Driver {
         // A primary starts its epoch first.
         self.execute_effects(&stop).await?;
         loop {
-            let is_free = self.accepts_proposals();
+            let is_accepting = self.accepts_proposals();
             tokio::select! {
                 () = stop.cancelled() => return Ok(()),
                 _ = self.durable.changed() => (),
-                received = self.writes.recv_many(&mut proposals, BURST_MAX), if is_free => {
+                received = self.writes.recv_many(&mut proposals, BURST_MAX), if is_accepting => {
                     if received == 0 {
                         return Ok(());
                     }
@@ -304,10 +303,10 @@ impl Driver {
             // `send_apply_batch` reads the commit index after every iteration.
             Effect::Commit { .. } => (),
             Effect::Acked { ticket, acked_by } => {
-                self.as_primary.send(ticket, AckOutcome::By(acked_by))
+                self.as_primary.queue_reply(ticket, AckOutcome::By(acked_by))
             }
-            Effect::Lost { ticket } => self.as_primary.lost(ticket),
-            Effect::Leads { ticket } => self.as_primary.leads(ticket),
+            Effect::Lost { ticket } => self.as_primary.on_lost(ticket),
+            Effect::Leads { ticket } => self.as_primary.on_confirmed(ticket),
             Effect::Follows { round } => {
                 self.as_replica.send(&FromReplica::Follows { round });
             }
@@ -319,7 +318,7 @@ impl Driver {
             }
             Effect::Report => self.as_replica.report_due = true,
             Effect::Install { at } => self.as_replica.install(at),
-            Effect::Leave => self.as_replica.leave(),
+            Effect::Leave => self.as_replica.disconnect(),
             Effect::Halt(fault) => self.on_halt(&fault),
         }
         Ok(())
@@ -328,7 +327,7 @@ impl Driver {
     fn on_halt(&mut self, fault: &replication::Fault) {
         tracing::error!(%fault, "replication halted; operator action required");
         self.fault = Some(fault.to_string().into());
-        self.as_replica.leave();
+        self.as_replica.disconnect();
     }
 
     /// Drops the in-memory state of the entries after `last`.
@@ -418,12 +417,11 @@ impl Driver {
     }
 
     fn publish(&mut self) {
-        self.as_replica.visible(self.core.durable());
+        self.as_replica.lag.visible(self.core.durable());
         if *self.epochs != *self.core.epochs() {
             self.epochs = Arc::new(self.core.epochs().clone());
         }
         let (durable, commit) = (self.core.durable(), self.core.commit());
-        let is_filling = self.core.is_filling();
         let view = View {
             role: if self.core.is_primary() { Role::Primary } else { Role::Replica },
             slots: self.slots.as_mut().map(|slots| slots.visible(durable, commit)),
@@ -431,9 +429,9 @@ impl Driver {
             head: self.core.head(),
             first_hash: self.tail.head_at(Index(1)).map(|head| head.hash),
             first: self.maintenance.first,
-            visible: position_at(self.core.durable(), &self.epochs),
-            is_filling,
-            commit: self.core.commit(),
+            visible: position_at(durable, &self.epochs),
+            is_filling: self.core.is_filling(),
+            commit,
             epochs: Arc::clone(&self.epochs),
             engine: Arc::clone(&self.engine),
             overlay: self.tail.overlay(),

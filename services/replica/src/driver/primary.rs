@@ -23,7 +23,7 @@ use crate::write::{
     AcceptedWrite, AckOutcome, IdempotentRequest, LogRejection, Outcome, Write, WriteError,
 };
 
-/// The driver's state as the primary.
+#[derive(Default)]
 pub(super) struct PrimaryState {
     /// Names of the other members, indexed by `MemberId`.
     pub(super) replicas: Vec<Arc<str>>,
@@ -55,19 +55,8 @@ pub(super) struct Stream {
 impl PrimaryState {
     pub(super) fn new(config: &Config, node: &str) -> Self {
         let others = config.replication.others(node);
-        Self {
-            replicas: others.into_iter().map(|member| member.name.into()).collect(),
-            unlogged_bytes: 0,
-            tickets: 0,
-            waiting: BTreeMap::new(),
-            awaited_index: Index::ZERO,
-            pending_replies: Vec::new(),
-            barrier: None,
-            pending_checks: Vec::new(),
-            readers: BTreeMap::new(),
-            confirmed_checks: Vec::new(),
-            streams: BTreeMap::new(),
-        }
+        let replicas = others.into_iter().map(|member| member.name.into()).collect();
+        Self { replicas, ..Self::default() }
     }
 
     fn ticket(&mut self, responder: oneshot::Sender<Result<AckOutcome, WriteError>>) -> Ticket {
@@ -76,16 +65,16 @@ impl PrimaryState {
         Ticket(self.tickets)
     }
 
-    pub(super) fn lost(&mut self, ticket: Ticket) {
+    pub(super) fn on_lost(&mut self, ticket: Ticket) {
         self.readers.remove(&ticket);
-        self.send(ticket, AckOutcome::Lost);
+        self.queue_reply(ticket, AckOutcome::Lost);
     }
 
-    pub(super) fn leads(&mut self, ticket: Ticket) {
+    pub(super) fn on_confirmed(&mut self, ticket: Ticket) {
         self.confirmed_checks.extend(self.readers.remove(&ticket).into_iter().flatten());
     }
 
-    pub(super) fn send(&mut self, ticket: Ticket, acked: AckOutcome) {
+    pub(super) fn queue_reply(&mut self, ticket: Ticket, acked: AckOutcome) {
         self.pending_replies
             .extend(self.waiting.remove(&ticket).map(|responder| (responder, acked)));
     }
@@ -223,8 +212,8 @@ impl Driver {
         now_ms: u64,
     ) -> Result<Position, WriteError> {
         // Tag the version, because the record may move to another group.
-        let mark = self.slots.as_ref().map(|_| GroupTag::of(&self.config.replication.group));
-        let version = version.map(|version| mark.map_or(version, |mark| mark.put(version)));
+        let tag = self.slots.as_ref().map(|_| GroupTag::of(&self.config.replication.group));
+        let version = version.map(|version| tag.map_or(version, |tag| tag.put(version)));
         let failure = idempotency::FailedCondition { condition, version };
         let value = idempotency::encode_failure(request.fingerprint, slot, failure);
         self.append_changes(vec![self.idempotency_record(request, value, now_ms)])
@@ -291,13 +280,12 @@ impl Driver {
     /// Appends a no-op entry to wait on, or reuses the one of this iteration.
     pub(super) fn barrier(&mut self) -> Result<AcceptedWrite, WriteError> {
         self.may_write()?;
-        let outcome = Outcome::Written { replayed: false };
-        if let Some(position) = self.as_primary.barrier {
-            return Ok(AcceptedWrite { position, outcome });
-        }
-        let position = self.append_command(Command::Begin).map_err(write_error)?;
+        let position = match self.as_primary.barrier {
+            Some(position) => position,
+            None => self.append_command(Command::Begin).map_err(write_error)?,
+        };
         self.as_primary.barrier = Some(position);
-        Ok(AcceptedWrite { position, outcome })
+        Ok(AcceptedWrite { position, outcome: Outcome::Written { replayed: false } })
     }
 
     /// Appends a command to the core. It reaches the WAL at the end of this iteration.
@@ -340,7 +328,7 @@ impl Driver {
         let logged = self.logged;
         let Some(primary) = self.core.primary() else { return Ok(()) };
         for ticket in primary.roll_back(logged) {
-            self.as_primary.send(ticket, AckOutcome::Rejected(failure));
+            self.as_primary.queue_reply(ticket, AckOutcome::Rejected(failure));
         }
         self.truncate_tail(logged.index());
         Ok(())

@@ -82,13 +82,13 @@ impl Driver {
         installed: InstalledSnapshot,
         log_pin: LogPin,
     ) -> Result<()> {
-        let InstalledSnapshot { name, engine, applied } = installed;
-        let at = applied.head.index();
+        let at = installed.applied.head.index();
         let can_replay = self.maintenance.first <= at.next() && at <= self.core.commit();
         if self.quarantine.is_none() || !can_replay {
-            self.generations.discard(InstalledSnapshot { name, engine, applied });
+            self.generations.discard(installed);
             return Ok(());
         }
+        let InstalledSnapshot { name, engine, .. } = installed;
         let former_name = self.generations.current()?;
         self.generations.make_current(&name)?;
         let former = std::mem::replace(&mut self.engine, Arc::clone(&engine));

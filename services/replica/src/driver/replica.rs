@@ -15,13 +15,12 @@ use crate::store::apply::ApplyTask;
 use crate::store::engine::generations::InstalledSnapshot;
 use crate::view::RoleState;
 
-/// The driver's state as a replica.
 #[derive(Default)]
 pub(super) struct ReplicaState {
     connection: Option<Connection>,
     /// The last member that accepted a handshake. It is kept across disconnects, to forward writes.
     primary: Option<Arc<str>>,
-    lag: LagClock,
+    pub(super) lag: LagClock,
     primary_last: Option<Index>,
     pub(super) report_due: bool,
     /// The applied index in the last report.
@@ -29,7 +28,7 @@ pub(super) struct ReplicaState {
 }
 
 impl ReplicaState {
-    fn is(&self, connection: u64) -> bool {
+    fn is_current(&self, connection: u64) -> bool {
         self.connection.as_ref().is_some_and(|it| it.number == connection)
     }
 
@@ -39,27 +38,27 @@ impl ReplicaState {
     }
 
     /// Closes the connection. Its task then searches for the primary again.
-    pub(super) fn leave(&mut self) {
+    pub(super) fn disconnect(&mut self) {
         if let Some(connection) = self.connection.take() {
             connection.end.cancel();
         }
     }
 
     /// Forgets a primary whose epoch has ended.
-    pub(super) fn forget(&mut self) {
+    pub(super) fn forget_primary(&mut self) {
         self.primary = None;
         self.primary_last = None;
         self.lag = LagClock::default();
     }
 
     pub(super) fn disconnected(&mut self, connection: u64) {
-        if self.is(connection) {
-            self.leave();
+        if self.is_current(connection) {
+            self.disconnect();
         }
     }
 
     /// Records a message's stamp. A relayed stamp is old, so it cannot synchronize the clock.
-    fn stamped(&mut self, stamp: Stamp, relayed: bool, local_ms: u64) {
+    fn record_stamp(&mut self, stamp: Stamp, relayed: bool, local_ms: u64) {
         match relayed {
             true => self.lag.ended(stamp.last, stamp.now_ms),
             false => self.lag.stamped(stamp.last, stamp.now_ms, local_ms),
@@ -67,29 +66,19 @@ impl ReplicaState {
         self.primary_last = Some(stamp.last);
     }
 
-    /// Returns how far this node's clock is ahead of the primary's.
-    pub(super) fn offset_ms(&self) -> Option<i64> {
-        self.lag.offset_ms()
-    }
-
-    /// Records that readers can see the entries up to `index`.
-    pub(super) fn visible(&mut self, index: Index) {
-        self.lag.visible(index);
-    }
-
     pub(super) fn send(&mut self, message: &FromReplica) {
         let Some(connection) = &self.connection else { return };
         if connection.outbound.try_send(wire::encode(message)).is_err() {
             // The driver sends one message per iteration, so a full channel means a stalled
             // connection.
-            self.leave();
+            self.disconnect();
         }
     }
 
     /// Permits the connection task to install the snapshot that follows.
     pub(super) fn install(&mut self, at: Head) {
         if self.connection.as_ref().is_some_and(|it| it.install.try_send(at).is_err()) {
-            self.leave();
+            self.disconnect();
         }
     }
 
@@ -109,7 +98,7 @@ impl Driver {
         connection: Connection,
         reply: oneshot::Sender<Option<Hello>>,
     ) {
-        self.as_replica.leave();
+        self.as_replica.disconnect();
         let base = self.log.base(self.engine.applied().head);
         if let Some(replica) = self.core.replica() {
             replica.set_base(base);
@@ -124,14 +113,14 @@ impl Driver {
     }
 
     pub(super) fn handle_from_primary(&mut self, connection: u64, message: FromPrimary) {
-        if !self.as_replica.is(connection) || self.is_conflict(&message) {
+        if !self.as_replica.is_current(connection) || self.is_conflict(&message) {
             return;
         }
         let Some(replica) = self.core.replica() else { return };
         let (relayed, local_ms) = (self.config.replication.follows(), self.time.local_ms());
         if let FromPrimary::Entries { stamp, .. } | FromPrimary::Heartbeat { stamp, .. } = &message
         {
-            self.as_replica.stamped(*stamp, relayed, local_ms);
+            self.as_replica.record_stamp(*stamp, relayed, local_ms);
         }
         if let FromPrimary::Relayed { primary, now_ms } = &message {
             self.as_replica.primary = Some(primary.as_str().into());
@@ -185,20 +174,20 @@ impl Driver {
     ) -> Result<()> {
         let InstalledSnapshot { name, engine, applied } = installed;
         let fault = self.core.replica().and_then(|it| it.snapshot_conflict(&applied.epochs));
-        if let Some(fault) = fault.filter(|_| self.as_replica.is(connection)) {
+        if let Some(fault) = fault.filter(|_| self.as_replica.is_current(connection)) {
             self.reject_primary(self.as_replica.member().unwrap_or_default(), &fault);
         }
         // A progress report must not overtake a promised epoch that is not durable yet.
         let settled = self.tokens.is_empty();
-        if !self.as_replica.is(connection) || !settled {
+        if !self.as_replica.is_current(connection) || !settled {
             self.as_replica.disconnected(connection);
             self.generations.discard(InstalledSnapshot { name, engine, applied });
             return Ok(());
         }
         let at = applied.head;
-        let is_incomplete =
+        let is_dropped =
             |position| replication::discarded::is_discarded(position, &applied.epochs, at.index());
-        self.save_discarded(self.core.commit(), is_incomplete)?;
+        self.save_discarded(self.core.commit(), is_dropped)?;
         let former_name = self.generations.current()?;
         self.generations.make_current(&name)?;
         let epoch = consensus::Term(at.position.epoch.0);
@@ -228,8 +217,8 @@ impl Driver {
     pub(super) fn switch_engine(&self, mut task: ApplyTask) -> Result<()> {
         // The thread is draining its queue, so this waits for at most one batch.
         for _ in 0..10_000 {
-            let Err(back) = self.apply.try_send(task) else { return Ok(()) };
-            task = back;
+            let Err(rejected) = self.apply.try_send(task) else { return Ok(()) };
+            task = rejected;
             std::thread::yield_now();
         }
         Err(DriverError::EngineGone)

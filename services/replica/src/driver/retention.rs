@@ -13,7 +13,7 @@ const STEP_BYTES: u64 = 1024 * 1024;
 /// Granularity of compaction in time: the retention period divided by this.
 const STEPS: u64 = 64;
 
-/// Log that is retained while disk space is tight.
+/// Size of the log that is retained while disk space is tight.
 const TIGHT_RETENTION_BYTES: u64 = 8 * 1024 * 1024;
 
 /// Size and age of the log at its possible compaction points.
@@ -97,7 +97,8 @@ impl Driver {
         members.chain(followers).chain([self.maintenance.persisted]).min().map(before)
     }
 
-    /// Drops log that neither a restart nor a reader needs, and that is old enough.
+    /// Compacts the entries that are past their retention and that neither a restart nor a reader
+    /// needs.
     pub(super) fn compact(&mut self) -> Result<()> {
         let replicas = self.as_primary.streams.values().map(|stream| stream.needs);
         let needed = replicas.chain(self.pins.slowest()).min();

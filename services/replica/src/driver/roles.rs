@@ -18,21 +18,13 @@ use crate::store::engine::DecodedEntry;
 pub(crate) enum RoleChange {
     /// Promise to follow no epoch before this one, as in Paxos phase 1. The reply is the end of the
     /// log once the promise is durable, or the newer epoch that prevents it.
-    Promise {
-        epoch: Epoch,
-        reply: oneshot::Sender<Result<PromiseReply, Epoch>>,
-    },
+    Promise { epoch: Epoch, reply: oneshot::Sender<Result<PromiseReply, Epoch>> },
     /// Become the primary with a majority's promises. The reply is false if they are outdated.
-    Lead {
-        mandate: QuorumGrant,
-        reply: oneshot::Sender<bool>,
-    },
+    Lead { grant: QuorumGrant, reply: oneshot::Sender<bool> },
+    /// Transfer the primary role to another member.
     Switchover(Switchover),
     /// Become the static primary in an epoch after this one. The reply is false if the caller must retry.
-    Appoint {
-        after: Epoch,
-        reply: oneshot::Sender<bool>,
-    },
+    Appoint { after: Epoch, reply: oneshot::Sender<bool> },
     /// Stop being the static primary.
     StepDown,
     /// A member has promised this epoch. A primary of an older epoch steps down.
@@ -84,8 +76,8 @@ impl Driver {
         for change in std::mem::take(&mut self.roles.changes) {
             match change {
                 RoleChange::Promise { epoch, reply } => self.promise(epoch, reply),
-                RoleChange::Lead { mandate, reply } => {
-                    let _ = reply.send(self.lead(&mandate));
+                RoleChange::Lead { grant, reply } => {
+                    let _ = reply.send(self.lead(&grant));
                 }
                 RoleChange::Switchover(switchover) => self.start_switchover(switchover),
                 RoleChange::Appoint { after, reply } => {
@@ -115,7 +107,7 @@ impl Driver {
         match promised {
             Ok(()) => {
                 tracing::info!(%epoch, "promised a new epoch to a candidate");
-                self.as_replica.forget();
+                self.as_replica.forget_primary();
                 self.roles.promises.push((epoch, reply));
             }
             Err(newer) => {
@@ -144,13 +136,13 @@ impl Driver {
         tracing::info!(epoch = %self.core.epoch(), "stepped down as primary");
     }
 
-    fn lead(&mut self, mandate: &QuorumGrant) -> bool {
-        if !self.core.replica().is_some_and(|replica| replica.may_lead(mandate)) {
+    fn lead(&mut self, grant: &QuorumGrant) -> bool {
+        if !self.core.replica().is_some_and(|replica| replica.may_lead(grant)) {
             return false;
         }
         let replicas = (0..self.as_primary.replicas.len()).map(|id| MemberId(id as u32));
         self.core.change(|core| match core {
-            Core::Replica(replica) => Core::Primary(replica.promote(mandate, replicas, nonce())),
+            Core::Replica(replica) => Core::Primary(replica.promote(grant, replicas, nonce())),
             primary @ Core::Primary(_) => primary,
         });
         self.start_epoch();
@@ -178,8 +170,8 @@ impl Driver {
     /// Resets the driver's state after the core has become the primary.
     fn start_epoch(&mut self) {
         self.conflict = None;
-        self.as_replica.forget();
-        self.as_replica.leave();
+        self.as_replica.forget_primary();
+        self.as_replica.disconnect();
         self.tail_cache.clear();
         // The epoch's first entry is a no-op, but the engine must apply it.
         let decoded = DecodedEntry { head: self.core.head(), mutations: Vec::new(), check: None };
@@ -232,8 +224,8 @@ impl Driver {
             };
             let Some(last) = entries.last() else { return Ok(()) };
             next = last.position.index.next();
-            let is_dropped = entries.iter().filter(|entry| is_dropped(entry.position));
-            self.discarded.keep(is_dropped).map_err(DriverError::Discarded)?;
+            let dropped = entries.iter().filter(|entry| is_dropped(entry.position));
+            self.discarded.save(dropped).map_err(DriverError::Discarded)?;
         }
     }
 }

@@ -137,8 +137,8 @@ impl Driver {
     /// Rejects a write to a slot that this group does not own or has fenced.
     pub(super) fn admit(&self, slot: Option<Slot>) -> Result<(), WriteError> {
         let (Some(slots), Some(slot)) = (&self.slots, slot) else { return Ok(()) };
-        let waits = slots.fences.holds(slot, self.core.epoch(), self.time.local_ms());
-        match slots.newest().owns(slot) && !waits {
+        let is_fenced = slots.fences.holds(slot, self.core.epoch(), self.time.local_ms());
+        match slots.newest().owns(slot) && !is_fenced {
             true => Ok(()),
             false => Err(WriteError::SlotMoving),
         }

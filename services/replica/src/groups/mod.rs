@@ -37,7 +37,7 @@ pub(crate) struct Groups(Arc<Shared>);
 struct Shared {
     /// This node's group.
     me: String,
-    mark: GroupTag,
+    tag: GroupTag,
     clock: Clock,
     /// In the order of the configuration.
     all: Vec<Group>,
@@ -100,7 +100,7 @@ impl Groups {
             all.push(Group { name: group.name.clone(), forward, peers });
         }
         Ok(Some(Self(Arc::new(Shared {
-            mark: GroupTag::of(&me),
+            tag: GroupTag::of(&me),
             me,
             clock: context.clock.clone(),
             all,
@@ -117,8 +117,8 @@ impl Groups {
     }
 
     /// Returns the tag that marks this group's versions.
-    pub(crate) fn mark(&self) -> GroupTag {
-        self.0.mark
+    pub(crate) fn tag(&self) -> GroupTag {
+        self.0.tag
     }
 
     /// Returns whether this node's group initially owns all slots.
@@ -137,6 +137,10 @@ impl Groups {
     /// Returns the last known primary of `group`.
     pub(crate) fn primary(&self, group: &str) -> Option<String> {
         self.lock().get(group)?.primary.clone()
+    }
+
+    pub(crate) fn tags(&self) -> impl Iterator<Item = GroupTag> {
+        self.0.all.iter().map(|group| GroupTag::of(&group.name))
     }
 
     pub(crate) fn all(&self) -> &[Group] {

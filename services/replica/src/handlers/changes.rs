@@ -240,18 +240,13 @@ fn event(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<Event> {
     Some(Event::json(&changed).ok()?.named("change").id(changed.position))
 }
 
-/// Returns an entry's changes to user keys, if there are any.
-pub(super) fn change_event(entry: &Entry, skew: Skew) -> Option<ChangeEvent> {
-    changes_under(entry, b"", skew)
-}
-
 /// Returns an entry's changes to user keys with `prefix`, if there are any.
-fn changes_under(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<ChangeEvent> {
+pub(super) fn changes_under(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<ChangeEvent> {
     let at = to_wire(entry.position);
-    let under = Space::User.key(prefix);
-    let user = |key: &[u8]| key.starts_with(&under);
+    let stored_prefix = Space::User.key(prefix);
+    let is_included = |key: &[u8]| key.starts_with(&stored_prefix);
     let name = |key: &[u8]| input::encode(key.get(1..).unwrap_or_default());
-    let bare = |op, key: &[u8]| Change {
+    let without_value = |op, key: &[u8]| Change {
         op,
         key: name(key),
         value: None,
@@ -263,17 +258,21 @@ fn changes_under(entry: &Entry, prefix: &[u8], skew: Skew) -> Option<ChangeEvent
         Command::Found { .. } | Command::Begin | Command::Digest { .. } | Command::Move { .. } => {
             return None;
         }
-        Command::Expire { keys } => {
-            keys.iter().filter(|key| user(key)).map(|key| bare(ChangeKind::Expire, key)).collect()
-        }
+        Command::Expire { keys } => keys
+            .iter()
+            .filter(|key| is_included(key))
+            .map(|key| without_value(ChangeKind::Expire, key))
+            .collect(),
         Command::Write { changes } => changes
             .into_iter()
             .filter_map(|change| match change {
-                Logged::Delete { key } if user(&key) => Some(bare(ChangeKind::Delete, &key)),
-                Logged::Put { key, value, content_type, expires_at_ms } if user(&key) => {
+                Logged::Delete { key } if is_included(&key) => {
+                    Some(without_value(ChangeKind::Delete, &key))
+                }
+                Logged::Put { key, value, content_type, expires_at_ms } if is_included(&key) => {
                     let (value, value_base64) = text_or_base64(&value);
                     let expires_at_ms = expires_at_ms.map(|at| skew.to_wall(at));
-                    let put = bare(ChangeKind::Put, &key);
+                    let put = without_value(ChangeKind::Put, &key);
                     Some(Change { value, value_base64, content_type, expires_at_ms, ..put })
                 }
                 Logged::Delete { .. } | Logged::Put { .. } => None,

@@ -16,7 +16,7 @@ use super::Result;
 use super::input::{Call, Key, invalid};
 use super::problem::forwarded_problem;
 use crate::config::{Failover, Role};
-use crate::forward::{ForwardedRequest, Forwarder, time_left};
+use crate::forward::{ForwardedRequest, Forwarder};
 use crate::replica::ReplicaHandle;
 use crate::view::RoleState;
 
@@ -41,7 +41,7 @@ pub(super) fn is_replica(replica: &ReplicaHandle) -> bool {
 /// Delay between attempts while there is no primary.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// Runs `attempt`, and repeats it during a failover or a slot move.
+/// Runs `attempt`, and retries it during a failover or a slot move.
 pub(super) async fn with_retries<T, F: Future<Output = Result<T>>>(
     call: Call<'_>,
     attempt: impl Fn() -> F,
@@ -137,7 +137,7 @@ pub(super) async fn send(
 ) -> Result<Reply> {
     let Call { replica, parts, deadline } = call;
     let request = ForwardedRequest::new(parts, path(parts.uri.path())?, body);
-    let left = time_left(deadline, replica.shared.clock.now());
+    let left = deadline.saturating_duration_since(replica.shared.clock.now());
     forward
         .send(node, request, left)
         .await

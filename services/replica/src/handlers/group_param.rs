@@ -8,7 +8,6 @@ use bytes::Bytes;
 use chassis::extract;
 use client::http::{Path, Streaming};
 use futures_util::{Stream, StreamExt as _, stream};
-use http::request::Parts;
 use http::{HeaderName, Uri, header};
 use tokio_util::sync::CancellationToken;
 
@@ -16,7 +15,7 @@ use super::Result;
 use super::forward::{advice, with_retries};
 use super::input::{Call, parameter};
 use super::problem::forwarded_problem;
-use crate::forward::{ForwardedRequest, Forwarder, time_left};
+use crate::forward::{ForwardedRequest, Forwarder};
 use crate::groups::rpc::GroupError;
 use crate::groups::{Group, Groups};
 use crate::replica::ReplicaHandle;
@@ -33,39 +32,34 @@ pub(super) async fn route_to_group(
     if name == replica.shared.config.replication.group.as_bytes() {
         return Ok(next.run(request).await);
     }
-    let none = || GroupError::NoGroup(String::from_utf8_lossy(&name).into_owned());
-    let groups = replica.shared.groups.as_ref().ok_or_else(none)?;
+    let no_group = || GroupError::NoGroup(String::from_utf8_lossy(&name).into_owned());
+    let groups = replica.shared.groups.as_ref().ok_or_else(no_group)?;
     let group = groups.all().iter().find(|group| group.name.as_bytes() == name);
-    let group = group.filter(|_| !Forwarder::is_forwarded(request.headers())).ok_or_else(none)?;
+    let group =
+        group.filter(|_| !Forwarder::is_forwarded(request.headers())).ok_or_else(no_group)?;
     let (parts, body) = request.into_parts();
     let extract::Body(body) = extract::Body::from_request(Request::new(body), &()).await?;
-    let result = send(&replica, groups, group, &parts, body).await?;
+    let reply = send(Call::new(&replica, &parts), groups, group, body).await?;
     let mut response = Response::new(Body::empty());
-    *response.status_mut() = result.status;
+    *response.status_mut() = reply.status;
     for name in [header::CONTENT_TYPE, header::CACHE_CONTROL, UNBUFFERED, NODE] {
-        if let Some(value) = result.headers.get(&name) {
+        if let Some(value) = reply.headers.get(&name) {
             response.headers_mut().insert(name, value.clone());
         }
     }
-    *response.body_mut() = Body::from_stream(chunks(result).take_until(draining.cancelled_owned()));
+    *response.body_mut() = Body::from_stream(chunks(reply).take_until(draining.cancelled_owned()));
     Ok(response)
 }
 
 /// Sends the request to the group's primary, or to any member if that is unknown.
-async fn send(
-    replica: &ReplicaHandle,
-    groups: &Groups,
-    group: &Group,
-    parts: &Parts,
-    body: Bytes,
-) -> Result<Streaming> {
-    let call = Call::new(replica, parts);
+async fn send(call: Call<'_>, groups: &Groups, group: &Group, body: Bytes) -> Result<Streaming> {
+    let Call { replica, parts, .. } = call;
     let attempt = || async {
         let primary = groups.primary(&group.name);
         let no_primary = || GroupError::NoPrimary(group.name.clone());
         let node = primary.as_deref().or_else(|| group.forward.any()).ok_or_else(no_primary)?;
         let request = ForwardedRequest::new(parts, Path::encoded(parts.uri.path()), body.clone());
-        let left = time_left(call.deadline, replica.shared.clock.now());
+        let left = call.deadline.saturating_duration_since(replica.shared.clock.now());
         let result = group.forward.stream(node, request, left).await;
         let result = result.inspect_err(|_| groups.forget_primary(&group.name));
         result.map_err(|error| forwarded_problem(error, advice(replica)))
@@ -77,9 +71,9 @@ async fn send(
 const UNBUFFERED: HeaderName = HeaderName::from_static("x-accel-buffering");
 const NODE: HeaderName = HeaderName::from_static(api::headers::NODE);
 
-fn chunks(result: Streaming) -> impl Stream<Item = Result<Bytes, client::Error>> + Send {
-    stream::try_unfold(result, |mut result| async move {
-        Ok(result.chunk().await?.map(|chunk| (chunk, result)))
+fn chunks(reply: Streaming) -> impl Stream<Item = Result<Bytes, client::Error>> + Send {
+    stream::try_unfold(reply, |mut reply| async move {
+        Ok(reply.chunk().await?.map(|chunk| (chunk, reply)))
     })
 }
 

@@ -173,12 +173,8 @@ pub(super) struct ReadQuery {
 
 impl ReadQuery {
     /// Determines the consistency from the query and the `x-session` header.
-    pub(super) fn freshness(
-        self,
-        headers: &HeaderMap,
-        mark: Option<GroupTag>,
-    ) -> Result<Freshness> {
-        let token = session(headers, mark)?;
+    pub(super) fn freshness(self, headers: &HeaderMap, tag: Option<GroupTag>) -> Result<Freshness> {
+        let token = session(headers, tag)?;
         match (self.consistency, self.max_lag_ms, token) {
             (Some(Consistency::Strong), None, session) => Ok(Freshness::Strong { session }),
             (Some(Consistency::Eventual), None, _) | (None, None, None) => Ok(Freshness::Eventual),
@@ -202,16 +198,16 @@ impl ReadQuery {
 }
 
 /// Returns the session token, if one is sent. In a sharded store, this is the part tagged with
-/// `mark`, or the zero position if the session has not visited this group.
-pub(super) fn session(headers: &HeaderMap, mark: Option<GroupTag>) -> Result<Option<Position>> {
+/// `tag`, or the zero position if the session has not visited this group.
+pub(super) fn session(headers: &HeaderMap, tag: Option<GroupTag>) -> Result<Option<Position>> {
     let tokens = tokens(headers)?;
-    match mark {
+    match tag {
         None if tokens.len() > 1 => Err(invalid_session()),
         None => Ok(tokens.first().copied()),
         Some(_) if tokens.is_empty() => Ok(None),
-        Some(mark) => {
-            let own = tokens.into_iter().find(|token| GroupTag::on(*token) == Some(mark));
-            Ok(Some(own.map(|token| mark.take(token)).unwrap_or_default()))
+        Some(tag) => {
+            let own = tokens.into_iter().find(|token| GroupTag::on(*token) == Some(tag));
+            Ok(Some(own.map(|token| tag.take(token)).unwrap_or_default()))
         }
     }
 }

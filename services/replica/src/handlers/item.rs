@@ -9,11 +9,11 @@ use super::input;
 use crate::encoding::to_wire;
 
 /// Converts a record to a list item.
-pub(super) fn item(key: &[u8], record: &Record, mark: Option<GroupTag>) -> Item {
+pub(super) fn item(key: &[u8], record: &Record, tag: Option<GroupTag>) -> Item {
     let (value, value_base64) = text_or_base64(&record.value);
     Item {
         key: input::encode(key.get(1..).unwrap_or_default()),
-        version: to_wire(mark.map_or(record.version, |mark| mark.put(record.version))),
+        version: to_wire(tag.map_or(record.version, |tag| tag.put(record.version))),
         value,
         value_base64,
         content_type: record.content_type.clone(),

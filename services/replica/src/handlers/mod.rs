@@ -37,8 +37,8 @@ pub(crate) fn public(
     draining: CancellationToken,
 ) -> (Router, FastPath) {
     let routes = kv::routes().merge(slots::router());
-    let (router, front) = routes.with_state(replica.clone());
-    (router.merge(group_routes(replica, checker, draining)), front)
+    let (router, fast_path) = routes.with_state(replica.clone());
+    (router.merge(group_routes(replica, checker, draining)), fast_path)
 }
 
 /// The routes that accept `?group=`.

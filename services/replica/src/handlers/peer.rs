@@ -25,8 +25,8 @@ use crate::stream::serve::serve;
 type StreamState = (ReplicaHandle, TaskTracker, CancellationToken);
 
 pub(super) fn router(state: StreamState, checker: DivergenceChecker) -> Router {
-    let send = Router::new().route(RPC_PATH, post(rpc)).with_state(checker);
-    Router::new().route(STREAM, post(stream)).with_state(state).merge(send)
+    let rpc_router = Router::new().route(RPC_PATH, post(rpc)).with_state(checker);
+    Router::new().route(STREAM, post(stream)).with_state(state).merge(rpc_router)
 }
 
 async fn rpc(
@@ -48,10 +48,7 @@ async fn stream(
     tasks.spawn(serve(replica.shared, inbound, outbound, process, draining));
     let frames = ReceiverStream::new(body).map(Ok::<Bytes, Infallible>);
     let binary = HeaderValue::from_static("application/octet-stream");
-    let no_transform = HeaderValue::from_static("no-store");
-    (
-        [(header::CONTENT_TYPE, binary), (header::CACHE_CONTROL, no_transform)],
-        Body::from_stream(frames),
-    )
+    let no_store = HeaderValue::from_static("no-store");
+    ([(header::CONTENT_TYPE, binary), (header::CACHE_CONTROL, no_store)], Body::from_stream(frames))
         .into_response()
 }

@@ -122,15 +122,15 @@ impl From<GroupError> for Problem {
 impl From<PromotionError> for Problem {
     fn from(error: PromotionError) -> Self {
         let code = match &error {
-            PromotionError::Configured
+            PromotionError::NotElecting
             | PromotionError::Behind { .. }
             | PromotionError::SwitchoverFailed(_)
             | PromotionError::Contested
-            | PromotionError::Leads(_)
+            | PromotionError::AlreadyPrimary(_)
             | PromotionError::NoSuccessor(_) => Code::Conflict,
             PromotionError::UnknownMember(_) => Code::MemberNotFound,
             PromotionError::NoMajority { .. }
-            | PromotionError::Forgotten { .. }
+            | PromotionError::EpochNotRecovered { .. }
             | PromotionError::Stopped => Code::Unavailable,
         };
         let problem = Self::from_error(code, &error);
@@ -145,10 +145,10 @@ impl From<PromotionError> for Problem {
 
 /// Converts the error of a forwarded request. `advice` is the remedy for an unreachable primary.
 pub(super) fn forwarded_problem(error: client::Error, advice: &str) -> Problem {
-    let known = Code::parse(&error.code).unwrap_or(Code::BadGateway);
+    let reported = Code::parse(&error.code).unwrap_or(Code::BadGateway);
     // The client's own codes describe endpoints and breakers, which mean nothing to the caller.
     let code = match (error.status, error.outcome) {
-        (Some(_), _) => known,
+        (Some(_), _) => reported,
         (None, client::Outcome::NotDone) => Code::NoLeader,
         (None, client::Outcome::Unknown) => Code::Indeterminate,
     };

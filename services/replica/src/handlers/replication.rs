@@ -17,7 +17,7 @@ use http::{HeaderValue, header};
 use serde::Deserialize;
 
 use super::Result;
-use super::changes::change_event;
+use super::changes::changes_under;
 use super::forward::{forward_to_primary, is_replica, should_retry, wait_before_retry};
 use super::input::{Call, request_deadline};
 use super::openapi::GroupParameter;
@@ -158,7 +158,7 @@ pub(super) async fn discarded(
     let read = replica.shared.read_limits.discarded(move || files.page(after, PAGE)).await;
     let page = read.map_err(|error| Problem::internal(&error))?;
     let skew = replica.shared.time.skew();
-    let items = page.entries.iter().filter_map(|entry| change_event(entry, skew)).collect();
+    let items = page.entries.iter().filter_map(|entry| changes_under(entry, b"", skew)).collect();
     let next = page.next.map(to_wire);
     Ok(Json(DiscardedWrites { items, next }))
 }

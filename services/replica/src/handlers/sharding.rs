@@ -28,7 +28,7 @@ pub(super) fn slot(replica: &ReplicaHandle, key: &[u8]) -> Option<Slot> {
 
 /// Sets the single slot of a write, and converts its conditions to stored versions.
 pub(super) fn prepare(replica: &ReplicaHandle, mut write: Write) -> Result<Write> {
-    let Some(mark) = replica.mark() else { return Ok(write) };
+    let Some(tag) = replica.tag() else { return Ok(write) };
     let changed = write.changes.iter().map(|change| match change {
         Change::Put { key, .. } | Change::Delete { key } => key,
     });
@@ -44,7 +44,7 @@ pub(super) fn prepare(replica: &ReplicaHandle, mut write: Write) -> Result<Write
     }
     for (_, condition) in &mut write.compares {
         if let Condition::AnyOf(versions) | Condition::NoneOf(versions) = condition {
-            to_stored_versions(Some(mark), versions);
+            to_stored_versions(Some(tag), versions);
         }
     }
     Ok(write)
@@ -64,16 +64,16 @@ fn cross_slot(first: &[u8], other: &[u8]) -> Problem {
 
 /// Converts clients' versions to stored ones. An untagged version predates sharding and could
 /// belong to any group, so it matches nothing.
-pub(super) fn to_stored_versions(mark: Option<GroupTag>, versions: &mut Vec<Position>) {
-    let Some(mark) = mark else { return };
+pub(super) fn to_stored_versions(tag: Option<GroupTag>, versions: &mut Vec<Position>) {
+    let Some(tag) = tag else { return };
     versions.retain(|version| is_foreign(*version));
-    versions.iter_mut().for_each(|version| *version = mark.take(*version));
+    versions.iter_mut().for_each(|version| *version = tag.take(*version));
 }
 
 /// Converts a position in this group's history, with or without the group's tag.
 pub(super) fn local_position(replica: &ReplicaHandle, at: WirePosition) -> Result<Position> {
-    let Some(mark) = replica.mark() else { return Ok(from_wire(at)) };
-    let local = mark.take(from_wire(at));
+    let Some(tag) = replica.tag() else { return Ok(from_wire(at)) };
+    let local = tag.take(from_wire(at));
     if is_foreign(local) {
         let detail = format!(
             "position {at} belongs to another replication group; select that group with ?group="
@@ -102,22 +102,22 @@ pub(super) fn session(replica: &ReplicaHandle, request: &HeaderMap, own: Positio
     // serve the session older data.
     let seen = view.slots.iter().flat_map(|table| table.seen());
     tokens.extend(seen.map(|(group, at)| GroupTag::of(group).put(at)));
-    tokens.retain(|token| GroupTag::on(*token) != Some(groups.mark()));
-    tokens.push(groups.mark().put(own));
-    join(groups.all().iter().map(|group| GroupTag::of(&group.name)), tokens)
+    tokens.retain(|token| GroupTag::on(*token) != Some(groups.tag()));
+    tokens.push(groups.tag().put(own));
+    join(groups.tags(), tokens)
 }
 
 /// Builds a session token from the newest position of each of `groups`.
 pub(super) fn join(groups: impl Iterator<Item = GroupTag>, tokens: Vec<Position>) -> String {
     let mut newest: BTreeMap<GroupTag, Position> =
-        groups.map(|mark| (mark, Position::default())).collect();
+        groups.map(|tag| (tag, Position::default())).collect();
     for token in tokens {
-        if let Some(known) = GroupTag::on(token).and_then(|mark| newest.get_mut(&mark)) {
-            *known = token.max(*known);
+        if let Some(latest) = GroupTag::on(token).and_then(|tag| newest.get_mut(&tag)) {
+            *latest = token.max(*latest);
         }
     }
-    let known = newest.into_values().filter(|token| is_foreign(*token));
-    let tokens: Vec<_> = known.map(|token| to_wire(token).to_string()).collect();
+    let latest = newest.into_values().filter(|token| is_foreign(*token));
+    let tokens: Vec<_> = latest.map(|token| to_wire(token).to_string()).collect();
     tokens.join(",")
 }
 

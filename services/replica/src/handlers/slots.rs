@@ -268,8 +268,8 @@ async fn schedule_moves(
 
 /// The peer routes that other groups call.
 pub(super) fn peer_router(replica: ReplicaHandle, tasks: TaskTracker) -> Router {
-    let send = Router::new().route(RPC_PATH, post(rpc)).with_state(replica.clone());
-    Router::new().route(EXPORT, post(records)).with_state((replica, tasks)).merge(send)
+    let rpc_router = Router::new().route(RPC_PATH, post(rpc)).with_state(replica.clone());
+    Router::new().route(EXPORT, post(records)).with_state((replica, tasks)).merge(rpc_router)
 }
 
 async fn rpc(

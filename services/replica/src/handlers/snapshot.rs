@@ -111,9 +111,9 @@ pub(super) async fn snapshot(
     }
     let skew = replica.shared.time.skew();
     let (chunks, body) = mpsc::channel(CHUNKS_MAX);
-    let (group, mark) = (replica.shared.config.replication.group.clone(), replica.mark());
+    let (group, tag) = (replica.shared.config.replication.group.clone(), replica.tag());
     tokio::task::spawn_blocking(move || {
-        if let Err(error) = write(&*pinned, &Origin { group, mark, skew }, &chunks) {
+        if let Err(error) = write(&*pinned, &Origin { group, tag, skew }, &chunks) {
             let error = replica.read_error(&engine, error);
             tracing::error!(%error, "snapshot download aborted by a read error");
         }
@@ -147,7 +147,7 @@ fn has_no_data(snapshot: &dyn Snapshot) -> Result<bool, EngineError> {
 /// The node that serves a snapshot.
 struct Origin {
     group: String,
-    mark: Option<GroupTag>,
+    tag: Option<GroupTag>,
     skew: Skew,
 }
 
@@ -156,7 +156,7 @@ fn write(
     origin: &Origin,
     chunks: &mpsc::Sender<Bytes>,
 ) -> Result<(), EngineError> {
-    let Origin { ref group, mark, skew } = *origin;
+    let Origin { ref group, tag, skew } = *origin;
     let applied = snapshot.applied();
     let digest = snapshot.root().to_string();
     let first = json!({
@@ -166,7 +166,7 @@ fn write(
         "algorithm": replication::digest::ALGORITHM,
     });
     let mut chunk = line(&first);
-    let slots = slots(snapshot, mark)?;
+    let slots = slots(snapshot, tag)?;
     let (mut count, mut records) = (0_u64, Sum::default());
     for record in snapshot.records(Bound::Included(Space::User.key(b""))) {
         let (key, record) = record?;
@@ -176,7 +176,7 @@ fn write(
         }
         let record = in_wall_time(record, skew);
         records = records.plus(of_record(&key, &record));
-        chunk.extend(line(&item(&key, &record, mark)));
+        chunk.extend(line(&item(&key, &record, tag)));
         count += 1;
         if chunk.len() >= CHUNK_BYTES
             && chunks.blocking_send(std::mem::take(&mut chunk).into()).is_err()
@@ -191,8 +191,8 @@ fn write(
 }
 
 /// Returns the slots that this group owns in `snapshot`.
-fn slots(snapshot: &dyn Snapshot, mark: Option<GroupTag>) -> Result<SlotSet, EngineError> {
-    if mark.is_none() {
+fn slots(snapshot: &dyn Snapshot, tag: Option<GroupTag>) -> Result<SlotSet, EngineError> {
+    if tag.is_none() {
         return Ok(SlotSet::ALL);
     }
     let table = snapshot.get(&table_key())?.and_then(|record| Table::decode(&record.value).ok());

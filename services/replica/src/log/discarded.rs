@@ -54,7 +54,7 @@ impl Discarded {
     }
 
     /// Durably saves those of `entries` that changed user keys.
-    pub(crate) fn keep<'a>(&self, entries: impl Iterator<Item = &'a Entry>) -> io::Result<()> {
+    pub(crate) fn save<'a>(&self, entries: impl Iterator<Item = &'a Entry>) -> io::Result<()> {
         // Also save an undecodable entry: a later release may understand it.
         let has_changes =
             |entry: &&Entry| discarded::changes(entry).map_or(true, |changes| !changes.is_empty());
@@ -160,7 +160,7 @@ mod tests {
         let entry = begin.head().extend(Epoch(1), delete);
         let discarded = Discarded::open(dir.path()).unwrap();
         for _ in 0..2 {
-            discarded.keep([&begin, &entry].into_iter()).unwrap();
+            discarded.save([&begin, &entry].into_iter()).unwrap();
         }
         // Simulate a power loss during a third write.
         let path = dir.path().join("discarded/entries");
@@ -168,7 +168,7 @@ mod tests {
         bytes.extend([9, 0, 0, 0, 1]);
         std::fs::write(&path, bytes).unwrap();
         let reopened = Discarded::open(dir.path()).unwrap();
-        reopened.keep([&entry].into_iter()).unwrap();
+        reopened.save([&entry].into_iter()).unwrap();
         assert_eq!(load(&path).unwrap().0.len(), 3);
         assert_eq!(reopened.page(None, 10).unwrap().entries, [entry]);
     }
@@ -182,7 +182,7 @@ mod tests {
         let (mut head, mut entries) = (Head::genesis("g"), Vec::new());
         for _ in 0..3 {
             let entry = head.extend(Epoch(1), delete.clone());
-            discarded.keep([&entry].into_iter()).unwrap();
+            discarded.save([&entry].into_iter()).unwrap();
             let file = OpenOptions::new().write(true).open(dir.path().join("discarded/entries"));
             file.unwrap().set_len(FILE_BYTES_MAX).unwrap();
             head = entry.head();

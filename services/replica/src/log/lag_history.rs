@@ -34,8 +34,8 @@ pub(crate) struct LagHistory(Arc<Mutex<Samples>>);
 
 impl LagHistory {
     pub(crate) fn new(head: Index, bytes: u64) -> Self {
-        let line = Samples([LagSample { index: head, at_ms: 0, bytes }].into());
-        Self(Arc::new(Mutex::new(line)))
+        let samples = Samples([LagSample { index: head, at_ms: 0, bytes }].into());
+        Self(Arc::new(Mutex::new(samples)))
     }
 
     fn lock(&self) -> MutexGuard<'_, Samples> {
@@ -49,11 +49,11 @@ impl LagHistory {
     /// Returns the lag of a node whose log ends at `durable`, or `None` if that predates the
     /// samples.
     pub(crate) fn lag(&self, durable: Index, now_ms: u64) -> Option<Lag> {
-        let Samples(lag_history) = &*self.lock();
-        let after = lag_history.partition_point(|sample| sample.index <= durable);
-        let base = lag_history.get(after.checked_sub(1)?)?;
-        let ms = lag_history.get(after).map_or(0, |sample| now_ms.saturating_sub(sample.at_ms));
-        Some(Lag { ms, bytes: lag_history.back()?.bytes - base.bytes })
+        let Samples(samples) = &*self.lock();
+        let after = samples.partition_point(|sample| sample.index <= durable);
+        let base = samples.get(after.checked_sub(1)?)?;
+        let ms = samples.get(after).map_or(0, |sample| now_ms.saturating_sub(sample.at_ms));
+        Some(Lag { ms, bytes: samples.back()?.bytes - base.bytes })
     }
 }
 

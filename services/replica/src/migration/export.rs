@@ -46,13 +46,10 @@ pub(crate) struct ExportRequest {
 /// A frame of the response.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum ExportFrame {
+    /// A part of a full export.
     Records(Vec<Mutation>),
     /// The final frame: records up to position `at`, after which `left` entries remain.
-    Through {
-        records: Vec<Mutation>,
-        at: Position,
-        left: u64,
-    },
+    Through { records: Vec<Mutation>, at: Position, left: u64 },
     /// This group has not owned the slots throughout, or the log is compacted.
     Broken,
 }
@@ -60,7 +57,7 @@ pub(crate) enum ExportFrame {
 /// Converts versions and expiry times to the form that groups exchange.
 #[derive(Clone, Copy)]
 struct Origin {
-    mark: GroupTag,
+    tag: GroupTag,
     skew: Skew,
 }
 
@@ -70,10 +67,10 @@ pub(crate) async fn export(
     request: ExportRequest,
     frames: mpsc::Sender<Bytes>,
 ) -> Result<(), PeerError> {
-    let Some(mark) = replica.shared.groups.as_ref().map(|groups| groups.mark()) else {
+    let Some(tag) = replica.tag() else {
         return Ok(());
     };
-    let origin = Origin { mark, skew: replica.shared.time.skew() };
+    let origin = Origin { tag, skew: replica.shared.time.skew() };
     let last = match request.after {
         Some(after) => changes(&replica, &request.slots, origin, after).await?,
         None => records(&replica, request.slots, origin, &frames).await?,
@@ -88,7 +85,7 @@ async fn changes(
     origin: Origin,
     after: Position,
 ) -> Result<ExportFrame, PeerError> {
-    let _hold = replica.shared.pins.pin(after.index).lingering(CHANGES_PIN_TIMEOUT);
+    let _log_pin = replica.shared.pins.pin(after.index).lingering(CHANGES_PIN_TIMEOUT);
     let now = replica.shared.clock.now();
     if replica.wait_committed(after, now + CATCH_UP_TIMEOUT).await.is_err() {
         return Ok(ExportFrame::Broken);
@@ -150,7 +147,7 @@ fn changed(
 
 fn exported((key, record): Mutation, origin: Origin) -> Mutation {
     let exported = record.map(|mut record| {
-        record.version = origin.mark.put(record.version);
+        record.version = origin.tag.put(record.version);
         record.expires_at_ms = record.expires_at_ms.map(|at| origin.skew.to_wall(at));
         record
     });
@@ -164,7 +161,7 @@ async fn records(
     frames: &mpsc::Sender<Bytes>,
 ) -> Result<ExportFrame, PeerError> {
     let commit = replica.view().commit;
-    let _hold = replica.shared.pins.pin(commit).lingering(FULL_EXPORT_PIN_TIMEOUT);
+    let _log_pin = replica.shared.pins.pin(commit).lingering(FULL_EXPORT_PIN_TIMEOUT);
     if !replica.wait_applied(commit, replica.deadline_or_default(None)).await {
         return Err(PeerError::SlowDisk);
     }

@@ -175,11 +175,11 @@ async fn import(replica: &ReplicaHandle, groups: &Groups, arrival: Arrival) {
     let id = arrival.id;
     tracing::info!(from = arrival.from, slots = %arrival.slots, "slot import started");
     let progress = Progress { id, ..Progress::default() };
-    let course = Migration::new(groups.me().to_owned(), arrival);
+    let migration = Migration::new(groups.me().to_owned(), arrival);
     let mut importer = Importer {
         replica,
         groups,
-        course,
+        migration,
         token: 0,
         fences: 0,
         read: None,
@@ -192,7 +192,7 @@ async fn import(replica: &ReplicaHandle, groups: &Groups, arrival: Arrival) {
             Err(error) => {
                 tracing::info!(%error, "slot import failed; retrying");
                 importer.progress.problem = Some(error.to_string());
-                importer.course.failed();
+                importer.migration.failed();
                 groups.set_progress(Some(importer.progress.clone()));
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -205,7 +205,7 @@ async fn import(replica: &ReplicaHandle, groups: &Groups, arrival: Arrival) {
 struct Importer<'a> {
     replica: &'a ReplicaHandle,
     groups: &'a Groups,
-    course: Migration,
+    migration: Migration,
     token: u64,
     /// Number of fences that this import has raised.
     fences: u32,
@@ -219,13 +219,13 @@ struct Importer<'a> {
 impl Importer<'_> {
     async fn step(&mut self) -> Result<()> {
         let Self { replica, groups, .. } = *self;
-        let Arrival { id, from, slots, .. } = self.course.arrival().clone();
-        match self.course.next().clone() {
+        let Arrival { id, from, slots, .. } = self.migration.arrival().clone();
+        match self.migration.next().clone() {
             MigrationStep::Settle => {
                 let GroupState { table, at, .. } =
                     replica.request_group(&from, GroupOp::Settle).await?;
                 let ours = replica.view().slots.as_deref().cloned().unwrap_or_default();
-                self.course.settled(table, &ours, at);
+                self.migration.settled(table, &ours, at);
             }
             MigrationStep::Copy { through } => {
                 if through.is_none() && self.fences > 0 {
@@ -234,19 +234,19 @@ impl Importer<'_> {
                     tokio::time::sleep(pause.min(MAX_FENCE_DELAY)).await;
                 }
                 let at = self.copy(through).await?;
-                self.course.copied(at);
+                self.migration.copied(at);
             }
             MigrationStep::Fence => {
                 self.token = rand::random();
                 self.fences = (self.fences + 1).min(16);
                 self.fenced = Some(replica.shared.clock.now());
                 let fence = GroupOp::Fence { token: self.token, slots };
-                self.course.fenced(replica.request_group(&from, fence).await?.at);
+                self.migration.fenced(replica.request_group(&from, fence).await?.at);
             }
             MigrationStep::Give => {
                 let give = GroupOp::Give { token: self.token };
                 let GroupState { table, at, .. } = replica.request_group(&from, give).await?;
-                self.course.given(table, at);
+                self.migration.given(table, at);
             }
             MigrationStep::Claim { table, at } => {
                 propose(replica, SlotCommand::Claim { id, table, at }).await?;
@@ -256,20 +256,20 @@ impl Importer<'_> {
                 }
                 groups.metrics().moves.with(&["ok"]).inc();
                 tracing::info!(from, %slots, records = self.progress.records, "slot import finished");
-                self.published(id).await;
+                self.wait_until_ended(id).await;
             }
             MigrationStep::Abandon => {
                 propose(replica, SlotCommand::Abandon { id }).await?;
                 groups.metrics().moves.with(&["abandoned"]).inc();
                 tracing::info!(from, %slots, "slot import abandoned");
-                self.published(id).await;
+                self.wait_until_ended(id).await;
             }
         }
         Ok(())
     }
 
     /// Waits until the view shows that the move has ended.
-    async fn published(&self, id: u64) {
+    async fn wait_until_ended(&self, id: u64) {
         let mut views = self.replica.shared.view.clone();
         let is_over = |view: &Arc<View>| {
             view.slots.as_ref().is_none_or(|table| table.arrivals().iter().all(|it| it.id != id))
@@ -279,7 +279,7 @@ impl Importer<'_> {
 
     /// Copies changes up to `through` or, without it, until few remain.
     async fn copy(&mut self, through: Option<Position>) -> Result<Position> {
-        let mut read = match self.read.or_else(|| self.resumed()) {
+        let mut read = match self.read.or_else(|| self.stored_position()) {
             Some(read) => read,
             None => self.copy_all().await?,
         };
@@ -307,7 +307,7 @@ impl Importer<'_> {
     }
 
     fn check_not_cancelled(&self) -> Result<()> {
-        let id = self.course.arrival().id;
+        let id = self.migration.arrival().id;
         let view = self.replica.view();
         let arrivals = view.slots.as_ref().map(|table| table.arrivals()).unwrap_or_default();
         match arrivals.iter().any(|arrival| arrival.id == id && !arrival.unwanted) {
@@ -317,14 +317,14 @@ impl Importer<'_> {
     }
 
     /// Returns the source position that a previous primary or process had reached.
-    fn resumed(&self) -> Option<Position> {
+    fn stored_position(&self) -> Option<Position> {
         let (record, _) = self.replica.view().get(&progress_key()).ok()?;
         let (id, read): (u64, Position) = postcard::from_bytes(&record?.value).ok()?;
-        (id == self.course.arrival().id && read.index != Index::ZERO).then_some(read)
+        (id == self.migration.arrival().id && read.index != Index::ZERO).then_some(read)
     }
 
     async fn copy_all(&mut self) -> Result<Position> {
-        let Arrival { id, slots, .. } = self.course.arrival().clone();
+        let Arrival { id, slots, .. } = self.migration.arrival().clone();
         self.progress.records = 0;
         sweep(self.replica, &slots, Some(id)).await?;
         let (mut stream, mut buffer) = (self.export(None).await?, BytesMut::new());
@@ -345,7 +345,7 @@ impl Importer<'_> {
 
     async fn export(&self, after: Option<Position>) -> Result<Streaming> {
         let groups = self.groups;
-        let Arrival { from, slots, .. } = self.course.arrival();
+        let Arrival { from, slots, .. } = self.migration.arrival();
         let group = groups.get(from).ok_or_else(|| GroupError::NoGroup(from.clone()))?;
         let mut cause = String::new();
         for (_, client) in groups.nodes(group) {
@@ -363,11 +363,11 @@ impl Importer<'_> {
     /// Logs records together with the source position up to which the import is complete.
     async fn store(&mut self, records: Vec<Mutation>, at: Position) -> Result<()> {
         let Self { replica, groups, .. } = *self;
-        let (id, count) = (self.course.arrival().id, records.len() as u64);
+        let (id, count) = (self.migration.arrival().id, records.len() as u64);
         let skew = replica.shared.time.skew();
         let localized = |(key, record): Mutation| {
             let localized = record.map(|record| {
-                let version = groups.mark().take(record.version);
+                let version = groups.tag().take(record.version);
                 let expires_at_ms = record.expires_at_ms.map(|at| skew.to_service(at));
                 Record { version, expires_at_ms, ..record }
             });

@@ -29,12 +29,10 @@ pub(crate) struct SnapshotInstall {
 }
 
 enum Part {
+    /// Records in key order.
     Records(Vec<(Bytes, Record)>),
     /// The end of the snapshot, with its expected digest.
-    End {
-        root: Sum,
-        applied: Applied,
-    },
+    End { root: Sum, applied: Applied },
 }
 
 impl SnapshotInstall {

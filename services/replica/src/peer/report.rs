@@ -56,7 +56,7 @@ pub(crate) struct Profile {
     pub(crate) log: LogSummary,
 }
 
-/// The part that a node's configuration gives it.
+/// The role that a node's configuration assigns to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub(crate) enum Mode {
@@ -108,16 +108,13 @@ pub(crate) struct Report {
 /// Outcome of a survey request to one member.
 #[derive(Clone, Debug)]
 pub(crate) enum Reply {
+    /// The member sent its report.
     Report(Box<Report>),
     /// The member runs a release that sends no reports.
-    OlderRelease {
-        elects: bool,
-    },
+    OlderRelease { elects: bool },
     /// A different node listens at the member's `peer_url`.
-    OtherNode {
-        node: String,
-        group: String,
-    },
+    OtherNode { node: String, group: String },
+    /// The request failed with this error.
     Unreachable(String),
 }
 

@@ -102,19 +102,13 @@ pub(crate) enum MemberReply {
         filling: bool,
     },
     /// The member has already promised this epoch.
-    Refused {
-        epoch: u64,
-    },
+    Refused { epoch: u64 },
+    /// The operation succeeded.
     Done,
-    Failed {
-        detail: String,
-    },
+    /// The operation failed or was rejected.
+    Failed { detail: String },
     /// The digest, the history hash, and the result of the full scan if one was requested.
-    Digest {
-        digest: Sum,
-        history: Hash,
-        adds_up: Option<bool>,
-    },
+    Digest { digest: Sum, history: Hash, adds_up: Option<bool> },
     /// The reply to a request with `wants_report`.
     Report(Box<Report>),
 }

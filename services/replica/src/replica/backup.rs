@@ -20,7 +20,7 @@ use replication::digest::{Digest, Sum};
 use super::ReplicaHandle;
 use super::read::Freshness;
 use crate::encoding::from_wire;
-use crate::forward::{ForwardedRequest, time_left};
+use crate::forward::ForwardedRequest;
 use crate::store::engine::{Applied, EngineError, Records, Snapshot};
 use crate::view::{Range, RoleState, View};
 
@@ -79,7 +79,7 @@ impl ReplicaHandle {
             body: Bytes::new(),
         };
         let failed = |error: String| format!("the primary `{primary}` did not confirm it: {error}");
-        let timeout = time_left(deadline, self.shared.clock.now());
+        let timeout = deadline.saturating_duration_since(self.shared.clock.now());
         let reply = self.shared.forward.send(primary, request, timeout).await;
         let reply = reply.map_err(|error| failed(error.to_string()))?;
         let page = serde_json::from_slice::<Page>(&reply.body);

@@ -75,7 +75,12 @@ impl Writes {
         }
     }
 
-    pub(crate) fn took(&self, ack: AckLevel, seconds: f64, context: Option<TraceContext>) {
+    pub(crate) fn observe_latency(
+        &self,
+        ack: AckLevel,
+        seconds: f64,
+        context: Option<TraceContext>,
+    ) {
         self.seconds[ack as usize].observe_for(seconds, context);
     }
 }
@@ -91,7 +96,7 @@ pub(crate) struct Metrics {
     lag_entries: Family<Gauge>,
     index: Family<Gauge>,
     epoch: Gauge,
-    tail_bytes: Gauge,
+    unapplied_entries: Gauge,
     fsyncs: Counter,
     log_bytes: Gauge,
     discarded: Gauge,
@@ -129,7 +134,7 @@ impl Metrics {
                 &["of"],
             ),
             epoch: registry.gauge("replica_epoch", "Current epoch of this node"),
-            tail_bytes: registry.gauge(
+            unapplied_entries: registry.gauge(
                 "replica_unapplied_entries",
                 "Log entries that are durable but not yet applied to the storage engine",
             ),
@@ -157,7 +162,7 @@ impl Metrics {
         self.index.with(&["durable"]).set_count(view.visible.index.0);
         self.index.with(&["commit"]).set_count(view.commit.0);
         self.index.with(&["applied"]).set_count(applied.0);
-        self.tail_bytes.set_count(view.visible.index.0.saturating_sub(applied.0));
+        self.unapplied_entries.set_count(view.visible.index.0.saturating_sub(applied.0));
         let resyncs = view.resyncs;
         for (how, count) in [
             ("log", resyncs.log),

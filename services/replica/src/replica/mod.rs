@@ -40,8 +40,7 @@ use crate::survey::Survey;
 use crate::time::GroupTime;
 use crate::view::{View, ViewSignals};
 use crate::write::{
-    AckOutcome, LogRejection, Outcome, PendingWrite, Write, WriteError, WriteReceipt,
-    WriteResponder,
+    AckOutcome, Outcome, PendingWrite, Write, WriteError, WriteReceipt, WriteResponder,
 };
 
 /// A running node of the store. Clones share it.
@@ -50,7 +49,6 @@ pub(crate) struct ReplicaHandle {
     pub(crate) shared: Arc<Shared>,
 }
 
-/// The components of a node.
 pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
     pub(crate) node: String,
@@ -79,19 +77,18 @@ pub(crate) struct Shared {
 }
 
 impl ReplicaHandle {
-    /// Returns the latest published view.
     pub(crate) fn view(&self) -> Arc<View> {
         Arc::clone(&self.shared.view.borrow())
     }
 
     /// Returns the tag that marks this group's versions in a sharded store.
-    pub(crate) fn mark(&self) -> Option<GroupTag> {
-        self.shared.groups.as_ref().map(Groups::mark)
+    pub(crate) fn tag(&self) -> Option<GroupTag> {
+        self.shared.groups.as_ref().map(Groups::tag)
     }
 
     /// Converts a stored version to the form that clients see.
     pub(crate) fn client_version(&self, version: Position) -> Position {
-        self.mark().map_or(version, |mark| mark.put(version))
+        self.tag().map_or(version, |tag| tag.put(version))
     }
 
     /// Returns the group time, in which keys expire, in milliseconds since 1970.
@@ -120,8 +117,8 @@ impl ReplicaHandle {
         deadline: Instant,
     ) -> Result<WriteReceipt, WriteError> {
         let ack = write.ack;
-        let (writer, pending) = WriteResponder::new();
-        self.shared.writes.try_send(Proposal::Write(write, writer)).map_err(
+        let (responder, pending) = WriteResponder::new();
+        self.shared.writes.try_send(Proposal::Write(write, responder)).map_err(
             |error| match error {
                 mpsc::error::TrySendError::Full(_) => WriteError::Overloaded,
                 mpsc::error::TrySendError::Closed(_) => WriteError::Stopped,
@@ -168,10 +165,7 @@ impl ReplicaHandle {
             Some(AckOutcome::By(count)) => {
                 self.ensure_no_successor(ack, position, count, deadline).await?
             }
-            Some(AckOutcome::Rejected(LogRejection::QueueFull)) => {
-                return Err(WriteError::Overloaded);
-            }
-            Some(AckOutcome::Rejected(LogRejection::DiskFull)) => return Err(WriteError::DiskFull),
+            Some(AckOutcome::Rejected(rejection)) => return Err(rejection.into()),
             Some(AckOutcome::Lost) | None => {
                 let (applied, acked) = self.confirmed(ack, position.index);
                 let position = Some(position);

@@ -19,17 +19,14 @@ use crate::view::{Page, Quarantine, Range, RoleState, View, position_at};
 /// The consistency that a read requires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Freshness {
+    /// Any local state is acceptable.
     Eventual,
     /// Bounded staleness, plus session consistency if a token is sent.
-    Bounded {
-        max_lag_ms: u64,
-        session: Option<Position>,
-    },
+    Bounded { max_lag_ms: u64, session: Option<Position> },
+    /// The state must include the position of this session token.
     Session(Position),
     /// Linearizable. The token serves to detect a lost history.
-    Strong {
-        session: Option<Position>,
-    },
+    Strong { session: Option<Position> },
 }
 
 impl Freshness {
@@ -232,9 +229,9 @@ impl ReplicaHandle {
         &self,
         token: Position,
         deadline: Instant,
-        wait_visible: fn(&View) -> Position,
+        position_of: fn(&View) -> Position,
     ) -> ViewResult {
-        let check = |view: &View| session(&view.epochs, wait_visible(view), view.commit, token);
+        let check = |view: &View| session(&view.epochs, position_of(view), view.commit, token);
         let mut views = self.shared.view.clone();
         let decided = views.wait_for(|view| check(view) != Session::Wait);
         let decided = timeout_at(deadline.into(), decided).await;
@@ -242,7 +239,7 @@ impl ReplicaHandle {
             Ok(Ok(view)) => Arc::clone(&view),
             Ok(Err(_)) | Err(_) => self.view(),
         };
-        let position = wait_visible(&view);
+        let position = position_of(&view);
         match check(&view) {
             Session::Satisfied => Ok(view),
             Session::Wait => Err(ReadError::Behind { token, position }),

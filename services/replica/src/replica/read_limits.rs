@@ -14,7 +14,6 @@ const MAX_PAGE_READS: usize = 8;
 /// Concurrent snapshot downloads. Each occupies a thread for as long as its client takes.
 const MAX_SNAPSHOT_DOWNLOADS: usize = 8;
 
-/// The permits of one node.
 #[derive(Debug)]
 pub(crate) struct ReadLimits {
     pages: Arc<Semaphore>,

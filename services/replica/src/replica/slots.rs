@@ -15,7 +15,7 @@ use crate::groups::rpc::{
 };
 use crate::groups::{Group, Groups};
 use crate::view::RoleState;
-use crate::write::{AckOutcome, LogRejection, WriteError, WriteResponder};
+use crate::write::{AckOutcome, WriteError, WriteResponder};
 
 impl ReplicaHandle {
     /// Sends a request to the primary of a group, which may be this node.
@@ -24,9 +24,9 @@ impl ReplicaHandle {
         name: &str,
         operation: GroupOp,
     ) -> Result<GroupState, GroupError> {
-        let none = || GroupError::NoGroup(name.to_owned());
-        let groups = self.shared.groups.as_ref().ok_or_else(none)?;
-        let group = groups.get(name).ok_or_else(none)?;
+        let no_group = || GroupError::NoGroup(name.to_owned());
+        let groups = self.shared.groups.as_ref().ok_or_else(no_group)?;
+        let group = groups.get(name).ok_or_else(no_group)?;
         if name == groups.me() && matches!(self.view().role_state, RoleState::Primary { .. }) {
             let from = name.to_owned();
             let reply = self
@@ -172,8 +172,7 @@ impl ReplicaHandle {
         let position = pending.accepted.get().map(|accepted| accepted.position);
         match (acked.transpose()?, position) {
             (Some(AckOutcome::By(_)), Some(position)) => Ok(position),
-            (Some(AckOutcome::Rejected(LogRejection::QueueFull)), _) => Err(WriteError::Overloaded),
-            (Some(AckOutcome::Rejected(LogRejection::DiskFull)), _) => Err(WriteError::DiskFull),
+            (Some(AckOutcome::Rejected(rejection)), _) => Err(rejection.into()),
             _ => Err(WriteError::Indeterminate { position, applied: false, acked: 0 }),
         }
     }

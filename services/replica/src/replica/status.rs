@@ -28,7 +28,6 @@ pub(crate) struct ReplicationStatusResponse {
 }
 
 impl ReplicaHandle {
-    /// The body of `GET /v1/replication`.
     pub(crate) fn status_response(&self) -> ReplicationStatusResponse {
         let (cluster_id, warnings) = (self.view().cluster_id(), self.shared.survey.warnings());
         ReplicationStatusResponse { status: self.status(), cluster_id, warnings }
@@ -139,7 +138,6 @@ fn fault(view: &View) -> Option<String> {
     view.failure().or_else(|| Some(format!("fenced: a newer primary has taken over in epoch {by}")))
 }
 
-/// Converts a role to its API type.
 pub(crate) const fn role(role: config::Role) -> Role {
     match role {
         config::Role::Primary => Role::Primary,

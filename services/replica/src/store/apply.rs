@@ -23,7 +23,6 @@ pub(crate) const BATCH_MAX: usize = 512;
 /// Number of recent digests kept for `GET /v1/digest?at=`.
 const DIGESTS_MAX: usize = 16_384;
 
-/// A task for the apply thread.
 pub(crate) enum ApplyTask {
     /// Consecutive, committed entries.
     Apply(Vec<Arc<DecodedEntry>>),
@@ -41,25 +40,19 @@ pub(crate) enum ApplyTask {
 
 /// The result of a task. Results arrive in task order.
 pub(crate) enum ApplyResult {
-    Applied {
-        through: Index,
-        /// The index at which the local digest differs from the primary's.
-        mismatch: Option<Index>,
-    },
-    Persisted {
-        through: Index,
-    },
+    /// A batch is applied. `mismatch` is the index at which the digest differs from the primary's.
+    Applied { through: Index, mismatch: Option<Index> },
+    /// The state is synced to disk.
+    Persisted { through: Index },
     /// The rebuilt engine has caught up with the one that it replaced.
-    Rebuilt {
-        through: Index,
-    },
+    Rebuilt { through: Index },
+    /// The expired keys and their versions.
     Expired(Vec<(Bytes, Position)>),
+    /// A reclamation has finished.
     Reclaimed,
     /// Part of the engine's state is unreadable. Its tasks are skipped until it is replaced.
-    Corrupt {
-        target: Arc<dyn Engine>,
-        error: EngineError,
-    },
+    Corrupt { target: Arc<dyn Engine>, error: EngineError },
+    /// The engine has failed, and the thread exits.
     Failed(EngineError),
 }
 

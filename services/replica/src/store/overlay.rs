@@ -41,10 +41,10 @@ impl Layer {
     /// Returns the (entry, mutation) offsets, sorted by key and then in log order.
     fn offsets(&self) -> &[Offset] {
         self.offsets.get_or_init(|| {
-            let of_step = |(at, entry): (usize, &Arc<DecodedEntry>)| {
+            let of_entry = |(at, entry): (usize, &Arc<DecodedEntry>)| {
                 (0..entry.mutations.len()).map(move |change| (at as u32, change as u32))
             };
-            let mut offsets: Vec<_> = self.entries.iter().enumerate().flat_map(of_step).collect();
+            let mut offsets: Vec<_> = self.entries.iter().enumerate().flat_map(of_entry).collect();
             offsets.sort_by(|left, right| self.key(*left).cmp(self.key(*right)));
             offsets
         })
@@ -188,12 +188,13 @@ impl Tail {
         {
             self.bytes -= bytes;
         }
-        let is_over = |layer: &Arc<Layer>| {
+        let is_applied = |layer: &Arc<Layer>| {
             layer.entries.last().is_none_or(|entry| entry.head.index() <= through)
         };
-        let over = self.overlay.layers.iter().take_while(|layer| is_over(layer)).count();
-        if over > 0 {
-            Arc::make_mut(&mut self.overlay.layers).drain(..over);
+        let applied_layers =
+            self.overlay.layers.iter().take_while(|layer| is_applied(layer)).count();
+        if applied_layers > 0 {
+            Arc::make_mut(&mut self.overlay.layers).drain(..applied_layers);
         }
     }
 

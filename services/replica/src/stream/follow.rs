@@ -67,7 +67,7 @@ impl Follower {
                     continue;
                 }
                 ConnectionEnd::Halted => {
-                    self.may_follow().await;
+                    self.wait_until_replica().await;
                     // A successor is about to start, and writes are waiting for it.
                     failed_rounds = 0;
                 }
@@ -127,7 +127,7 @@ impl Follower {
     }
 
     /// Waits while this node is the primary or reports a fault.
-    async fn may_follow(&self) {
+    async fn wait_until_replica(&self) {
         let mut view = self.shared.view.clone();
         let follows = |view: &Arc<View>| {
             matches!(view.role_state, RoleState::Replica { .. }) && view.fault.is_none()
@@ -188,7 +188,6 @@ impl Follower {
     }
 }
 
-/// An open connection.
 struct OpenStream<'a, S> {
     follower: &'a Follower,
     number: u64,

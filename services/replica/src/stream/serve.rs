@@ -19,7 +19,7 @@ use crate::config::STREAM_IDLE_TIMEOUT;
 use crate::driver::{Input, JoinContext, StreamSession};
 use crate::peer::{ByteStream, Frames, HANDSHAKE_TIMEOUT, PeerError, Process, Result, hash_at};
 use crate::replica::Shared;
-use crate::store::engine::{Engine, EngineError, Snapshot};
+use crate::store::engine::{Applied, Engine, EngineError, Snapshot};
 use crate::view::{RoleState, View};
 
 /// Payload bytes per frame of entries. A larger entry gets a frame of its own.
@@ -217,8 +217,8 @@ impl StreamServer {
     }
 
     async fn head_at(&self, index: Index, local: &Local, applied: Head) -> Result<Head> {
-        if let Some(known) = [local.head, applied].into_iter().find(|head| head.index() == index) {
-            return Ok(known);
+        if let Some(head) = [local.head, applied].into_iter().find(|head| head.index() == index) {
+            return Ok(head);
         }
         if index == Index::ZERO {
             return Ok(Head::genesis(&local.group));
@@ -235,7 +235,7 @@ impl StreamServer {
         let reader = blocking::run(move || read_snapshot(&*snapshot, &frames));
         let newest = || self.shared.view.borrow().head.index();
         let config = &self.shared.config.replication;
-        // The replica would take a longer pause for a dead connection.
+        // The replica would mistake a longer pause for a dead connection.
         let mut throttle = BandwidthThrottle::new(config.copy_mib_per_second << 20)
             .with_max_delay(config.heartbeat());
         let mut head = newest();
@@ -313,9 +313,9 @@ impl StreamServer {
     }
 
     async fn entries(&self, from: Index) -> Result<Vec<Entry>> {
-        let tail_cache = self.shared.tail_cache.read(from, FRAME_BYTES);
-        if !tail_cache.is_empty() {
-            return Ok(tail_cache);
+        let cached = self.shared.tail_cache.read(from, FRAME_BYTES);
+        if !cached.is_empty() {
+            return Ok(cached);
         }
         Ok(self.shared.log.fetch(from, FRAME_BYTES).await?)
     }
@@ -350,13 +350,9 @@ fn read_snapshot(snapshot: &dyn Snapshot, frames: &mpsc::Sender<Bytes>) -> Resul
             chunk.push((key, record));
         }
         if chunk.is_empty() {
-            let (root, applied) = (snapshot.root(), snapshot.applied().clone());
-            let (birth, epochs) = (applied.birth, applied.epochs);
-            let _ = frames.blocking_send(wire::encode(&FromPrimary::SnapshotEnd {
-                root,
-                birth,
-                epochs,
-            }));
+            let Applied { birth, epochs, .. } = snapshot.applied().clone();
+            let end = FromPrimary::SnapshotEnd { root: snapshot.root(), birth, epochs };
+            let _ = frames.blocking_send(wire::encode(&end));
             return Ok(());
         }
         let records = wire::encode(&FromPrimary::Records { records: chunk });

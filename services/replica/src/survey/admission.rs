@@ -145,7 +145,8 @@ impl Survey {
     }
 }
 
-/// Returns why the owner of log `own` must not serve `question` from the owner of log `theirs`.
+/// Returns the reason why a node with log `own` must reject `operation` from a node with log
+/// `theirs`.
 fn log_conflict(own: &LogSummary, theirs: &LogSummary, operation: MemberOp) -> Option<String> {
     let (ours, other) = (own.committed_history()?, theirs.history?);
     // An uncommitted suffix is dropped when its node rejoins. It matters only in an election.

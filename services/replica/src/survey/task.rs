@@ -26,7 +26,6 @@ const GRACE_ROUNDS: u32 = 8;
 /// peer listener, which opens only after startup.
 const STARTUP_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// State of the survey task.
 pub(crate) struct SurveyTask {
     survey: Survey,
     inbox: mpsc::Sender<Input>,
@@ -259,8 +258,8 @@ pub(crate) fn publish_cluster_id(context: &Context<Config>, mut view: watch::Rec
     }
     let (members, stop) = (context.members.clone(), context.stop.clone());
     context.tasks.spawn(stop.run_until_cancelled_owned(async move {
-        let known = view.wait_for(|view| view.cluster_id().is_some()).await;
-        if let Some(id) = known.ok().and_then(|view| view.cluster_id()) {
+        let identified = view.wait_for(|view| view.cluster_id().is_some()).await;
+        if let Some(id) = identified.ok().and_then(|view| view.cluster_id()) {
             members.set_cluster_id(id);
         }
     }));

@@ -1,7 +1,6 @@
 //! The coordinator key that names the primary and is attached to its lease.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use chassis::clock::Clock;
@@ -46,7 +45,7 @@ pub(super) struct HeldLease {
     pub(super) validity: Validity,
 }
 
-/// Client for the key.
+/// Reads, acquires and renews the key.
 pub(super) struct LeaseKey {
     pub(super) etcd: Etcd,
     pub(super) name: String,
@@ -138,8 +137,7 @@ impl LeaseKey {
         &self,
         call: impl Future<Output = Result<T, client::Error>>,
     ) -> Result<T, client::Error> {
-        let timeout: Duration = self.timing.request_timeout();
-        for_caller(Deadline::after(self.clock.now(), timeout), call).await
+        for_caller(Deadline::after(self.clock.now(), self.timing.request_timeout()), call).await
     }
 }
 

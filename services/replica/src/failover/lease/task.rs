@@ -48,7 +48,6 @@ impl NodeState {
     }
 }
 
-/// State of the lease task.
 pub(crate) struct LeaseTask {
     key: LeaseKey,
     others: Vec<Member>,
@@ -127,13 +126,13 @@ impl LeaseTask {
     /// Waits for `pause`, or until this node's state or the `observed` key changes.
     async fn wait(&self, node_state: NodeState, observed: Option<KeyState>, pause: Duration) {
         let mut view = self.view.clone();
-        let moved = async {
+        let state_changed = async {
             if view.wait_for(|view| NodeState::of(view) != node_state).await.is_err() {
                 // The driver has stopped, and this task is about to.
                 std::future::pending::<()>().await;
             }
         };
-        let changed = async {
+        let key_changed = async {
             match observed {
                 Some(observed) => self.key.changed(&observed).await,
                 None => std::future::pending().await,
@@ -147,8 +146,8 @@ impl LeaseTask {
             std::future::pending().await
         };
         tokio::select! {
-            () = moved => (),
-            () = changed => (),
+            () = state_changed => (),
+            () = key_changed => (),
             () = check_epoch => (),
             () = tokio::time::sleep(pause) => (),
         }
@@ -228,11 +227,11 @@ impl LeaseTask {
         if self.epoch != epoch {
             // The candidate that was promised this epoch is about to lead.
             self.epoch = epoch;
-            return (None, self.jittered(self.key.timing.renew_interval()));
+            return (None, Self::jittered(self.key.timing.renew_interval()));
         }
         match self.seek_lease(is_late).await {
             Ok(Some(taken)) => (Some(taken), self.key.timing.request_timeout()),
-            Ok(None) => (None, self.jittered(self.key.timing.renew_interval() / 2)),
+            Ok(None) => (None, Self::jittered(self.key.timing.renew_interval() / 2)),
             Err(error) => {
                 self.publish_error(&error);
                 if is_late {
@@ -240,7 +239,7 @@ impl LeaseTask {
                     self.promotion.find_primary().await;
                     self.epoch = self.view.borrow().epoch;
                 }
-                (None, self.jittered(self.key.timing.ttl))
+                (None, Self::jittered(self.key.timing.ttl))
             }
         }
     }
@@ -319,7 +318,7 @@ impl LeaseTask {
     }
 
     /// Adds jitter, so that members do not act in lockstep.
-    fn jittered(&self, pause: Duration) -> Duration {
+    fn jittered(pause: Duration) -> Duration {
         pause.mul_f64(rand::random_range(0.5..1.0))
     }
 

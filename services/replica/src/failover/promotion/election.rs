@@ -64,9 +64,9 @@ impl Promotion {
     /// Returns whether the group has or is electing a primary, even one that this node cannot
     /// reach.
     fn has_primary(&self, statuses: &[MemberStatus]) -> bool {
-        let follow = statuses.iter().filter(|status| status.follows).count();
+        let followers = statuses.iter().filter(|status| status.follows).count();
         let majority = self.members.others().div_ceil(2) + 1;
-        statuses.iter().any(|status| status.leads || status.runs) || majority <= follow + 1
+        statuses.iter().any(|status| status.leads || status.runs) || majority <= followers + 1
     }
 
     /// Makes this node the primary of a group that has none.

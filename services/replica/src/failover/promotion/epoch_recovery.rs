@@ -24,7 +24,7 @@ impl Promotion {
     pub(crate) fn check_epoch_recovered(&self) -> Result<()> {
         match self.pending.borrow().as_slice() {
             [] => Ok(()),
-            pending => Err(PromotionError::Forgotten { pending: pending.join("`, `") }),
+            pending => Err(PromotionError::EpochNotRecovered { pending: pending.join("`, `") }),
         }
     }
 

@@ -39,7 +39,7 @@ pub(crate) enum PromotionError {
          follower; set replication.failover to \"manual\" or \"lease\" on every member, restart \
          them, and send the request to a member"
     )]
-    Configured,
+    NotElecting,
     #[error(
         "member `{member}` has newer writes, up to {position}, that may have been acknowledged; \
          promote it instead"
@@ -57,7 +57,7 @@ pub(crate) enum PromotionError {
          every other member; it is waiting for `{pending}`. Start the missing members (one that has \
          lost its disk can start with a new data directory)"
     )]
-    Forgotten { pending: String },
+    EpochNotRecovered { pending: String },
     #[error("the switchover did not complete: {0}; retry when this node has caught up")]
     SwitchoverFailed(String),
     #[error("another election is in progress; check GET /v1/replication and retry")]
@@ -65,7 +65,7 @@ pub(crate) enum PromotionError {
     #[error("`{0}` is not a member of this replication group; see replication.members")]
     UnknownMember(String),
     #[error("`{0}` is already the primary; name another member, or omit `to`")]
-    Leads(String),
+    AlreadyPrimary(String),
     #[error("no other member could take over: {0}")]
     NoSuccessor(String),
     #[error("the node is shutting down; retry on another node")]
@@ -111,7 +111,7 @@ impl Promotion {
         clock: Clock,
         promotions: Counter,
     ) -> Self {
-        let (announcements, _) = watch::channel(None);
+        let announcements = watch::Sender::new(None);
         let pending = epoch_recovery::pending(&members, view.borrow().is_filling);
         let (campaign_lock, campaign) = Default::default();
         Self {
@@ -140,7 +140,7 @@ impl Promotion {
     /// Makes this node the primary. A healthy primary switches over first, so that no write fails.
     pub(crate) async fn promote(&self, deadline: Instant) -> Result<Epoch> {
         if !self.elects() {
-            return Err(PromotionError::Configured);
+            return Err(PromotionError::NotElecting);
         }
         let _guard = self.campaign_lock.lock().await;
         if let Some(epoch) = self.leads() {
@@ -168,7 +168,7 @@ impl Promotion {
         deadline: Instant,
     ) -> Result<String> {
         if !self.elects() {
-            return Err(PromotionError::Configured);
+            return Err(PromotionError::NotElecting);
         }
         match node.filter(|node| *node != self.members.node) {
             Some(node) if !self.members.has(&node) => Err(PromotionError::UnknownMember(node)),
@@ -180,11 +180,11 @@ impl Promotion {
     /// Promotes `to`, or by default the most up-to-date other member, and returns its name.
     pub(crate) async fn switch_over(&self, to: Option<&str>, deadline: Instant) -> Result<String> {
         if !self.elects() {
-            return Err(PromotionError::Configured);
+            return Err(PromotionError::NotElecting);
         }
         match to {
             Some(to) if to == self.members.node => {
-                return Err(PromotionError::Leads(to.to_owned()));
+                return Err(PromotionError::AlreadyPrimary(to.to_owned()));
             }
             Some(to) if !self.members.has(to) => {
                 return Err(PromotionError::UnknownMember(to.to_owned()));
@@ -205,7 +205,8 @@ impl Promotion {
         Err(PromotionError::NoSuccessor(reason))
     }
 
-    /// Has `member` complete the operation that `build` makes of the remaining milliseconds.
+    /// Sends `member` an operation and waits until it is done. `build` receives the milliseconds
+    /// that remain until `deadline`.
     async fn request(
         &self,
         member: MemberId,
@@ -230,20 +231,18 @@ impl Promotion {
         matches!(view.role_state, RoleState::Primary { open: true, .. }).then_some(view.epoch)
     }
 
-    /// Polls the status of the other members.
     async fn poll_members(&self) -> Vec<MemberStatus> {
         // Each request has its own timeout.
         self.poll_with_grace(Duration::MAX).await
     }
 
-    /// Polls the other members. Once a majority has replied, each further reply may take
-    /// `stragglers`.
-    async fn poll_with_grace(&self, stragglers: Duration) -> Vec<MemberStatus> {
+    /// Polls the other members. Once a majority has replied, each further reply may take `grace`.
+    async fn poll_with_grace(&self, grace: Duration) -> Vec<MemberStatus> {
         let mut replies = self.members.broadcast(MemberOp::Status);
         let mut statuses = Vec::new();
         let majority = self.members.others().div_ceil(2);
         loop {
-            let limit = if majority <= statuses.len() { stragglers } else { Duration::MAX };
+            let limit = if majority <= statuses.len() { grace } else { Duration::MAX };
             let Ok(Some((member, reply))) = timeout(limit, replies.recv()).await else {
                 return statuses;
             };
@@ -367,7 +366,7 @@ impl Promotion {
     async fn lead(&self, grant: QuorumGrant, deadline: Instant) -> Result<Epoch> {
         let epoch = grant.epoch();
         let (reply, accepted) = oneshot::channel();
-        self.change(RoleChange::Lead { mandate: grant, reply }).await?;
+        self.change(RoleChange::Lead { grant, reply }).await?;
         if !accepted.await.map_err(|_| PromotionError::Stopped)? {
             return Err(PromotionError::Contested);
         }

@@ -20,11 +20,11 @@ use http::request::Parts;
 use http::{HeaderName, header};
 use replication::Position;
 use replication::command::{Change, Space};
-use replication::slots::{GroupTag, Slot, SlotSet};
+use replication::slots::{Slot, SlotSet};
 use serde::Deserialize;
 
 use super::merged_list::{self, is_local};
-use super::response::set;
+use super::response::{SESSION, SLOTS, set};
 use crate::forward::Forwarder;
 use crate::groups::{Group, Groups};
 use crate::handlers::forward::{forward_to_primary, is_replica, should_retry, wait_before_retry};
@@ -112,7 +112,6 @@ struct Deletion<'a> {
     /// Includes the key space.
     prefix: Bytes,
     ack: AckLevel,
-
     /// Keys deleted by all attempts.
     deleted: u64,
     /// Session tokens of the groups of a sharded store.
@@ -133,8 +132,7 @@ impl Deletion<'_> {
         let (covered, session) = self.on_primary().await?;
         let mut response = self.response(session);
         if let Some(covered) = covered {
-            let name = HeaderName::from_static(headers::SLOTS);
-            set(response.headers_mut(), name, covered.to_string());
+            set(response.headers_mut(), SLOTS, covered.to_string());
         }
         Ok(response)
     }
@@ -149,8 +147,7 @@ impl Deletion<'_> {
         if covered != SlotSet::ALL {
             return Err(merged_list::unowned_slots());
         }
-        let lag_history = groups.all().iter().map(|group| GroupTag::of(&group.name));
-        Ok(self.response(sharding::join(lag_history, self.session.clone())))
+        Ok(self.response(sharding::join(groups.tags(), self.session.clone())))
     }
 
     /// Returns the slots in which the group has deleted all keys, and the session token.
@@ -240,7 +237,7 @@ impl Deletion<'_> {
     fn response(&self, session: String) -> Response {
         let mut response =
             Json(PrefixDeleted { deleted: self.deleted, ack: self.ack }).into_response();
-        set(response.headers_mut(), HeaderName::from_static(headers::SESSION), session);
+        set(response.headers_mut(), SESSION, session);
         response
     }
 

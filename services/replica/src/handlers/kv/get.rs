@@ -63,12 +63,12 @@ pub(crate) async fn get(
     Query(query): Query<ReadQuery>,
     OwnedParts(parts): OwnedParts,
 ) -> Result<Response> {
-    let freshness = query.freshness(&parts.headers, replica.mark())?;
+    let freshness = query.freshness(&parts.headers, replica.tag())?;
     let mut cached = input::tags(&parts.headers, &header::IF_NONE_MATCH)?;
     cached
         .iter_mut()
         .flatten()
-        .for_each(|versions| sharding::to_stored_versions(replica.mark(), versions));
+        .for_each(|versions| sharding::to_stored_versions(replica.tag(), versions));
     let call = Call::new(&replica, &parts);
     let slot = sharding::slot(&replica, &key.0);
     let attempt = || async {

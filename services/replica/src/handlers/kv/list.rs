@@ -1,18 +1,16 @@
 //! `GET /v1/kv`: paginated listing of keys.
 
-use api::headers;
 use api::replica::{Consistency, DEFAULT_PAGE, MAX_BATCH_BYTES, MAX_PAGE};
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use chassis::extract::{Json, Query};
-use http::HeaderName;
 use replication::command::Space;
 use serde::Deserialize;
 
 use super::merged_list;
 use super::page::read_page;
-use super::response::{set, set_read_headers};
+use super::response::{SLOTS, set, set_read_headers};
 use crate::forward::Forwarder;
 use crate::handlers::Result;
 use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
@@ -62,7 +60,7 @@ pub(crate) async fn list(
     OwnedParts(parts): OwnedParts,
 ) -> Result<Response> {
     let read = ReadQuery { consistency: query.consistency, max_lag_ms: query.max_lag_ms };
-    let freshness = read.freshness(&parts.headers, replica.mark())?;
+    let freshness = read.freshness(&parts.headers, replica.tag())?;
     let call = Call::new(&replica, &parts);
     let range = range(&query, parts.uri.query().unwrap_or_default())?;
     if let Some(groups) = &replica.shared.groups
@@ -81,13 +79,11 @@ pub(crate) async fn list(
 }
 
 async fn list_local(call: Call<'_>, range: Range, freshness: Freshness) -> Result<Response> {
-    let Call { replica, parts, deadline } = call;
-    let (page, found, covered) = read_page(replica, range, freshness, deadline).await?;
+    let (page, found, covered) = read_page(call, range, freshness).await?;
     let mut response = Json(page).into_response();
-    set_read_headers(replica, &found, &parts.headers, response.headers_mut());
+    set_read_headers(call.replica, &found, &call.parts.headers, response.headers_mut());
     if let Some(covered) = covered {
-        let name = HeaderName::from_static(headers::SLOTS);
-        set(response.headers_mut(), name, covered.to_string());
+        set(response.headers_mut(), SLOTS, covered.to_string());
     }
     Ok(response)
 }

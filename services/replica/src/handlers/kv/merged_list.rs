@@ -12,12 +12,12 @@ use chassis::extract::Json;
 use chassis::problem::Problem;
 use client::http::Reply;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use http::{HeaderName, HeaderValue};
+use http::HeaderValue;
 use replication::Position;
-use replication::slots::{GroupTag, Slot, SlotSet};
+use replication::slots::{Slot, SlotSet};
 
 use super::page::read_page;
-use super::response::{set, set_read_headers};
+use super::response::{SESSION, set, set_read_headers};
 use crate::encoding::{percent_decode, to_wire};
 use crate::groups::rpc::GroupError;
 use crate::groups::{Group, Groups};
@@ -85,9 +85,7 @@ pub(super) async fn list(
     page.position = to_wire(own.position);
     let mut response = Json(page).into_response();
     set_read_headers(replica, &own, &parts.headers, response.headers_mut());
-    let lag_history = groups.all().iter().map(|group| GroupTag::of(&group.name));
-    let name = HeaderName::from_static(headers::SESSION);
-    set(response.headers_mut(), name, join(lag_history, session_tokens));
+    set(response.headers_mut(), SESSION, join(groups.tags(), session_tokens));
     Ok(response)
 }
 
@@ -116,21 +114,14 @@ async fn part(
     range: &Range,
     freshness: Freshness,
 ) -> Result<GroupPage> {
-    let Call { replica, parts, deadline } = call;
+    let Call { replica, parts, .. } = call;
     if is_local(replica, groups, group, freshness.is_strong()) {
-        let (page, found, covered) = read_page(replica, range.clone(), freshness, deadline).await?;
+        let (page, found, covered) = read_page(call, range.clone(), freshness).await?;
         let session = sharding::session(replica, &parts.headers, found.position);
         let session_tokens = tokens(&session)?;
-        let (covered, lag_ms) = (covered.unwrap_or_default(), found.lag_ms);
-        let committed = found.committed;
-        return Ok(GroupPage {
-            page,
-            covered,
-            session_tokens,
-            lag_ms,
-            committed,
-            found: Some(found),
-        });
+        let (lag_ms, committed) = (found.lag_ms, found.committed);
+        let (covered, found) = (covered.unwrap_or_default(), Some(found));
+        return Ok(GroupPage { page, covered, session_tokens, lag_ms, committed, found });
     }
     let reply = send_to_primary(call, groups, group).await?;
     let page = reply.json().map_err(|error| Problem::internal(&error))?;

@@ -1,7 +1,5 @@
 //! Reads one page of keys from this node and converts it to its API form.
 
-use std::time::Instant;
-
 use api::replica::{Item, Page};
 use chassis::problem::Problem;
 use replication::slots::SlotSet;
@@ -9,9 +7,9 @@ use replication::slots::SlotSet;
 use super::response::count_read;
 use super::spans;
 use crate::encoding::to_wire;
+use crate::handlers::input::{self, Call};
 use crate::handlers::item::{in_wall_time, item};
-use crate::handlers::{Result, input, sharding};
-use crate::replica::ReplicaHandle;
+use crate::handlers::{Result, sharding};
 use crate::replica::read::{Freshness, ReadResult};
 use crate::view::Range;
 
@@ -20,11 +18,11 @@ pub(super) type Listed = (Page, ReadResult<()>, Option<SlotSet>);
 
 /// Reads a page of this group's keys.
 pub(super) async fn read_page(
-    replica: &ReplicaHandle,
+    call: Call<'_>,
     range: Range,
     freshness: Freshness,
-    deadline: Instant,
 ) -> Result<Listed> {
+    let Call { replica, deadline, .. } = call;
     let (before, keys_only) = (replica.view().slots.clone(), range.keys_only);
     let span = spans::read(replica, "LIST", range.prefix.get(1..).unwrap_or_default());
     let listed =
@@ -34,10 +32,10 @@ pub(super) async fn read_page(
         count_read(replica, freshness, listed)?;
     let last = value.records.last().filter(|_| value.more);
     let next = last.map(|(key, _)| input::cursor(key.get(1..).unwrap_or_default()));
-    let (mark, skew) = (replica.mark(), replica.shared.time.skew());
+    let (tag, skew) = (replica.tag(), replica.shared.time.skew());
     // Convert one record at a time, so that the values are never in memory twice.
     let records = value.records.into_iter();
-    let items = records.map(|(key, record)| item(&key, &in_wall_time(record, skew), mark));
+    let items = records.map(|(key, record)| item(&key, &in_wall_time(record, skew), tag));
     let items = items.map(|item| if keys_only { Item { value: None, ..item } } else { item });
     let items = items.collect();
     let page = Page { items, next, position: to_wire(position) };

@@ -17,6 +17,7 @@ pub(super) const SESSION: HeaderName = HeaderName::from_static(headers::SESSION)
 pub(super) const ACKED_BY: HeaderName = HeaderName::from_static(headers::ACKED_BY);
 pub(super) const SERVED_BY: HeaderName = HeaderName::from_static(headers::SERVED_BY);
 pub(super) const ROLE: HeaderName = HeaderName::from_static(headers::ROLE);
+pub(super) const SLOTS: HeaderName = HeaderName::from_static(headers::SLOTS);
 const COMMITTED: HeaderName = HeaderName::from_static(headers::COMMITTED);
 const LAG_MS: HeaderName = HeaderName::from_static(headers::LAG_MS);
 

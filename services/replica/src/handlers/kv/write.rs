@@ -58,8 +58,8 @@ pub(crate) async fn put(
     let call = Call::new(&replica, &parts);
     let full = Space::User.key(&key.0);
     let ttl = query.ttl_seconds.unwrap_or_default().to_be_bytes();
-    let typed = content_type.clone().unwrap_or_default();
-    let content = [&b"put"[..], &key.0, &value, typed.as_bytes(), &ttl];
+    let type_text = content_type.clone().unwrap_or_default();
+    let content = [&b"put"[..], &key.0, &value, type_text.as_bytes(), &ttl];
     let change = Change::Put { key: full, value: value.clone(), content_type, expires_at_ms };
     let write = single_key_write(&parts, query, &key, change, &content)?;
     execute(call, write, query, &|| value.clone()).await
@@ -173,7 +173,7 @@ async fn write_local(call: Call<'_>, write: Write, query: WriteQuery) -> Result<
     let error = written.as_ref().err().map(|problem| problem.code().as_str());
     metrics.count(query.ack, error);
     let seconds = (replica.shared.clock.now() - started).as_secs_f64();
-    metrics.took(query.ack, seconds, telemetry::trace::current());
+    metrics.observe_latency(query.ack, seconds, telemetry::trace::current());
     if let (Some(span), Ok(written)) = (span.recorded(), &written) {
         span.set("quartet.quorum.acks", written.acked_by);
     }
@@ -200,7 +200,7 @@ fn write_response(
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     set(headers, header::ETAG, quoted(&version));
-    let session = match replica.mark() {
+    let session = match replica.tag() {
         None => version,
         Some(_) => sharding::session(replica, request, written.position),
     };

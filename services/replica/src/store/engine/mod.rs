@@ -57,7 +57,6 @@ impl Applied {
     }
 }
 
-/// A decoded entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct DecodedEntry {
     /// Position and history hash of the entry.
@@ -91,12 +90,7 @@ pub(crate) enum EngineError {
     #[error("cannot replay the log into the storage engine: {0}")]
     Replay(String),
     #[error("cannot {action} {}", path.display())]
-    Io {
-        action: &'static str,
-        path: std::path::PathBuf,
-        #[source]
-        source: std::io::Error,
-    },
+    Io { action: &'static str, path: std::path::PathBuf, source: std::io::Error },
 }
 
 impl EngineError {
@@ -252,8 +246,8 @@ impl<'a> Batch<'a> {
         let sum = |footprint: Option<Footprint>| {
             footprint.map_or_else(Sum::default, |footprint| footprint.sum)
         };
-        for step in entries {
-            for (key, record) in &step.mutations {
+        for decoded in entries {
+            for (key, record) in &decoded.mutations {
                 let new = record.as_ref().map(|record| (record, Footprint::of(key, record)));
                 let before = match changes.entry(key) {
                     Entry::Occupied(mut entry) => {
