@@ -75,7 +75,7 @@ pub(crate) fn record_route(request: &Parts, route: &Arc<Route>) {
     }
 }
 
-/// A request in flight.
+/// The log entry of a request in flight.
 struct Entry {
     log: Arc<AccessLog>,
     /// `None` if the request could not be parsed.

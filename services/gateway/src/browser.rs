@@ -30,7 +30,8 @@ pub(crate) fn rules() -> Rules {
     rules
 }
 
-/// If a user route leads to a Quartet service, reports the host name or origin that the route allows.
+/// Marks a request to a Quartet service as checked if its user route restricts the host name or
+/// allows the origin.
 pub(crate) fn mark(route: &Route, upstream: &str, head: &mut Parts) {
     if !SERVICES.contains(&upstream) {
         return;

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
@@ -116,7 +115,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
         clock,
     };
     Ok(Service {
-        front: Some(handlers::front(state.gateway.clone())),
+        front: Some(handlers::fast_path(state.gateway.clone())),
         public: handlers::router(state).merge(ui::router(dashboard)),
         peer: None,
         openapi: Description::openapi(),
@@ -257,12 +256,12 @@ fn build_gateway(context: &Context<Config>) -> Result<Gateway, StartError> {
 /// Builds the callback client with SSRF protection. A gateway that listens only on loopback may
 /// also call loopback.
 fn webhook_client(callbacks: &Callbacks, listen: SocketAddr) -> Result<Caller, StartError> {
-    let reach = match callbacks.allow_private {
+    let policy = match callbacks.allow_private {
         true => AddressPolicy::Everything,
         false if listen.ip().is_loopback() => AddressPolicy::Loopback,
         false => AddressPolicy::Public,
     };
-    Ok(Caller::new(reach, trust("callbacks.ca_file", &callbacks.ca_file)?))
+    Ok(Caller::new(policy, trust("callbacks.ca_file", &callbacks.ca_file)?))
 }
 
 /// Loads the routes file, if one is configured, and starts watching it.
@@ -278,9 +277,7 @@ fn watch_routes_file(
     let help = "1 if the last load of the routes file succeeded, otherwise 0";
     let valid = context.metrics.gauge("gateway_routes_file_valid", help);
     let stop = context.stop.clone();
-    context.tasks.spawn(async move {
-        stop.run_until_cancelled(file.follow(publish, valid)).await;
-    });
+    context.tasks.spawn(stop.run_until_cancelled_owned(file.follow(publish, valid)));
     Ok(contents)
 }
 

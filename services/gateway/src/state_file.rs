@@ -4,13 +4,13 @@ use std::path::Path;
 
 /// Replaces a file atomically. A failure is only logged.
 pub(crate) async fn store(file: &Path, text: Vec<u8>) {
-    let (new, old) = (file.with_extension("new"), file.to_owned());
+    let (temporary, path) = (file.with_extension("new"), file.to_owned());
     let write = move || {
-        if let Some(directory) = old.parent() {
+        if let Some(directory) = path.parent() {
             std::fs::create_dir_all(directory)?;
         }
-        std::fs::write(&new, text)?;
-        std::fs::rename(new, old)
+        std::fs::write(&temporary, text)?;
+        std::fs::rename(temporary, path)
     };
     if let Ok(Err(error)) = tokio::task::spawn_blocking(write).await {
         tracing::warn!(?file, %error, "cannot write the state file");

@@ -60,29 +60,13 @@ pub(crate) enum AttemptError {
     #[error("the request body cannot be replayed")]
     BodyGone,
     #[error("{endpoint} cannot be reached")]
-    Checkout {
-        endpoint: String,
-        #[source]
-        source: CheckoutError,
-    },
+    Checkout { endpoint: String, source: CheckoutError },
     #[error("{endpoint} closed the connection before the request was written")]
-    NotSent {
-        endpoint: String,
-        #[source]
-        source: hyper::Error,
-    },
+    NotSent { endpoint: String, source: hyper::Error },
     #[error("{endpoint} refused the HTTP/2 stream")]
-    Refused {
-        endpoint: String,
-        #[source]
-        source: hyper::Error,
-    },
+    Refused { endpoint: String, source: hyper::Error },
     #[error("{endpoint} sent no valid response")]
-    Lost {
-        endpoint: String,
-        #[source]
-        source: hyper::Error,
-    },
+    Lost { endpoint: String, source: hyper::Error },
     #[error("{endpoint} did not respond within {after:?}")]
     Timeout { endpoint: String, after: Duration, sent: bool, is_hang: bool },
     #[error("{endpoint} switched to a protocol that the client did not request")]
@@ -332,7 +316,7 @@ fn request(
 }
 
 /// Sets the framing headers where hyper's default is wrong: it drops the body of a GET of unknown
-/// length, and some servers reject a POST without `RequestBody-Length` even if it has no body.
+/// length, and some servers reject a POST without `Content-Length` even if it has no body.
 fn set_framing(headers: &mut HeaderMap, request: &Request<OutboundBody>, is_http2: bool) {
     let takes_body = matches!(*request.method(), Method::POST | Method::PUT | Method::PATCH);
     match request.body().size_hint().exact() {
@@ -344,7 +328,7 @@ fn set_framing(headers: &mut HeaderMap, request: &Request<OutboundBody>, is_http
     }
 }
 
-/// Returns true if a response has both `RequestBody-Length` and `Transfer-Encoding`. hyper follows the
+/// Returns true if a response has both `Content-Length` and `Transfer-Encoding`. hyper follows the
 /// chunked encoding, but the connection must not be reused (request smuggling).
 fn has_two_lengths<B>(response: &Response<B>) -> bool {
     let headers = response.headers();

@@ -19,14 +19,12 @@ use crate::upstream::address::{Address, host_and_port};
 /// The reason for an attempt.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AttemptKind {
+    /// No other attempt has been made.
     First,
     /// The first attempt is slow and still in flight.
     Hedge,
     /// The previous attempt failed with `cause`. The first retry has `number` 1.
-    Retry {
-        number: u32,
-        cause: Failure,
-    },
+    Retry { number: u32, cause: Failure },
 }
 
 impl AttemptKind {

@@ -127,39 +127,19 @@ pub(crate) enum CallError {
     #[error(transparent)]
     Client(InboundError),
     #[error("cannot reach `{service}` ({}); nothing was sent, retry the request", .source.public_cause())]
-    Unreachable {
-        service: String,
-        #[source]
-        source: AttemptError,
-    },
+    Unreachable { service: String, source: AttemptError },
     #[error("all connections to `{service}` are in use; nothing was sent, retry shortly")]
-    Busy {
-        service: String,
-        #[source]
-        source: AttemptError,
-    },
+    Busy { service: String, source: AttemptError },
     #[error("`{service}` sent no valid response ({}); retry the request", .source.public_cause())]
-    InvalidResponse {
-        service: String,
-        #[source]
-        source: AttemptError,
-    },
+    InvalidResponse { service: String, source: AttemptError },
     #[error("the request to `{service}` timed out ({}); retry or raise the timeout", .source.public_cause())]
-    Timeout {
-        service: String,
-        #[source]
-        source: AttemptError,
-    },
+    Timeout { service: String, source: AttemptError },
     #[error(
         "the outcome of the request to `{service}` is unknown ({}); retry with the same \
          Idempotency-Key, or check whether it was applied",
         .source.public_cause()
     )]
-    Indeterminate {
-        service: String,
-        #[source]
-        source: AttemptError,
-    },
+    Indeterminate { service: String, source: AttemptError },
 }
 
 impl CallError {
@@ -182,7 +162,6 @@ impl CallError {
     }
 }
 
-/// The result of one attempt.
 pub(crate) type AttemptResult = Result<Response<BoxBody>, AttemptError>;
 
 /// Makes attempts until one yields a response for the client or no retry is allowed.

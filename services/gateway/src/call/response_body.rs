@@ -27,7 +27,6 @@ use crate::upstream::{Endpoint, InFlight};
 /// The first frame of a response body. It was read ahead and must still be relayed.
 pub(crate) type Peeked = Box<hyper::Result<Frame<Bytes>>>;
 
-/// The body of an upstream's response.
 pub(crate) struct ResponseBody {
     body: Incoming,
     /// A frame that was already read from `body`.
@@ -195,16 +194,12 @@ impl Body for DrainableBody {
 fn clean_trailers(frame: Frame<Bytes>) -> Frame<Bytes> {
     match frame.into_trailers() {
         Ok(mut trailers) => {
-            strip(&mut trailers);
+            strip_hop_by_hop(&mut trailers);
+            // These could mislead a recipient that merges the trailers into the headers.
+            trailers.remove(http::header::CONTENT_LENGTH);
+            trailers.remove(http::header::HOST);
             Frame::trailers(trailers)
         }
         Err(frame) => frame,
     }
-}
-
-fn strip(trailers: &mut HeaderMap) {
-    strip_hop_by_hop(trailers);
-    // These could mislead a recipient that merges the trailers into the headers.
-    trailers.remove(http::header::CONTENT_LENGTH);
-    trailers.remove(http::header::HOST);
 }

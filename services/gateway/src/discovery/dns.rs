@@ -67,7 +67,6 @@ async fn follow(
     }
 }
 
-/// The result of resolving one name.
 type LookupResult = Result<Vec<Authority>, io::Error>;
 
 async fn resolve(name: &str) -> LookupResult {

@@ -17,7 +17,7 @@ use crate::discovery::changed;
 use crate::timestamp::rfc3339;
 
 /// A reconnection that takes less than this is not reported.
-const TOLERANCE: Duration = Duration::from_secs(1);
+const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 /// The time at which a watch was lost.
 #[derive(Clone, Copy, Debug)]
@@ -60,7 +60,7 @@ async fn monitor(
         wait_until_current_is(false, &mut snapshots).await;
         let since = StaleSince { instant: clock.now(), unix_ms: clock.unix_ms() };
         let recovery = wait_until_current_is(true, &mut snapshots);
-        if tokio::time::timeout(TOLERANCE, recovery).await.is_ok() {
+        if tokio::time::timeout(REPORT_DELAY, recovery).await.is_ok() {
             continue;
         }
         tracing::warn!("no coordinator endpoint is current; serving the last known routes");

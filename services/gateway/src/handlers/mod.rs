@@ -30,7 +30,6 @@ use crate::routing::table::{is_reserved, service_of};
 use crate::rpc::Rpc;
 use crate::rpc::async_calls::AsyncCalls;
 
-/// The state that the handlers share.
 #[derive(Clone, FromRef)]
 pub(crate) struct State {
     pub(crate) gateway: Gateway,
@@ -52,7 +51,6 @@ pub(crate) struct RoutesFileWatch(pub(crate) watch::Receiver<Arc<FileContents>>)
 #[derive(Clone)]
 pub(crate) struct ServicesWatch(pub(crate) Option<watch::Receiver<Arc<Services>>>);
 
-/// Returns the router of the gateway's own API.
 pub(crate) fn router(state: State) -> Router {
     Router::new()
         .merge(rpc::router())
@@ -66,18 +64,18 @@ pub(crate) fn router(state: State) -> Router {
 
 /// Returns the fast path for proxied requests. It runs before the router, because a route for a
 /// host takes precedence over the gateway's own paths.
-pub(crate) fn front(gateway: Gateway) -> FastPath {
-    let front = match gateway.shared.access_log.clone() {
+pub(crate) fn fast_path(gateway: Gateway) -> FastPath {
+    let fast_path = match gateway.shared.access_log.clone() {
         Some(log) => {
             FastPath::default().access_log(Logger { log, proxies: gateway.shared.proxies.clone() })
         }
         None => FastPath::default(),
     };
     let proxies = gateway.shared.proxies.clone();
-    let front = front.trusted_proxies(move |address| proxies.contains(address));
+    let fast_path = fast_path.trusted_proxies(move |address| proxies.contains(address));
     let edge = Edge::new(gateway.clone());
     let handler = move |request| edge.handle(request, IntoResponse::into_response);
-    front.requests(move |request| pattern(&gateway, request), handler)
+    fast_path.requests(move |request| pattern(&gateway, request), handler)
 }
 
 /// Returns the route pattern of a proxied request, or `None` if the gateway serves the request

@@ -29,8 +29,7 @@ pub(super) fn router() -> Router<super::State> {
     responses((status = 200, description = "All upstreams", body = UpstreamList))
 )]
 pub(super) async fn upstreams(State(gateway): State<Gateway>) -> Json<UpstreamList> {
-    let upstreams = gateway.upstreams().all().iter().map(|upstream| upstream.view()).collect();
-    Json(UpstreamList { upstreams })
+    Json(gateway.upstreams().view())
 }
 
 /// List registered services

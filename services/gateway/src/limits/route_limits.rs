@@ -38,7 +38,6 @@ const PRIORITY: HeaderName = HeaderName::from_static("priority");
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientCaused;
 
-/// The limits of one route.
 #[derive(Debug, Default)]
 pub(crate) struct RouteLimits {
     rate: Option<RateLimit>,
@@ -125,8 +124,8 @@ impl RouteLimits {
         headers: &HeaderMap,
         client: Option<IpAddr>,
     ) -> Result<Admission, Problem> {
-        let take = |rate: &RateLimit| rate.try_acquire(headers, client);
-        let rate = self.rate.as_ref().map(take).transpose()?;
+        let acquire = |rate: &RateLimit| rate.try_acquire(headers, client);
+        let rate = self.rate.as_ref().map(acquire).transpose()?;
         let busy = |error: &(dyn std::error::Error + 'static)| {
             Problem::from_error(Code::Overloaded, error).retry_after(Duration::from_secs(1))
         };
@@ -174,16 +173,16 @@ impl RateLimit {
     ) -> Result<[HeaderValue; 2], Problem> {
         let now = SystemClock.now();
         let cost = self.share.as_ref().map_or(1, QuotaShare::cost);
-        let taken = match &self.by {
+        let result = match &self.by {
             BucketKey::All => self.limit.try_take(&(), cost, now),
             BucketKey::Client => self.limit.try_take(&client, cost, now),
             BucketKey::Header(name) => {
                 self.limit.try_take(&headers.get(name).map(HeaderValue::as_bytes), cost, now)
             }
         };
-        match taken {
+        match result {
             Ok(Allowed { remaining, full_after }) => {
-                Ok([rate_limit(remaining / cost, full_after), self.policy.clone()])
+                Ok([text(&format_rate_limit(remaining / cost, full_after)), self.policy.clone()])
             }
             Err(limited) => Err(Problem::from_error(Code::RateLimited, &limited)
                 .retry_after(limited.retry_after)
@@ -227,10 +226,6 @@ fn is_accepted<B>(response: &Response<B>) -> bool {
 /// seconds until it resets.
 fn format_rate_limit(remaining: u32, reset: Duration) -> String {
     format!("\"route\";r={remaining};t={}", reset.as_secs_f64().ceil())
-}
-
-fn rate_limit(remaining: u32, reset: Duration) -> HeaderValue {
-    text(&format_rate_limit(remaining, reset))
 }
 
 /// Parses the urgency of a `Priority` header (RFC 9218): `u=0` to `u=7`, by default 3.

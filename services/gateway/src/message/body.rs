@@ -11,9 +11,7 @@ use http_body_util::BodyExt;
 use http_body_util::combinators::UnsyncBoxBody;
 use tokio::time::{Instant, Sleep};
 
-/// A type-erased body error.
 pub(crate) type BoxError = Box<dyn Error + Send + Sync>;
-/// A type-erased body.
 pub(crate) type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
 
 /// The peer sent no data for the duration of the idle timeout.
@@ -21,15 +19,18 @@ pub(crate) type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
 #[error("the body was idle for {0:?}")]
 pub(crate) struct Stalled(pub Duration);
 
-pub(crate) fn boxed<B>(body: B) -> BoxBody
-where
-    B: Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
+/// A body that can be converted to a [`BoxBody`].
+pub(crate) trait SendBody:
+    Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static
 {
+}
+
+impl<B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static> SendBody for B {}
+
+pub(crate) fn boxed(body: impl SendBody) -> BoxBody {
     body.map_err(Into::into).boxed_unsync()
 }
 
-/// Returns a body with the given content.
 pub(crate) fn full(bytes: impl Into<Bytes>) -> BoxBody {
     boxed(http_body_util::Full::new(bytes.into()))
 }

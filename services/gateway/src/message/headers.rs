@@ -250,7 +250,7 @@ pub(crate) fn to_client(headers: &mut HeaderMap) {
         return;
     }
     let announced = announced_trailers(headers);
-    // RFC 9112 §6.3: `Transfer-Encoding` overrides `RequestBody-Length`.
+    // RFC 9112 §6.3: `Transfer-Encoding` overrides `Content-Length`.
     if headers.contains_key(TRANSFER_ENCODING) {
         headers.remove(CONTENT_LENGTH);
     }
@@ -273,15 +273,15 @@ fn announce(headers: &mut HeaderMap, trailers: Vec<HeaderValue>) {
 /// Formats an address as a header value. IPv4 addresses bypass `fmt` for speed.
 fn address_value(address: IpAddr) -> HeaderValue {
     let IpAddr::V4(address) = address else { return text(&address.to_string()) };
-    let mut address_value = Vec::with_capacity("255.255.255.255".len());
+    let mut dotted = Vec::with_capacity("255.255.255.255".len());
     let mut number = itoa::Buffer::new();
     for octet in address.octets() {
-        if !address_value.is_empty() {
-            address_value.push(b'.');
+        if !dotted.is_empty() {
+            dotted.push(b'.');
         }
-        address_value.extend_from_slice(number.format(octet).as_bytes());
+        dotted.extend_from_slice(number.format(octet).as_bytes());
     }
-    HeaderValue::try_from(address_value).expect("an IPv4 address is a valid header value")
+    HeaderValue::try_from(dotted).expect("an IPv4 address is a valid header value")
 }
 
 /// Converts text that is known to be printable ASCII to a header value.

@@ -13,7 +13,7 @@ use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use resilience::retry::{BodyState, ReplayBody, ReplayError, ReplayHandle};
 
-use crate::message::body::{BoxBody, BoxError, boxed};
+use crate::message::body::{BoxBody, SendBody, boxed};
 use crate::message::upload::{Upload, UploadTracker};
 
 /// The largest body that [`RequestBody::prefetch`] waits for. It fits in the replay buffer.
@@ -35,28 +35,16 @@ impl RequestBody {
     pub(crate) const EMPTY: Self = Self(None);
 
     /// Wraps a body that is already in memory.
-    pub(crate) fn new<B>(body: B) -> Self
-    where
-        B: Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<BoxError>,
-    {
+    pub(crate) fn new(body: impl SendBody) -> Self {
         Self::with(body, None)
     }
 
     /// Wraps a body that the client may still be sending.
-    pub(crate) fn uploading<B>(body: B) -> Self
-    where
-        B: Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<BoxError>,
-    {
+    pub(crate) fn uploading(body: impl SendBody) -> Self {
         Self::with(body, Some(UploadTracker::new()))
     }
 
-    fn with<B>(body: B, upload: Option<UploadTracker>) -> Self
-    where
-        B: Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<BoxError>,
-    {
+    fn with(body: impl SendBody, upload: Option<UploadTracker>) -> Self {
         if body.is_end_stream() {
             return Self::EMPTY;
         }
@@ -133,7 +121,6 @@ struct Inbound {
     state: Arc<InboundState>,
 }
 
-/// An error while reading the client's body.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("cannot read the request body")]
 pub(crate) struct InboundError(#[source] Arc<dyn Error + Send + Sync>);
@@ -194,7 +181,7 @@ mod tests {
 
     #[tokio::test]
     async fn client_disconnect_records_its_cause() {
-        let frames = vec![Err::<Frame<Bytes>, BoxError>("reset".into())];
+        let frames = vec![Err::<Frame<Bytes>, crate::message::body::BoxError>("reset".into())];
         let failing = boxed(StreamBody::new(futures_util::stream::iter(frames)));
         let body = RequestBody::new(failing);
         assert!(body.attempt().unwrap().collect().await.is_err());

@@ -4,12 +4,10 @@
 //! directions.
 
 use std::convert::Infallible;
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
 use api::gateway::Redirect;
-use bytes::Bytes;
 use chassis::cors::Preflight;
 use chassis::limit_overrides::is_grpc;
 use chassis::problem::Problem;
@@ -24,7 +22,7 @@ use super::forward::{Forwarding, send};
 use super::{prefix, underscores, user_route};
 use crate::access_log::record_route;
 use crate::gateway::Gateway;
-use crate::message::body::{BoxBody, BoxError, full};
+use crate::message::body::{BoxBody, SendBody, full};
 use crate::message::headers::text;
 use crate::message::request_body::RequestBody;
 use crate::message::rewrite::is_at_destination;
@@ -46,15 +44,11 @@ impl Edge {
 
     /// Proxies one request. `convert` maps the result inside the same boxed future, which saves the
     /// caller another allocation.
-    pub(crate) fn handle<B, T: 'static>(
+    pub(crate) fn handle<T: 'static>(
         &self,
-        request: Request<B>,
+        request: Request<impl SendBody>,
         convert: fn(ProxyResult) -> T,
-    ) -> BoxFuture<T>
-    where
-        B: http_body::Body<Data = Bytes> + Send + 'static,
-        B::Error: Into<BoxError>,
-    {
+    ) -> BoxFuture<T> {
         let gateway = self.gateway.clone();
         let (parts, body) = request.into_parts();
         let body = match body.is_end_stream() || chassis::is_body_received(&parts.extensions) {
@@ -82,11 +76,7 @@ impl Edge {
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-impl<B> Service<Request<B>> for Edge
-where
-    B: http_body::Body<Data = Bytes> + Send + 'static,
-    B::Error: Into<BoxError>,
-{
+impl<B: SendBody> Service<Request<B>> for Edge {
     type Response = ProxyResult;
     type Error = Infallible;
     type Future = BoxFuture<Result<ProxyResult, Infallible>>;
@@ -100,7 +90,6 @@ where
     }
 }
 
-/// Routes one request and forwards it.
 async fn route_request(gateway: &Gateway, mut head: Box<Parts>, body: RequestBody) -> ProxyResult {
     let target = target::validate(&head).map_err(invalid_target)?;
     normalize(gateway, &target, &mut head.uri)?;

@@ -60,11 +60,9 @@ pub(crate) fn reject_loop(gateway: &Gateway, head: &Parts) -> Result<(), Problem
 )]
 struct HandshakeFailed {
     service: String,
-    #[source]
     source: AttemptError,
 }
 
-/// Maps the error of a call to a problem.
 pub(crate) fn call_problem(gateway: &Gateway, error: CallError) -> Problem {
     let code = match error {
         CallError::Client(error) => {

@@ -30,8 +30,8 @@ pub(crate) fn forwarded(gateway: &Gateway, head: &Parts, stripped: &HeaderValue)
     outer.and_then(join).unwrap_or_else(|| stripped.clone())
 }
 
-/// Turns the `Location` of one of Quartet's services into a path below `prefix`. Services from
-/// release 013e6e4 ignore the header, so the prefix is added if it is missing.
+/// Turns the `Location` of one of Quartet's services into a path below `prefix`. Older releases
+/// ignore `X-Forwarded-Prefix`, so the prefix is added if it is missing.
 pub(crate) fn rewrite_location(response: &mut Response<BoxBody>, prefix: &HeaderValue) {
     // Most responses have no `Location`.
     if response.status() == StatusCode::OK {

@@ -57,16 +57,11 @@ impl<T> Default for Documents<T> {
 }
 
 /// Reads and writes the documents of one kind. Clones share them.
+#[derive(Clone)]
 pub(crate) struct Registry<T> {
     prefix: &'static str,
     etcd: Option<Etcd>,
     documents: watch::Receiver<Arc<Documents<T>>>,
-}
-
-impl<T> Clone for Registry<T> {
-    fn clone(&self) -> Self {
-        Self { prefix: self.prefix, etcd: self.etcd.clone(), documents: self.documents.clone() }
-    }
 }
 
 /// The reason why a document could not be read, written or deleted.
@@ -175,7 +170,6 @@ impl<T: Document> Registry<T> {
         Self { prefix, etcd, documents }
     }
 
-    /// Subscribes to the documents.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<Documents<T>>> {
         self.documents.clone()
     }
@@ -292,7 +286,6 @@ fn patched<T: Document>(stored: &[u8], patch: &MergePatch) -> Result<(T, Value),
     Ok((document, patch.apply(&json).map_err(RegistryError::Patch)?))
 }
 
-/// Classifies a failed write.
 fn write_error(error: client::Error) -> RegistryError {
     match error.outcome {
         Outcome::NotDone => not_applied(error),

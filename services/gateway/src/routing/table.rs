@@ -151,7 +151,6 @@ impl Route {
         &self.name
     }
 
-    /// Returns the route's definition.
     pub(crate) fn spec(&self) -> &RouteSpec {
         &self.spec
     }

@@ -158,12 +158,12 @@ pub(crate) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
     if spec.matches.host.is_none() && spec.matches.path_prefix.is_none() {
         return Err(InvalidRoute::MatchesAll);
     }
-    spec.matches.host.as_deref().map_or(Ok(()), host)?;
+    spec.matches.host.as_deref().map_or(Ok(()), check_host)?;
     if let Some(prefix) = &spec.matches.path_prefix {
-        path_prefix(prefix, exact_host(&spec.matches).is_some())?;
+        check_path_prefix(prefix, exact_host(&spec.matches).is_some())?;
     }
     check_headers("match.headers", &spec.matches.headers)?;
-    spec.health_path.as_deref().map_or(Ok(()), |text| path("health_path", text))?;
+    spec.health_path.as_deref().map_or(Ok(()), |text| check_path("health_path", text))?;
     spec.rewrite.as_ref().map_or(Ok(()), |rewrite| check_rewrite(rewrite, spec.strip_prefix))?;
     spec.redirect.as_ref().map_or(Ok(()), check_redirect)?;
     spec.cors.as_ref().map_or(Ok(()), check_cors)?;
@@ -236,11 +236,11 @@ fn check_rewrite(rewrite: &Rewrite, strip_prefix: bool) -> Result<(), InvalidRou
         if strip_prefix {
             return Err(InvalidRoute::TwoPrefixes);
         }
-        path("rewrite.path_prefix", prefix)?;
+        check_path("rewrite.path_prefix", prefix)?;
     }
-    rewrite.host.as_deref().map_or(Ok(()), |text| authority("rewrite.host", text))?;
-    changes("rewrite.request_headers", &rewrite.request_headers)?;
-    changes("rewrite.response_headers", &rewrite.response_headers)
+    rewrite.host.as_deref().map_or(Ok(()), |text| check_authority("rewrite.host", text))?;
+    check_header_changes("rewrite.request_headers", &rewrite.request_headers)?;
+    check_header_changes("rewrite.response_headers", &rewrite.response_headers)
 }
 
 fn check_redirect(redirect: &Redirect) -> Result<(), InvalidRoute> {
@@ -254,8 +254,8 @@ fn check_redirect(redirect: &Redirect) -> Result<(), InvalidRoute> {
     if !matches!(status, None | Some(301..=303 | 307 | 308)) {
         return Err(InvalidRoute::Redirect("status must be 301, 302, 303, 307 or 308"));
     }
-    host.as_deref().map_or(Ok(()), |text| authority("redirect.host", text))?;
-    path_prefix.as_deref().map_or(Ok(()), |text| path("redirect.path_prefix", text))
+    host.as_deref().map_or(Ok(()), |text| check_authority("redirect.host", text))?;
+    path_prefix.as_deref().map_or(Ok(()), |text| check_path("redirect.path_prefix", text))
 }
 
 fn check_cors(cors: &Cors) -> Result<(), InvalidRoute> {
@@ -281,7 +281,7 @@ fn check_cors(cors: &Cors) -> Result<(), InvalidRoute> {
 }
 
 /// Validates a host with an optional port.
-fn authority(field: &'static str, text: &str) -> Result<(), InvalidRoute> {
+fn check_authority(field: &'static str, text: &str) -> Result<(), InvalidRoute> {
     let parsed = text.parse::<http::uri::Authority>();
     if parsed.is_ok() && !text.contains('@') {
         Ok(())
@@ -290,7 +290,7 @@ fn authority(field: &'static str, text: &str) -> Result<(), InvalidRoute> {
     }
 }
 
-fn changes(field: &'static str, changes: &HeaderChanges) -> Result<(), InvalidRoute> {
+fn check_header_changes(field: &'static str, changes: &HeaderChanges) -> Result<(), InvalidRoute> {
     if changes.remove.len() > MAX_FIELDS {
         return Err(InvalidRoute::TooManyHeaders { field });
     }
@@ -307,12 +307,12 @@ fn changes(field: &'static str, changes: &HeaderChanges) -> Result<(), InvalidRo
 
 fn check_headers(
     field: &'static str,
-    check_headers: &BTreeMap<String, String>,
+    headers: &BTreeMap<String, String>,
 ) -> Result<(), InvalidRoute> {
-    if check_headers.len() > MAX_FIELDS {
+    if headers.len() > MAX_FIELDS {
         return Err(InvalidRoute::TooManyHeaders { field });
     }
-    for (name, value) in check_headers {
+    for (name, value) in headers {
         header_name(field, name)?;
         if HeaderValue::from_str(value).is_err() {
             return Err(InvalidRoute::HeaderValue { field, name: name.clone() });
@@ -326,7 +326,7 @@ fn header_name(field: &'static str, name: &str) -> Result<HeaderName, InvalidRou
         .map_err(|_| InvalidRoute::HeaderName { field, name: name.chars().take(40).collect() })
 }
 
-fn host(host: &str) -> Result<(), InvalidRoute> {
+fn check_host(host: &str) -> Result<(), InvalidRoute> {
     let name = host.strip_prefix("*.").unwrap_or(host);
     let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'-' | b'[' | b']');
     let v6 = name.starts_with('[') && name.ends_with(']');
@@ -335,9 +335,9 @@ fn host(host: &str) -> Result<(), InvalidRoute> {
     if fits && plain { Ok(()) } else { Err(InvalidRoute::Host) }
 }
 
-fn path_prefix(prefix: &str, has_own_host: bool) -> Result<(), InvalidRoute> {
+fn check_path_prefix(prefix: &str, has_own_host: bool) -> Result<(), InvalidRoute> {
     let field = "match.path_prefix";
-    path(field, prefix)?;
+    check_path(field, prefix)?;
     let prefix =
         normalize_path(prefix).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;
     match RESERVED.iter().find(|reserved| is_below(&prefix, reserved)) {
@@ -346,7 +346,7 @@ fn path_prefix(prefix: &str, has_own_host: bool) -> Result<(), InvalidRoute> {
     }
 }
 
-fn path(field: &'static str, path: &str) -> Result<(), InvalidRoute> {
+fn check_path(field: &'static str, path: &str) -> Result<(), InvalidRoute> {
     let plain = path.bytes().all(|c| c.is_ascii_graphic()) && !path.contains(['?', '#', '{']);
     if !path.starts_with('/') || path.len() > MAX_PATH_BYTES || !plain {
         return Err(InvalidRoute::Path { field });

@@ -16,7 +16,6 @@ use serde_json::value::{RawValue, to_raw_value};
 use super::request::{JSON, MethodRequest};
 use super::template::encode;
 
-/// A built-in method.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Builtin {
     Echo,
@@ -96,7 +95,7 @@ pub(crate) enum DataError {
     NotBase64,
 }
 
-/// A request with the headers that it needs besides `RequestBody-Type`.
+/// A request with the headers that it needs besides `Content-Type`.
 pub(crate) struct BuiltinRequest {
     pub built: MethodRequest,
     pub headers: HeaderMap,
@@ -124,7 +123,6 @@ struct PutInput {
     if_none_match: Option<String>,
 }
 
-/// Builds the request of a call.
 pub(crate) fn build(method: Builtin, data: Option<&RawValue>) -> Result<BuiltinRequest, DataError> {
     let data = data.ok_or(DataError::Missing(method))?;
     match method {
@@ -202,10 +200,8 @@ fn put(put: PutInput) -> Result<BuiltinRequest, DataError> {
         headers.insert(http::header::IF_NONE_MATCH, header("if_none_match", &if_none_match)?);
     }
     let (uri, content_type) = (query.finish(Builtin::KvPut)?, Some(content_type));
-    Ok(BuiltinRequest {
-        built: MethodRequest { method: Method::PUT, uri, content_type, body },
-        headers,
-    })
+    let built = MethodRequest { method: Method::PUT, uri, content_type, body };
+    Ok(BuiltinRequest { built, headers })
 }
 
 /// Returns the body and content type of a value: a string is stored as text, anything else as JSON.
@@ -268,8 +264,7 @@ impl Query {
     }
 
     fn finish(self, method: Builtin) -> Result<http::Uri, DataError> {
-        let long = |_| invalid_data(method, "`key` is too long");
-        self.target.parse().map_err(long)
+        self.target.parse().map_err(|_| invalid_data(method, "`key` is too long"))
     }
 }
 

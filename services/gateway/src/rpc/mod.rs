@@ -11,7 +11,6 @@ pub(crate) mod request;
 pub(crate) mod schema;
 pub(crate) mod template;
 
-use std::future::Future;
 use std::pin::Pin;
 
 use api::gateway::{MethodSpec, RpcId, RpcRequest, RpcResponse, RpcStatus};
@@ -95,10 +94,14 @@ impl Reply {
 enum Prepared {
     /// The call needs no upstream request.
     Completed(Outcome),
-    Send {
-        outbound: Box<OutboundRequest>,
-        result_format: ResultFormat,
-    },
+    /// The call sends this request to its service.
+    Send { outbound: Box<OutboundRequest>, result_format: ResultFormat },
+}
+
+impl Prepared {
+    fn failed(code: Code, error: impl ToString) -> Self {
+        Self::Completed(Outcome::failed(code, error.to_string()))
+    }
 }
 
 /// The conversion of a successful response to the envelope's `data`.
@@ -161,9 +164,7 @@ impl Rpc {
         let schema = spec.data_schema.as_ref();
         match schema.map_or(Ok(()), |schema| self.schemas.validate(name, schema, data)) {
             Ok(()) => prepare_registered(spec, data, caller),
-            Err(violations) => {
-                Prepared::Completed(Outcome::failed(Code::InvalidRequest, violations))
-            }
+            Err(violations) => Prepared::failed(Code::InvalidRequest, violations),
         }
     }
 }
@@ -200,10 +201,7 @@ fn prepare_builtin(method: Builtin, data: Option<Box<RawValue>>, caller: &Caller
     };
     let request = match builtin::build(method, data.as_deref()) {
         Ok(request) => request,
-        Err(error) => {
-            let failed = Outcome::failed(Code::InvalidRequest, error.to_string());
-            return Prepared::Completed(failed);
-        }
+        Err(error) => return Prepared::failed(Code::InvalidRequest, error),
     };
     let repeat = if caller.headers.contains_key(IDEMPOTENCY_KEY) {
         Repeat::Safe
@@ -225,16 +223,11 @@ fn prepare_registered(spec: &MethodSpec, data: Option<&RawValue>, caller: &Calle
     let template = match Template::parse(&spec.path) {
         Ok(template) => template,
         // Gateways validate the path, so another client wrote this definition.
-        Err(error) => {
-            return Prepared::Completed(Outcome::failed(Code::Conflict, error.to_string()));
-        }
+        Err(error) => return Prepared::failed(Code::Conflict, error),
     };
     let built = match request::build(spec, &template, data) {
         Ok(built) => built,
-        Err(error) => {
-            let failed = Outcome::failed(Code::InvalidRequest, error.to_string());
-            return Prepared::Completed(failed);
-        }
+        Err(error) => return Prepared::failed(Code::InvalidRequest, error),
     };
     let repeat = match spec.idempotent {
         Some(true) => Repeat::Safe,

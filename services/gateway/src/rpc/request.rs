@@ -52,7 +52,6 @@ impl Document for MethodSpec {
 /// The content type of request bodies.
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
-/// Builds the request of one call.
 pub(crate) fn build(
     spec: &MethodSpec,
     template: &Template,

@@ -14,10 +14,8 @@ use super::form::Form;
 use super::page::{render_page, see_other};
 use crate::routing::table::DASHBOARD;
 
-/// Lifetime of the cookie.
 const COOKIE_MAX_AGE_SECONDS: u32 = 12 * 3_600;
 
-/// Renders the sign-in form.
 pub(super) fn sign_in_form() -> Markup {
     html! {
         form method="post" action="/ui/login" {
@@ -30,11 +28,8 @@ pub(super) fn sign_in_form() -> Markup {
 
 pub(super) async fn form() -> Response {
     let sign_out = html! { form method="post" action="/ui/logout" { button { "Sign out" } } };
-    render_page(
-        "Sign in",
-        &Query::default(),
-        &html! { h1 { "Sign in" } (sign_in_form()) (sign_out) },
-    )
+    let main = html! { h1 { "Sign in" } (sign_in_form()) (sign_out) };
+    render_page("Sign in", &Query::default(), &main)
 }
 
 /// Stores the token in the cookie. It is verified when the next page loads.

@@ -10,7 +10,7 @@ use super::{Dashboard, format};
 
 impl Dashboard {
     /// Messages of a topic, in the given order.
-    pub(super) fn messages(&self, messages: &[Message]) -> Markup {
+    pub(super) fn topic_messages(&self, messages: &[Message]) -> Markup {
         html! {
             table {
                 thead { tr { th { "Partition:offset" } th { "Published" } th { "Key" } th { "Data" } th { "Attributes" } th { "Trace" } } }
@@ -32,7 +32,7 @@ impl Dashboard {
     }
 
     /// Messages of a queue, in the order in which they would be delivered.
-    pub(super) fn peeked(&self, messages: &[PeekedMessage]) -> Markup {
+    pub(super) fn queue_messages(&self, messages: &[PeekedMessage]) -> Markup {
         let are_dead = messages.iter().any(|message| message.dead_letter.is_some());
         html! {
             table {

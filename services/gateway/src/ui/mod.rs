@@ -3,7 +3,7 @@
 //! Pages are rendered on the server from the services' APIs, which are called with the user's own
 //! token ([`context`]). All actions are links and forms. The only script refreshes the page.
 //!
-//! **Invariant:** a page loads nothing from another origin and runs no script but ours.
+//! **Invariant:** a page loads nothing from another origin and runs only the dashboard's own script.
 //! **Invariant:** only a form from this origin changes anything.
 //! **Invariant:** reads are untraced, and do not count in the rates that the pages show.
 

@@ -3,13 +3,11 @@
 
 use std::time::Duration;
 
-use api::gateway::UpstreamList;
 use diagnosis::{Fetcher, Nodes, Target};
 use futures_util::future::join_all;
 use tokio_util::sync::CancellationToken;
 
 use super::Dashboard;
-use crate::gateway::Gateway;
 
 /// Time between ticks. A crashed gateway stays registered for several of them.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -49,7 +47,8 @@ impl Monitor {
         if tick.is_multiple_of(SAMPLE_TICKS) {
             self.dashboard.sample_requests().await;
         }
-        let targets = roster.targets(&upstream_list(&self.dashboard.data.gateway), clock.unix_ms());
+        let targets =
+            roster.targets(&self.dashboard.data.gateway.upstreams().view(), clock.unix_ms());
         let mut probes = Vec::new();
         for target in &targets {
             if target.service == "gateway" && target.name.as_deref() != Some(&**node) {
@@ -85,9 +84,4 @@ impl Monitor {
         targets.retain(|target| services.contains(&target.service));
         targets
     }
-}
-
-/// The upstreams as `GET /v1/upstreams` lists them.
-pub(super) fn upstream_list(gateway: &Gateway) -> UpstreamList {
-    UpstreamList { upstreams: gateway.upstreams().all().iter().map(|it| it.view()).collect() }
 }

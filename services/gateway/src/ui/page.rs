@@ -18,7 +18,6 @@ const CSP: &str = "default-src 'none'; style-src 'self'; script-src 'self'; conn
                       img-src 'self'; form-action 'self'; base-uri 'none'; \
                       frame-ancestors 'none'";
 
-/// The navigation menu.
 const MENU: [(&str, &str); 11] = [
     ("/ui", "Overview"),
     ("/ui/topics", "Topics"),
@@ -171,9 +170,9 @@ pub(super) fn redirect_with_flash(path: &str, done: FormOutcome, count: u64) -> 
 }
 
 /// Returns a 303 redirect with an optional extra header.
-pub(super) fn see_other(path: &str, more: Option<(HeaderName, HeaderValue)>) -> Response {
+pub(super) fn see_other(path: &str, extra_header: Option<(HeaderName, HeaderValue)>) -> Response {
     let location = HeaderValue::try_from(path).unwrap_or(HeaderValue::from_static(DASHBOARD));
     let mut response = (StatusCode::SEE_OTHER, [(header::LOCATION, location)]).into_response();
-    response.headers_mut().extend(more);
+    response.headers_mut().extend(extra_header);
     response
 }

@@ -59,11 +59,8 @@ pub(super) async fn list(context: PageContext, flash: Flash) -> Result<Response,
             button { "Create" }
         }
     };
-    Ok(render_page(
-        "Queues",
-        &flash,
-        &html! { h1 { "Queues" } (live("queues", "All queues", &table)) (create) },
-    ))
+    let main = html! { h1 { "Queues" } (live("queues", "All queues", &table)) (create) };
+    Ok(render_page("Queues", &flash, &main))
 }
 
 pub(super) async fn detail(
@@ -79,7 +76,7 @@ pub(super) async fn detail(
     let series = context.dashboard.queue_series(&queue);
     let messages = match &peeked {
         Ok(Peeked { messages }) => html! {
-            @if !messages.is_empty() { (context.dashboard.peeked(messages)) }
+            @if !messages.is_empty() { (context.dashboard.queue_messages(messages)) }
             p.quiet { "Showing " (messages.len()) " of " (format::count(queue.stats.messages)) " messages." }
         },
         // A user with only write access still sees the rest of the page.
@@ -227,10 +224,7 @@ impl Dashboard {
         let stats = &queue.stats;
         let counts = [stats.messages, stats.sent, stats.acked].map(|count| count as f64);
         // A re-created queue starts a new series.
-        self.history.record(
-            &format!("queue/{}/{}", queue.name, queue.created_at),
-            self.clock.now(),
-            &counts,
-        )
+        let name = format!("queue/{}/{}", queue.name, queue.created_at);
+        self.history.record(&name, self.clock.now(), &counts)
     }
 }

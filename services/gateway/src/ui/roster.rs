@@ -98,16 +98,16 @@ impl Roster {
         let mut entries = self.lock();
         for target in targets.iter_mut().filter(|target| !target.is_conflicting()) {
             remember_endpoint(&mut entries, target);
-            let known =
+            let existing =
                 entries.iter().find(|it| it.service == target.service && it.url == target.url);
-            target.name = target.name.take().or_else(|| Some(known?.name.clone()));
+            target.name = target.name.take().or_else(|| Some(existing?.name.clone()));
         }
         let is_endpoint = |entry: &RosterEntry| targets.iter().any(|target| entry.is(target));
         entries.retain(|entry| {
-            let has_crashed = |since: u64| now_ms.saturating_sub(since) < CRASHED_GATEWAY_MS;
+            let is_recent = |since: u64| now_ms.saturating_sub(since) < CRASHED_GATEWAY_MS;
             entry.service != "gateway"
                 || is_endpoint(entry)
-                || entry.failing_since_ms.is_some_and(has_crashed)
+                || entry.failing_since_ms.is_some_and(is_recent)
         });
         let missing = entries.iter().filter(|entry| !entry.url.is_empty() && !is_endpoint(entry));
         let missing: Vec<Target> = missing
@@ -179,9 +179,9 @@ fn remember<'a>(
     if name.is_empty() || name.len().max(url.len()) > MAX_FIELD_BYTES {
         return None;
     }
-    let known = entries.iter().position(|entry| entry.service == service && entry.name == name);
-    let index = known.unwrap_or(entries.len());
-    if known.is_none() && entries.len() < MAX_NODES {
+    let existing = entries.iter().position(|entry| entry.service == service && entry.name == name);
+    let index = existing.unwrap_or(entries.len());
+    if existing.is_none() && entries.len() < MAX_NODES {
         let (service, name) = (service.to_owned(), name.to_owned());
         entries.push(RosterEntry { service, name, ..RosterEntry::default() });
     }

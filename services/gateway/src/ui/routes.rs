@@ -95,7 +95,7 @@ pub(super) async fn methods(
                             td.wide { code.data { (spec.http_method.as_str()) " " (redact::url(&spec.path)) } }
                             td.number { (format::count(spec.timeout_ms)) " ms" }
                             td {
-                                @if let Some(is) = spec.idempotent { span.attribute { @if !is { "not " } "idempotent" } " " }
+                                @if let Some(idempotent) = spec.idempotent { span.attribute { @if !idempotent { "not " } "idempotent" } " " }
                                 @if spec.data_schema.is_some() { span.attribute { "schema" } }
                             }
                         }

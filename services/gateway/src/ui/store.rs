@@ -17,7 +17,6 @@ use crate::rpc::template::encode;
 const SERVICE: &str = "replica";
 const PATH: &str = "/ui/store";
 
-/// Query parameters of the page.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct StoreQuery {
     #[serde(default)]

@@ -20,7 +20,6 @@ use crate::rpc::template::encode;
 
 const SERVICE: &str = "broker";
 
-/// Query parameters of a topic's page.
 #[derive(Debug, Default, Deserialize)]
 pub(super) struct TopicQuery {
     /// See [`recent::read`].
@@ -65,11 +64,8 @@ pub(super) async fn list(context: PageContext, flash: Flash) -> Result<Response,
             button { "Create" }
         }
     };
-    Ok(render_page(
-        "Topics",
-        &flash,
-        &html! { h1 { "Topics" } (live("topics", "All topics", &table)) (create) },
-    ))
+    let main = html! { h1 { "Topics" } (live("topics", "All topics", &table)) (create) };
+    Ok(render_page("Topics", &flash, &main))
 }
 
 pub(super) async fn detail(
@@ -88,7 +84,7 @@ pub(super) async fn detail(
     let messages = match &messages {
         Ok(RecentMessages { messages, older }) => html! {
             @if messages.is_empty() { p.quiet { "No messages in this range." } }
-            @else { (context.dashboard.messages(messages)) }
+            @else { (context.dashboard.topic_messages(messages)) }
             nav.pager aria-label="Messages" {
                 @if !before.is_empty() { a href=(page_of(&name)) { "Newest" } }
                 @if let Some(older) = older { a href={ (page_of(&name)) "?before=" (older) } { "Older" } }
@@ -98,7 +94,7 @@ pub(super) async fn detail(
     };
     let series = context.dashboard.topic_series(&topic);
     let subscriptions = match subscriptions {
-        Ok(list) => consumers(list),
+        Ok(list) => subscription_table(list),
         Err(problem) => html! { p.problem { (problem.details().detail) } },
     };
     let main = html! {
@@ -147,7 +143,7 @@ fn partitions(topic: &TopicView, series: &Series) -> Markup {
     }
 }
 
-fn consumers(mut list: SubscriptionList) -> Markup {
+fn subscription_table(mut list: SubscriptionList) -> Markup {
     list.subscriptions.sort_by(|a, b| format::natural_order(&a.name, &b.name));
     if list.subscriptions.is_empty() {
         return html! { p.quiet { "No subscriptions." } };
@@ -216,10 +212,7 @@ impl Dashboard {
     /// Samples the total number of messages published to a topic.
     fn topic_series(&self, topic: &TopicView) -> Series {
         let next: u64 = topic.partition_stats.iter().map(|partition| partition.next).sum();
-        self.history.record(
-            &format!("topic/{}/{}", topic.name, topic.created_at),
-            self.clock.now(),
-            &[next as f64],
-        )
+        let name = format!("topic/{}/{}", topic.name, topic.created_at);
+        self.history.record(&name, self.clock.now(), &[next as f64])
     }
 }

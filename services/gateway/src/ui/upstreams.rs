@@ -21,7 +21,7 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Result<Response,
     let main = html! {
         h1 { "Upstreams" }
         (live("endpoints", "Endpoints", &endpoints(&upstreams)))
-        (live("availability", "Availability observed by this gateway", &reliability(&services)))
+        (live("availability", "Availability observed by this gateway", &availability_table(&services)))
     };
     Ok(render_page("Upstreams", &flash, &main))
 }
@@ -72,8 +72,8 @@ fn row(service: &str, ProbedEndpoint { view: endpoint, state }: &ProbedEndpoint)
     }
 }
 
-fn reliability(services: &[AvailabilityView]) -> Markup {
-    let long = |seconds: Option<f64>| format::maybe(seconds, format::seconds);
+fn availability_table(services: &[AvailabilityView]) -> Markup {
+    let duration = |seconds: Option<f64>| format::maybe(seconds, format::seconds);
     html! {
         table {
             thead {
@@ -89,8 +89,8 @@ fn reliability(services: &[AvailabilityView]) -> Markup {
                         td { (if service.available { format::badge(Tone::Good, "available") } else { format::badge(Tone::Bad, "unavailable") }) }
                         td.number { (format::maybe(service.availability, format::percent)) }
                         td.number { (service.outages) }
-                        td.number { (long(service.mtbf_seconds)) }
-                        td.number { (long(service.mttr_seconds)) }
+                        td.number { (duration(service.mtbf_seconds)) }
+                        td.number { (duration(service.mttr_seconds)) }
                         td.number { (format::seconds(service.observed_seconds)) }
                         td {
                             @if let Some(outage) = service.last_outages.first() {

@@ -18,7 +18,6 @@ pub(crate) struct Address {
 }
 
 impl Address {
-    /// `http` or `https`.
     pub(crate) const fn scheme(&self) -> &'static str {
         if self.tls.is_some() { "https" } else { "http" }
     }
@@ -56,13 +55,10 @@ pub(crate) fn parse_url(url: &str) -> Result<Address, InvalidEndpoint> {
         return Err(invalid("only a host and a port are allowed"));
     }
     let port = match authority.port() {
-        Some(port) => port.as_u16(),
+        Some(port) if port.as_u16() != 0 => port.as_u16(),
         None if authority.as_str() == authority.host() => default_port,
-        None => return Err(invalid("the port must be a number from 1 to 65535")),
+        _ => return Err(invalid("the port must be a number from 1 to 65535")),
     };
-    if port == 0 {
-        return Err(invalid("the port must be a number from 1 to 65535"));
-    }
     let host = authority.host().to_ascii_lowercase();
     let authority = format!("{host}:{port}");
     Ok(Address { authority, tls: is_secure.then_some(host) })

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use api::gateway::{
     BreakerSpec, BreakerState, EndpointHealth, EndpointSource, EndpointView, PoolView, Protocol,
+    UpstreamList, UpstreamView,
 };
 use arc_swap::ArcSwap;
 use client::TlsConfig;
@@ -134,7 +135,7 @@ pub(crate) struct ExcludedEndpoint {
     pub instance: Option<String>,
     pub source: EndpointSource,
     pub reason: String,
-    /// False if the node has only not been identified yet.
+    /// False if the node is excluded only because its cluster is not known yet.
     pub is_conflict: bool,
 }
 
@@ -244,8 +245,8 @@ impl Upstream {
     }
 
     /// Chooses an endpoint for the next attempt.
-    pub(crate) fn pick(&self, tried: &Tried, by: Strategy) -> Result<Pick, PickError> {
-        self.endpoints.pick_by(by, tried)
+    pub(crate) fn pick(&self, tried: &Tried, strategy: Strategy) -> Result<Pick, PickError> {
+        self.endpoints.pick_by(strategy, tried)
     }
 
     /// Returns true if any endpoint can take traffic, or `None` if there are no endpoints.
@@ -300,7 +301,7 @@ impl Upstream {
     }
 
     /// Returns the state for `/v1/upstreams`.
-    pub(crate) fn view(&self) -> api::gateway::UpstreamView {
+    pub(crate) fn view(&self) -> UpstreamView {
         let metadata_by_key = self.metadata_by_key.load();
         let endpoints = self.endpoints.snapshot();
         let view = |endpoint: &Arc<Endpoint>| {
@@ -309,7 +310,7 @@ impl Upstream {
         };
         let mut views: Vec<_> = endpoints.iter().map(view).collect();
         views.extend(self.excluded.load().iter().map(ExcludedEndpoint::view));
-        api::gateway::UpstreamView {
+        UpstreamView {
             service: self.name.clone(),
             budget_left: self.budget.left(),
             hedge_after_ms: self.hedges.delay().map(|delay| delay.as_secs_f64() * 1000.0),
@@ -402,6 +403,11 @@ impl Upstreams {
         self.by_name.load().values().cloned().collect()
     }
 
+    /// Returns the response of `GET /v1/upstreams`.
+    pub(crate) fn view(&self) -> UpstreamList {
+        UpstreamList { upstreams: self.all().iter().map(|upstream| upstream.view()).collect() }
+    }
+
     /// Replaces the upstreams. Requests in flight finish on the endpoints that they hold.
     ///
     /// Only the discovery task calls this, so updates never race.
@@ -441,9 +447,11 @@ impl Upstreams {
 
 /// Applies a route's breaker overrides to the gateway's settings.
 fn with_overrides(settings: breaker::Config, policy: BreakerSpec) -> breaker::Config {
-    let time = |ms: Option<u64>, or| ms.map_or(or, Duration::from_millis);
-    let share = |percent: Option<u32>, or| percent.map_or(or, |percent| percent.saturating_mul(10));
-    let open_max = time(policy.open_max_ms, settings.open_max);
+    let duration = |ms: Option<u64>, default| ms.map_or(default, Duration::from_millis);
+    let permille = |percent: Option<u32>, default| {
+        percent.map_or(default, |percent| percent.saturating_mul(10))
+    };
+    let open_max = duration(policy.open_max_ms, settings.open_max);
     // If the two limits conflict, the one that the route sets wins.
     let open_min = match policy.open_min_ms {
         Some(ms) => Duration::from_millis(ms),
@@ -452,13 +460,13 @@ fn with_overrides(settings: breaker::Config, policy: BreakerSpec) -> breaker::Co
     };
     breaker::Config {
         consecutive_failures: policy.consecutive_failures.unwrap_or(settings.consecutive_failures),
-        failure_permille: share(policy.failure_percent, settings.failure_permille),
+        failure_permille: permille(policy.failure_percent, settings.failure_permille),
         min_volume: policy.min_volume.unwrap_or(settings.min_volume),
-        slow_after: time(policy.slow_after_ms, settings.slow_after),
-        slow_permille: share(policy.slow_percent, settings.slow_permille),
+        slow_after: duration(policy.slow_after_ms, settings.slow_after),
+        slow_permille: permille(policy.slow_percent, settings.slow_permille),
         open_min,
         open_max: open_max.max(open_min),
-        ramp: time(policy.ramp_ms, settings.ramp),
+        ramp: duration(policy.ramp_ms, settings.ramp),
         ..settings
     }
 }

@@ -38,7 +38,7 @@ pub(crate) struct ClusterFilter {
     gauges: Family<Gauge>,
 }
 
-/// The recipient of a service's traffic after the last update.
+/// The clusters that received a service's traffic after the last update.
 #[derive(Default)]
 struct ServedClusters {
     clusters: Vec<ClusterIdentity>,

@@ -11,7 +11,7 @@ use client::etcd::{ClusterIdentity, ClusterRecord};
 use super::probe::Observation;
 use crate::upstream::{EndpointKey, EndpointMetadata};
 
-/// An endpoint and the best knowledge of its cluster.
+/// An endpoint and the cluster that it is believed to belong to.
 #[derive(Clone, Debug)]
 pub(super) struct Candidate {
     key: EndpointKey,
@@ -55,18 +55,16 @@ enum Priority {
     Configured,
     /// The coordinator's record, which holds the upstream even if the cluster has no endpoint.
     Recorded,
-    ServedClusters,
+    PreviouslyServed,
     Other,
 }
 
 /// The reason why an endpoint receives no traffic.
 #[derive(Debug)]
 pub(super) enum Exclusion {
-    Conflict {
-        own: Box<ClusterIdentity>,
-        served: Box<ClusterIdentity>,
-    },
-    /// The endpoint's cluster is unknown, so it might be another than the one that is served.
+    /// The endpoint's cluster conflicts with the one that is served.
+    Conflict { own: Box<ClusterIdentity>, served: Box<ClusterIdentity> },
+    /// The endpoint's cluster is unknown, so it might differ from the one that is served.
     Unidentified,
 }
 
@@ -90,7 +88,7 @@ pub(super) fn select(
             (true, _, true) | (_, true, true) => Priority::Established,
             (true, false, false) => Priority::Configured,
             (false, true, false) => Priority::Recorded,
-            (false, false, true) => Priority::ServedClusters,
+            (false, false, true) => Priority::PreviouslyServed,
             (false, false, false) => Priority::Other,
         }
     };

@@ -38,7 +38,6 @@ struct PendingCallback {
     result: Box<RawValue>,
 }
 
-/// Parses a callback URL.
 pub(super) fn url(text: &str) -> Result<Url, &'static str> {
     let url: Url = text.parse().map_err(|_| "not a valid URL; use https://host/path")?;
     let is_web = matches!(url.scheme(), "http" | "https") && url.has_host();

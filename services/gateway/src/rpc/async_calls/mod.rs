@@ -90,7 +90,6 @@ pub(crate) struct Receipt {
     pub generated_secret: Option<String>,
 }
 
-/// The state of an asynchronous call.
 pub(crate) enum CallState {
     /// The call has completed with this `RpcResponse`.
     Completed(Box<serde_json::value::RawValue>),
@@ -170,7 +169,9 @@ impl AsyncCalls {
                 Attributes { fingerprint: Some(&fingerprint), owner: requester.owner.as_deref() };
             let is_first = self.broker.send(CALLS, &id, attributes, body).await?;
             // A concurrent request stored the same ID, so compare its fingerprint.
-            let _ = is_first || self.is_duplicate(&id, &fingerprint).await?;
+            if !is_first {
+                self.is_duplicate(&id, &fingerprint).await?;
+            }
             is_first
         };
         self.call_stored.notify_one();

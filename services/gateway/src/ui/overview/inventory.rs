@@ -6,7 +6,6 @@ use diagnosis::{NodeReport, NodeStatus, Nodes, Readiness, Survey};
 use crate::ui::format::{self, Tone};
 use crate::ui::roster::RosterEntry;
 
-/// The health of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Health {
     Healthy,

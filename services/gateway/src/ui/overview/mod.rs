@@ -17,12 +17,12 @@ use telemetry::trace::WithContext as _;
 use super::Dashboard;
 use super::context::PageContext;
 use super::form::Form;
-use super::monitor::upstream_list;
 use super::page::{Flash, FormOutcome, live, redirect_with_flash, render_page};
 use crate::routing::table::DASHBOARD;
 
 pub(super) async fn page(context: PageContext, flash: Flash) -> Response {
-    // The whole page shows what `/v1/upstreams`, `/v1/cluster` and `/metrics` restrict.
+    // The page shows data from `/v1/upstreams`, `/v1/cluster` and `/metrics`, so it requires the
+    // same role.
     if let Err(problem) = context.caller.may_all(Role::Read) {
         let main = html! {
             h1.unseen { "Overview" }
@@ -70,7 +70,7 @@ fn gateway_state(dashboard: &Dashboard) -> GatewayState {
     });
     let table = data.gateway.shared.table.load();
     GatewayState {
-        upstreams: upstream_list(&data.gateway),
+        upstreams: data.gateway.upstreams().view(),
         availability: AvailabilityList { services: data.availability.view() },
         readiness: Readiness { checks: checks.collect() },
         routes: table.routes().iter().map(|route| route.spec().clone()).collect(),

@@ -39,7 +39,6 @@ pub(crate) struct Http1Connection {
 
 type ConnectionFuture = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
-/// The result of polling a response body.
 pub(crate) type NextFrame = Poll<Option<hyper::Result<Frame<Bytes>>>>;
 
 impl Http1Connection {

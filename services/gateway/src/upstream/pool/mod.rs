@@ -302,12 +302,10 @@ impl Pool {
         Ok(OpenConnection { connection, _open: OpenGuard::new(Arc::clone(&self.inner.open)) })
     }
 
-    /// Opens a socket to the endpoint.
     pub(crate) async fn dial(&self) -> Result<TokioIo<Socket>, CheckoutError> {
         self.with_connect_timeout(self.inner.dialer.dial()).await.map(TokioIo::new)
     }
 
-    /// Runs `step` under the connect timeout.
     pub(crate) async fn with_connect_timeout<T>(
         &self,
         step: impl Future<Output = Result<T, CheckoutError>>,
