@@ -50,11 +50,11 @@ impl SpaceReserve {
     /// Allocates the reserve, unless it exists or would take more than half of the free space. A
     /// failure is not an error: the node works without a reserve.
     pub fn acquire(&self) {
-        let has_room = || {
+        let has_space = || {
             let free = self.path.parent().and_then(|dir| free_bytes(dir).ok());
             free.is_some_and(|free| free / 2 >= self.bytes)
         };
-        if self.bytes == 0 || self.held_bytes() > 0 || !has_room() {
+        if self.bytes == 0 || self.held_bytes() > 0 || !has_space() {
             return;
         }
         let allocate = |file: File| {

@@ -19,7 +19,6 @@ use consensus::{GroupId, Index, Term};
 use crate::file_system::{File, FileSystem};
 pub use staged::StagedSnapshot;
 
-/// First bytes of every snapshot file.
 const MAGIC: [u8; 8] = *b"QTSNAPSH";
 /// Newest format this release writes and reads.
 const VERSION: u32 = 1;
@@ -47,11 +46,9 @@ pub struct Snapshot {
 pub struct SnapshotReader {
     file: Arc<dyn File>,
     path: PathBuf,
-    group: GroupId,
     header: Header,
 }
 
-/// The header of a snapshot file.
 #[derive(Clone, Copy)]
 struct Header {
     group: GroupId,
@@ -190,11 +187,7 @@ impl SnapshotStore {
     /// The newest snapshot of a group, or `None` if there never was one.
     pub fn load(&self, group: GroupId) -> Result<Option<Snapshot>, SnapshotError> {
         let path = self.path(group);
-        let file = match self.file_system.open(&path) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(io_error("open", &path)(error)),
-        };
+        let Some(file) = self.open_file(&path)? else { return Ok(None) };
         let bytes = read_all(&*file).map_err(io_error("read", &path))?;
         decode(group, bytes, path).map(Some)
     }
@@ -203,15 +196,11 @@ impl SnapshotStore {
     /// the header is verified; the caller must check the body against [`SnapshotReader::crc`].
     pub fn reader(&self, group: GroupId) -> Result<Option<SnapshotReader>, SnapshotError> {
         let path = self.path(group);
-        let file = match self.file_system.open(&path) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(io_error("open", &path)(error)),
-        };
+        let Some(file) = self.open_file(&path)? else { return Ok(None) };
         let mut bytes = [0; HEADER];
         let read = file.read_at(&mut bytes, 0).map_err(io_error("read", &path))?;
         let header = decode_header(group, &bytes[..read], &path)?;
-        Ok(Some(SnapshotReader { file, path, group, header }))
+        Ok(Some(SnapshotReader { file, path, header }))
     }
 
     /// Removes a group's snapshot, if there is one. Durable once it returns.
@@ -226,14 +215,17 @@ impl SnapshotStore {
 
     /// The groups that have a snapshot, sorted.
     pub fn groups(&self) -> Result<Vec<GroupId>, SnapshotError> {
-        let mut groups: Vec<GroupId> = self
-            .names()?
-            .iter()
-            .filter_map(|name| u64::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok())
-            .map(GroupId)
-            .collect();
+        let parse = |name: &String| u64::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok();
+        let mut groups: Vec<_> = self.names()?.iter().filter_map(parse).map(GroupId).collect();
         groups.sort_unstable();
         Ok(groups)
+    }
+
+    fn open_file(&self, path: &Path) -> Result<Option<Arc<dyn File>>, SnapshotError> {
+        match self.file_system.open(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            opened => opened.map(Some).map_err(io_error("open", path)),
+        }
     }
 
     fn names(&self) -> Result<Vec<String>, SnapshotError> {
@@ -384,7 +376,7 @@ impl SnapshotReader {
             crc = crc32c::crc32c_append(crc, &self.read(position, CHUNK_BYTES)?);
         }
         if size != HEADER as u64 + self.header.len || crc != self.header.crc {
-            return Err(SnapshotError::Corrupt { group: self.group, file: self.path.clone() });
+            return Err(self.corrupt());
         }
         Ok(())
     }
@@ -397,9 +389,13 @@ impl SnapshotReader {
         let at = HEADER as u64 + position;
         let read = self.file.read_at(&mut bytes, at).map_err(io_error("read", &self.path))?;
         if read < len {
-            return Err(SnapshotError::Corrupt { group: self.group, file: self.path.clone() });
+            return Err(self.corrupt());
         }
         Ok(bytes.into())
+    }
+
+    fn corrupt(&self) -> SnapshotError {
+        SnapshotError::Corrupt { group: self.header.group, file: self.path.clone() }
     }
 }
 

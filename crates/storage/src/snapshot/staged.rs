@@ -71,7 +71,7 @@ impl StagedSnapshot {
         let header = Header { group, index, term, len, crc };
         self.file.write_at(&header.encode(), 0).map_err(io_error("write", &self.path))?;
         self.file.sync_data().map_err(io_error("sync", &self.path))?;
-        Ok(SnapshotReader { file: Arc::clone(&self.file), path: self.path.clone(), group, header })
+        Ok(SnapshotReader { file: Arc::clone(&self.file), path: self.path.clone(), header })
     }
 
     /// Durably replaces the group's snapshot with this one, which must be sealed.

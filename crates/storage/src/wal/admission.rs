@@ -28,17 +28,17 @@ struct LogBounds {
 
 impl Admission {
     pub(crate) fn new(state: &State) -> Self {
-        let head = |log: &Group| {
+        let bounds_of = |log: &Group| {
             let Group { base, last, filling, .. } = *log;
             LogBounds { base, last, fault: log.fault.clone(), filling }
         };
-        Self { bounds: state.groups.iter().map(|(group, log)| (*group, head(log))).collect() }
+        Self { bounds: state.groups.iter().map(|(group, log)| (*group, bounds_of(log))).collect() }
     }
 
     /// Marks a group in which corruption was found after the log was opened.
     pub(crate) fn mark(&mut self, group: GroupId, fault: Fault) {
-        if let Some(head) = self.bounds.get_mut(&group) {
-            head.fault.get_or_insert(fault);
+        if let Some(bounds) = self.bounds.get_mut(&group) {
+            bounds.fault.get_or_insert(fault);
         }
     }
 
@@ -46,93 +46,93 @@ impl Admission {
     pub(crate) fn admit(&mut self, writes: &[Write]) -> Result<(), SubmitError> {
         if let [write] = writes {
             let group = write.group();
-            let head = check(write, self.bounds.get(&group).cloned())?;
-            self.set(group, head);
+            let bounds = check(write, self.bounds.get(&group).cloned())?;
+            self.set(group, bounds);
             return Ok(());
         }
         let mut changed: BTreeMap<GroupId, Option<LogBounds>> = BTreeMap::new();
         for write in writes {
             let group = write.group();
-            let head = match changed.get(&group) {
-                Some(head) => head.clone(),
+            let bounds = match changed.get(&group) {
+                Some(bounds) => bounds.clone(),
                 None => self.bounds.get(&group).cloned(),
             };
-            changed.insert(group, check(write, head)?);
+            changed.insert(group, check(write, bounds)?);
         }
-        changed.into_iter().for_each(|(group, head)| self.set(group, head));
+        changed.into_iter().for_each(|(group, bounds)| self.set(group, bounds));
         Ok(())
     }
 
-    fn set(&mut self, group: GroupId, head: Option<LogBounds>) {
-        match head {
-            Some(head) => self.bounds.insert(group, head),
+    fn set(&mut self, group: GroupId, bounds: Option<LogBounds>) {
+        match bounds {
+            Some(bounds) => self.bounds.insert(group, bounds),
             None => self.bounds.remove(&group),
         };
     }
 }
 
 /// Validates a write and returns the resulting bounds, or `None` if it removes the group.
-fn check(write: &Write, head: Option<LogBounds>) -> Result<Option<LogBounds>, SubmitError> {
+fn check(write: &Write, bounds: Option<LogBounds>) -> Result<Option<LogBounds>, SubmitError> {
     let group = write.group();
     let repairs = matches!(write, Write::Reset { .. } | Write::Remove { .. });
-    if let Some(LogBounds { fault: Some(fault), .. }) = &head
+    if let Some(LogBounds { fault: Some(fault), .. }) = &bounds
         && !repairs
     {
         return Err(SubmitError::Faulty { group, fault: fault.clone() });
     }
-    let mut head = head.unwrap_or_default();
+    let mut bounds = bounds.unwrap_or_default();
     let out_of_order = |expected: u64, found: Index| {
         Err(SubmitError::OutOfOrder { group, expected: Index(expected), found })
     };
     match write {
         Write::Append { entries, .. } => {
             for entry in entries {
-                if entry.index.0 != head.last + 1 {
-                    return out_of_order(head.last + 1, entry.index);
+                if entry.index.0 != bounds.last + 1 {
+                    return out_of_order(bounds.last + 1, entry.index);
                 }
-                head.last += 1;
+                bounds.last += 1;
             }
         }
         Write::HardState { .. } => (),
         Write::Truncate { from, .. } => {
-            if from.0 <= head.base || from.0 > head.last + 1 {
-                return out_of_order(from.0.clamp(head.base + 1, head.last + 1), *from);
+            if from.0 <= bounds.base || from.0 > bounds.last + 1 {
+                return out_of_order(from.0.clamp(bounds.base + 1, bounds.last + 1), *from);
             }
-            head.last = from.0 - 1;
+            bounds.last = from.0 - 1;
         }
         Write::Compact { through, .. } => {
-            if through.0 > head.last {
-                return out_of_order(head.last, *through);
+            if through.0 > bounds.last {
+                return out_of_order(bounds.last, *through);
             }
-            head.base = head.base.max(through.0);
+            bounds.base = bounds.base.max(through.0);
         }
         Write::Reset { next, filling, .. } => {
             if next.0 == 0 {
                 return out_of_order(1, *next);
             }
             let (base, filling) = (next.0 - 1, *filling);
-            head = LogBounds { base, last: base, fault: None, filling };
+            bounds = LogBounds { base, last: base, fault: None, filling };
         }
         Write::Refill { entries, .. } => {
-            if let Err((expected, found)) = check_refill(&head, entries) {
+            if let Err((expected, found)) = check_refill(&bounds, entries) {
                 return out_of_order(expected, found);
             }
         }
-        Write::Filled { .. } => head.filling = false,
+        Write::Filled { .. } => bounds.filling = false,
         Write::Remove { .. } => return Ok(None),
     }
-    Ok(Some(head))
+    Ok(Some(bounds))
 }
 
 /// Checks that a backfill is in progress and that `entries` ascend below the start of the log. The
 /// error contains the expected and the actual index.
-fn check_refill(head: &LogBounds, entries: &[Entry]) -> Result<(), (u64, Index)> {
-    let mut least = 1;
+fn check_refill(bounds: &LogBounds, entries: &[Entry]) -> Result<(), (u64, Index)> {
+    let mut min_index = 1;
     for entry in entries {
-        if !head.filling || entry.index.0 < least || head.base < entry.index.0 {
-            return Err((least, entry.index));
+        if !bounds.filling || entry.index.0 < min_index || bounds.base < entry.index.0 {
+            return Err((min_index, entry.index));
         }
-        least = entry.index.0 + 1;
+        min_index = entry.index.0 + 1;
     }
     Ok(())
 }

@@ -27,7 +27,6 @@ impl BatchBuffer {
         self.bytes.is_empty()
     }
 
-    /// Bytes collected so far.
     pub(crate) fn len(&self) -> usize {
         self.bytes.len()
     }

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use consensus::GroupId;
+use consensus::{Entry, GroupId};
 
 use super::codec::{Decoder, Encoder};
 use super::format::{
@@ -14,7 +14,6 @@ use super::format::{
 use super::index::runs::Run;
 use super::source::Source;
 use crate::file_system::File;
-use consensus::Entry;
 
 /// Size of the write buffer.
 const BUFFER: usize = 1 << 20;
@@ -142,9 +141,7 @@ pub(crate) fn read_footer(
     header: &SegmentHeader,
 ) -> io::Result<Option<Contents>> {
     let Some(trailer_at) = source.size().checked_sub(TRAILER_LEN as u64) else { return Ok(None) };
-    let bytes = source.get(trailer_at, TRAILER_LEN)?;
-    let trailer =
-        if bytes.len() == TRAILER_LEN { Trailer::decode(bytes, header.salt) } else { None };
+    let trailer = Trailer::decode(source.get(trailer_at, TRAILER_LEN)?, header.salt);
     let Some(trailer) = trailer.filter(|trailer| trailer.lsn == header.number) else {
         return Ok(None);
     };
@@ -168,12 +165,7 @@ pub(crate) fn read_entries(
     let mut contents: Contents = Vec::new();
     let mut at = HEADERS_LEN;
     while at < end {
-        let bytes = source.get(at, RECORD_HEADER)?;
-        let decoded = if bytes.len() == RECORD_HEADER {
-            RecordHeader::decode(bytes, header.salt)
-        } else {
-            None
-        };
+        let decoded = RecordHeader::decode(source.get(at, RECORD_HEADER)?, header.salt);
         let Some(record) = decoded.filter(|record| record.kind == Kind::Entry) else {
             return Ok((contents, Some(at)));
         };

@@ -25,9 +25,7 @@ pub(crate) const SECTOR: u64 = 512;
 pub(crate) const HEADERS_LEN: u64 = 2 * SECTOR;
 /// Newest format this release writes and reads.
 pub(crate) const VERSION: u32 = 1;
-/// Length of a record header.
 pub(crate) const RECORD_HEADER: usize = 40;
-/// Length of the trailer that ends each batch.
 pub(crate) const TRAILER_LEN: usize = 32;
 /// Maximum overhead of a batch: commit record, padding and trailer.
 pub(crate) const BATCH_OVERHEAD: usize = RECORD_HEADER + TRAILER_LEN + SECTOR as usize;
@@ -141,9 +139,11 @@ impl RecordHeader {
         bytes
     }
 
-    /// Decodes a header, or returns `None` if it is not valid under this salt.
+    /// Decodes a header, or returns `None` if it is truncated or not valid under this salt.
     pub(crate) fn decode(bytes: &[u8], salt: u32) -> Option<Self> {
-        if u32_at(bytes, 0) != crc32c_append(salt, &bytes[4..RECORD_HEADER]) {
+        if bytes.len() < RECORD_HEADER
+            || u32_at(bytes, 0) != crc32c_append(salt, &bytes[4..RECORD_HEADER])
+        {
             return None;
         }
         Some(Self {
@@ -203,7 +203,7 @@ impl Trailer {
 
     pub(crate) fn decode(bytes: &[u8], salt: u32) -> Option<Self> {
         let intact =
-            bytes[24..32] == END && u32_at(bytes, 20) == crc32c_append(salt, &bytes[0..20]);
+            *bytes.get(24..32)? == END && u32_at(bytes, 20) == crc32c_append(salt, &bytes[0..20]);
         intact.then(|| Self {
             lsn: u64_at(bytes, 0),
             bytes: u32_at(bytes, 8),
@@ -270,9 +270,8 @@ impl SegmentHeader {
     /// Decodes the first intact copy in the first two sectors of a file.
     pub(crate) fn decode(bytes: &[u8]) -> Result<Self, BadHeader> {
         let copy = |at: usize| bytes.get(at..at + Self::LEN).ok_or(BadHeader::Corrupt);
-        let second = || copy(SECTOR as usize).and_then(Self::decode_one);
         match copy(0).and_then(Self::decode_one) {
-            Err(BadHeader::Corrupt) => second(),
+            Err(BadHeader::Corrupt) => copy(SECTOR as usize).and_then(Self::decode_one),
             other => other,
         }
     }
@@ -310,7 +309,7 @@ impl SegmentHeader {
 
 /// Rounds up to a multiple of the sector size.
 pub(crate) const fn sector_up(bytes: u64) -> u64 {
-    bytes.div_ceil(SECTOR) * SECTOR
+    bytes.next_multiple_of(SECTOR)
 }
 
 /// Name of the file of a segment.

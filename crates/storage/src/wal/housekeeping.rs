@@ -84,9 +84,8 @@ impl Housekeeping {
     }
 
     /// Returns true if entries will soon be rejected because the spares are not ready. `left` is
-    /// the free space of the active segment.
+    /// the free space of the active segment, of which `space` requires twice the queue capacity.
     pub(crate) fn is_short_of_spares(&self, left: u64, queue_bytes: u64) -> bool {
-        // `space` requires twice the queue capacity.
         self.spares.len() < SPARES && left < 2 * queue_bytes + queue_bytes / 2
     }
 

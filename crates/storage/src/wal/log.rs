@@ -16,13 +16,13 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use consensus::GroupId;
+use consensus::{Entry, GroupId};
 
 use super::admission::{Admission, WriteClass, encoded_len};
-use super::batch::{BatchBuffer, Position};
+use super::batch::BatchBuffer;
 use super::checkpoint::encode_op;
 use super::direct_io::BlockWriter;
-use super::format::{Kind, RecordHeader};
+use super::format::{RECORD_HEADER, RecordHeader};
 use super::housekeeping::Housekeeping;
 use super::index::ranges::Ranges;
 use super::index::state::{EntryLocation, Op};
@@ -34,7 +34,6 @@ use crate::error::{SubmitError, WriteError};
 use crate::file_system::{FileSystem, Lock};
 use crate::mutants::{self, Mutant};
 use crate::types::{IoToken, Write};
-use consensus::Entry;
 
 /// A write-ahead log with one owner.
 pub struct Log {
@@ -86,14 +85,12 @@ impl Log {
 
     /// Adds writes to the batch, all or none. They take effect with the next flush.
     pub fn stage(&mut self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        let class = WriteClass::of(&writes, false);
-        self.stage_for(class, writes)
+        self.stage_for(WriteClass::of(&writes, false), writes)
     }
 
     /// Like [`stage`](Self::stage), for space-reclaiming entries.
     pub fn stage_freeing(&mut self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
-        let class = WriteClass::of(&writes, true);
-        self.stage_for(class, writes)
+        self.stage_for(WriteClass::of(&writes, true), writes)
     }
 
     fn stage_for(&mut self, class: WriteClass, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
@@ -167,10 +164,7 @@ impl Log {
             return Err(Arc::clone(failed));
         }
         if !self.batch.is_empty() {
-            let batch_start = match self.write_batch() {
-                Ok(batch_start) => batch_start,
-                Err(error) => return Err(self.fail(error)),
-            };
+            let batch_start = self.write_batch().map_err(|error| self.fail(error))?;
             self.stats.batches += 1;
             self.stats.fsyncs += 1;
             self.publish(batch_start);
@@ -214,8 +208,8 @@ impl Log {
         }
         let from = self.active.position;
         let (bytes, next) = self.batch.finish(self.active.open.salt, from);
-        let path = |active: &ActiveSegment| self.dir.join(active.file_name());
-        let failed = |action, source| WriteError { action, path: path(&self.active), source };
+        let path = || self.dir.join(self.active.file_name());
+        let failed = |action, source| WriteError { action, path: path(), source };
         self.blocks.write(&self.active, bytes).map_err(|e| failed("write", e))?;
         let mut synced = Ok(());
         if !mutants::is(Mutant::AckBeforeSync) {
@@ -232,7 +226,6 @@ impl Log {
 
     /// Makes the batch at offset `batch_start` visible to readers.
     fn publish(&mut self, batch_start: u64) {
-        let Position { at: end, .. } = self.active.position;
         let segment = self.active.number;
         let view = self.view.clone();
         let mut state = view.state_mut();
@@ -241,11 +234,10 @@ impl Log {
                 Pending::Append { group, at, entries } => {
                     let mut at = batch_start + u64::from(at);
                     for entry in entries {
-                        let header = RecordHeader::new(Kind::Entry, 0, 0, 0);
-                        let bytes = header.size() + entry.payload.len() as u64;
+                        let bytes = (RECORD_HEADER + entry.payload.len()) as u64;
                         let (term, index) = (entry.term.0, entry.index.0);
-                        let placed = EntryLocation { term, index, at, bytes };
-                        state.add_entry(group, segment, placed, Some(entry));
+                        let location = EntryLocation { term, index, at, bytes };
+                        state.add_entry(group, segment, location, Some(entry));
                         at += bytes;
                     }
                 }
@@ -263,7 +255,7 @@ impl Log {
             }
         }
         if let Some(active) = state.segments.get_mut(&segment) {
-            active.end = end;
+            active.end = self.active.position.at;
         }
         state.shrink_cache();
         drop(state);

@@ -34,13 +34,12 @@ mod format;
 mod index;
 mod source;
 
-use std::io;
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::sync::Arc;
 use std::thread::{self, JoinHandle};
 
-use consensus::{GroupId, Index, Term};
+use consensus::{Entry, GroupId, Index, Term};
 use tokio::sync::watch;
 
 pub use housekeeping::{Job, JobControl, JobDone};
@@ -55,7 +54,6 @@ use crate::config::Config;
 use crate::error::{Fault, OpenError, ReadError, SubmitError, WriteError};
 use crate::file_system::FileSystem;
 use crate::types::{Durable, GroupState, IoToken, Write};
-use consensus::Entry;
 use writer::{PanicGuard, Shared, Writer, run_jobs};
 
 /// A shared handle to the log. Dropping the last clone flushes the queue and unlocks the directory.
@@ -97,7 +95,11 @@ impl Wal {
         let (writer, jobs) = Writer::new(log, Arc::clone(&shared));
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
             let started = thread::Builder::new().name(name.to_owned()).spawn(run);
-            started.map_err(|source| io_error(dir, source))
+            started.map_err(|source| OpenError::Io {
+                action: "start a thread for",
+                path: dir.to_owned(),
+                source,
+            })
         };
         let worker_shared = Arc::clone(&shared);
         let panic_guard = || PanicGuard { shared: Arc::clone(&shared), dir: dir.to_owned() };
@@ -118,14 +120,14 @@ impl Wal {
 
     /// Atomically queues writes and returns the token that [`durable`](Self::durable) reports once
     /// they are synced. Never waits for the disk. Readers see the writes when they are durable.
-    pub fn submit(&self, writer_guard: Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.threads.shared.submit(writer_guard, false)
+    pub fn submit(&self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
+        self.threads.shared.submit(writes, false)
     }
 
     /// Like [`submit`](Self::submit), for space-reclaiming entries such as acks and deletes. They
     /// are accepted on a full disk while the reserve lasts, so keep them small.
-    pub fn submit_freeing(&self, writer_guard: Vec<Write>) -> Result<IoToken, SubmitError> {
-        self.threads.shared.submit(writer_guard, true)
+    pub fn submit_freeing(&self, writes: Vec<Write>) -> Result<IoToken, SubmitError> {
+        self.threads.shared.submit(writes, true)
     }
 
     /// Checks that `bytes` of entries would be accepted now, for a caller that must know before it
@@ -138,10 +140,17 @@ impl Wal {
     /// Subscribes to the durability watermark.
     #[must_use]
     pub fn durable(&self) -> watch::Receiver<Durable> {
-        self.threads.shared.durable()
+        self.threads.shared.durable.subscribe()
     }
 
-    /// Follows the log sequence number. The handle does not keep the log open.
+    /// Waits until `token` is durable. Returns the error if the log has failed.
+    pub async fn wait_durable(&self, token: IoToken) -> Result<(), Arc<WriteError>> {
+        let mut durable = self.durable();
+        let reached = durable.wait_for(|now| now.token >= token || now.failed.is_some()).await;
+        reached.expect("this handle owns the sender").failed.clone().map_or(Ok(()), Err)
+    }
+
+    /// Returns a handle to the current log sequence number. It does not keep the log open.
     #[must_use]
     pub fn durable_lsn(&self) -> DurableLsn {
         self.threads.shared.lsn.clone()
@@ -151,7 +160,7 @@ impl Wal {
     /// the receiver for every batch.
     #[must_use]
     pub fn failure(&self) -> watch::Receiver<Option<Arc<WriteError>>> {
-        self.threads.shared.failure()
+        self.threads.shared.failure.subscribe()
     }
 
     /// Reads live entries starting at `from`, skipping compacted ones: up to `max_bytes` of
@@ -259,8 +268,4 @@ impl Wal {
     pub fn stats(&self) -> Stats {
         self.threads.shared.stats()
     }
-}
-
-fn io_error(dir: &Path, source: io::Error) -> OpenError {
-    OpenError::Io { action: "start a thread for", path: dir.to_owned(), source }
 }

@@ -54,7 +54,7 @@ fn parse_marker(name: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok()
 }
 
-/// The segment files in a log directory, judged by their names.
+/// The state of a log directory, as far as its file names show it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct WalFiles {

@@ -6,19 +6,17 @@
 use std::io;
 
 use bytes::Bytes;
-use consensus::{GroupId, Index, Term};
+use consensus::{Entry, GroupId, Index, Term};
 
 use super::format::{Kind, RECORD_HEADER, RecordHeader};
 use super::index::ranges::Span;
 use super::index::state::OpenFile;
 use crate::mutants::{self, Mutant};
-use consensus::Entry;
 
 /// Bounds on the size of one read system call, which otherwise follows the caller's byte limit.
 const READ_MIN: usize = 8 * 1024;
 const READ_MAX: usize = 256 * 1024;
 
-/// Entries could not be read from a segment.
 #[derive(Debug)]
 pub(crate) enum SegmentReadError {
     Io(io::Error),
@@ -40,7 +38,7 @@ impl EntryBuffer {
     }
 
     /// Returns true if a payload of `len` bytes fits. The first entry always does.
-    pub(crate) fn has_room(&self, len: usize) -> bool {
+    pub(crate) fn has_capacity(&self, len: usize) -> bool {
         self.entries.is_empty() || self.bytes.saturating_add(len) <= self.max_bytes
     }
 
@@ -104,7 +102,7 @@ impl ReadPlan {
                 if header.index > want {
                     return Err(SegmentReadError::Corrupt(record));
                 }
-                if !into.has_room(header.len as usize) {
+                if !into.has_capacity(header.len as usize) {
                     return Ok(Some(ResumePoint { at: record, index: want }));
                 }
                 let payload = window.get(payload_at, header.len as usize)?;

@@ -180,7 +180,6 @@ impl Log {
         self.housekeeping.space(left, class, self.config.queue_bytes as u64)
     }
 
-    /// Returns true if the log needs a spare urgently.
     pub(crate) fn needs_spare_urgently(&self) -> bool {
         let left = self.active.size.saturating_sub(self.active.position.at);
         self.housekeeping.is_short_of_spares(left, self.config.queue_bytes as u64)

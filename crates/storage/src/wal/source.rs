@@ -11,7 +11,6 @@ const READ_AHEAD: usize = 256 * 1024;
 
 /// A sequence of bytes with random access.
 pub(crate) trait Source {
-    /// Returns the length in bytes.
     fn size(&self) -> u64;
 
     /// Returns `len` bytes from offset `at`, or fewer at the end.

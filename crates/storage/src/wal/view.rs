@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use consensus::{GroupId, Index, Term};
+use consensus::{Entry, GroupId, Index, Term};
 
 use super::format::file_name;
 use super::index::ranges::{Ranges, Span};
@@ -12,7 +12,6 @@ use super::index::state::{Group, State};
 use super::read::{EntryBuffer, ReadPlan, SegmentReadError};
 use crate::error::{Fault, ReadError};
 use crate::types::GroupState;
-use consensus::Entry;
 
 /// Shares the durable state of a log with its writer. Clones are cheap.
 #[derive(Clone)]
@@ -23,7 +22,6 @@ pub struct LogView {
 
 /// The next step of a read.
 enum Step {
-    /// The read is complete.
     End,
     /// The tail cache supplied entries; continue after them.
     Cached,
@@ -233,7 +231,7 @@ fn collect_cached(log: &Group, requested: &Ranges, first: u64, into: &mut EntryB
         if index < live.start {
             continue;
         }
-        if !into.has_room(entry.payload.len()) {
+        if !into.has_capacity(entry.payload.len()) {
             break;
         }
         into.push(entry.clone());

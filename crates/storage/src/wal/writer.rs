@@ -51,11 +51,10 @@ pub(crate) struct Shared {
     queue: Mutex<Queue>,
     /// Wakes the writer.
     wake: Condvar,
-    /// Signals to the running job.
     control: JobControl,
-    durable: watch::Sender<Durable>,
+    pub(crate) durable: watch::Sender<Durable>,
     /// Separate from `durable`, so that its receivers are not woken by every batch.
-    failure: watch::Sender<Option<Arc<WriteError>>>,
+    pub(crate) failure: watch::Sender<Option<Arc<WriteError>>>,
 }
 
 struct Queue {
@@ -77,7 +76,7 @@ struct Queue {
 struct SpaceCheck {
     grow: Result<(), SubmitError>,
     free: Result<(), SubmitError>,
-    upkeep: Result<(), SubmitError>,
+    control: Result<(), SubmitError>,
 }
 
 impl SpaceCheck {
@@ -85,7 +84,7 @@ impl SpaceCheck {
         Self {
             grow: log.space_for(WriteClass::Grow),
             free: log.space_for(WriteClass::Free),
-            upkeep: log.space_for(WriteClass::Control),
+            control: log.space_for(WriteClass::Control),
         }
     }
 
@@ -93,7 +92,7 @@ impl SpaceCheck {
         match class {
             WriteClass::Grow => self.grow.clone(),
             WriteClass::Free => self.free.clone(),
-            WriteClass::Control => self.upkeep.clone(),
+            WriteClass::Control => self.control.clone(),
         }
     }
 }
@@ -165,14 +164,6 @@ impl Shared {
         queue.space.for_class(if freeing { WriteClass::Free } else { WriteClass::Grow })
     }
 
-    pub(crate) fn durable(&self) -> watch::Receiver<Durable> {
-        self.durable.subscribe()
-    }
-
-    pub(crate) fn failure(&self) -> watch::Receiver<Option<Arc<WriteError>>> {
-        self.failure.subscribe()
-    }
-
     pub(crate) fn mark(&self, group: consensus::GroupId, fault: Fault) {
         self.queue().admission.mark(group, fault);
     }
@@ -215,7 +206,6 @@ impl Shared {
     }
 }
 
-/// The state of the writer thread.
 pub(crate) struct Writer {
     shared: Arc<Shared>,
     log: Log,
@@ -262,20 +252,20 @@ impl Writer {
 
     /// Runs until the handles are gone or the log fails.
     pub(crate) fn run(mut self) {
+        if let Err(error) = self.write_until_stopped() {
+            self.shared.fail(error);
+        }
+    }
+
+    fn write_until_stopped(&mut self) -> Result<(), Arc<WriteError>> {
         loop {
-            if let Err(error) = self.retry_allocation().and_then(|()| self.dispatch_job()) {
-                return self.shared.fail(error);
-            }
+            self.retry_allocation()?;
+            self.dispatch_job()?;
             let input = self.take();
-            let stop = input.stopping && input.submits.is_empty();
-            if let Err(error) = self.handle(input) {
-                return self.shared.fail(error);
-            }
-            if stop {
-                if let Err(error) = self.log.confirm() {
-                    self.shared.fail(error);
-                }
-                return;
+            let is_last = input.stopping && input.submits.is_empty();
+            self.handle(input)?;
+            if is_last {
+                return self.log.confirm();
             }
         }
     }

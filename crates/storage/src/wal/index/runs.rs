@@ -82,7 +82,6 @@ impl Run {
         self.points.truncate(after);
     }
 
-    /// A clipped copy.
     pub(crate) fn clipped(&self, span: Span) -> Self {
         let mut run = self.clone();
         run.clip(span);
@@ -92,17 +91,17 @@ impl Run {
 
 /// Replaces the runs in the segments `sources` with their counterparts in `moved`.
 pub(crate) fn relocate(runs: &mut Vec<Run>, sources: &[u64], moved: &[Run]) {
-    let mut placed = Vec::with_capacity(runs.len());
+    let mut relocated = Vec::with_capacity(runs.len());
     for run in runs.drain(..) {
         if !sources.contains(&run.segment) {
-            placed.push(run);
+            relocated.push(run);
             continue;
         }
         // Clip to `run`, so that entries truncated during the rewrite do not reappear.
         let same = moved.iter().filter(|new| new.term == run.term);
-        placed.extend(same.filter_map(|new| Some(new.clipped(new.span.intersect(run.span)?))));
+        relocated.extend(same.filter_map(|new| Some(new.clipped(new.span.intersect(run.span)?))));
     }
-    *runs = placed;
+    *runs = relocated;
 }
 
 /// Drops dead runs and narrows the others to their first and last live entry.

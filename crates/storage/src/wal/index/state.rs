@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use consensus::{GroupId, HardState, Index, Term};
+use consensus::{Entry, GroupId, HardState, Index, Term};
 
 use super::ranges::{Ranges, Span};
 use super::runs::{self, Run};
@@ -16,7 +16,6 @@ use crate::file_system::File;
 use crate::mutants::{self, Mutant};
 use crate::types::GroupState;
 use crate::wal::format::parse_name;
-use consensus::Entry;
 
 /// The index of one group's log. Its live entries are `retained` and `base + 1 ..= last`.
 #[derive(Debug, Default)]
@@ -246,7 +245,8 @@ impl State {
         }
     }
 
-    /// Indexes an entry in `segment`, as a backfill if its index is at or below the group's base.
+    /// Indexes an entry in `segment`: as a backfill if its index is at or below the group's base,
+    /// and otherwise as an append, which also adds `payload` to the tail cache.
     pub(crate) fn add_entry(
         &mut self,
         group: GroupId,
@@ -254,33 +254,19 @@ impl State {
         entry: EntryLocation,
         payload: Option<Entry>,
     ) {
-        match self.groups.get_mut(&group) {
-            Some(log) if entry.index <= log.base => {
-                if log.refill(entry, segment)
-                    && let Some(segment) = self.segments.get_mut(&segment)
-                {
-                    segment.live_bytes += entry.bytes;
+        let is_live = match self.groups.get_mut(&group) {
+            Some(log) if entry.index <= log.base => log.refill(entry, segment),
+            _ => {
+                let log = self.groups.entry(group).or_default();
+                log.add(entry, segment);
+                if let Some(payload) = payload {
+                    self.cache.push(group, &mut log.tail, payload);
                 }
+                true
             }
-            _ => self.append(group, segment, entry, payload),
-        }
-    }
-
-    /// Indexes an appended entry, and adds `payload` to the tail cache.
-    fn append(
-        &mut self,
-        group: GroupId,
-        segment: u64,
-        entry: EntryLocation,
-        payload: Option<Entry>,
-    ) {
-        let log = self.groups.entry(group).or_default();
-        log.add(entry, segment);
-        if let Some(segment) = self.segments.get_mut(&segment) {
+        };
+        if is_live && let Some(segment) = self.segments.get_mut(&segment) {
             segment.live_bytes += entry.bytes;
-        }
-        if let Some(payload) = payload {
-            self.cache.push(group, &mut log.tail, payload);
         }
     }
 
@@ -381,11 +367,11 @@ impl State {
 }
 
 /// Adds or subtracts a group's live bytes in each of its segments.
-fn account(segments: &mut BTreeMap<u64, Segment>, log: &Group, with: fn(u64, u64) -> u64) {
+fn account(segments: &mut BTreeMap<u64, Segment>, log: &Group, update: fn(u64, u64) -> u64) {
     for run in &log.runs {
         if let Some(segment) = segments.get_mut(&run.segment) {
             let live = run.live_bytes(log.live_count(run.span));
-            segment.live_bytes = with(segment.live_bytes, live);
+            segment.live_bytes = update(segment.live_bytes, live);
         }
     }
 }

@@ -5,9 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use consensus::GroupId;
-
-use consensus::Entry;
+use consensus::{Entry, GroupId};
 
 /// Counted per entry besides its payload, so that many empty entries are bounded too.
 const ENTRY_OVERHEAD: usize = 96;
@@ -33,7 +31,6 @@ impl Tail {
         (skip < self.entries.len()).then(|| self.entries.iter().skip(skip).map(|c| &c.entry))
     }
 
-    /// The lowest cached index.
     pub(crate) fn first(&self) -> Option<u64> {
         self.entries.front().map(|cached| cached.entry.index.0)
     }
@@ -87,7 +84,6 @@ impl TailCache {
         self.count -= 1;
     }
 
-    /// Returns true if the cache must evict.
     pub(crate) fn is_over_limit(&self) -> bool {
         // Truncated and compacted entries leave stale items in `order`, which is bounded too.
         self.bytes > self.max_bytes || self.order.len() > 2 * self.count + 1024

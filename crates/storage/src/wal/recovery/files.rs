@@ -4,10 +4,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::check_version;
 use crate::error::OpenError;
 use crate::file_system::{File, FileSystem};
-use crate::wal::format::{HEADERS_LEN, SegmentHeader, file_name, parse_name};
+use crate::wal::format::{BadHeader, HEADERS_LEN, SegmentHeader, VERSION, file_name, parse_name};
 use crate::wal::segments::Spare;
 
 /// The log's files in a directory. Files with other names are ignored.
@@ -113,8 +112,10 @@ impl OpenedSegment {
                 let bad_copy = pairs.position(|(written, read)| written != read);
                 Ok(Some(Self { file, header, bad_copy: bad_copy.map(|at| at as u64) }))
             }
-            Ok(_) => Ok(None),
-            Err(bad) => check_version(bad, path).map(|()| None),
+            Ok(_) | Err(BadHeader::Corrupt) => Ok(None),
+            Err(BadHeader::Version(found)) => {
+                Err(OpenError::Version { file: path.to_owned(), found, supported: VERSION })
+            }
         }
     }
 }

@@ -2,7 +2,7 @@
 //! is missing.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::io;
 use std::sync::Arc;
 
 use consensus::GroupId;
@@ -66,22 +66,14 @@ impl<'a> Locator<'a> {
         segment.open = Some(OpenFile { file: Arc::clone(&opened.file), salt: opened.header.salt });
         segment.size = size;
         segment.start = opened.header.data_start();
-        if cold {
-            self.locate_cold(&opened, &path, end)
-        } else {
-            self.locate_hot(&opened, &path, end)
-        }
+        let located =
+            if cold { self.locate_cold(opened, end) } else { self.locate_hot(opened, end) };
+        located.map_err(io_error("read", &path))
     }
 
-    fn locate_hot(
-        &mut self,
-        opened: &OpenedSegment,
-        path: &Path,
-        end: u64,
-    ) -> Result<(), OpenError> {
+    fn locate_hot(&mut self, opened: OpenedSegment, end: u64) -> io::Result<()> {
         let header = opened.header;
-        let mut source =
-            FileSource::new(Arc::clone(&opened.file)).map_err(io_error("read", path))?;
+        let mut source = FileSource::new(opened.file)?;
         let from =
             Position { at: header.data_start(), lsn: header.first_lsn + 2, chain: header.chain };
         let mut visit = |found: ScannedRecord| {
@@ -89,8 +81,7 @@ impl<'a> Locator<'a> {
                 self.note_entry(header.number, &found);
             }
         };
-        let scanned = scan(&mut source, &header, from, Some(end), &mut visit)
-            .map_err(io_error("read", path))?;
+        let scanned = scan(&mut source, &header, from, Some(end), &mut visit)?;
         for corruption in scanned.corruption {
             self.recoverer.report_corruption(&file_name(header.number, false), corruption.at);
             self.corruption.entry(header.number).or_insert(corruption.at);
@@ -118,23 +109,15 @@ impl<'a> Locator<'a> {
         run.add_point(index, found.at);
     }
 
-    fn locate_cold(
-        &mut self,
-        opened: &OpenedSegment,
-        path: &Path,
-        end: u64,
-    ) -> Result<(), OpenError> {
+    fn locate_cold(&mut self, opened: OpenedSegment, end: u64) -> io::Result<()> {
         let header = opened.header;
-        let mut source =
-            FileSource::new(Arc::clone(&opened.file)).map_err(io_error("read", path))?;
-        let footer = read_footer(&mut source, &header).map_err(io_error("read", path))?;
-        let contents = match footer {
+        let mut source = FileSource::new(opened.file)?;
+        let contents = match read_footer(&mut source, &header)? {
             Some(contents) => contents,
             None => {
                 let name = file_name(header.number, true);
                 self.recoverer.report_corruption(&name, end);
-                let (contents, corrupt_at) =
-                    read_entries(&mut source, &header, end).map_err(io_error("read", path))?;
+                let (contents, corrupt_at) = read_entries(&mut source, &header, end)?;
                 if let Some(at) = corrupt_at {
                     self.recoverer.report_corruption(&name, at);
                     self.corruption.insert(header.number, at);

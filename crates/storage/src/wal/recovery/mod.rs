@@ -18,12 +18,12 @@ use consensus::GroupId;
 
 use self::files::{Files, OpenedSegment, io_error};
 use self::locate::Locator;
-use self::scan::{BatchRead, Corruption, ScanResult, ScannedRecord, read_batch, scan};
+use self::scan::{Affected, BatchRead, Corruption, ScanResult, ScannedRecord, read_batch, scan};
 use super::admission::Admission;
 use super::batch::{BatchBuffer, Position};
 use super::checkpoint::{self, Checkpoint};
 use super::direct_io::BlockWriter;
-use super::format::{BadHeader, HEADERS_LEN, Kind, SegmentHeader, VERSION, file_name};
+use super::format::{HEADERS_LEN, Kind, SegmentHeader, file_name};
 use super::housekeeping::Housekeeping;
 use super::index::state::{EntryLocation, OpenFile, Segment, State};
 use super::log::Log;
@@ -48,8 +48,7 @@ pub struct Recovery {
     pub faulty: Vec<(GroupId, Fault)>,
 }
 
-/// Name of the lock file.
-const LOCK: &str = "LOCK";
+const LOCK_FILE: &str = "LOCK";
 
 impl Log {
     /// Opens the log in `dir`, or creates it. Takes the directory lock.
@@ -60,7 +59,7 @@ impl Log {
     ) -> Result<(Self, Recovery), OpenError> {
         config.validate().map_err(OpenError::Config)?;
         file_system.create_dir_all(dir).map_err(io_error("create", dir))?;
-        let lock_path = dir.join(LOCK);
+        let lock_path = dir.join(LOCK_FILE);
         let lock = file_system.lock(&lock_path).map_err(io_error("lock", &lock_path))?;
         let lock = lock.ok_or_else(|| OpenError::Locked { dir: dir.to_owned() })?;
         let files = Files::list(&*file_system, dir)?;
@@ -192,17 +191,17 @@ impl Recoverer {
         let mut scanned = scan(source, header, from, None, &mut |found: ScannedRecord| {
             let ScannedRecord { header: record, at, payload } = found;
             if record.kind == Kind::Entry {
-                let placed = EntryLocation {
+                let location = EntryLocation {
                     term: record.term,
                     index: record.index,
                     at,
                     bytes: record.size(),
                 };
-                state.add_entry(GroupId(record.group), header.number, placed, None);
+                state.add_entry(GroupId(record.group), header.number, location, None);
             } else if let Some(op) = checkpoint::decode_op(&record, &payload) {
                 state.replay(op);
             } else {
-                unknown.push(Corruption { at, group: None });
+                unknown.push(Corruption { at, affects: Affected::AnyGroup });
             }
         })?;
         scanned.corruption.append(&mut unknown);
@@ -211,17 +210,16 @@ impl Recoverer {
 
     /// Marks the groups that corruption in the newest segment may have affected as faulty.
     fn mark_affected_groups(&mut self, name: &str, corruption: &[Corruption]) {
-        for Corruption { at, group } in corruption {
+        for Corruption { at, affects } in corruption {
             self.report_corruption(name, *at);
             let fault = Fault { file: name.to_owned(), offset: *at };
-            match group {
-                Some(Some(group)) => {
+            match affects {
+                Affected::Group(group) => {
                     let group = self.state.groups.entry(GroupId(*group)).or_default();
                     group.fault.get_or_insert(fault);
                 }
-                // The corruption affects no group's record.
-                Some(None) => (),
-                None => self.state.groups.values_mut().for_each(|group| {
+                Affected::NoGroup => (),
+                Affected::AnyGroup => self.state.groups.values_mut().for_each(|group| {
                     group.fault.get_or_insert(fault.clone());
                 }),
             }
@@ -307,14 +305,4 @@ impl Recoverer {
 
 fn open_error(error: WriteError) -> OpenError {
     OpenError::Io { action: error.action, path: error.path, source: error.source }
-}
-
-/// Returns an error that names the file if its format version is too new.
-pub(crate) fn check_version(bad: BadHeader, path: &Path) -> Result<(), OpenError> {
-    match bad {
-        BadHeader::Corrupt => Ok(()),
-        BadHeader::Version(found) => {
-            Err(OpenError::Version { file: path.to_owned(), found, supported: VERSION })
-        }
-    }
 }

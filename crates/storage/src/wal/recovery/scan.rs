@@ -32,8 +32,15 @@ pub(crate) struct ScannedRecord {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Corruption {
     pub(crate) at: u64,
-    /// The affected group: `None` if unknown, and `Some(None)` if no group is affected.
-    pub(crate) group: Option<Option<u64>>,
+    pub(crate) affects: Affected,
+}
+
+/// The groups that a corrupt location may have held records of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Affected {
+    AnyGroup,
+    Group(u64),
+    NoGroup,
 }
 
 /// The result of a scan.
@@ -59,14 +66,14 @@ pub(crate) fn scan(
     let limit = sealed.unwrap_or(u64::MAX);
     while scanned.end.at < limit {
         let from = scanned.end;
-        let batch_read = read_batch(source, header.salt, from.at)?;
-        if let BatchRead::Intact(batch) = &batch_read
-            && batch.follows(from)
-        {
-            scanned.end = batch.next();
-            visit_records(batch_read, visit);
-            continue;
-        }
+        let batch_read = match read_batch(source, header.salt, from.at)? {
+            BatchRead::Intact(batch) if batch.follows(from) => {
+                scanned.end = batch.next();
+                batch.records.into_iter().for_each(&mut *visit);
+                continue;
+            }
+            invalid => invalid,
+        };
         let lookahead = Lookahead::new(source, header.salt, from)?;
         let truncates_corruption = mutants::is(Mutant::DamageCut);
         let torn = truncates_corruption
@@ -77,19 +84,15 @@ pub(crate) fn scan(
             scanned.torn_until = visible.then_some(lookahead.data_end);
             return Ok(scanned);
         }
-        let affects_no_group = lookahead.expected_is_empty || batch_read.is_empty_batch(from.at);
-        let attribute = |corruption| {
-            if affects_no_group {
-                Corruption { group: Some(None), ..corruption }
-            } else {
-                corruption
-            }
-        };
-        scanned.corruption.extend(batch_read.corruption().into_iter().map(attribute));
+        let mut corruption = batch_read.corruption();
+        if lookahead.expected_is_empty || batch_read.is_empty_batch(from.at) {
+            corruption.iter_mut().for_each(|found| found.affects = Affected::NoGroup);
+        }
+        scanned.corruption.extend(corruption);
         match batch_read {
             BatchRead::Corrupt(batch, _) if batch.follows(from) => {
                 scanned.end = batch.next();
-                visit_records(BatchRead::Intact(batch), visit);
+                batch.records.into_iter().for_each(&mut *visit);
             }
             _ => match lookahead.next {
                 Some(next) => scanned.end = next,
@@ -106,21 +109,15 @@ pub(crate) fn scan(
     Ok(scanned)
 }
 
-/// Finds a non-zero byte in the unused space of a sealed segment. It affects no group.
+/// Finds a non-zero byte in the unused space of a sealed segment.
 fn find_non_zero(source: &mut impl Source, from: u64) -> io::Result<Option<Corruption>> {
     let mut found = None;
     for_each_sector(source, from, |at, sector| {
         if found.is_none() && !is_zero(sector) {
-            found = Some(Corruption { at, group: Some(None) });
+            found = Some(Corruption { at, affects: Affected::NoGroup });
         }
     })?;
     Ok(found)
-}
-
-fn visit_records(batch_read: BatchRead, visit: &mut dyn FnMut(ScannedRecord)) {
-    if let BatchRead::Intact(batch) = batch_read {
-        batch.records.into_iter().for_each(visit);
-    }
 }
 
 /// The records of a batch whose commit record is intact.
@@ -147,7 +144,7 @@ impl Batch {
 /// The result of reading one batch.
 #[derive(Debug)]
 pub(crate) enum BatchRead {
-    /// An intact batch.
+    /// A batch whose checksums all match.
     Intact(Batch),
     /// A batch with corrupt payloads, each given with its end offset. The record headers are
     /// intact, so the affected groups are known. `records` has only the intact records.
@@ -168,12 +165,13 @@ impl BatchRead {
     fn corruption(&self) -> Vec<Corruption> {
         match self {
             Self::Intact(batch) => {
-                vec![Corruption { at: batch.end - u64::from(batch.trailer.bytes), group: None }]
+                let at = batch.end - u64::from(batch.trailer.bytes);
+                vec![Corruption { at, affects: Affected::AnyGroup }]
             }
             Self::Corrupt(_, corruption) => {
                 corruption.iter().map(|(corruption, _)| corruption.clone()).collect()
             }
-            Self::Broken { at, .. } => vec![Corruption { at: *at, group: None }],
+            Self::Broken { at, .. } => vec![Corruption { at: *at, affects: Affected::AnyGroup }],
         }
     }
 
@@ -197,15 +195,16 @@ impl BatchRead {
             // An intact batch that belongs elsewhere is not the result of a torn write.
             Self::Intact(_) => return Ok(false),
             Self::Corrupt(_, corruption) => {
-                corruption.iter().map(|(d, end)| (d.at, *end)).collect()
+                corruption.iter().map(|(found, end)| (found.at, *end)).collect()
             }
             Self::Broken { at, end } => vec![(*at, *end)],
         };
         if !header.zeroed {
-            let shared = |(from, to): &(u64, u64)| from / SECTOR == (to - 1) / SECTOR;
-            let written = matches!(self, Self::Corrupt(..)) && failed.iter().all(shared);
-            let whole = lookahead.expected_is_one_sector || self.is_empty_batch(lookahead.begin);
-            return Ok(!written && !whole);
+            let is_in_one_sector = |(from, to): &(u64, u64)| from / SECTOR == (to - 1) / SECTOR;
+            let written = matches!(self, Self::Corrupt(..)) && failed.iter().all(is_in_one_sector);
+            let is_one_sector =
+                lookahead.expected_is_one_sector || self.is_empty_batch(lookahead.begin);
+            return Ok(!written && !is_one_sector);
         }
         if lookahead.expected_end.is_none()
             && is_nearly_zero(source.get(lookahead.begin, SECTOR as usize)?)
@@ -231,9 +230,7 @@ pub(crate) fn read_batch(source: &mut impl Source, salt: u32, from: u64) -> io::
     let mut at = from;
     loop {
         let bytes = source.get(at, RECORD_HEADER)?;
-        let decoded =
-            if bytes.len() == RECORD_HEADER { RecordHeader::decode(bytes, salt) } else { None };
-        let Some(header) = decoded else {
+        let Some(header) = RecordHeader::decode(bytes, salt) else {
             return Ok(BatchRead::Broken { at, end: at + RECORD_HEADER as u64 });
         };
         let end = at + header.size();
@@ -247,11 +244,10 @@ pub(crate) fn read_batch(source: &mut impl Source, salt: u32, from: u64) -> io::
                 return Ok(BatchRead::Broken { at, end });
             }
             if crc32c::crc32c(payload) != header.payload_crc {
-                corruption.push((Corruption { at, group: Some(None) }, end));
+                corruption.push((Corruption { at, affects: Affected::NoGroup }, end));
             }
             let batch = Batch { records, trailer, end };
-            let whole = corruption.is_empty();
-            return Ok(if whole {
+            return Ok(if corruption.is_empty() {
                 BatchRead::Intact(batch)
             } else {
                 BatchRead::Corrupt(batch, corruption)
@@ -266,9 +262,11 @@ pub(crate) fn read_batch(source: &mut impl Source, salt: u32, from: u64) -> io::
             let keep = if header.kind == Kind::Entry { &[] } else { payload };
             records.push(ScannedRecord { header, at, payload: keep.to_vec() });
         } else {
-            let group = (header.kind != Kind::Checkpoint && header.kind != Kind::Install)
-                .then_some(Some(header.group));
-            corruption.push((Corruption { at, group }, end));
+            let affects = match header.kind {
+                Kind::Checkpoint | Kind::Install => Affected::AnyGroup,
+                _ => Affected::Group(header.group),
+            };
+            corruption.push((Corruption { at, affects }, end));
         }
         at = end;
     }
