@@ -7,7 +7,7 @@ use std::path::Path;
 
 use consensus::{GroupId, Index, NodeId, NodeSet};
 use serde::{Deserialize, Serialize};
-use storage::FileSystem;
+use storage::{FileSystem as _, RealFileSystem};
 
 use crate::error::OpenError;
 use crate::membership::MemberInfo;
@@ -19,7 +19,6 @@ const FILE: &str = "node.json";
 pub(crate) struct NodeDescriptor {
     /// The node ID in hex.
     node: String,
-    /// Name and addresses.
     pub(crate) info: MemberInfo,
     /// Digest of the restored backup from which the node will start, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -86,13 +85,10 @@ struct IdentityFile {
 
 /// Reads the identity of the data directory, or generates and stores one. The caller must have
 /// exclusive use of the directory.
-pub(crate) fn load_or_generate(
-    file_system: &dyn FileSystem,
-    data_dir: &Path,
-) -> Result<Identity, OpenError> {
+pub(crate) fn load_or_generate(data_dir: &Path) -> Result<Identity, OpenError> {
     let path = data_dir.join(FILE);
     let failed = |source| OpenError::Identity { path: path.clone(), source };
-    match file_system.open(&path) {
+    match RealFileSystem.open(&path) {
         Ok(file) => {
             let size = usize::try_from(file.size().map_err(failed)?).unwrap_or(0).min(4096);
             let mut bytes = vec![0; size];
@@ -101,21 +97,18 @@ pub(crate) fn load_or_generate(
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {
             let identity = Identity { node: random_node_id(), joined: None };
-            store(file_system, data_dir, identity)?;
+            store(data_dir, identity)?;
             Ok(identity)
         }
         Err(error) => Err(failed(error)),
     }
 }
 
-/// Replaces the identity of the directory.
-pub(crate) fn store(
-    file_system: &dyn FileSystem,
-    data_dir: &Path,
-    identity: Identity,
-) -> Result<(), OpenError> {
+pub(crate) fn store(data_dir: &Path, Identity { node, joined }: Identity) -> Result<(), OpenError> {
+    let on_disk = IdentityFile { node: format!("{:016x}", node.0), joined };
+    let bytes = serde_json::to_vec(&on_disk).expect("serializing a node ID cannot fail");
     let path = data_dir.join(FILE);
-    let written = write(file_system, &path, identity);
+    let written = RealFileSystem.replace_file(&path, &bytes);
     written.map_err(|source| OpenError::Identity { path, source })
 }
 
@@ -134,43 +127,32 @@ pub(crate) fn random_node_id() -> NodeId {
     NodeId((random >> 1).max(1))
 }
 
-fn write(
-    file_system: &dyn FileSystem,
-    path: &Path,
-    Identity { node, joined }: Identity,
-) -> io::Result<()> {
-    let on_disk = IdentityFile { node: format!("{:016x}", node.0), joined };
-    let bytes = serde_json::to_vec(&on_disk).expect("serializing a node ID cannot fail");
-    file_system.replace_file(path, &bytes)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use storage::RealFileSystem;
 
     #[test]
     fn node_id_is_generated_once() {
         let dir = tempfile::tempdir().unwrap();
-        let first = load_or_generate(&RealFileSystem, dir.path()).unwrap();
+        let first = load_or_generate(dir.path()).unwrap();
         assert_ne!(first.node.0, 0);
-        assert_eq!(load_or_generate(&RealFileSystem, dir.path()).unwrap(), first);
+        assert_eq!(load_or_generate(dir.path()).unwrap(), first);
     }
 
     #[test]
     fn assigned_identity_is_persisted() {
         let dir = tempfile::tempdir().unwrap();
-        load_or_generate(&RealFileSystem, dir.path()).unwrap();
+        load_or_generate(dir.path()).unwrap();
         let given = Identity { node: NodeId(7), joined: Some(Index(9)) };
-        store(&RealFileSystem, dir.path(), given).unwrap();
-        assert_eq!(load_or_generate(&RealFileSystem, dir.path()).unwrap(), given);
+        store(dir.path(), given).unwrap();
+        assert_eq!(load_or_generate(dir.path()).unwrap(), given);
     }
 
     #[test]
     fn corrupt_identity_file_is_error_and_is_not_replaced() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join(FILE), b"{\"node\":\"\"}").unwrap();
-        let error = load_or_generate(&RealFileSystem, dir.path()).unwrap_err();
+        let error = load_or_generate(dir.path()).unwrap_err();
         assert!(error.to_string().contains(FILE), "{error}");
     }
 }

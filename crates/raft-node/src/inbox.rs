@@ -18,7 +18,7 @@ use crate::error::{ProposeError, QueryError, RemoveError};
 use crate::snapshots::retained::RetainedEntries;
 use crate::transport::history::GroupPosition;
 
-use crate::membership::{ChangeLimits, MemberError, MemberInfo, MemberRequest, PendingChange};
+use crate::membership::{MemberError, MemberInfo, MemberRequest, PendingChange};
 use crate::state_machine::FetchedSnapshot;
 
 /// The channel on which a proposer receives its result.
@@ -104,14 +104,15 @@ pub(crate) enum Control {
     Status(oneshot::Sender<Status>),
     /// A membership change that is valid only in the given term.
     Change(Term, Vec<Change>, oneshot::Sender<Result<Index, ChangeRefused>>),
-    /// The request, the commit index at its first attempt, and the configured limits.
+    /// The request, the commit index at its first attempt, and the configured learner limit.
     Members(
-        Box<(MemberRequest, Index, ChangeLimits)>,
+        Box<(MemberRequest, Index, usize)>,
         oneshot::Sender<Result<PendingChange, MemberError>>,
     ),
     Transfer(NodeId, oneshot::Sender<Result<(), TransferRefused>>),
     Resign,
-    /// Makes this node the only member, in at least this generation, which the command starts.
+    /// Makes this node the only member, in at least the given generation. The command, if any, is
+    /// applied before any later proposal.
     Force(u64, Option<Bytes>, oneshot::Sender<()>),
 }
 
@@ -127,7 +128,6 @@ pub(crate) struct Proposal {
     pub(crate) group: GroupId,
     pub(crate) command: Bytes,
     pub(crate) reply: ReplySender,
-    /// The time of the proposal.
     pub(crate) since: Instant,
     /// The command reclaims space, so it may use the reserve of a full disk.
     pub(crate) freeing: bool,
@@ -135,6 +135,13 @@ pub(crate) struct Proposal {
     pub(crate) leading: Option<Term>,
     /// The proposer's span, if it is recorded.
     pub(crate) trace: Option<TraceContext>,
+}
+
+impl Proposal {
+    pub(crate) fn fail(self, error: ProposeError) {
+        // The proposer may have been cancelled.
+        let _ = self.reply.send(Err(error));
+    }
 }
 
 /// A linearizable read that waits for its read index.
@@ -178,6 +185,17 @@ pub(crate) struct Resume {
     pub(crate) next: Index,
     /// The retained entries that the log lacks.
     pub(crate) missing: Vec<RangeInclusive<Index>>,
+}
+
+/// Sends a request to a task and waits for the reply. Returns `None` if the task has exited or has
+/// dropped the request.
+pub(crate) async fn call<I, T>(
+    inbox: &mpsc::Sender<I>,
+    request: impl FnOnce(oneshot::Sender<T>) -> I,
+) -> Option<T> {
+    let (done, reply) = oneshot::channel();
+    inbox.send(request(done)).await.ok()?;
+    reply.await.ok()
 }
 
 /// Sends the result of a background task to the driver.

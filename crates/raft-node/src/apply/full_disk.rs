@@ -41,27 +41,25 @@ impl FullDisk {
 }
 
 impl ApplyTask {
-    /// Runs once a second. Snapshots every group that has changed if the disk is full, and else
+    /// Runs once a second. On a full disk, snapshots every group that has changed; otherwise only
     /// those whose next snapshot might not fit later.
     pub(super) fn reclaim_space(&mut self) {
         let state = &mut self.full_disk;
         state.checks += 1;
         let is_full = self.wal.stats().disk_full;
         let free = storage::free_bytes(&state.data_dir).unwrap_or(u64::MAX);
-        let is_low_on_space =
-            |applier: &GroupApplier| applier.is_low_on_space(self.snapshot_bytes, free);
-        let retries = state.checks.is_multiple_of(RETRY_CHECKS);
+        let should_retry = state.checks.is_multiple_of(RETRY_CHECKS);
         let is_due = |applier: &GroupApplier| match is_full {
-            true => applier.has_grown() || (retries && applier.has_changed()),
-            false => is_low_on_space(applier),
+            true => applier.has_grown() || (should_retry && applier.has_changed()),
+            false => applier.is_low_on_space(self.snapshot_bytes, free),
         };
         let due = self.groups.iter().filter(|(_, applier)| is_due(applier));
         let due: Vec<GroupId> = due.map(|(group, _)| *group).collect();
-        let releases = is_full || !due.is_empty();
+        let should_release = is_full || !due.is_empty();
         // The WAL must not take the released space for another segment.
-        let held = if releases { 0 } else { state.reserve.held_bytes() };
-        self.wal.keep_free(state.reserve.bytes().saturating_sub(held));
-        if releases {
+        let reserved_bytes = if should_release { 0 } else { state.reserve.held_bytes() };
+        self.wal.keep_free(state.reserve.bytes().saturating_sub(reserved_bytes));
+        if should_release {
             state.reserve.release();
             state.acquire_at = state.checks + RECOVERED_CHECKS;
         } else if state.checks >= state.acquire_at {

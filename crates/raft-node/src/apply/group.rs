@@ -137,12 +137,12 @@ impl GroupApplier {
         }
     }
 
-    pub(super) fn schedule(&mut self, from: Index, callbacks: Vec<Callback>) {
+    pub(super) fn schedule(&mut self, from: Index, callback: Callback) {
         // Access to unreplicated state (`from` is zero) needs no retained entries.
         if from <= self.applied && (from == Index::ZERO || !self.is_incomplete()) {
-            callbacks.into_iter().for_each(|callback| callback());
+            callback();
         } else {
-            self.callbacks.entry(from).or_default().extend(callbacks);
+            self.callbacks.entry(from).or_default().push(callback);
         }
     }
 
@@ -208,10 +208,8 @@ impl GroupApplier {
         if self.is_incomplete() {
             return;
         }
-        while let Some(first) = self.callbacks.first_entry() {
-            if self.applied < *first.key() {
-                return;
-            }
+        while let Some(first) = self.callbacks.first_entry().filter(|it| *it.key() <= self.applied)
+        {
             first.remove().into_iter().for_each(|callback| callback());
         }
     }
@@ -328,11 +326,11 @@ impl GroupApplier {
 
     pub(super) fn handle_snapshotted(
         &mut self,
-        result: Result<(Index, u64), Index>,
+        written: Option<(Index, u64)>,
         group: GroupId,
         snapshotter: &Snapshotter,
     ) {
-        if let Ok((index, bytes)) = result {
+        if let Some((index, bytes)) = written {
             self.snapshot_bytes = bytes;
             self.snapshotted = self.snapshotted.max(index);
         }
@@ -395,7 +393,8 @@ mod tests {
         let mut add_waiter = |index: u64, term: u64| {
             let (reply, receiver) = oneshot::channel();
             let since = tokio::time::Instant::now();
-            applier.wait(vec![Waiter::new(Index(index), Term(term), since, reply, None)]);
+            let (index, term) = (Index(index), Term(term));
+            applier.wait(vec![Waiter { index, term, since, reply, trace: None }]);
             receiver
         };
         // Appended as leader of term 2. The next leader's no-op entry overwrote index 5.

@@ -50,11 +50,11 @@ pub(crate) enum ApplyInput {
         through: Index,
         waiters: Vec<Waiter>,
     },
-    /// Runs the callbacks once all entries up to `from` are applied.
+    /// Runs the callback once all entries up to `from` are applied.
     Callback {
         group: GroupId,
         from: Index,
-        callbacks: Vec<Callback>,
+        callback: Callback,
     },
     Install {
         group: GroupId,
@@ -62,7 +62,8 @@ pub(crate) enum ApplyInput {
     },
     Snapshotted {
         group: GroupId,
-        result: Result<(Index, u64), Index>,
+        /// The snapshot's index and size, or `None` if it could not be written.
+        written: Option<(Index, u64)>,
     },
     /// A fetched snapshot is on disk.
     Saved {
@@ -120,23 +121,11 @@ pub(crate) struct RestoredMachine {
 
 /// A proposer that waits for the entry with this index and term.
 pub(crate) struct Waiter {
-    index: Index,
-    term: Term,
-    since: Instant,
-    reply: ReplySender,
-    trace: Option<TraceContext>,
-}
-
-impl Waiter {
-    pub(crate) fn new(
-        index: Index,
-        term: Term,
-        since: Instant,
-        reply: ReplySender,
-        trace: Option<TraceContext>,
-    ) -> Self {
-        Self { index, term, since, reply, trace }
-    }
+    pub(crate) index: Index,
+    pub(crate) term: Term,
+    pub(crate) since: Instant,
+    pub(crate) reply: ReplySender,
+    pub(crate) trace: Option<TraceContext>,
 }
 
 pub(crate) struct ApplyTask {
@@ -157,8 +146,7 @@ pub(crate) struct ApplyTask {
     /// Groups that stopped while their snapshot was being written. The value is true if the file
     /// must be deleted.
     stopped: BTreeMap<GroupId, bool>,
-    /// Proposal latency.
-    seconds: Histogram,
+    proposal_seconds: Histogram,
 }
 
 impl ApplyTask {
@@ -167,7 +155,7 @@ impl ApplyTask {
         wal: Wal,
         inbox: mpsc::Receiver<ApplyInput>,
         snapshotter: Snapshotter,
-        seconds: Histogram,
+        proposal_seconds: Histogram,
     ) -> Self {
         Self {
             wal,
@@ -182,7 +170,7 @@ impl ApplyTask {
             lagging: VecDeque::new(),
             snapshot_queue: VecDeque::new(),
             stopped: BTreeMap::new(),
-            seconds,
+            proposal_seconds,
         }
     }
 
@@ -232,14 +220,14 @@ impl ApplyTask {
                     self.advance(group).await;
                 }
             }
-            ApplyInput::Callback { group, from, callbacks } => {
-                // For an unknown group the callbacks are dropped, which reports `Stopped`.
+            ApplyInput::Callback { group, from, callback } => {
+                // For an unknown group the callback is dropped, which reports `Stopped`.
                 if let Some(applier) = self.groups.get_mut(&group) {
-                    applier.schedule(from, callbacks);
+                    applier.schedule(from, callback);
                 }
             }
             ApplyInput::Install { group, file } => self.install(group, file),
-            ApplyInput::Snapshotted { group, result } => self.handle_snapshotted(group, result),
+            ApplyInput::Snapshotted { group, written } => self.handle_snapshotted(group, written),
             ApplyInput::Saved { group, ticket, snapshot } => {
                 self.handle_saved(group, ticket, &snapshot);
             }
@@ -293,7 +281,7 @@ impl ApplyTask {
             tracing::error!(%group, %next, "Raft group stalled: cannot read a committed entry");
             return;
         }
-        applier.apply(entries, &self.seconds);
+        applier.apply(entries, &self.proposal_seconds);
         if applier.next().is_some() && !self.lagging.contains(&group) {
             self.lagging.push_back(group);
         }
@@ -360,9 +348,9 @@ impl ApplyTask {
         }
     }
 
-    fn handle_snapshotted(&mut self, group: GroupId, result: Result<(Index, u64), Index>) {
+    fn handle_snapshotted(&mut self, group: GroupId, written: Option<(Index, u64)>) {
         match self.groups.get_mut(&group) {
-            Some(applier) => applier.handle_snapshotted(result, group, &self.snapshotter),
+            Some(applier) => applier.handle_snapshotted(written, group, &self.snapshotter),
             None => self.handle_orphaned_snapshot(group),
         }
         self.handle_written(group);

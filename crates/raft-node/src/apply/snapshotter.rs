@@ -21,7 +21,6 @@ const CONCURRENT_MAX: usize = 2;
 /// Delay before retrying to save a fetched snapshot.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Writes snapshots off the apply task.
 pub(crate) struct Snapshotter {
     store: Arc<SnapshotStore>,
     apply: mpsc::WeakSender<ApplyInput>,
@@ -66,20 +65,20 @@ impl Snapshotter {
                 SnapshotFile::write_header(&snapshot.membership, file)?;
                 encode(file)
             });
-            let result = match saved {
+            let written = match saved {
                 Ok(len) => {
                     // The log may be compacted only now that the file is durable.
                     send(&driver, Input::Snapshotted(Snapshotted { group, snapshot, keep }));
-                    Ok((index, len))
+                    Some((index, len))
                 }
                 Err(error) => {
                     tracing::warn!(%group, %index, %error, "cannot write a snapshot; log not \
                         compacted");
-                    Err(index)
+                    None
                 }
             };
             drop(permit);
-            send(&apply, ApplyInput::Snapshotted { group, result });
+            send(&apply, ApplyInput::Snapshotted { group, written });
         };
         background::spawn(&self.tasks, "snapshot", work)
             .inspect_err(|error| tracing::warn!(%group, %error, "cannot start a snapshot thread"))

@@ -11,7 +11,7 @@ use std::sync::{Mutex, PoisonError};
 use consensus::{Membership, NodeId};
 
 use crate::error::ProposeError;
-use crate::membership::MemberInfo;
+use crate::membership::{MemberInfo, info_of};
 
 /// The command versions of a service's state machines.
 #[derive(Clone, Copy)]
@@ -56,12 +56,8 @@ impl Versions {
 
     /// Recomputes the lowest version. Members that have not joined yet are ignored.
     pub(crate) fn update(&self, me: NodeId, membership: &Membership) {
-        let info_of = |node: &NodeId| {
-            let (_, info) = membership.info.iter().find(|(of, _)| of == node)?;
-            MemberInfo::decode(info)
-        };
         let others = membership.members().into_iter().filter(|node| *node != me);
-        let others = others.map(|node| (info_of(&node).unwrap_or_default(), node));
+        let others = others.map(|node| (info_of(membership, node), node));
         let lowest =
             others.filter(|(info, _)| !info.is_awaited).map(|(info, node)| (info.commands, node));
         let lowest = lowest.min().unwrap_or((self.commands.newest, me));

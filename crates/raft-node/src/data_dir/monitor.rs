@@ -210,10 +210,10 @@ impl Monitor {
         }
         self.watermarks_at = Instant::now() + WATERMARK_INTERVAL;
         let watermarks = {
-            let mut peers = self.guard.shared.groups.transport().watermarks().peers();
+            let transport = self.guard.shared.groups.transport();
+            let mut peers = transport.watermarks().peers();
             // A node that is catching up may not know yet that a connected peer is a member.
             let is_member = |node: &NodeId| state.record.members.iter().any(|it| it.node == *node);
-            let transport = self.guard.shared.groups.transport();
             peers.retain(|node, _| is_member(node) || transport.has_inbound_stream(*node));
             peers.clone()
         };

@@ -9,11 +9,11 @@ use http::StatusCode;
 use super::{DataDirGuard, DirectoryError};
 use crate::membership::address;
 use crate::transport::history::{Query, RecordedMember, Report};
-use crate::transport::{CallError, Conflict, Watermark};
+use crate::transport::{Conflict, Watermark};
 
 /// Time that a peer has to respond. An unresponsive peer delays a start by this much.
 const TIMEOUT: Duration = Duration::from_secs(1);
-/// The same for a response that lists all groups.
+/// Timeout for a response that lists the positions of all groups.
 const POSITIONS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of querying the peers.
@@ -24,7 +24,7 @@ pub(super) struct Survey {
     /// Peer URLs of nodes whose release lacks the endpoint.
     pub(super) outdated: BTreeSet<String>,
     /// A node of another cluster, or of none yet, has responded.
-    pub(super) has_strangers: bool,
+    pub(super) has_foreign_nodes: bool,
 }
 
 impl Survey {
@@ -74,9 +74,11 @@ impl DataDirGuard {
                     let mut at_url = conflicts.iter().filter(|conflict| conflict.url == *url);
                     let expected = at_url.find_map(|conflict| conflict.expected);
                     self.check_contested(Conflict { url: url.clone(), expected }, &report).await?;
-                    survey.has_strangers = true;
+                    survey.has_foreign_nodes = true;
                 }
-                Err(error) if is_outdated(&error) => drop(survey.outdated.insert(url.clone())),
+                Err(error) if error.status() == Some(StatusCode::NOT_FOUND) => {
+                    survey.outdated.insert(url.clone());
+                }
                 Err(error) => tracing::debug!(url, %error, "cannot query a peer's history"),
             }
         }
@@ -125,8 +127,4 @@ impl DataDirGuard {
         }
         Err(DirectoryError::OtherCluster { dir: self.path(), url, name: name.clone() })
     }
-}
-
-fn is_outdated(error: &CallError) -> bool {
-    error.status() == Some(StatusCode::NOT_FOUND)
 }

@@ -79,14 +79,15 @@ fn fences(node: NodeId, reports: &BTreeMap<String, Report>) -> BTreeMap<GroupId,
             }
             let mut members = position.voter_sets.iter().flatten().chain(&position.learners);
             fence.is_member |= members.any(|member| *member == node);
-            let is_newer = fence.membership.as_ref().is_none_or(|known| position.last > known.last);
+            let is_newer =
+                fence.membership.as_ref().is_none_or(|current| position.last > current.last);
             if is_newer && !position.voter_sets.is_empty() {
                 fence.membership = Some(position.clone());
             }
         }
     }
     fences.retain(|_, fence| {
-        fence.is_member || fence.membership.as_ref().is_none_or(|known| known.last < fence.last)
+        fence.is_member || fence.membership.as_ref().is_none_or(|current| current.last < fence.last)
     });
     fences
 }
@@ -207,11 +208,7 @@ impl DataDirGuard {
                     Err(_) => return Err(StartError::Stopped),
                 }
             };
-            let mut durable = wal.durable();
-            let reached = durable.wait_for(|now| now.token >= token || now.failed.is_some()).await;
-            if !reached.is_ok_and(|now| now.failed.is_none()) {
-                return Err(StartError::Stopped);
-            }
+            wal.wait_durable(token).await.map_err(|_| StartError::Stopped)?;
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use crate::snapshots::load;
 
 impl DataDirGuard {
     /// Checks the stored membership against the configuration and the reachable peers, and recovers
-    /// from a rollback. Call it before any group starts. `waits` receives the reason for a delay.
+    /// from a rollback. Call it before any group starts. `on_wait` receives the reason for a delay.
     ///
     /// # Errors
     ///
@@ -138,9 +138,10 @@ impl DataDirGuard {
         let confirmed: BTreeSet<String> = members.map(|member| member.name.clone()).collect();
         let record = self.state().record.clone();
         let mut unknown = &(&dir.configured_peers() - &record.known_names) - &confirmed;
-        // Removed members exit. If configured nodes respond to a cluster of one, it ran alone.
+        // Removed members exit, so if the other configured nodes respond although this node's
+        // cluster has one member, this node was never in a cluster with them.
         let is_contradicted =
-            record.members.len() == 1 && (survey.has_strangers || !survey.outdated.is_empty());
+            record.members.len() == 1 && (survey.has_foreign_nodes || !survey.outdated.is_empty());
         if !is_contradicted && !unknown.is_disjoint(&record.unconfirmed_names) {
             tracing::warn!(
                 names = ?(&unknown & &record.unconfirmed_names),

@@ -18,7 +18,6 @@ const NON_MEMBERS_MAX: usize = 16;
 /// Time for which the address of a former member is kept.
 const FORMER_MEMBER_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Peer URLs by source.
 #[derive(Default)]
 pub(super) struct AddressBook {
     /// URLs from the service. They take precedence.

@@ -72,7 +72,7 @@ mod tests {
     }
 
     fn callback(group: u64) -> ApplyInput {
-        ApplyInput::Callback { group: GroupId(group), from: Index(1), callbacks: Vec::new() }
+        ApplyInput::Callback { group: GroupId(group), from: Index(1), callback: Box::new(|| ()) }
     }
 
     fn install(group: u64) -> ApplyInput {

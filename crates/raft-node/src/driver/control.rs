@@ -24,8 +24,9 @@ impl Driver {
                 let _ = done.send(outcome);
             }
             Control::Members(change, done) => {
-                let (request, first_commit, limits) = &*change;
-                drop(done.send(membership::start_change(raft, request, *first_commit, *limits)));
+                let (request, first_commit, max_learners) = *change;
+                let outcome = membership::start_change(raft, &request, first_commit, max_learners);
+                drop(done.send(outcome));
             }
             Control::Transfer(to, done) => drop(done.send(raft.transfer(to))),
             Control::Resign => raft.resign(),

@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::RangeInclusive;
 
 use consensus::{Entry, GroupId, HardState, Index, Message, NodeId, Persist, Term, Ticket};
-use storage::{Durable, GroupState, IoToken, SubmitError, Wal, Write};
+use storage::{GroupState, IoToken, SubmitError, Wal, Write};
 use telemetry::metrics::Histogram;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::propose::PendingCommand;
@@ -85,16 +85,11 @@ impl Disk {
         &self.wal
     }
 
-    pub(super) fn durable(&self) -> watch::Receiver<Durable> {
-        self.wal.durable()
-    }
-
     /// Returns the submission time of the oldest write that is not durable yet.
     pub(super) fn oldest(&self) -> Option<Instant> {
         self.in_flight.front().map(|(_, since, _)| *since)
     }
 
-    /// Returns true if a write is in flight.
     pub(super) fn is_writing(&self) -> bool {
         !self.in_flight.is_empty()
     }
@@ -167,20 +162,19 @@ impl Disk {
         }
         let Persist { ticket, hard_state, truncate_from, entries } = persist;
         if let Some(hard_state) = hard_state {
-            self.collect(Write::HardState { group, hard_state }, 64);
+            self.queue_write(Write::HardState { group, hard_state }, 64);
         }
         if let Some(from) = truncate_from {
-            self.collect(Write::Truncate { group, from }, 64);
+            self.queue_write(Write::Truncate { group, from }, 64);
         }
         for (entries, bytes) in split(entries) {
-            self.collect(Write::Append { group, entries }, bytes);
+            self.queue_write(Write::Append { group, entries }, bytes);
         }
         // The ticket completes with its last write.
         self.chunk().done.tickets.push((group, ticket));
     }
 
-    /// Queues a write for the next submission.
-    pub(super) fn collect(&mut self, write: Write, bytes: usize) {
+    pub(super) fn queue_write(&mut self, write: Write, bytes: usize) {
         if self.waiting.back().is_some_and(|chunk| chunk.bytes + bytes > WRITE_BYTES) {
             self.waiting.push_back(Chunk::default());
         }
@@ -213,16 +207,16 @@ impl Disk {
         &mut self,
         group: GroupId,
         ticket: Ticket,
-        installed: LogReset,
+        reset: LogReset,
     ) -> bool {
-        let LogReset { next, term, keep, is_complete } = installed;
+        let LogReset { next, term, keep, is_complete } = reset;
         let blocked = self.installing.get_mut(&group).filter(|blocked| blocked.ticket == ticket);
         let Some(blocked) = blocked else { return false };
         if let Some(hard_state) = blocked.hard_state.take() {
-            self.collect(Write::HardState { group, hard_state }, 64);
+            self.queue_write(Write::HardState { group, hard_state }, 64);
         }
         let (bytes, filling) = (64 + 20 * keep.len(), !is_complete);
-        self.collect(Write::Reset { group, next, term, keep, filling }, bytes);
+        self.queue_write(Write::Reset { group, next, term, keep, filling }, bytes);
         if is_complete {
             self.unblock(group, ticket);
         }
@@ -234,7 +228,7 @@ impl Disk {
         if self.installing.get(&group).is_none_or(|blocked| blocked.ticket != ticket) {
             return false;
         }
-        self.collect(Write::Filled { group }, 64);
+        self.queue_write(Write::Filled { group }, 64);
         self.unblock(group, ticket);
         true
     }
@@ -254,7 +248,7 @@ impl Disk {
         done: oneshot::Sender<Result<(), RemoveError>>,
     ) {
         self.installing.remove(&group);
-        self.collect(Write::Remove { group }, 64);
+        self.queue_write(Write::Remove { group }, 64);
         self.chunk().done.removed.push(done);
     }
 
@@ -278,8 +272,8 @@ impl Disk {
         // A replica that is rebuilt may have voted, even if none of its state survives.
         if let Some(left) = left.or_else(|| (term != Term(0)).then(HardState::default)) {
             let hard_state = left.renewed((term, index), node);
-            self.collect(Write::reset(group, Index(1), Term(0)), 64);
-            self.collect(Write::HardState { group, hard_state }, 64);
+            self.queue_write(Write::reset(group, Index(1), Term(0)), 64);
+            self.queue_write(Write::HardState { group, hard_state }, 64);
         }
         self.chunk().done.removed.push(done);
     }
@@ -443,7 +437,7 @@ mod tests {
         let Some(last) = disk.in_flight.back().map(|(token, _, _)| *token) else {
             return Vec::new();
         };
-        let now = disk.durable().wait_for(|now| last <= now.token).await.unwrap().token;
+        let now = disk.wal().durable().wait_for(|now| last <= now.token).await.unwrap().token;
         disk.finished(now).into_iter().map(|(_, ticket)| ticket).collect()
     }
 

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use consensus::{GroupId, NodeId};
 
-use super::propose::{PendingCommand, reject_all};
+use super::propose::PendingCommand;
 use super::{Driver, Proposal};
 use crate::apply::Waiter;
 use crate::error::ProposeError;
@@ -18,16 +18,13 @@ use crate::transport::{Forward, ForwardOutcome, ForwardReply};
 /// Maximum number of forwarded proposals in flight.
 const IN_FLIGHT_MAX: usize = 16 << 10;
 
+#[derive(Default)]
 pub(super) struct Forwards {
     next: u64,
     in_flight: BTreeMap<u64, (NodeId, Proposal)>,
 }
 
 impl Forwards {
-    pub(super) fn new() -> Self {
-        Self { next: 0, in_flight: BTreeMap::new() }
-    }
-
     pub(super) fn is_empty(&self) -> bool {
         self.in_flight.is_empty()
     }
@@ -41,7 +38,7 @@ impl Driver {
             self.forwards.in_flight.retain(|_, (_, proposal)| !proposal.reply.is_closed());
         }
         if self.forwards.in_flight.len() >= IN_FLIGHT_MAX {
-            return reject_all(vec![proposal], &ProposeError::Overloaded);
+            return proposal.fail(ProposeError::Overloaded);
         }
         self.forwards.next += 1;
         let id = self.forwards.next;
@@ -59,7 +56,7 @@ impl Driver {
 
     pub(super) fn fail_forward(&mut self, id: u64, error: ProposeError) {
         if let Some((_, proposal)) = self.forwards.in_flight.remove(&id) {
-            let _ = proposal.reply.send(Err(error));
+            proposal.fail(error);
         }
     }
 
@@ -84,7 +81,7 @@ impl Driver {
             }
             ForwardOutcome::Placed { term, index } => {
                 let Proposal { group, reply, trace, since, .. } = proposal;
-                let waiter = Waiter::new(index, term, since, reply, trace);
+                let waiter = Waiter { index, term, since, reply, trace };
                 return self.waiters.entry(group).or_default().push(waiter);
             }
             ForwardOutcome::NotLeader { leader } => ProposeError::NotLeader { leader },
@@ -96,31 +93,21 @@ impl Driver {
             ForwardOutcome::Stopped => ProposeError::Stopped,
             ForwardOutcome::Indeterminate => ProposeError::Indeterminate,
         };
-        let _ = proposal.reply.send(Err(error));
+        proposal.fail(error);
     }
 
     /// Fails the proposals in flight to `node`, which may or may not have received them.
     pub(super) fn fail_forwards_to(&mut self, node: NodeId) {
-        let lost: Vec<u64> = self
-            .forwards
-            .in_flight
-            .iter()
-            .filter(|(_, (to, _))| *to == node)
-            .map(|(id, _)| *id)
-            .collect();
-        lost.into_iter().for_each(|id| self.fail_forward(id, ProposeError::Indeterminate));
+        let lost = self.forwards.in_flight.extract_if(.., |_, (to, _)| *to == node);
+        lost.for_each(|(_, (_, proposal))| proposal.fail(ProposeError::Indeterminate));
     }
 
     /// Fails the proposals in flight to a former leader, which may have appended them.
     pub(super) fn fail_forwards_to_old_leader(&mut self, group: GroupId, leader: Option<NodeId>) {
-        let lost: Vec<u64> = self
-            .forwards
-            .in_flight
-            .iter()
-            .filter(|(_, (to, proposal))| proposal.group == group && Some(*to) != leader)
-            .map(|(id, _)| *id)
-            .collect();
-        lost.into_iter().for_each(|id| self.fail_forward(id, ProposeError::Indeterminate));
+        let in_flight = &mut self.forwards.in_flight;
+        let lost = in_flight
+            .extract_if(.., |_, (to, proposal)| proposal.group == group && Some(*to) != leader);
+        lost.for_each(|(_, (_, proposal))| proposal.fail(ProposeError::Indeterminate));
     }
 }
 

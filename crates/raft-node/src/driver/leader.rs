@@ -18,12 +18,8 @@ impl Driver {
 
     /// Transfers leadership of all groups that this node leads.
     pub(super) fn resign_all(&mut self) {
-        let led: Vec<GroupId> = self
-            .multi
-            .groups()
-            .filter(|(_, raft)| raft.is_leader())
-            .map(|(group, _)| group)
-            .collect();
+        let led = self.multi.groups().filter(|(_, raft)| raft.is_leader());
+        let led: Vec<GroupId> = led.map(|(group, _)| group).collect();
         for group in led {
             if let Some(raft) = self.multi.touch(group) {
                 raft.resign();

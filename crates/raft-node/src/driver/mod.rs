@@ -107,7 +107,6 @@ pub(crate) struct Driver {
     step_down: StepDownPolicy,
 }
 
-/// The dependencies of a driver.
 pub(crate) struct DriverParts {
     pub(crate) multi: Multi,
     pub(crate) wal: Wal,
@@ -129,33 +128,17 @@ pub(crate) struct DriverParts {
 impl Driver {
     pub(crate) fn new(parts: DriverParts) -> Self {
         let descriptor = NodeDescriptor::new(parts.multi.node(), MemberInfo::default());
-        let DriverParts {
-            multi,
-            wal,
-            inbox,
-            inputs,
-            incoming,
-            transport,
-            apply,
-            tasks,
-            adopt,
-            max_command_bytes,
-            metrics,
-            lags,
-            started,
-            disk_stall_timeout,
-        } = parts;
-        let backfiller = Backfiller::new(wal.clone(), transport.clone());
+        let backfiller = Backfiller::new(parts.wal.clone(), parts.transport.clone());
         Self {
-            multi,
-            inbox,
-            incoming,
-            transport,
-            apply,
+            multi: parts.multi,
+            inbox: parts.inbox,
+            incoming: parts.incoming,
+            transport: parts.transport,
+            apply: parts.apply,
             apply_backlog: Backlog::default(),
-            disk: Disk::new(wal, metrics.persist_seconds.clone()),
+            disk: Disk::new(parts.wal, parts.metrics.persist_seconds.clone()),
             reads: Reads::default(),
-            forwards: Forwards::new(),
+            forwards: Forwards::default(),
             fetched: BTreeMap::new(),
             reserved: BTreeSet::new(),
             leadership: BTreeMap::new(),
@@ -163,28 +146,28 @@ impl Driver {
             applied: BTreeMap::new(),
             waiters: BTreeMap::new(),
             pending: PendingProposals::default(),
-            driver_metrics: DriverMetrics::new(metrics, lags),
+            driver_metrics: DriverMetrics::new(parts.metrics, parts.lags),
             spans: EntrySpans::default(),
             addresses: AddressBook::default(),
             epochs: PeerEpochs::new(),
-            started,
+            started: parts.started,
             output: Output::default(),
             frames: BTreeMap::new(),
-            inputs,
-            tasks,
+            inputs: parts.inputs,
+            tasks: parts.tasks,
             fetching: BTreeMap::new(),
             backfiller,
             backfills: BTreeMap::new(),
             descriptor,
-            adopt,
-            max_command_bytes,
-            step_down: StepDownPolicy::new(disk_stall_timeout),
+            adopt: parts.adopt,
+            max_command_bytes: parts.max_command_bytes,
+            step_down: StepDownPolicy::new(parts.disk_stall_timeout),
         }
     }
 
     /// Runs until `stop`, or until the WAL fails. Pending proposals then fail with `Indeterminate`.
     pub(crate) async fn run(mut self, stop: CancellationToken) {
-        let mut durable = self.disk.durable();
+        let mut durable = self.disk.wal().durable();
         let apply = self.apply.clone();
         let mut inputs = Vec::with_capacity(BATCH_MAX);
         let mut frames = Vec::with_capacity(BATCH_MAX);
@@ -417,9 +400,5 @@ impl Driver {
             return;
         }
         self.apply_backlog.push(input);
-    }
-
-    fn leadership_of(&self, group: GroupId) -> Leadership {
-        self.leadership.get(&group).map(|sender| *sender.borrow()).unwrap_or_default()
     }
 }

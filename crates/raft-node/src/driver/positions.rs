@@ -7,10 +7,10 @@ use consensus::{GroupId, NodeId, Raft};
 use super::Driver;
 use crate::transport::history::GroupPosition;
 
-/// Maximum number of peers whose process is remembered.
+/// Maximum number of peers whose epoch is remembered.
 const EPOCHS_MAX: usize = 1024;
 
-/// The process of each peer that sent its latest heartbeat.
+/// The process epoch in each peer's latest heartbeat. It changes when the peer restarts.
 pub(super) type PeerEpochs = BTreeMap<NodeId, u64>;
 
 /// True if no other node votes in the group.

@@ -23,7 +23,6 @@ use crate::transport::{Forward, ForwardOutcome, ForwardReply};
 /// Maximum time that a batch in flight delays the next one. Nearby members finish sooner, and it
 /// adds little to the latency of distant ones.
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(5);
-/// Maximum number of buffered commands.
 const BUFFER_MAX: usize = 16 << 10;
 /// Maximum time that commands wait for WAL capacity or for the apply task, equal to the wait for a
 /// leader. Clients would retry an earlier rejection immediately. If the disk is stalled, this node
@@ -66,15 +65,13 @@ pub(super) enum PendingCommand {
 }
 
 impl PendingCommand {
-    fn command(&self) -> &bytes::Bytes {
-        match self {
+    /// Returns the size of the command in the log.
+    pub(super) fn cost(&self) -> usize {
+        let command = match self {
             Self::Own(proposal) => &proposal.command,
             Self::Forwarded { forward, .. } => &forward.command,
-        }
-    }
-
-    pub(super) fn cost(&self) -> usize {
-        cost(self.command())
+        };
+        command.len() + Entry::OVERHEAD
     }
 
     pub(super) fn is_freeing(&self) -> bool {
@@ -88,16 +85,15 @@ impl PendingCommand {
 impl Driver {
     pub(super) fn propose_all(&mut self, proposals: BTreeMap<GroupId, Vec<Proposal>>) {
         for (group, proposals) in proposals {
-            match self.multi.group(group).map(Raft::leader) {
-                None => reject_all(proposals, &ProposeError::Stopped),
-                Some(None) => reject_all(proposals, &ProposeError::NotLeader { leader: None }),
-                Some(Some(_)) => {
-                    for own in proposals {
-                        match self.check_term(&own) {
-                            Ok(()) => self.buffer_command(group, PendingCommand::Own(own)),
-                            Err(error) => reject_all(vec![own], &error),
-                        }
-                    }
+            let has_leader = match self.multi.group(group).map(Raft::leader) {
+                None => Err(ProposeError::Stopped),
+                Some(None) => Err(ProposeError::NotLeader { leader: None }),
+                Some(Some(_)) => Ok(()),
+            };
+            for proposal in proposals {
+                match has_leader.clone().and_then(|()| self.check_term(&proposal)) {
+                    Ok(()) => self.buffer_command(group, PendingCommand::Own(proposal)),
+                    Err(error) => proposal.fail(error),
                 }
             }
         }
@@ -127,7 +123,7 @@ impl Driver {
             self.pending.wake = Some(Instant::now() + CAPACITY_POLL_INTERVAL);
             return;
         }
-        match self.batch_deadline() {
+        match self.pending.previous_start.map(|start| start + MAX_BATCH_DELAY) {
             Some(at) if self.is_batch_in_flight() && Instant::now() < at => {
                 self.pending.wake = Some(at);
             }
@@ -172,11 +168,6 @@ impl Driver {
             || !self.forwards.is_empty()
             || self.pending.previous_ends.iter().any(is_uncommitted);
         is_in_flight && self.pending.bytes < FULL_BATCH_BYTES
-    }
-
-    /// Returns the time after which the previous batch no longer delays the next one.
-    fn batch_deadline(&self) -> Option<Instant> {
-        self.pending.previous_start.map(|previous_start| previous_start + MAX_BATCH_DELAY)
     }
 
     fn dispatch_batch(&mut self) {
@@ -259,7 +250,7 @@ impl Driver {
                 if let Some(trace) = trace {
                     self.trace_entry(group, index, trace);
                 }
-                let waiter = Waiter::new(index, term, since, reply, trace);
+                let waiter = Waiter { index, term, since, reply, trace };
                 self.waiters.entry(group).or_default().push(waiter);
             }
             PendingCommand::Forwarded { from, forward } => {
@@ -275,23 +266,11 @@ impl Driver {
     /// Rejects a command that was not appended.
     pub(super) fn reject(&mut self, item: PendingCommand, error: &ProposeError) {
         match item {
-            PendingCommand::Own(proposal) => reject_all(vec![proposal], error),
+            PendingCommand::Own(proposal) => proposal.fail(error.clone()),
             PendingCommand::Forwarded { from, forward } => {
                 let outcome = super::forward::rejection(error);
                 self.frame_for(from).replies.push(ForwardReply { id: forward.id, outcome });
             }
         }
     }
-}
-
-pub(super) fn reject_all(proposals: Vec<Proposal>, error: &ProposeError) {
-    for proposal in proposals {
-        // The proposer may have been cancelled.
-        let _ = proposal.reply.send(Err(error.clone()));
-    }
-}
-
-/// Returns the size of a command in the log.
-pub(super) fn cost(command: &[u8]) -> usize {
-    command.len() + Entry::OVERHEAD
 }

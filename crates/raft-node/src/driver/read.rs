@@ -44,7 +44,7 @@ impl Driver {
             return complete(reads, &Ok(()));
         }
         let callback: Callback = Box::new(move || complete(reads, &Ok(())));
-        self.send_to_apply(ApplyInput::Callback { group, from: index, callbacks: vec![callback] });
+        self.send_to_apply(ApplyInput::Callback { group, from: index, callback });
     }
 
     /// Fails the reads of a group that has stopped on this node.
@@ -56,7 +56,7 @@ impl Driver {
     }
 
     pub(super) fn fail_reads(&mut self, group: GroupId, reads: &[ReadId]) {
-        let leader = self.leadership_of(group).leader;
+        let leader = self.leadership.get(&group).and_then(|sender| sender.borrow().leader);
         complete(self.reads.take(reads), &Err(QueryError::NotLeader { leader }));
     }
 }

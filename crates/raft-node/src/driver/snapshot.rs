@@ -39,7 +39,7 @@ impl Driver {
         if through > Index::ZERO {
             let keep = kept_by_compaction(keep, through);
             let bytes = 64 + 20 * keep.len();
-            self.disk.collect(Write::Compact { group, through, keep }, bytes);
+            self.disk.queue_write(Write::Compact { group, through, keep }, bytes);
         }
     }
 

@@ -20,7 +20,6 @@ const MAX_OPEN: usize = 1024;
 /// Maximum time that a span waits for its entry.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The open spans of this node.
 #[derive(Default)]
 pub(super) struct EntrySpans {
     appends: VecDeque<AppendSpan>,

@@ -40,7 +40,7 @@ impl Importer {
         let config = storage::Config { cache_bytes: 0, ..storage::Config::default() };
         let (wal, _recovery) = Wal::open(file_system.clone(), &data_dir.join("wal"), config)?;
         let snapshots = SnapshotStore::open(file_system, &data_dir.join("snapshots"))?;
-        let node = identity::load_or_generate(&RealFileSystem, data_dir)?.node;
+        let node = identity::load_or_generate(data_dir)?.node;
         Ok(Self { wal, snapshots, node, term, submitted: IoToken::default() })
     }
 
@@ -129,10 +129,7 @@ impl Importer {
     ///
     /// Fails if the WAL cannot be written.
     pub async fn finish(self) -> Result<(), ImportError> {
-        let mut durable = self.wal.durable();
-        let reached = durable.wait_for(|now| now.failed.is_some() || now.token >= self.submitted);
-        let failure = reached.await.ok().and_then(|now| now.failed.clone());
-        failure.map_or(Ok(()), |error| Err(ImportError::Write(error)))
+        self.wal.wait_durable(self.submitted).await.map_err(ImportError::Write)
     }
 
     async fn submit(&mut self, writes: Vec<Write>) -> Result<(), ImportError> {

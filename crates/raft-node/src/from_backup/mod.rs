@@ -93,7 +93,7 @@ pub async fn restore_standalone(
     let (wal, _recovery) =
         Wal::open(file_system.clone(), &data_dir.join("wal"), storage::Config::default())?;
     let snapshots = SnapshotStore::open(file_system, &data_dir.join("snapshots"))?;
-    let Identity { node, .. } = identity::load_or_generate(&RealFileSystem, data_dir)?;
+    let Identity { node, .. } = identity::load_or_generate(data_dir)?;
     let membership = Membership::of([(node, MemberInfo::default().encode())]);
     write_initial_state(&wal, &snapshots, group, membership, snapshot).await
 }
@@ -115,7 +115,7 @@ pub fn stage_restore(
     let path = dir.join(MANIFEST);
     let failed = |source| ImportError::Founders { path: path.clone(), source };
     RealFileSystem.create_dir_all(data_dir).map_err(failed)?;
-    identity::load_or_generate(&RealFileSystem, data_dir)?;
+    identity::load_or_generate(data_dir)?;
     let digest = format!("{:08x}-{}", crc32c::crc32c(&snapshot), snapshot.len());
     let store = SnapshotStore::open(Arc::new(RealFileSystem), &dir)?;
     store.save(group, &Snapshot { index, term, bytes: snapshot })?;
@@ -165,10 +165,5 @@ pub(crate) async fn write_initial_state(
         Write::reset(group, index.next(), term),
         Write::HardState { group, hard_state },
     ])?;
-    let mut durable = wal.durable();
-    let reached = durable.wait_for(|durable| durable.failed.is_some() || token <= durable.token);
-    match reached.await.ok().and_then(|durable| durable.failed.clone()) {
-        Some(error) => Err(ImportError::Write(error)),
-        None => Ok(()),
-    }
+    wal.wait_durable(token).await.map_err(ImportError::Write)
 }

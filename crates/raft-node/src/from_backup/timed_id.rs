@@ -6,7 +6,6 @@
 use std::path::Path;
 
 use consensus::NodeId;
-use storage::RealFileSystem;
 
 use crate::error::OpenError;
 use crate::identity::{self, Identity};
@@ -22,7 +21,7 @@ const TIME_MASK: u64 = (1 << 42) - 1;
 /// Fails if the directory cannot be written.
 pub fn assign_timed_id(data_dir: &Path, unix_ms: u64) -> Result<(), OpenError> {
     let node = NodeId(identity::random_node_id().0 & !TIME_MASK | unix_ms.clamp(1, TIME_MASK));
-    identity::store(&RealFileSystem, data_dir, Identity { node, joined: None })
+    identity::store(data_dir, Identity { node, joined: None })
 }
 
 /// The time in an ID from [`assign_timed_id`], in Unix milliseconds.

@@ -13,7 +13,7 @@ use tokio::time::{Duration, Instant};
 use crate::apply::{ApplyInput, Callback};
 use crate::error::{ControlError, Failure, ProposeError, QueryError};
 use crate::groups::Shared;
-use crate::inbox::{Control, Input, Leadership, PendingRead, Proposal};
+use crate::inbox::{Control, Input, Leadership, PendingRead, Proposal, call};
 use crate::snapshots::retained::below;
 use crate::state_machine::{StateMachine, lock_machine};
 
@@ -22,12 +22,12 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A handle to a Raft group with the state machine `M`.
 pub struct Group<M> {
-    id: GroupId,
-    applied: watch::Receiver<Index>,
-    leadership: watch::Receiver<Leadership>,
+    pub(super) id: GroupId,
+    pub(super) applied: watch::Receiver<Index>,
+    pub(super) leadership: watch::Receiver<Leadership>,
     /// Cannot be upgraded once the group has stopped on this node.
-    machine: Weak<Mutex<M>>,
-    shared: Arc<Shared>,
+    pub(super) machine: Weak<Mutex<M>>,
+    pub(super) shared: Arc<Shared>,
 }
 
 /// The result of a committed and applied command.
@@ -63,16 +63,6 @@ impl<M> Clone for Group<M> {
 }
 
 impl<M: StateMachine> Group<M> {
-    pub(super) fn new(
-        id: GroupId,
-        applied: watch::Receiver<Index>,
-        leadership: watch::Receiver<Leadership>,
-        machine: Weak<Mutex<M>>,
-        shared: Arc<Shared>,
-    ) -> Self {
-        Self { id, applied, leadership, machine, shared }
-    }
-
     /// Returns the group's ID.
     #[must_use]
     pub fn id(&self) -> GroupId {
@@ -291,8 +281,7 @@ impl<M: StateMachine> Group<M> {
             // The caller may have been cancelled.
             let _ = reply.send(change(&mut lock_machine(&machine)));
         });
-        let input =
-            ApplyInput::Callback { group: self.id, from: Index::ZERO, callbacks: vec![callback] };
+        let input = ApplyInput::Callback { group: self.id, from: Index::ZERO, callback };
         // Boxed to keep the slow path out of this future.
         Box::pin(self.shared.apply.send(input)).await.map_err(|_| QueryError::Stopped)?;
         result.await.map_err(|_| QueryError::Stopped)
@@ -384,10 +373,8 @@ impl<M: StateMachine> Group<M> {
         &self,
         control: impl FnOnce(oneshot::Sender<T>) -> Control,
     ) -> Result<T, ControlError> {
-        let (done, result) = oneshot::channel();
-        let input = Input::Control(self.id, control(done));
-        self.shared.driver.send(input).await.map_err(|_| ControlError::Stopped)?;
-        result.await.map_err(|_| ControlError::Stopped)
+        let request = |done| Input::Control(self.id, control(done));
+        call(&self.shared.driver, request).await.ok_or(ControlError::Stopped)
     }
 
     /// Reads commands starting at `from`, up to `max_bytes` but at least one if any exists. Recent

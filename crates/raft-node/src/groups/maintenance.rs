@@ -11,7 +11,6 @@ use crate::membership::{
     Changed, MemberError, MemberInfo, MemberList, MemberRequest, MembershipRpc, info_of, others,
 };
 
-/// Interval at which the membership is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Minimum interval between announcements.
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(5);
@@ -121,9 +120,9 @@ impl Maintenance {
                 continue;
             }
             let peer = status.peers.iter().find(|peer| peer.node == node);
-            let is_close = peer
+            let has_caught_up = peer
                 .is_some_and(|peer| peer.reachable && status.commit.0 / 10 * 9 <= peer.matched.0);
-            if !is_close {
+            if !has_caught_up {
                 continue;
             }
             let name = info_of(&status.settled.1, node).name;

@@ -8,10 +8,10 @@ use tokio::time::{Duration, Instant};
 
 use super::Shared;
 use crate::error::QueryError;
-use crate::inbox::{Control, Input, PendingRead};
+use crate::inbox::{Control, Input, PendingRead, call};
 use crate::membership::{
-    ChangeLimits, Changed, MemberError, MemberList, MemberRequest, MembershipReply, MembershipRpc,
-    PendingChange, info_of,
+    Changed, MemberError, MemberList, MemberRequest, MembershipReply, MembershipRpc, PendingChange,
+    info_of,
 };
 use crate::transport::CallError;
 
@@ -32,10 +32,6 @@ pub struct Members {
 }
 
 impl Members {
-    pub(super) fn new(group: GroupId, shared: Arc<Shared>) -> Self {
-        Self { group, shared }
-    }
-
     /// Generates a unique node ID for [`MemberRequest::Add`].
     #[must_use]
     pub fn new_id() -> NodeId {
@@ -48,9 +44,8 @@ impl Members {
     ///
     /// Fails if the group is not running on this node.
     pub async fn list(&self) -> Result<MemberList, MemberError> {
-        let status = self.status().await?;
-        let (since, membership) = &status.settled;
-        Ok(MemberList::of(*since, membership))
+        let (since, membership) = self.status().await?.settled;
+        Ok(MemberList::of(since, &membership))
     }
 
     /// Executes `request` from any member and returns once the change is complete.
@@ -115,10 +110,8 @@ impl Members {
 
     /// Waits until this node has applied every entry that is committed now.
     async fn barrier(&self) -> Result<(), QueryError> {
-        let (done, outcome) = oneshot::channel();
-        let input = Input::Read(PendingRead { group: self.group, done });
-        self.shared.driver.send(input).await.map_err(|_| QueryError::Stopped)?;
-        outcome.await.map_err(|_| QueryError::Stopped)?
+        let request = |done| Input::Read(PendingRead { group: self.group, done });
+        call(&self.shared.driver, request).await.ok_or(QueryError::Stopped)?
     }
 
     pub(crate) async fn status(&self) -> Result<Status, MemberError> {
@@ -129,10 +122,8 @@ impl Members {
         &self,
         control: impl FnOnce(oneshot::Sender<T>) -> Control,
     ) -> Result<T, MemberError> {
-        let (done, result) = oneshot::channel();
-        let input = Input::Control(self.group, control(done));
-        self.shared.driver.send(input).await.map_err(|_| MemberError::Stopped)?;
-        result.await.map_err(|_| MemberError::Stopped)
+        let request = |done| Input::Control(self.group, control(done));
+        call(&self.shared.driver, request).await.ok_or(MemberError::Stopped)
     }
 
     async fn execute_as_leader(
@@ -140,8 +131,7 @@ impl Members {
         request: &MemberRequest,
         first_commit: Index,
     ) -> MembershipReply {
-        let limits = ChangeLimits { max_learners: self.shared.config.max_learners };
-        let change = (request.clone(), first_commit, limits);
+        let change = (request.clone(), first_commit, self.shared.config.max_learners);
         let pending = self.control(|done| Control::Members(Box::new(change), done)).await??;
         match request {
             MemberRequest::Transfer { to } => self.await_transfer(*to).await,

@@ -120,8 +120,7 @@ impl Groups {
         let file_system = Arc::new(RealFileSystem);
         let dir = |name: &str| config.data_dir.join(name);
         let (wal, recovery) = Wal::open(file_system.clone(), &dir("wal"), config.wal.clone())?;
-        let Identity { node, joined } =
-            identity::load_or_generate(&*file_system, &config.data_dir)?;
+        let Identity { node, joined } = identity::load_or_generate(&config.data_dir)?;
         let snapshots = Arc::new(SnapshotStore::open(file_system, &dir("snapshots"))?);
 
         let (driver_sender, driver_inbox) = mpsc::channel(INBOX_MAX);
@@ -208,9 +207,11 @@ impl Groups {
     #[must_use]
     pub fn peer_service(&self) -> PeerService {
         let (wal, applied) = (self.shared.wal.clone(), self.shared.applied.clone());
-        let service = self.shared.transport.service().with_entries(Source { wal, applied });
-        let service = service.with_history(peer_api::history_handler(self.shared.clone()));
-        service.with_members(peer_api::members_handler(self.shared.clone()))
+        let mut service = self.shared.transport.service();
+        service.entries = Some(Source { wal, applied });
+        service.history = Some(peer_api::history_handler(self.shared.clone()));
+        service.members = Some(peer_api::members_handler(self.shared.clone()));
+        service
     }
 
     /// Returns a function that tests whether a predicate holds for the host name of any initial
@@ -232,7 +233,7 @@ impl Groups {
     /// Returns a handle to list and change the members of `group`.
     #[must_use]
     pub fn members(&self, group: GroupId) -> Members {
-        Members::new(group, self.shared.clone())
+        Members { group, shared: self.shared.clone() }
     }
 
     /// Returns true if this node joined an existing cluster, and false for an initial member.
@@ -269,7 +270,6 @@ impl Groups {
         let _ = self.shared.driver.send(Input::Introduce(info, backup_digest)).await;
     }
 
-    /// Adds this node's command version to `own`.
     pub(crate) fn with_version(&self, own: MemberInfo) -> MemberInfo {
         self.shared.versions.with_version(own)
     }
@@ -326,14 +326,8 @@ impl Groups {
         let mut failure = self.shared.wal.failure();
         let mut panicked = self.shared.alarm.subscribe();
         async move {
-            let log = async {
-                let failed = failure.wait_for(Option::is_some).await;
-                failed.ok().and_then(|failed| failed.clone())
-            };
-            let task = async {
-                let panicked = panicked.wait_for(Option::is_some).await;
-                panicked.ok().and_then(|panicked| *panicked)
-            };
+            let log = async { failure.wait_for(Option::is_some).await.ok()?.clone() };
+            let task = async { *panicked.wait_for(Option::is_some).await.ok()? };
             tokio::select! {
                 Some(error) = log => Failure::Log(error),
                 Some(name) = task => Failure::Task(name),

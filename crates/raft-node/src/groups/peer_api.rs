@@ -5,10 +5,9 @@ use std::sync::Arc;
 
 use api::problem::Code;
 use consensus::GroupId;
-use tokio::sync::oneshot;
 
 use super::{Members, Shared};
-use crate::inbox::Input;
+use crate::inbox::{Input, call};
 use crate::membership::{Changed, MemberList, MembershipReply, MembershipRpc};
 use crate::transport::history::{GroupPosition, Query, Report, Summary};
 use crate::transport::{JsonHandler, json, problem};
@@ -19,10 +18,7 @@ pub(super) fn members_handler(shared: Arc<Shared>) -> JsonHandler {
         let shared = shared.clone();
         Box::pin(async move {
             match serde_json::from_slice(&body) {
-                Ok(rpc) => {
-                    let reply = execute(shared, rpc).await;
-                    json(&serde_json::to_value(reply).expect("a reply is always serializable"))
-                }
+                Ok(rpc) => json(&execute(shared, rpc).await),
                 Err(error) => {
                     problem(Code::InvalidJson, format!("invalid membership request: {error}"))
                 }
@@ -33,7 +29,7 @@ pub(super) fn members_handler(shared: Arc<Shared>) -> JsonHandler {
 
 async fn execute(shared: Arc<Shared>, rpc: MembershipRpc) -> MembershipReply {
     let MembershipRpc { group, request, may_forward } = rpc;
-    let members = Members::new(GroupId(group), shared.clone());
+    let members = Members { group: GroupId(group), shared: shared.clone() };
     match request {
         Some(request) => members.execute_or_forward(&request, may_forward).await,
         None => {
@@ -55,9 +51,7 @@ pub(super) fn history_handler(shared: Arc<Shared>) -> JsonHandler {
                 Err(error) => return problem(Code::InvalidJson, format!("invalid query: {error}")),
             };
             match report(&shared, query).await {
-                Some(report) => {
-                    json(&serde_json::to_value(report).expect("a report is always serializable"))
-                }
+                Some(report) => json(&report),
                 None => problem(Code::NotFound, "this node is stopping or keeps no history"),
             }
         })
@@ -69,9 +63,7 @@ async fn report(shared: &Shared, query: Query) -> Option<Report> {
     let watermark = shared.transport.watermarks().peers().get(&query.node).copied();
     let mut groups = Vec::new();
     if query.is_rolled_back {
-        let (done, positions) = oneshot::channel();
-        shared.driver.send(Input::Positions { node: query.node, done }).await.ok()?;
-        groups = positions.await.ok()?;
+        groups = call(&shared.driver, |done| Input::Positions { node: query.node, done }).await?;
         let running: BTreeSet<GroupId> = groups.iter().map(|position| position.group).collect();
         let stopped = shared.wal.groups().into_iter().filter(|group| !running.contains(group));
         groups.extend(stopped.filter_map(|group| GroupPosition::of_stored(group, &shared.wal)));

@@ -1,12 +1,11 @@
 //! Removes a group's replica from this node.
 
 use consensus::{GroupId, Index, Term};
-use tokio::sync::oneshot;
 
 use super::Groups;
 use crate::apply::ApplyInput;
 use crate::error::RemoveError;
-use crate::inbox::Input;
+use crate::inbox::{Input, call};
 
 impl Groups {
     /// Stops a group from which this node was removed, and deletes its entries and snapshot. Also
@@ -53,10 +52,8 @@ impl Groups {
     }
 
     async fn stop_applying(&self, group: GroupId) -> Result<(), RemoveError> {
-        let (done, ended) = oneshot::channel();
-        let input = ApplyInput::Remove { group, done };
-        self.shared.apply.send(input).await.map_err(|_| RemoveError::Stopped)?;
-        ended.await.map_err(|_| RemoveError::Stopped)?;
+        let stopped = call(&self.shared.apply, |done| ApplyInput::Remove { group, done });
+        stopped.await.ok_or(RemoveError::Stopped)?;
         self.shared.applied_indexes().remove(&group);
         Ok(())
     }
@@ -66,17 +63,13 @@ impl Groups {
         group: GroupId,
         keep_hard_state: Option<(Term, Index)>,
     ) -> Result<(), RemoveError> {
-        let (done, removed) = oneshot::channel();
-        let input = Input::Remove { group, keep_hard_state, done };
-        self.shared.driver.send(input).await.map_err(|_| RemoveError::Stopped)?;
-        removed.await.map_err(|_| RemoveError::Stopped)?
+        let request = |done| Input::Remove { group, keep_hard_state, done };
+        call(&self.shared.driver, request).await.ok_or(RemoveError::Stopped)?
     }
 
     async fn delete_snapshot(&self, group: GroupId) -> Result<(), RemoveError> {
         let snapshots = self.shared.snapshots.clone();
-        tokio::task::spawn_blocking(move || snapshots.remove(group))
-            .await
-            .map_err(|_| RemoveError::Stopped)??;
-        Ok(())
+        let removed = tokio::task::spawn_blocking(move || snapshots.remove(group)).await;
+        Ok(removed.map_err(|_| RemoveError::Stopped)??)
     }
 }

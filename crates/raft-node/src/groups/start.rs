@@ -5,13 +5,13 @@ use std::sync::{Arc, Mutex};
 
 use consensus::{Config as RaftConfig, GroupId, Index, Membership, Raft, Term};
 use storage::SubmitError;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::watch;
 use tokio::time::Duration;
 
 use super::{Group, Groups, InitialMembership, random_u64};
 use crate::apply::{ApplyInput, RestoredMachine};
 use crate::error::StartError;
-use crate::inbox::{Input, Leadership, Resume, Start};
+use crate::inbox::{Input, Leadership, Resume, Start, call};
 use crate::membership::MemberInfo;
 use crate::mutants::{self, Mutant};
 use crate::snapshots::load::{self, LoadedGroup};
@@ -125,11 +125,7 @@ impl Groups {
         });
         let (raft, machine, durable, missing) = loaded.await.unwrap_or(Err(StartError::Stopped))?;
         if let Some(token) = durable {
-            let mut synced = self.shared.wal.durable();
-            let done = synced.wait_for(|now| token <= now.token || now.failed.is_some()).await;
-            if !done.is_ok_and(|now| now.failed.is_none()) {
-                return Err(StartError::Stopped);
-            }
+            self.shared.wal.wait_durable(token).await.map_err(|_| StartError::Stopped)?;
         }
         self.run(group, Arc::new(Mutex::new(machine)), raft, missing, is_first_leader).await
     }
@@ -152,36 +148,25 @@ impl Groups {
         let installing = (!missing.is_empty()).then(|| raft.resume_install());
 
         let (leadership_sender, leadership) = watch::channel(Leadership::default());
-        let (done, accepted) = oneshot::channel();
-        let input = Input::Reserve { group, done };
-        self.shared.driver.send(input).await.map_err(|_| StartError::Stopped)?;
-        if !accepted.await.map_err(|_| StartError::Stopped)? {
+        let is_free = call(&self.shared.driver, |done| Input::Reserve { group, done }).await;
+        if !is_free.ok_or(StartError::Stopped)? {
             return Err(StartError::Running { group });
         }
-        let (done, started) = oneshot::channel();
-        let next = applied.next();
-        let resume = installing.map(|ticket| Resume { ticket, next, missing });
+
+        let resume = installing.map(|ticket| Resume { ticket, next: applied.next(), missing });
         let weak_machine = Arc::downgrade(&machine);
         let machine = RestoredMachine { machine, applied, term, membership, installing };
-        let input = ApplyInput::Start { group, machine, done };
-        self.shared.apply.send(input).await.map_err(|_| StartError::Stopped)?;
-        let applied = started.await.map_err(|_| StartError::Stopped)?;
-        let (done, started) = oneshot::channel();
-        let applied_here = applied.clone();
-        let start = Start {
-            group,
-            raft,
-            leadership: leadership_sender,
-            applied: applied_here,
-            resume,
-            done,
+        let started = call(&self.shared.apply, |done| ApplyInput::Start { group, machine, done });
+        let applied = started.await.ok_or(StartError::Stopped)?;
+
+        let start = |done| {
+            let (leadership, applied) = (leadership_sender, applied.clone());
+            Input::Start(Box::new(Start { group, raft, leadership, applied, resume, done }))
         };
-        let input = Input::Start(Box::new(start));
-        self.shared.driver.send(input).await.map_err(|_| StartError::Stopped)?;
-        started.await.map_err(|_| StartError::Stopped)?;
+        call(&self.shared.driver, start).await.ok_or(StartError::Stopped)?;
         self.shared.applied_indexes().insert(group, applied.clone());
         let shared = self.shared.clone();
-        Ok(Group::new(group, applied, leadership, weak_machine, shared))
+        Ok(Group { id: group, applied, leadership, machine: weak_machine, shared })
     }
 
     fn raft_config(&self, group: GroupId) -> RaftConfig {

@@ -58,9 +58,8 @@ impl MemberInfo {
     }
 
     pub(crate) fn set_peer_urls(&mut self, urls: &[String]) {
-        let (first, more) = urls.split_first().map_or((None, [].as_slice()), |(f, m)| (Some(f), m));
-        self.peer_url = first.cloned().unwrap_or_default();
-        self.more_peer_urls = more.to_vec();
+        self.peer_url = urls.first().cloned().unwrap_or_default();
+        self.more_peer_urls = urls.iter().skip(1).cloned().collect();
     }
 
     /// Returns this metadata updated with a member's own announcement. The operator controls the

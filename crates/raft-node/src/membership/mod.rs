@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 
 pub use error::MemberError;
 pub use info::MemberInfo;
-pub(crate) use plan::{ChangeLimits, PendingChange, address, start_change};
+pub(crate) use plan::{PendingChange, address, start_change};
 
 /// A request to change a group's membership or leader.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -190,7 +190,6 @@ pub(crate) fn others(membership: &Membership, node: NodeId) -> BTreeSet<String> 
 /// The request body of `POST /peer/v1/members`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct MembershipRpc {
-    /// The group ID.
     pub(crate) group: u64,
     /// The change, or `None` to list the members.
     pub(crate) request: Option<MemberRequest>,

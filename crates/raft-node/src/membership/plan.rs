@@ -4,15 +4,7 @@
 use consensus::{Change, Index, Membership, NodeId, NodeSet, Raft, RoleName, Status, majority};
 use http::Uri;
 
-use super::{MemberError, MemberRequest, info_of};
-use crate::membership::MemberInfo;
-
-/// Configured limits on membership changes.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct ChangeLimits {
-    /// Maximum number of learners that are not promoted automatically.
-    pub(crate) max_learners: usize,
-}
+use super::{MemberError, MemberInfo, MemberRequest, info_of};
 
 /// A change that the leader has started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,11 +16,12 @@ pub(crate) struct PendingChange {
 }
 
 /// Starts `request` on the leader. `first_commit` is the commit index at its first attempt.
+/// `max_learners` limits the learners that are not promoted automatically.
 pub(crate) fn start_change(
     raft: &mut Raft,
     request: &MemberRequest,
     first_commit: Index,
-    limits: ChangeLimits,
+    max_learners: usize,
 ) -> Result<PendingChange, MemberError> {
     let status = raft.status();
     if status.role != RoleName::Leader {
@@ -37,7 +30,7 @@ pub(crate) fn start_change(
     let plan = Plan { status: &status, membership: &status.membership };
     let (node, changes) = match request {
         MemberRequest::Add { node, name, peer_urls, votes } => {
-            (*node, plan.add(*node, name, peer_urls, *votes, limits)?)
+            (*node, plan.add(*node, name, peer_urls, *votes, max_learners)?)
         }
         MemberRequest::Promote { node } => (*node, plan.promote(*node)?),
         MemberRequest::Remove { node, force } => (*node, plan.remove(*node, *force)?),
@@ -70,7 +63,7 @@ impl Plan<'_> {
         name: &str,
         urls: &[String],
         votes: bool,
-        limits: ChangeLimits,
+        max_learners: usize,
     ) -> Result<Vec<Change>, MemberError> {
         if self.membership.is_member(node) {
             return Ok(Vec::new());
@@ -81,9 +74,8 @@ impl Plan<'_> {
             self.check_started()?;
         } else {
             let is_permanent = |node: &&NodeId| !self.info(**node).is_to_vote;
-            let max = limits.max_learners;
-            if self.membership.learners.iter().filter(is_permanent).count() >= max {
-                return Err(MemberError::TooManyLearners { max });
+            if self.membership.learners.iter().filter(is_permanent).count() >= max_learners {
+                return Err(MemberError::TooManyLearners { max: max_learners });
             }
         }
         let mut info = MemberInfo {
@@ -246,10 +238,7 @@ impl Plan<'_> {
                 let info = self.info(other);
                 let has = |url: &String| address(url).is_ok_and(|address| address == requested);
                 if info.peer_urls().iter().any(has) {
-                    let owner = match info.name.is_empty() {
-                        true => other.to_string(),
-                        false => info.name,
-                    };
+                    let owner = if info.name.is_empty() { other.to_string() } else { info.name };
                     return Err(MemberError::UrlTaken { url: url.clone(), owner });
                 }
             }
@@ -286,7 +275,7 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: ChangeLimits = ChangeLimits { max_learners: 1 };
+    const MAX_LEARNERS: usize = 1;
 
     /// Returns a status with voters 1 to `voters` and leader 1.
     fn status(voters: u64, unreachable: &[u64]) -> Status {
@@ -330,7 +319,7 @@ mod tests {
 
     fn add(status: &Status, node: u64, votes: bool) -> Result<Vec<Change>, MemberError> {
         let url = format!("http://10.0.0.{node}:2380");
-        plan(status).add(NodeId(node), "", &[url], votes, LIMITS)
+        plan(status).add(NodeId(node), "", &[url], votes, MAX_LEARNERS)
     }
 
     fn announcement(node: u64, name: &str) -> MemberInfo {
@@ -396,7 +385,7 @@ mod tests {
         let three = status(3, &[]);
         for taken in ["http://10.0.0.2:2380", "http://10.0.0.2:2380/"] {
             let urls = [taken.to_owned()];
-            let error = plan(&three).add(NodeId(7), "", &urls, false, LIMITS).unwrap_err();
+            let error = plan(&three).add(NodeId(7), "", &urls, false, MAX_LEARNERS).unwrap_err();
             assert!(matches!(error, MemberError::UrlTaken { .. }), "{error}");
             assert!(plan(&three).relocate(NodeId(1), &urls).is_err());
             assert_eq!(

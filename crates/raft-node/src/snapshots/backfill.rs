@@ -115,7 +115,7 @@ impl RunningJob<'_> {
         loop {
             let mut chunk: Vec<Entry> = Vec::new();
             let mut bytes = 0;
-            let end = loop {
+            let has_ended = loop {
                 match response.next().await {
                     Ok(Some(entry)) => {
                         bytes += entry.cost();
@@ -132,7 +132,7 @@ impl RunningJob<'_> {
                 self.write(chunk, bytes).await?;
                 self.drop_through(newest);
             }
-            match end {
+            match has_ended {
                 Ok(false) => {}
                 // The source no longer retains the entries that it did not send.
                 Ok(true) => {
@@ -162,9 +162,7 @@ impl RunningJob<'_> {
                 }
             }
         };
-        let mut durable = wal.durable();
-        let done = durable.wait_for(|now| token <= now.token || now.failed.is_some()).await;
-        done.ok().filter(|now| now.failed.is_none()).map(drop)
+        wal.wait_durable(token).await.ok()
     }
 
     fn drop_through(&mut self, through: Index) {

@@ -17,6 +17,7 @@ use crate::state_machine::SnapshotData;
 const SCAN_BYTES: usize = 4 << 20;
 
 /// The stored state of a group.
+#[derive(Default)]
 pub(crate) struct LoadedGroup {
     pub(crate) raft: Restored,
     /// The encoded state machine, if there is a snapshot.
@@ -89,12 +90,7 @@ fn submit(wal: &Wal, writes: Vec<Write>) -> Result<IoToken, StartError> {
 
 fn bootstrap(wal: &Wal, group: GroupId, initial: &Membership) -> Result<LoadedGroup, StartError> {
     if initial.voters.is_empty() {
-        return Ok(LoadedGroup {
-            raft: Restored::default(),
-            machine: None,
-            durable: None,
-            trusted: None,
-        });
+        return Ok(LoadedGroup::default());
     }
     let (hard_state, entry) = Restored::bootstrap_records(initial);
     let entries = vec![entry];
@@ -112,16 +108,8 @@ pub(crate) fn reset_log(
     retention: &RetainedEntries,
 ) -> Result<IoToken, StartError> {
     let (keep, filling) = (retention.keep.clone(), !retention.missing.is_empty());
-    submit(
-        wal,
-        vec![Write::Reset {
-            group,
-            next: snapshot.index.next(),
-            term: snapshot.term,
-            keep,
-            filling,
-        }],
-    )
+    let (next, term) = (snapshot.index.next(), snapshot.term);
+    submit(wal, vec![Write::Reset { group, next, term, keep, filling }])
 }
 
 /// Returns the state of a group whose snapshot installation was interrupted. Only the restored

@@ -137,11 +137,8 @@ impl AddressMonitor {
     }
 
     async fn reaches(&self, url: &str, node: NodeId) -> bool {
-        self.groups
-            .transport()
-            .identify(url)
-            .await
-            .is_ok_and(|descriptor| descriptor.node() == Some(node))
+        let identity = self.groups.transport().identify(url).await;
+        identity.is_ok_and(|descriptor| descriptor.node() == Some(node))
     }
 
     async fn commit_own_url(&mut self, status: &Status, mismatches: &[Mismatch]) {

@@ -19,7 +19,7 @@ use tokio_util::task::TaskTracker;
 use crate::error::OpenError;
 use crate::identity::{self, Identity};
 use crate::membership::{Changed, MemberError, MemberInfo, MemberRequest, MembershipRpc};
-use crate::transport::{CallError, Caller};
+use crate::transport::Caller;
 
 /// Delay between two rounds of join requests.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -100,9 +100,7 @@ pub async fn join(
                     ));
                 }
                 Ok(Err(error)) => drop(reasons.insert(format!("{url}: {error}"))),
-                Err(CallError::NotSent(error) | CallError::Broken(error)) => {
-                    reasons.insert(format!("{url}: {error}"));
-                }
+                Err(error) => drop(reasons.insert(format!("{url}: {error}"))),
             }
         }
         let reason = reasons.into_iter().collect::<Vec<_>>().join("; ");
@@ -119,7 +117,7 @@ fn prepare(config: &JoinConfig) -> Result<Option<Identity>, JoinError> {
     let dir = &config.data_dir;
     let failed = |source| JoinError::Directory { dir: dir.clone(), source };
     RealFileSystem.create_dir_all(dir).map_err(failed)?;
-    let identity = identity::load_or_generate(&RealFileSystem, dir)?;
+    let identity = identity::load_or_generate(dir)?;
     // An initial member never joined, but it has a log.
     let has_log = match RealFileSystem.list(&dir.join("wal")) {
         Ok(names) => !names.is_empty(),
@@ -132,8 +130,7 @@ fn prepare(config: &JoinConfig) -> Result<Option<Identity>, JoinError> {
 
 fn store_identity(config: &JoinConfig, changed: &Changed) -> Result<(), JoinError> {
     let identity = Identity { node: changed.node, joined: Some(changed.list.since) };
-    identity::store(&RealFileSystem, &config.data_dir, identity)?;
-    Ok(())
+    Ok(identity::store(&config.data_dir, identity)?)
 }
 
 fn is_permanent(error: &MemberError) -> bool {

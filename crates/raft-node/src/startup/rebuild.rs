@@ -63,7 +63,6 @@ fn error_chain(error: &dyn Error) -> String {
     error.to_string() + &cause.unwrap_or_default()
 }
 
-/// Failure to demote this node.
 enum DemotionError {
     /// Retrying cannot succeed.
     Permanent(MemberError),

@@ -1,4 +1,4 @@
-//! JSON requests to a peer (identity, membership, history), each on its own connection.
+//! Requests to a peer (identity, membership, history, catch-up data), each on its own connection.
 
 use std::time::Duration;
 
@@ -6,15 +6,17 @@ use bytes::Bytes;
 use client::TlsConfig;
 use client::peer::{DialError, PeerAddress};
 use consensus::NodeId;
-use http::{Method, Request, StatusCode, header};
+use http::{Method, Request, Response, StatusCode, header, request};
 use http_body_util::{BodyExt as _, Full, Limited};
 
+use hyper::body::Incoming;
 use tokio::time::timeout;
-use tokio_util::task::TaskTracker;
+use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use super::Transport;
 use super::connect::{LinkError, read_detail};
 use super::history::{Query, Report};
+use super::peers::Peer;
 use super::service::{CLUSTER, HISTORY, IDENTITY, MEMBERS, TO};
 use crate::identity::NodeDescriptor;
 use crate::membership::{MembershipReply, MembershipRpc};
@@ -24,7 +26,6 @@ const RESPONSE_MAX: usize = 256 << 10;
 /// Maximum size of a history report in bytes. It can list every group.
 const REPORT_MAX: usize = 64 << 20;
 
-/// Failure of a request to a peer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     /// The request was not executed.
@@ -93,13 +94,6 @@ impl Caller<'_> {
         timeout(limit, exchange).await.unwrap_or(Err(CallError::Broken(LinkError::Timeout)))
     }
 
-    /// Fetches the identity of the node at `url`.
-    pub(crate) async fn identify(&self, url: &str) -> Result<NodeDescriptor, CallError> {
-        let body =
-            self.call(url, None, Method::GET, IDENTITY, Bytes::new(), self.connect_timeout).await?;
-        serde_json::from_slice(&body).map_err(|_| undecodable(url))
-    }
-
     /// Sends a membership request to the node at `url`. If `to` is set, any other node rejects it.
     pub(crate) async fn members(
         &self,
@@ -126,9 +120,33 @@ impl Transport {
         Caller { tasks: &self.shared.tasks, cluster, connect_timeout, trust: &config.trust }
     }
 
-    /// As [`Caller::identify`].
+    /// Sends a request with a streamed response to `peer`. Dropping the returned handle closes the
+    /// connection.
+    pub(super) async fn request_stream(
+        &self,
+        peer: &Peer,
+        request: request::Builder,
+        body: Bytes,
+    ) -> Result<(Response<Incoming>, AbortOnDropHandle<()>), LinkError> {
+        let address = PeerAddress::parse(&peer.url.borrow())?;
+        let config = &self.shared.config;
+        let limit = config.connect_timeout;
+        let mut connection = address.dial(&config.trust, limit, &self.shared.tasks).await?;
+        let request = request
+            .header(header::HOST, address.authority())
+            .header(CLUSTER, format!("{:016x}", config.cluster))
+            .header(TO, format!("{:016x}", peer.node.0))
+            .body(Full::new(body))
+            .expect("the request parts are valid");
+        let response = timeout(limit, connection.sender.send_request(request)).await;
+        Ok((response.map_err(|_elapsed| LinkError::Timeout)??, connection.task))
+    }
+
+    /// Fetches the identity of the node at `url`.
     pub(crate) async fn identify(&self, url: &str) -> Result<NodeDescriptor, CallError> {
-        self.caller().identify(url).await
+        let (caller, limit) = (self.caller(), self.shared.config.connect_timeout);
+        let body = caller.call(url, None, Method::GET, IDENTITY, Bytes::new(), limit).await?;
+        serde_json::from_slice(&body).map_err(|_| undecodable(url))
     }
 
     /// Queries the node at `url` about this node's history. `limit` includes the time to connect.

@@ -6,12 +6,10 @@ use std::time::Duration;
 use client::TlsConfig;
 use consensus::NodeId;
 
-/// Transport settings.
 #[derive(Clone, Debug)]
 pub(crate) struct TransportConfig {
     /// The cluster ID. Nodes of different clusters reject each other.
     pub(crate) cluster: u64,
-    /// This node.
     pub(crate) node: NodeId,
     /// Random ID of this process.
     pub(crate) epoch: u64,
@@ -28,7 +26,6 @@ pub(crate) struct TransportConfig {
     pub(crate) idle_timeout: Duration,
     /// Initial reconnect backoff. It doubles after each failure.
     pub(crate) backoff_first: Duration,
-    /// Maximum reconnect backoff.
     pub(crate) backoff_max: Duration,
     /// Backoff after a rejection that needs an operator, such as a cluster or version mismatch.
     pub(crate) backoff_mismatch: Duration,
@@ -44,7 +41,6 @@ pub(crate) struct TransportConfig {
 }
 
 impl TransportConfig {
-    /// Returns the default settings.
     pub(crate) fn new(cluster: u64, node: NodeId, epoch: u64) -> Self {
         Self {
             cluster,

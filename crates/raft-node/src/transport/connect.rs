@@ -29,14 +29,12 @@ use super::peers::{Peer, Shared};
 use super::watermarks::{Conflict, Watermarks};
 use super::wire::{self, Hello};
 
-/// The path of the stream endpoint.
 pub(super) const STREAM: &str = "/peer/v1/stream";
 /// In a frame larger than this, the heartbeat is sent ahead as a frame of its own.
 const SPLIT_BYTES: usize = 32 * 1024;
 /// Maximum bytes read of an error response or a close reason.
 const DETAIL_MAX: usize = 8 * 1024;
 
-/// Failure of a connection to a peer.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LinkError {
     #[error(transparent)]
@@ -58,10 +56,10 @@ pub(crate) enum LinkError {
 /// Keeps the stream to `peer` open until the peer is removed or the process stops.
 pub(super) async fn run(shared: Arc<Shared>, peer: Arc<Peer>) {
     let mut link = Link { shared, peer, backoff: Backoff::default(), reported: None };
-    let stop = (link.shared.stop.clone(), link.peer.stop.clone());
+    let (stopping, removed) = (link.shared.stop.clone(), link.peer.stop.clone());
     tokio::select! {
-        () = stop.0.cancelled() => {}
-        () = stop.1.cancelled() => {}
+        () = stopping.cancelled() => {}
+        () = removed.cancelled() => {}
         _never = link.keep_open() => {}
     }
     link.disconnect().await;

@@ -16,11 +16,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use api::problem::Code;
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
-use client::peer::PeerAddress;
 use consensus::{EntryKind, GroupId, Index, NodeId, Term};
 use futures_util::stream;
 use http::{HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Full, StreamBody};
+use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::{Frame, Incoming as IncomingBody};
 
 use storage::{Entry, Wal};
@@ -28,23 +27,20 @@ use tokio::sync::{OwnedSemaphorePermit, watch};
 use tokio::time::timeout;
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Transport;
 use super::connect::{LinkError, read_detail};
 use super::idle_timeout::with_idle_timeout;
 use super::peers::Shared;
-use super::respond::{BodyError, PeerBody, problem};
-use super::service;
+use super::respond::{BodyError, PeerBody, overloaded, problem};
+use super::{Transport, TransportConfig};
 use crate::transport::throttle::Throttle;
 
 const PREFIX: &str = "/peer/v1/entries/";
 /// Maximum number of ranges per request.
 pub(crate) const RANGES_MAX: usize = 4096;
-/// Encoded size of one range.
-const RANGE: usize = 16;
+const RANGE_BYTES: usize = 16;
 /// Maximum request size in bytes.
-pub(super) const REQUEST_MAX: usize = RANGES_MAX * RANGE;
-/// Size of an entry's header.
-const HEAD: usize = 25;
+pub(super) const REQUEST_MAX: usize = RANGES_MAX * RANGE_BYTES;
+const HEADER_BYTES: usize = 25;
 /// Bytes of entries per log read.
 const CHUNK_BYTES: usize = 256 << 10;
 /// A larger entry length indicates corruption.
@@ -60,7 +56,6 @@ pub(crate) struct Source {
 /// The applied index of each running group.
 pub(crate) type AppliedIndexes = Arc<Mutex<BTreeMap<GroupId, watch::Receiver<Index>>>>;
 
-/// Failure to fetch entries.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EntriesError {
     #[error("node {0} is not a peer")]
@@ -108,25 +103,17 @@ pub(super) fn serve(
         return problem(Code::Conflict, detail);
     }
     let Ok(permit) = shared.snapshot_permits.clone().try_acquire_owned() else {
-        let detail = "too many transfers to peers are in progress; retry shortly";
-        let mut response = problem(Code::Overloaded, detail);
-        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-        return response;
+        return overloaded("too many transfers to peers are in progress; retry shortly");
     };
-    let mut response = Response::new(stream_entries(
-        source.wal,
-        shared.send_throttle.clone(),
-        group,
-        ranges,
-        permit,
-    ));
+    let body = stream_entries(source.wal, shared.send_throttle.clone(), group, ranges, permit);
+    let mut response = Response::new(body);
     let binary = HeaderValue::from_static("application/octet-stream");
     response.headers_mut().insert(header::CONTENT_TYPE, binary);
     response
 }
 
 fn decode_ranges(mut bytes: Bytes, through: Index) -> Option<Vec<RangeInclusive<Index>>> {
-    let mut ranges: Vec<RangeInclusive<Index>> = Vec::with_capacity(bytes.len() / RANGE);
+    let mut ranges: Vec<RangeInclusive<Index>> = Vec::with_capacity(bytes.len() / RANGE_BYTES);
     while bytes.has_remaining() {
         let (first, last) = (bytes.try_get_u64_le().ok()?, bytes.try_get_u64_le().ok()?);
         let after = ranges.last().map_or(0, |range| range.end().0);
@@ -218,7 +205,7 @@ impl Entries {
 
 /// Decodes one entry. Returns `None` if more bytes are needed.
 fn decode(bytes: &mut BytesMut) -> Result<Option<Entry>, EntriesError> {
-    let Some(mut head) = bytes.get(..HEAD) else { return Ok(None) };
+    let Some(mut head) = bytes.get(..HEADER_BYTES) else { return Ok(None) };
     let (index, term) = (Index(head.get_u64_le()), Term(head.get_u64_le()));
     let len = head.get_u32_le() as usize;
     let kind = EntryKind::from_number(head.get_u8()).ok_or(EntriesError::Corrupt)?;
@@ -226,13 +213,13 @@ fn decode(bytes: &mut BytesMut) -> Result<Option<Entry>, EntriesError> {
     if len > ENTRY_MAX {
         return Err(EntriesError::Corrupt);
     }
-    if bytes.len() < HEAD + len {
-        bytes.reserve(HEAD + len - bytes.len());
+    if bytes.len() < HEADER_BYTES + len {
+        bytes.reserve(HEADER_BYTES + len - bytes.len());
         return Ok(None);
     }
-    let record = bytes.split_to(HEAD + len).freeze();
-    let payload = record.slice(HEAD..);
-    let actual = crc32c::crc32c_append(crc32c::crc32c(&record[..HEAD - 4]), &payload);
+    let record = bytes.split_to(HEADER_BYTES + len).freeze();
+    let payload = record.slice(HEADER_BYTES..);
+    let actual = crc32c::crc32c_append(crc32c::crc32c(&record[..HEADER_BYTES - 4]), &payload);
     if actual != crc {
         return Err(EntriesError::Corrupt);
     }
@@ -250,31 +237,21 @@ impl Transport {
         ranges: &[RangeInclusive<Index>],
     ) -> Result<Entries, EntriesError> {
         let peer = self.shared.peer(from).ok_or(EntriesError::UnknownPeer(from))?;
-        let address = PeerAddress::parse(&peer.url.borrow()).map_err(LinkError::from)?;
-        let config = &self.shared.config;
-        let limit = config.connect_timeout;
-        let dialed = address.dial(&config.trust, limit, &self.shared.tasks).await;
-        let mut connection = dialed.map_err(LinkError::from)?;
-        let mut body = BytesMut::with_capacity(ranges.len() * RANGE);
+
+        let mut body = BytesMut::with_capacity(ranges.len() * RANGE_BYTES);
         for range in ranges {
             body.put_u64_le(range.start().0);
             body.put_u64_le(range.end().0);
         }
-        let request = Request::post(format!("{PREFIX}{group}?through={through}"))
-            .header(header::HOST, address.authority())
-            .header(service::CLUSTER, format!("{:016x}", config.cluster))
-            .header(service::TO, format!("{:016x}", from.0))
-            .body(Full::new(body.freeze()))
-            .expect("the request parts are valid");
-        let response = timeout(limit, connection.sender.send_request(request)).await;
-        let response = response.map_err(|_elapsed| LinkError::Timeout)?.map_err(LinkError::from)?;
+        let request = Request::post(format!("{PREFIX}{group}?through={through}"));
+        let (response, connection) = self.request_stream(&peer, request, body.freeze()).await?;
         let (head, body) = response.into_parts();
+        let TransportConfig { connect_timeout, idle_timeout, .. } = self.shared.config;
         if head.status != StatusCode::OK {
-            let detail = timeout(limit, read_detail(body)).await.unwrap_or_default();
+            let detail = timeout(connect_timeout, read_detail(body)).await.unwrap_or_default();
             return Err(LinkError::Status { status: head.status, detail }.into());
         }
-        let idle_timeout = config.idle_timeout;
-        Ok(Entries { body, bytes: BytesMut::new(), idle_timeout, _connection: connection.task })
+        Ok(Entries { body, bytes: BytesMut::new(), idle_timeout, _connection: connection })
     }
 }
 
@@ -290,10 +267,10 @@ mod tests {
         ];
         let mut bytes = BytesMut::new();
         entries.iter().for_each(|entry| encode(entry, &mut bytes));
-        for len in 0..HEAD + 4 {
+        for len in 0..HEADER_BYTES + 4 {
             assert!(decode(&mut BytesMut::from(&bytes[..len])).unwrap().is_none(), "{len}");
         }
-        for bit in 0..8 * (HEAD + 4) {
+        for bit in 0..8 * (HEADER_BYTES + 4) {
             let mut corrupt = bytes.clone();
             corrupt[bit / 8] ^= 1 << (bit % 8);
             assert!(!matches!(decode(&mut corrupt), Ok(Some(_))), "bit {bit}");

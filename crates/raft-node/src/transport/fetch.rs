@@ -4,10 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use client::peer::PeerAddress;
 use consensus::{GroupId, Index, NodeId, Term};
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode, header};
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming as IncomingBody;
 
 use storage::snapshot::{SnapshotError, SnapshotStore, StagedSnapshot};
@@ -16,7 +15,7 @@ use tokio::time::timeout;
 use super::backoff::Backoff;
 use super::connect::{LinkError, read_detail};
 use super::idle_timeout::with_idle_timeout;
-use super::{Transport, service, snapshots};
+use super::{Transport, snapshots};
 use crate::state_machine::FetchedSnapshot;
 
 /// Maximum number of consecutive attempts without progress.
@@ -28,7 +27,6 @@ const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum received bytes in memory. A larger snapshot is staged in a file.
 const MAX_BUFFER_BYTES: usize = 4 << 20;
 
-/// Failure to fetch a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum FetchError {
     #[error("node {0} is not a peer")]
@@ -39,12 +37,10 @@ pub(crate) enum FetchError {
     /// The peer responded with another 4xx status.
     #[error("the peer rejected the request with status {status}: {detail}")]
     Rejected { status: u16, detail: String },
-    /// The snapshot exceeds `max_snapshot_bytes`.
     #[error("the snapshot is {len} bytes, but the limit is {max}")]
     TooLarge { len: u64, max: u64 },
     #[error("the snapshot repeatedly failed its checksum; the peer's disk may be failing")]
     Corrupt,
-    /// The staged file cannot be written.
     #[error(transparent)]
     Disk(#[from] SnapshotError),
     #[error("this node is shutting down")]
@@ -57,7 +53,6 @@ pub(crate) enum FetchError {
     },
 }
 
-/// Failure of one download attempt.
 enum AttemptError {
     /// Retrying cannot succeed.
     Permanent(FetchError),
@@ -162,14 +157,14 @@ impl Transport {
     ) -> Result<(), AttemptError> {
         let peer = self.shared.peer(from);
         let peer = peer.ok_or(AttemptError::Permanent(FetchError::UnknownPeer(from)))?;
-        let address = PeerAddress::parse(&peer.url.borrow()).map_err(LinkError::from)?;
-        let limit = self.shared.config.connect_timeout;
-        let dialed = address.dial(&self.shared.config.trust, limit, &self.shared.tasks).await;
-        let mut connection = dialed.map_err(LinkError::from)?;
-        let request =
-            self.request(from, address.authority(), snapshots::path(group, index), partial);
-        let response = timeout(limit, connection.sender.send_request(request)).await;
-        let response = response.map_err(|_elapsed| LinkError::Timeout)?.map_err(LinkError::from)?;
+        let mut request = Request::get(snapshots::path(group, index))
+            .header(snapshots::FROM, format!("{:016x}", self.shared.config.node.0));
+        if let Some(metadata) = partial.metadata.as_ref().filter(|_| partial.len() > 0) {
+            request = request
+                .header(header::RANGE, format!("bytes={}-", partial.len()))
+                .header(header::IF_MATCH, &metadata.etag);
+        }
+        let (response, _connection) = self.request_stream(&peer, request, Bytes::new()).await?;
         let mut body = self.check_response(response, partial).await?;
         loop {
             let next = with_idle_timeout(self.shared.config.idle_timeout, body.frame()).await;
@@ -195,27 +190,6 @@ impl Transport {
         }
     }
 
-    fn request(
-        &self,
-        to: NodeId,
-        authority: &str,
-        path: String,
-        partial: &PartialSnapshot,
-    ) -> Request<Empty<Bytes>> {
-        let config = &self.shared.config;
-        let mut request = Request::get(path)
-            .header(header::HOST, authority)
-            .header(service::CLUSTER, format!("{:016x}", config.cluster))
-            .header(service::TO, format!("{:016x}", to.0))
-            .header(snapshots::FROM, format!("{:016x}", config.node.0));
-        if let Some(metadata) = partial.metadata.as_ref().filter(|_| partial.len() > 0) {
-            request = request
-                .header(header::RANGE, format!("bytes={}-", partial.len()))
-                .header(header::IF_MATCH, &metadata.etag);
-        }
-        request.body(Empty::new()).expect("the request parts are valid")
-    }
-
     /// Checks the response status and headers, and returns the body.
     async fn check_response(
         &self,
@@ -229,10 +203,8 @@ impl Transport {
                 let metadata = SnapshotHeaders::parse(&head.headers).ok_or_else(malformed)?;
                 let max = self.shared.config.max_snapshot_bytes;
                 if metadata.len > max {
-                    return Err(AttemptError::Permanent(FetchError::TooLarge {
-                        len: metadata.len,
-                        max,
-                    }));
+                    let error = FetchError::TooLarge { len: metadata.len, max };
+                    return Err(AttemptError::Permanent(error));
                 }
                 *partial =
                     PartialSnapshot { metadata: Some(metadata), ..PartialSnapshot::default() };

@@ -56,10 +56,8 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
             return problem(Code::RequestTimeout, detail);
         }
         Ok(Err(error)) => {
-            return problem(
-                Code::InvalidRequest,
-                format!("cannot read the stream's hello frame: {error}"),
-            );
+            let detail = format!("cannot read the stream's hello frame: {error}");
+            return problem(Code::InvalidRequest, detail);
         }
         Ok(Ok(Received { hello: None, .. })) => {
             return problem(Code::InvalidRequest, "the stream does not start with a hello frame");
@@ -71,7 +69,7 @@ pub(super) async fn accept(shared: Arc<Shared>, body: PeerBody) -> Response<Peer
         return problem(Code::Conflict, detail);
     }
     shared.overrides().note_advertised(hello.from, &hello.url);
-    frames.decoder.allow(FRAME_MAX);
+    frames.decoder.set_max_frame_bytes(FRAME_MAX);
     frames.metrics = Some(shared.metrics.peer(hello.from));
     let (close_reason, ended) = oneshot::channel();
     let keepalive = shared.config.keepalive;

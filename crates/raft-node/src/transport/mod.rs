@@ -172,11 +172,7 @@ impl Transport {
             }
             let peer = match old.get(&node) {
                 Some(peer) => {
-                    peer.url.send_if_modified(|old| {
-                        let is_changed = *old != url;
-                        *old = url;
-                        is_changed
-                    });
+                    peer.url.send_if_modified(|old| std::mem::replace(old, url) != *old);
                     peer.clone()
                 }
                 None => {

@@ -122,7 +122,7 @@ impl Outbox {
     pub(super) async fn take(&self, connection: u64, max_bytes: usize) -> Option<PeerFrame> {
         loop {
             if !self.is_current(connection) {
-                // Pass on a wakeup that was meant for the current connection.
+                // Forward a wakeup that was meant for the current connection.
                 self.filled.notify_one();
                 return None;
             }
@@ -161,12 +161,8 @@ impl Outbox {
             take_some(messages, frame::cost, remaining.saturating_sub(taken), &mut frame.messages);
         } else {
             let taken = take_first(messages, frame::cost, remaining, &mut frame.messages);
-            take_some(
-                forwards,
-                Forward::cost,
-                remaining.saturating_sub(taken),
-                &mut frame.forwards,
-            );
+            let remaining = remaining.saturating_sub(taken);
+            take_some(forwards, Forward::cost, remaining, &mut frame.forwards);
         }
         queues.bytes -= frame.cost();
         Some(frame)

@@ -41,30 +41,12 @@ pub(super) const TO: &str = "x-quartet-to";
 #[derive(Clone)]
 pub struct PeerService {
     pub(super) shared: Arc<Shared>,
-    /// Handles membership requests.
-    pub(super) members: Option<JsonHandler>,
-    /// Handles queries about the caller's history.
-    pub(super) history: Option<JsonHandler>,
-    /// Serves backfill requests.
-    pub(super) entries: Option<entries::Source>,
+    pub(crate) members: Option<JsonHandler>,
+    pub(crate) history: Option<JsonHandler>,
+    pub(crate) entries: Option<entries::Source>,
 }
 
 impl PeerService {
-    /// Adds the handler of membership requests.
-    pub(crate) fn with_members(self, handler: JsonHandler) -> Self {
-        Self { members: Some(handler), ..self }
-    }
-
-    /// Adds the handler of history queries.
-    pub(crate) fn with_history(self, handler: JsonHandler) -> Self {
-        Self { history: Some(handler), ..self }
-    }
-
-    /// Adds the source of backfill responses.
-    pub(crate) fn with_entries(self, source: entries::Source) -> Self {
-        Self { entries: Some(source), ..self }
-    }
-
     /// Handles one request.
     pub async fn handle<B>(&self, request: Request<B>) -> Response<PeerBody>
     where

@@ -45,10 +45,7 @@ pub(super) async fn serve(
     headers: &HeaderMap,
 ) -> Response<PeerBody> {
     let Ok(permit) = shared.snapshot_permits.clone().try_acquire_owned() else {
-        let detail = "too many snapshot transfers are in progress; retry shortly";
-        let mut response = problem(Code::Overloaded, detail);
-        response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-        return response;
+        return respond::overloaded("too many snapshot transfers are in progress; retry shortly");
     };
     let store = shared.snapshots.clone();
     let opened = tokio::task::spawn_blocking(move || store.reader(group)).await;
@@ -122,7 +119,7 @@ fn missing(group: GroupId, index: Index, newest: Option<Index>) -> Response<Peer
                 format!("group {group} has a newer snapshot; wait for the leader to offer it");
             let mut details = ProblemDetails::new(Code::Compacted, detail);
             details.extensions.insert("newest_index".to_owned(), newest.0.into());
-            respond::of(&details)
+            respond::from_details(&details)
         }
         _ => {
             let detail = format!("this node has no snapshot of group {group} at index {index}");
@@ -160,7 +157,7 @@ fn stream_range(
             let len = usize::try_from(end - at).unwrap_or(usize::MAX).min(CHUNK_BYTES);
             throttle.take(len).await;
             let read = tokio::task::spawn_blocking(move || reader.read(at, len));
-            let chunk: Bytes = read.await.map_err(BodyError::from)?.map_err(log)?;
+            let chunk: Bytes = read.await.map_err(BodyError::from)?.map_err(log_read_error)?;
             if let Some(sent) = &sent {
                 sent.add(chunk.len() as u64);
             }
@@ -171,7 +168,7 @@ fn stream_range(
 }
 
 /// Logs the cause, since the receiver only sees a truncated body.
-fn log(error: SnapshotError) -> BodyError {
+fn log_read_error(error: SnapshotError) -> BodyError {
     tracing::error!(%error, "cannot read a snapshot during a transfer");
     error.into()
 }

@@ -111,9 +111,7 @@ async fn reset_log(wal: &Wal, group: GroupId, index: Index, term: Term) -> Resul
     let writes =
         vec![Write::reset(group, index.next(), term), Write::HardState { group, hard_state }];
     let token = wal.submit_freeing(writes).map_err(write_error)?;
-    let mut durable = wal.durable();
-    let reached = durable.wait_for(|now| now.failed.is_some() || now.token >= token).await;
-    reached.map_err(write_error)?.failed.clone().map_or(Ok(()), |error| Err(write_error(error)))
+    wal.wait_durable(token).await.map_err(write_error)
 }
 
 fn write_error(error: impl std::error::Error + Send + Sync + 'static) -> ForceError {

@@ -202,11 +202,14 @@ fn decode_append(
 ) -> Result<Result<Append, Unknown>, DecodeError> {
     let mut entries = Vec::with_capacity(append.entries.len());
     for entry in append.entries {
-        match decode_entry(group, entry)? {
-            Ok(entry) => entries.push(entry),
-            // The log has no gaps, so the whole message must be skipped.
-            Err(unknown) => return Ok(Err(unknown)),
+        let (term, index) = (Term(entry.term), Index(entry.index));
+        if crc32c::crc32c(&entry.payload) != entry.crc {
+            return Err(DecodeError::Entry { group, term, index });
         }
+        let kind = u8::try_from(entry.kind).ok().and_then(EntryKind::from_number);
+        // The log has no gaps, so the whole message must be skipped.
+        let Some(kind) = kind else { return Ok(Err(Unknown::EntryKind(entry.kind))) };
+        entries.push(Entry { term, index, kind, payload: entry.payload });
     }
     Ok(Ok(Append {
         term: Term(append.term),
@@ -215,19 +218,6 @@ fn decode_append(
         commit: Index(append.commit),
         entries,
     }))
-}
-
-fn decode_entry(
-    group: GroupId,
-    entry: schema::Entry,
-) -> Result<Result<Entry, Unknown>, DecodeError> {
-    let (term, index) = (Term(entry.term), Index(entry.index));
-    if crc32c::crc32c(&entry.payload) != entry.crc {
-        return Err(DecodeError::Entry { group, term, index });
-    }
-    let kind = u8::try_from(entry.kind).ok().and_then(EntryKind::from_number);
-    let Some(kind) = kind else { return Ok(Err(Unknown::EntryKind(entry.kind))) };
-    Ok(Ok(Entry { term, index, kind, payload: entry.payload }))
 }
 
 fn decode_append_reply(reply: &schema::AppendReply) -> Option<AppendReply> {

@@ -29,7 +29,6 @@ pub(super) const HELLO_MAX: usize = 4096;
 pub(super) const NUMBER_MAX: u64 = 1 << 62;
 const HEADER: usize = 8;
 
-/// Failure to decode a frame.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DecodeError {
     #[error("the frame is {len} bytes, but the limit is {max}")]
@@ -140,7 +139,6 @@ fn encode_body(body: &schema::Frame, bytes: &mut BytesMut) {
 #[derive(Debug)]
 pub(super) struct Decoder {
     buffer: BytesMut,
-    /// Maximum frame size in bytes.
     max: usize,
 }
 
@@ -150,7 +148,7 @@ impl Decoder {
     }
 
     /// Raises the frame size limit after the hello.
-    pub(super) fn allow(&mut self, max: usize) {
+    pub(super) fn set_max_frame_bytes(&mut self, max: usize) {
         self.max = max;
     }
 
