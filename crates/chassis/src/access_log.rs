@@ -2,7 +2,7 @@
 //!
 //! The middleware rejects requests before a handler runs and replaces responses after it, so only the
 //! middleware knows which status the client received. A service installs its log with
-//! [`FastPath::access_log`](crate::Front::access_log).
+//! [`FastPath::access_log`](crate::FastPath::access_log).
 
 use std::fmt;
 use std::net::IpAddr;

@@ -123,18 +123,19 @@ impl ClockFile {
 
     /// Records `service_ms()` once a second and when `stop` is cancelled.
     pub async fn record(self, service_ms: impl Fn() -> u64 + Send, stop: CancellationToken) {
-        let (mut synced, mut is_failing) = (None::<i64>, false);
+        let (mut synced_skew, mut is_failing) = (None::<i64>, false);
         loop {
             let is_last = stop.is_cancelled();
             let reading = self.read_clocks(service_ms());
             // An older record gives the same result unless the skew has changed.
             let skew = reading.skew_ms();
-            let syncs = synced.is_none_or(|synced| synced.abs_diff(skew) > TOLERANCE_MS);
+            let should_sync =
+                synced_skew.is_none_or(|synced_skew| synced_skew.abs_diff(skew) > TOLERANCE_MS);
             let file = self.clone();
-            let saved = tokio::task::spawn_blocking(move || file.save(&reading, syncs)).await;
+            let saved = tokio::task::spawn_blocking(move || file.save(&reading, should_sync)).await;
             let saved = saved.unwrap_or_else(|error| Err(error.into()));
             match &saved {
-                Ok(()) if syncs => synced = Some(skew),
+                Ok(()) if should_sync => synced_skew = Some(skew),
                 Err(error) if !is_failing => {
                     let path = self.path.display();
                     tracing::warn!(%path, %error, "cannot write the clock file; retrying");
@@ -172,13 +173,13 @@ impl ClockFile {
         }
     }
 
-    fn save(&self, reading: &Reading, syncs: bool) -> io::Result<()> {
+    fn save(&self, reading: &Reading, should_sync: bool) -> io::Result<()> {
         let mut bytes = serde_json::to_vec(reading)?;
         bytes.resize(bytes.len().max(FILE_BYTES - 1), b' ');
         bytes.push(b'\n');
         let file = OpenOptions::new().write(true).create(true).truncate(false).open(&self.path)?;
         file.write_all_at(&bytes, 0)?;
-        if syncs {
+        if should_sync {
             file.sync_all()?;
         }
         Ok(())

@@ -82,8 +82,7 @@ impl Health {
     /// Evaluates all checks, in name order.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
-        let checks: Vec<_> =
-            lock(&self.checks).iter().map(|(name, check)| (name.clone(), check.clone())).collect();
+        let checks = lock(&self.checks).clone();
         let evaluate = |(name, RegisteredCheck { probe, is_notice }): (String, RegisteredCheck)| {
             Finding { name, failure: probe().err(), is_notice }
         };

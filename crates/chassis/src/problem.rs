@@ -14,8 +14,7 @@ use serde_json::Value;
 
 use crate::error_formats::{self, Render};
 
-/// The default value of `Retry-After`, in seconds.
-const DEFAULT_RETRY_AFTER: u64 = 1;
+const DEFAULT_RETRY_AFTER_SECONDS: u64 = 1;
 
 /// An error response. Every 429 and 503 has `Retry-After`, and the middleware adds the `trace_id`.
 #[derive(Debug)]
@@ -152,7 +151,7 @@ impl IntoResponse for Problem {
         response.headers_mut().insert(header::CONTENT_TYPE, problem_json);
         if matches!(status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
             let retry_after = response.headers_mut().entry(header::RETRY_AFTER);
-            retry_after.or_insert(HeaderValue::from(DEFAULT_RETRY_AFTER));
+            retry_after.or_insert(HeaderValue::from(DEFAULT_RETRY_AFTER_SECONDS));
         }
         response.extensions_mut().insert(PendingProblem(Box::new(details)));
         response
@@ -189,14 +188,8 @@ fn encode(details: &ProblemDetails) -> Body {
 
 /// Formats an error and its causes as one line.
 pub fn chain(error: &(dyn Error + 'static)) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
-        cause = error.source();
-    }
-    text
+    let errors = std::iter::successors(Some(error), |&error| error.source());
+    errors.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 #[cfg(test)]

@@ -7,11 +7,9 @@ use axum::extract::MatchedPath;
 /// A request extension with the properties of the request's connection.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct RequestInfo {
-    /// The remote address.
     pub(crate) address: SocketAddr,
     /// The listener has already received the whole body.
     pub(crate) is_body_received: bool,
-    /// The connection uses TLS.
     pub(crate) is_secure: bool,
     /// The route pattern of a fast-path request, which has no `MatchedPath`.
     pub(crate) route: Option<&'static str>,

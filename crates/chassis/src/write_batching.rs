@@ -50,8 +50,8 @@ pub(crate) fn pretend_busy() {
 }
 
 fn end_round() {
-    WRITES
-        .set(Some(WriteCounts { current: 0, previous: WRITES.get().unwrap_or_default().current }));
+    let previous = WRITES.get().unwrap_or_default().current;
+    WRITES.set(Some(WriteCounts { current: 0, previous }));
 }
 
 /// Counts a write and returns true if the thread is busy.

@@ -11,7 +11,6 @@ use crate::per_ip_limit::network;
 use crate::problem::Problem;
 
 const QUOTA: Quota = Quota { permits: 1, per: Duration::from_secs(1), burst: 20 };
-/// Maximum number of addresses that are tracked.
 const MAX_ADDRESSES: usize = 4096;
 
 /// Counts invalid tokens and passwords per client address.
@@ -35,10 +34,8 @@ impl AuthFailureLimit {
     ///
     /// 429 if the address has exhausted its limit.
     pub fn admit(&self, address: Option<IpAddr>) -> Result<(), Problem> {
-        let now = self.clock.now();
-        address
-            .map_or(Ok(()), |address| self.failures.check(&network(address), 1, now))
-            .map_err(rate_limited)
+        let Some(address) = address else { return Ok(()) };
+        self.failures.check(&network(address), 1, self.clock.now()).map_err(rate_limited)
     }
 
     /// Counts a failed attempt.

@@ -169,7 +169,6 @@ fn bare_token(headers: &HeaderMap) -> Option<&str> {
     (!value.is_empty() && !value.contains(' ')).then_some(value)
 }
 
-/// Extracts the token from the [`COOKIE`].
 fn cookie_token(headers: &HeaderMap) -> Option<&str> {
     let cookies = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
     let mut pairs = cookies.flat_map(|value| value.split(';'));

@@ -33,7 +33,6 @@ impl Grant {
     }
 }
 
-/// The tokens file is unreadable or invalid.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TokensError {
     #[error("auth.tokens_file: cannot read `{path}`")]
@@ -124,14 +123,12 @@ fn grant(entry: TokenEntry) -> Result<Grant, &'static str> {
         return Err("a prefix must not be empty; omit `prefixes` to allow all names");
     }
     let digest = digest(&sha256).ok_or("`sha256` must be 64 hex digits")?;
-    let end = |text: String| OffsetDateTime::parse(&text, &Rfc3339).ok();
-    let end = expires.map(|text| {
-        end(text).ok_or("`expires` must be an RFC 3339 time, such as 2027-01-01T00:00:00Z")
-    });
-    let expires_ms = end.transpose()?.map(|end| {
-        // A time before 1970 has also expired.
-        u64::try_from(end.unix_timestamp_nanos() / 1_000_000).unwrap_or(0)
-    });
+    let expires = expires.map(|text| OffsetDateTime::parse(&text, &Rfc3339)).transpose();
+    let expires =
+        expires.or(Err("`expires` must be an RFC 3339 time, such as 2027-01-01T00:00:00Z"))?;
+    // A time before 1970 has also expired.
+    let expires_ms =
+        expires.map(|at| u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0));
     Ok(Grant { name, roles, prefixes, digest, expires_ms })
 }
 

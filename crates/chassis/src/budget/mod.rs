@@ -144,7 +144,7 @@ impl Budget {
             || used.saturating_sub(charged) <= limit / 8
     }
 
-    /// Adds `more` bytes to a charge of `held` bytes, if its tier allows that.
+    /// Adds `more` bytes to a charge of `charged` bytes, if its tier allows that.
     fn acquire(&self, charged: u64, more: u64, tier: Tier) -> bool {
         let add = |used: u64| self.admits(used, charged, more, tier).then(|| used + more);
         self.0.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()

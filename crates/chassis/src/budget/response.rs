@@ -72,13 +72,12 @@ impl Drop for Unsent {
     }
 }
 
-/// The way in which a frame is charged.
 enum FrameCharge {
-    /// As a part of a buffered response.
+    /// Charged as a part of a buffered response.
     InResponse,
-    /// By itself.
+    /// Charged by itself.
     Own { _charge: Charge },
-    /// Once for all streams that hold the same memory.
+    /// Charged once for all streams that hold the same memory.
     Shared,
 }
 

@@ -1,7 +1,7 @@
 //! Validation of the shared settings.
 
 use super::base::Coordinator;
-use super::{Base, ConfigError, Extensions, ServiceConfig};
+use super::{Base, Extensions, ServiceConfig};
 
 /// Node names appear in headers, metrics and paths.
 const MAX_NODE_LEN: usize = 64;
@@ -10,26 +10,23 @@ const MAX_THREADS: u64 = 4096;
 /// Larger counts and timeouts overflow semaphores and timers.
 const MAX_LIMIT: u64 = 1_000_000_000_000_000;
 
-pub(super) fn check<C: ServiceConfig>(
-    config: &C,
-    extensions: &Extensions,
-) -> Result<(), ConfigError> {
+pub(super) fn check<C: ServiceConfig>(config: &C, extensions: &Extensions) -> Result<(), String> {
     let base = config.base();
-    let shared = check_node(base)
-        .and_then(|()| check_zone(base))
-        .and_then(|()| check_listeners(base, config.auth().is_on()))
-        .and_then(|()| check_limits(base, extensions))
-        .and_then(|()| check_maximums(base))
-        .and_then(|()| check_endpoints(base))
-        .and_then(|()| check_user(&base.coordinator))
-        .and_then(|()| base.tls.check())
-        .and_then(|()| base.peer_tls.check())
-        .and_then(|()| extensions.browser.check())
-        .and_then(|()| check_telemetry(base, extensions));
-    shared
-        .and_then(|()| config.validate())
-        .and_then(|()| config.validate_extensions(extensions))
-        .map_err(|message| ConfigError::Invalid { message })
+    check_node(base)?;
+    if base.zone.len() > MAX_ZONE_LEN {
+        return Err(format!("zone must not be longer than {MAX_ZONE_LEN} bytes"));
+    }
+    check_listeners(base, config.auth().is_on())?;
+    check_limits(base, extensions)?;
+    check_maximums(base)?;
+    check_endpoints(base)?;
+    check_user(&base.coordinator)?;
+    base.tls.check()?;
+    base.peer_tls.check()?;
+    extensions.browser.check()?;
+    check_telemetry(base, extensions)?;
+    config.validate()?;
+    config.validate_extensions(extensions)
 }
 
 fn check_node(base: &Base) -> Result<(), String> {
@@ -41,13 +38,6 @@ fn check_node(base: &Base) -> Result<(), String> {
         "invalid node name {:?}; use 1 to {MAX_NODE_LEN} letters, digits, `.`, `_` or `-`",
         base.node
     ))
-}
-
-fn check_zone(base: &Base) -> Result<(), String> {
-    match base.zone.len() <= MAX_ZONE_LEN {
-        true => Ok(()),
-        false => Err(format!("zone must not be longer than {MAX_ZONE_LEN} bytes")),
-    }
 }
 
 fn check_listeners(base: &Base, has_tokens: bool) -> Result<(), String> {

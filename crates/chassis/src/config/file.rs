@@ -62,12 +62,8 @@ impl Reader<'_> {
                 let value = plain(value);
                 if !kind.fits(&value) {
                     let text = value.to_string();
-                    return Err(ConfigError::WrongKind {
-                        key,
-                        origin,
-                        wanted: kind.description(),
-                        text,
-                    });
+                    let wanted = kind.description();
+                    return Err(ConfigError::WrongKind { key, origin, wanted, text });
                 }
                 self.settings.push(Setting { key, value, origin });
                 Ok(())

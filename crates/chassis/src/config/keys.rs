@@ -26,7 +26,6 @@ pub(super) enum Kind {
 /// The Jaro-Winkler similarity above which a key is suggested as missing a word.
 const MIN_SIMILARITY: f64 = 0.88;
 
-/// The result of looking up a dotted path.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum KeyLookup {
     Leaf(Kind),
@@ -75,10 +74,10 @@ impl Keys {
         let distance = |key: &str| {
             // A key at the wrong level, or a truncated one, is as likely as a typo.
             let leaf = key.rsplit('.').next().unwrap_or(key);
-            let name_ = path.rsplit('.').next().unwrap_or(path);
-            match leaf.strip_prefix(name_) {
+            let given_leaf = path.rsplit('.').next().unwrap_or(path);
+            match leaf.strip_prefix(given_leaf) {
                 Some("") => 1,
-                Some(_) if name_.len() > 3 => 2,
+                Some(_) if given_leaf.len() > 3 => 2,
                 _ => strsim::damerau_levenshtein(key, path),
             }
         };

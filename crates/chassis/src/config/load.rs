@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use config::builder::DefaultState;
-use config::{Config, ConfigBuilder, ConfigError as Rejected, Map, Source, Value, ValueKind};
+use config::{Config, ConfigError as Rejected, Map, Source, Value, ValueKind};
 use serde::de::DeserializeOwned;
 
 use super::extensions::{Extensions, all_defaults, extension_defaults};
@@ -67,16 +66,14 @@ struct Layers {
 
 impl Layers {
     fn of<C: ServiceConfig>() -> Self {
-        Self::new(&all_defaults::<C>(), |settings| read_all::<C>(settings).err())
-    }
-
-    fn new(defaults: &serde_json::Value, rejection: fn(&[Setting]) -> Option<Rejected>) -> Self {
+        let defaults = &all_defaults::<C>();
         let keys = Keys::of(defaults);
         let default = |key: &str| {
             let value = key.split('.').try_fold(defaults, |tree, name| tree.get(name))?.clone();
             Some(Setting { key: key.to_owned(), value, origin: DEFAULT_ORIGIN.to_owned() })
         };
         let settings: Vec<_> = keys.leaves().filter_map(default).collect();
+        let rejection = |settings: &[Setting]| read_all::<C>(settings).err();
         Self { default_count: settings.len(), keys, settings, rejection }
     }
 
@@ -130,22 +127,16 @@ impl Layers {
     ) -> Result<Setting, ConfigError> {
         let current = effective(&self.settings).into_iter().find(|it| it.key == collection);
         let current = current.map(|setting| setting.value).unwrap_or_default();
+        let rejected = |message| {
+            let (key, origin) = (given.key.clone(), given.origin.clone());
+            ConfigError::Rejected { key, origin, message }
+        };
         let mut readings = Vec::new();
         for reading in entry::readings(&given.text) {
             let mut value = current.clone();
-            let slot = entry::slot(&mut value, path, given.spelling).map_err(|message| {
-                ConfigError::Rejected {
-                    key: given.key.clone(),
-                    origin: given.origin.clone(),
-                    message,
-                }
-            })?;
-            *slot = reading;
-            readings.push(Setting {
-                key: collection.to_owned(),
-                value,
-                origin: given.origin.clone(),
-            });
+            *entry::slot(&mut value, path, given.spelling).map_err(rejected)? = reading;
+            let (key, origin) = (collection.to_owned(), given.origin.clone());
+            readings.push(Setting { key, value, origin });
         }
         let fitting = readings.iter().position(|reading| self.has_right_type(reading));
         Ok(readings.swap_remove(fitting.unwrap_or(0)))
@@ -166,8 +157,8 @@ impl Layers {
         self.resolve_addresses()?;
         let effective = effective(&self.settings);
         let (config, extensions) =
-            read_all::<C>(&effective).map_err(|error| self.blame(&effective, &error))?;
-        check::check(&config, &extensions)?;
+            read_all::<C>(&effective).map_err(|error| self.locate_error(&effective, &error))?;
+        check::check(&config, &extensions).map_err(|message| ConfigError::Invalid { message })?;
         Ok(Loaded { config, extensions, effective })
     }
 
@@ -189,7 +180,7 @@ impl Layers {
     }
 
     /// Finds the setting that was rejected, because errors from flattened structs name no key.
-    fn blame(&self, effective: &[Setting], error: &Rejected) -> ConfigError {
+    fn locate_error(&self, effective: &[Setting], error: &Rejected) -> ConfigError {
         let given = effective.iter().filter(|setting| setting.origin != DEFAULT_ORIGIN);
         let mut rejections = given.filter_map(|it| Some((it, self.rejection_of(it)?)));
         let Some((Setting { key, origin, .. }, error)) = rejections.next() else {
@@ -213,14 +204,11 @@ fn read_all<C: ServiceConfig>(settings: &[Setting]) -> Result<(C, Extensions), R
 }
 
 fn read<C: DeserializeOwned>(settings: &[Setting]) -> Result<C, Rejected> {
-    build(settings)?.try_deserialize()
-}
-
-fn build(settings: &[Setting]) -> Result<Config, Rejected> {
-    let add = |builder: ConfigBuilder<DefaultState>, setting: &Setting| {
-        builder.add_source(setting.clone())
-    };
-    settings.iter().fold(Config::builder(), add).build()
+    let mut builder = Config::builder();
+    for setting in settings {
+        builder = builder.add_source(setting.clone());
+    }
+    builder.build()?.try_deserialize()
 }
 
 /// Returns the error message without the origin and key that the `config` crate adds.
@@ -256,19 +244,19 @@ fn effective(settings: &[Setting]) -> Vec<Setting> {
     last.into_values().collect()
 }
 
-/// One setting is one layer.
+/// Makes each setting a source of its own for the `config` crate.
 impl Source for Setting {
     fn clone_into_box(&self) -> Box<dyn Source + Send + Sync> {
         Box::new(self.clone())
     }
 
     fn collect(&self) -> Result<Map<String, Value>, Rejected> {
-        let value = layered(&self.value, &self.origin);
+        let value = convert(&self.value, &self.origin);
         Ok(Map::from_iter([(self.key.clone(), value)]))
     }
 }
 
-fn layered(value: &serde_json::Value, origin: &String) -> Value {
+fn convert(value: &serde_json::Value, origin: &String) -> Value {
     let kind = match value {
         serde_json::Value::Null => ValueKind::Nil,
         serde_json::Value::Bool(flag) => (*flag).into(),
@@ -279,10 +267,10 @@ fn layered(value: &serde_json::Value, origin: &String) -> Value {
         }
         serde_json::Value::String(text) => text.as_str().into(),
         serde_json::Value::Array(items) => {
-            ValueKind::Array(items.iter().map(|item| layered(item, origin)).collect())
+            ValueKind::Array(items.iter().map(|item| convert(item, origin)).collect())
         }
         serde_json::Value::Object(table) => ValueKind::Table(
-            table.iter().map(|(name, value)| (name.clone(), layered(value, origin))).collect(),
+            table.iter().map(|(name, value)| (name.clone(), convert(value, origin))).collect(),
         ),
     };
     Value::new(Some(origin), kind)

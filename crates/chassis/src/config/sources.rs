@@ -48,11 +48,11 @@ impl Override {
 /// The variables that name a setting: `QUARTET_LIMITS__MAX_BODY_BYTES` sets
 /// `limits.max_body_bytes`. A map or list comes before its entries, and list entries are in order.
 pub(super) fn variables(environment: &[(String, String)], keys: &Keys) -> Vec<Override> {
-    let mut existing: Vec<_> = candidates(environment).filter(|it| is_setting(it, keys)).collect();
-    existing.sort_by_cached_key(|variable| {
+    let mut overrides: Vec<_> = candidates(environment).filter(|it| is_setting(it, keys)).collect();
+    overrides.sort_by_cached_key(|variable| {
         variable.key.split('.').map(|name| (name.len(), name.to_owned())).collect::<Vec<_>>()
     });
-    existing
+    overrides
 }
 
 /// One warning for each `QUARTET_*` variable that names no setting. Values are never shown.

@@ -96,7 +96,6 @@ pub(crate) async fn read_body(
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct MaxBody(pub(crate) u64);
 
-/// An error while reading a request body.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum BodyError {
     #[error("the request body exceeds the limit of {} bytes", max.0)]
@@ -118,7 +117,8 @@ impl BodyError {
 
 /// Converts a body read error to a problem, for handlers that stream the body themselves.
 pub fn unreadable(error: &(dyn Error + 'static)) -> Problem {
-    match body_error(error) {
+    let mut causes = std::iter::successors(Some(error), |&error| error.source());
+    match causes.find_map(|error| error.downcast_ref()) {
         Some(BodyError::TooLarge { max }) => too_large(*max),
         Some(error @ BodyError::Stalled { .. }) => Problem::new(Code::RequestTimeout, error),
         Some(BodyError::Rejected(problem)) => problem.details().clone().into(),
@@ -128,21 +128,7 @@ pub fn unreadable(error: &(dyn Error + 'static)) -> Problem {
     }
 }
 
-/// Finds the middleware's error in a chain of sources.
-fn body_error<'a>(error: &'a (dyn Error + 'static)) -> Option<&'a BodyError> {
-    let mut next = Some(error);
-    while let Some(error) = next {
-        if let Some(found) = error.downcast_ref() {
-            return Some(found);
-        }
-        next = error.source();
-    }
-    None
-}
-
-/// Creates the 413 for a body that exceeds the limit.
-pub(crate) fn too_large(max: MaxBody) -> Problem {
-    let MaxBody(max) = max;
+pub(crate) fn too_large(MaxBody(max): MaxBody) -> Problem {
     let detail = format!(
         "the request body exceeds the limit of {max} bytes; split it into smaller requests"
     );

@@ -45,7 +45,6 @@ impl fmt::Debug for TrustedProxies {
     }
 }
 
-/// One route of a [`FastPath`].
 #[derive(Clone)]
 pub(crate) struct FastRoute {
     matcher: Matcher,

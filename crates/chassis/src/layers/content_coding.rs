@@ -19,7 +19,6 @@ use crate::problem::Problem;
 /// Bytes that are decoded between two checks of the size limit and the budget.
 const STEP_BYTES: u64 = 64 * 1024;
 
-/// A supported content coding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Coding {
     Gzip,

@@ -20,7 +20,6 @@ use crate::per_ip_limit::{IpPermit, PerIpLimit};
 use crate::problem::Problem;
 use crate::sse::Endless;
 
-/// The total and per-IP limits.
 #[derive(Clone, Debug)]
 pub(super) struct LongPollLimit {
     total: Arc<InFlight>,

@@ -187,7 +187,6 @@ impl Meter {
     }
 }
 
-/// The way in which a request body is held in memory.
 #[derive(Clone, Copy, Debug)]
 enum Mode {
     /// The handler collects the body, which is charged until the response is ready.

@@ -111,6 +111,7 @@ impl Middleware {
         authenticator: Option<Arc<Authenticator>>,
     ) -> Self {
         let ServiceInfo { service, base, extensions, browser: rules, .. } = &*context.config;
+        let guard = browser::Guard::new(service, &base.advertise, &extensions.browser, rules);
         Self {
             node: HeaderValue::try_from(&base.node).unwrap_or(HeaderValue::from_static("unnamed")),
             in_flight: Arc::new(InFlight::new(base.limits.max_in_flight)),
@@ -122,12 +123,7 @@ impl Middleware {
             error_formats: context.faces.clone(),
             limit_overrides: context.bounds.clone(),
             authenticator,
-            browser: Arc::new(browser::Guard::new(
-                service,
-                &base.advertise,
-                &extensions.browser,
-                rules,
-            )),
+            browser: Arc::new(guard),
             access_log: AccessLogSlot::default(),
             trusted_proxies: Arc::default(),
         }
@@ -200,7 +196,6 @@ pub(crate) struct FastPathService {
     middleware: Arc<Middleware>,
 }
 
-/// A fast-path route with its telemetry.
 #[derive(Debug)]
 pub(crate) struct ObservedRoute {
     route: FastRoute,
@@ -472,11 +467,8 @@ impl Middleware {
         request: &Request,
         limit_override: Option<LimitOverride>,
     ) -> Option<BodyLimit> {
-        let max = if limit_override == Some(LimitOverride::Length) {
-            u64::MAX
-        } else {
-            self.limits.max_body_bytes
-        };
+        let is_endless = limit_override == Some(LimitOverride::Length);
+        let max = if is_endless { u64::MAX } else { self.limits.max_body_bytes };
         let body = request.body();
         let is_received = request_info::is_body_received(request.extensions());
         let fits = (is_received && body.size_hint().lower() <= max) || body.is_end_stream();

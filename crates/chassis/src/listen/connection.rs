@@ -34,6 +34,7 @@ use super::socket::HttpSocket;
 use super::tls::{ServerTls, Transport};
 use super::wake_filter::WakeFilter;
 use super::{App, Settings, Shutdown};
+use crate::config::Limits;
 use crate::request_info::RequestInfo;
 
 /// Maximum size of the request line and headers. Beyond it the response is 431, or 414 if the
@@ -55,9 +56,7 @@ pub(super) struct Server {
     http: auto::Builder<TokioExecutor>,
     rejections: Arc<Rejections>,
     tls: Option<Arc<ServerTls>>,
-    header_timeout: Duration,
-    idle_timeout: Duration,
-    body_timeout: Duration,
+    limits: Limits,
 }
 
 impl Server {
@@ -74,15 +73,7 @@ impl Server {
             .keep_alive_timeout(PING_INTERVAL)
             .max_concurrent_streams(MAX_STREAMS)
             .max_header_list_size(MAX_HEAD_BYTES as u32);
-        Self {
-            app,
-            http,
-            rejections: Arc::new(rejections),
-            tls,
-            header_timeout: limits.header_timeout(),
-            idle_timeout: limits.idle_timeout(),
-            body_timeout: limits.body_timeout(),
-        }
+        Self { app, http, rejections: Arc::new(rejections), tls, limits }
     }
 
     /// Serves a connection until it closes, times out or is shut down, and then drops `permits`.
@@ -103,7 +94,8 @@ impl Server {
             let socket = match &self.tls {
                 None => Either::Left(stream),
                 Some(tls) => {
-                    let accepted = timeout(self.header_timeout, self.handshake(stream, tls));
+                    let accepted =
+                        timeout(self.limits.header_timeout(), self.handshake(stream, tls));
                     let accepted = graceful.run_until_cancelled(Box::pin(accepted)).await;
                     let Some(Ok(Some(socket))) = accepted else { return };
                     socket
@@ -134,7 +126,7 @@ impl Server {
                     },
                     () = timer.as_mut() => {
                         timer.as_mut().reset(Instant::now() + tick);
-                        if state.unsent.tick(tick, self.body_timeout) {
+                        if state.unsent.tick(tick, self.limits.body_timeout()) {
                             tracing::debug!(peer = %address, "connection closed: response not read");
                             break;
                         }
@@ -215,16 +207,16 @@ impl Server {
 
     /// Returns the timer's period and a tracker with the timeouts in periods.
     fn timeouts(&self) -> (Duration, TimeoutTracker) {
-        let tick = self.header_timeout.min(self.idle_timeout) / TICKS_PER_TIMEOUT;
+        let (header, idle) = (self.limits.header_timeout(), self.limits.idle_timeout());
+        let tick = header.min(idle) / TICKS_PER_TIMEOUT;
         let tick = tick.max(Duration::from_millis(1));
         let ticks = |limit: Duration| {
             u32::try_from(limit.as_millis().div_ceil(tick.as_millis())).unwrap_or(u32::MAX - 1)
         };
-        (tick, TimeoutTracker::new(ticks(self.header_timeout), ticks(self.idle_timeout)))
+        (tick, TimeoutTracker::new(ticks(header), ticks(idle)))
     }
 }
 
-/// A shutdown signal for a connection.
 #[derive(Clone, Copy, Debug)]
 enum Signal {
     /// Close after the current request.

@@ -37,7 +37,6 @@ impl Stage {
     ];
 }
 
-/// The state of one connection.
 #[derive(Debug, Default)]
 pub(super) struct ConnectionState {
     stage: AtomicU8,
@@ -157,7 +156,6 @@ impl Drop for InProgress<'_> {
     }
 }
 
-/// The result of a timer tick.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TimeoutStatus {
     NotExpired,
@@ -179,7 +177,6 @@ impl TimeoutTracker {
         Self { max_header_ticks, max_idle_ticks, header_ticks: 0, idle_ticks: 0 }
     }
 
-    /// Counts one tick.
     pub(super) fn tick(&mut self, state: &ConnectionState) -> TimeoutStatus {
         let awaits_headers = matches!(state.stage(), Stage::Opened | Stage::ReadingHeaders);
         self.header_ticks = if awaits_headers { self.header_ticks + 1 } else { 0 };

@@ -89,7 +89,6 @@ pub(crate) struct Shutdown {
     pub(crate) closing: Arc<AtomicBool>,
 }
 
-/// The settings of one listener.
 #[derive(Clone, Debug)]
 pub(crate) struct Settings {
     pub(crate) limits: Limits,

@@ -33,7 +33,6 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum bytes that a lingering close discards.
 const LINGER_MAX_BYTES: usize = 32 * 1024 * 1024;
 
-/// A connection's socket.
 pub(super) struct HttpSocket {
     socket: Transport,
     state: Arc<ConnectionState>,

@@ -25,7 +25,6 @@ const HANDSHAKE: u8 = 22;
 /// A plain or encrypted connection.
 pub(super) type Transport = Either<TcpStream, Box<tokio_rustls::server::TlsStream<TcpStream>>>;
 
-/// A certificate or key file is unusable.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum TlsError {
     #[error("{key}: cannot read `{path}`")]
@@ -55,7 +54,6 @@ struct Files {
     ca: Option<File>,
 }
 
-/// The contents of the [`Files`].
 #[derive(PartialEq, Eq)]
 struct Contents {
     chain: Vec<u8>,
@@ -167,23 +165,18 @@ impl File {
 
     fn read(&self) -> Result<Vec<u8>, TlsError> {
         let Self { key, path } = self;
-        crate::text_file::read_pem(path).map_err(|source| TlsError::Unreadable {
-            key,
-            path: path.clone(),
-            source,
-        })
+        let unreadable = |source| TlsError::Unreadable { key, path: path.clone(), source };
+        crate::text_file::read_pem(path).map_err(unreadable)
     }
 
     fn certificates(&self, contents: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let Self { key, path } = self;
-        let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(contents).collect();
-        let read = read.map_err(|source| {
-            let (path, kind) = (path.clone(), "certificate");
-            TlsError::Malformed { key, path, kind, source }
-        })?;
-        match read.is_empty() {
-            true => Err(TlsError::Empty { key, path: path.clone() }),
-            false => Ok(read),
+        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(contents).collect();
+        let path = path.clone();
+        match chain {
+            Err(source) => Err(TlsError::Malformed { key, path, kind: "certificate", source }),
+            Ok(chain) if chain.is_empty() => Err(TlsError::Empty { key, path }),
+            Ok(chain) => Ok(chain),
         }
     }
 }
@@ -220,11 +213,10 @@ impl Files {
             }
             _ => config.with_no_client_auth(),
         };
-        let config = config.with_single_cert(chain, key).map_err(|source| {
+        let mut config = config.with_single_cert(chain, key).map_err(|source| {
             let (certificate, key) = (self.certificate.key, self.key.key);
             TlsError::Unusable { certificate, key, source }
-        });
-        let mut config = config?;
+        })?;
         let protocols: [&[u8]; 3] = [b"h2", b"http/1.1", b"http/1.0"];
         config.alpn_protocols = protocols.map(<[u8]>::to_vec).into();
         Ok(Arc::new(config))

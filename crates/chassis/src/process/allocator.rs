@@ -22,13 +22,9 @@ pub(crate) async fn purge_periodically() {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        trigger_purge();
+        // The block is never written, so it uses no physical memory.
+        drop(black_box(Vec::<u8>::with_capacity(TRIGGER_BYTES)));
     }
-}
-
-/// Allocates and frees a block. The block is never written, so it uses no physical memory.
-fn trigger_purge() {
-    drop(black_box(Vec::<u8>::with_capacity(TRIGGER_BYTES)));
 }
 
 #[cfg(test)]

@@ -10,7 +10,6 @@ use super::preflight::Target;
 use crate::VERSION;
 use crate::config::Sources;
 
-/// A parsed command line.
 #[derive(Debug)]
 pub(super) enum Invocation {
     Run(Task, Sources),

@@ -168,7 +168,7 @@ fn run_healthcheck(Base { listen, tls, .. }: &Base) -> ExitCode {
 struct Launch {
     info: ServiceInfo,
     environment: Vec<(String, String)>,
-    /// About `QUARTET_*` variables that name no setting, and settings that have no effect.
+    /// Warnings about `QUARTET_*` variables that name no setting, and settings that have no effect.
     warnings: Vec<String>,
 }
 

@@ -5,7 +5,6 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 /// Exit code after a second signal: what a shell reports for a process ended by SIGINT.
 const INTERRUPTED: i32 = 130;
 
-/// The handlers of both signals.
 pub(super) struct Signals {
     terminate: Signal,
     interrupt: Signal,

@@ -46,7 +46,6 @@ pub(crate) struct Sockets {
     peer: Result<TcpListener, StartError>,
 }
 
-/// A running server.
 pub(crate) struct Server {
     pub(crate) context: Context<ServiceInfo>,
     /// Resolves with the cause of a fatal error.
@@ -185,11 +184,8 @@ fn peer_tls(context: &Context<ServiceInfo>) -> Result<Option<Arc<ServerTls>>, St
 
 /// Loads the tokens file, if one is configured, and reloads it when it changes.
 fn authenticator(context: &Context<ServiceInfo>) -> Result<Option<Arc<Authenticator>>, StartError> {
-    let authenticator = Authenticator::open(
-        &context.config.auth.tokens_file,
-        context.config.rules,
-        context.clock.clone(),
-    );
+    let ServiceInfo { auth, rules, .. } = &*context.config;
+    let authenticator = Authenticator::open(&auth.tokens_file, rules, context.clock.clone());
     let authenticator = authenticator.map_err(StartError::from_error)?;
     if let Some(authenticator) = authenticator.clone() {
         file_reload::spawn(context, "tokens file", move || {
@@ -233,7 +229,7 @@ fn context(
         listen: address(&sockets.public)?,
         peer_listen: match &sockets.peer {
             Ok(socket) => address(socket)?,
-            Err(_taken) => config.base.peer_listen,
+            Err(_in_use) => config.base.peer_listen,
         },
         config: Arc::new(config),
         clock,
@@ -262,6 +258,7 @@ impl AppBuilder {
         authenticator: Option<Arc<Authenticator>>,
         layer: ServerLayer,
     ) -> Self {
+        let middleware = Middleware::new(context, Arc::clone(&shutdown.closing), authenticator);
         Self {
             system_routes: SystemRoutes {
                 service: context.config.service,
@@ -272,11 +269,7 @@ impl AppBuilder {
                     .then(|| Arc::new(ClusterIdentity::from_meta(&context.config.meta))),
                 cluster_id: context.members.cluster_id(),
             },
-            middleware: Arc::new(Middleware::new(
-                context,
-                Arc::clone(&shutdown.closing),
-                authenticator,
-            )),
+            middleware: Arc::new(middleware),
             layer,
         }
     }

@@ -16,7 +16,7 @@ pub struct SharedBatch {
 /// The byte offsets of one event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Offsets {
-    first: usize,
+    start: usize,
     /// The offset after the `id` line.
     content: usize,
 }
@@ -40,14 +40,14 @@ impl SharedBatch {
         self.text.len()
     }
 
-    /// Returns a range of events with their IDs, for [`Chunk::Written`](super::Piece::Written).
+    /// Returns a range of events with their IDs, for [`Chunk::Written`](super::Chunk::Written).
     ///
     /// # Panics
     ///
     /// If the range is out of bounds.
     #[must_use]
     pub fn written(&self, events: Range<usize>) -> Bytes {
-        self.text.slice(self.first(events.start)..self.first(events.end))
+        self.text.slice(self.start(events.start)..self.start(events.end))
     }
 
     /// Returns one event without its ID, for a stream that assigns another.
@@ -57,7 +57,7 @@ impl SharedBatch {
     /// If the index is out of bounds.
     #[must_use]
     pub fn encoded(&self, event: usize) -> Encoded {
-        Encoded(self.text.slice(self.index[event].content..self.first(event + 1)))
+        Encoded(self.text.slice(self.index[event].content..self.start(event + 1)))
     }
 
     /// Returns the data of one event.
@@ -73,9 +73,9 @@ impl SharedBatch {
         lines.collect::<Vec<_>>().join("\n")
     }
 
-    fn first(&self, event: usize) -> usize {
+    fn start(&self, event: usize) -> usize {
         match self.index.get(event) {
-            Some(offsets) => offsets.first,
+            Some(offsets) => offsets.start,
             None if event == self.index.len() => self.text.len(),
             None => panic!("event {event} of {}", self.index.len()),
         }
@@ -86,9 +86,9 @@ impl FromIterator<Event> for SharedBatch {
     fn from_iter<I: IntoIterator<Item = Event>>(events: I) -> Self {
         let (mut text, mut index) = (BytesMut::new(), Vec::new());
         for event in events {
-            let first = text.len();
+            let start = text.len();
             event.write_id(&mut text);
-            index.push(Offsets { first, content: text.len() });
+            index.push(Offsets { start, content: text.len() });
             event.content.write(&mut text);
         }
         Self { text: text.freeze(), index }

@@ -22,7 +22,6 @@ use utoipa::openapi::OpenApi;
 use crate::extract::JsonBytes;
 use crate::health::Health;
 
-/// The state of the system routes.
 #[derive(Clone, Debug)]
 pub(crate) struct SystemRoutes {
     pub(crate) service: &'static str,
