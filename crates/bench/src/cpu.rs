@@ -1,52 +1,65 @@
-//! CPU time that everybody takes between two moments.
+//! CPU accounting for the servers, the load generator and the whole machine.
 
 use std::time::Duration;
 
-use tokio::time::sleep_until;
+use crate::host;
+use crate::systems::Cluster;
 
-use super::host;
-use super::load::Window;
-use super::report::CpuSpent;
-use super::systems::Cluster;
-
-/// CPU time so far. What cannot be seen from here is absent.
+/// Cumulative CPU times at one moment.
 #[derive(Clone, Debug)]
-pub(crate) struct Clocks {
-    servers: Option<Vec<Duration>>,
-    generator: Option<Duration>,
+pub(crate) struct CpuSnapshot(CpuSpent);
+
+/// CPU time spent in an interval. A value is `None` if it cannot be read on this machine.
+#[derive(Clone, Debug)]
+pub(crate) struct CpuSpent {
+    /// One entry per server, the leader's first.
+    pub(crate) servers: Option<Vec<Duration>>,
+    pub(crate) generator: Option<Duration>,
     machine: Option<Duration>,
 }
 
-impl Clocks {
-    /// `generator`: the process that makes the load.
-    pub(crate) fn read(cluster: &Cluster, leader: usize, generator: u32) -> Self {
-        Self {
-            servers: cluster.cpu_times(leader),
-            generator: host::cpu_time(generator),
+impl CpuSnapshot {
+    pub(crate) fn read(cluster: &Cluster, leader: usize, generator_pid: u32) -> Self {
+        let servers = cluster.cpu_times(leader);
+        Self(CpuSpent {
+            servers,
+            generator: host::cpu_time(generator_pid),
             machine: host::busy_time(),
-        }
+        })
     }
 
-    pub(crate) fn since(self, before: &Self) -> CpuSpent {
-        let since =
-            |then: Option<Duration>, now: Option<Duration>| Some(now?.saturating_sub(then?));
-        let servers = self.servers.zip(before.servers.as_ref()).map(|(after, before)| {
-            let pairs = after.into_iter().zip(before);
-            pairs.map(|(after, before)| after.saturating_sub(*before)).collect()
+    /// Takes a snapshot with this process as the load generator.
+    pub(crate) fn now(cluster: &Cluster, leader: usize) -> Self {
+        Self::read(cluster, leader, std::process::id())
+    }
+
+    pub(crate) fn since(self, Self(before): &Self) -> CpuSpent {
+        let delta =
+            |now: Option<Duration>, then: Option<Duration>| Some(now?.saturating_sub(then?));
+        let servers = self.0.servers.zip(before.servers.as_ref()).map(|(now, then)| {
+            now.into_iter().zip(then).map(|(now, then)| now.saturating_sub(*then)).collect()
         });
-        CpuSpent {
-            servers,
-            generator: since(before.generator, self.generator),
-            machine: since(before.machine, self.machine),
-        }
+        let generator = delta(self.0.generator, before.generator);
+        CpuSpent { servers, generator, machine: delta(self.0.machine, before.machine) }
     }
 }
 
-/// Of everybody from the beginning of the window to its end; this process makes the load.
-pub(crate) async fn spent(cluster: &Cluster, leader: usize, window: Window) -> CpuSpent {
-    let now = || Clocks::read(cluster, leader, std::process::id());
-    sleep_until(window.begin).await;
-    let before = now();
-    sleep_until(window.end).await;
-    now().since(&before)
+/// Each method returns the average number of busy cores in an interval of the given length.
+impl CpuSpent {
+    pub(crate) fn server_cores(&self, length: Duration) -> Option<f64> {
+        Some(self.server_total()?.div_duration_f64(length))
+    }
+
+    pub(crate) fn generator_cores(&self, length: Duration) -> Option<f64> {
+        Some(self.generator?.div_duration_f64(length))
+    }
+
+    pub(crate) fn other_cores(&self, length: Duration) -> Option<f64> {
+        let others = self.machine?.saturating_sub(self.server_total()? + self.generator?);
+        Some(others.div_duration_f64(length))
+    }
+
+    fn server_total(&self) -> Option<Duration> {
+        Some(self.servers.as_ref()?.iter().sum())
+    }
 }

@@ -1,17 +1,13 @@
-//! Calls of the etcd v3 JSON API that set a measurement up. Both systems speak it.
+//! Setup and status calls in the etcd v3 JSON API, which both etcd and the coordinator serve.
 
+use anyhow::Context;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use bytes::Bytes;
-use http::Request;
-use http::header::CONTENT_TYPE;
 use serde_json::{Value, json};
 
-use anyhow::{Context, bail};
+use crate::load::{Connection, Endpoint, get, post_json};
 
-use super::load::{Connection, Target};
-
-/// A member, as it sees itself.
+/// A member's own view of the cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Status {
     pub(crate) version: String,
@@ -20,58 +16,41 @@ pub(crate) struct Status {
     pub(crate) term: u64,
 }
 
-pub(crate) fn base64(bytes: &[u8]) -> String {
-    STANDARD.encode(bytes)
+pub(crate) fn encode(text: &str) -> String {
+    STANDARD.encode(text)
 }
 
-/// A string of bytes in an answer, where it is text.
-pub(crate) fn text(encoded: &Value) -> Option<String> {
+/// Decodes a `bytes` field of a response. Returns `None` unless it is base64-encoded UTF-8.
+pub(crate) fn decode(encoded: &Value) -> Option<String> {
     String::from_utf8(STANDARD.decode(encoded.as_str()?).ok()?).ok()
 }
 
-pub(crate) fn request(path: &str, body: impl Into<Bytes>) -> Request<Bytes> {
-    Request::post(path)
-        .header(CONTENT_TYPE, "application/json")
-        .body(body.into())
-        .expect("the path is a constant")
+/// Returns the range of all keys under `directory/`. In ASCII, `0` follows `/`.
+pub(crate) fn prefix_range(directory: &str) -> Value {
+    json!({ "key": encode(&format!("{directory}/")), "range_end": encode(&format!("{directory}0")) })
 }
 
-pub(crate) async fn call(
-    connection: &mut Connection,
-    path: &str,
-    body: &Value,
-) -> anyhow::Result<Value> {
-    let answer = connection.send(request(path, body.to_string())).await?;
-    if !answer.status.is_success() {
-        bail!("{path} returned {answer}");
-    }
-    serde_json::from_slice(&answer.body).with_context(|| format!("{path} returned invalid JSON"))
-}
-
-pub(crate) async fn status(target: &Target) -> anyhow::Result<Status> {
-    let mut connection = Connection::open(target).await?;
-    let answer = call(&mut connection, "/v3/maintenance/status", &json!({})).await?;
-    // 64-bit numbers are strings in this API; zero is left out.
+pub(crate) async fn status(endpoint: &Endpoint) -> anyhow::Result<Status> {
+    let request = post_json("/v3/maintenance/status", &json!({}));
+    let response: Value = Connection::open(endpoint).await?.call(request).await?;
+    // This API encodes 64-bit numbers as strings and omits zero values.
     let text = |value: &Value| value.as_str().map(str::to_owned);
     Ok(Status {
-        version: text(&answer["version"]).unwrap_or_default(),
-        member: text(&answer["header"]["member_id"])
+        version: text(&response["version"]).unwrap_or_default(),
+        member: text(&response["header"]["member_id"])
             .context("the status response has no `header.member_id`")?,
-        leader: text(&answer["leader"]),
-        term: text(&answer["raftTerm"])
+        leader: text(&response["leader"]),
+        term: text(&response["raftTerm"])
             .and_then(|term| term.parse().ok())
             .context("the status response has no valid `raftTerm`")?,
     })
 }
 
-/// Of a service of ours, which says under `etcdserver` what `/v3` behaves like.
-pub(crate) async fn own_version(target: &Target) -> anyhow::Result<String> {
-    let request = Request::get("/version").body(Bytes::new()).expect("the request is valid");
-    let answer = Connection::open(target).await?.send(request).await?;
-    let answer: Value =
-        serde_json::from_slice(&answer.body).context("/version returned invalid JSON")?;
-    Ok(answer["version"]
-        .as_str()
-        .context("the /version response has no `version` field")?
-        .to_owned())
+/// Returns the version of a Quartet service. [`status`] reports the emulated etcd version instead.
+pub(crate) async fn quartet_version(endpoint: &Endpoint) -> anyhow::Result<String> {
+    let response = endpoint.send(get("/version")).await?;
+    let body: Value =
+        serde_json::from_slice(&response.body).context("/version returned invalid JSON")?;
+    let version = body["version"].as_str().context("the /version response has no `version` field");
+    version.map(str::to_owned)
 }

@@ -1,40 +1,61 @@
-//! `quartet bench`: how fast is it, at what cost, and against what?
+//! `quartet bench`: measures the throughput, latency and CPU cost of each service, and compares them
+//! with other systems.
 //!
-//! Every system gets the same load from the same generator on the same machine and the same disk,
-//! one system at a time and in turns, so that what else goes on here hits all alike. What is
-//! reported is the median of several runs, with the CPU time of the servers and of the generator.
+//! Every system gets the same load on the same machine and disk. The systems run one at a time and
+//! in rotating order, so that background noise affects them equally. The report shows the median of
+//! several runs, with the CPU time of the servers and of the load generator.
 //!
-//! `load` knows no system and `systems` no load; a file per service of Quartet brings the two
-//! together and says which figures are wanted.
+//! | Module | Contents |
+//! | --- | --- |
+//! | `broker`, `coordinator`, `gateway`, `replica` | One suite each: arguments, scenarios, targets |
+//! | `runner` | Runs a suite, cleans up and prints the report |
+//! | `args` | Arguments that all suites share |
+//! | `failover` | The kill-the-leader scenario |
+//! | `subscribers` | Fan-out to many watchers or SSE readers |
+//! | `events` | Low-overhead scanner for event streams |
+//! | `load` | The built-in HTTP load generator, independent of any system |
+//! | `load_tool` | Third-party load generators |
+//! | `payload` | Deterministic values and messages |
+//! | `systems` | Launches Quartet and the baseline systems |
+//! | `etcd_api` | Setup and status calls in the etcd v3 JSON API |
+//! | `report` | Throughput samples, medians and ratios |
+//! | `target` | Performance targets and their verdicts |
+//! | `table` | Table output |
+//! | `cpu` | CPU accounting |
+//! | `host` | Process and machine statistics from `/proc` |
+//! | `poll` | Polling with a timeout |
 //!
-//! **Invariant:** both sides of a comparison acknowledge a write under the same promise, which
-//! stands in the report.
-//! **Invariant:** nothing runs on after the end, however that comes about.
+//! **Invariant:** both sides of a comparison acknowledge a write with the same durability, which
+//! the report states.
+//!
+//! **Invariant:** no child process outlives the benchmark, whether it succeeds, fails or is
+//! interrupted.
 
-mod etcd_api;
-mod events;
-mod load;
-
-mod cpu;
-mod host;
-mod load_tool;
-mod systems;
-
-mod report;
-mod runner;
-mod target;
-
+mod args;
 mod broker;
 mod coordinator;
+mod cpu;
+mod etcd_api;
+mod events;
+mod failover;
 mod gateway;
+mod host;
+mod load;
+mod load_tool;
+mod payload;
+mod poll;
 mod replica;
+mod report;
+mod runner;
+mod subscribers;
+mod systems;
+mod table;
+mod target;
 
 use std::process::ExitCode;
 
-use anyhow::Context;
 use clap::{Parser, Subcommand};
 use cli::GlobalArgs;
-use tokio::signal::unix::{SignalKind, signal};
 
 /// Measure throughput, latency and CPU time, and compare them with other systems.
 ///
@@ -67,26 +88,15 @@ enum BenchCommand {
 /// Parses the command line and runs the benchmark that it names.
 #[must_use]
 pub fn run() -> ExitCode {
-    cli::block_on(measure(Args::parse()))
-}
-
-/// Measures until done, or until Ctrl-C or SIGTERM.
-async fn measure(args: Args) -> anyhow::Result<()> {
-    let Args { global: GlobalArgs { output, port_offset, .. }, command } = args;
-    let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
-    let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
-    let stop = async {
-        tokio::select! {
-            _ = interrupt.recv() => (),
-            _ = terminate.recv() => (),
+    let Args { global, command } = Args::parse();
+    cli::block_on(async {
+        match command {
+            BenchCommand::Coordinator(suite) => runner::run(suite, &global).await,
+            BenchCommand::Broker(suite) => runner::run(suite, &global).await,
+            BenchCommand::Replica(suite) => runner::run(suite, &global).await,
+            BenchCommand::Gateway(suite) => runner::run(suite, &global).await,
         }
-    };
-    match command {
-        BenchCommand::Coordinator(args) => coordinator::run(args, port_offset, output, stop).await,
-        BenchCommand::Broker(args) => broker::run(args, port_offset, output, stop).await,
-        BenchCommand::Replica(args) => replica::run(args, port_offset, output, stop).await,
-        BenchCommand::Gateway(args) => gateway::run(args, port_offset, output, stop).await,
-    }
+    })
 }
 
 #[cfg(test)]

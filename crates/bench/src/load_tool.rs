@@ -1,4 +1,4 @@
-//! Programs that make the load in place of our generator, and end by themselves.
+//! Runs third-party load generators, such as `h2load`, and measures CPU time while they run.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -7,22 +7,21 @@ use anyhow::{Context, bail, ensure};
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
-use super::cpu::Clocks;
-use super::report::CpuSpent;
-use super::systems::Cluster;
+use crate::cpu::{CpuSnapshot, CpuSpent};
+use crate::systems::Cluster;
 
-/// One that takes longer hangs.
-pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(180);
-/// How often to look at it: what it used last is known to so much.
-const LOOK: Duration = Duration::from_millis(10);
+/// A tool that runs longer than this is considered hung.
+pub(crate) const TOOL_TIMEOUT: Duration = Duration::from_secs(180);
+/// Interval between CPU time readings. It bounds the error of the final reading.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Starts it, so that it ends with us.
+/// Starts a tool that is killed on drop. Returns the child and its process ID.
 pub(crate) fn spawn(mut command: Command) -> anyhow::Result<(Child, u32)> {
     let child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        // Ctrl-C reaches us alone; we end it.
+        // Ctrl-C then reaches only the benchmark, which kills its children.
         .process_group(0)
         .kill_on_drop(true)
         .spawn()
@@ -31,39 +30,40 @@ pub(crate) fn spawn(mut command: Command) -> anyhow::Result<(Child, u32)> {
     Ok((child, pid))
 }
 
-/// What a client said that has ended by itself.
-pub(crate) struct Ended {
+/// The output of a tool that has exited, and the CPU time spent while it ran.
+pub(crate) struct ToolOutput {
     pub(crate) output: String,
     pub(crate) spent: CpuSpent,
 }
 
-/// Runs it to its end. The first server is the leader.
-pub(crate) async fn run(command: Command, cluster: &Cluster) -> anyhow::Result<Ended> {
+/// Runs a tool to completion. The first member of `cluster` is taken to be the leader.
+pub(crate) async fn run(command: Command, cluster: &Cluster) -> anyhow::Result<ToolOutput> {
     let program = command.as_std().get_program().to_string_lossy().into_owned();
     let (child, pid) = spawn(command)?;
-    let (began, before) = (Instant::now(), Clocks::read(cluster, 0, pid));
-    // Once it has ended, nobody knows any more what it used.
+    let start = Instant::now();
+    let before = CpuSnapshot::read(cluster, 0, pid);
+    // The CPU time of an exited process cannot be read, so keep the latest reading.
     let mut after = before.clone();
-    let ended = child.wait_with_output();
-    tokio::pin!(ended);
-    let ended = loop {
+    let exit = child.wait_with_output();
+    tokio::pin!(exit);
+    let exit = loop {
         tokio::select! {
-            ended = &mut ended => {
-                break ended.with_context(|| format!("cannot wait for {program}"))?;
+            exit = &mut exit => {
+                break exit.with_context(|| format!("cannot wait for {program}"))?;
             }
-            () = sleep(LOOK) => after = Clocks::read(cluster, 0, pid),
+            () = sleep(POLL_INTERVAL) => after = CpuSnapshot::read(cluster, 0, pid),
         }
-        if began.elapsed() > CLIENT_TIMEOUT {
-            bail!("{program} did not exit within {CLIENT_TIMEOUT:?}");
+        if start.elapsed() > TOOL_TIMEOUT {
+            bail!("{program} did not exit within {TOOL_TIMEOUT:?}");
         }
     };
-    let output = String::from_utf8_lossy(&ended.stdout).into_owned();
-    let errors = String::from_utf8_lossy(&ended.stderr);
+    let output = String::from_utf8_lossy(&exit.stdout).into_owned();
+    let errors = String::from_utf8_lossy(&exit.stderr);
     ensure!(
-        ended.status.success(),
+        exit.status.success(),
         "{program} failed ({}): {}",
-        ended.status,
+        exit.status,
         errors.lines().chain(output.lines()).last().unwrap_or_default()
     );
-    Ok(Ended { output: output + &errors, spent: after.since(&before) })
+    Ok(ToolOutput { output: output + &errors, spent: after.since(&before) })
 }

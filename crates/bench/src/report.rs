@@ -1,14 +1,18 @@
-//! Figures: medians of several runs, ratios, a table.
+//! Throughput results: samples, medians over runs, ratios to a baseline, and their table.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+use cli::output::say;
 use serde::Serialize;
+use tokio::time::sleep_until;
 
-use super::load::{Tally, Window};
-use super::systems::System;
-use cli::output::{Table, say};
+use crate::cpu::{CpuSnapshot, CpuSpent};
+use crate::load::{Load, Stats, Window};
+use crate::systems::{Cluster, System};
+use crate::table::{self, optional};
 
-/// What one run found.
+/// The result of one run of one case.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Sample {
     pub(crate) requests_per_second: f64,
@@ -19,119 +23,125 @@ pub(crate) struct Sample {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) first_error: Option<String>,
     pub(crate) cpu_us_per_request: CpuPerRequest,
-    /// Cores that were busy with something else meanwhile: the more, the less this run is worth.
+    /// Number of cores that other processes kept busy. A high value makes the run unreliable.
     pub(crate) other_cores: Option<f64>,
 }
 
-/// Microseconds of user and system time. What cannot be seen from here is absent.
+/// User plus system time per request, in microseconds. `None` if it cannot be read.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct CpuPerRequest {
-    /// Of each server; the leader first.
+    /// One entry per server, the leader's first.
     pub(crate) servers: Option<Vec<f64>>,
     pub(crate) generator: Option<f64>,
 }
 
-/// What a generator found in a window.
+/// The request count and latencies that a load generator reports for one window.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Counted {
+pub(crate) struct LoadSummary {
     pub(crate) requests: f64,
     pub(crate) length: Duration,
     pub(crate) p50_ms: f64,
     pub(crate) p99_ms: f64,
-    /// Not a number where it does not say.
+    /// NaN if the generator does not report it.
     pub(crate) max_ms: f64,
 }
 
-/// CPU time spent in a window.
-#[derive(Clone, Debug)]
-pub(crate) struct CpuSpent {
-    pub(crate) servers: Option<Vec<Duration>>,
-    pub(crate) generator: Option<Duration>,
-    /// Everything on this machine.
-    pub(crate) machine: Option<Duration>,
-}
-
-impl CpuSpent {
-    fn by_others(&self) -> Option<Duration> {
-        let ours = self.servers.as_ref()?.iter().sum::<Duration>() + self.generator?;
-        Some(self.machine?.saturating_sub(ours))
-    }
-}
-
 impl CpuPerRequest {
-    /// Of all servers together.
+    /// Returns the sum over all servers.
     pub(crate) fn total(&self) -> Option<f64> {
         self.servers.as_ref().map(|servers| servers.iter().sum())
     }
 }
 
 impl Sample {
-    pub(crate) fn new(tally: &Tally, window: Window, spent: &CpuSpent) -> Self {
-        let counted = Counted {
-            requests: tally.answered as f64,
-            length: window.length(),
-            p50_ms: tally.quantile_ms(0.5),
-            p99_ms: tally.quantile_ms(0.99),
-            max_ms: tally.max_ms(),
+    /// Runs the built-in generator. Each request counts as `batch` requests.
+    pub(crate) async fn of_load(
+        load: Load,
+        cluster: &Cluster,
+        leader: usize,
+        batch: u16,
+    ) -> anyhow::Result<Self> {
+        let window = load.window;
+        let work = async {
+            let mut stats = load.run().await?;
+            stats.completed *= u64::from(batch);
+            Ok(stats)
         };
-        let (errors, first_error) = (tally.errors, tally.first_error.clone());
-        Self { errors, first_error, ..Self::of_client(&counted, spent) }
+        Self::measure(work, window, cluster, leader).await
     }
 
-    /// What another generator than ours has counted. It ends at the first error.
-    pub(crate) fn of_client(counted: &Counted, spent: &CpuSpent) -> Self {
-        let per_request = |spent: Duration| spent.as_secs_f64() * 1e6 / counted.requests;
-        let any = counted.requests > 0.0;
-        let servers = spent.servers.as_ref().filter(|_| any);
-        let seconds = counted.length.as_secs_f64();
+    /// Awaits `work`, which generates load from this process, and measures CPU time during `window`.
+    pub(crate) async fn measure(
+        work: impl Future<Output = anyhow::Result<Stats>>,
+        window: Window,
+        cluster: &Cluster,
+        leader: usize,
+    ) -> anyhow::Result<Self> {
+        let cpu = async {
+            sleep_until(window.start).await;
+            let before = CpuSnapshot::now(cluster, leader);
+            sleep_until(window.end).await;
+            CpuSnapshot::now(cluster, leader).since(&before)
+        };
+        let (stats, spent) = tokio::join!(work, cpu);
+        let stats = stats?;
+        let summary = LoadSummary {
+            requests: stats.completed as f64,
+            length: window.end - window.start,
+            p50_ms: stats.quantile_ms(0.5),
+            p99_ms: stats.quantile_ms(0.99),
+            max_ms: stats.max_ms(),
+        };
+        let sample = Self::from_summary(&summary, &spent);
+        Ok(Self { errors: stats.errors, first_error: stats.first_error, ..sample })
+    }
+
+    /// Returns a sample without errors. Third-party generators exit on their first error.
+    pub(crate) fn from_summary(summary: &LoadSummary, spent: &CpuSpent) -> Self {
+        let per_request = |spent: Duration| spent.as_secs_f64() * 1e6 / summary.requests;
+        let has_requests = summary.requests > 0.0;
+        let servers = spent.servers.as_ref().filter(|_| has_requests);
         Self {
-            requests_per_second: counted.requests / seconds,
-            p50_ms: counted.p50_ms,
-            p99_ms: counted.p99_ms,
-            max_ms: counted.max_ms,
+            requests_per_second: summary.requests / summary.length.as_secs_f64(),
+            p50_ms: summary.p50_ms,
+            p99_ms: summary.p99_ms,
+            max_ms: summary.max_ms,
             errors: 0,
             first_error: None,
             cpu_us_per_request: CpuPerRequest {
                 servers: servers.map(|all| all.iter().copied().map(per_request).collect()),
-                generator: spent.generator.filter(|_| any).map(per_request),
+                generator: spent.generator.filter(|_| has_requests).map(per_request),
             },
-            other_cores: spent.by_others().map(|others| others.as_secs_f64() / seconds),
+            other_cores: spent.other_cores(summary.length),
         }
     }
 
-    /// Figure by figure; the largest maximum, and all errors.
-    pub(crate) fn of_runs(runs: &[Self]) -> Self {
-        let figure = |of: fn(&Self) -> f64| median(runs.iter().map(of));
-        let cpu = |of: &dyn Fn(&CpuPerRequest) -> Option<f64>| {
-            let known: Option<Vec<f64>> =
-                runs.iter().map(|run| of(&run.cpu_us_per_request)).collect();
-            known.map(median)
+    /// Returns the median of each field, except for the largest maximum and the total of errors.
+    pub(crate) fn combine(runs: &[Self]) -> Self {
+        let server_count = runs[0].cpu_us_per_request.servers.as_ref().map_or(0, Vec::len);
+        let server = |index: usize| {
+            optional_median(runs, |run| {
+                run.cpu_us_per_request.servers.as_ref()?.get(index).copied()
+            })
         };
-        let servers = runs[0].cpu_us_per_request.servers.as_ref().map_or(0, Vec::len);
-        let servers: Option<Vec<f64>> = (0..servers)
-            .map(|at| cpu(&|cpu| cpu.servers.as_ref().and_then(|all| all.get(at)).copied()))
-            .collect();
+        let servers: Option<Vec<f64>> = (0..server_count).map(server).collect();
         Self {
-            requests_per_second: figure(|run| run.requests_per_second),
-            p50_ms: figure(|run| run.p50_ms),
-            p99_ms: figure(|run| run.p99_ms),
-            max_ms: runs.iter().map(|run| run.max_ms).fold(0.0, f64::max),
+            requests_per_second: median_by(runs, |run| run.requests_per_second),
+            p50_ms: median_by(runs, |run| run.p50_ms),
+            p99_ms: median_by(runs, |run| run.p99_ms),
+            max_ms: maximum(runs.iter().map(|run| run.max_ms)),
             errors: runs.iter().map(|run| run.errors).sum(),
             first_error: runs.iter().find_map(|run| run.first_error.clone()),
             cpu_us_per_request: CpuPerRequest {
                 servers: servers.filter(|servers| !servers.is_empty()),
-                generator: cpu(&|cpu| cpu.generator),
+                generator: optional_median(runs, |run| run.cpu_us_per_request.generator),
             },
-            other_cores: runs
-                .iter()
-                .map(|run| run.other_cores)
-                .collect::<Option<Vec<f64>>>()
-                .map(median),
+            other_cores: optional_median(runs, |run| run.other_cores),
         }
     }
 }
 
-/// One line of the table.
+/// One row of the throughput table.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Row {
     pub(crate) operation: &'static str,
@@ -139,13 +149,13 @@ pub(crate) struct Row {
     pub(crate) system: System,
     pub(crate) api: &'static str,
     pub(crate) median: Sample,
-    /// Compared with the other system in the same operation with as many connections.
+    /// Comparison with a baseline that ran the same operation with the same connection count.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) ratio: Option<Ratio>,
     pub(crate) runs: Vec<Sample>,
 }
 
-/// Ours divided by theirs.
+/// Quartet's result divided by the baseline's.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Ratio {
     pub(crate) to: System,
@@ -156,97 +166,111 @@ pub(crate) struct Ratio {
 }
 
 impl Row {
-    /// `runs` has at least one.
+    /// `runs` must not be empty.
     pub(crate) fn new(
         operation: &'static str,
         connections: u16,
-        (system, api): (System, &'static str),
+        system: System,
+        api: &'static str,
         runs: Vec<Sample>,
     ) -> Self {
-        let median = Sample::of_runs(&runs);
+        let median = Sample::combine(&runs);
         Self { operation, connections, system, api, median, ratio: None, runs }
     }
 }
 
-/// Compares every row of Quartet with that of its peer, where there is one; of several with the one
-/// that costs least.
+/// Samples of all runs, grouped and ordered by operation, connection count, system and API.
+pub(crate) struct Samples<O>(BTreeMap<(O, u16, System, &'static str), Vec<Sample>>);
+
+impl<O: Ord> Samples<O> {
+    pub(crate) fn new() -> Self {
+        Self(BTreeMap::new())
+    }
+
+    pub(crate) fn add(
+        &mut self,
+        operation: O,
+        connections: u16,
+        system: System,
+        api: &'static str,
+        sample: Sample,
+    ) {
+        self.0.entry((operation, connections, system, api)).or_default().push(sample);
+    }
+
+    /// Returns one row per group, with the ratios set.
+    pub(crate) fn into_rows(self, name: fn(O) -> &'static str) -> Vec<Row> {
+        let mut rows = Vec::new();
+        for ((operation, connections, system, api), runs) in self.0 {
+            rows.push(Row::new(name(operation), connections, system, api, runs));
+        }
+        compare(&mut rows);
+        rows
+    }
+}
+
+/// Sets the ratio of each Quartet row that has a baseline. Of several baselines, the one with the
+/// least CPU time per request is used.
 pub(crate) fn compare(rows: &mut [Row]) {
-    let peers: Vec<Row> =
+    let baselines: Vec<Row> =
         rows.iter().filter(|row| row.system != System::Quartet).cloned().collect();
     for row in rows.iter_mut().filter(|row| row.system == System::Quartet) {
-        let same =
-            |peer: &&Row| peer.operation == row.operation && peer.connections == row.connections;
-        let cost = |peer: &&Row| peer.median.cpu_us_per_request.total().unwrap_or(f64::MAX);
+        let same = |baseline: &&Row| {
+            baseline.operation == row.operation && baseline.connections == row.connections
+        };
+        let cost = |baseline: &&Row| baseline.median.cpu_us_per_request.total().unwrap_or(f64::MAX);
         let cheapest =
-            peers.iter().filter(same).min_by(|one, other| cost(one).total_cmp(&cost(other)));
-        row.ratio = cheapest.map(|peer| Ratio {
-            to: peer.system,
-            requests_per_second: row.median.requests_per_second / peer.median.requests_per_second,
-            p99: row.median.p99_ms / peer.median.p99_ms,
+            baselines.iter().filter(same).min_by(|one, other| cost(one).total_cmp(&cost(other)));
+        row.ratio = cheapest.map(|baseline| Ratio {
+            to: baseline.system,
+            requests_per_second: row.median.requests_per_second
+                / baseline.median.requests_per_second,
+            p99: row.median.p99_ms / baseline.median.p99_ms,
             server_cpu: row
                 .median
                 .cpu_us_per_request
                 .total()
-                .zip(peer.median.cpu_us_per_request.total())
-                .map(|(ours, theirs)| ours / theirs),
+                .zip(baseline.median.cpu_us_per_request.total())
+                .map(|(quartet, other)| quartet / other),
         });
     }
 }
 
-pub(crate) fn print(rows: &[Row]) {
-    let mut table = Table::new([
-        "OPERATION",
-        "CONNECTIONS",
-        "SYSTEM",
-        "REQUESTS/S",
-        "RATIO",
-        "P50 MS",
-        "P99 MS",
-        "RATIO",
-        "MAX MS",
-        "ERRORS",
-        "SERVER CPU US",
-        "RATIO",
-        "GENERATOR CPU US",
-        "OTHER CORES",
-    ]);
-    for row in rows {
+pub(crate) fn print(title: &str, rows: &[Row]) {
+    if rows.is_empty() {
+        return;
+    }
+    let cells = |row: &Row| {
         let (median, ratio) = (&row.median, row.ratio.as_ref());
-        let cpu = &median.cpu_us_per_request;
-        table.row([
-            row.operation.to_owned(),
-            row.connections.to_string(),
-            format!("{} {}", row.system.name(), row.api),
-            format!("{:.0}", median.requests_per_second),
-            times(ratio.map(|ratio| ratio.requests_per_second)),
-            format!("{:.2}", median.p50_ms),
-            format!("{:.2}", median.p99_ms),
-            times(ratio.map(|ratio| ratio.p99)),
-            format!("{:.1}", median.max_ms),
-            median.errors.to_string(),
-            servers(cpu),
-            times(ratio.and_then(|ratio| ratio.server_cpu)),
-            cpu.generator.map_or_else(String::new, |cpu| format!("{cpu:.1}")),
-            median.other_cores.map_or_else(String::new, |cores| format!("{cores:.2}")),
-        ]);
-    }
-    for column in [1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13] {
-        table.right(column);
-    }
-    table.print();
+        [
+            ("OPERATION", row.operation.to_owned()),
+            ("CONNECTIONS", row.connections.to_string()),
+            ("SYSTEM", format!("{} {}", row.system.name(), row.api)),
+            ("REQUESTS/S", format!("{:.0}", median.requests_per_second)),
+            ("RATIO", format_ratio(ratio.map(|ratio| ratio.requests_per_second))),
+            ("P50 MS", format!("{:.2}", median.p50_ms)),
+            ("P99 MS", format!("{:.2}", median.p99_ms)),
+            ("RATIO", format_ratio(ratio.map(|ratio| ratio.p99))),
+            ("MAX MS", format!("{:.1}", median.max_ms)),
+            ("ERRORS", median.errors.to_string()),
+            ("SERVER CPU US", servers(&median.cpu_us_per_request)),
+            ("RATIO", format_ratio(ratio.and_then(|ratio| ratio.server_cpu))),
+            ("GENERATOR CPU US", optional(median.cpu_us_per_request.generator, 1)),
+            ("OTHER CORES", optional(median.other_cores, 2)),
+        ]
+    };
+    table::print(title, &[0, 2], rows.iter().map(cells));
     say!(
         "RATIO: Quartet divided by the other system (of several, the one with the least CPU time)."
     );
     say!("CPU US: microseconds per request. OTHER CORES: cores used by other processes.");
-    for row in rows {
-        if let Some(error) = &row.median.first_error {
-            let what = format!("{}, {} connections", row.operation, row.connections);
-            say!("{} {}, {what}: first error: {error}", row.system.name(), row.api);
-        }
+    for Row { operation, connections, system, api, median, .. } in rows {
+        let prefix = format!("{} {api}, {operation}, {connections} connections: ", system.name());
+        table::print_error(&prefix, median.first_error.as_deref());
     }
 }
 
-/// `96 = 52+23+21`, the leader first.
+/// Formats the servers' CPU time as `96 = 52+23+21`, the leader's first.
 pub(crate) fn servers(cpu: &CpuPerRequest) -> String {
     let (Some(servers), Some(total)) = (&cpu.servers, cpu.total()) else { return String::new() };
     let each: Vec<String> = servers.iter().map(|cpu| format!("{cpu:.0}")).collect();
@@ -256,48 +280,75 @@ pub(crate) fn servers(cpu: &CpuPerRequest) -> String {
     format!("{total:.0} = {}", each.join("+"))
 }
 
-pub(crate) fn times(ratio: Option<f64>) -> String {
+pub(crate) fn format_ratio(ratio: Option<f64>) -> String {
     ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}x"))
 }
 
-/// The middle one, or the mean of the two in the middle. Of nothing: not a number.
-pub(crate) fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
-    let mut figures: Vec<f64> = figures.into_iter().collect();
-    figures.sort_by(f64::total_cmp);
-    match figures.len() {
+/// Returns the median, or NaN if there are no values.
+pub(crate) fn median(values: impl IntoIterator<Item = f64>) -> f64 {
+    let mut values: Vec<f64> = values.into_iter().collect();
+    values.sort_by(f64::total_cmp);
+    match values.len() {
         0 => f64::NAN,
-        count if count % 2 == 1 => figures[count / 2],
-        count => f64::midpoint(figures[count / 2 - 1], figures[count / 2]),
+        count if count % 2 == 1 => values[count / 2],
+        count => f64::midpoint(values[count / 2 - 1], values[count / 2]),
     }
+}
+
+/// Returns the median of one field over all runs.
+pub(crate) fn median_by<T>(runs: &[T], field: impl Fn(&T) -> f64) -> f64 {
+    median(runs.iter().map(field))
+}
+
+/// Like [`median_by`], but `None` if any run lacks the value.
+pub(crate) fn optional_median<T>(runs: &[T], field: impl Fn(&T) -> Option<f64>) -> Option<f64> {
+    runs.iter().map(field).collect::<Option<Vec<f64>>>().map(median)
+}
+
+/// Returns the largest value, or 0 if there are none.
+pub(crate) fn maximum(values: impl IntoIterator<Item = f64>) -> f64 {
+    values.into_iter().fold(0.0, f64::max)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    impl Sample {
+        /// Returns a sample of one server, without errors.
+        pub(crate) fn stub(requests_per_second: f64, p99_ms: f64, cpu_us: f64) -> Self {
+            Self {
+                requests_per_second,
+                p50_ms: 1.0,
+                p99_ms,
+                max_ms: 1.0,
+                errors: 0,
+                first_error: None,
+                cpu_us_per_request: CpuPerRequest { servers: Some(vec![cpu_us]), generator: None },
+                other_cores: None,
+            }
+        }
+    }
+
     fn row(system: System, connections: u16, rates: &[f64]) -> Row {
         let run = |&rate: &f64| Sample {
-            requests_per_second: rate,
-            p50_ms: 1.0,
-            p99_ms: 2.0,
             max_ms: rate,
             errors: 1,
-            first_error: None,
             cpu_us_per_request: CpuPerRequest { servers: Some(vec![rate, 1.0]), generator: None },
-            other_cores: None,
+            ..Sample::stub(rate, 2.0, 0.0)
         };
-        Row::new("put", connections, (system, "/v3/kv"), rates.iter().map(run).collect())
+        Row::new("put", connections, system, "/v3/kv", rates.iter().map(run).collect())
     }
 
     #[test]
-    fn a_row_shows_the_median_the_largest_maximum_and_all_errors() {
+    fn row_has_median_rate_largest_maximum_and_total_errors() {
         let median = row(System::Quartet, 1, &[30.0, 10.0, 20.0]).median;
         assert_eq!((median.requests_per_second, median.max_ms, median.errors), (20.0, 30.0, 3));
         assert_eq!(median.cpu_us_per_request.total(), Some(21.0));
     }
 
     #[test]
-    fn ours_is_compared_with_as_many_connections_of_theirs() {
+    fn ratio_requires_baseline_with_same_connection_count() {
         let mut rows = [
             row(System::Quartet, 1, &[30.0]),
             row(System::Quartet, 64, &[90.0]),
@@ -309,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn the_median_of_an_even_number_is_between_the_middle_two() {
+    fn median_of_even_count_is_mean_of_middle_values() {
         assert_eq!(median([4.0, 1.0, 2.0, 100.0]), 3.0);
         assert!(median([]).is_nan());
     }

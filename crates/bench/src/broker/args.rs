@@ -4,10 +4,10 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use super::super::runner::Extent;
-use super::super::systems::System;
+use crate::args::{CommonArgs, GeneratorArgs};
+use crate::systems::System;
 
-/// What can be measured alone.
+/// The scenarios that `--only` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
     /// Publish throughput to one partition, with single messages and batches of 100.
@@ -27,7 +27,7 @@ pub(crate) enum Part {
 #[derive(Debug, Args)]
 pub(crate) struct BrokerArgs {
     #[command(flatten)]
-    pub(super) extent: Extent<Part>,
+    pub(super) common: CommonArgs<Part>,
     /// Cluster sizes for the publish part (comma-separated): 1, 3 or both.
     #[arg(long, value_delimiter = ',', default_value = "1,3", value_name = "N,…")]
     pub(crate) nodes: Vec<u16>,
@@ -39,16 +39,14 @@ pub(crate) struct BrokerArgs {
     #[arg(long)]
     alone: bool,
     #[command(flatten)]
-    peers: Peers,
-    /// Number of load generator threads. They share the machine's CPU cores with the servers.
-    #[arg(long, default_value = "1", value_name = "N",
-          value_parser = clap::value_parser!(u8).range(1..=64))]
-    pub(crate) threads: u8,
+    baselines: BaselinePrograms,
+    #[command(flatten)]
+    pub(super) generator: GeneratorArgs,
 }
 
-/// The programs of others. Who is not named is not compared with.
+/// The programs of the baseline systems. A system whose programs are not given is skipped.
 #[derive(Debug, Args)]
-struct Peers {
+struct BaselinePrograms {
     /// Path to the rabbitmq-server script. Requires --perf-test, and `erl` and `epmd` on PATH.
     #[arg(long, env = "RABBITMQ_SERVER", requires = "perf_test", value_name = "FILE")]
     rabbitmq_server: Option<PathBuf>,
@@ -70,52 +68,32 @@ struct Peers {
     redis_benchmark: Option<PathBuf>,
 }
 
-/// What Quartet is compared with.
+/// A baseline system, with its server and its load generator.
 #[derive(Clone, Debug)]
-pub(super) struct Peer {
+pub(super) struct Baseline {
     pub(super) system: System,
     pub(super) server: PathBuf,
     pub(super) client: PathBuf,
 }
 
 impl BrokerArgs {
-    pub(super) fn peers(&self) -> Vec<Peer> {
-        let peers = &self.peers;
+    /// Returns the path of the benchmark tool for a baseline, or `None` for Quartet.
+    pub(super) fn tool(&self, system: System) -> Option<PathBuf> {
+        Some(self.baselines().into_iter().find(|baseline| baseline.system == system)?.client)
+    }
+
+    pub(super) fn baselines(&self) -> Vec<Baseline> {
+        let programs = &self.baselines;
         let all = [
-            (System::RabbitMq, &peers.rabbitmq_server, &peers.perf_test),
-            (System::Nats, &peers.nats_server, &peers.nats),
-            (System::Redis, &peers.redis_server, &peers.redis_benchmark),
+            (System::RabbitMq, &programs.rabbitmq_server, &programs.perf_test),
+            (System::Nats, &programs.nats_server, &programs.nats),
+            (System::Redis, &programs.redis_server, &programs.redis_benchmark),
         ];
         all.into_iter()
             .filter(|_| !self.alone)
             .filter_map(|(system, server, client)| {
-                Some(Peer { system, server: server.clone()?, client: client.clone()? })
+                Some(Baseline { system, server: server.clone()?, client: client.clone()? })
             })
             .collect()
-    }
-
-    /// How many topics are written at once.
-    pub(super) fn topics(&self) -> usize {
-        if self.extent.short { 100 } else { 1_000 }
-    }
-
-    /// How many messages wait in a queue.
-    pub(super) fn backlog(&self) -> usize {
-        if self.extent.short { 200_000 } else { 1_000_000 }
-    }
-
-    /// How many read a topic.
-    pub(super) fn subscribers(&self) -> usize {
-        if self.extent.short { 200 } else { 1_000 }
-    }
-
-    /// How long there is something to read.
-    pub(super) fn fanout_seconds(&self) -> u64 {
-        if self.extent.short { 3 } else { 10 }
-    }
-
-    /// How often the leader is killed.
-    pub(super) fn kills(&self) -> u8 {
-        if self.extent.short { 3 } else { 20 }
     }
 }

@@ -1,36 +1,34 @@
-//! `quartet bench broker`: the same work on brokers, RabbitMQ, NATS JetStream and Redis Streams.
+//! `quartet bench broker`: compares the broker with RabbitMQ, NATS JetStream and Redis Streams.
 //!
-//! Each peer is driven by its usual client, ours by HTTP. Where no peer is named, the figure stands
-//! for itself.
-
-pub(crate) mod args;
+//! Each baseline is loaded through its usual benchmark tool, and the broker over HTTP.
 
 mod api;
-mod table;
-mod tools;
-
+pub(crate) mod args;
 mod backlog;
+mod cases;
 mod cycle;
 mod failover;
 mod fanout;
 mod publish;
+mod table;
+mod targets;
+mod tools;
 mod topics;
 
-mod targets;
+use std::path::Path;
 
 use anyhow::bail;
+use cli::cluster::Service;
 use serde::Serialize;
 
-use super::host::Machine;
-use super::runner::{self, Findings, SystemInfo, in_turns};
-use super::systems::{Cluster, Launcher, System};
-use super::target::Bar;
-use args::{BrokerArgs, Part, Peer};
-use cli::cluster::{self, Node, Service};
-use cli::output::{Output, say};
+use crate::host::Machine;
+use crate::runner::Suite;
+use crate::systems::Launcher;
+use crate::target::Target;
+use args::{BrokerArgs, Part};
 
-#[derive(Default, Serialize)]
-struct Figures {
+#[derive(Serialize)]
+pub(crate) struct Results {
     publish: Vec<table::Row>,
     cycle: Vec<table::Row>,
     topics: Vec<topics::Topics>,
@@ -39,124 +37,57 @@ struct Figures {
     failover: Option<failover::Failover>,
 }
 
-/// Where the systems come from, and which ones were there.
-struct Source {
-    launcher: Launcher,
-    peers: Vec<Peer>,
-    known: Vec<SystemInfo>,
-}
+impl Suite for BrokerArgs {
+    type Results = Results;
 
-pub(crate) async fn run(
-    args: BrokerArgs,
-    port_offset: u16,
-    output: Output,
-    stop: impl Future<Output = ()>,
-) -> anyhow::Result<()> {
-    let data = args.extent.directory()?;
-    let machine = Machine::look(&data);
-    machine.check(&data)?;
-    let peers = args.peers();
-    let programs = peers.iter().map(|peer| (peer.system, peer.server.clone())).collect();
-    let launcher = Launcher { directory: data, port_offset, programs, settings: Vec::new() };
-    check_ports(&launcher)?;
-    let source = Source { launcher, peers, known: Vec::new() };
-    let launcher = source.launcher.clone();
-    let work = Box::pin(measure(&args, source));
-    runner::run(machine, Some(launcher), work, output, stop).await
-}
+    fn data_dir(&self) -> &Path {
+        &self.common.data
+    }
 
-/// Those of the brokers serve all; RabbitMQ needs one more.
-fn check_ports(launcher: &Launcher) -> anyhow::Result<()> {
-    let ports = cluster::Cluster::new(&launcher.directory, launcher.port_offset)?;
-    let nodes: Vec<Node> = Node::all()
-        .filter(|node| match node.service {
-            Service::Broker => true,
-            Service::Coordinator => node.number == 1,
-            Service::Replica | Service::Gateway => false,
+    fn prepare(&self, launcher: &mut Launcher, machine: &Machine) -> anyhow::Result<()> {
+        machine.require_disk(&launcher.directory)?;
+        for baseline in self.baselines() {
+            launcher.baselines.push(baseline.system);
+            launcher.programs.insert(baseline.system, baseline.server);
+        }
+        // All systems use the brokers' ports. RabbitMQ's epmd uses the first coordinator's.
+        launcher.check_ports(|node| {
+            matches!((node.service, node.number), (Service::Broker, _) | (Service::Coordinator, 1))
         })
-        .collect();
-    cluster::ports::check_free(&ports, &nodes)
-}
-
-async fn measure(
-    args: &BrokerArgs,
-    mut source: Source,
-) -> anyhow::Result<(Figures, Vec<SystemInfo>)> {
-    if let Some(nodes) = args.nodes.iter().find(|nodes| !matches!(nodes, 1 | 3)) {
-        bail!("invalid value {nodes} for --nodes: use 1, 3 or 1,3");
-    }
-    let mut found = Figures::default();
-    if args.extent.wants(Part::Publish) {
-        found.publish = publish::measure(args, &mut source).await?;
-    }
-    if args.extent.wants(Part::Cycle) {
-        found.cycle = cycle::measure(args, &mut source).await?;
-    }
-    if args.extent.wants(Part::Topics) {
-        found.topics = topics::measure(args, &mut source).await?;
-    }
-    if args.extent.wants(Part::Backlog) {
-        found.backlog = backlog::measure(args, &mut source).await?;
-    }
-    if args.extent.wants(Part::Fanout) {
-        found.fanout = Some(fanout::measure(args, &mut source).await?);
-    }
-    if args.extent.wants(Part::Failover) {
-        found.failover = Some(failover::measure(args, &mut source).await?);
-    }
-    Ok((found, source.known))
-}
-
-impl Source {
-    /// What is measured in this run.
-    fn systems(&self, run: u8) -> Vec<System> {
-        in_turns(self.peers.iter().map(|peer| peer.system), run)
     }
 
-    /// `None`: it is Quartet.
-    fn peer(&self, system: System) -> Option<&Peer> {
-        self.peers.iter().find(|peer| peer.system == system)
+    async fn measure(&self, launcher: &Launcher) -> anyhow::Result<Results> {
+        if let Some(nodes) = self.nodes.iter().find(|nodes| !matches!(nodes, 1 | 3)) {
+            bail!("invalid value {nodes} for --nodes: use 1, 3 or 1,3");
+        }
+        let common = &self.common;
+        Ok(Results {
+            publish: common.run(Part::Publish, publish::measure(self, launcher)).await?,
+            cycle: common.run(Part::Cycle, cycle::measure(self, launcher)).await?,
+            topics: common.run(Part::Topics, topics::measure(self, launcher)).await?,
+            backlog: common.run(Part::Backlog, backlog::measure(self, launcher)).await?,
+            fanout: common.run(Part::Fanout, fanout::measure(self, launcher)).await?,
+            failover: common.run(Part::Failover, failover::measure(self, launcher)).await?,
+        })
     }
 
-    async fn start(&mut self, system: System, nodes: u16) -> anyhow::Result<Cluster> {
-        let cluster = self.launcher.start_brokers(system, nodes).await?;
-        SystemInfo::remember(&cluster, &mut self.known);
-        Ok(cluster)
+    fn targets(results: &Results) -> Vec<Target> {
+        let mut all = Vec::new();
+        all.extend(results.publish.iter().flat_map(targets::publish));
+        all.extend(results.cycle.iter().flat_map(targets::cycle));
+        all.extend(targets::topics(&results.topics));
+        all.extend(results.backlog.iter().flat_map(targets::backlog));
+        all.extend(results.fanout.iter().flat_map(targets::fanout));
+        all.extend(results.failover.iter().flat_map(targets::failover));
+        all
     }
-}
 
-impl Findings for Figures {
-    fn judge(&self) -> Vec<Bar> {
-        targets::judge(self)
-    }
-
-    fn print(&self) {
-        if !self.publish.is_empty() {
-            say!("\nPublish throughput to one topic, queue or stream (closed loop)");
-            table::print(&self.publish);
-        }
-        if !self.cycle.is_empty() {
-            say!(
-                "\nQueue throughput (producers + consumers): acknowledged messages, and latency \
-                 from send to receive"
-            );
-            table::print(&self.cycle);
-        }
-        if !self.topics.is_empty() {
-            say!("\nConcurrent publishes to many topics, 1 node");
-            topics::print(&self.topics);
-        }
-        if let Some(one) = &self.backlog {
-            say!("\nQueue with a large backlog, 1 node");
-            backlog::print(one);
-        }
-        if let Some(one) = &self.fanout {
-            say!("\nSSE readers of one topic, 1 node: latency from publish to delivery");
-            fanout::print(one);
-        }
-        if let Some(one) = &self.failover {
-            say!("\nLeader killed (SIGKILL), 3 nodes: time to the next acknowledged publish");
-            failover::print(one);
-        }
+    fn print(results: &Results) {
+        table::print(publish::TITLE, &results.publish);
+        table::print(cycle::TITLE, &results.cycle);
+        topics::print(&results.topics);
+        results.backlog.iter().for_each(backlog::print);
+        results.fanout.iter().for_each(fanout::print);
+        results.failover.iter().for_each(failover::print);
     }
 }

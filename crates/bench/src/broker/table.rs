@@ -1,39 +1,40 @@
-//! The table of throughput: what each system did in each case, and how ours compares.
+//! The broker's throughput table, with Quartet's ratio to each baseline.
 
+use cli::output::say;
 use serde::Serialize;
 
-use super::super::report::{self, Sample};
-use super::super::systems::System;
 use super::tools;
-use cli::output::{Table, say};
+use crate::report::{self, Sample};
+use crate::systems::System;
+use crate::table::{self, optional};
 
-/// One line of the table.
+/// One row of the throughput table.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Row {
     pub(super) operation: String,
     pub(super) nodes: u16,
     pub(super) system: System,
     pub(super) client: &'static str,
-    /// A request is one message here, also in a batch.
+    /// Each message counts as a request, including those in a batch.
     pub(super) median: Sample,
-    /// How many times as many messages a second Quartet took.
+    /// Quartet's message rate divided by this system's.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) quartet_rate: Option<f64>,
-    /// How many times as many messages in the same CPU time of the servers.
+    /// The same ratio, per second of server CPU time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) quartet_per_core: Option<f64>,
     pub(super) runs: Vec<Sample>,
 }
 
 impl Row {
-    /// `runs` has at least one.
+    /// `runs` must not be empty.
     pub(super) fn new(operation: String, nodes: u16, system: System, runs: Vec<Sample>) -> Self {
         Self {
             operation,
             nodes,
             system,
             client: tools::name(system),
-            median: Sample::of_runs(&runs),
+            median: Sample::combine(&runs),
             quartet_rate: None,
             quartet_per_core: None,
             runs,
@@ -41,63 +42,49 @@ impl Row {
     }
 }
 
-/// Compares every peer with Quartet in the same case.
-pub(super) fn compare(rows: &mut [Row]) {
-    let ours: Vec<Row> = rows.iter().filter(|row| row.system == System::Quartet).cloned().collect();
+/// Sets the ratios of each baseline row, from Quartet's row for the same case.
+pub(super) fn with_ratios(mut rows: Vec<Row>) -> Vec<Row> {
+    let quartet_rows: Vec<Row> =
+        rows.iter().filter(|row| row.system == System::Quartet).cloned().collect();
     for row in rows.iter_mut().filter(|row| row.system != System::Quartet) {
-        let same = |ours: &&Row| ours.operation == row.operation && ours.nodes == row.nodes;
-        let Some(ours) = ours.iter().find(same) else { continue };
-        let per_core = |row: &Row| row.median.cpu_us_per_request.total();
-        row.quartet_rate = Some(ours.median.requests_per_second / row.median.requests_per_second);
+        let same_case = |other: &&Row| other.operation == row.operation && other.nodes == row.nodes;
+        let Some(quartet) = quartet_rows.iter().find(same_case) else { continue };
+        let cpu = |row: &Row| row.median.cpu_us_per_request.total();
+        row.quartet_rate =
+            Some(quartet.median.requests_per_second / row.median.requests_per_second);
         row.quartet_per_core =
-            per_core(ours).zip(per_core(row)).map(|(ours, theirs)| theirs / ours);
+            cpu(row).zip(cpu(quartet)).map(|(baseline, quartet)| baseline / quartet);
     }
+    rows
 }
 
-pub(super) fn print(rows: &[Row]) {
-    let mut table = Table::new([
-        "OPERATION",
-        "NODES",
-        "SYSTEM",
-        "MESSAGES/S",
-        "RATIO",
-        "P50 MS",
-        "P99 MS",
-        "ERRORS",
-        "SERVER CPU US",
-        "RATIO PER CORE",
-        "CLIENT CPU US",
-        "OTHER CORES",
-    ]);
-    for row in rows {
-        let cpu = &row.median.cpu_us_per_request;
-        table.row([
-            row.operation.clone(),
-            row.nodes.to_string(),
-            format!("{}, {}", row.system.name(), row.client),
-            format!("{:.0}", row.median.requests_per_second),
-            report::times(row.quartet_rate),
-            format!("{:.2}", row.median.p50_ms),
-            format!("{:.2}", row.median.p99_ms),
-            row.median.errors.to_string(),
-            report::servers(cpu),
-            report::times(row.quartet_per_core),
-            cpu.generator.map_or_else(String::new, |cpu| format!("{cpu:.1}")),
-            row.median.other_cores.map_or_else(String::new, |cores| format!("{cores:.2}")),
-        ]);
+pub(super) fn print(title: &str, rows: &[Row]) {
+    if rows.is_empty() {
+        return;
     }
-    for column in [1, 3, 4, 5, 6, 7, 8, 9, 10, 11] {
-        table.right(column);
-    }
-    table.print();
+    let cells = |row: &Row| {
+        [
+            ("OPERATION", row.operation.clone()),
+            ("NODES", row.nodes.to_string()),
+            ("SYSTEM", format!("{}, {}", row.system.name(), row.client)),
+            ("MESSAGES/S", format!("{:.0}", row.median.requests_per_second)),
+            ("RATIO", report::format_ratio(row.quartet_rate)),
+            ("P50 MS", format!("{:.2}", row.median.p50_ms)),
+            ("P99 MS", format!("{:.2}", row.median.p99_ms)),
+            ("ERRORS", row.median.errors.to_string()),
+            ("SERVER CPU US", report::servers(&row.median.cpu_us_per_request)),
+            ("RATIO PER CORE", report::format_ratio(row.quartet_per_core)),
+            ("CLIENT CPU US", optional(row.median.cpu_us_per_request.generator, 1)),
+            ("OTHER CORES", optional(row.median.other_cores, 2)),
+        ]
+    };
+    table::print(title, &[0, 2], rows.iter().map(cells));
     say!(
         "RATIO: Quartet's rate divided by this system's. PER CORE: per second of server CPU time."
     );
     say!("CPU US: microseconds per message. OTHER CORES: cores used by other processes.");
-    for row in rows {
-        if let Some(error) = &row.median.first_error {
-            let system = row.system.name();
-            say!("{system}, {}, {}-node cluster: first error: {error}", row.operation, row.nodes);
-        }
+    for Row { operation, nodes, system, median, .. } in rows {
+        let prefix = format!("{}, {operation}, {nodes}-node cluster: ", system.name());
+        table::print_error(&prefix, median.first_error.as_deref());
     }
 }

@@ -1,24 +1,23 @@
-//! Many topics written at once, against one: a message costs the same wherever it goes, and the
-//! disk is synced for all of them together.
+//! Many topics compared with one. The cost of a message should not depend on the number of topics,
+//! because all of them share each fsync (group commit).
 
 use std::sync::Arc;
 
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
+use tokio::time::Instant;
 
-use super::super::host;
-use super::super::load::Requests;
-use super::super::report::{CpuSpent, Sample, median};
-use super::super::systems::{Cluster, System};
+use super::api;
 use super::args::BrokerArgs;
-use super::{Source, api, publish};
-use cli::output::{Table, note, say};
+use crate::load::Requests;
+use crate::report::{Sample, median_by, optional_median};
+use crate::systems::{Cluster, Launcher, System};
+use crate::{host, payload, table};
 
 const SIZE: usize = 256;
-/// Topics that are made at the same time.
-const AT_ONCE: usize = 16;
+const CONCURRENT_CREATES: usize = 16;
 
-/// Publishing to so many topics, with as many connections as there are topics in the other line.
+/// The result for one topic count. Both counts use the same number of connections.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Topics {
     pub(super) topics: usize,
@@ -32,50 +31,46 @@ pub(super) struct Topics {
     pub(super) first_error: Option<String>,
 }
 
-pub(super) async fn measure(args: &BrokerArgs, source: &mut Source) -> anyhow::Result<Vec<Topics>> {
+pub(super) async fn measure(args: &BrokerArgs, launcher: &Launcher) -> anyhow::Result<Vec<Topics>> {
     host::raise_open_files();
-    let mut runs = [Vec::new(), Vec::new()];
-    for run in 1..=args.extent.runs() {
-        note!(
-            "run {run} of {}: publish to 1 topic and to {} topics",
-            args.extent.runs(),
-            args.topics()
-        );
-        let cluster = source.start(System::Quartet, 1).await?;
-        let names: Vec<String> =
-            (0..args.topics()).map(|number| format!("many-{number}")).collect();
-        stream::iter(&names)
-            .map(|name| api::create_topic(&cluster, name))
-            .buffer_unordered(AT_ONCE)
-            .try_collect::<()>()
-            .await?;
+    let count: u16 = args.common.short_or(100, 1_000);
+    let names: Vec<String> = (0..count).map(|number| format!("many-{number}")).collect();
+    let (mut one, mut many) = (Vec::new(), Vec::new());
+    for run in args.common.runs() {
+        args.common.announce(run, &format!("publish to 1 topic and to {count} topics"));
+        let cluster = launcher.start_brokers(System::Quartet, 1).await?;
+        let creates = stream::iter(&names).map(|name| api::create_topic(&cluster, name));
+        creates.buffer_unordered(CONCURRENT_CREATES).try_collect::<()>().await?;
         api::leader(&cluster, &names[names.len() - 1]).await?;
-        for (names, runs) in [&names[..1], &names].into_iter().zip(&mut runs) {
-            runs.push(sample(args, &cluster, names).await?);
-        }
+        one.push(sample(args, &cluster, &names[..1], count).await?);
+        many.push(sample(args, &cluster, &names, count).await?);
         cluster.stop().await?;
     }
-    Ok(runs.into_iter().map(medians).collect())
+    Ok(vec![combine(&one), combine(&many)])
 }
 
-async fn sample(args: &BrokerArgs, cluster: &Cluster, names: &[String]) -> anyhow::Result<Topics> {
+async fn sample(
+    args: &BrokerArgs,
+    cluster: &Cluster,
+    names: &[String],
+    connections: u16,
+) -> anyhow::Result<Topics> {
     let requests = names
         .iter()
         .enumerate()
-        .map(|(number, name)| api::publish(&api::messages_of(name), api::payload(number, SIZE)));
+        .map(|(seed, name)| api::publish(&api::messages_path(name), payload::text(seed, SIZE)));
     let requests = Arc::new(Requests::new(requests, 1));
-    let connections = u16::try_from(args.topics()).unwrap_or(u16::MAX);
-    let before = api::fsyncs(cluster).await?;
-    let began = tokio::time::Instant::now();
-    let (tally, spent, window): (_, CpuSpent, _) =
-        publish::drive(args, cluster, 0, (connections, requests)).await?;
-    let fsyncs = api::fsyncs(cluster).await? - before;
-    let sample = Sample::new(&tally, window, &spent);
+    let fsyncs_before = api::fsyncs(cluster).await?;
+    let start = Instant::now();
+    let load =
+        args.generator.load(cluster.endpoints(0), connections, requests, args.common.window());
+    let sample = Sample::of_load(load, cluster, 0, 1).await?;
+    let fsyncs = api::fsyncs(cluster).await? - fsyncs_before;
     Ok(Topics {
         topics: names.len(),
         connections: connections.into(),
         messages_per_second: sample.requests_per_second,
-        fsyncs_per_second: fsyncs as f64 / began.elapsed().as_secs_f64(),
+        fsyncs_per_second: fsyncs as f64 / start.elapsed().as_secs_f64(),
         p99_ms: sample.p99_ms,
         server_us_per_message: sample.cpu_us_per_request.total(),
         errors: sample.errors,
@@ -83,49 +78,32 @@ async fn sample(args: &BrokerArgs, cluster: &Cluster, names: &[String]) -> anyho
     })
 }
 
-fn medians(runs: Vec<Topics>) -> Topics {
-    let figure = |of: fn(&Topics) -> f64| median(runs.iter().map(of));
+fn combine(runs: &[Topics]) -> Topics {
     Topics {
-        messages_per_second: figure(|run| run.messages_per_second),
-        fsyncs_per_second: figure(|run| run.fsyncs_per_second),
-        p99_ms: figure(|run| run.p99_ms),
-        server_us_per_message: runs
-            .iter()
-            .map(|run| run.server_us_per_message)
-            .collect::<Option<Vec<f64>>>()
-            .map(median),
+        messages_per_second: median_by(runs, |run| run.messages_per_second),
+        fsyncs_per_second: median_by(runs, |run| run.fsyncs_per_second),
+        p99_ms: median_by(runs, |run| run.p99_ms),
+        server_us_per_message: optional_median(runs, |run| run.server_us_per_message),
         errors: runs.iter().map(|run| run.errors).sum(),
         first_error: runs.iter().find_map(|run| run.first_error.clone()),
         ..runs[0]
     }
 }
 
-pub(super) fn print(all: &[Topics]) {
-    let mut table = Table::new([
-        "TOPICS",
-        "CONNECTIONS",
-        "MESSAGES/S",
-        "FSYNCS/S",
-        "P99 MS",
-        "SERVER CPU US/MESSAGE",
-        "ERRORS",
-    ]);
-    for one in all {
-        table.row([
-            one.topics.to_string(),
-            one.connections.to_string(),
-            format!("{:.0}", one.messages_per_second),
-            format!("{:.0}", one.fsyncs_per_second),
-            format!("{:.1}", one.p99_ms),
-            one.server_us_per_message.map_or_else(String::new, |cpu| format!("{cpu:.1}")),
-            one.errors.to_string(),
-        ]);
-    }
-    (0..=6).for_each(|column| table.right(column));
-    table.print();
-    for one in all {
-        if let Some(error) = &one.first_error {
-            say!("{} topics: first error: {error}", one.topics);
-        }
+pub(super) fn print(results: &[Topics]) {
+    let cells = |result: &Topics| {
+        [
+            ("TOPICS", result.topics.to_string()),
+            ("CONNECTIONS", result.connections.to_string()),
+            ("MESSAGES/S", format!("{:.0}", result.messages_per_second)),
+            ("FSYNCS/S", format!("{:.0}", result.fsyncs_per_second)),
+            ("P99 MS", format!("{:.1}", result.p99_ms)),
+            ("SERVER CPU US/MESSAGE", table::optional(result.server_us_per_message, 1)),
+            ("ERRORS", result.errors.to_string()),
+        ]
+    };
+    table::print("Concurrent publishes to many topics, 1 node", &[], results.iter().map(cells));
+    for result in results {
+        table::print_error(&format!("{} topics: ", result.topics), result.first_error.as_deref());
     }
 }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use super::super::runner::Extent;
+use crate::args::{CommonArgs, GeneratorArgs};
 
-/// What can be measured alone.
+/// The scenarios that `--only` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub(crate) enum Part {
     /// Throughput and latency of linearizable puts.
@@ -21,7 +21,7 @@ pub(crate) enum Part {
     Capacity,
 }
 
-/// What Quartet is compared with.
+/// The baseline system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Against {
     /// Compare with three etcd servers.
@@ -33,7 +33,7 @@ pub(crate) enum Against {
 #[derive(Debug, Args)]
 pub(crate) struct CoordinatorArgs {
     #[command(flatten)]
-    pub(super) extent: Extent<Part>,
+    pub(super) common: CommonArgs<Part>,
     /// Connection counts for puts and linearizable gets (comma-separated).
     #[arg(long, value_delimiter = ',', default_value = "1,64,256", value_name = "N,…")]
     pub(crate) connections: Vec<u16>,
@@ -51,30 +51,6 @@ pub(crate) struct CoordinatorArgs {
     /// capacity parts and all comparisons.
     #[arg(long, value_delimiter = ',', value_name = "URL,…")]
     pub(crate) endpoints: Vec<String>,
-    /// Number of load generator threads. They share the machine's CPU cores with the servers.
-    #[arg(long, default_value = "1", value_name = "N",
-          value_parser = clap::value_parser!(u8).range(1..=64))]
-    pub(crate) threads: u8,
-}
-
-impl CoordinatorArgs {
-    /// How often the leader is killed.
-    pub(super) fn kills(&self) -> u8 {
-        if self.extent.short { 5 } else { 20 }
-    }
-
-    /// How many watch.
-    pub(super) fn watchers(&self) -> u64 {
-        if self.extent.short { 200 } else { 1_000 }
-    }
-
-    /// How long there is something to watch.
-    pub(super) fn watch_seconds(&self) -> u64 {
-        if self.extent.short { 3 } else { 10 }
-    }
-
-    /// How many keys memory and disk space are measured with.
-    pub(super) fn keys(&self) -> usize {
-        if self.extent.short { 50_000 } else { 1_000_000 }
-    }
+    #[command(flatten)]
+    pub(super) generator: GeneratorArgs,
 }

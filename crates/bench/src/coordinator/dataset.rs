@@ -1,62 +1,39 @@
-//! Keys and values. The same in every run and for every system.
+//! The keys and values of the coordinator benchmarks.
 
 use std::ops::Range;
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD_NO_PAD;
-use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
 use serde_json::{Value, json};
 
-use super::super::etcd_api;
-use super::super::load::{Connection, Target};
+use crate::etcd_api::encode;
+use crate::load::{Connection, Endpoint, post_json};
+use crate::payload;
 
 pub(super) const VALUE_BYTES: usize = 256;
-/// How many keys puts and gets choose from.
+/// Number of keys that puts and gets choose from.
 pub(super) const KEYS: usize = 10_000;
-/// etcd takes up to 128 operations a transaction.
+/// Puts per transaction. etcd allows at most 128.
 const BATCH: usize = 100;
 
 pub(super) fn key(number: usize) -> String {
     format!("bench/{number:08}")
 }
 
-/// Text, so that every API takes it as it is; without a pattern, so that nothing compresses it.
 pub(super) fn value(number: usize) -> String {
-    let mut bytes = [0; VALUE_BYTES / 4 * 3];
-    StdRng::seed_from_u64(number as u64).fill_bytes(&mut bytes);
-    STANDARD_NO_PAD.encode(bytes)
+    payload::text(number, VALUE_BYTES)
 }
 
-/// Puts these keys, with a transaction for every hundred.
-pub(super) async fn load(target: &Target, keys: Range<usize>) -> anyhow::Result<()> {
-    let mut connection = Connection::open(target).await?;
+/// Writes the keys with these numbers, in batches.
+pub(super) async fn load(endpoint: &Endpoint, keys: Range<usize>) -> anyhow::Result<()> {
+    let mut connection = Connection::open(endpoint).await?;
+    let operation = |number| json!({ "request_put": put(&key(number), &value(number)) });
     for start in keys.clone().step_by(BATCH) {
-        let batch = batch(start..keys.end.min(start + BATCH));
-        etcd_api::call(&mut connection, "/v3/kv/txn", &batch).await?;
+        let puts: Vec<Value> = (start..keys.end.min(start + BATCH)).map(operation).collect();
+        connection.call::<Value>(post_json("/v3/kv/txn", &json!({ "success": puts }))).await?;
     }
     Ok(())
 }
 
-fn batch(keys: Range<usize>) -> Value {
-    let puts: Vec<Value> =
-        keys.map(|number| json!({ "request_put": put(&key(number), &value(number)) })).collect();
-    json!({ "success": puts })
-}
-
-/// As `/v3/kv/put` takes it.
+/// Returns the body of a `/v3/kv/put` request.
 pub(super) fn put(key: &str, value: &str) -> Value {
-    json!({ "key": etcd_api::base64(key.as_bytes()), "value": etcd_api::base64(value.as_bytes()) })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_value_has_its_length_and_keys_have_values_of_their_own() {
-        assert_eq!(value(1).len(), VALUE_BYTES);
-        assert_ne!(value(1), value(2));
-        assert_eq!(value(3), value(3));
-    }
+    json!({ "key": encode(key), "value": encode(value) })
 }

@@ -1,254 +1,145 @@
-//! The leader is killed, again and again, while somebody writes and somebody reads.
+//! Coordinator failover: kills the leader under one writer and one reader.
 //!
-//! A writer puts one key after the other and goes on with the next node when one refuses, breaks
-//! or says nothing for [`PATIENCE`]. A reader counts the keys, linearizably, and goes round the
-//! nodes in the same way. Keys are never deleted, so the count may not fall, nor be below what was
-//! acknowledged before the read began; in the end every acknowledged key has to be there.
+//! The writer puts a new key with each request. The reader counts the keys with linearizable reads.
+//! Keys are never deleted, so a count is stale if it is below an earlier count, or below the number
+//! of writes acknowledged before the read started.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use anyhow::{Context, bail, ensure};
+use anyhow::Context;
+use bytes::Bytes;
+use cli::output::note;
+use http::Request;
 use serde::Serialize;
-use serde_json::{Value, json};
-use tokio::time::{Instant, sleep, timeout};
+use serde_json::Value;
+use tokio::time::{sleep, timeout};
 
-use super::super::etcd_api;
-use super::super::load::{Connection, Target};
-use super::super::report::median;
-use super::super::systems::{Cluster, System};
 use super::args::CoordinatorArgs;
-use super::{Source, SystemInfo, dataset};
-use cli::output::{Table, note};
+use super::dataset;
+use super::operations::Api;
+use crate::failover::{self, AckLog, Outages, RECOVERY_TIMEOUT, Workload, with_background};
+use crate::load::{Endpoint, FailoverClient, post_json};
+use crate::systems::{Cluster, Launcher, System};
+use crate::{etcd_api, table};
 
-/// How long a client waits before it asks another node. Adds to what is measured, for all alike.
-const PATIENCE: Duration = Duration::from_millis(100);
-/// Between a failure and the next attempt.
-const PAUSE: Duration = Duration::from_millis(2);
-/// Between two reads: the reader checks, it is no load.
-const BETWEEN_READS: Duration = Duration::from_millis(5);
-/// Writes go well for so long before the leader is killed.
-const CALM: Duration = Duration::from_millis(500);
-/// Nobody waits longer for a new leader.
-const OUTAGE_MAX: Duration = Duration::from_secs(60);
-/// The last acknowledged writes are looked for so long.
-const RECOVERY_MAX: Duration = Duration::from_secs(60);
+/// The reader is a consistency check and should add little load.
+const READ_INTERVAL: Duration = Duration::from_millis(5);
 
-/// What became of one system.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Failover {
     pub(super) system: System,
-    /// From the kill to the next write that was sent after it and acknowledged.
-    pub(super) outages_ms: Vec<f64>,
-    pub(super) median_ms: f64,
-    pub(super) max_ms: f64,
-    pub(super) acknowledged: usize,
-    /// Acknowledged, but not there in the end.
-    pub(super) lost: usize,
-    pub(super) reads: usize,
-    /// Reads that saw less than a read before, or less than was acknowledged.
+    #[serde(flatten)]
+    pub(super) outages: Outages,
+    reads: usize,
     pub(super) stale_reads: usize,
 }
 
-pub(super) async fn measure(
-    args: &CoordinatorArgs,
-    source: &Source,
-    known: &mut Vec<SystemInfo>,
-) -> anyhow::Result<Vec<Failover>> {
-    let mut all = Vec::new();
-    for system in source.systems(args, 0) {
-        note!("killing the leader {} times: {}", args.kills(), system.name());
-        let mut cluster = source.start(system, known).await?;
-        all.push(kill_leaders(&mut cluster, args.kills()).await?);
-        cluster.stop().await?;
+struct Writer;
+
+impl Workload for Writer {
+    const KILL_DELAY: Duration = Duration::from_millis(500);
+    const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(100);
+    const RETRIES_WRITES: bool = false;
+
+    fn write_request(&self, number: u64) -> Request<Bytes> {
+        Api::V3.put(&format!("failover/{number:08}"), &dataset::value(number as usize))
     }
-    Ok(all)
-}
 
-pub(super) fn print(all: &[Failover]) {
-    let mut table = Table::new([
-        "SYSTEM",
-        "KILLS",
-        "MEDIAN MS",
-        "MAX MS",
-        "ACKNOWLEDGED",
-        "LOST",
-        "READS",
-        "STALE READS",
-    ]);
-    for one in all {
-        table.row([
-            one.system.name().to_owned(),
-            one.outages_ms.len().to_string(),
-            format!("{:.0}", one.median_ms),
-            format!("{:.0}", one.max_ms),
-            one.acknowledged.to_string(),
-            one.lost.to_string(),
-            one.reads.to_string(),
-            one.stale_reads.to_string(),
-        ]);
+    async fn leader(&self, cluster: &Cluster) -> anyhow::Result<usize> {
+        cluster.leader().await
     }
-    (1..=7).for_each(|column| table.right(column));
-    table.print();
 }
 
-async fn kill_leaders(cluster: &mut Cluster, kills: u8) -> anyhow::Result<Failover> {
-    let targets = cluster.targets(0);
-    let shared = Shared::default();
-    let outages = {
-        let clients = async { tokio::join!(write(&shared, &targets), read(&shared, &targets)) };
-        tokio::select! {
-            outages = kill_all(cluster, kills, &shared) => outages?,
-            _ = clients => unreachable!("the clients run until they are dropped"),
-        }
-    };
-    let acknowledged = shared.acknowledged.into_inner();
-    let present = timeout(RECOVERY_MAX, present(&targets))
-        .await
-        .context("timed out listing the keys after the last failover")??;
-    Ok(Failover {
-        system: cluster.system,
-        median_ms: median(outages.iter().copied()),
-        max_ms: outages.iter().copied().fold(0.0, f64::max),
-        outages_ms: outages,
-        lost: acknowledged.difference(&present).count(),
-        acknowledged: acknowledged.len(),
-        reads: shared.reads.get(),
-        stale_reads: shared.stale_reads.get(),
-    })
-}
-
-/// What the clients know of each other.
 #[derive(Default)]
-struct Shared {
-    acknowledged: RefCell<BTreeSet<usize>>,
-    /// When the newest acknowledged write was sent and answered.
-    newest: Cell<Option<(Instant, Instant)>>,
+struct Reader {
     reads: Cell<usize>,
     stale_reads: Cell<usize>,
 }
 
-async fn kill_all(cluster: &mut Cluster, kills: u8, shared: &Shared) -> anyhow::Result<Vec<f64>> {
-    let mut outages = Vec::new();
-    for _ in 0..kills {
-        sleep(CALM).await;
-        let leader = cluster.leader().await?;
-        let Some(process) = &mut cluster.members[leader].process else {
-            bail!("cannot kill a node that the benchmark did not start; omit --endpoints");
-        };
-        let killed = Instant::now();
-        process.start_kill()?;
-        let acknowledged = loop {
-            if let Some((sent, answered)) = shared.newest.get()
-                && killed < sent
+pub(super) async fn measure(
+    args: &CoordinatorArgs,
+    launcher: &Launcher,
+) -> anyhow::Result<Vec<Failover>> {
+    let kills = args.common.short_or(5, 20);
+    let mut results = Vec::new();
+    for system in launcher.systems(0) {
+        note!("killing the leader {kills} times: {}", system.name());
+        let mut cluster = launcher.start_coordinators(system).await?;
+        let endpoints = cluster.endpoints(0);
+        let acks = AckLog::default();
+        let reader = Reader::default();
+        let scenario = failover::run(&Writer, &mut cluster, kills, &acks);
+        let outages_ms = with_background(scenario, reader.run(&endpoints, &acks)).await?;
+        let present = timeout(RECOVERY_TIMEOUT, list_keys(&endpoints)).await;
+        let present = present.context("timed out listing the keys after the last failover")??;
+        cluster.stop().await?;
+        results.push(Failover {
+            system,
+            outages: Outages::new(outages_ms, &acks, &present),
+            reads: reader.reads.get(),
+            stale_reads: reader.stale_reads.get(),
+        });
+    }
+    Ok(results)
+}
+
+impl Reader {
+    async fn run(&self, endpoints: &[Endpoint], acks: &AckLog) {
+        let mut client = FailoverClient::new(endpoints, Writer::ATTEMPT_TIMEOUT);
+        let request = range_request("count_only");
+        let mut highest = 0;
+        loop {
+            let minimum = acks.numbers.borrow().len().max(highest);
+            if let Some(response) = client.try_send(&request).await
+                && let Ok(body) = serde_json::from_slice::<Value>(&response.body)
             {
-                break answered;
+                let count =
+                    body["count"].as_str().and_then(|count| count.parse().ok()).unwrap_or(0);
+                self.reads.update(|reads| reads + 1);
+                self.stale_reads.update(|stale| stale + usize::from(count < minimum));
+                highest = highest.max(count);
             }
-            ensure!(
-                killed.elapsed() < OUTAGE_MAX,
-                "no write was acknowledged within {OUTAGE_MAX:?} of killing the leader"
-            );
-            sleep(Duration::from_millis(1)).await;
-        };
-        outages.push((acknowledged - killed).as_secs_f64() * 1e3);
-        process.restart().await?;
-        cluster.wait_ready().await?;
-    }
-    Ok(outages)
-}
-
-async fn write(shared: &Shared, targets: &[Target]) {
-    let mut client = Client::new(targets);
-    for number in 0.. {
-        let put = dataset::put(&key(number), &dataset::value(number));
-        let sent = Instant::now();
-        // What was not acknowledged may be there or not; the next is another key.
-        if client.ask("/v3/kv/put", &put).await.is_some() {
-            shared.acknowledged.borrow_mut().insert(number);
-            shared.newest.set(Some((sent, Instant::now())));
+            sleep(READ_INTERVAL).await;
         }
     }
 }
 
-async fn read(shared: &Shared, targets: &[Target]) {
-    let mut client = Client::new(targets);
-    let mut seen = 0;
-    let mut count_all = all_keys();
-    count_all["count_only"] = Value::Bool(true);
-    loop {
-        let at_least = shared.acknowledged.borrow().len().max(seen);
-        if let Some(answer) = client.ask("/v3/kv/range", &count_all).await {
-            let count = answer["count"].as_str().and_then(|count| count.parse().ok()).unwrap_or(0);
-            shared.reads.set(shared.reads.get() + 1);
-            if count < at_least {
-                shared.stale_reads.set(shared.stale_reads.get() + 1);
-            }
-            seen = seen.max(count);
-        }
-        sleep(BETWEEN_READS).await;
-    }
+/// Returns the numbers of all stored keys.
+async fn list_keys(endpoints: &[Endpoint]) -> anyhow::Result<BTreeSet<u64>> {
+    let mut client = FailoverClient::new(endpoints, RECOVERY_TIMEOUT);
+    let (_, response) = client.send_until_success(&range_request("keys_only")).await;
+    let body: Value =
+        serde_json::from_slice(&response.body).context("cannot parse the key listing")?;
+    let number = |entry: &Value| {
+        let key =
+            etcd_api::decode(&entry["key"]).context("a listed key is not base64-encoded UTF-8")?;
+        failover::key_number(&key, '/')
+    };
+    body["kvs"].as_array().into_iter().flatten().map(number).collect()
 }
 
-/// Goes from node to node until one answers.
-async fn present(targets: &[Target]) -> anyhow::Result<BTreeSet<usize>> {
-    let mut names_only = all_keys();
-    names_only["keys_only"] = Value::Bool(true);
-    let mut client = Client { patience: RECOVERY_MAX, ..Client::new(targets) };
-    loop {
-        let Some(answer) = client.ask("/v3/kv/range", &names_only).await else { continue };
-        let found = answer["kvs"].as_array().map_or(&[][..], Vec::as_slice);
-        return found
-            .iter()
-            .map(|found| {
-                let key = etcd_api::text(&found["key"])
-                    .context("a listed key is not base64-encoded UTF-8")?;
-                let unexpected = || format!("key `{key}` was not written by the benchmark");
-                let (_, number) = key.rsplit_once('/').with_context(unexpected)?;
-                number.parse().with_context(unexpected)
-            })
-            .collect();
-    }
+/// Returns a linearizable read of all the writer's keys, with `option` enabled.
+fn range_request(option: &str) -> Request<Bytes> {
+    let mut body = etcd_api::prefix_range("failover");
+    body[option] = Value::Bool(true);
+    post_json("/v3/kv/range", &body)
 }
 
-fn key(number: usize) -> String {
-    format!("failover/{number:08}")
-}
-
-/// `/` is followed by `0`.
-fn all_keys() -> Value {
-    json!({ "key": etcd_api::base64(b"failover/"), "range_end": etcd_api::base64(b"failover0") })
-}
-
-/// A client as people write them: it stays with a node until that one fails it.
-struct Client<'a> {
-    targets: &'a [Target],
-    current: usize,
-    open: Option<Connection>,
-    patience: Duration,
-}
-
-impl<'a> Client<'a> {
-    fn new(targets: &'a [Target]) -> Self {
-        Self { targets, current: 0, open: None, patience: PATIENCE }
-    }
-
-    /// `None`: it failed, or nobody knows. The next call goes to the next node.
-    async fn ask(&mut self, path: &str, body: &Value) -> Option<Value> {
-        let exchange = async {
-            let target = &self.targets[self.current];
-            let connection = match &mut self.open {
-                Some(connection) => connection,
-                closed => closed.insert(Connection::open(target).await?),
-            };
-            etcd_api::call(connection, path, body).await
-        };
-        if let Ok(Ok(answer)) = timeout(self.patience, exchange).await {
-            return Some(answer);
-        }
-        self.open = None;
-        self.current = (self.current + 1) % self.targets.len();
-        sleep(PAUSE).await;
-        None
-    }
+pub(super) fn print(results: &[Failover]) {
+    let cells = |result: &Failover| {
+        [
+            ("SYSTEM", result.system.name().to_owned()),
+            ("KILLS", result.outages.outages_ms.len().to_string()),
+            ("MEDIAN MS", format!("{:.0}", result.outages.median_ms)),
+            ("MAX MS", format!("{:.0}", result.outages.max_ms)),
+            ("ACKNOWLEDGED", result.outages.acknowledged.to_string()),
+            ("LOST", result.outages.lost.to_string()),
+            ("READS", result.reads.to_string()),
+            ("STALE READS", result.stale_reads.to_string()),
+        ]
+    };
+    let title = "Leader killed (SIGKILL): time to the next acknowledged write";
+    table::print(title, &[0], results.iter().map(cells));
 }

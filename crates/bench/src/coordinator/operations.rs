@@ -1,31 +1,31 @@
-//! The requests that are measured, in each API.
+//! The measured requests, in the native API and in the etcd-compatible API.
 
 use bytes::Bytes;
-use http::Request;
+use http::{Method, Request};
 use serde_json::json;
 
-use super::super::etcd_api;
-use super::super::events::Shape;
-use super::super::load::Requests;
-use super::super::systems::{System, nginx};
 use super::dataset::{KEYS, VALUE_BYTES, key, put, value};
+use crate::etcd_api::{encode, prefix_range};
+use crate::events::StreamFormat;
+use crate::load::{Requests, get, post_json, request};
+use crate::systems::System;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Operation {
     Put,
-    /// Linearizable.
+    /// A linearizable read.
     Get,
-    /// From what the asked node has applied.
+    /// A read of the receiving node's local state.
     SerializableGet,
-    /// The same, all from one node.
+    /// A serializable read, with all connections going to one node.
     OneNodeGet,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Api {
-    /// etcd's JSON, with keys and values in base64.
+    /// etcd's JSON API, with base64-encoded keys and values.
     V3,
-    /// Quartet's own: the body is the value.
+    /// The native API, where the body is the value.
     V1,
 }
 
@@ -48,7 +48,7 @@ impl Api {
         }
     }
 
-    /// Those that a system has.
+    /// Returns the APIs that `system` serves.
     pub(super) const fn of(system: System) -> &'static [Self] {
         match system {
             System::Quartet => &[Self::V3, Self::V1],
@@ -57,69 +57,51 @@ impl Api {
         }
     }
 
-    pub(super) const fn watch(self) -> &'static str {
+    pub(super) const fn watch_path(self) -> &'static str {
         match self {
             Self::V3 => "/v3/watch",
             Self::V1 => "/v1/watch",
         }
     }
 
-    /// Of what it sends then.
-    pub(super) const fn shape(self) -> Shape {
+    /// Returns a request to watch the keys under `directory/`, and the format of its response.
+    pub(super) fn watch(self, directory: &str) -> (Request<Bytes>, StreamFormat) {
+        let path = self.watch_path();
         match self {
-            Self::V3 => Shape::EtcdWatch,
-            Self::V1 => Shape::Watch,
+            Self::V3 => {
+                let body = json!({ "create_request": prefix_range(directory) });
+                (post_json(path, &body), StreamFormat::EtcdWatch)
+            }
+            Self::V1 => (get(&format!("{path}?prefix={directory}/")), StreamFormat::Watch),
         }
     }
 
     pub(super) fn put(self, key: &str, value: &str) -> Request<Bytes> {
         match self {
-            Self::V3 => etcd_api::request("/v3/kv/put", put(key, value).to_string()),
-            Self::V1 => plain("PUT", key, "", value.to_owned()),
+            Self::V3 => post_json("/v3/kv/put", &put(key, value)),
+            Self::V1 => request(Method::PUT, &format!("/v1/kv/{key}"), value.to_owned()),
         }
     }
 
     pub(super) fn requests(self, operation: Operation) -> Requests {
-        let requests = (0..KEYS).map(|number| self.request(operation, number));
         let min_body = match (operation, self) {
             (Operation::Put, _) => 0,
             (_, Self::V1) => VALUE_BYTES,
-            // The value in base64, and something around it.
+            // The body contains at least the base64-encoded value.
             (_, Self::V3) => VALUE_BYTES / 3 * 4,
         };
-        Requests::new(requests, min_body)
+        Requests::new((0..KEYS).map(|number| self.request(operation, number)), min_body)
     }
 
     fn request(self, operation: Operation, number: usize) -> Request<Bytes> {
         let key = key(number);
+        let range = |body| post_json("/v3/kv/range", &body);
         match (self, operation) {
             (_, Operation::Put) => self.put(&key, &value(number)),
-            (Self::V3, Operation::Get) => {
-                let body = json!({ "key": etcd_api::base64(key.as_bytes()) });
-                etcd_api::request("/v3/kv/range", body.to_string())
-            }
-            (Self::V3, Operation::SerializableGet | Operation::OneNodeGet) => {
-                let body = json!({ "key": etcd_api::base64(key.as_bytes()), "serializable": true });
-                etcd_api::request("/v3/kv/range", body.to_string())
-            }
-            (Self::V1, Operation::Get) => plain("GET", &key, "", String::new()),
-            (Self::V1, Operation::SerializableGet | Operation::OneNodeGet) => {
-                plain("GET", &key, "?consistency=serializable", String::new())
-            }
+            (Self::V3, Operation::Get) => range(json!({ "key": encode(&key) })),
+            (Self::V3, _) => range(json!({ "key": encode(&key), "serializable": true })),
+            (Self::V1, Operation::Get) => get(&format!("/v1/kv/{key}")),
+            (Self::V1, _) => get(&format!("/v1/kv/{key}?consistency=serializable")),
         }
     }
-}
-
-fn plain(method: &str, key: &str, query: &str, body: String) -> Request<Bytes> {
-    Request::builder()
-        .method(method)
-        .uri(format!("/v1/kv/{key}{query}"))
-        .body(body.into())
-        .expect("generated keys need no escaping")
-}
-
-/// What nginx is asked for.
-pub(super) fn static_file() -> Requests {
-    let request = Request::get(nginx::PATH).body(Bytes::new()).expect("the request is valid");
-    Requests::new([request], VALUE_BYTES)
 }

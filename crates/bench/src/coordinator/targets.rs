@@ -1,163 +1,122 @@
-//! What has to be reached, and whether it was. Of what was not measured, nothing is said.
+//! The coordinator's performance targets.
 
-use super::super::report::Row;
-use super::super::systems::System;
-use super::super::target::{Bar, none};
-use super::Figures;
+use super::failover::Failover;
 use super::operations::Operation;
+use super::watchers::WatchResult;
+use crate::report::Row;
+use crate::systems::System;
+use crate::target::{Target, at_least, at_most, below, zero};
 
+/// These three ratios are relative to etcd.
 const PUT_RATIO: f64 = 4.0;
 const GET_RATIO: f64 = 4.0;
 const P99_RATIO: f64 = 0.5;
-/// Of what nginx serves in the same CPU time.
-const NGINX_SHARE: f64 = 0.5;
+/// Reads per second of CPU time, relative to nginx.
+const NGINX_RATIO: f64 = 0.5;
 const OUTAGE_MEDIAN_MS: f64 = 1_000.0;
 const OUTAGE_MAX_MS: f64 = 3_000.0;
 const EVENT_P99_MS: f64 = 100.0;
 
-pub(super) fn judge(found: &Figures) -> Vec<Bar> {
-    let mut bars = Vec::new();
-    for row in &found.throughput {
-        throughput(row, &mut bars);
-    }
-    nginx(&found.throughput, &mut bars);
-    for one in found.failover.iter().filter(|one| one.system == System::Quartet) {
-        let outage = |what, wanted: f64, measured: f64| Bar {
-            what: format!("leader killed: {what}"),
-            wanted: format!("below {wanted:.0} ms"),
-            measured: format!("{measured:.0} ms"),
-            met: measured < wanted,
-            label: None,
-        };
-        bars.push(outage("median outage", OUTAGE_MEDIAN_MS, one.median_ms));
-        bars.push(outage("longest outage", OUTAGE_MAX_MS, one.max_ms));
-        bars.push(none("leader killed: acknowledged writes lost", one.lost as u64));
-        let stale = none("leader killed: reads that went back", one.stale_reads as u64);
-        bars.push(stale.labelled("leader killed: stale reads"));
-    }
-    for one in found.watchers.iter().filter(|one| one.system == System::Quartet) {
-        let what = format!("{} {}", one.watchers, one.api);
-        let label = |what| format!("{} watchers, {}: {what}", one.watchers, one.api);
-        let missing = none(&format!("{what}: events missing"), one.missing);
-        bars.push(missing.labelled(label("events missing")));
-        let disordered = none(&format!("{what}: events twice or out of order"), one.disordered);
-        bars.push(disordered.labelled(label("events duplicated or out of order")));
-        bars.push(Bar {
-            what: format!("{what}: p99 from put to event"),
-            wanted: format!("below {EVENT_P99_MS:.0} ms"),
-            measured: format!("{:.0} ms at {:.0} puts/s", one.p99_ms, one.puts_per_second),
-            met: one.p99_ms < EVENT_P99_MS,
-            label: Some(label("p99 from put to event")),
-        });
-    }
-    bars
+pub(super) fn throughput(rows: &[Row]) -> Vec<Target> {
+    rows.iter().flat_map(against_etcd).chain(rows.iter().filter_map(against_nginx)).collect()
 }
 
-fn throughput(row: &Row, bars: &mut Vec<Bar>) {
-    let Some(ratio) = row.ratio.as_ref().filter(|ratio| ratio.to == System::Etcd) else { return };
-    let what = |what| format!("{}: {what}", name(row));
+fn against_etcd(row: &Row) -> Vec<Target> {
+    let Some(ratio) = row.ratio.as_ref().filter(|ratio| ratio.to == System::Etcd) else {
+        return Vec::new();
+    };
     let is_put = row.operation == Operation::Put.name();
-    let wanted = match (is_put, row.connections) {
+    let limit = match (is_put, row.connections) {
         (true, 1) => 1.0,
         (true, _) => PUT_RATIO,
         (false, 64) if row.operation == Operation::Get.name() => GET_RATIO,
-        _ => return,
+        _ => return Vec::new(),
     };
-    let rate = ratio.requests_per_second;
-    bars.push(Bar {
-        what: what("requests/s"),
-        wanted: format!("at least {wanted} x etcd"),
-        measured: format!("{rate:.2} x"),
-        met: wanted <= rate,
-        label: None,
-    });
+    let rate = at_least(&id(row, "requests/s"), limit, ratio.requests_per_second, "x etcd");
+    let mut targets = vec![rate.measured_as(format!("{:.2} x", ratio.requests_per_second))];
     if is_put {
-        bars.push(Bar {
-            what: what("p99"),
-            wanted: format!("at most {P99_RATIO} x etcd"),
-            measured: format!("{:.2} x", ratio.p99),
-            met: ratio.p99 <= P99_RATIO,
-            label: None,
-        });
+        let p99 = at_most(&id(row, "p99"), P99_RATIO, ratio.p99, "x etcd");
+        targets.push(p99.measured_as(format!("{:.2} x", ratio.p99)));
     }
+    targets
 }
 
-/// By CPU time, because nginx has one core at most and a node of ours has what is left of all.
-fn nginx(rows: &[Row], bars: &mut Vec<Bar>) {
-    for row in rows {
-        let ratio = row.ratio.as_ref().filter(|ratio| ratio.to == System::Nginx);
-        let Some((rate, cpu)) =
-            ratio.and_then(|it| it.server_cpu.map(|cpu| (it.requests_per_second, cpu)))
-        else {
-            continue;
-        };
-        let share = 1.0 / cpu;
-        bars.push(Bar {
-            what: format!("{}: per core", name(row)),
-            wanted: format!("at least {NGINX_SHARE} x nginx"),
-            measured: format!("{share:.2} x ({rate:.2} x in requests/s)"),
-            met: share >= NGINX_SHARE,
-            label: None,
-        });
-    }
+/// Compares by CPU time, because nginx is limited to one core and a coordinator is not.
+fn against_nginx(row: &Row) -> Option<Target> {
+    let ratio = row.ratio.as_ref().filter(|ratio| ratio.to == System::Nginx)?;
+    let per_core = 1.0 / ratio.server_cpu?;
+    let measured = format!("{per_core:.2} x ({:.2} x in requests/s)", ratio.requests_per_second);
+    Some(at_least(&id(row, "per core"), NGINX_RATIO, per_core, "x nginx").measured_as(measured))
 }
 
-fn name(row: &Row) -> String {
+fn id(row: &Row, metric: &str) -> String {
     let connections = if row.connections == 1 { "connection" } else { "connections" };
-    format!("{}, {} {connections}, {}", row.operation, row.connections, row.api)
+    format!("{}, {} {connections}, {}: {metric}", row.operation, row.connections, row.api)
+}
+
+pub(super) fn failover(Failover { outages, stale_reads, .. }: &Failover) -> [Target; 4] {
+    [
+        below("leader killed: median outage", OUTAGE_MEDIAN_MS, outages.median_ms, "ms", 0),
+        below("leader killed: longest outage", OUTAGE_MAX_MS, outages.max_ms, "ms", 0),
+        zero("leader killed: acknowledged writes lost", outages.lost as u64),
+        zero("leader killed: reads that went back", *stale_reads as u64)
+            .labelled("leader killed: stale reads"),
+    ]
+}
+
+pub(super) fn watchers(result: &WatchResult) -> [Target; 3] {
+    let id = |name| format!("{} {}: {name}", result.watchers, result.api);
+    let label = |name| format!("{} watchers, {}: {name}", result.watchers, result.api);
+    [
+        zero(&id("events missing"), result.missing).labelled(label("events missing")),
+        zero(&id("events twice or out of order"), result.disordered)
+            .labelled(label("events duplicated or out of order")),
+        below(&id("p99 from put to event"), EVENT_P99_MS, result.p99_ms, "ms", 0)
+            .measured_as(format!("{:.0} ms at {:.0} puts/s", result.p99_ms, result.puts_per_second))
+            .labelled(label("p99 from put to event")),
+    ]
 }
 
 #[cfg(test)]
 mod tests {
-    use super::super::super::report::{CpuPerRequest, Sample, compare};
     use super::*;
+    use crate::report::{Sample, compare};
 
     fn row(operation: Operation, connections: u16, system: System, rate: f64) -> Row {
-        let sample = Sample {
-            requests_per_second: rate,
-            p50_ms: 1.0,
-            p99_ms: 1e3 / rate,
-            max_ms: 1.0,
-            errors: 0,
-            first_error: None,
-            cpu_us_per_request: CpuPerRequest { servers: Some(vec![1e6 / rate]), generator: None },
-            other_cores: None,
-        };
-        Row::new(operation.name(), connections, (system, "/x"), vec![sample])
+        let sample = Sample::stub(rate, 1e3 / rate, 1e6 / rate);
+        Row::new(operation.name(), connections, system, "/x", vec![sample])
     }
 
     fn verdicts(mut rows: Vec<Row>) -> Vec<bool> {
         compare(&mut rows);
-        let mut bars = Vec::new();
-        rows.iter().for_each(|row| throughput(row, &mut bars));
-        nginx(&rows, &mut bars);
-        bars.into_iter().map(|bar| bar.met).collect()
+        throughput(&rows).into_iter().map(|target| target.met).collect()
     }
 
     #[test]
-    fn many_puts_have_to_be_four_times_as_fast_and_one_at_a_time_faster() {
-        let of = |connections, ours| {
-            let theirs = row(Operation::Put, connections, System::Etcd, 100.0);
-            verdicts(vec![row(Operation::Put, connections, System::Quartet, ours), theirs])
+    fn put_target_is_4x_etcd_when_concurrent_and_1x_when_sequential() {
+        let with_rate = |connections, rate| {
+            let baseline = row(Operation::Put, connections, System::Etcd, 100.0);
+            verdicts(vec![row(Operation::Put, connections, System::Quartet, rate), baseline])
         };
-        // Rate and p99, which is four times as short at four times the rate here.
-        assert_eq!(of(64, 400.0), [true, true]);
-        assert_eq!(of(64, 390.0), [false, true]);
-        assert_eq!(of(1, 110.0), [true, false]);
-        assert_eq!(of(1, 90.0), [false, false]);
+        // The verdicts are for rate and p99. In these rows, p99 is inversely proportional to the
+        // rate.
+        assert_eq!(with_rate(64, 400.0), [true, true]);
+        assert_eq!(with_rate(64, 390.0), [false, true]);
+        assert_eq!(with_rate(1, 110.0), [true, false]);
+        assert_eq!(with_rate(1, 90.0), [false, false]);
     }
 
     #[test]
-    fn reads_of_one_node_may_cost_twice_what_nginx_costs() {
-        let of = |ours| {
-            let theirs = row(Operation::OneNodeGet, 64, System::Nginx, 100.0);
-            verdicts(vec![row(Operation::OneNodeGet, 64, System::Quartet, ours), theirs])
+    fn one_node_read_target_allows_twice_nginx_cpu_time() {
+        let with_rate = |rate| {
+            let baseline = row(Operation::OneNodeGet, 64, System::Nginx, 100.0);
+            verdicts(vec![row(Operation::OneNodeGet, 64, System::Quartet, rate), baseline])
         };
-        assert_eq!((of(50.0), of(49.0)), (vec![true], vec![false]));
+        assert_eq!((with_rate(50.0), with_rate(49.0)), (vec![true], vec![false]));
     }
 
     #[test]
-    fn nothing_is_said_of_what_was_not_compared() {
+    fn row_without_baseline_has_no_target() {
         assert!(verdicts(vec![row(Operation::Put, 64, System::Quartet, 1.0)]).is_empty());
     }
 }

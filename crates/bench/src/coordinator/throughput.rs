@@ -1,79 +1,72 @@
-//! Puts and gets: how many a second, how long each takes, and what they cost.
+//! Throughput, latency and CPU cost of puts and gets.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use super::super::cpu;
-use super::super::load::{self, Load, Requests, Window};
-use super::super::report::{self, Row, Sample};
-use super::super::systems::{Cluster, System};
-use super::args::{CoordinatorArgs, Part};
-use super::operations::{Api, Operation, static_file};
-use super::{Source, SystemInfo, dataset};
 use cli::output::note;
 
-/// Connections open, caches fill.
-const WARM_UP: Duration = Duration::from_millis(500);
-/// Serializable gets are measured with so many connections.
+use super::args::{CoordinatorArgs, Part};
+use super::dataset::{self, VALUE_BYTES};
+use super::operations::{Api, Operation};
+use crate::load::{Requests, get};
+use crate::report::{self, Row, Sample, Samples};
+use crate::systems::{Cluster, Launcher, System, nginx};
+
 const SERIALIZABLE_CONNECTIONS: u16 = 64;
 
-/// What is measured side by side.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy)]
 struct Case {
     operation: Operation,
     connections: u16,
 }
 
-/// The prebuilt requests, by what they do.
-type Prepared = BTreeMap<(Operation, Api), Arc<Requests>>;
-type Samples = BTreeMap<(Case, System, &'static str), Vec<Sample>>;
+/// The case that is compared with nginx instead of etcd.
+const ONE_NODE_CASE: Case =
+    Case { operation: Operation::OneNodeGet, connections: SERIALIZABLE_CONNECTIONS };
 
 pub(super) async fn measure(
     args: &CoordinatorArgs,
-    source: &Source,
-    known: &mut Vec<SystemInfo>,
+    launcher: &Launcher,
 ) -> anyhow::Result<Vec<Row>> {
     let cases = cases(args);
-    let prepared: Prepared = cases
+    let prepared: BTreeMap<(Operation, Api), Arc<Requests>> = cases
         .iter()
         .flat_map(|case| [Api::V3, Api::V1].map(|api| (case.operation, api)))
         .map(|(operation, api)| ((operation, api), Arc::new(api.requests(operation))))
         .collect();
     let mut samples = Samples::new();
-    let yardstick = cases.iter().find(|case| case.operation == Operation::OneNodeGet);
-    for run in 1..=args.extent.runs() {
-        for system in source.systems(args, run) {
-            note!("run {run} of {}: {}", args.extent.runs(), system.name());
-            let cluster = source.start(system, known).await?;
-            dataset::load(&cluster.members[0].target, 0..dataset::KEYS).await?;
-            for &case in cases.iter().filter(|case| case.is_for(system)) {
+    for run in args.common.runs() {
+        for system in launcher.systems(run) {
+            args.common.announce(run, system.name());
+            let cluster = launcher.start_coordinators(system).await?;
+            dataset::load(&cluster.endpoint(0), 0..dataset::KEYS).await?;
+            let applies =
+                |case: &&Case| system == System::Quartet || case.operation != Operation::OneNodeGet;
+            for &case in cases.iter().filter(applies) {
                 for &api in Api::of(system) {
                     let requests = prepared[&(case.operation, api)].clone();
                     let leader = cluster.leader().await?;
-                    let sample = sample(args, &cluster, leader, (case, requests)).await?;
-                    samples.entry((case, system, api.name())).or_default().push(sample);
+                    let sample = sample(args, &cluster, leader, case, requests).await?;
+                    samples.add(case.operation, case.connections, system, api.name(), sample);
                 }
             }
             cluster.stop().await?;
         }
-        if let Some(&case) = yardstick
-            && let Some(cluster) = source.start_nginx(&dataset::value(0), known).await?
-        {
-            let requests = Arc::new(static_file());
-            let sample = sample(args, &cluster, 0, (case, requests)).await?;
-            samples.entry((case, System::Nginx, "static file")).or_default().push(sample);
-            cluster.stop().await?;
+        if !args.common.includes(Part::Gets) || !args.endpoints.is_empty() {
+            continue;
         }
+        if !launcher.is_installed(System::Nginx) {
+            note!("cannot run nginx; skipping the baseline for reads (set --nginx to include it)");
+            continue;
+        }
+        let cluster = launcher.start_nginx(&dataset::value(0)).await?;
+        let requests = Arc::new(Requests::new([get(nginx::PATH)], VALUE_BYTES));
+        let sample = sample(args, &cluster, 0, ONE_NODE_CASE, requests).await?;
+        let Case { operation, connections } = ONE_NODE_CASE;
+        samples.add(operation, connections, System::Nginx, "static file", sample);
+        cluster.stop().await?;
     }
-    Ok(rows(samples))
-}
-
-impl Case {
-    /// What one node of ours serves is compared with nginx.
-    fn is_for(self, system: System) -> bool {
-        self.operation != Operation::OneNodeGet || system == System::Quartet
-    }
+    Ok(samples.into_rows(Operation::name))
 }
 
 fn cases(args: &CoordinatorArgs) -> Vec<Case> {
@@ -81,51 +74,35 @@ fn cases(args: &CoordinatorArgs) -> Vec<Case> {
     let all = |operation| {
         args.connections.iter().map(move |&connections| Case { operation, connections })
     };
-    if args.extent.wants(Part::Puts) {
+    if args.common.includes(Part::Puts) {
         cases.extend(all(Operation::Put));
     }
-    if args.extent.wants(Part::Gets) {
+    if args.common.includes(Part::Gets) {
         cases.extend(all(Operation::Get));
-        let connections = SERIALIZABLE_CONNECTIONS;
-        for operation in [Operation::SerializableGet, Operation::OneNodeGet] {
-            cases.push(Case { operation, connections });
-        }
+        cases.push(Case { operation: Operation::SerializableGet, ..ONE_NODE_CASE });
+        cases.push(ONE_NODE_CASE);
     }
     cases
 }
 
-/// One run of one case.
 async fn sample(
     args: &CoordinatorArgs,
     cluster: &Cluster,
     leader: usize,
-    (case, requests): (Case, Arc<Requests>),
+    case: Case,
+    requests: Arc<Requests>,
 ) -> anyhow::Result<Sample> {
-    let window = Window::after(WARM_UP, args.extent.window());
-    let mut targets = cluster.targets(leader);
+    let mut endpoints = cluster.endpoints(leader);
     if case.operation == Operation::OneNodeGet {
-        targets.truncate(1);
+        endpoints.truncate(1);
     }
-    let load = Load {
-        targets,
-        connections: case.connections.into(),
-        requests,
-        window,
-        threads: args.threads.into(),
-        every: Duration::ZERO,
-        seed: 1,
-    };
-    let (tally, spent) = tokio::join!(load::drive(load), cpu::spent(cluster, leader, window));
-    Ok(Sample::new(&tally?, window, &spent))
+    let load = args.generator.load(endpoints, case.connections, requests, args.common.window());
+    Sample::of_load(load, cluster, leader, 1).await
 }
 
-fn rows(samples: Samples) -> Vec<Row> {
-    let mut rows: Vec<Row> = samples
-        .into_iter()
-        .map(|((case, system, api), runs)| {
-            Row::new(case.operation.name(), case.connections, (system, api), runs)
-        })
-        .collect();
-    report::compare(&mut rows);
-    rows
+pub(super) fn print(rows: &[Row]) {
+    let title = format!(
+        "Puts and gets of {VALUE_BYTES}-byte values (closed loop); server CPU = leader + followers"
+    );
+    report::print(&title, rows);
 }

@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
-use super::super::runner::Extent;
+use crate::args::CommonArgs;
 
-/// What can be measured alone.
+/// The scenarios that `--only` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
     /// CPU time and latency for 256-byte responses, with the defaults and with all policies.
@@ -26,7 +26,7 @@ pub(crate) enum Part {
 #[derive(Debug, Args)]
 pub(crate) struct GatewayArgs {
     #[command(flatten)]
-    pub(super) extent: Extent<Part>,
+    pub(super) common: CommonArgs<Part>,
     /// Connection counts for the small part (comma-separated).
     #[arg(long, value_delimiter = ',', default_value = "64,512", value_name = "N,…")]
     pub(crate) connections: Vec<u16>,
@@ -44,11 +44,4 @@ pub(crate) struct GatewayArgs {
     /// Path to HAProxy. Skipped if it is not installed.
     #[arg(long, env = "HAPROXY", default_value = "haproxy", value_name = "FILE")]
     pub(crate) haproxy: PathBuf,
-}
-
-impl GatewayArgs {
-    /// How many connections wait for nothing.
-    pub(super) fn idle(&self) -> usize {
-        if self.extent.short { 1_000 } else { 10_000 }
-    }
 }

@@ -1,4 +1,4 @@
-//! A client as people write them, for what is measured while nodes die.
+//! A client that fails over between nodes, for scenarios that kill servers.
 
 use std::time::Duration;
 
@@ -6,53 +6,58 @@ use bytes::Bytes;
 use http::Request;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{Answer, Connection, Target};
+use super::connection::{Connection, Endpoint, Response};
 
-/// Between a failure and the next attempt.
-const PAUSE: Duration = Duration::from_millis(2);
+/// Delay between a failure and the next attempt.
+const RETRY_DELAY: Duration = Duration::from_millis(2);
 
-/// It stays with a node until that one fails it.
-pub(crate) struct Client<'a> {
-    targets: &'a [Target],
+/// Uses one node until a request fails or times out, then moves to the next, as a typical
+/// application client does.
+pub(crate) struct FailoverClient<'a> {
+    endpoints: &'a [Endpoint],
     current: usize,
     open: Option<Connection>,
-    /// How long it waits before it asks another node. Adds to what is measured, for all alike.
-    patience: Duration,
+    /// Timeout of one attempt. It adds to the measured outage, equally for all systems.
+    attempt_timeout: Duration,
 }
 
-impl<'a> Client<'a> {
-    pub(crate) fn new(targets: &'a [Target], patience: Duration) -> Self {
-        Self { targets, current: 0, open: None, patience }
+impl<'a> FailoverClient<'a> {
+    pub(crate) fn new(endpoints: &'a [Endpoint], attempt_timeout: Duration) -> Self {
+        Self { endpoints, current: 0, open: None, attempt_timeout }
     }
 
-    /// When the attempt that succeeded was made, and its answer.
-    pub(crate) async fn until_answered(&mut self, request: &Request<Bytes>) -> (Instant, Answer) {
+    /// Retries until an attempt succeeds. Returns that attempt's send time and its response.
+    pub(crate) async fn send_until_success(
+        &mut self,
+        request: &Request<Bytes>,
+    ) -> (Instant, Response) {
         loop {
             let sent = Instant::now();
-            if let Some(answer) = self.ask(request).await {
-                return (sent, answer);
+            if let Some(response) = self.try_send(request).await {
+                return (sent, response);
             }
         }
     }
 
-    /// `None`: it failed, or nobody knows. The next call goes to the next node.
-    pub(crate) async fn ask(&mut self, request: &Request<Bytes>) -> Option<Answer> {
+    /// Makes one attempt. Returns `None` if it failed or its outcome is unknown; the next attempt
+    /// then goes to the next node.
+    pub(crate) async fn try_send(&mut self, request: &Request<Bytes>) -> Option<Response> {
         let exchange = async {
-            let target = &self.targets[self.current];
+            let endpoint = &self.endpoints[self.current];
             let connection = match &mut self.open {
                 Some(connection) => connection,
-                closed => closed.insert(Connection::open(target).await?),
+                closed => closed.insert(Connection::open(endpoint).await?),
             };
             connection.send(request.clone()).await
         };
-        if let Ok(Ok(answer)) = timeout(self.patience, exchange).await
-            && answer.status.is_success()
+        if let Ok(Ok(response)) = timeout(self.attempt_timeout, exchange).await
+            && response.status.is_success()
         {
-            return Some(answer);
+            return Some(response);
         }
         self.open = None;
-        self.current = (self.current + 1) % self.targets.len();
-        sleep(PAUSE).await;
+        self.current = (self.current + 1) % self.endpoints.len();
+        sleep(RETRY_DELAY).await;
         None
     }
 }

@@ -1,11 +1,11 @@
-//! The generator of load: plain HTTP/1.1 connections, one request at a time on each.
+//! Closed-loop HTTP/1.1 load generator, with one request in flight per connection.
 //!
-//! It shares the machine with the servers it measures, so it is kept light: requests written before
-//! the clock runs, connections that keep their buffers, a thread without work stealing.
+//! It shares the machine with the servers that it measures, so it minimizes its own CPU time:
+//! requests are encoded in advance, buffers are reused, and each thread has its own runtime.
 //!
-//! **Invariant:** a closed loop: a connection sends its next request when the last is answered, and
-//! with [`Load::every`] not before its time. What a server does not take, nobody sends; a late answer
-//! counts with all of its time.
+//! **Invariant:** a connection sends its next request only after the previous response, and never
+//! ahead of its schedule. A slow server therefore receives fewer requests, and a late response
+//! counts with its full latency.
 
 mod connection;
 mod failover_client;
@@ -20,57 +20,73 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
+use futures_util::future::try_join_all;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::oneshot;
 use tokio::task::{JoinSet, LocalSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
-pub(crate) use connection::{Answer, Connection, Target};
-pub(crate) use failover_client::Client;
-pub(crate) use raw::{Exchange, Written};
-pub(crate) use requests::Requests;
-pub(crate) use stats::Tally;
-pub(crate) use stream::{Space, Stream};
+pub(crate) use connection::{Connection, Endpoint, RetryPolicy};
+pub(crate) use failover_client::FailoverClient;
+pub(crate) use raw::{EncodedRequest, RawConnection};
+pub(crate) use requests::{Requests, get, get_as, post, post_json, request};
+pub(crate) use stats::{Stats, Window};
+pub(crate) use stream::{ReadBuffer, Stream};
 
-/// How long an answer may take that was asked for before the end.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// Between a failure and the next attempt.
-const PAUSE: Duration = Duration::from_millis(10);
+/// Time for connections to open and caches to fill before a measurement starts.
+pub(crate) const WARM_UP: Duration = Duration::from_millis(500);
+/// Time allowed for the responses that are outstanding at the end of the window.
+pub(crate) const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
+const RECONNECT_DELAY: Duration = Duration::from_millis(10);
+const SEED: u64 = 1;
 
-/// What is sent, by how many, and when.
+/// The parameters of one load run.
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
-    /// Connection `i` goes to target `i` modulo their number.
-    pub(crate) targets: Vec<Target>,
-    pub(crate) connections: usize,
-    pub(crate) requests: Arc<Requests>,
+    /// The connections are assigned to these in round-robin order.
+    endpoints: Vec<Endpoint>,
+    connections: u16,
+    requests: Arc<Requests>,
     pub(crate) window: Window,
-    pub(crate) threads: usize,
-    /// Between two requests of a connection; zero: as fast as they are answered.
-    pub(crate) every: Duration,
-    pub(crate) seed: u64,
+    threads: u8,
+    /// Interval between the requests of one connection. Zero means no pacing.
+    interval: Duration,
 }
 
-/// What is answered in here counts. Requests are sent from now on: before `begin` to warm up.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Window {
-    pub(crate) begin: Instant,
-    pub(crate) end: Instant,
-}
-
-impl Window {
-    pub(crate) fn after(warm_up: Duration, length: Duration) -> Self {
-        let begin = Instant::now() + warm_up;
-        Self { begin, end: begin + length }
+impl Load {
+    /// Creates an unpaced load. Its warm-up starts now, and is followed by a window of `length`.
+    pub(crate) fn new(
+        endpoints: Vec<Endpoint>,
+        connections: u16,
+        requests: Arc<Requests>,
+        length: Duration,
+        threads: u8,
+    ) -> Self {
+        let window = Window::after(WARM_UP, length);
+        Self { endpoints, connections, requests, window, threads, interval: Duration::ZERO }
     }
 
-    pub(crate) fn length(self) -> Duration {
-        self.end - self.begin
+    /// Limits each connection to one request per `interval`.
+    pub(crate) fn paced(self, interval: Duration) -> Self {
+        Self { interval, ..self }
+    }
+
+    /// Sends requests from dedicated threads until the window ends.
+    pub(crate) async fn run(self) -> anyhow::Result<Stats> {
+        let load = Arc::new(self);
+        let threads = (0..load.threads).map(async |thread| {
+            let load = load.clone();
+            let work = async move || Ok(run_thread(load, thread).await);
+            on_thread(&format!("load-{thread}"), work).await
+        });
+        let mut total = Stats::new();
+        try_join_all(threads).await?.iter().for_each(|stats| total.add(stats));
+        Ok(total)
     }
 }
 
-/// Runs `work` on a thread and a runtime of its own, which no other work slows down.
+/// Runs `work` on a dedicated thread with its own runtime, so that other tasks cannot delay it.
 pub(crate) async fn on_thread<T, F>(name: &str, work: F) -> anyhow::Result<T>
 where
     T: Send + 'static,
@@ -87,77 +103,49 @@ where
     std::thread::Builder::new()
         .name(name.to_owned())
         .spawn(move || {
-            // Nobody listens any more after Ctrl-C.
+            // The receiver is gone after Ctrl-C.
             let _ = sender.send(run());
         })
         .context("cannot start a thread")?;
     receiver.await.context("a load generator thread panicked")?
 }
 
-/// Sends until the window ends, on threads of its own.
-pub(crate) async fn drive(load: Load) -> anyhow::Result<Tally> {
-    let load = Arc::new(load);
-    let mut threads = Vec::new();
-    for thread in 0..load.threads {
-        let (load, (sender, receiver)) = (load.clone(), oneshot::channel());
-        std::thread::Builder::new()
-            .name(format!("load-{thread}"))
-            .spawn(move || {
-                // Nobody listens any more after Ctrl-C.
-                let _ = sender.send(run_thread(&load, thread));
-            })
-            .context("cannot start a thread")?;
-        threads.push(receiver);
+/// Runs one thread's share of the connections.
+async fn run_thread(load: Arc<Load>, thread: u8) -> Stats {
+    let stats = Rc::new(RefCell::new(Stats::new()));
+    let mut loops = JoinSet::new();
+    for number in (thread.into()..load.connections.into()).step_by(load.threads.into()) {
+        loops.spawn_local(run_connection(load.clone(), number, stats.clone()));
     }
-    let mut total = Tally::new();
-    for thread in threads {
-        total.add(&thread.await.context("a load generator thread panicked")??);
+    let all = async { while loops.join_next().await.is_some() {} };
+    if timeout_at(load.window.end + DRAIN_TIMEOUT, all).await.is_err() {
+        let message = || format!("no response within {DRAIN_TIMEOUT:?}");
+        stats.borrow_mut().fail(loops.len() as u64, message);
     }
-    Ok(total)
+    // Unfinished loops still hold a reference.
+    stats.replace(Stats::new())
 }
 
-/// The connections of one thread.
-fn run_thread(load: &Arc<Load>, thread: usize) -> anyhow::Result<Tally> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()
-        .context("cannot start a runtime")?;
-    let tally = Rc::new(RefCell::new(Tally::new()));
-    LocalSet::new().block_on(&runtime, async {
-        let mut loops = JoinSet::new();
-        for number in (thread..load.connections).step_by(load.threads) {
-            loops.spawn_local(keep_asking(load.clone(), number, tally.clone()));
-        }
-        let all = async { while loops.join_next().await.is_some() {} };
-        if timeout_at(load.window.end + PATIENCE, all).await.is_err() {
-            let missing = loops.len() as u64;
-            tally.borrow_mut().fail(missing, || format!("no response within {PATIENCE:?}"));
-        }
-    });
-    // The loops that never ended still hold it.
-    Ok(tally.replace(Tally::new()))
-}
-
-/// One connection, opened again when it breaks.
-async fn keep_asking(load: Arc<Load>, number: usize, tally: Rc<RefCell<Tally>>) {
-    let target = &load.targets[number % load.targets.len()];
-    let mut random = StdRng::seed_from_u64(load.seed.wrapping_add(number as u64));
+/// Runs the request loop of one connection, and reconnects after an error.
+async fn run_connection(load: Arc<Load>, number: usize, stats: Rc<RefCell<Stats>>) {
+    let endpoint = &load.endpoints[number % load.endpoints.len()];
+    let mut random = StdRng::seed_from_u64(SEED + number as u64);
     let mut open = None;
-    // Not all at once.
-    let mut due = Instant::now() + load.every.mul_f64(random.random());
+    // Stagger the first requests of paced connections.
+    let mut due = Instant::now() + load.interval.mul_f64(random.random());
     loop {
-        if !load.every.is_zero() {
+        if !load.interval.is_zero() {
             sleep_until(due).await;
-            due += load.every;
+            due += load.interval;
         }
         let connection = match &mut open {
             Some(connection) => connection,
-            closed => match Exchange::open(target).await {
+            closed => match RawConnection::open(endpoint).await {
                 Ok(connection) => closed.insert(connection),
                 Err(error) => {
-                    tally.borrow_mut().fail(1, || format!("{error:#}"));
-                    sleep(PAUSE).await;
-                    if load.window.end <= Instant::now() {
+                    stats.borrow_mut().fail(1, || format!("{error:#}"));
+                    sleep(RECONNECT_DELAY).await;
+                    if Instant::now() >= load.window.end {
                         return;
                     }
                     continue;
@@ -165,17 +153,19 @@ async fn keep_asking(load: Arc<Load>, number: usize, tally: Rc<RefCell<Tally>>) 
             },
         };
         let sent = Instant::now();
-        if load.window.end <= sent {
+        if sent >= load.window.end {
             return;
         }
-        let answer = connection.ask(load.requests.pick(&mut random)).await;
+        let response = connection.send(load.requests.pick(&mut random)).await;
         let now = Instant::now();
-        let mut tally = tally.borrow_mut();
-        match answer {
-            Ok(answer) if load.requests.accepts(&answer) => tally.record(load.window, sent, now),
-            Ok(answer) => tally.fail(1, || format!("{target} returned {answer}")),
+        let mut stats = stats.borrow_mut();
+        match response {
+            Ok(response) if load.requests.accepts(&response) => {
+                stats.record(load.window, sent, now)
+            }
+            Ok(response) => stats.fail(1, || format!("{endpoint} returned {response}")),
             Err(error) => {
-                tally.fail(1, || format!("{target}: {error:#}"));
+                stats.fail(1, || format!("{endpoint}: {error:#}"));
                 open = None;
             }
         }
@@ -189,14 +179,14 @@ mod tests {
 
     use super::*;
 
-    /// Answers every read, which is one request, with the same bytes.
-    async fn serve(listener: TcpListener, answer: &'static str) {
+    /// Responds to each read, which is one request, with the same bytes.
+    async fn serve(listener: TcpListener, response: &'static str) {
         let mut connections = JoinSet::new();
         while let Ok((mut stream, _)) = listener.accept().await {
             connections.spawn(async move {
                 let mut request = [0; 4096];
                 while stream.read(&mut request).await.is_ok_and(|read| read != 0) {
-                    if stream.write_all(answer.as_bytes()).await.is_err() {
+                    if stream.write_all(response.as_bytes()).await.is_err() {
                         return;
                     }
                 }
@@ -204,36 +194,31 @@ mod tests {
         }
     }
 
-    async fn run(answer: &'static str) -> Tally {
+    async fn run(response: &'static str) -> Stats {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let request = http::Request::get("/").body(bytes::Bytes::new()).unwrap();
-        let load = Load {
-            targets: vec![Target::parse(&url).unwrap()],
-            connections: 3,
-            requests: Arc::new(Requests::new([request], 2)),
-            window: Window::after(Duration::from_millis(20), Duration::from_millis(100)),
-            threads: 2,
-            every: Duration::ZERO,
-            seed: 1,
-        };
+        let length = Duration::from_millis(100);
+        let endpoints = vec![Endpoint::parse(&url).unwrap()];
+        let mut load = Load::new(endpoints, 3, Arc::new(Requests::new([request], 2)), length, 2);
+        load.window = Window::after(Duration::from_millis(20), length);
         tokio::select! {
-            tally = drive(load) => tally.unwrap(),
-            () = serve(listener, answer) => unreachable!("the listener stays open"),
+            stats = load.run() => stats.unwrap(),
+            () = serve(listener, response) => unreachable!("the listener stays open"),
         }
     }
 
     #[tokio::test]
-    async fn good_answers_count_and_others_are_errors() {
+    async fn load_counts_valid_responses_and_reports_others_as_errors() {
         let good = run("HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await;
-        assert!(good.answered > 0 && good.errors == 0, "{good:?}");
+        assert!(good.completed > 0 && good.errors == 0, "{good:?}");
         for bad in [
             "HTTP/1.1 500 No\r\ncontent-length: 2\r\n\r\nok",
             "HTTP/1.1 200 OK\r\ncontent-length: 1\r\n\r\n!",
             "HTTP/1.1 200 OK\r\n\r\n",
         ] {
-            let tally = run(bad).await;
-            assert!(tally.answered == 0 && tally.errors > 0, "{bad:?}: {tally:?}");
+            let stats = run(bad).await;
+            assert!(stats.completed == 0 && stats.errors > 0, "{bad:?}: {stats:?}");
         }
     }
 }

@@ -1,8 +1,7 @@
-//! One connection of the closed loop: a request written before, one write, one read.
+//! Minimal HTTP/1.1 client for measured requests: pre-encoded requests and reused buffers.
 //!
-//! A client library costs as much as the kernel does, and all of it is taken from the servers that
-//! share this machine. So this one keeps its buffers and looks only at what it needs: the status
-//! and where the answer ends.
+//! A client library uses as much CPU time as the kernel does, and takes it from the servers on the
+//! same machine. This client parses only the status and the framing of a response.
 
 use anyhow::{Context, bail, ensure};
 use bytes::{Buf, Bytes, BytesMut};
@@ -11,20 +10,20 @@ use httparse::Status;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{Answer, Target};
+use super::connection::{Endpoint, Response};
 
 pub(super) const MAX_HEADERS: usize = 64;
-/// The first room for an answer; grows when needed.
-const BUFFER: usize = 8 << 10;
+/// Initial capacity of the read buffer.
+const READ_BUFFER_BYTES: usize = 8 << 10;
 
-/// A request as it goes over the wire, but for the Host header.
+/// A request in wire format, except for the Host header.
 #[derive(Clone, Debug)]
-pub(crate) struct Written {
+pub(crate) struct EncodedRequest {
     head: Vec<u8>,
     body: Bytes,
 }
 
-impl Written {
+impl EncodedRequest {
     pub(crate) fn new(request: &Request<Bytes>) -> Self {
         let mut head = format!("{} {} HTTP/1.1\r\n", request.method(), request.uri()).into_bytes();
         for (name, value) in request.headers() {
@@ -39,7 +38,7 @@ impl Written {
         Self { head, body }
     }
 
-    /// Appends the whole request. `host`: that header and the end of the head.
+    /// Appends the request to `output`. `host` is the result of [`host_header`].
     pub(super) fn write(&self, host: &str, output: &mut Vec<u8>) {
         for part in [&self.head, host.as_bytes(), &self.body] {
             output.extend_from_slice(part);
@@ -47,26 +46,28 @@ impl Written {
     }
 }
 
-pub(super) fn host(target: &Target) -> String {
-    format!("host: {target}\r\n\r\n")
+/// Returns the Host header and the blank line that ends the headers.
+pub(super) fn host_header(endpoint: &Endpoint) -> String {
+    format!("host: {endpoint}\r\n\r\n")
 }
 
-pub(crate) struct Exchange {
+/// A keep-alive connection that carries one request at a time.
+pub(crate) struct RawConnection {
     stream: TcpStream,
     host: String,
     output: Vec<u8>,
     input: BytesMut,
 }
 
-impl Exchange {
-    pub(crate) async fn open(target: &Target) -> anyhow::Result<Self> {
-        let input = BytesMut::with_capacity(BUFFER);
-        let stream = target.connect().await?;
-        Ok(Self { stream, host: host(target), output: Vec::new(), input })
+impl RawConnection {
+    pub(crate) async fn open(endpoint: &Endpoint) -> anyhow::Result<Self> {
+        let input = BytesMut::with_capacity(READ_BUFFER_BYTES);
+        let stream = endpoint.connect().await?;
+        Ok(Self { stream, host: host_header(endpoint), output: Vec::new(), input })
     }
 
-    /// Sends one request and reads the whole answer.
-    pub(crate) async fn ask(&mut self, request: &Written) -> anyhow::Result<Answer> {
+    /// Sends one request and reads the complete response.
+    pub(crate) async fn send(&mut self, request: &EncodedRequest) -> anyhow::Result<Response> {
         self.output.clear();
         request.write(&self.host, &mut self.output);
         self.stream.write_all(&self.output).await.context("cannot send the request")?;
@@ -75,30 +76,30 @@ impl Exchange {
             let read =
                 self.stream.read_buf(&mut self.input).await.context("cannot read the response")?;
             ensure!(read != 0, "the server closed the connection without a complete response");
-            if let Some(whole) = parse(&self.input)? {
+            if let Some(frame) = parse(&self.input)? {
                 ensure!(
-                    whole.end == self.input.len(),
+                    frame.end == self.input.len(),
                     "the server sent extra bytes after the response"
                 );
                 let mut body = self.input.split();
-                body.advance(whole.body);
-                return Ok(Answer { status: whole.status, body: body.freeze() });
+                body.advance(frame.body);
+                return Ok(Response { status: frame.status, body: body.freeze() });
             }
         }
     }
 }
 
-/// An answer that is there to its end.
+/// The status and extent of a complete response in the read buffer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Whole {
+struct ResponseFrame {
     status: StatusCode,
-    /// Where the body begins. It keeps its chunk marks, if it has any.
+    /// Index of the body. A chunked body keeps its framing.
     body: usize,
     end: usize,
 }
 
-/// `None`: more has to come.
-fn parse(input: &[u8]) -> anyhow::Result<Option<Whole>> {
+/// Returns `None` if the response is incomplete.
+fn parse(input: &[u8]) -> anyhow::Result<Option<ResponseFrame>> {
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
     let mut response = httparse::Response::new(&mut headers);
     let Status::Complete(body) = response.parse(input).context("invalid HTTP/1.1 response")? else {
@@ -124,17 +125,17 @@ fn parse(input: &[u8]) -> anyhow::Result<Option<Whole>> {
         None => bail!("the response has neither Content-Length nor chunked encoding"),
     };
     let end = length.map(|length: usize| body + length).filter(|end| *end <= input.len());
-    Ok(end.map(|end| Whole { status, body, end }))
+    Ok(end.map(|end| ResponseFrame { status, body, end }))
 }
 
-/// The length of a chunked body with its marks, without trailers.
+/// Returns the length of a chunked body including its framing. Trailers are not supported.
 fn chunks_end(input: &[u8]) -> anyhow::Result<Option<usize>> {
     const LINE_END: usize = 2;
     let mut at = 0;
     while let Some(rest) = input.get(at..) {
         let size = httparse::parse_chunk_size(rest).ok().context("invalid chunk size")?;
-        let Status::Complete((mark, size)) = size else { return Ok(None) };
-        at += mark + usize::try_from(size).context("the chunk size is too large")? + LINE_END;
+        let Status::Complete((size_line, size)) = size else { return Ok(None) };
+        at += size_line + usize::try_from(size).context("the chunk size is too large")? + LINE_END;
         if size == 0 {
             return Ok(Some(at));
         }
@@ -146,38 +147,38 @@ fn chunks_end(input: &[u8]) -> anyhow::Result<Option<usize>> {
 mod tests {
     use super::*;
 
-    /// The answer is found when its last byte is there, and not before.
-    fn check(answer: &str, status: u16, body: &str) {
-        for part in 0..answer.len() {
-            assert_eq!(parse(&answer.as_bytes()[..part]).unwrap(), None, "after {part} bytes");
+    /// Checks that the response is parsed only once its last byte has arrived.
+    fn check(response: &str, status: u16, body: &str) {
+        for part in 0..response.len() {
+            assert_eq!(parse(&response.as_bytes()[..part]).unwrap(), None, "after {part} bytes");
         }
-        let whole = parse(answer.as_bytes()).unwrap().unwrap();
-        assert_eq!((whole.status.as_u16(), whole.end), (status, answer.len()));
-        assert_eq!(&answer[whole.body..], body);
+        let frame = parse(response.as_bytes()).unwrap().unwrap();
+        assert_eq!((frame.status.as_u16(), frame.end), (status, response.len()));
+        assert_eq!(&response[frame.body..], body);
     }
 
     #[test]
-    fn an_answer_ends_where_its_length_says() {
+    fn response_ends_at_content_length() {
         check("HTTP/1.1 200 OK\r\nContent-Length: 5\r\n\r\nhello", 200, "hello");
         check("HTTP/1.1 204 No Content\r\n\r\n", 204, "");
     }
 
     #[test]
-    fn an_answer_in_chunks_ends_with_the_empty_one() {
+    fn chunked_response_ends_with_empty_chunk() {
         let body = "5\r\nhello\r\na\r\n0123456789\r\n0\r\n\r\n";
         check(&format!("HTTP/1.1 503 No\r\nTransfer-Encoding: chunked\r\n\r\n{body}"), 503, body);
     }
 
     #[test]
-    fn what_has_no_end_is_an_error() {
+    fn response_without_framing_is_rejected() {
         assert!(parse(b"HTTP/1.1 200 OK\r\n\r\n").is_err());
         assert!(parse(b"SMTP\r\n\r\n").is_err());
     }
 
     #[test]
-    fn a_request_is_written_with_its_length() {
+    fn encoded_request_includes_content_length() {
         let request = Request::put("/v1/kv/a").body(Bytes::from_static(b"value")).unwrap();
-        let written = Written::new(&request);
-        assert_eq!(written.head, b"PUT /v1/kv/a HTTP/1.1\r\ncontent-length: 5\r\n");
+        let encoded = EncodedRequest::new(&request);
+        assert_eq!(encoded.head, b"PUT /v1/kv/a HTTP/1.1\r\ncontent-length: 5\r\n");
     }
 }

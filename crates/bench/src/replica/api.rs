@@ -1,204 +1,142 @@
-//! The requests that are measured, and what a measurement needs of a cluster.
+//! Requests and setup calls for the replica service's HTTP API.
 
 use std::time::Duration;
 
-use ::api::replica::{
-    BATCH, BatchRequest, KEYS, Operation, PROMOTE, PromoteRequest, REPLICATION, ReplicationStatus,
-    Role,
+use anyhow::Context;
+use api::replica::{
+    BATCH, BatchRequest, KEYS, Operation, PROMOTE, PromoteRequest, Promoted, REPLICATION,
+    ReplicationStatus, Role,
 };
-use anyhow::{Context, bail, ensure};
-use base64::Engine;
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use futures_util::future::try_join_all;
-use http::header::CONTENT_TYPE;
-use http::{Request, StatusCode};
+use http::{Method, Request, StatusCode};
+use rand::SeedableRng;
 use rand::rngs::StdRng;
-use rand::{RngCore, SeedableRng};
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-use super::super::load::{Connection, Target};
-use super::super::systems::Cluster;
+use crate::load::{self, Connection, Endpoint, RetryPolicy, post_json};
+use crate::payload;
+use crate::poll::poll;
+use crate::systems::Cluster;
 
-/// A group may be choosing its primary.
+/// Long enough for an election.
 const PRIMARY_TIMEOUT: Duration = Duration::from_secs(60);
-/// One question.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
-/// Nobody has too much to do for longer.
-const OVERLOAD_MAX: Duration = Duration::from_secs(60);
-const POLL: Duration = Duration::from_millis(5);
-/// Those that fill a store.
-const FILLERS: usize = 8;
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(5);
+const RETRY: RetryPolicy = RetryPolicy {
+    statuses: &[StatusCode::SERVICE_UNAVAILABLE, StatusCode::GATEWAY_TIMEOUT],
+    delay: POLL_INTERVAL,
+    timeout: Duration::from_secs(60),
+};
+const FILL_CONNECTIONS: usize = 8;
+/// Limits on one batch while filling. They stay within the server's limits.
+const FILL_BATCH_KEYS: usize = 1000;
+const FILL_BATCH_BYTES: usize = 1 << 20;
+const OVERWRITE_BATCH_KEYS: usize = 10;
 
 pub(super) fn key(number: usize) -> String {
     format!("bench-{number:010}")
 }
 
-/// Text, so that every API takes it as it is; without a pattern, so that nothing compresses it.
-pub(super) fn value(number: usize, bytes: usize) -> String {
-    let mut random = vec![0; bytes];
-    StdRng::seed_from_u64(number as u64).fill_bytes(&mut random);
-    let mut text = URL_SAFE_NO_PAD.encode(random);
-    text.truncate(bytes);
-    text
-}
-
 pub(super) fn get(number: usize, consistency: &str) -> Request<Bytes> {
-    Request::get(format!("{KEYS}/{}?consistency={consistency}", key(number)))
-        .body(Bytes::new())
-        .expect("generated keys need no escaping")
+    load::get(&format!("{KEYS}/{}?consistency={consistency}", key(number)))
 }
 
-pub(super) fn put(number: usize, ack: &str, value: String) -> Request<Bytes> {
-    Request::put(format!("{KEYS}/{}?ack={ack}", key(number)))
-        .body(value.into())
-        .expect("generated keys need no escaping")
+pub(super) fn put(number: usize, ack: &str, value_bytes: usize) -> Request<Bytes> {
+    let uri = format!("{KEYS}/{}?ack={ack}", key(number));
+    load::request(Method::PUT, &uri, payload::url_safe(number, value_bytes))
 }
 
-/// These keys in one request.
 pub(super) fn batch(
     numbers: impl IntoIterator<Item = usize>,
     ack: &str,
-    bytes: usize,
+    value_bytes: usize,
 ) -> Request<Bytes> {
     let put = |number| Operation::Put {
         key: key(number),
-        value: Some(value(number, bytes)),
+        value: Some(payload::url_safe(number, value_bytes)),
         value_base64: None,
         content_type: None,
         ttl_seconds: None,
     };
     let operations = numbers.into_iter().map(put).collect();
-    let batch = BatchRequest { compares: Vec::new(), operations };
-    post(&format!("{BATCH}?ack={ack}"), &batch)
+    post_json(&format!("{BATCH}?ack={ack}"), &BatchRequest { compares: Vec::new(), operations })
 }
 
-pub(super) fn post(path: &str, body: &impl serde::Serialize) -> Request<Bytes> {
-    let body = serde_json::to_vec(body).expect("the request body serializes to JSON");
-    Request::post(path)
-        .header(CONTENT_TYPE, "application/json")
-        .body(body.into())
-        .expect("the path is a constant")
+async fn call<T: DeserializeOwned>(
+    endpoint: &Endpoint,
+    request: Request<Bytes>,
+) -> anyhow::Result<T> {
+    let message = format!("{} {} timed out", request.method(), request.uri());
+    let call = async { Connection::open(endpoint).await?.call(request).await };
+    timeout(CALL_TIMEOUT, call).await.context(message)?
 }
 
-async fn call<T: DeserializeOwned>(target: &Target, request: Request<Bytes>) -> anyhow::Result<T> {
-    let what = format!("{} {}", request.method(), request.uri());
-    let exchange = async { Connection::open(target).await?.send(request).await };
-    let answer =
-        timeout(ASK_TIMEOUT, exchange).await.with_context(|| format!("{what} timed out"))??;
-    ensure!(answer.status.is_success(), "{what} returned {answer}");
-    serde_json::from_slice(&answer.body).with_context(|| format!("{what} returned invalid JSON"))
+pub(super) async fn status(endpoint: &Endpoint) -> anyhow::Result<ReplicationStatus> {
+    call(endpoint, load::get(REPLICATION)).await
 }
 
-pub(super) async fn status(target: &Target) -> anyhow::Result<ReplicationStatus> {
-    let request = Request::get(REPLICATION).body(Bytes::new()).expect("the path is a constant");
-    call(target, request).await
+/// Promotes a node to primary.
+pub(super) async fn promote(endpoint: &Endpoint) -> anyhow::Result<Promoted> {
+    call(endpoint, post_json(PROMOTE, &PromoteRequest::default())).await
 }
 
-/// Asks a node to become the primary.
-pub(super) async fn promote(target: &Target) -> anyhow::Result<()> {
-    let request = post(PROMOTE, &PromoteRequest::default());
-    call(target, request).await.map(|_: api::replica::Promoted| ())
-}
-
-/// Which member is the primary, once there is one.
+/// Waits until there is a primary, and returns its index.
 pub(super) async fn primary(cluster: &Cluster) -> anyhow::Result<usize> {
-    let deadline = Instant::now() + PRIMARY_TIMEOUT;
-    loop {
+    let find = async || {
         let mut newest = None;
-        for (at, member) in cluster.members.iter().enumerate() {
-            // One that was just replaced may not know it yet.
-            if let Ok(status) = status(&member.target).await
+        for (index, member) in cluster.members.iter().enumerate() {
+            // A deposed primary may still report that role, so the highest epoch wins.
+            if let Ok(status) = status(&member.endpoint).await
                 && status.role == Role::Primary
-                && newest.is_none_or(|(epoch, _)| epoch < status.epoch)
+                && newest.is_none_or(|(epoch, _)| status.epoch > epoch)
             {
-                newest = Some((status.epoch, at));
+                newest = Some((status.epoch, index));
             }
         }
-        if let Some((_, at)) = newest {
-            return Ok(at);
-        }
-        if Instant::now() >= deadline {
-            bail!("the replica group has no primary after {PRIMARY_TIMEOUT:?}");
-        }
-        sleep(POLL).await;
-    }
+        Ok(newest.map(|(_, index)| index))
+    };
+    let primary = poll(POLL_INTERVAL, PRIMARY_TIMEOUT, find).await?;
+    primary.with_context(|| format!("the replica group has no primary after {PRIMARY_TIMEOUT:?}"))
 }
 
-/// Puts keys from 0 on, with values of so many bytes.
-pub(super) async fn fill(target: &Target, keys: usize, bytes: usize) -> anyhow::Result<()> {
-    /// In one request: enough to be soon done, few enough for the largest batch.
-    const KEYS_MAX: usize = 1000;
-    const BYTES_MAX: usize = 1 << 20;
-    let step = KEYS_MAX.min(BYTES_MAX / bytes).max(1);
-    try_join_all((0..FILLERS).map(async |filler| {
-        let mut connection = Connection::open(target).await?;
-        for first in (filler * step..keys).step_by(FILLERS * step) {
-            let request = batch(first..keys.min(first + step), "quorum", bytes);
-            until_taken(&mut connection, &request).await?;
+/// Writes the keys `0..keys`.
+pub(super) async fn fill(
+    endpoint: &Endpoint,
+    keys: usize,
+    value_bytes: usize,
+) -> anyhow::Result<()> {
+    let step = FILL_BATCH_KEYS.min(FILL_BATCH_BYTES / value_bytes).max(1);
+    let writers = (0..FILL_CONNECTIONS).map(async |writer| {
+        let mut connection = Connection::open(endpoint).await?;
+        for first in (writer * step..keys).step_by(FILL_CONNECTIONS * step) {
+            let request = batch(first..keys.min(first + step), "quorum", value_bytes);
+            connection.send_with_retry(&request, &RETRY).await?;
         }
         anyhow::Ok(())
-    }))
-    .await?;
-    Ok(())
+    });
+    try_join_all(writers).await.map(drop)
 }
 
-/// Puts random ones of so many keys again, a few in each request, for `time`. Returns how many.
+/// Overwrites random keys in `0..keys` for `duration`. Returns the number of keys written.
 pub(super) async fn overwrite(
-    target: &Target,
+    endpoint: &Endpoint,
     keys: usize,
-    bytes: usize,
-    time: Duration,
+    value_bytes: usize,
+    duration: Duration,
 ) -> anyhow::Result<usize> {
-    const STEP: usize = 10;
-    let end = Instant::now() + time;
-    let written = try_join_all((0..FILLERS).map(async |filler| {
-        let mut connection = Connection::open(target).await?;
-        let (mut random, mut written) = (StdRng::seed_from_u64(filler as u64), 0);
+    let end = Instant::now() + duration;
+    let writers = (0..FILL_CONNECTIONS).map(async |writer| {
+        let mut connection = Connection::open(endpoint).await?;
+        let mut random = StdRng::seed_from_u64(writer as u64);
+        let mut written = 0;
         while Instant::now() < end {
-            let numbers = rand::seq::index::sample(&mut random, keys, STEP);
-            until_taken(&mut connection, &batch(numbers, "quorum", bytes)).await?;
-            written += STEP;
+            let numbers = rand::seq::index::sample(&mut random, keys, OVERWRITE_BATCH_KEYS);
+            connection.send_with_retry(&batch(numbers, "quorum", value_bytes), &RETRY).await?;
+            written += OVERWRITE_BATCH_KEYS;
         }
         anyhow::Ok(written)
-    }));
-    Ok(written.await?.into_iter().sum())
-}
-
-/// Sends it again while the node says that it has too much to do, as clients are told to.
-async fn until_taken(connection: &mut Connection, request: &Request<Bytes>) -> anyhow::Result<()> {
-    let began = Instant::now();
-    loop {
-        let answer = connection.send(request.clone()).await?;
-        if answer.status.is_success() {
-            return Ok(());
-        }
-        let may_repeat =
-            matches!(answer.status, StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT);
-        ensure!(
-            may_repeat && began.elapsed() < OVERLOAD_MAX,
-            "{} {} returned {answer}",
-            request.method(),
-            request.uri()
-        );
-        sleep(POLL).await;
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_value_has_its_length_and_needs_no_escaping() {
-        for bytes in [1, 100, 256, 1024] {
-            let value = value(7, bytes);
-            assert_eq!(value.len(), bytes);
-            assert!(
-                value.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_".contains(&byte))
-            );
-        }
-        assert_ne!(value(1, 256), value(2, 256));
-    }
+    });
+    Ok(try_join_all(writers).await?.into_iter().sum())
 }

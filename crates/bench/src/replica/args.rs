@@ -1,13 +1,12 @@
 //! The command line of `quartet bench replica`.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 
-use super::super::runner::Extent;
+use crate::args::{CommonArgs, GeneratorArgs};
 
-/// What can be measured alone.
+/// The scenarios that `--only` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Part {
     /// Throughput of `eventual` and `strong` reads from one node.
@@ -27,7 +26,7 @@ pub(crate) enum Part {
 #[derive(Debug, Args)]
 pub(crate) struct ReplicaArgs {
     #[command(flatten)]
-    pub(super) extent: Extent<Part>,
+    pub(super) common: CommonArgs<Part>,
     /// Number of connections for reads and writes.
     #[arg(long, default_value = "64", value_name = "N",
           value_parser = clap::value_parser!(u16).range(1..=10_000))]
@@ -44,35 +43,6 @@ pub(crate) struct ReplicaArgs {
     /// Path to nginx, the baseline for reads. Skipped if it is not installed.
     #[arg(long, env = "NGINX", default_value = "nginx", value_name = "FILE")]
     pub(crate) nginx: PathBuf,
-    /// Number of load generator threads. They share the machine's CPU cores with the servers.
-    #[arg(long, default_value = "1", value_name = "N",
-          value_parser = clap::value_parser!(u8).range(1..=64))]
-    pub(crate) threads: u8,
-}
-
-impl ReplicaArgs {
-    /// How long lag is looked at.
-    pub(super) fn lag_window(&self) -> Duration {
-        Duration::from_secs(if self.extent.short { 3 } else { 10 })
-    }
-
-    /// What a new replica gets.
-    pub(super) fn copy_mib(&self) -> usize {
-        if self.extent.short { 128 } else { 1024 }
-    }
-
-    /// How often the primary is killed, and how often it is asked to hand over.
-    pub(super) fn changes(&self) -> u8 {
-        if self.extent.short { 3 } else { 20 }
-    }
-
-    /// How long very many keys are written again.
-    pub(super) fn overwrite_time(&self) -> Duration {
-        Duration::from_secs(if self.extent.short { 5 } else { 90 })
-    }
-
-    /// How many keys memory, disk space and restart are measured with.
-    pub(super) fn keys(&self) -> usize {
-        if self.extent.short { 500_000 } else { 10_000_000 }
-    }
+    #[command(flatten)]
+    pub(super) generator: GeneratorArgs,
 }

@@ -1,42 +1,40 @@
-//! A replica that has lost its disk gets everything: how fast, and what writers notice of it.
+//! Full resync of a replica that has lost its disk: transfer speed, and the effect on writes.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use cli::output::note;
 use serde::Serialize;
 use tokio::time::{Instant, sleep};
 
-use super::super::host;
-use super::super::load::{self, Load, Tally, Target, Window};
-use super::super::systems::Cluster;
+use super::api::{self, POLL_INTERVAL};
 use super::args::ReplicaArgs;
-use super::throughput::{Operation, WARM_UP, ours};
-use super::{Source, api};
-use cli::output::{Table, note, say};
+use super::throughput::{NODES, quorum_puts};
+use crate::load::{Endpoint, WARM_UP};
+use crate::poll::poll;
+use crate::systems::{Cluster, Launcher};
+use crate::{host, table};
 
 const VALUE_BYTES: usize = 1024;
-/// So that a new replica needs a copy and not only the log, also after few writes.
-const LOG_RETENTION: (&str, &str) = ("QUARTET_STORE__LOG_RETENTION_BYTES", "16777216");
-/// The log is cut now and then.
-const CUT_MAX: Duration = Duration::from_secs(60);
-const COPY_MAX: Duration = Duration::from_secs(600);
-const POLL: Duration = Duration::from_millis(5);
-/// Servers that use less than this share of a core for so long have nothing to do.
-const IDLE_SHARE: f64 = 0.05;
-const IDLE: Duration = Duration::from_secs(1);
-const IDLE_MAX: Duration = Duration::from_secs(120);
+/// Small enough that a new replica needs a snapshot even with `--short`.
+const LOG_RETENTION_BYTES: u64 = 16 << 20;
+const COMPACTION_TIMEOUT: Duration = Duration::from_secs(60);
+const RESYNC_TIMEOUT: Duration = Duration::from_secs(600);
+/// The servers are idle if they use less than this share of a core for [`IDLE_INTERVAL`].
+const IDLE_CPU_SHARE: f64 = 0.05;
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Clone, Debug, Serialize)]
-pub(super) struct FullCopy {
-    /// Of keys and values.
+pub(super) struct Resync {
+    /// Total size of the keys and values.
     pub(super) mib: f64,
-    /// From the start of the process until it has everything, with nothing else to do.
+    /// Time from the process start until the replica has caught up, without other load.
     pub(super) seconds: f64,
     pub(super) mib_per_second: f64,
-    /// Without a copy on its way.
+    /// Write rate without a resync.
     pub(super) writes_per_second: f64,
-    /// While another replica gets everything.
+    /// Write rate during a second resync.
     pub(super) writes_per_second_meanwhile: f64,
     pub(super) seconds_meanwhile: f64,
     pub(super) errors: u64,
@@ -44,147 +42,112 @@ pub(super) struct FullCopy {
     pub(super) first_error: Option<String>,
 }
 
-pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::Result<FullCopy> {
-    note!("measuring a full resync of {} MiB", args.copy_mib());
-    let mut cluster = source.start_with(&[LOG_RETENTION]).await?;
+pub(super) async fn measure(
+    args: &ReplicaArgs,
+    launcher: &Launcher,
+) -> anyhow::Result<Option<Resync>> {
+    let size_mib: usize = args.common.short_or(128, 1024);
+    note!("measuring a full resync of {size_mib} MiB");
+    let settings = vec![("QUARTET_STORE__LOG_RETENTION_BYTES", LOG_RETENTION_BYTES.to_string())];
+    let mut cluster = launcher.start_replicas(NODES, settings).await?;
     let primary = api::primary(&cluster).await?;
     let replica = (primary + 1) % cluster.members.len();
-    lose(&mut cluster, replica).await?;
-    let target = cluster.members[primary].target.clone();
-    let each = VALUE_BYTES + api::key(0).len();
-    let keys = (args.copy_mib() << 20) / each;
-    api::fill(&target, keys, VALUE_BYTES).await?;
-    until_cut(&target).await?;
-    until_idle(&cluster).await?;
+    wipe(&mut cluster, replica).await?;
 
-    let seconds = copy(&mut cluster, (primary, replica)).await?;
-    let calm = write(args, &target, args.extent.window()).await?;
-    lose(&mut cluster, replica).await?;
-    // Over before the copy is, which takes longer than it did alone.
+    let primary = cluster.endpoint(primary);
+    let entry_bytes = VALUE_BYTES + api::key(0).len();
+    let keys = (size_mib << 20) / entry_bytes;
+    api::fill(&primary, keys, VALUE_BYTES).await?;
+    let compacted = async || Ok((api::status(&primary).await?.first_index > 1).then_some(()));
+    poll(POLL_INTERVAL, COMPACTION_TIMEOUT, compacted).await?.with_context(|| {
+        format!(
+            "cannot force a full resync: the primary did not compact its log within \
+             {COMPACTION_TIMEOUT:?}"
+        )
+    })?;
+    wait_until_idle(&cluster).await?;
+    let seconds = resync(&mut cluster, &primary, replica).await?;
+
+    let write = async |length| quorum_puts(args, vec![primary.clone()], length).run().await;
+    let steady = write(args.common.window()).await?;
+    wipe(&mut cluster, replica).await?;
+    // The load ends before the second resync does, because that resync is slower than the first.
     let length = Duration::from_secs_f64(seconds).saturating_sub(WARM_UP).max(WARM_UP);
-    let (seconds_meanwhile, busy) =
-        tokio::join!(copy(&mut cluster, (primary, replica)), write(args, &target, length));
-    let busy = busy?;
+    let (seconds_meanwhile, during) =
+        tokio::join!(resync(&mut cluster, &primary, replica), write(length));
+    let during = during?;
     cluster.stop().await?;
-    let rate = |tally: &Tally, length: Duration| tally.answered as f64 / length.as_secs_f64();
-    let mib = (keys * each) as f64 / f64::from(1 << 20);
-    Ok(FullCopy {
+    let mib = table::mib((keys * entry_bytes) as u64);
+    Ok(Some(Resync {
         mib,
         seconds,
         mib_per_second: mib / seconds,
-        writes_per_second: rate(&calm, args.extent.window()),
-        writes_per_second_meanwhile: rate(&busy, length),
+        writes_per_second: steady.rate(args.common.window()),
+        writes_per_second_meanwhile: during.rate(length),
         seconds_meanwhile: seconds_meanwhile?,
-        errors: calm.errors + busy.errors,
-        first_error: calm.first_error.or(busy.first_error),
-    })
+        errors: steady.errors + during.errors,
+        first_error: steady.first_error.or(during.first_error),
+    }))
 }
 
-/// The node goes, and with it all that it had.
-async fn lose(cluster: &mut Cluster, member: usize) -> anyhow::Result<()> {
-    let process = cluster.members[member]
-        .process
-        .as_mut()
-        .context("the benchmark did not start this server")?;
+/// Kills a node and deletes its data directory.
+async fn wipe(cluster: &mut Cluster, member: usize) -> anyhow::Result<()> {
+    let process = cluster.members[member].process_mut()?;
     process.kill().await?;
-    std::fs::remove_dir_all(process.directory())
-        .with_context(|| format!("cannot remove {}", process.directory().display()))
+    let directory = process.data_dir();
+    std::fs::remove_dir_all(directory)
+        .with_context(|| format!("cannot remove {}", directory.display()))
 }
 
-/// Waits until the log has no beginning any more.
-async fn until_cut(primary: &Target) -> anyhow::Result<()> {
-    let began = Instant::now();
-    while api::status(primary).await?.first_index <= 1 {
-        ensure!(
-            began.elapsed() < CUT_MAX,
-            "cannot force a full resync: the primary did not compact its log within {CUT_MAX:?}"
-        );
-        sleep(POLL).await;
-    }
-    Ok(())
-}
-
-/// Waits until the stores have sorted what was written. All nodes share one disk here, and that would take as
-/// much of it as the copy.
-async fn until_idle(cluster: &Cluster) -> anyhow::Result<()> {
-    let began = Instant::now();
-    // Of those that run: one has lost its disk.
-    let used = || -> Duration {
+/// Waits for background compaction to finish. All nodes share one disk, so it would compete with
+/// the resync.
+async fn wait_until_idle(cluster: &Cluster) -> anyhow::Result<()> {
+    // The wiped node is not running, so it has no CPU time.
+    let cpu_time = || -> Duration {
         let processes = cluster.members.iter().filter_map(|member| member.process.as_ref());
         processes.filter_map(|process| host::cpu_time(process.pid())).sum()
     };
-    let mut before = used();
-    loop {
-        sleep(IDLE).await;
-        let now = used();
-        if now.saturating_sub(before) < IDLE.mul_f64(IDLE_SHARE) {
-            return Ok(());
-        }
-        ensure!(
-            began.elapsed() < IDLE_MAX,
-            "the nodes are still busy with background work after {IDLE_MAX:?}"
-        );
-        before = now;
-    }
-}
-
-/// Starts the replica and waits until it has applied what the primary has now.
-async fn copy(cluster: &mut Cluster, (primary, replica): (usize, usize)) -> anyhow::Result<f64> {
-    let wanted = api::status(&cluster.members[primary].target).await?.commit_index;
-    let member = &mut cluster.members[replica];
-    let process = member.process.as_mut().context("the benchmark did not start this server")?;
-    let began = Instant::now();
-    process.restart().await?;
-    loop {
-        // It does not answer at first.
-        if let Ok(status) = api::status(&member.target).await
-            && wanted <= status.applied_index
-        {
-            let copies = status.resyncs.snapshot;
-            ensure!(copies == 1, "expected 1 full resync, but the replica performed {copies}");
-            return Ok(began.elapsed().as_secs_f64());
-        }
-        process.check()?;
-        ensure!(began.elapsed() < COPY_MAX, "the replica did not catch up within {COPY_MAX:?}");
-        sleep(POLL).await;
-    }
-}
-
-async fn write(args: &ReplicaArgs, primary: &Target, length: Duration) -> anyhow::Result<Tally> {
-    let load = Load {
-        targets: vec![primary.clone()],
-        connections: args.connections.into(),
-        requests: Arc::new(ours(Operation::Put, "quorum")),
-        window: Window::after(WARM_UP, length),
-        threads: args.threads.into(),
-        every: Duration::ZERO,
-        seed: 1,
+    let idle = async || {
+        let before = cpu_time();
+        sleep(IDLE_INTERVAL).await;
+        Ok((cpu_time().saturating_sub(before) < IDLE_INTERVAL.mul_f64(IDLE_CPU_SHARE))
+            .then_some(()))
     };
-    load::drive(load).await
+    poll(Duration::ZERO, IDLE_TIMEOUT, idle).await?.with_context(|| {
+        format!("the nodes are still busy with background work after {IDLE_TIMEOUT:?}")
+    })
 }
 
-pub(super) fn print(one: &FullCopy) {
-    let mut table = Table::new([
-        "MIB",
-        "SECONDS",
-        "MIB/S",
-        "STEADY WRITES/S",
-        "WRITES/S DURING RESYNC",
-        "SECONDS UNDER LOAD",
-        "ERRORS",
-    ]);
-    table.row([
-        format!("{:.0}", one.mib),
-        format!("{:.1}", one.seconds),
-        format!("{:.0}", one.mib_per_second),
-        format!("{:.0}", one.writes_per_second),
-        format!("{:.0}", one.writes_per_second_meanwhile),
-        format!("{:.1}", one.seconds_meanwhile),
-        one.errors.to_string(),
-    ]);
-    (0..=6).for_each(|column| table.right(column));
-    table.print();
-    if let Some(error) = &one.first_error {
-        say!("first error: {error}");
-    }
+/// Starts the replica, and returns the seconds until it reaches the primary's current commit index.
+async fn resync(cluster: &mut Cluster, primary: &Endpoint, replica: usize) -> anyhow::Result<f64> {
+    let commit_index = api::status(primary).await?.commit_index;
+    let endpoint = cluster.endpoint(replica);
+    let process = cluster.members[replica].process_mut()?;
+    let start = Instant::now();
+    process.restart().await?;
+    let caught_up = async || match api::status(&endpoint).await {
+        Ok(status) if status.applied_index >= commit_index => {
+            let resyncs = status.resyncs.snapshot;
+            ensure!(resyncs == 1, "expected 1 full resync, but the replica performed {resyncs}");
+            Ok(Some(start.elapsed().as_secs_f64()))
+        }
+        // The replica does not respond while it starts.
+        _ => process.ensure_running().map(|()| None),
+    };
+    let seconds = poll(POLL_INTERVAL, RESYNC_TIMEOUT, caught_up).await?;
+    seconds.with_context(|| format!("the replica did not catch up within {RESYNC_TIMEOUT:?}"))
+}
+
+pub(super) fn print(result: &Resync) {
+    let row = [
+        ("MIB", format!("{:.0}", result.mib)),
+        ("SECONDS", format!("{:.1}", result.seconds)),
+        ("MIB/S", format!("{:.0}", result.mib_per_second)),
+        ("STEADY WRITES/S", format!("{:.0}", result.writes_per_second)),
+        ("WRITES/S DURING RESYNC", format!("{:.0}", result.writes_per_second_meanwhile)),
+        ("SECONDS UNDER LOAD", format!("{:.1}", result.seconds_meanwhile)),
+        ("ERRORS", result.errors.to_string()),
+    ];
+    table::print("Full resync of a replica with an empty data directory", &[], [row]);
+    table::print_error("", result.first_error.as_deref());
 }

@@ -1,36 +1,45 @@
-//! Reads and writes: how many a second, how long each takes, and what they cost.
+//! Throughput, latency and CPU cost of reads and writes.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
-use anyhow::Context;
-use bytes::Bytes;
-use http::Request;
+use http::Method;
 
-use super::super::cpu;
-use super::super::load::{self, Load, Requests, Window};
-use super::super::report::{self, Row, Sample};
-use super::super::systems::{Cluster, System, nginx};
+use super::api;
 use super::args::{Part, ReplicaArgs};
-use super::{Source, api};
-use cli::output::note;
+use crate::load::{Endpoint, Load, Requests, get, request};
+use crate::payload;
+use crate::report::{self, Row, Sample, Samples};
+use crate::systems::{Launcher, System, nginx};
 
-/// Connections open, caches fill.
-pub(super) const WARM_UP: Duration = Duration::from_millis(500);
+/// One primary and two replicas.
+pub(super) const NODES: u16 = 3;
 pub(super) const VALUE_BYTES: usize = 256;
-/// How many keys reads and writes choose from.
-pub(super) const KEYS: usize = 10_000;
-/// Keys of one request, where there are several.
-pub(super) const BATCH: usize = 100;
+/// Number of keys that reads and writes choose from.
+pub(super) const KEY_COUNT: usize = 10_000;
+const BATCH_KEYS: usize = 100;
+/// The response of Webdis to a successful write.
+const WEBDIS_OK: &str = r#"{"SET":[true,"OK"]}"#;
+
+/// The system, the operation, and the consistency level or command of each case.
+const CASES: [(System, Operation, &str); 8] = [
+    (System::Quartet, Operation::Get, "eventual"),
+    (System::Quartet, Operation::Get, "strong"),
+    (System::Quartet, Operation::Put, "async"),
+    (System::Quartet, Operation::Put, "quorum"),
+    (System::Quartet, Operation::PutBatch, "quorum"),
+    (System::Nginx, Operation::Get, "static file"),
+    (System::Webdis, Operation::Put, "SET"),
+    (System::Webdis, Operation::PutBatch, "MSET"),
+];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Operation {
-    /// All from one node.
+    /// A read, with all connections going to one node.
     Get,
     Put,
-    /// Counted in keys.
-    PutAll,
+    /// Each key of a batch counts as a request.
+    PutBatch,
 }
 
 impl Operation {
@@ -38,145 +47,98 @@ impl Operation {
         match self {
             Self::Get => "get, one node",
             Self::Put => "put",
-            Self::PutAll => "put, 100 keys a request",
+            Self::PutBatch => "put, 100 keys a request",
         }
     }
 
-    const fn part(self) -> Part {
-        match self {
-            Self::Get => Part::Reads,
-            Self::Put | Self::PutAll => Part::Writes,
-        }
+    fn part(self) -> Part {
+        if self == Self::Get { Part::Reads } else { Part::Writes }
     }
 }
 
-/// What one system is asked for, and what that is called there.
-struct Case {
-    system: System,
-    operation: Operation,
-    api: &'static str,
-    requests: Arc<Requests>,
-}
-
-pub(super) async fn measure(args: &ReplicaArgs, source: &mut Source) -> anyhow::Result<Vec<Row>> {
-    let cases: Vec<Case> =
-        cases().into_iter().filter(|case| args.extent.wants(case.operation.part())).collect();
-    let mut samples = BTreeMap::<(Operation, System, &'static str), Vec<Sample>>::new();
-    for run in 1..=args.extent.runs() {
-        for system in source.systems(run) {
-            let mut cases = cases.iter().filter(|case| case.system == system).peekable();
+pub(super) async fn measure(args: &ReplicaArgs, launcher: &Launcher) -> anyhow::Result<Vec<Row>> {
+    let cases: Vec<_> = CASES
+        .into_iter()
+        .filter(|(_, operation, _)| args.common.includes(operation.part()))
+        .map(|(system, operation, level)| {
+            (system, operation, level, requests(system, operation, level))
+        })
+        .collect();
+    let mut samples = Samples::new();
+    for run in args.common.runs() {
+        for system in launcher.systems(run) {
+            let mut cases =
+                cases.iter().filter(|(case_system, ..)| *case_system == system).peekable();
             if cases.peek().is_none() {
                 continue;
             }
-            note!("run {run} of {}: {}", args.extent.runs(), system.name());
-            let cluster = source.start(system).await?;
-            let first = match system {
-                System::Quartet => api::primary(&cluster).await?,
-                _ => 0,
+            args.common.announce(run, system.name());
+            let cluster = match system {
+                System::Webdis => launcher.start_webdis().await?,
+                System::Nginx => launcher.start_nginx(&value(0)).await?,
+                _ => launcher.start_replicas(NODES, Vec::new()).await?,
             };
+            let mut entry_node = 0;
             if system == System::Quartet {
-                api::fill(&cluster.members[first].target, KEYS, VALUE_BYTES).await?;
+                entry_node = api::primary(&cluster).await?;
+                api::fill(&cluster.endpoint(entry_node), KEY_COUNT, VALUE_BYTES).await?;
             }
-            for case in cases {
-                let sample = sample(args, &cluster, first, case).await?;
-                samples.entry((case.operation, system, case.api)).or_default().push(sample);
+            for (_, operation, level, requests) in cases {
+                let endpoints = vec![cluster.endpoint(entry_node)];
+                let load = args.generator.load(
+                    endpoints,
+                    args.connections,
+                    requests.clone(),
+                    args.common.window(),
+                );
+                let keys = if *operation == Operation::PutBatch { BATCH_KEYS as u16 } else { 1 };
+                let sample = Sample::of_load(load, &cluster, entry_node, keys).await?;
+                samples.add(*operation, args.connections, system, level, sample);
             }
             cluster.stop().await?;
         }
     }
-    let mut rows: Vec<Row> = samples
-        .into_iter()
-        .map(|((operation, system, api), runs)| {
-            Row::new(operation.name(), args.connections, (system, api), runs)
-        })
-        .collect();
-    report::compare(&mut rows);
-    Ok(rows)
+    Ok(samples.into_rows(Operation::name))
 }
 
-fn cases() -> Vec<Case> {
-    let case = |system, operation, api, requests| Case {
-        system,
-        operation,
-        api,
-        requests: Arc::new(requests),
-    };
-    let quartet = |operation, api| case(System::Quartet, operation, api, ours(operation, api));
-    vec![
-        quartet(Operation::Get, "eventual"),
-        quartet(Operation::Get, "strong"),
-        quartet(Operation::Put, "async"),
-        quartet(Operation::Put, "quorum"),
-        quartet(Operation::PutAll, "quorum"),
-        case(System::Nginx, Operation::Get, "static file", static_file()),
-        case(System::Webdis, Operation::Put, "SET", sets()),
-        case(System::Webdis, Operation::PutAll, "MSET", multiple_sets()),
-    ]
+/// Returns the `quorum` write load that the other scenarios run in the background.
+pub(super) fn quorum_puts(args: &ReplicaArgs, endpoints: Vec<Endpoint>, length: Duration) -> Load {
+    static PUTS: LazyLock<Arc<Requests>> =
+        LazyLock::new(|| requests(System::Quartet, Operation::Put, "quorum"));
+    args.generator.load(endpoints, args.connections, PUTS.clone(), length)
 }
 
-/// `level`: of the read or of the write.
-pub(super) fn ours(operation: Operation, level: &str) -> Requests {
-    match operation {
-        Operation::Get => Requests::new((0..KEYS).map(|key| api::get(key, level)), VALUE_BYTES),
-        Operation::Put => {
-            let put = |key| api::put(key, level, api::value(key, VALUE_BYTES));
-            Requests::new((0..KEYS).map(put), 0)
+fn value(number: usize) -> String {
+    payload::url_safe(number, VALUE_BYTES)
+}
+
+fn requests(system: System, operation: Operation, level: &str) -> Arc<Requests> {
+    let keys = 0..KEY_COUNT;
+    let batches = keys.clone().step_by(BATCH_KEYS).map(|first| first..first + BATCH_KEYS);
+    Arc::new(match (system, operation) {
+        (System::Nginx, _) => Requests::new([get(nginx::PATH)], VALUE_BYTES),
+        (System::Webdis, Operation::PutBatch) => {
+            let pair = |number| format!("/{}/{}", api::key(number), value(number));
+            let commands =
+                batches.map(|batch| format!("MSET{}", batch.map(pair).collect::<String>()));
+            Requests::new(commands.map(|body| request(Method::POST, "/", body)), WEBDIS_OK.len())
         }
-        Operation::PutAll => {
-            let batch = |first| api::batch(first..first + BATCH, level, VALUE_BYTES);
-            Requests::new((0..KEYS).step_by(BATCH).map(batch), 0)
+        (System::Webdis, _) => {
+            let set = |key| request(Method::PUT, &format!("/SET/{}", api::key(key)), value(key));
+            Requests::new(keys.map(set), WEBDIS_OK.len())
         }
-    }
+        (_, Operation::Get) => Requests::new(keys.map(|key| api::get(key, level)), VALUE_BYTES),
+        (_, Operation::Put) => Requests::new(keys.map(|key| api::put(key, level, VALUE_BYTES)), 0),
+        (_, Operation::PutBatch) => {
+            Requests::new(batches.map(|batch| api::batch(batch, level, VALUE_BYTES)), 0)
+        }
+    })
 }
 
-fn static_file() -> Requests {
-    let request = Request::get(nginx::PATH).body(Bytes::new()).expect("the request is valid");
-    Requests::new([request], VALUE_BYTES)
-}
-
-/// What Webdis answers to a write that Redis has taken.
-const OK: &str = r#"{"SET":[true,"OK"]}"#;
-
-fn sets() -> Requests {
-    let set = |number| {
-        Request::put(format!("/SET/{}", api::key(number)))
-            .body(api::value(number, VALUE_BYTES).into())
-            .expect("generated keys need no escaping")
-    };
-    Requests::new((0..KEYS).map(set), OK.len())
-}
-
-fn multiple_sets() -> Requests {
-    let set = |first| {
-        let pair = |number| format!("/{}/{}", api::key(number), api::value(number, VALUE_BYTES));
-        let command: String = (first..first + BATCH).map(pair).collect();
-        Request::post("/").body(format!("MSET{command}").into()).expect("the request is valid")
-    };
-    Requests::new((0..KEYS).step_by(BATCH).map(set), OK.len())
-}
-
-async fn sample(
-    args: &ReplicaArgs,
-    cluster: &Cluster,
-    first: usize,
-    case: &Case,
-) -> anyhow::Result<Sample> {
-    let window = Window::after(WARM_UP, args.extent.window());
-    let load = Load {
-        targets: vec![
-            cluster.members.get(first).context("the cluster has no nodes")?.target.clone(),
-        ],
-        connections: args.connections.into(),
-        requests: case.requests.clone(),
-        window,
-        threads: args.threads.into(),
-        every: Duration::ZERO,
-        seed: 1,
-    };
-    let (tally, spent) = tokio::join!(load::drive(load), cpu::spent(cluster, first, window));
-    let mut tally = tally?;
-    if case.operation == Operation::PutAll {
-        tally.answered *= BATCH as u64;
-    }
-    Ok(Sample::new(&tally, window, &spent))
+pub(super) fn print(rows: &[Row]) {
+    let title = format!(
+        "Reads and writes of {VALUE_BYTES}-byte values (closed loop); each key of a batch counts \
+         as a request\nServer CPU lists the server that receives the requests first"
+    );
+    report::print(&title, rows);
 }

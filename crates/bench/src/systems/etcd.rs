@@ -1,64 +1,35 @@
-//! Three etcd servers with their defaults, on the ports that the coordinators have when it is
-//! their turn.
+//! Launches etcd with its default settings, on the coordinators' ports.
 
-use std::fs;
-use std::path::Path;
+use cli::cluster::Service::Coordinator;
 
-use anyhow::Context;
+use super::cluster::Member;
+use super::server::ClusterDir;
+use super::system::System;
 
-use super::process::Spec;
-use super::{Launcher, Member, NODES, Process, System};
-use crate::load::Target;
-use cli::cluster::{Cluster, Node, Service};
-
-/// Room for a million keys; the default of 2 GiB only makes it stop.
+/// Enough for a million keys. At its default quota of 2 GiB, etcd would reject writes.
 const QUOTA_BYTES: u64 = 8 << 30;
 
-pub(super) fn start(launcher: &Launcher, directory: &Path) -> anyhow::Result<Vec<Member>> {
-    fs::create_dir_all(directory)
-        .with_context(|| format!("cannot create {}", directory.display()))?;
-    // Only its ports are used.
-    let ports = Cluster::new(directory, launcher.port_offset)?;
-    let nodes = (1..=NODES).map(|number| Node { service: Service::Coordinator, number });
-    let peers: Vec<String> =
-        nodes.clone().map(|node| format!("{}={}", name(node), peer_url(&ports, node))).collect();
-    let peers = peers.join(",");
-    nodes.map(|node| member(launcher, &ports, node, &peers)).collect()
-}
-
-fn name(node: Node) -> String {
-    format!("etcd-{}", node.number)
-}
-
-fn peer_url(ports: &Cluster, node: Node) -> String {
-    format!("http://127.0.0.1:{}", ports.peer_port(node))
-}
-
-fn member(launcher: &Launcher, ports: &Cluster, node: Node, peers: &str) -> anyhow::Result<Member> {
-    let (name, url, peer_url) = (name(node), ports.url(node), peer_url(ports, node));
-    let directory = ports.data.join(&name);
-    let flags = [
-        ("name", name.as_str()),
-        ("data-dir", &directory.to_string_lossy()),
-        ("listen-client-urls", &url),
-        ("advertise-client-urls", &url),
-        ("listen-peer-urls", &peer_url),
-        ("initial-advertise-peer-urls", &peer_url),
-        ("initial-cluster", peers),
-        ("initial-cluster-state", "new"),
-        ("logger", "zap"),
-        ("log-level", "warn"),
-        ("quota-backend-bytes", &QUOTA_BYTES.to_string()),
-    ]
-    .map(|(flag, value)| format!("--{flag}={value}"));
-    let process = Process::start(Spec {
-        binary: launcher.program(System::Etcd)?,
-        arguments: flags.to_vec(),
-        log: ports.data.join(format!("{name}.log")),
-        pid_file: launcher.pid_file(&name),
-        environment: Vec::new(),
-        directory,
-        name,
-    })?;
-    Ok(Member { target: Target::parse(&url)?, process: Some(process) })
+pub(super) fn start(dir: &ClusterDir<'_>, nodes: u16) -> anyhow::Result<Vec<Member>> {
+    let peer_url = |number| format!("http://127.0.0.1:{}", dir.peer_port(Coordinator, number));
+    let peers: Vec<_> =
+        (1..=nodes).map(|number| format!("etcd-{number}={}", peer_url(number))).collect();
+    let member = |number| {
+        let name = format!("etcd-{number}");
+        let port = dir.port(Coordinator, number);
+        let flags = [
+            format!("--name={name}"),
+            format!("--data-dir={}", dir.path(&name)),
+            format!("--listen-client-urls=http://127.0.0.1:{port}"),
+            format!("--advertise-client-urls=http://127.0.0.1:{port}"),
+            format!("--listen-peer-urls={}", peer_url(number)),
+            format!("--initial-advertise-peer-urls={}", peer_url(number)),
+            format!("--initial-cluster={}", peers.join(",")),
+            "--initial-cluster-state=new".to_owned(),
+            "--logger=zap".to_owned(),
+            "--log-level=warn".to_owned(),
+            format!("--quota-backend-bytes={QUOTA_BYTES}"),
+        ];
+        Member::start(dir.spec(&name, dir.program(System::Etcd)?, &flags), port)
+    };
+    (1..=nodes).map(member).collect()
 }

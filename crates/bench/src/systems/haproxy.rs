@@ -1,43 +1,32 @@
-//! HAProxy with one thread, in front of one server.
+//! Launches single-threaded HAProxy in front of one upstream.
 
-use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
+use cli::cluster::Service;
 use tokio::process::Command;
 
-use super::process::Spec;
-use super::{Cluster, Launcher, System, http_server, nginx};
-use crate::load::Target;
-use cli::cluster::{self, Node, Service};
+use super::cluster::{Cluster, Member};
+use super::nginx;
+use super::readiness::Probe;
+use super::server::ClusterDir;
+use super::system::System;
+use crate::load::Endpoint;
 
-pub(super) async fn start_proxy(
-    launcher: &Launcher,
-    directory: &Path,
-    backend: &Target,
-) -> anyhow::Result<Cluster> {
-    let node = Node { service: Service::Gateway, number: 1 };
-    let port = cluster::Cluster::new(directory, launcher.port_offset)?.port(node);
-    fs::create_dir_all(directory)
-        .and_then(|()| fs::write(directory.join("haproxy.cfg"), configuration(port, backend)))
-        .with_context(|| format!("cannot write to {}", directory.display()))?;
-    let haproxy = launcher.program(System::HaProxy)?;
-    let file = directory.join("haproxy.cfg").to_string_lossy().into_owned();
-    let version = version(&haproxy).await?;
-    let spec = Spec {
-        name: "haproxy".to_owned(),
-        binary: haproxy,
-        // In the foreground.
-        arguments: vec!["-db".to_owned(), "-f".to_owned(), file],
-        environment: Vec::new(),
-        directory: directory.to_owned(),
-        log: directory.join("haproxy.log"),
-        pid_file: launcher.pid_file("haproxy"),
-    };
-    http_server::start(System::HaProxy, version, spec, (port, nginx::PATH)).await
+pub(super) async fn start(dir: &ClusterDir<'_>, backend: &Endpoint) -> anyhow::Result<Cluster> {
+    let port = dir.port(Service::Gateway, 1);
+    let file = dir.write("haproxy.cfg", &configuration(port, backend))?;
+    let program = dir.program(System::HaProxy)?;
+    let version = version(program).await?;
+    // `-db` keeps it in the foreground.
+    let member = Member::start(dir.spec("haproxy", program, &["-db", "-f", &file]), port)?;
+    let mut cluster =
+        Cluster::ready(System::HaProxy, vec![member], Probe::Http(nginx::PATH)).await?;
+    cluster.version = version;
+    Ok(cluster)
 }
 
-fn configuration(port: u16, backend: &Target) -> String {
+fn configuration(port: u16, backend: &Endpoint) -> String {
     format!(
         "global\n    nbthread 1\n    maxconn 12000\n    no strict-limits\n\
          defaults\n    mode http\n    timeout connect 5s\n    timeout client 600s\n    \

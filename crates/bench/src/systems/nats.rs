@@ -1,70 +1,30 @@
-//! NATS servers with JetStream that sync every message.
+//! Launches NATS JetStream with an fsync per message, on the brokers' ports.
 
-use std::fs;
-use std::path::Path;
+use cli::cluster::Service::Broker;
 
-use anyhow::Context;
+use super::cluster::Member;
+use super::server::ClusterDir;
+use super::system::System;
 
-use super::process::Spec;
-use super::{Launcher, Member, Process, System};
-use crate::load::Target;
-use cli::cluster::{Cluster, Node, Service};
-
-pub(super) fn start(
-    launcher: &Launcher,
-    directory: &Path,
-    nodes: u16,
-) -> anyhow::Result<Vec<Member>> {
-    fs::create_dir_all(directory)
-        .with_context(|| format!("cannot create {}", directory.display()))?;
-    // Only its ports are used.
-    let ports = Cluster::new(directory, launcher.port_offset)?;
-    let nodes: Vec<Node> =
-        (1..=nodes).map(|number| Node { service: Service::Broker, number }).collect();
-    nodes.iter().map(|&node| member(launcher, &ports, node, &nodes)).collect()
-}
-
-fn member(
-    launcher: &Launcher,
-    ports: &Cluster,
-    node: Node,
-    all: &[Node],
-) -> anyhow::Result<Member> {
-    let name = format!("nats-{}", node.number);
-    let directory = ports.data.join(&name);
-    let file = ports.data.join(format!("{name}.conf"));
-    fs::write(&file, configuration(ports, node, all))
-        .with_context(|| format!("cannot write {}", file.display()))?;
-    let process = Process::start(Spec {
-        binary: launcher.program(System::Nats)?,
-        arguments: vec!["-c".to_owned(), file.to_string_lossy().into_owned()],
-        environment: Vec::new(),
-        log: ports.data.join(format!("{name}.log")),
-        pid_file: launcher.pid_file(&name),
-        directory,
-        name,
-    })?;
-    Ok(Member { target: Target::parse(&ports.url(node))?, process: Some(process) })
-}
-
-fn configuration(ports: &Cluster, node: Node, all: &[Node]) -> String {
-    let (name, port) = (format!("nats-{}", node.number), ports.port(node));
-    let store = ports.data.join(&name);
-    let mut text = format!(
-        "server_name: {name}\nlisten: \"127.0.0.1:{port}\"\n\
-         jetstream {{ store_dir: \"{}\", sync_interval: always }}\n",
-        store.display()
-    );
-    if all.len() > 1 {
-        let routes: Vec<String> = all
-            .iter()
-            .map(|&node| format!("\"nats://127.0.0.1:{}\"", ports.peer_port(node)))
-            .collect();
-        let listen = ports.peer_port(node);
-        text += &format!(
-            "cluster {{ name: bench, listen: \"127.0.0.1:{listen}\", routes: [{}] }}\n",
-            routes.join(", ")
+pub(super) fn start(dir: &ClusterDir<'_>, nodes: u16) -> anyhow::Result<Vec<Member>> {
+    let route = |number| format!("\"nats://127.0.0.1:{}\"", dir.peer_port(Broker, number));
+    let routes = (1..=nodes).map(route).collect::<Vec<_>>().join(", ");
+    let member = |number| {
+        let name = format!("nats-{number}");
+        let port = dir.port(Broker, number);
+        let mut config = format!(
+            "server_name: {name}\nlisten: \"127.0.0.1:{port}\"\n\
+             jetstream {{ store_dir: \"{}\", sync_interval: always }}\n",
+            dir.path(&name)
         );
-    }
-    text
+        if nodes > 1 {
+            let peer_port = dir.peer_port(Broker, number);
+            config += &format!(
+                "cluster {{ name: bench, listen: \"127.0.0.1:{peer_port}\", routes: [{routes}] }}\n"
+            );
+        }
+        let file = dir.write(&format!("{name}.conf"), &config)?;
+        Member::start(dir.spec(&name, dir.program(System::Nats)?, &["-c", &file]), port)
+    };
+    (1..=nodes).map(member).collect()
 }

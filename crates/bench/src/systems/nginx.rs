@@ -1,55 +1,47 @@
-//! One nginx with one worker: a yardstick for serving bytes, the server behind proxies that are
-//! compared, and one of these proxies.
+//! Launches single-worker nginx in one of three roles: baseline for reads, upstream for the
+//! proxies, or proxy.
 
-use std::fs;
 use std::path::Path;
 
 use anyhow::Context;
+use cli::cluster::Service;
 use tokio::process::Command;
 
-use super::process::Spec;
-use super::{Cluster, Launcher, System, http_server};
-use crate::load::Target;
-use cli::cluster::{self, Node, Service};
+use super::cluster::{Cluster, Member};
+use super::readiness::Probe;
+use super::server::ClusterDir;
+use super::system::System;
+use crate::load::Endpoint;
 
-/// What it serves.
+/// The path of the static file that the benchmarks request.
 pub(crate) const PATH: &str = "/value";
 
-/// Serves each of `files` under its path.
+/// Serves `files`, given as path and content, on the first coordinator's port.
 pub(super) async fn start(
-    launcher: &Launcher,
-    (system, directory): (System, &Path),
+    dir: &ClusterDir<'_>,
+    system: System,
     files: &[(&str, &str)],
 ) -> anyhow::Result<Cluster> {
-    fs::create_dir_all(directory)
-        .with_context(|| format!("cannot create {}", directory.display()))?;
     for (path, content) in files {
-        fs::write(directory.join(&path[1..]), content)
-            .with_context(|| format!("cannot write to {}", directory.display()))?;
+        dir.write(&path[1..], content)?;
     }
-    // Whoever sends traces here is thanked for them.
-    let sites = format!(
-        "root \"{}\"; location = /v1/traces {{ client_max_body_size 0; return 200; }}",
-        directory.display()
-    );
-    let node = Node { service: Service::Coordinator, number: 1 };
-    run(launcher, (system, directory), node, ("", &sites)).await
+    // `/v1/traces` accepts and discards the gateway's OTLP exports.
+    let root = dir.root();
+    let sites =
+        format!("root \"{root}\"; location = /v1/traces {{ client_max_body_size 0; return 200; }}");
+    launch(dir, system, dir.port(Service::Coordinator, 1), "", &sites).await
 }
 
-/// Passes everything on to `backend`, over connections that it keeps.
+/// Proxies all requests to `backend` over keep-alive connections.
 pub(super) async fn start_proxy(
-    launcher: &Launcher,
-    directory: &Path,
-    backend: &Target,
+    dir: &ClusterDir<'_>,
+    backend: &Endpoint,
 ) -> anyhow::Result<Cluster> {
-    fs::create_dir_all(directory)
-        .with_context(|| format!("cannot create {}", directory.display()))?;
     let upstream = format!(
         "upstream backend {{ server {backend}; keepalive 1024; keepalive_requests 1000000000; }}"
     );
-    let node = Node { service: Service::Gateway, number: 1 };
-    let port = cluster::Cluster::new(directory, launcher.port_offset)?.port(node);
-    // The next one is for HTTP/2, since without TLS a port speaks one version.
+    let port = dir.port(Service::Gateway, 1);
+    // Without TLS, nginx serves one HTTP version per port, so HTTP/2 uses the next port.
     let sites = format!(
         "listen 127.0.0.1:{} http2 backlog=4096; \
          location / {{ proxy_pass http://backend; proxy_http_version 1.1; \
@@ -57,36 +49,30 @@ pub(super) async fn start_proxy(
          proxy_set_header X-Forwarded-For $remote_addr; proxy_max_temp_file_size 0; }}",
         port + 1
     );
-    run(launcher, (System::Nginx, directory), node, (&upstream, &sites)).await
+    launch(dir, System::Nginx, port, &upstream, &sites).await
 }
 
-async fn run(
-    launcher: &Launcher,
-    (system, directory): (System, &Path),
-    node: Node,
-    (upstream, sites): (&str, &str),
+async fn launch(
+    dir: &ClusterDir<'_>,
+    system: System,
+    port: u16,
+    upstream: &str,
+    sites: &str,
 ) -> anyhow::Result<Cluster> {
-    let port = cluster::Cluster::new(directory, launcher.port_offset)?.port(node);
-    let configuration = configuration(port, upstream, sites);
-    fs::write(directory.join("nginx.conf"), configuration)
-        .with_context(|| format!("cannot write to {}", directory.display()))?;
-    let nginx = launcher.program(System::Nginx)?;
-    let spec = Spec {
-        name: system.name().to_owned(),
-        binary: nginx.clone(),
-        arguments: ["-p", &directory.to_string_lossy(), "-e", "error.log", "-c", "nginx.conf"]
-            .map(str::to_owned)
-            .to_vec(),
-        environment: Vec::new(),
-        directory: directory.to_owned(),
-        log: directory.join("nginx.log"),
-        pid_file: launcher.pid_file(system.name()),
-    };
-    let version = version(&nginx).await?;
-    http_server::start(system, version, spec, (port, PATH)).await
+    dir.write("nginx.conf", &configuration(port, upstream, sites))?;
+    let program = dir.program(System::Nginx)?;
+    let version = version(program).await?;
+    let arguments = ["-p", &dir.root(), "-e", "error.log", "-c", "nginx.conf"];
+    let mut spec = dir.spec(system.name(), program, &arguments);
+    spec.log_file = dir.path("nginx.log").into();
+    let mut cluster =
+        Cluster::ready(system, vec![Member::start(spec, port)?], Probe::Http(PATH)).await?;
+    cluster.version = version;
+    Ok(cluster)
 }
 
-/// One process, so that all of its CPU time is seen; no log, and files stay open.
+/// Uses a single process, so that its CPU time is the total. Disables the access log and caches
+/// open files.
 fn configuration(port: u16, upstream: &str, sites: &str) -> String {
     let temporary: String = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
         .map(|kind| format!("    {kind}_temp_path tmp-{kind};\n"))

@@ -1,56 +1,50 @@
-//! Nodes of one service, configured as `quartet up` does.
+//! Launches the nodes of one Quartet service, configured as by `quartet up`.
 
 use std::fs;
-use std::path::Path;
 
-use anyhow::{Context, bail};
+use anyhow::{Context, ensure};
+use cli::cluster::{Node, Service, config, up};
 
-use super::process::Spec;
-use super::{Launcher, Member, Process};
-use crate::load::Target;
-use cli::cluster::{Cluster, Node, Service, config, up};
+use super::cluster::{Cluster, Member};
+use super::readiness::Probe;
+use super::server::ClusterDir;
+use super::system::System;
 
-pub(super) fn start(
-    launcher: &Launcher,
-    directory: &Path,
+/// Starts the nodes and waits until `/readyz` succeeds on each.
+pub(super) async fn start_cluster(
+    dir: &ClusterDir<'_>,
     service: Service,
     nodes: u16,
-) -> anyhow::Result<Vec<Member>> {
-    let cluster = Cluster::new(directory, launcher.port_offset)?;
-    let binary = cluster.binary(service);
-    if !binary.exists() {
-        bail!(
-            "cannot find {}; install it next to `quartet-bench` or on PATH, or run \
-             `scripts/bench`, which builds it",
-            binary.display()
-        );
-    }
-    for name in ["config", "log"] {
-        fs::create_dir_all(directory.join(name))
-            .with_context(|| format!("cannot create {}", directory.join(name).display()))?;
-    }
-    let plan = up::Plan::new(nodes, None, &[service])?;
-    plan.nodes.iter().map(|&node| member(launcher, &cluster, node, &plan)).collect()
+    settings: &[(&str, String)],
+) -> anyhow::Result<Cluster> {
+    Cluster::ready(System::Quartet, start(dir, service, nodes, settings)?, Probe::Quartet).await
 }
 
-fn member(
-    launcher: &Launcher,
-    cluster: &Cluster,
-    node: Node,
-    plan: &up::Plan,
-) -> anyhow::Result<Member> {
-    config::write_file(cluster, node, plan)?;
-    let process = Process::start(Spec {
-        name: node.name(),
-        binary: cluster.binary(node.service),
-        arguments: vec![
-            "--config".to_owned(),
-            cluster.config_file(node).to_string_lossy().into_owned(),
-        ],
-        environment: launcher.settings.clone(),
-        directory: cluster.data_dir(node),
-        log: cluster.log_file(node),
-        pid_file: launcher.pid_file(&node.name()),
-    })?;
-    Ok(Member { target: Target::parse(&cluster.url(node))?, process: Some(process) })
+pub(super) fn start(
+    dir: &ClusterDir<'_>,
+    service: Service,
+    nodes: u16,
+    settings: &[(&str, String)],
+) -> anyhow::Result<Vec<Member>> {
+    let layout = &dir.layout;
+    let binary = layout.binary(service);
+    ensure!(
+        binary.exists(),
+        "cannot find {}; install it next to `quartet-bench` or on PATH, or run `scripts/bench`, \
+         which builds it",
+        binary.display()
+    );
+    for path in [dir.path("config"), dir.path("log")] {
+        fs::create_dir_all(&path).with_context(|| format!("cannot create {path}"))?;
+    }
+    let plan = up::Plan::new(nodes, None, &[service])?;
+    let member = |&node: &Node| {
+        config::write_file(layout, node, &plan)?;
+        let mut spec = dir.spec(&node.name(), &binary, &["--config"]);
+        spec.command.arg(layout.config_file(node)).envs(settings.iter().cloned());
+        spec.data_dir = layout.data_dir(node);
+        spec.log_file = layout.log_file(node);
+        Member::start(spec, layout.port(node))
+    };
+    plan.nodes.iter().map(member).collect()
 }

@@ -1,88 +1,59 @@
-//! RabbitMQ with its defaults, one Erlang node for each, and the port mapper that they find each
-//! other by.
+//! Launches RabbitMQ with its default settings, on the brokers' ports, and the Erlang port mapper
+//! (epmd) through which its nodes find each other.
 
-use std::fs;
-use std::path::Path;
+use cli::cluster::Service::{Broker, Coordinator};
 
-use anyhow::Context;
+use super::cluster::{Cluster, Member};
+use super::readiness::Probe;
+use super::server::ClusterDir;
+use super::system::System;
 
-use super::process::Spec;
-use super::{Launcher, Member, Process, System};
-use crate::load::Target;
-use cli::cluster::{Cluster, Node, Service};
-
-pub(super) struct Started {
-    /// Erlang starts one by itself otherwise, which nobody ends.
-    pub(super) epmd: Process,
-    pub(super) members: Vec<Member>,
+pub(super) async fn start(dir: &ClusterDir<'_>, nodes: u16) -> anyhow::Result<Cluster> {
+    // Erlang would otherwise start its own epmd, which would outlive the benchmark.
+    let epmd_port = dir.port(Coordinator, 1).to_string();
+    let mut epmd = dir.spec("epmd", "epmd".as_ref(), &["-port", &epmd_port]);
+    // A clean-up script recognizes the process by this path.
+    epmd.command.env("HOME", dir.root());
+    let epmd = epmd.start()?;
+    let members = (1..=nodes).map(|number| member(dir, number, nodes, &epmd_port));
+    let members = members.collect::<anyhow::Result<_>>()?;
+    let mut cluster = Cluster::ready(System::RabbitMq, members, Probe::Amqp).await?;
+    cluster.sidecar = Some(epmd);
+    Ok(cluster)
 }
 
-pub(super) fn start(launcher: &Launcher, directory: &Path, nodes: u16) -> anyhow::Result<Started> {
-    fs::create_dir_all(directory)
-        .with_context(|| format!("cannot create {}", directory.display()))?;
-    // Only its ports are used.
-    let ports = Cluster::new(directory, launcher.port_offset)?;
-    let epmd = epmd(launcher, &ports)?;
-    let members = (1..=nodes)
-        .map(|number| member(launcher, &ports, number, nodes))
-        .collect::<Result<_, _>>()?;
-    Ok(Started { epmd, members })
-}
-
-fn epmd_port(ports: &Cluster) -> u16 {
-    ports.port(Node { service: Service::Coordinator, number: 1 })
-}
-
-fn epmd(launcher: &Launcher, ports: &Cluster) -> anyhow::Result<Process> {
-    Process::start(Spec {
-        name: "epmd".to_owned(),
-        binary: "epmd".into(),
-        arguments: vec!["-port".to_owned(), epmd_port(ports).to_string()],
-        // Where somebody who cleans up recognises it.
-        environment: vec![("HOME", ports.data.to_string_lossy().into_owned())],
-        directory: ports.data.clone(),
-        log: ports.data.join("epmd.log"),
-        pid_file: launcher.pid_file("epmd"),
-    })
+fn member(
+    dir: &ClusterDir<'_>,
+    number: u16,
+    nodes: u16,
+    epmd_port: &str,
+) -> anyhow::Result<Member> {
+    let name = format!("rabbitmq-{number}");
+    let data_dir = dir.path(&name);
+    let port = dir.port(Broker, number);
+    let file = dir.write(&format!("{name}.conf"), &configuration(port, nodes))?;
+    let mut spec = dir.spec(&name, dir.program(System::RabbitMq)?, &[""; 0]);
+    spec.command.envs([
+        // The nodes share the Erlang cookie in this directory.
+        ("HOME", dir.root()),
+        ("ERL_EPMD_PORT", epmd_port.to_owned()),
+        ("RABBITMQ_NODENAME", erlang_name(number)),
+        ("RABBITMQ_DIST_PORT", dir.peer_port(Broker, number).to_string()),
+        ("RABBITMQ_CONFIG_FILE", file),
+        ("RABBITMQ_ADVANCED_CONFIG_FILE", format!("{data_dir}/advanced.config")),
+        ("RABBITMQ_ENABLED_PLUGINS_FILE", format!("{data_dir}/enabled_plugins")),
+        ("RABBITMQ_PID_FILE", format!("{data_dir}/own.pid")),
+        ("RABBITMQ_MNESIA_BASE", data_dir.clone()),
+        ("RABBITMQ_LOG_BASE", data_dir),
+        ("RABBITMQ_CONF_ENV_FILE", "/dev/null".to_owned()),
+        // Makes the start script `exec` the server instead of waiting for it.
+        ("RUNNING_UNDER_SYSTEMD", "true".to_owned()),
+    ]);
+    Member::start(spec, port)
 }
 
 fn erlang_name(number: u16) -> String {
     format!("rabbit-{number}@localhost")
-}
-
-fn member(launcher: &Launcher, ports: &Cluster, number: u16, nodes: u16) -> anyhow::Result<Member> {
-    let node = Node { service: Service::Broker, number };
-    let name = format!("rabbitmq-{number}");
-    let directory = ports.data.join(&name);
-    let file = ports.data.join(format!("{name}.conf"));
-    fs::write(&file, configuration(ports.port(node), nodes))
-        .with_context(|| format!("cannot write {}", file.display()))?;
-    let path = |path: &Path| path.to_string_lossy().into_owned();
-    let process = Process::start(Spec {
-        binary: launcher.program(System::RabbitMq)?,
-        arguments: Vec::new(),
-        environment: vec![
-            // The cookie that lets the nodes talk lies there.
-            ("HOME", path(&ports.data)),
-            ("ERL_EPMD_PORT", epmd_port(ports).to_string()),
-            ("RABBITMQ_NODENAME", erlang_name(number)),
-            ("RABBITMQ_DIST_PORT", ports.peer_port(node).to_string()),
-            ("RABBITMQ_CONFIG_FILE", path(&file)),
-            ("RABBITMQ_ADVANCED_CONFIG_FILE", path(&directory.join("advanced.config"))),
-            ("RABBITMQ_ENABLED_PLUGINS_FILE", path(&directory.join("enabled_plugins"))),
-            ("RABBITMQ_MNESIA_BASE", path(&directory)),
-            ("RABBITMQ_LOG_BASE", path(&directory)),
-            ("RABBITMQ_PID_FILE", path(&directory.join("own.pid"))),
-            ("RABBITMQ_CONF_ENV_FILE", "/dev/null".to_owned()),
-            // Its script becomes the server instead of waiting for it.
-            ("RUNNING_UNDER_SYSTEMD", "true".to_owned()),
-        ],
-        log: ports.data.join(format!("{name}.log")),
-        pid_file: launcher.pid_file(&name),
-        directory,
-        name,
-    })?;
-    Ok(Member { target: Target::parse(&ports.url(node))?, process: Some(process) })
 }
 
 fn configuration(port: u16, nodes: u16) -> String {

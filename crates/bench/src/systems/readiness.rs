@@ -1,63 +1,66 @@
-//! Does a server serve already, and which version is it of? Each is asked in its own way.
+//! Readiness probes, one per protocol. A successful probe also returns the server's version.
 
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use bytes::Bytes;
-use http::Request;
+
 use memchr::memmem;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::timeout;
 
 use crate::etcd_api;
-use crate::load::{Connection, Target};
+use crate::load::{Endpoint, get};
 
-/// One question.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(2);
-/// What a server says first is shorter.
-const GREETING_BYTES_MAX: usize = 64 << 10;
+/// Timeout of one probe.
+pub(super) const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const MAX_RESPONSE_BYTES: usize = 64 << 10;
 const NO_VERSION: &str = "the response contains no server version";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Greeting {
-    /// Its status names a leader.
+pub(super) enum Probe {
+    /// The etcd status response names a leader.
     Etcd,
-    /// `/readyz` of a service of ours.
-    Ready,
-    /// The server's half of the handshake, which it gives when it has joined the others.
+    /// `/readyz` of a Quartet service succeeds.
+    Quartet,
+    /// The server starts the AMQP handshake, which it does once it has joined its cluster.
     Amqp,
-    /// What it sends to whoever connects.
+    /// The server sends the NATS `INFO` line.
     Nats,
-    /// `INFO`. A replica serves when it has the primary's data.
+    /// The server responds to `INFO`. A replica must also have synchronized with its primary.
     Redis,
+    /// `GET` of this path succeeds. This probe returns an empty version.
+    Http(&'static str),
 }
 
-impl Greeting {
-    pub(super) async fn version(self, target: &Target) -> anyhow::Result<String> {
-        timeout(TIMEOUT, self.ask(target)).await.context("the readiness check timed out")?
+impl Probe {
+    pub(super) async fn version(self, endpoint: &Endpoint) -> anyhow::Result<String> {
+        timeout(PROBE_TIMEOUT, self.run(endpoint)).await.context("the readiness check timed out")?
     }
 
-    async fn ask(self, target: &Target) -> anyhow::Result<String> {
+    async fn run(self, endpoint: &Endpoint) -> anyhow::Result<String> {
         match self {
             Self::Etcd => {
-                let status = etcd_api::status(target).await?;
+                let status = etcd_api::status(endpoint).await?;
                 status.leader.context("the node has no leader")?;
                 Ok(status.version)
             }
-            Self::Ready => {
-                let request =
-                    Request::get("/readyz").body(Bytes::new()).expect("the request is valid");
-                let answer = Connection::open(target).await?.send(request).await?;
-                ensure!(answer.status.is_success(), "/readyz returned {answer}");
-                etcd_api::own_version(target).await
+            Self::Quartet => {
+                endpoint.send(get("/readyz")).await?.success("/readyz")?;
+                etcd_api::quartet_version(endpoint).await
+            }
+            Self::Http(path) => {
+                endpoint.send(get(path)).await?.success(format!("GET {path}"))?;
+                Ok(String::new())
             }
             Self::Amqp => {
-                // The mechanisms of authentication stand behind the properties.
-                amqp_version(&exchange(target, b"AMQP\0\0\x09\x01", b"PLAIN").await?)
+                // The list of authentication mechanisms follows the server properties.
+                amqp_version(&exchange(endpoint, b"AMQP\0\0\x09\x01", b"PLAIN").await?)
             }
-            Self::Nats => between(&exchange(target, b"", b"\r\n").await?, b"\"version\":\"", b'"'),
+            Self::Nats => {
+                between(&exchange(endpoint, b"", b"\r\n").await?, b"\"version\":\"", b'"')
+            }
             Self::Redis => {
-                let info = exchange(target, b"INFO\r\n", b"# Keyspace").await?;
+                let info = exchange(endpoint, b"INFO\r\n", b"# Keyspace").await?;
                 if memmem::find(&info, b"master_link_status:down").is_some() {
                     bail!("the Redis replica has not synchronized with its primary yet");
                 }
@@ -67,30 +70,31 @@ impl Greeting {
     }
 }
 
-/// Sends `question` and reads up to `end`.
-async fn exchange(target: &Target, question: &[u8], end: &[u8]) -> anyhow::Result<Vec<u8>> {
-    let mut stream = target.connect().await?;
-    stream.write_all(question).await.context("cannot send the request")?;
-    let mut answer = Vec::new();
-    while memmem::find(&answer, end).is_none() {
-        let read = stream.read_buf(&mut answer).await.context("cannot read the response")?;
+/// Sends `request` and reads until the response contains `end`.
+async fn exchange(endpoint: &Endpoint, request: &[u8], end: &[u8]) -> anyhow::Result<Vec<u8>> {
+    let mut stream = endpoint.connect().await?;
+    stream.write_all(request).await.context("cannot send the request")?;
+    let mut response = Vec::new();
+    while memmem::find(&response, end).is_none() {
+        let read = stream.read_buf(&mut response).await.context("cannot read the response")?;
         ensure!(read != 0, "the server closed the connection without a complete response");
         ensure!(
-            answer.len() <= GREETING_BYTES_MAX,
-            "the response exceeds {GREETING_BYTES_MAX} bytes"
+            response.len() <= MAX_RESPONSE_BYTES,
+            "the response exceeds {MAX_RESPONSE_BYTES} bytes"
         );
     }
-    Ok(answer)
+    Ok(response)
 }
 
-/// What stands between `before` and the next `after`.
+/// Returns the text between `before` and the next `after`.
 fn between(text: &[u8], before: &[u8], after: u8) -> anyhow::Result<String> {
     let start = memmem::find(text, before).context(NO_VERSION)? + before.len();
     let end = memchr::memchr(after, &text[start..]).context(NO_VERSION)?;
     Ok(String::from_utf8_lossy(&text[start..start + end]).into_owned())
 }
 
-/// In the table of server properties: a name with its length, `S`, and a text with its own.
+/// Reads the `version` entry of the AMQP server properties: a length-prefixed name, the type tag
+/// `S`, and a length-prefixed string.
 fn amqp_version(start: &[u8]) -> anyhow::Result<String> {
     const NAME: &[u8] = b"\x07versionS";
     let rest = memmem::find(start, NAME).and_then(|at| start.get(at + NAME.len()..));
@@ -104,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_found_in_greetings() {
+    fn version_is_parsed_from_amqp_and_nats_greetings() {
         let amqp = b"\x07productS\0\0\0\x08RabbitMQ\x07versionS\0\0\0\x063.10.8\0\0\0\x0eAMQPLAIN";
         assert_eq!(amqp_version(amqp).unwrap(), "3.10.8");
         assert!(amqp_version(&amqp[..30]).is_err());

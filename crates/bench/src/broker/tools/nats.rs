@@ -1,92 +1,83 @@
-//! `nats bench js pub`: `sync` waits for every message, `fast` sends batches. Its `async` is slower where
-//! every message is synced, and `atomic` fails with this many clients on three nodes.
+//! Driver for `nats bench js pub`, in `sync` mode for single messages and `fast` mode for batches.
+//!
+//! Its `async` mode is slower when every message is synced, and `atomic` fails with this many
+//! clients on three nodes.
 
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use super::super::super::load_tool::{Ended, run};
-use super::super::super::report::{Counted, Sample};
-use super::super::super::systems::Cluster;
-use super::super::args::Peer;
-use super::super::publish::Case;
-use super::fill;
+use super::calibrate;
+use crate::broker::cases::PublishCase;
+use crate::load_tool;
+use crate::report::{LoadSummary, Sample};
+use crate::systems::Cluster;
 
-/// The servers of a cluster answer before they can make streams.
-const FOUNDING: Duration = Duration::from_secs(30);
-const PAUSE: Duration = Duration::from_millis(500);
-/// Of one publish. Its own default of 5 s is short for a batch that syncs message by message.
-const TIMEOUT: &str = "60s";
+/// A NATS cluster accepts connections before it can create streams.
+const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The default of 5 s is too short for a batch that is synced message by message.
+const PUBLISH_TIMEOUT: &str = "60s";
 
 pub(super) async fn publish(
-    peer: &Peer,
+    tool: &Path,
     cluster: &Cluster,
-    case: Case,
+    case: PublishCase,
     window: Duration,
 ) -> anyhow::Result<Sample> {
-    let step = u64::from(case.connections) * u64::from(case.batch);
-    create(peer, cluster, case).await?;
-    let trial = async |messages| {
-        let ended = run(command(peer, cluster, case, messages, &stream(case)), cluster).await?;
-        Ok(parse(&ended.output)?.requests)
-    };
-    let messages = fill(window, step, trial).await?;
-    let Ended { output, spent } =
-        run(command(peer, cluster, case, messages, &stream(case)), cluster).await?;
-    let said = parse(&output)?;
-    let length = Duration::from_secs_f64(messages as f64 / said.requests);
-    Ok(Sample::of_client(&Counted { requests: messages as f64, length, ..said }, &spent))
+    create_stream(tool, cluster, case).await?;
+    let command = |messages| command(tool, cluster, case, messages);
+    calibrate::measure(cluster, case, window, command, parse).await
 }
 
-/// With one request, which makes the stream.
-async fn create(peer: &Peer, cluster: &Cluster, case: Case) -> anyhow::Result<()> {
-    let one = Case { connections: 1, ..case };
-    let (stream, began) = (stream(case), Instant::now());
+/// Creates the stream by publishing one request with `--create`.
+async fn create_stream(tool: &Path, cluster: &Cluster, case: PublishCase) -> anyhow::Result<()> {
+    let stream = stream(case);
+    let replicas = cluster.members.len().to_string();
+    let start = Instant::now();
     loop {
-        let mut command = command(peer, cluster, one, one.batch.into(), &stream);
-        let replicas = cluster.members.len();
-        command.args(["--create", "--storage", "file", "--replicas", &replicas.to_string()]);
-        match run(command, cluster).await {
-            Ok(_) => return Ok(()),
-            Err(error) => {
-                ensure!(
-                    began.elapsed() < FOUNDING,
-                    "cannot create NATS stream {stream}: {error:#}"
-                );
-                sleep(PAUSE).await;
-            }
-        }
+        let mut command =
+            command(tool, cluster, PublishCase { connections: 1, ..case }, case.batch.into());
+        command.args(["--create", "--storage", "file", "--replicas", &replicas]);
+        let Err(error) = load_tool::run(command, cluster).await else { return Ok(()) };
+        ensure!(start.elapsed() < CREATE_TIMEOUT, "cannot create NATS stream {stream}: {error:#}");
+        sleep(RETRY_DELAY).await;
     }
 }
 
-/// Streams may not share subjects.
-fn stream(case: Case) -> String {
+/// Returns the name of the case's stream, which is also its subject: streams cannot share subjects.
+fn stream(case: PublishCase) -> String {
     format!("bench-{}-{}", case.size, case.batch)
 }
 
-fn command(peer: &Peer, cluster: &Cluster, case: Case, messages: u64, stream: &str) -> Command {
+fn command(tool: &Path, cluster: &Cluster, case: PublishCase, messages: u64) -> Command {
+    let stream: &str = &stream(case);
     let servers: Vec<String> =
-        cluster.members.iter().map(|member| format!("nats://{}", member.target)).collect();
-    let mut command = Command::new(&peer.client);
-    command.args(["--no-context", "--server", &servers.join(","), "--timeout", TIMEOUT]);
+        cluster.members.iter().map(|member| format!("nats://{}", member.endpoint)).collect();
+    let mut command = Command::new(tool);
+    command.args(["--no-context", "--server", &servers.join(","), "--timeout", PUBLISH_TIMEOUT]);
     command.args(["bench", "js", "pub"]);
     if case.batch == 1 {
         command.arg("sync");
     } else {
         command.args(["fast", "--batch", &case.batch.to_string()]);
     }
-    command
-        .args([stream, "--stream", stream, "--no-progress", "--msgs", &messages.to_string()])
-        .args(["--clients", &case.connections.to_string(), "--size", &case.size.to_string()]);
+    command.args([stream, "--stream", stream]);
+    command.args(["--no-progress", "--msgs", &messages.to_string()]);
+    command.args(["--clients", &case.connections.to_string(), "--size", &case.size.to_string()]);
     command
 }
 
-/// `… aggregated stats: 1,540 msgs/sec ~ …` and `latencies per operation min 529.08us | … |
-/// max 391,281.88us | … | P50 95,783.29us | P90 … | P99 385,010.69us | …`. Of one client alone
-/// there is no line of several. Requests are those of a second.
-fn parse(output: &str) -> anyhow::Result<Counted> {
+/// Parses the results, normalized to one second, from these lines (a single client has no
+/// `aggregated`):
+/// ```text
+/// … aggregated stats: 1,540 msgs/sec ~ …
+/// latencies per operation min 529.08us | … | max 391,281.88us | … | P50 95,783.29us | … | P99 …
+/// ```
+fn parse(output: &str) -> anyhow::Result<LoadSummary> {
     let stats = output.lines().find(|line| line.contains(" stats: "));
     let per_second = stats.and_then(|line| number_after(line, "stats: "));
     let requests = per_second.context("the output of `nats bench` contains no message rate")?;
@@ -95,10 +86,10 @@ fn parse(output: &str) -> anyhow::Result<Counted> {
         line.and_then(|line| number_after(line, name)).map_or(f64::NAN, |us| us / 1e3)
     };
     let (p50_ms, p99_ms, max_ms) = (latency("| P50 "), latency("| P99 "), latency("| max "));
-    Ok(Counted { requests, length: Duration::from_secs(1), p50_ms, p99_ms, max_ms })
+    Ok(LoadSummary { requests, length: Duration::from_secs(1), p50_ms, p99_ms, max_ms })
 }
 
-/// With commas at the thousands.
+/// Parses the number after `before`, ignoring thousands separators.
 fn number_after(line: &str, before: &str) -> Option<f64> {
     let (_, rest) = line.split_once(before)?;
     let is_part = |c: char| c.is_ascii_digit() || c == '.' || c == ',';
@@ -111,15 +102,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn figures_of_nats_bench_are_read() {
+    fn nats_bench_output_is_parsed() {
         let output = " NATS JetStream synchronous publisher aggregated stats: 1,540 msgs/sec ~ 135 KiB/sec\n \
                       message rates min 8 | avg 8 | max 8 | stddev 0 msgs\n \
                       latencies per operation min 529.08us | avg 117,952.51us | max 391,281.88us | \
                       stddev 148,405.41us | P50 95,783.29us | P90 250,598.28us | P99 385,010.69us | P99.9: 390,701.90us\n";
-        let counted = parse(output).unwrap();
-        assert_eq!(counted.requests, 1_540.0);
-        assert_eq!((counted.p50_ms, counted.p99_ms), (95.783_29, 385.010_69));
-        assert_eq!(counted.max_ms, 391.281_88);
+        let summary = parse(output).unwrap();
+        assert_eq!(summary.requests, 1_540.0);
+        assert_eq!((summary.p50_ms, summary.p99_ms), (95.783_29, 385.010_69));
+        assert_eq!(summary.max_ms, 391.281_88);
         assert!(parse("nats: error: no servers").is_err());
     }
 }
