@@ -87,6 +87,11 @@ impl Node {
         self.catalog.local(|machine| machine.state.clone()).await
     }
 
+    /// Returns the catalog after a read barrier, so that it has every acknowledged change.
+    pub(crate) async fn current_catalog(&self) -> Result<Catalog, AdminError> {
+        Ok(self.catalog.query(|machine| machine.state.clone()).await?)
+    }
+
     /// Commits a cluster management command to the catalog, even if the disk is full.
     pub(crate) async fn manage(&self, command: &CatalogCommand) -> Result<Changed, AdminError> {
         Ok(self.catalog.propose_freeing(self.payload(command)).await?.reply?)

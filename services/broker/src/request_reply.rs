@@ -146,7 +146,7 @@ impl RequestReply {
         let from = Destination::named(&queue.name);
         let mut span = trace::receive(from);
         let replies: Result<Vec<StoredMessage>, _> = span
-            .instrument(long_poll::poll_remote(&self.node, &queue.route.gone, wait_limit, poll))
+            .instrument(long_poll::poll_remote(&self.node, &queue.route.deleted, wait_limit, poll))
             .await;
         if let Ok(replies) = &replies {
             let envelopes = replies.iter().map(|reply| &reply.record.envelope);
@@ -170,7 +170,6 @@ impl RequestReply {
         caller: &Caller,
     ) -> Result<Option<(SettleOutcome, ReplyAddress)>, Problem> {
         let handle = self.node.directory().queue(queue)?;
-
         if id.group != handle.route.id.0 || id.subscription != 0 {
             return Ok(Some((SettleOutcome::Unknown, ReplyAddress::default())));
         }
@@ -325,7 +324,6 @@ impl Op for ReplyAddressQuery {
             Ok::<_, NotLeading>((verdict, machine.state.get(message)))
         };
         let (verdict, stored) = ctx.group.local(query).await??;
-
         let stored = match (verdict, stored) {
             (Verdict::Held, Some(stored)) => stored,
             (Verdict::Late, _) => return Ok((SettleOutcome::Late, ReplyAddress::default())),

@@ -10,7 +10,7 @@
 //! the first step and the messages until the second, so a message that moves between groups is in
 //! at least one of them.
 //! **Invariant:** the log entries of a captured state stay on disk until the backup has read them.
-//! **Invariant:** an interrupted backup never looks complete: it has no checksum, and its response
+//! **Invariant:** an interrupted backup never appears complete: it has no checksum, and its response
 //! body is aborted.
 
 mod download;

@@ -94,7 +94,7 @@ impl Planner {
     async fn open_all(&self) -> Result<(Catalog, Origins), BackupError> {
         let mut origins = Origins::new();
         for round in 0..MAX_ROUNDS {
-            let catalog = self.lease.backups().node.catalog.query(|machine| machine.state.clone());
+            let catalog = self.lease.backups().node.current_catalog();
             let catalog = catalog.await.map_err(|_| BackupError::NoQuorum)?;
             let new = catalog.groups().keys().copied().filter(|id| !origins.contains_key(id));
             let opened = for_each(new.collect(), |id| self.open(&catalog, id)).await?;

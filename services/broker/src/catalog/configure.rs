@@ -80,7 +80,6 @@ pub(crate) async fn configure_partition(
     ctx: &OpContext<PartitionHandle>,
 ) -> Result<(), MessageError> {
     let OpContext { router, handle: partition, group, .. } = ctx;
-
     let directory = router.node.directory();
     let Some(topic) = partition.topic_in(&directory) else { return Ok(()) };
     let entry = &topic.entry;

@@ -130,8 +130,7 @@ impl CatalogAdmin {
         mut edit: impl FnMut(&Catalog) -> Result<CatalogCommand, E>,
     ) -> Result<Changed, E> {
         for _ in 0..MAX_UPDATE_ATTEMPTS {
-            let catalog = self.node.catalog.query(|machine| machine.state.clone()).await;
-            let catalog = catalog.map_err(AdminError::from)?;
+            let catalog = self.node.current_catalog().await?;
             let command = edit(&catalog)?;
             let expected = SettingsVersion::of(&catalog, &command);
             match self.commit(CatalogWrite { command, expected }).await {

@@ -33,7 +33,6 @@ const OWNER: Owner =
 pub(crate) struct Member {
     pub(crate) local: LocalMember,
     pub(crate) catalog: Group<CatalogMachine>,
-
     pub(crate) time: Time,
     /// This broker is the only member, so it leads as soon as it has started.
     pub(crate) is_alone: bool,
@@ -80,13 +79,12 @@ impl Member {
             on_wait,
         );
         let local = local.await.map_err(StartError::from_error)?;
-        // The clock file is written only now, so that a rejected start leaves the directory as it is.
+        // The clock file is written only now, so that a rejected start writes nothing.
         let recorded = time.clone();
         context.tasks.spawn(clock_file.record(move || recorded.now_ms(), context.stop.clone()));
         let groups = &local.groups;
         context.members.set(groups.any_peer_at(cluster));
         context.peers.open(peer_routes(groups.peer_service()));
-
         let recovery = force::recover_catalog(context, &local).await?;
         let initial = local.initial_membership(on_wait).await.map_err(StartError::from_error)?;
         let catalog = catalog_startup::start(&local, initial, context, &check).await?;
@@ -102,9 +100,7 @@ impl Member {
     /// Spawns membership maintenance. The channel resolves if this broker is removed.
     pub(crate) fn maintain(&self, context: &Context<Config>) -> oneshot::Receiver<Removed> {
         let health = context.health.clone();
-        self.local.maintain(move |state| {
-            health.notice("addresses", move || state.clone());
-        })
+        self.local.maintain(move |state| health.notice("addresses", move || state.clone()))
     }
 
     /// Reports readiness once this broker is registered in the catalog and has applied every change

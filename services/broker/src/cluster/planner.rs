@@ -86,7 +86,7 @@ impl Planner {
             self.leading = Some(LeaderState { term, since_ms, last_contact, planned: None });
         }
         let status = catalog.status().await.map_err(|_| crate::error::LogError::Stopped)?;
-        let state = catalog.local(|machine| machine.state.clone()).await?;
+        let state = self.router.node.local_catalog().await?;
         self.update_liveness(&state, &status).await?;
         for command in super::lost::cleanup(&state, &status.membership) {
             self.propose(&command).await?;
@@ -136,7 +136,8 @@ impl Planner {
     async fn plan(&mut self, state: &Catalog) -> Result<(), AdminError> {
         let Some(leading) = &mut self.leading else { return Ok(()) };
         let (revision, now) = (state.revision(), Instant::now());
-        let is_planned = |(of, at): (u64, Instant)| of == revision && now < at + REPLAN_INTERVAL;
+        let is_planned =
+            |(planned, time): (u64, Instant)| planned == revision && now < time + REPLAN_INTERVAL;
         if state.brokers().len() < 2 || leading.planned.is_some_and(is_planned) {
             return Ok(());
         }

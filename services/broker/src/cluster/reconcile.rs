@@ -346,7 +346,7 @@ impl Reconciler {
                 if let Some(handle) = existing {
                     handle.detach_replica();
                 }
-                if !is_stray && self.is_kept_for_backup(id) {
+                if !is_stray && self.is_pinned_by_backup(id) {
                     self.deferred.insert(id);
                     continue;
                 }
@@ -381,7 +381,7 @@ impl Reconciler {
     }
 
     /// A backup delays the removal of a replica, unless the disk is full and needs the space.
-    fn is_kept_for_backup(&self, group: GroupId) -> bool {
+    fn is_pinned_by_backup(&self, group: GroupId) -> bool {
         self.backup_sessions.needs(group)
             && !matches!(
                 self.router.node.groups.wal().room_for(START_BYTES, false),

@@ -63,7 +63,7 @@ impl ClusterAdmin {
         &self,
         request: &RecoverRequest,
     ) -> Result<RecoverResponse, RecoverError> {
-        let catalog = self.current_catalog().await?;
+        let catalog = self.node.current_catalog().await?;
         let lost = request.lost.iter().map(|name| self.find_down_broker(&catalog, name));
         let lost = lost.collect::<Result<Vec<_>, _>>()?;
         self.check_upgraded(&lost).await?;
@@ -74,7 +74,7 @@ impl ClusterAdmin {
         for node in lost {
             self.remove_lost_broker(node).await?;
         }
-        let catalog = self.current_catalog().await?;
+        let catalog = self.node.current_catalog().await?;
         let members = self.node.groups.members(CATALOG).list().await.map_err(AdminError::from)?;
         let members = members.members.iter().map(|member| member.node).collect();
         let recovery = Recovery { admin: self, members, recreate_empty: request.recreate_empty };
@@ -106,10 +106,6 @@ impl ClusterAdmin {
             remains && !member.info.is_awaited && member.info.commands < SkipIds::VERSION.into()
         });
         outdated.map_or(Ok(()), |member| Err(AdminError::Outdated { broker: member.info.name }))
-    }
-
-    async fn current_catalog(&self) -> Result<Catalog, AdminError> {
-        Ok(self.node.catalog.query(|machine| machine.state.clone()).await?)
     }
 
     async fn remove_lost_broker(&self, node: NodeId) -> Result<(), AdminError> {
@@ -218,7 +214,7 @@ impl Recovery<'_> {
     /// Starts placing an empty replica on the least loaded broker, and returns that broker.
     async fn add_empty_replica(&self, group: GroupId) -> Result<NodeId, RecoverError> {
         self.end_move(group, NodeId::default()).await?;
-        let catalog = self.admin.current_catalog().await?;
+        let catalog = self.admin.node.current_catalog().await?;
         let placement = self.placement(group).await?;
         let now = self.admin.node.now_ms();
         let eligible = catalog.brokers().iter().filter(|(node, entry)| {
@@ -290,7 +286,7 @@ impl Recovery<'_> {
 
     /// Fails if the group was deleted in the meantime.
     async fn placement(&self, group: GroupId) -> Result<Arc<Placement>, AdminError> {
-        let catalog = self.admin.current_catalog().await?;
+        let catalog = self.admin.node.current_catalog().await?;
         catalog.groups().get(&group).cloned().ok_or(AdminError::Stale)
     }
 }

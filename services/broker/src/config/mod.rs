@@ -135,7 +135,6 @@ impl Default for Config {
             base: Base::new("broker", 7070, 7071),
             auth: Auth::default(),
             broker: Limits::default(),
-
             cluster: Cluster::default(),
         }
     }

@@ -9,9 +9,10 @@ use chassis::deadline::Deadline;
 use messaging::ids::Millis;
 use tokio_util::sync::CancellationToken;
 
-use crate::directory::WaitQueue;
+use crate::directory::{GroupVersion, PartitionHandle, WaitQueue};
 use crate::error::MessageError;
 use crate::node::Node;
+use crate::route::OpContext;
 
 /// The maximum time that a request waits for its first message.
 #[derive(Clone, Copy, Debug, Default)]
@@ -60,6 +61,25 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// Maximum poll interval, so that a clock that was set back cannot stall a request.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 
+/// Duration of one long poll on a partition.
+pub(crate) const POLL_TIMEOUT_MS: u64 = 30_000;
+/// Delay before an unavailable partition is polled again.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+/// Waits up to `wait_ms` until the local replica's version differs from `seen`.
+pub(crate) async fn wait_for_change(
+    ctx: &OpContext<PartitionHandle>,
+    seen: GroupVersion,
+    wait_ms: u64,
+) {
+    let (wait, draining) = (Duration::from_millis(wait_ms), &ctx.node().draining);
+    let change = ctx.handle.route.changed_since(&ctx.group, seen);
+    if chassis::long_poll::wait(change, wait, None, draining).await.is_none() {
+        // The broker may be draining. The delay keeps the caller from busy polling.
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
 impl WaitLimit {
     /// Returns the time to wait from `now`. A margin lets the empty response arrive before the
     /// deadline.
@@ -75,7 +95,7 @@ impl WaitLimit {
 /// broker drains. One poll may end early, for example when the leader changes.
 pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageError>>>(
     node: &Node,
-    gone: &CancellationToken,
+    deleted: &CancellationToken,
     wait_limit: WaitLimit,
     poll: impl Fn(u64) -> F,
 ) -> Result<Vec<T>, MessageError> {
@@ -95,7 +115,7 @@ pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageErro
         };
         let should_retry = match &outcome {
             Ok(messages) => messages.is_empty(),
-            Err(error) => error.is_retryable() && !gone.is_cancelled(),
+            Err(error) => error.is_retryable() && !deleted.is_cancelled(),
         };
         if !should_retry || until <= clock.now() || node.draining.is_cancelled() {
             return outcome;

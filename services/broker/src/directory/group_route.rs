@@ -27,7 +27,7 @@ pub(crate) struct GroupRoute<M> {
     /// Counts events other than log entries that can make messages available.
     changes: watch::Sender<u64>,
     /// Cancelled when the group is deleted.
-    pub(crate) gone: CancellationToken,
+    pub(crate) deleted: CancellationToken,
     /// The error of this node's latest attempt to move dead letters into the group, if it failed.
     pub(crate) dead_letter_error: watch::Sender<Option<String>>,
 }
@@ -97,7 +97,7 @@ impl<M> GroupRoute<M> {
             hint: AtomicU64::new(0),
             maintenance: Arc::default(),
             changes: watch::Sender::new(0),
-            gone: CancellationToken::new(),
+            deleted: CancellationToken::new(),
             dead_letter_error: watch::Sender::new(None),
         }
     }
@@ -145,7 +145,7 @@ impl<M> GroupRoute<M> {
 
     /// Marks the group as deleted and wakes its long polls.
     pub(crate) fn mark_deleted(&self) {
-        self.gone.cancel();
+        self.deleted.cancel();
         self.wake();
     }
 

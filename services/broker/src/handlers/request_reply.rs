@@ -25,7 +25,6 @@ use telemetry::trace::TraceContext;
 use super::{incoming, outgoing, settings};
 use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
-
 use crate::request_reply::{ReplyRetention, correlation};
 
 pub(super) fn router() -> Router<Arc<Broker>> {

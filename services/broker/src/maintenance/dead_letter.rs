@@ -32,7 +32,6 @@ pub(crate) async fn remove_from_queue(
     target: Option<&Name>,
 ) -> Result<(), MessageError> {
     let OpContext { router, handle: queue, group, .. } = ctx;
-
     let mut full = None;
     if let Some(target) = target {
         let stored: Vec<_> = pending.iter().map(|(_, stored)| stored).collect();
@@ -80,7 +79,6 @@ pub(crate) struct SubscriptionDeadLetters<'a> {
 impl SubscriptionDeadLetters<'_> {
     pub(crate) async fn remove(&self, target: Option<&Name>) -> Result<(), MessageError> {
         let OpContext { router, handle: partition, group, .. } = self.ctx;
-
         let Self { id, name, generation, .. } = *self;
         let mut full = None;
         if let Some(target) = target {

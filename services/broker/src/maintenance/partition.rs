@@ -50,10 +50,10 @@ impl LeaderTask for PartitionMaintenance {
         let collect = move |machine: &mut PartitionMachine| {
             let current = returned.iter().filter(|((.., epoch), _)| *epoch == Epoch(term.0));
             for ((id, generation, _), leased) in current {
-                if let Some(mut leading) = machine.state.subscription_mut(*id)
-                    && leading.get().generation() == *generation
+                if let Some(mut leader) = machine.state.subscription_mut(*id)
+                    && leader.get().generation() == *generation
                 {
-                    leading.untake(leased);
+                    leader.untake(leased);
                 }
             }
             collect_due_work(machine, now)
@@ -109,8 +109,8 @@ async fn maintain_subscription(
         // Consumers must be able to drain a full disk.
         if let Err(error) = ctx.propose(&command, OnFullDisk::Allow).await {
             let requeue = move |machine: &mut PartitionMachine| {
-                if let Some(mut leading) = machine.state.subscription_mut(id) {
-                    leading.report_again(&delivered);
+                if let Some(mut leader) = machine.state.subscription_mut(id) {
+                    leader.report_again(&delivered);
                 }
             };
             ctx.group.local(requeue).await?;
@@ -135,11 +135,11 @@ fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
     let mut next_due = None;
     let mut subscriptions = Vec::new();
     for id in ids {
-        let Some(mut leading) = machine.state.subscription_mut(id) else { continue };
-        leading.advance(now);
+        let Some(mut leader) = machine.state.subscription_mut(id) else { continue };
+        leader.advance(now);
         let (delivered, pending) =
-            (leading.take_progress(MAX_PROGRESS), leading.doomed(MAX_DEAD_LETTERS));
-        let subscription = leading.get();
+            (leader.take_progress(MAX_PROGRESS), leader.doomed(MAX_DEAD_LETTERS));
+        let subscription = leader.get();
         next_due = next_due.into_iter().chain(subscription.dispatcher().next_due()).min();
         if delivered.is_some() || !pending.is_empty() {
             subscriptions.push(SubscriptionWork {

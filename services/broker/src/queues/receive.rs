@@ -41,7 +41,12 @@ impl Queues {
         let ReceiveOptions { max, ack_timeout_ms, wait_limit } = options;
         let receive = |wait_ms| self.router.run(&queue, Receive { max, ack_timeout_ms, wait_ms });
         let mut received = span
-            .instrument(long_poll::poll_remote(&self.node, &queue.route.gone, wait_limit, receive))
+            .instrument(long_poll::poll_remote(
+                &self.node,
+                &queue.route.deleted,
+                wait_limit,
+                receive,
+            ))
             .await;
         if matches!(received, Err(MessageError::Log(..)))
             && let Err(deleted) = self.node.directory().queue(&queue.name)

@@ -81,7 +81,6 @@ async fn settle_in_queue(
     action: SettleAction,
 ) -> Result<Vec<SettleOutcome>, LogError> {
     let OpContext { router, handle: queue, group, .. } = ctx;
-
     let (now, is_ack) = (router.node.now_ms(), action.is_ack());
     let validate_all = move |machine: &mut QueueMachine| {
         let policy = machine.state.advance(now);

@@ -30,7 +30,7 @@ pub(super) async fn until<H: GroupHandle>(ctx: &OpContext<H>, next: Result<NextR
             Duration::from_millis(due.saturating_sub(ctx.node().now_ms())).min(MAX_INTERVAL)
         }),
         Err(error) => {
-            if !ctx.handle.route().gone.is_cancelled() {
+            if !ctx.handle.route().deleted.is_cancelled() {
                 let name = ctx.handle.route().title();
                 tracing::debug!(name, %error, "leader maintenance postponed");
             }

@@ -86,8 +86,8 @@ impl Router {
         let mut attempt = 0;
         loop {
             match self.try_once(on, &op, state.clone(), attempt, &mut recorder).await {
-                Err(error) if error.is_retryable() && route.gone.is_cancelled() => {
-                    return Err(on.gone());
+                Err(error) if error.is_retryable() && route.deleted.is_cancelled() => {
+                    return Err(on.not_found());
                 }
                 Err(error) if error.is_retryable() => {
                     if self.node.clock.now() >= until || self.node.stop.is_cancelled() {
@@ -110,7 +110,7 @@ impl Router {
     ) -> Result<O::Reply, MessageError> {
         loop {
             let outcome = self.run(on, op.clone()).await;
-            let is_over = on.route().gone.is_cancelled() || self.node.stop.is_cancelled();
+            let is_over = on.route().deleted.is_cancelled() || self.node.stop.is_cancelled();
             match outcome {
                 Err(error) if error.is_retryable() && !is_over => {
                     tracing::debug!(%error, "no replica is available; retrying");

@@ -23,7 +23,7 @@ pub(crate) trait GroupHandle: Send + Sync + Sized + 'static {
 
     fn route(&self) -> &Arc<GroupRoute<Self::Machine>>;
     /// Returns the error for an operation on the group after its deletion.
-    fn gone(&self) -> MessageError;
+    fn not_found(&self) -> MessageError;
     fn find(directory: &Directory, group: GroupId) -> Option<Arc<Self>>;
 }
 
@@ -34,7 +34,7 @@ impl GroupHandle for QueueHandle {
         &self.route
     }
 
-    fn gone(&self) -> MessageError {
+    fn not_found(&self) -> MessageError {
         NotFound::Queue(self.name.clone()).into()
     }
 
@@ -50,7 +50,7 @@ impl GroupHandle for PartitionHandle {
         &self.route
     }
 
-    fn gone(&self) -> MessageError {
+    fn not_found(&self) -> MessageError {
         NotFound::Topic(self.topic.clone()).into()
     }
 
@@ -67,7 +67,7 @@ impl GroupHandle for StreamsHandle {
     }
 
     /// Stream groups are never deleted.
-    fn gone(&self) -> MessageError {
+    fn not_found(&self) -> MessageError {
         LogError::NoLocalReplica.into()
     }
 

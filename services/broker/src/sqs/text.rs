@@ -42,20 +42,20 @@ mod tests {
 
     #[test]
     fn body_allows_only_xml_characters() {
-        for good in ["a", "\t\r\n", "\u{20}\u{d7ff}\u{e000}\u{fffd}\u{10000}\u{10ffff}"] {
-            assert_eq!(check_body(good), Ok(()), "{good:?}");
+        for valid in ["a", "\t\r\n", "\u{20}\u{d7ff}\u{e000}\u{fffd}\u{10000}\u{10ffff}"] {
+            assert_eq!(check_body(valid), Ok(()), "{valid:?}");
         }
-        for bad in ["a\u{0}", "\u{b}", "\u{1f}", "\u{fffe}", "\u{ffff}"] {
-            let fault = check_body(bad).unwrap_err();
-            assert_eq!(fault.code, Code::InvalidMessageContents, "{bad:?}");
+        for invalid in ["a\u{0}", "\u{b}", "\u{1f}", "\u{fffe}", "\u{ffff}"] {
+            let fault = check_body(invalid).unwrap_err();
+            assert_eq!(fault.code, Code::InvalidMessageContents, "{invalid:?}");
         }
     }
 
     #[test]
     fn token_allows_only_letters_digits_and_punctuation() {
         assert_eq!(check_token("MessageGroupId", "aZ9!\"#$%&'()*+,-./:;<=>?@[\\]^_`{|}~"), Ok(()));
-        for bad in ["", "a b", "ä", &"a".repeat(129)] {
-            assert!(check_token("MessageGroupId", bad).is_err(), "{bad}");
+        for invalid in ["", "a b", "ä", &"a".repeat(129)] {
+            assert!(check_token("MessageGroupId", invalid).is_err(), "{invalid}");
         }
     }
 }

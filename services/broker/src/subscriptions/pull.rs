@@ -5,7 +5,6 @@
 
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures_util::future::select_all;
 use messaging::ack::AckId;
@@ -17,7 +16,9 @@ use serde::{Deserialize, Serialize};
 
 use super::Subscriptions;
 use crate::delivery::guard::DeliveryGuard;
-use crate::delivery::long_poll::{self, MessageSource, PollResult, ReceiveOptions};
+use crate::delivery::long_poll::{
+    self, MessageSource, POLL_TIMEOUT_MS, PollResult, RETRY_DELAY, ReceiveOptions,
+};
 use crate::directory::{
     DeliveryScope, GroupVersion, PartitionHandle, SubscriptionHandle, TopicHandle,
 };
@@ -29,11 +30,6 @@ use crate::storage::log::{
 };
 use crate::storage::state_machine::PartitionMachine;
 use crate::trace::{self, Destination};
-
-/// Duration of one long poll on a partition.
-const POLL_TIMEOUT_MS: u64 = 30_000;
-/// Delay before an unavailable partition is polled again.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// A message of a subscription that is leased to a consumer.
 #[derive(Debug, Serialize, Deserialize)]
@@ -112,7 +108,7 @@ impl MessageSource for SubscriptionSource {
             let per_group = PerGroup::Many;
             let pull = PullPartition { subscription, max: remaining, ack_timeout_ms, per_group };
             match self.router.run(partition, pull).await {
-                Ok(None) => return Err(self.gone().into()),
+                Ok(None) => return Err(self.not_found().into()),
                 Ok(Some(reply)) => {
                     self.seen[number as usize] = reply.seen;
                     bytes += reply.messages.iter().map(|it| record_bytes(&it.record)).sum::<u64>();
@@ -153,14 +149,14 @@ impl MessageSource for SubscriptionSource {
 }
 
 impl SubscriptionSource {
-    fn gone(&self) -> NotFound {
+    fn not_found(&self) -> NotFound {
         let (topic, name) = (self.topic.name.clone(), self.subscription.name.clone());
         NotFound::Subscription { topic, name }
     }
 
     fn may_wait(&self, partition: &PartitionHandle, error: &MessageError) -> bool {
         let is_long_poll = !self.options.wait_limit.wait.is_zero();
-        is_long_poll && error.is_retryable() && !partition.route.gone.is_cancelled()
+        is_long_poll && error.is_retryable() && !partition.route.deleted.is_cancelled()
     }
 }
 
@@ -219,12 +215,7 @@ impl Op for WaitForMessages {
     type Reply = ();
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<(), MessageError> {
-        let (wait, draining) = (Duration::from_millis(self.wait_ms), &ctx.node().draining);
-        let change = ctx.handle.route.changed_since(&ctx.group, self.seen);
-        if chassis::long_poll::wait(change, wait, None, draining).await.is_none() {
-            // The broker may be draining. The delay keeps the caller from busy polling.
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+        long_poll::wait_for_change(&ctx, self.seen, self.wait_ms).await;
         Ok(())
     }
 
@@ -269,9 +260,9 @@ impl PartitionSource<'_> {
         let PullPartition { max, ack_timeout_ms, per_group, .. } = self.options;
         let (returned, route) = (self.ctx.handle.returned.clone(), self.ctx.handle.route.clone());
         let pull = move |machine: &mut PartitionMachine| {
-            let Some(mut leading) = machine.state.subscription_mut(id) else { return Ok(None) };
-            let pulled = leading.pull(now, max, per_group, ack_timeout_ms)?;
-            let generation = leading.get().generation();
+            let Some(mut leader) = machine.state.subscription_mut(id) else { return Ok(None) };
+            let pulled = leader.pull(now, max, per_group, ack_timeout_ms)?;
+            let generation = leader.get().generation();
             let mut offsets: Vec<_> = pulled.taken.iter().map(|taken| taken.id).collect();
             offsets.sort_unstable();
             let redriven = RedrivenMessages::among(machine, id, &offsets);
@@ -307,8 +298,8 @@ impl PartitionSource<'_> {
         let messages = batch.messages;
         let id = self.options.subscription;
         let feed = move |machine: &mut PartitionMachine| {
-            let Some(mut leading) = machine.state.subscription_mut(id) else { return };
-            let config = leading.get().config();
+            let Some(mut leader) = machine.state.subscription_mut(id) else { return };
+            let config = leader.get().config();
             let fed: Vec<_> = messages
                 .iter()
                 .map(|message| ScannedMessage {
@@ -317,7 +308,7 @@ impl PartitionSource<'_> {
                     group: config.ordered_by_key.then(|| group_of(message)).flatten(),
                 })
                 .collect();
-            leading.feed(range, &fed);
+            leader.feed(range, &fed);
         };
         group.local(feed).await?;
         // Messages that the filter skipped count as progress, which must be logged.

@@ -106,25 +106,24 @@ async fn settle_in_partition(
     action: SettleAction,
 ) -> Result<Vec<SettleOutcome>, LogError> {
     let OpContext { router, handle: partition, group, .. } = ctx;
-
     let (now, is_ack) = (router.node.now_ms(), action.is_ack());
     let validate_all = move |machine: &mut PartitionMachine| {
-        let Some(mut leading) = machine.state.subscription_mut(id) else {
+        let Some(mut leader) = machine.state.subscription_mut(id) else {
             return Ok((Vec::new(), vec![Verdict::Unknown; ids.len()], 0));
         };
-        leading.advance(now);
-        let (policy, generation) = (leading.get().config().policy, leading.get().generation());
+        leader.advance(now);
+        let (policy, generation) = (leader.get().config().policy, leader.get().generation());
         let validate = |id: &AckId| {
-            let verdict = leading.verdict(id.generation, id.message, id.delivery, id.epoch)?;
+            let verdict = leader.verdict(id.generation, id.message, id.delivery, id.epoch)?;
             if verdict == Verdict::Held {
                 match &action {
                     SettleAction::Ack | SettleAction::AckLate => {
-                        leading.hold_for_ack(id.message, now + ACK_GRACE_MS)
+                        leader.hold_for_ack(id.message, now + ACK_GRACE_MS)
                     }
-                    SettleAction::Nack(release) => leading.release(id.message, release.clone()),
+                    SettleAction::Nack(release) => leader.release(id.message, release.clone()),
                     SettleAction::Extend { ack_timeout_ms } => {
                         let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
-                        leading.extend(id.message, now.saturating_add(timeout));
+                        leader.extend(id.message, now.saturating_add(timeout));
                     }
                 }
             }

@@ -196,7 +196,7 @@ fn check_retention(topic: &TopicHandle, bytes: usize) -> Result<(), MessageError
     }
 }
 
-/// The same check for a dry run, in which messages without a key go to the partition `keyless`.
+/// Checks retention for a dry run, in which messages without a key go to the partition `keyless`.
 pub(super) fn check_retention_of(
     topic: &TopicHandle,
     messages: &[NewMessage],

@@ -1,7 +1,6 @@
 //! Reads a topic by offset, without a subscription: pages and long polls.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use api::broker::Message;
 use chassis::clock_file::Skew;
@@ -11,7 +10,9 @@ use messaging::ids::Name;
 use serde::{Deserialize, Serialize};
 
 use super::Topics;
-use crate::delivery::long_poll::{MessageSource, PollResult, WaitLimit};
+use crate::delivery::long_poll::{
+    self, MessageSource, POLL_TIMEOUT_MS, PollResult, RETRY_DELAY, WaitLimit,
+};
 use crate::directory::{GroupVersion, PartitionHandle, TopicHandle};
 use crate::encoding::outgoing::Parts;
 use crate::encoding::timestamp::rfc3339;
@@ -21,10 +22,6 @@ use crate::storage::log::{
     self, Locations, MAX_RESPONSE_BYTES, PartitionMessage, Selection, record_bytes,
 };
 
-/// Duration of one long poll on a partition.
-const POLL_TIMEOUT_MS: u64 = 30_000;
-/// Delay before an unavailable partition is polled again.
-const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Maximum number of attempts at a page whose messages are all removed between lookup and read.
 const MAX_ATTEMPTS: usize = 5;
 
@@ -240,12 +237,7 @@ impl Op for WaitForAppend {
     type Reply = ();
 
     async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<(), MessageError> {
-        let (wait, draining) = (Duration::from_millis(self.wait_ms), &ctx.node().draining);
-        let change = ctx.handle.route.changed_since(&ctx.group, self.seen);
-        if chassis::long_poll::wait(change, wait, None, draining).await.is_none() {
-            // The broker may be draining. The delay keeps the caller from busy polling.
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
+        long_poll::wait_for_change(&ctx, self.seen, self.wait_ms).await;
         Ok(())
     }
 
@@ -314,10 +306,10 @@ impl Reader {
             if !result.messages.is_empty() {
                 return Ok(result.messages);
             }
-            let gone = self.topic.partitions[0].route.gone.clone();
+            let deleted = self.topic.partitions[0].route.deleted.clone();
             tokio::select! {
                 () = self.changed() => (),
-                () = gone.cancelled() => {
+                () = deleted.cancelled() => {
                     return Err(NotFound::Topic(self.topic.name.clone()).into());
                 }
             }

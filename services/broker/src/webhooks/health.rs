@@ -117,11 +117,11 @@ impl Op<Arc<Endpoints>> for FailureQuery {
         let Some((failing, remaining)) = streak else { return Ok(None) };
         let now = ctx.node().now_ms();
         let next = move |machine: &mut PartitionMachine| {
-            let mut leading = machine.state.subscription_mut(id)?;
-            leading.advance(now);
+            let mut leader = machine.state.subscription_mut(id)?;
+            leader.advance(now);
             // A message in flight is being sent now.
-            let is_sending = leading.get().dispatcher().depth().in_flight > 0;
-            if is_sending { Some(now) } else { leading.next_turn() }
+            let is_sending = leader.get().dispatcher().depth().in_flight > 0;
+            if is_sending { Some(now) } else { leader.next_turn() }
         };
         let remaining = u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX);
         let next_ms =
@@ -137,9 +137,9 @@ mod tests {
     #[test]
     fn long_failure_is_logged_at_start_and_recovery() {
         let health = Health::default();
-        let fail = |ctx: u64| health.failed(ctx * 1_000, "500").1;
+        let fail = |second: u64| health.failed(second * 1_000, "500").1;
         let changes: Vec<_> = (0..99).filter_map(fail).collect();
-        assert!((99..1_000).all(|ctx| fail(ctx).is_none()) && health.is_long());
+        assert!((99..1_000).all(|second| fail(second).is_none()) && health.is_long());
         assert_eq!(changes, [HealthChange::Failing(0)]);
         let failing = health.failing().unwrap();
         assert_eq!((failing.since_ms, failing.last_ms), (0, 999_000));

@@ -146,14 +146,14 @@ struct Backlog {
 
 impl Backlog {
     fn read(machine: &mut PartitionMachine, id: SubscriptionId, now: Millis) -> Option<Self> {
-        let mut leading = machine.state.subscription_mut(id)?;
-        leading.advance(now);
-        let (subscription, next_turn) = (leading.get(), leading.next_turn());
+        let mut leader = machine.state.subscription_mut(id)?;
+        leader.advance(now);
+        let (subscription, next_turn) = (leader.get(), leader.next_turn());
         let depth = subscription.dispatcher().depth();
         let has_ready = next_turn == Some(0);
         let pause = if has_ready {
             None
-        } else if leading.is_at_unsettled_limit() {
+        } else if leader.is_at_unsettled_limit() {
             let reason = format!(
                 "the partition has reached its limit of unsettled messages ({MAX_OUTSTANDING} \
                  delivered, or too many gaps between acknowledged ones)"

@@ -161,9 +161,9 @@ impl Pusher {
     async fn others(&self) -> Others {
         let id = self.subscription.entry.id;
         let read = move |machine: &mut PartitionMachine| {
-            let leading = machine.state.subscription_mut(id)?;
-            let in_flight = leading.get().dispatcher().depth().in_flight;
-            Some(in_flight <= 1 && leading.next_turn().is_none())
+            let leader = machine.state.subscription_mut(id)?;
+            let in_flight = leader.get().dispatcher().depth().in_flight;
+            Some(in_flight <= 1 && leader.next_turn().is_none())
         };
         match self.ctx.group.local(read).await {
             Ok(Some(true)) => Others::None,

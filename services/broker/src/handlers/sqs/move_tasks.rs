@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use consensus::GroupId;
-
 use messaging::queue::{MoveOrder, MoveState, MoveTask};
 use serde::Deserialize;
 use serde_json::{Value, json};

@@ -122,7 +122,6 @@ fn check_dead_letter(call: &Call, name: &Name, requested: &Settings) -> Result<(
 pub(super) fn url(call: &Call, request: ByName) -> Result<Value, Fault> {
     let name = request.queue_name.filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| Fault::missing("QueueName"))?;
-
     if request.owner.is_some_and(|owner| owner != call.naming.account) {
         return Err(no_such_queue());
     }

@@ -77,14 +77,13 @@ pub(super) fn lifetime(headers: &HeaderMap) -> Result<Lifetime, Failure> {
             };
             seconds.map(Lifetime::Idle).ok_or_else(error)
         }
-        (None, Some(at)) => {
-            let at = OffsetDateTime::parse(at, &Rfc3339);
-            let at = at.map_err(|_| {
+        (None, Some(text)) => {
+            let expiry = OffsetDateTime::parse(text, &Rfc3339).map_err(|_| {
                 invalid(format!(
                     "{EXPIRES_AT} must be an RFC 3339 timestamp such as 2030-01-31T12:00:00Z"
                 ))
             })?;
-            let ms = at.unix_timestamp_nanos() / 1_000_000;
+            let ms = expiry.unix_timestamp_nanos() / 1_000_000;
             Ok(Lifetime::Until(u64::try_from(ms).unwrap_or(0)))
         }
     }

@@ -135,11 +135,12 @@ pub(crate) async fn read_scattered(
         let indexes: Vec<Index> = chunk.iter().map(|(_, location)| location.index).collect();
         let entries = group.read_at(&indexes).await?;
         for (offset, location) in chunk {
-            let at = entries.binary_search_by_key(&location.index, |entry| entry.index);
-            let Ok(at) = at else { continue };
-            let record = frame::record(&entries[at].payload, location.at as usize, location.size);
+            let position = entries.binary_search_by_key(&location.index, |entry| entry.index);
+            let Ok(position) = position else { continue };
+            let record =
+                frame::record(&entries[position].payload, location.at as usize, location.size);
             let record = record.ok_or(LogError::Unreadable { source: None })?;
-            let record = detach_body(record, &entries[at].payload);
+            let record = detach_body(record, &entries[position].payload);
             found.push(PartitionMessage { offset: *offset, at_ms: location.at_ms, record });
         }
     }

@@ -196,8 +196,8 @@ pub(crate) async fn read_queued(
         cache.insert(group.id(), one);
     }
     let record = |stored: &&QueuedMessage| {
-        let at = entries.binary_search_by_key(&stored.index, |entry| entry.index).ok()?;
-        frame::record(&entries[at].payload, stored.at as usize, stored.size)
+        let position = entries.binary_search_by_key(&stored.index, |entry| entry.index).ok()?;
+        frame::record(&entries[position].payload, stored.at as usize, stored.size)
     };
     messages
         .iter()
@@ -217,8 +217,8 @@ async fn scattered(
         let entries = entries(group, indexes, READ_BYTES, cache).await?;
         indexes = &indexes[entries.len()..];
         for (stored, record) in messages.iter().zip(&mut records) {
-            if let Ok(at) = entries.binary_search_by_key(&stored.index, |entry| entry.index) {
-                let payload = &entries[at].payload;
+            if let Ok(position) = entries.binary_search_by_key(&stored.index, |entry| entry.index) {
+                let payload = &entries[position].payload;
                 let shared = frame::record(payload, stored.at as usize, stored.size);
                 *record = shared.map(|shared| locations::detach_body(shared, payload));
             }

@@ -170,7 +170,7 @@ impl PartitionSubscriber {
                         return Ok(self.events(Arc::new(batch), range));
                     }
                 }
-                TailRead::Stopped if self.partition.route.gone.is_cancelled() => {
+                TailRead::Stopped if self.partition.route.deleted.is_cancelled() => {
                     return Err(NotFound::Topic(self.partition.topic.clone()).into());
                 }
                 TailRead::Stopped => return Err(LogError::Stopped.into()),

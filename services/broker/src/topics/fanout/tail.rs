@@ -9,13 +9,12 @@ use tokio::sync::watch;
 use super::Fanout;
 use super::feed::Feed;
 use super::ring::{EventBatch, Ring, RingRead};
+use crate::delivery::long_poll::POLL_TIMEOUT_MS;
 use crate::directory::PartitionHandle;
 use crate::error::MessageError;
 use crate::storage::log::LogCursor;
 use crate::topics::read::{Locate, ReadMessage};
 
-/// Duration of one long poll on a replica.
-const POLL_TIMEOUT_MS: u64 = 30_000;
 /// Approximate cost of a write to one subscriber. The tail waits this long per subscriber between
 /// reads, so that a large audience gets batches instead of single messages.
 const DELAY_PER_SUBSCRIBER: Duration = Duration::from_micros(25);
@@ -103,7 +102,7 @@ pub(super) async fn run(fanout: Arc<Fanout>, partition: Arc<PartitionHandle>, ta
                 }
             }
             () = fanout.router.node.stop.cancelled() => break true,
-            () = partition.route.gone.cancelled() => break true,
+            () = partition.route.deleted.cancelled() => break true,
             Err(error) = follow(&fanout, &partition, &tail) => {
                 tracing::debug!(topic = %partition.topic, partition = partition.number, %error,
                     "stopped following a partition");
