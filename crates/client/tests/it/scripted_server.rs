@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::Url;
 use client::http::{Client, Config};
-use client::webhook::Letter;
+use client::webhook::WebhookRequest;
 use http::HeaderMap;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -162,8 +162,13 @@ pub(crate) fn client(peers: &[&ScriptedServer]) -> Client {
 }
 
 /// A webhook request without headers.
-pub(crate) fn webhook_request(url: Url) -> Letter {
-    Letter { url, headers: HeaderMap::new(), body: "x".into(), timeout: Duration::from_secs(20) }
+pub(crate) fn webhook_request(url: Url) -> WebhookRequest {
+    WebhookRequest {
+        url,
+        headers: HeaderMap::new(),
+        body: "x".into(),
+        timeout: Duration::from_secs(20),
+    }
 }
 
 /// Returns a local URL with no listener.

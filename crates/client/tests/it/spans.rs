@@ -1,6 +1,6 @@
 //! Client spans and trace context propagation.
 
-use client::Trust;
+use client::TlsConfig;
 use client::etcd::{Etcd, WatchRequest};
 use client::http::{Path, Query};
 use client::webhook::{AddressPolicy, Caller};
@@ -53,7 +53,7 @@ async fn failed_span_has_problem_code_and_only_server_error_detail() {
 #[tokio::test]
 async fn webhook_span_explains_failure_and_omits_url_secrets() {
     let peer = ScriptedServer::start([respond_with(500, "", "secret"), Step::HangUp]).await;
-    let caller = Caller::new(AddressPolicy::Loopback, Trust::default());
+    let caller = Caller::new(AddressPolicy::Loopback, TlsConfig::default());
     for (error_type, message) in [
         ("500", "the endpoint responded with 500"),
         ("connection_lost", "the connection closed before a response arrived"),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use client::http::{Client, Config, Path, Query};
 use client::webhook::{AddressPolicy, Caller};
-use client::{Outcome, Trust};
+use client::{Outcome, TlsConfig};
 use http::Method;
 use tokio::net::TcpListener;
 use tokio::process::Command;
@@ -15,7 +15,7 @@ use crate::scripted_server::{ScriptedServer, Step, client, ok, respond_with, web
 #[tokio::test]
 async fn redirect_is_returned_and_not_followed() {
     let target = ScriptedServer::start([ok("")]).await;
-    let caller = Caller::new(AddressPolicy::Loopback, Trust::default());
+    let caller = Caller::new(AddressPolicy::Loopback, TlsConfig::default());
     for status in [302, 307] {
         let location = format!("location: {}\r\n", target.url());
         let peer = ScriptedServer::start([respond_with(status, &location, "")]).await;
@@ -34,7 +34,7 @@ async fn request_has_only_expected_headers_and_response_is_not_decompressed() {
     assert_eq!((reply.header("content-encoding"), &reply.body[..]), (Some("gzip"), &b"raw"[..]));
     let mut url = peer.url();
     url.set_username("user").unwrap();
-    Caller::new(AddressPolicy::Loopback, Trust::default())
+    Caller::new(AddressPolicy::Loopback, TlsConfig::default())
         .post(webhook_request(url))
         .await
         .unwrap();

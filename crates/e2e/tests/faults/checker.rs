@@ -52,7 +52,7 @@ pub(crate) fn check_history(record: &Record) -> Result<Checked, String> {
     let (kv, kv_steps) = registers(record, final_history)?;
     let (locks, lock_steps) = locks(record, final_history)?;
     serializable::check(
-        &serializable::Truth::new(final_history, &invocation_times(record, final_history)),
+        &serializable::StoreHistory::new(final_history, &invocation_times(record, final_history)),
         &record.serializable,
     )
     .map_err(|fault| fault.to_string())?;
@@ -64,11 +64,14 @@ pub(crate) fn check_history(record: &Record) -> Result<Checked, String> {
         leases::check(tenancy).map_err(|fault| fault.to_string())?;
     }
     for observed in &record.observed {
-        elections::check_observed(&elections::reigns(final_history, &observed.election), observed)
-            .map_err(|fault| format!("{}: {fault}", observed.name))?;
+        elections::check_observed(
+            &elections::leader_changes(final_history, &observed.election),
+            observed,
+        )
+        .map_err(|fault| format!("{}: {fault}", observed.name))?;
     }
     for (name, grants) in &record.grants {
-        elections::check_winners(&elections::reigns(final_history, name), grants)
+        elections::check_winners(&elections::leader_changes(final_history, name), grants)
             .map_err(|fault| format!("line {name}: {fault}"))?;
         fencing::check_grants(grants).map_err(|fault| format!("lock {name}: {fault}"))?;
         fencing::check_accepted(&accepted(final_history, name)?)

@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use sim::elections::Observed;
 use sim::fencing::Grant;
 use sim::history::{Call, History, Outcome};
-use sim::leases::Tenancy;
+use sim::leases::LeaseHistory;
 use sim::linearizability::{kv, lock};
 use sim::serializable::Read;
 use sim::watch::{Event, Watched};
@@ -36,7 +36,7 @@ pub(crate) struct Record {
     pub(crate) grants: BTreeMap<String, Vec<Grant>>,
     pub(crate) observed: Vec<Observed>,
     /// The lifetimes of leases that are no longer renewed.
-    pub(crate) tenancies: Vec<Tenancy>,
+    pub(crate) tenancies: Vec<LeaseHistory>,
     /// Anomalies that a client detected itself.
     pub(crate) contradictions: Vec<String>,
     pub(crate) watched: Vec<Watched>,
@@ -99,7 +99,7 @@ impl Recorder {
         let mut record = self.record();
         record.kv.end(call, now, ended.outcome);
         if let Some(revision) = ended.revision {
-            record.kv.place(call, revision);
+            record.kv.set_revision(call, revision);
         }
         record.acknowledged.extend(ended.written);
     }

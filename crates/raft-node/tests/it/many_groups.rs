@@ -17,10 +17,8 @@ const GROUPS: u64 = 2_000;
 /// Concurrent group starts per node.
 const START_CONCURRENCY: usize = 64;
 
-/// New groups quickly elect leaders, mostly the preferred ones. Idle groups then send nothing, so
-/// peer traffic does not grow with their number.
-#[tokio::test(flavor = "multi_thread")]
-async fn two_thousand_groups_elect_leaders_and_quiesce() {
+/// Starts three connected nodes. The slots own their data directories.
+async fn three_nodes() -> (Vec<NodeSlot>, Vec<RunningNode>) {
     let (mut slots, mut nodes) = (Vec::new(), Vec::new());
     for _ in 0..3 {
         let (slot, node) = NodeSlot::new(|config| config).await;
@@ -30,10 +28,42 @@ async fn two_thousand_groups_elect_leaders_and_quiesce() {
     for node in &nodes {
         node.groups().set_peer_urls(peer_urls(&slots)).await;
     }
+    (slots, nodes)
+}
+
+/// The preferred member only has a head start, which it can lose on a busy machine. Without the
+/// preference, a streak of this length would be very unlikely.
+#[tokio::test(flavor = "multi_thread")]
+async fn new_group_elects_preferred_leader() {
+    const STREAK: u64 = 9;
+    let (slots, nodes) = three_nodes().await;
+    let of: Vec<NodeId> = slots.iter().map(|slot| slot.node).collect();
+    let (mut id, mut streak) = (100, 0);
+    while streak < STREAK {
+        id += 1;
+        assert!(id < 300, "the preferred member never won {STREAK} elections in a row");
+        let preferred = id as usize % of.len();
+        let starts = nodes.iter().map(|node| {
+            let initial = InitialMembership::Founders { of: of.clone(), first: of[preferred] };
+            node.groups().start_with(GroupId(id), Journal::default(), initial)
+        });
+        let members = futures_util::future::try_join_all(starts).await.unwrap();
+        let leader = || members.iter().position(|member| member.leadership().borrow().is_here);
+        until("the group has a leader", async || leader().is_some()).await;
+        streak = if leader() == Some(preferred) { streak + 1 } else { 0 };
+    }
+    for node in nodes {
+        node.stop().await;
+    }
+}
+
+/// Idle groups send nothing, so peer traffic does not grow with their number.
+#[tokio::test(flavor = "multi_thread")]
+async fn two_thousand_groups_elect_leaders_and_quiesce() {
+    let (slots, nodes) = three_nodes().await;
     let of: Vec<NodeId> = slots.iter().map(|slot| slot.node).collect();
     let started = nodes.iter().map(|node| start(node, of.clone()));
     let started: Vec<Vec<Group<Journal>>> = futures_util::future::join_all(started).await;
-    let first = |at: usize| at % of.len();
     for _ in 0..4 {
         // Under CPU starvation this can take longer than one timeout.
         let led = count_led(&started);
@@ -43,18 +73,12 @@ async fn two_thousand_groups_elect_leaders_and_quiesce() {
         until("more groups are led", async || led < count_led(&started)).await;
     }
     until("every group is led", async || count_led(&started) == started[0].len()).await;
-    let as_agreed = (0..started[0].len())
-        .filter(|at| started[first(*at)][*at].leadership().borrow().is_here)
-        .count();
-    assert!(started[0].len() / 2 < as_agreed, "only {as_agreed} are led by their preferred leader");
 
     // An idle group sends nothing. Heartbeats are per pair of nodes.
     let sent = |nodes: &[RunningNode]| -> u64 { nodes.iter().map(RunningNode::messages).sum() };
-    let mut before = 0;
     until("the groups quiesce", async || {
         let now = sent(&nodes);
         tokio::time::sleep(Duration::from_millis(500)).await;
-        before = now;
         sent(&nodes) == now
     })
     .await;

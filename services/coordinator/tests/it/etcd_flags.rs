@@ -105,8 +105,14 @@ fn check_config_rejects_same_settings_as_startup() {
     let initial_peers = [("n1", "http://127.0.0.1:1"), ("n2", "http://127.0.0.1:2")];
     let initial_peers = initial_peers.map(|(name, url)| (name.to_owned(), url.to_owned())).into();
     let (restored, snapshot) = (dir.path().join("restored"), bytes::Bytes::from_static(b"state"));
-    raft_node::plant(&restored, consensus::GroupId(1), ("n1".to_owned(), initial_peers), snapshot)
-        .unwrap();
+    raft_node::stage_restore(
+        &restored,
+        consensus::GroupId(1),
+        "n1".to_owned(),
+        initial_peers,
+        snapshot,
+    )
+    .unwrap();
     assert!(run(&["check-config", "--data-dir", "restored", "--node", "n1"]).status.success());
     let shared = r#"cluster.initial_peers={"n1":"http://127.0.0.1:1","n2":"http://127.0.0.1:1"}"#;
     for (arguments, text) in [

@@ -253,8 +253,9 @@ async fn callback_is_signed_and_retried_until_accepted() {
         .await;
     for received in shop.received() {
         let at = received.header("webhook-timestamp")[0].parse().unwrap();
-        let signed = (stored["id"].as_str().unwrap(), at);
-        let signature = sign::signature(std::iter::once(&secret[..]), signed, &received.body);
+        let id = stored["id"].as_str().unwrap();
+        let signature =
+            sign::signature_header(std::iter::once(&secret[..]), id, at, &received.body);
         assert_eq!(received.header("webhook-signature"), [signature]);
         assert_eq!(received.header("webhook-id"), [signed.0]);
         assert_eq!(received.request_line(), "POST /answers HTTP/1.1");

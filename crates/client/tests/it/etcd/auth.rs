@@ -61,7 +61,7 @@ impl Root {
 }
 
 fn app(server: &Server) -> Etcd {
-    server.client().acting_for(Credentials::new("app", PASSWORD))
+    server.client().with_credentials(Credentials::new("app", PASSWORD))
 }
 
 pub(super) async fn client_logs_in_again_after_token_is_rejected(server: Server) {
@@ -95,7 +95,7 @@ pub(super) async fn client_logs_in_again_after_token_is_rejected(server: Server)
     root.invalidate_tokens().await;
     etcd.revoke(lease.id).await.unwrap();
 
-    let wrong = server.client().acting_for(Credentials::new("app", "guessed"));
+    let wrong = server.client().with_credentials(Credentials::new("app", "guessed"));
     let rejected = wrong.get(b"app/2").await.unwrap_err();
     assert_eq!((rejected.etcd_code(), rejected.outcome), (Some(3), Outcome::NotDone));
     assert!(rejected.to_string().contains("rejected the user name or password"), "{rejected}");
@@ -131,7 +131,7 @@ fn etcd_error(status: u16, code: u32, message: &str) -> Step {
 }
 
 fn user(peer: &ScriptedServer) -> Etcd {
-    Etcd::new([peer.url()]).unwrap().acting_for(Credentials::new("app", PASSWORD))
+    Etcd::new([peer.url()]).unwrap().with_credentials(Credentials::new("app", PASSWORD))
 }
 
 fn logins(peer: &ScriptedServer) -> usize {

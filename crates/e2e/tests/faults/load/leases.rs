@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use sim::Rng;
-use sim::leases::{Look, Tenancy};
+use sim::leases::{LeaseHistory, Observation};
 use testkit::eventually;
 use tokio::time::sleep;
 
@@ -32,7 +32,8 @@ impl LeaseClient {
         while !self.shared.is_over() {
             self.sequence += 1;
             let key = format!("t/{}/{}", self.process, self.sequence);
-            let mut tenancy = Tenancy { key, ttl: TTL_SECONDS * 1_000_000, ..Tenancy::default() };
+            let mut tenancy =
+                LeaseHistory { key, ttl: TTL_SECONDS * 1_000_000, ..LeaseHistory::default() };
             if let Some(lease) = self.grant(&mut tenancy).await {
                 self.keep_alive(&lease, &mut tenancy).await;
                 self.shared.recorder.record().tenancies.push(tenancy);
@@ -42,7 +43,7 @@ impl LeaseClient {
     }
 
     /// Grants a lease and attaches the key. Returns `None` if either step may have failed.
-    async fn grant(&mut self, tenancy: &mut Tenancy) -> Option<Value> {
+    async fn grant(&mut self, tenancy: &mut LeaseHistory) -> Option<Value> {
         let body = json!({ "TTL": TTL_SECONDS.to_string() });
         let (granted, called, returned) = self.timed_call("/v3/lease/grant", body).await;
         let lease = granted.success()?["ID"].clone();
@@ -51,7 +52,7 @@ impl LeaseClient {
         let body = json!({ "key": key, "value": encode("here"), "lease": lease });
         let (written, call, returned) = self.timed_call("/v3/kv/put", body).await;
         if matches!(written.complete(), Some((404, _))) {
-            tenancy.looks.push(Look { call, returned, is_there: false });
+            tenancy.looks.push(Observation { call, returned, is_there: false });
         } else {
             written.success()?;
         }
@@ -59,7 +60,7 @@ impl LeaseClient {
     }
 
     /// Renews the lease for a while, and then revokes or abandons it.
-    async fn keep_alive(&mut self, lease: &Value, tenancy: &mut Tenancy) {
+    async fn keep_alive(&mut self, lease: &Value, tenancy: &mut LeaseHistory) {
         for _ in 0..self.rng.range(1..8) {
             sleep(THINK_DELAY).await;
             self.renew(lease, tenancy).await;
@@ -74,7 +75,9 @@ impl LeaseClient {
             let (revoked, call, returned) = self.timed_call("/v3/lease/revoke", revoke).await;
             match revoked.complete() {
                 Some((200, _)) => tenancy.revoked = Some(returned),
-                Some((404, _)) => tenancy.looks.push(Look { call, returned, is_there: false }),
+                Some((404, _)) => {
+                    tenancy.looks.push(Observation { call, returned, is_there: false })
+                }
                 // The revocation is indeterminate, so further reads would prove nothing.
                 _ => return,
             }
@@ -82,24 +85,24 @@ impl LeaseClient {
         }
     }
 
-    async fn renew(&mut self, lease: &Value, tenancy: &mut Tenancy) {
+    async fn renew(&mut self, lease: &Value, tenancy: &mut LeaseHistory) {
         let body = json!({ "ID": lease });
         let (renewed, call, returned) = self.timed_call("/v3/lease/keepalive", body).await;
         let reply = renewed.success().unwrap_or_default();
         // An expired lease has a TTL of zero, which the response omits.
         match (reply["result"].is_object(), reply["result"]["TTL"].is_null()) {
             (true, false) => tenancy.renewed.push((call, returned)),
-            (true, true) => tenancy.looks.push(Look { call, returned, is_there: false }),
+            (true, true) => tenancy.looks.push(Observation { call, returned, is_there: false }),
             (false, _) => {}
         }
     }
 
-    async fn read_key(&mut self, tenancy: &mut Tenancy) {
+    async fn read_key(&mut self, tenancy: &mut LeaseHistory) {
         let call = self.shared.recorder.now();
         let endpoint = self.shared.any_endpoint(&mut self.rng);
         let present = is_there(endpoint, &tenancy.key).await;
         let returned = self.shared.recorder.now();
-        tenancy.looks.extend(present.map(|is_there| Look { call, returned, is_there }));
+        tenancy.looks.extend(present.map(|is_there| Observation { call, returned, is_there }));
     }
 
     /// Makes a call, and returns its result with the invocation and completion times.
@@ -117,8 +120,8 @@ async fn is_there(endpoint: &Endpoint, key: &str) -> Option<bool> {
 }
 
 /// Waits until the keys of all these abandoned leases have expired.
-pub(crate) async fn all_gone(endpoint: &Endpoint, tenancies: &[Tenancy]) {
-    for Tenancy { key, .. } in tenancies {
+pub(crate) async fn all_gone(endpoint: &Endpoint, tenancies: &[LeaseHistory]) {
+    for LeaseHistory { key, .. } in tenancies {
         eventually(&format!("{key} is gone with its lease"), || async {
             is_there(endpoint, key).await == Some(false)
         })

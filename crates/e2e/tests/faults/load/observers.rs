@@ -7,7 +7,7 @@ use client::http::{Event, EventParser};
 use reqwest::{Method, Response};
 use serde_json::Value;
 use sim::Rng;
-use sim::elections::{Observed, Sight};
+use sim::elections::{LeaderState, Observed};
 use tokio::time::{sleep, timeout};
 
 use super::Shared;
@@ -70,7 +70,7 @@ impl Observer {
 }
 
 /// Parses an event. Its ID is the revision of the leader change.
-fn parse_event(message: &Event) -> Option<Sight> {
+fn parse_event(message: &Event) -> Option<LeaderState> {
     let leader = match message.event.as_str() {
         "leader" => {
             let data: Value = serde_json::from_str(&message.data).expect("a candidate");
@@ -82,5 +82,5 @@ fn parse_event(message: &Event) -> Option<Sight> {
         "error" if message.data.contains("\"no-leader\"") => return None,
         other => panic!("an observer got {other}"),
     };
-    Some(Sight { revision: message.id.parse().expect("an id is a revision"), leader })
+    Some(LeaderState { revision: message.id.parse().expect("an id is a revision"), leader })
 }
