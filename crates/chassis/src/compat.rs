@@ -10,7 +10,6 @@ use crate::{Context, FastPath, ProcessArgs, Service, ServiceConfig, StartError};
 pub mod bounds {
     pub use crate::limit_overrides::{LimitOverride as Own, *};
 
-    /// The former name of [`LimitOverrides`].
     #[deprecated(note = "use `LimitOverrides`")]
     pub type Bounds = LimitOverrides;
 }
@@ -19,7 +18,6 @@ pub mod bounds {
 pub mod faces {
     pub use crate::error_formats::*;
 
-    /// The former name of [`ErrorFormats`].
     #[deprecated(note = "use `ErrorFormats`")]
     pub type Faces = ErrorFormats;
 }
@@ -28,11 +26,9 @@ pub mod faces {
 pub mod front {
     pub use crate::fast_path::*;
 
-    /// The former name of [`FastPath`].
     #[deprecated(note = "use `FastPath`")]
     pub type Front = FastPath;
 
-    /// The former name of [`ResponseFuture`].
     #[deprecated(note = "use `ResponseFuture`")]
     pub type Answering = ResponseFuture;
 }
@@ -42,16 +38,13 @@ pub mod log {
     pub use crate::wal_metrics::observe;
 }
 
-/// The former name of [`FastPath`].
 #[deprecated(note = "use `FastPath`")]
 pub type Front = FastPath;
 
-/// The former name of [`ProcessArgs`].
 #[deprecated(note = "use `ProcessArgs`")]
 pub type Given = ProcessArgs;
 
 impl ProcessArgs {
-    /// The former name of [`Self::current`].
     #[deprecated(note = "use `current`")]
     #[must_use]
     pub fn to_process() -> Self {
@@ -59,7 +52,6 @@ impl ProcessArgs {
     }
 }
 
-/// The former name of [`run_with_args`](crate::run_with_args).
 #[deprecated(note = "use `run_with_args`")]
 pub fn run_given<C, F, Fut>(given: ProcessArgs, start: F) -> ExitCode
 where
@@ -70,21 +62,18 @@ where
     crate::run_with_args(given, start)
 }
 
-/// The former name of [`find_header`](crate::find_header).
 #[deprecated(note = "use `find_header`")]
 #[must_use]
 pub fn field<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> {
     crate::find_header(headers, name)
 }
 
-/// The former name of [`without_self_wake`](crate::without_self_wake).
 #[deprecated(note = "use `without_self_wake`")]
 pub fn quietly<T>(action: impl FnOnce() -> T) -> T {
     crate::without_self_wake(action)
 }
 
 impl crate::health::Finding {
-    /// The former name of [`Self::blocks_readiness`].
     #[deprecated(note = "use `blocks_readiness`")]
     #[must_use]
     pub fn is_in_the_way(&self) -> bool {
@@ -93,7 +82,6 @@ impl crate::health::Finding {
 }
 
 impl crate::problem::Problem {
-    /// The former name of [`Self::no_such_path`].
     #[deprecated(note = "use `no_such_path`")]
     #[must_use]
     pub fn nothing_at(path: &str) -> Self {

@@ -85,11 +85,9 @@ fn wait_deadline(wait: Duration, deadline: Option<Deadline>) -> tokio::time::Ins
     deadline.map_or(end, |deadline| end.min(respond_by(deadline).into()))
 }
 
-/// The former name of [`Marked`].
 #[deprecated(note = "use `Marked`")]
 pub type Noted<F> = Marked<F>;
 
-/// The former name of [`mark`].
 #[deprecated(note = "use `mark`")]
 pub fn noted<F: Future>(event: F) -> Marked<F> {
     mark(event)

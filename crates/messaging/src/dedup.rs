@@ -98,7 +98,6 @@ impl<R> IdempotentResult<R> {
     }
 }
 
-/// Former name of [`IdempotentResult`].
 #[deprecated(note = "use `IdempotentResult`")]
 pub type Answered<R> = IdempotentResult<R>;
 

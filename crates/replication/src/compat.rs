@@ -7,17 +7,14 @@ use crate::promotion::PromiseReply;
 use crate::slots::{HandoverState, SlotSet, Table};
 use crate::{Hash, Head, Index, Primary, Recovered, Replica, Ticket};
 
-/// Former name of [`divergence`](crate::divergence).
 #[deprecated(note = "use `divergence`")]
 pub mod comparison {
     pub use crate::divergence::Finding;
     use crate::divergence::{DigestReport, assess};
 
-    /// Former name of [`DigestReport`].
     #[deprecated(note = "use `DigestReport`")]
     pub type Testimony = DigestReport;
 
-    /// Former name of [`assess`].
     #[deprecated(note = "use `assess`")]
     #[must_use]
     pub fn judge(
@@ -31,20 +28,17 @@ pub mod comparison {
 }
 
 impl Primary {
-    /// Former name of [`Self::confirm_leadership`].
     #[deprecated(note = "use `confirm_leadership`")]
     pub fn ask(&mut self, ticket: Ticket) {
         self.confirm_leadership(ticket);
     }
 
-    /// Former name of [`Self::leadership_round`].
     #[deprecated(note = "use `leadership_round`")]
     #[must_use]
     pub const fn question(&self) -> u64 {
         self.leadership_round()
     }
 
-    /// Former name of [`Self::roll_back`].
     #[deprecated(note = "use `roll_back`")]
     pub fn take_back(&mut self, last: Head) -> Vec<Ticket> {
         self.roll_back(last)
@@ -71,14 +65,12 @@ impl Replica {
         Self::recover(me.0, me.1, recovered, birth, base)
     }
 
-    /// Former name of [`Self::promise_reply`].
     #[deprecated(note = "use `promise_reply`")]
     #[must_use]
     pub fn word(&self) -> PromiseReply {
         self.promise_reply()
     }
 
-    /// Former name of [`Self::set_base`].
     #[deprecated(note = "use `set_base`")]
     pub fn knows_from(&mut self, base: Index) {
         self.set_base(base);
@@ -86,7 +78,6 @@ impl Replica {
 }
 
 impl Join {
-    /// Former name of [`Self::replica_hash`].
     #[deprecated(note = "use `replica_hash`")]
     #[must_use]
     pub fn told(&self, index: Index) -> Option<Hash> {
@@ -95,7 +86,6 @@ impl Join {
 }
 
 impl LagClock {
-    /// Former name of [`Self::observe_clock`].
     #[deprecated(note = "use `observe_clock`")]
     pub fn told(&mut self, primary_ms: u64, now_ms: u64) {
         self.observe_clock(primary_ms, now_ms);
@@ -103,14 +93,12 @@ impl LagClock {
 }
 
 impl SlotSet {
-    /// Former name of [`Self::union`].
     #[deprecated(note = "use `union`")]
     #[must_use]
     pub fn and(&self, other: &Self) -> Self {
         self.union(other)
     }
 
-    /// Former name of [`Self::intersection`].
     #[deprecated(note = "use `intersection`")]
     #[must_use]
     pub fn common(&self, other: &Self) -> Self {
@@ -119,21 +107,18 @@ impl SlotSet {
 }
 
 impl Table {
-    /// Former name of [`Self::bootstrap`].
     #[deprecated(note = "use `bootstrap`")]
     #[must_use]
     pub fn found(me: &str, others: &[Self]) -> Self {
         Self::bootstrap(me, others)
     }
 
-    /// Former name of [`Self::cancel_arrivals`].
     #[deprecated(note = "use `cancel_arrivals`")]
     #[must_use]
     pub fn refuse(&self) -> Self {
         self.cancel_arrivals()
     }
 
-    /// Former name of [`Self::handover_state`].
     #[deprecated(note = "use `handover_state`")]
     #[must_use]
     pub fn fate(&self, to: &str, slots: &SlotSet, theirs: &Self) -> HandoverState {

@@ -39,7 +39,6 @@ pub fn is_discarded(position: Position, epochs: &Epochs, at: Index) -> bool {
     at < position.index || epochs.at(position.index).is_some_and(|epoch| epoch != position.epoch)
 }
 
-/// Former name of [`is_discarded`].
 #[deprecated(note = "use `is_discarded`")]
 #[must_use]
 pub fn given_up(position: Position, epochs: &Epochs, at: Index) -> bool {

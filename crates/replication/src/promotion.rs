@@ -172,15 +172,12 @@ fn is_ahead(position: Position, own: Position) -> bool {
     own < position
 }
 
-/// Former name of [`PromiseReply`].
 #[deprecated(note = "use `PromiseReply`")]
 pub type Word = PromiseReply;
 
-/// Former name of [`QuorumGrant`].
 #[deprecated(note = "use `QuorumGrant`")]
 pub type Mandate = QuorumGrant;
 
-/// Former name of [`recover_epoch`].
 #[deprecated(note = "use `recover_epoch`")]
 #[must_use]
 pub fn recall(others: usize, epochs: &[Epoch]) -> Option<Epoch> {

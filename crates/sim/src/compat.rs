@@ -3,14 +3,12 @@
 
 use crate::history::{Call, History, Operation};
 
-/// Former name of [`fuzz`](crate::fuzz).
 #[deprecated(note = "use `fuzz`")]
 pub mod anything {
     pub use crate::fuzz::*;
 }
 
 impl<O, R> Operation<O, R> {
-    /// Former name of [`Self::result`].
     #[deprecated(note = "use `result`")]
     #[must_use]
     pub fn answer(&self) -> Option<&R> {
@@ -19,7 +17,6 @@ impl<O, R> Operation<O, R> {
 }
 
 impl<O, R> History<O, R> {
-    /// Former name of [`Self::set_revision`].
     #[deprecated(note = "use `set_revision`")]
     pub fn place(&mut self, call: Call, at: u64) {
         self.set_revision(call, at);

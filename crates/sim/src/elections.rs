@@ -140,11 +140,9 @@ pub fn check_winners(leader_changes: &[LeaderState], grants: &[Grant]) -> Result
     never.map_or(Ok(()), |grant| Err(Fault::NeverWon(Box::new(grant.clone()))))
 }
 
-/// Former name of [`LeaderState`].
 #[deprecated(note = "use `LeaderState`")]
 pub type Sight = LeaderState;
 
-/// Former name of [`leader_changes`].
 #[deprecated(note = "use `leader_changes`")]
 #[must_use]
 pub fn reigns(changes: &[Event], election: &str) -> Vec<LeaderState> {

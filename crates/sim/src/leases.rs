@@ -81,11 +81,9 @@ pub fn check(history: &LeaseHistory) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Former name of [`LeaseHistory`].
 #[deprecated(note = "use `LeaseHistory`")]
 pub type Tenancy = LeaseHistory;
 
-/// Former name of [`Observation`].
 #[deprecated(note = "use `Observation`")]
 pub type Look = Observation;
 

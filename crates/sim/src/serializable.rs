@@ -188,7 +188,6 @@ fn check_monotonic(mut by_call: Vec<&Read>) -> Result<(), Fault> {
     Ok(())
 }
 
-/// Former name of [`StoreHistory`].
 #[deprecated(note = "use `StoreHistory`")]
 pub type Truth = StoreHistory;
 

@@ -62,6 +62,5 @@ pub use space::{SpaceReserve, free_bytes};
 pub use types::{Durable, GroupState, IoToken, Write};
 pub use wal::{DurableLsn, Job, JobControl, JobDone, Log, LogView, Recovery, Stats, Wal, WalFiles};
 
-/// Former name of [`JobControl`].
 #[deprecated(note = "use `JobControl`")]
 pub type Told = JobControl;

@@ -187,22 +187,18 @@ pub fn credentials(headers: &HeaderMap) -> Option<HeaderValue> {
     Some(value)
 }
 
-/// The former name of [`AuditRecord`].
 #[deprecated(note = "use `AuditRecord`")]
 pub type Act = AuditRecord;
 
-/// The former name of [`AuthFailureLimit`].
 #[deprecated(note = "use `AuthFailureLimit`")]
 pub type Guesses = AuthFailureLimit;
 
-/// The former name of [`credentials`].
 #[deprecated(note = "use `credentials`")]
 #[must_use]
 pub fn shown(headers: &HeaderMap) -> Option<HeaderValue> {
     credentials(headers)
 }
 
-/// The former name of [`constant_time_eq`].
 #[deprecated(note = "use `constant_time_eq`")]
 #[must_use]
 pub fn is_same(one: &[u8; 32], other: &[u8; 32]) -> bool {

@@ -18,6 +18,5 @@ pub use params::{Path, Query};
 pub(crate) use body::{BodyError, MaxBody, read, read_body, too_large};
 pub(crate) use decode::readable;
 
-/// The former name of [`HeadersAndBody`].
 #[deprecated(note = "use `HeadersAndBody`")]
 pub type Whole = HeadersAndBody;

@@ -309,11 +309,9 @@ fn ready_events<S: Stream<Item: Into<Chunk>>>(
 /// The former name of [`Chunk`].
 pub use Chunk as Piece;
 
-/// The former name of [`SharedBatch`].
 #[deprecated(note = "use `SharedBatch`")]
 pub type Run = SharedBatch;
 
-/// The former name of [`resume_point`].
 #[deprecated(note = "use `resume_point`")]
 #[must_use]
 pub fn begins_at(id: impl std::fmt::Display) -> Chunk {

@@ -248,23 +248,18 @@ impl Catalog {
     }
 }
 
-/// Former name of [`ReplicationFactor`].
 #[deprecated(note = "use `ReplicationFactor`")]
 pub type Copies = ReplicationFactor;
 
-/// Former name of [`BrokerRegistration`].
 #[deprecated(note = "use `BrokerRegistration`")]
 pub type Announced = BrokerRegistration;
 
-/// Former name of [`ChangedItem`].
 #[deprecated(note = "use `ChangedItem`")]
 pub use self::ChangedItem as Touched;
 
-/// Former name of [`ReplicaStart`].
 #[deprecated(note = "use `ReplicaStart`")]
 pub use self::ReplicaStart as Duty;
 
-/// Former name of [`CatalogRejection`].
 #[deprecated(note = "use `CatalogRejection`")]
 pub use self::CatalogRejection as CatalogRefused;
 

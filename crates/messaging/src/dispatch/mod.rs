@@ -505,15 +505,12 @@ impl Dispatcher {
     }
 }
 
-/// Former name of [`PendingDeadLetter`].
 #[deprecated(note = "use `PendingDeadLetter`")]
 pub type Doomed = PendingDeadLetter;
 
-/// Former name of [`ActiveLease`].
 #[deprecated(note = "use `ActiveLease`")]
 pub type Held = ActiveLease;
 
-/// Former name of [`LeasedMessage`].
 #[deprecated(note = "use `LeasedMessage`")]
 pub type Taken = LeasedMessage;
 

@@ -293,7 +293,6 @@ impl Keyed {
     }
 }
 
-/// Former name of [`RetainedRecord`].
 #[deprecated(note = "use `RetainedRecord`")]
 pub type Kept = RetainedRecord;
 

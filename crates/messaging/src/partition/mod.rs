@@ -356,7 +356,6 @@ impl Partition {
     }
 }
 
-/// Former name of [`SubscriptionLeader`].
 #[deprecated(note = "use `SubscriptionLeader`")]
 pub type Leading<'a> = SubscriptionLeader<'a>;
 

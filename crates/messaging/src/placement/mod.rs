@@ -32,6 +32,5 @@ pub use plan::{PlanLimits, PlannerClock, plan};
 pub use step::{Step, step};
 pub use view::GroupView;
 
-/// Former name of [`PlannerClock`].
 #[deprecated(note = "use `PlannerClock`")]
 pub type Seen = PlannerClock;

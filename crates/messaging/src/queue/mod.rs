@@ -428,15 +428,12 @@ impl Queue {
 
 const _: () = assert!(LEVELS == 32, "the API promises priorities 0 to 31");
 
-/// Former name of [`SettleReason`].
 #[deprecated(note = "use `SettleReason`")]
 pub use self::SettleReason as Why;
 
-/// Former name of [`SendRejection`].
 #[deprecated(note = "use `SendRejection`")]
 pub use self::SendRejection as Refused;
 
-/// Former name of [`QueuedMessage`].
 #[deprecated(note = "use `QueuedMessage`")]
 pub type Stored = QueuedMessage;
 

@@ -349,6 +349,5 @@ fn is_expired(stream: &Stream, now: Millis) -> bool {
     matches!(stream.config.lifetime, Lifetime::Until(end) if end <= now)
 }
 
-/// Former name of [`StreamRejection`].
 #[deprecated(note = "use `StreamRejection`")]
 pub use self::StreamRejection as StreamRefused;

@@ -401,10 +401,8 @@ impl LocalState {
     }
 }
 
-/// Former name of [`ScannedMessage`].
 #[deprecated(note = "use `ScannedMessage`")]
 pub type Fed = ScannedMessage;
 
-/// Former name of [`SettleReason`].
 #[deprecated(note = "use `SettleReason`")]
 pub use self::SettleReason as Why;

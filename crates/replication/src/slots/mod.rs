@@ -142,19 +142,15 @@ fn crc16(bytes: &[u8]) -> u16 {
     bytes.iter().fold(0, |crc, byte| (crc << 8) ^ CRC16[usize::from((crc >> 8) as u8 ^ byte)])
 }
 
-/// Former name of [`Migration`].
 #[deprecated(note = "use `Migration`")]
 pub type Course = Migration;
 
-/// Former name of [`GroupTag`].
 #[deprecated(note = "use `GroupTag`")]
 pub type Mark = GroupTag;
 
-/// Former name of [`MigrationStep`].
 #[deprecated(note = "use `MigrationStep`")]
 pub type Next = MigrationStep;
 
-/// Former name of [`HandoverState`].
 #[deprecated(note = "use `HandoverState`")]
 pub type Fate = HandoverState;
 
