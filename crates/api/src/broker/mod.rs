@@ -3,7 +3,7 @@
 //! Paths are axum route patterns. A JSON payload is returned byte for byte in `data`, other UTF-8
 //! text as a JSON string in `data`, and any other payload in `data_base64`.
 
-use serde::Deserialize;
+use serde::{Deserialize, Deserializer};
 use serde_json::value::RawValue;
 
 mod backup;
@@ -151,10 +151,7 @@ pub const MAX_ACK_IDS: usize = 10_000;
 pub const MAX_PARTITIONS: u32 = 64;
 
 /// Deserializes a payload field so that `null` becomes `Some`: it is a valid JSON payload.
-fn present<'de, D>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error>
-where
-    D: serde::Deserializer<'de>,
-{
+fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::deserialize(deserializer).map(Some)
 }
 

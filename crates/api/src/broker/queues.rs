@@ -124,6 +124,7 @@ crate::extensible::extensible! {
         pub placement: Option<GroupView>,
     }
 
+    /// Depth and counters of a queue.
     #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, ToSchema)]
     pub struct QueueStats {
         /// Total number of messages: ready, in flight, delayed and `given_up`.
@@ -181,7 +182,6 @@ crate::extensible::extensible! {
     }
 }
 
-/// Depth and counters of a queue.
 impl latest::QueueStats {
     /// Returns the number of messages that the broker deleted on its own without dead-lettering
     /// them: the sum of `expired`, `discarded` and `dropped`.

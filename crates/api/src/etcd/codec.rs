@@ -13,9 +13,7 @@ use base64::engine::{DecodePaddingMode, Engine as _};
 use bytes::Bytes;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, Serialize, Serializer};
-use utoipa::openapi::schema::{ObjectBuilder, SchemaFormat, Type};
-use utoipa::openapi::{RefOr, Schema};
-use utoipa::{PartialSchema, ToSchema};
+use utoipa::ToSchema;
 
 /// Predicate for `skip_serializing_if`: proto3 omits a field that has its default value.
 pub(super) fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -31,16 +29,21 @@ where
     Option::<T>::deserialize(deserializer).map(Option::unwrap_or_default)
 }
 
-/// A protobuf `int64`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Int(pub i64);
+/// A signed 64-bit integer as a decimal string. Requests may also use a JSON number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(transparent)]
+#[schema(value_type = String, format = "int64", pattern = "^-?[0-9]{1,19}$")]
+pub struct Int(#[serde(serialize_with = "decimal", deserialize_with = "integer")] pub i64);
 
-/// A protobuf `uint64`.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Uint(pub u64);
+/// An unsigned 64-bit integer as a decimal string. Requests may also use a JSON number.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(transparent)]
+#[schema(value_type = String, format = "uint64", pattern = "^[0-9]{1,20}$")]
+pub struct Uint(#[serde(serialize_with = "decimal", deserialize_with = "integer")] pub u64);
 
-/// A protobuf `bytes` value, encoded as base64.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+/// Bytes encoded as base64.
+#[derive(Clone, Debug, Default, PartialEq, Eq, ToSchema)]
+#[schema(value_type = String, format = "byte")]
 pub struct Blob(pub Bytes);
 
 impl Blob {
@@ -51,72 +54,9 @@ impl Blob {
     }
 }
 
-impl PartialSchema for Int {
-    fn schema() -> RefOr<Schema> {
-        string_schema(
-            "A signed 64-bit integer as a decimal string. Requests may also use a JSON number.",
-            "int64",
-        )
-        .pattern(Some("^-?[0-9]{1,19}$"))
-        .into()
-    }
-}
-
-impl PartialSchema for Uint {
-    fn schema() -> RefOr<Schema> {
-        string_schema(
-            "An unsigned 64-bit integer as a decimal string. Requests may also use a JSON number.",
-            "uint64",
-        )
-        .pattern(Some("^[0-9]{1,20}$"))
-        .into()
-    }
-}
-
-impl PartialSchema for Blob {
-    fn schema() -> RefOr<Schema> {
-        string_schema("Bytes encoded as base64.", "byte").into()
-    }
-}
-
-fn string_schema(description: &str, format: &str) -> ObjectBuilder {
-    ObjectBuilder::new()
-        .schema_type(Type::String)
-        .description(Some(description))
-        .format(Some(SchemaFormat::Custom(format.to_owned())))
-}
-
-impl ToSchema for Int {}
-impl ToSchema for Uint {}
-impl ToSchema for Blob {}
-
-impl Serialize for Int {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(itoa::Buffer::new().format(self.0))
-    }
-}
-
-impl Serialize for Uint {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(itoa::Buffer::new().format(self.0))
-    }
-}
-
 impl Serialize for Blob {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&STANDARD.encode(&self.0))
-    }
-}
-
-impl<'de> Deserialize<'de> for Int {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(IntVisitor(PhantomData)).map(Self)
-    }
-}
-
-impl<'de> Deserialize<'de> for Uint {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer.deserialize_any(IntVisitor(PhantomData)).map(Self)
     }
 }
 
@@ -124,6 +64,17 @@ impl<'de> Deserialize<'de> for Blob {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         deserializer.deserialize_any(BlobVisitor)
     }
+}
+
+fn decimal<S: Serializer>(value: &impl itoa::Integer, serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_str(itoa::Buffer::new().format(*value))
+}
+
+fn integer<'de, D: Deserializer<'de>, T>(deserializer: D) -> Result<T, D::Error>
+where
+    IntVisitor<T>: Visitor<'de, Value = T>,
+{
+    deserializer.deserialize_any(IntVisitor::<T>(PhantomData))
 }
 
 struct IntVisitor<T>(PhantomData<T>);

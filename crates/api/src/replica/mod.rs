@@ -341,9 +341,9 @@ pub enum Condition {
 }
 
 fn version_or_etag<'de, D: serde::Deserializer<'de>>(
-    text: D,
+    deserializer: D,
 ) -> Result<Option<Position>, D::Error> {
-    let text = std::borrow::Cow::<str>::deserialize(text)?;
+    let text = std::borrow::Cow::<str>::deserialize(deserializer)?;
     let version = text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(&text);
     version.parse().map(Some).map_err(serde::de::Error::custom)
 }
