@@ -5,13 +5,13 @@
 //! last [`Peer`], so short-lived peers do not accumulate.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, LazyLock, Mutex, PoisonError, RwLock, Weak};
 use std::time::Instant;
 
 use http::Method;
 
 use crate::method::known_method;
-use crate::metrics::{Family, Histogram, Registry, SECONDS, now};
+use crate::metrics::{Family, Histogram, Registry, SECONDS, lock, now};
 use crate::trace::{self, TraceContext};
 
 const NAME: &str = "http_client_request_duration_seconds";
@@ -64,13 +64,13 @@ impl Peer {
     #[must_use]
     pub fn new(host: &str, port: u16) -> Self {
         let address = (host.into(), port);
-        let mut peers = lock();
+        let mut peers = lock(&PEERS);
         if let Some(existing) = peers.get(&address).and_then(Weak::upgrade) {
             return Self(existing);
         }
-        let existing = Arc::new(PeerState { address: address.clone(), series: RwLock::default() });
-        peers.insert(address, Arc::downgrade(&existing));
-        Self(existing)
+        let state = Arc::new(PeerState { address: address.clone(), series: RwLock::default() });
+        peers.insert(address, Arc::downgrade(&state));
+        Self(state)
     }
 
     /// Starts measuring an attempt in the current trace context.
@@ -126,17 +126,16 @@ impl PeerState {
     fn with_values<T>(&self, key: Key, then: impl FnOnce(&[&str]) -> T) -> T {
         let (host, port) = &self.address;
         let (port, status) = (port.to_string(), key.status.to_string());
-        let has_response = key.status > 0;
         // By the semantic conventions, an error status is also the `error.type`.
         let error = if key.status >= 400 { &status } else { key.error };
-        let status = if has_response { status.as_str() } else { "" };
+        let status = if key.status > 0 { status.as_str() } else { "" };
         then(&[key.method, host, &port, status, error])
     }
 }
 
 impl Drop for PeerState {
     fn drop(&mut self) {
-        let mut peers = lock();
+        let mut peers = lock(&PEERS);
         // A new handle for the address may have been created since the last one was dropped.
         if peers.get(&self.address).is_some_and(|existing| existing.strong_count() > 0) {
             return;
@@ -147,10 +146,6 @@ impl Drop for PeerState {
             self.with_values(key, |values| DURATIONS.remove(values));
         }
     }
-}
-
-fn lock() -> MutexGuard<'static, BTreeMap<Address, Weak<PeerState>>> {
-    PEERS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub(crate) fn init(
     let filter = filter(level, sdk_level)?;
     let (writer, guard) =
         NonBlockingBuilder::default().buffered_lines_limit(MAX_WAITING_LINES).finish(io::stderr());
-    let lines = tracing_subscriber::fmt::layer().with_writer(move || Traced(writer.clone()));
+    let lines = tracing_subscriber::fmt::layer().with_writer(move || TraceIdWriter(writer.clone()));
     let lines = if json {
         lines.json().flatten_event(true).boxed()
     } else {
@@ -89,22 +89,22 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
 ///
 /// The subscriber writes each line in one call, during the poll in which the event occurred. The IDs
 /// come from the task's context because a request that is not sampled has no `tracing` span.
-struct Traced<W>(W);
+struct TraceIdWriter<W>(W);
 
-impl<W: Write> Write for Traced<W> {
+impl<W: Write> Write for TraceIdWriter<W> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         let Some(TraceContext { trace_id, span_id, .. }) = trace::current() else {
             return self.0.write(line);
         };
-        let mut longer = line.to_vec();
-        if longer.ends_with(b"}\n") && longer.starts_with(b"{") {
-            longer.truncate(longer.len() - 2);
-            writeln!(longer, r#","span_id":"{span_id}","trace_id":"{trace_id}"}}"#)?;
-        } else if longer.ends_with(b"\n") {
-            longer.pop();
-            writeln!(longer, " span_id={span_id} trace_id={trace_id}")?;
+        let mut extended = line.to_vec();
+        if extended.ends_with(b"}\n") && extended.starts_with(b"{") {
+            extended.truncate(extended.len() - 2);
+            writeln!(extended, r#","span_id":"{span_id}","trace_id":"{trace_id}"}}"#)?;
+        } else if extended.ends_with(b"\n") {
+            extended.pop();
+            writeln!(extended, " span_id={span_id} trace_id={trace_id}")?;
         }
-        self.0.write_all(&longer)?;
+        self.0.write_all(&extended)?;
         Ok(line.len())
     }
 
@@ -148,7 +148,7 @@ mod tests {
     async fn line_logged_during_request_has_trace_id_and_span_id() {
         let context = TraceContext::random();
         let write = |line: &str| {
-            let mut written = Traced(Vec::new());
+            let mut written = TraceIdWriter(Vec::new());
             written.write_all(line.as_bytes()).unwrap();
             String::from_utf8(written.0).unwrap()
         };

@@ -1,7 +1,7 @@
 //! An in-memory span recorder, for the tests of any crate.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use opentelemetry::trace::{Status, TracerProvider as _};
@@ -13,6 +13,7 @@ use tracing::Dispatch;
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt as _;
 
+use crate::metrics::lock;
 use crate::trace::{self, Ids, Sampler, SpanId, TraceContext, TraceId};
 
 /// A span that has ended, in plain types.
@@ -69,11 +70,7 @@ impl Recorder {
     #[must_use]
     pub fn trace(&self, trace_id: TraceId) -> Vec<RecordedSpan> {
         let of_trace = |span: &&RecordedSpan| span.context.trace_id == trace_id;
-        self.lock().iter().filter(of_trace).cloned().collect()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<RecordedSpan>> {
-        self.spans.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.spans).iter().filter(of_trace).cloned().collect()
     }
 }
 
@@ -82,7 +79,7 @@ impl SpanProcessor for Recorder {
 
     fn on_end(&self, mut span: SpanData) {
         crate::export::describe_error(&mut span);
-        self.lock().push(recorded(&span));
+        lock(&self.spans).push(recorded(&span));
     }
 
     fn force_flush(&self) -> OTelSdkResult {

@@ -1,7 +1,7 @@
 //! The HTTP client of the OTLP/HTTP exporter.
 
 use std::error::Error;
-use std::sync::{Mutex, PoisonError};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response, StatusCode};
@@ -10,6 +10,7 @@ use reqwest::redirect::{Action, Attempt, Policy};
 
 use super::BoxError;
 use super::tls::TlsSettings;
+use crate::metrics::lock;
 use crate::settings::{Endpoint, OtlpConfig};
 
 /// A larger response from the collector fails the export.
@@ -41,7 +42,7 @@ impl OtlpHttpClient {
     }
 
     pub(super) fn take_error(&self) -> Option<String> {
-        self.error.lock().unwrap_or_else(PoisonError::into_inner).take()
+        lock(&self.error).take()
     }
 
     async fn post(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
@@ -69,7 +70,7 @@ impl HttpClient for OtlpHttpClient {
     async fn send_bytes(&self, request: Request<Bytes>) -> Result<Response<Bytes>, HttpError> {
         let result = self.post(request).await;
         let error = result.as_ref().err().map(|error| with_causes(&**error));
-        *self.error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+        *lock(&self.error) = error;
         result
     }
 }

@@ -40,13 +40,13 @@ pub(super) fn encode(registry: &Registry, format: Format) -> String {
     text::encode(&mut text, registry).expect("writing to a string does not fail");
     match format {
         Format::OpenMetrics => text,
-        Format::Prometheus => classic(&text),
+        Format::Prometheus => to_prometheus(&text),
     }
 }
 
 /// Converts OpenMetrics to the Prometheus format, which has `_total` in a counter's metadata and
 /// has no `info` type, exemplars or end marker.
-fn classic(open_metrics: &str) -> String {
+fn to_prometheus(open_metrics: &str) -> String {
     let mut text = String::with_capacity(open_metrics.len());
     let mut help = None;
     for line in open_metrics.lines().filter(|line| *line != "# EOF") {
@@ -91,7 +91,7 @@ mod tests {
         let open_metrics = "# HELP orders Orders.\n# TYPE orders counter\norders_total 3\n\
             # HELP wait Wait.\n# TYPE wait histogram\nwait_bucket{le=\"1.0\"} 1 # {trace_id=\"ab\"} 0.5\n# EOF\n";
         assert_eq!(
-            classic(open_metrics),
+            to_prometheus(open_metrics),
             "# HELP orders_total Orders.\n# TYPE orders_total counter\norders_total 3\n\
              # HELP wait Wait.\n# TYPE wait histogram\nwait_bucket{le=\"1.0\"} 1\n"
         );

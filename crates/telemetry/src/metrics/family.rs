@@ -30,12 +30,6 @@ impl<M> MetricConstructor<M> for Constructor<M> {
     }
 }
 
-impl<M> fmt::Debug for Constructor<M> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Make")
-    }
-}
-
 /// Metrics of one name that differ in the values of fixed labels.
 ///
 /// Use each family in one way: [`Self::with`] for label values from a closed set, a
@@ -45,7 +39,7 @@ pub struct Family<M>(Arc<Shared<M>>);
 
 struct Shared<M> {
     labels: &'static [&'static str],
-    make: Constructor<M>,
+    constructor: Constructor<M>,
     series: family::Family<LabelSet, M, Constructor<M>>,
     /// Every series with the number of its owners. Adding or removing a series takes this lock.
     owners: Mutex<HashMap<LabelSet, usize>>,
@@ -142,12 +136,12 @@ impl<M: Clone + Send + Sync + 'static> Family<M> {
 impl<M: Clone> Family<M> {
     pub(crate) fn new(
         labels: &'static [&'static str],
-        make: impl Fn() -> M + Send + Sync + 'static,
+        constructor: impl Fn() -> M + Send + Sync + 'static,
     ) -> Self {
-        let make = Constructor(Arc::new(make));
-        let series = family::Family::new_with_constructor(make.clone());
+        let constructor = Constructor(Arc::new(constructor));
+        let series = family::Family::new_with_constructor(constructor.clone());
         let (owners, len) = (Mutex::default(), AtomicUsize::new(0));
-        Self(Arc::new(Shared { labels, make, series, owners, len }))
+        Self(Arc::new(Shared { labels, constructor, series, owners, len }))
     }
 
     /// Returns the metric for these label values, given in label order. It allocates and takes a
@@ -184,7 +178,7 @@ impl<M: Clone> Family<M> {
 
     /// A metric that is not exported.
     pub(super) fn detached(&self) -> M {
-        self.0.make.new_metric()
+        self.0.constructor.new_metric()
     }
 
     /// Adds an owner to a series. Returns `None` if the series does not exist and the family is full.
@@ -207,9 +201,9 @@ impl<M: Clone> Family<M> {
     }
 }
 
-/// Implements `EncodeMetric` for the handles by delegation.
+/// Implements the encoder's traits for the handles by delegation.
 macro_rules! encoded_as_inner {
-    ($($handle:ty),+) => {$(
+    ($($handle:ident),+) => {$(
         impl EncodeMetric for $handle {
             fn encode(&self, encoder: MetricEncoder<'_>) -> Result<(), fmt::Error> {
                 self.0.encode(encoder)
@@ -219,19 +213,11 @@ macro_rules! encoded_as_inner {
                 self.0.metric_type()
             }
         }
+
+        impl TypedMetric for $handle {
+            const TYPE: MetricType = MetricType::$handle;
+        }
     )+};
 }
 
 encoded_as_inner!(Counter, Gauge, Histogram);
-
-impl TypedMetric for Counter {
-    const TYPE: MetricType = MetricType::Counter;
-}
-
-impl TypedMetric for Gauge {
-    const TYPE: MetricType = MetricType::Gauge;
-}
-
-impl TypedMetric for Histogram {
-    const TYPE: MetricType = MetricType::Histogram;
-}

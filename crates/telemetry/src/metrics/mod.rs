@@ -57,21 +57,21 @@ impl Registry {
     /// Registers a counter. `name` omits `_total`.
     pub fn counter(&self, name: &str, help: &str) -> Counter {
         let counter = Counter::default();
-        self.metrics().register(name, without_dot(help), counter.0.clone());
+        self.register(name, help, counter.0.clone());
         counter
     }
 
     /// Registers a gauge.
     pub fn gauge(&self, name: &str, help: &str) -> Gauge {
         let gauge = Gauge::default();
-        self.metrics().register(name, without_dot(help), gauge.0.clone());
+        self.register(name, help, gauge.0.clone());
         gauge
     }
 
     /// Registers a histogram with exemplars. `buckets` are ascending upper bounds.
     pub fn histogram(&self, name: &str, help: &str, buckets: &'static [f64]) -> Histogram {
         let histogram = Histogram::new(buckets);
-        self.metrics().register(name, without_dot(help), histogram.0.clone());
+        self.register(name, help, histogram.0.clone());
         histogram
     }
 
@@ -83,14 +83,14 @@ impl Registry {
         labels: &'static [&'static str],
     ) -> Family<Counter> {
         let family = Family::new(labels, Counter::default);
-        self.metrics().register(name, without_dot(help), family.encoded());
+        self.register(name, help, family.encoded());
         family
     }
 
     /// Registers a family of gauges with these label names.
     pub fn gauges(&self, name: &str, help: &str, labels: &'static [&'static str]) -> Family<Gauge> {
         let family = Family::new(labels, Gauge::default);
-        self.metrics().register(name, without_dot(help), family.encoded());
+        self.register(name, help, family.encoded());
         family
     }
 
@@ -103,13 +103,13 @@ impl Registry {
         buckets: &'static [f64],
     ) -> Family<Histogram> {
         let family = Family::new(labels, move || Histogram::new(buckets));
-        self.metrics().register(name, without_dot(help), family.encoded());
+        self.register(name, help, family.encoded());
         family
     }
 
     /// Registers an existing family.
     pub(crate) fn register_family(&self, name: &str, help: &str, family: &Family<Histogram>) {
-        self.metrics().register(name, without_dot(help), family.encoded());
+        self.register(name, help, family.encoded());
     }
 
     /// Runs `refresh` before every encoding, for values that are sampled on demand. It must not
@@ -142,22 +142,18 @@ impl Registry {
         for refresh in lock(&self.shared.refreshers).iter() {
             refresh();
         }
-        encode::encode(&self.metrics(), format)
+        encode::encode(&lock(&self.shared.metrics), format)
     }
 
-    fn metrics(&self) -> MutexGuard<'_, registry::Registry> {
-        lock(&self.shared.metrics)
+    fn register(&self, name: &str, help: &str, metric: impl registry::Metric) {
+        // The encoder appends a full stop to every help text.
+        lock(&self.shared.metrics).register(name, help.trim_end_matches('.'), metric);
     }
 }
 
 /// Ignores poisoning, because each value is consistent by itself.
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+pub(crate) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
-/// The encoder appends a full stop to every help text.
-fn without_dot(help: &str) -> &str {
-    help.trim_end_matches('.')
 }
 
 #[expect(clippy::disallowed_methods, reason = "only measures durations for metrics")]

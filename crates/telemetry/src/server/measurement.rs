@@ -4,7 +4,7 @@
 
 use http::{Response, StatusCode};
 
-use super::metrics::InProgress;
+use super::metrics::ActiveRequest;
 use crate::metrics::now;
 use crate::trace::{self, ActiveSpan, TraceContext};
 
@@ -23,11 +23,11 @@ pub(crate) struct Measurement {
     /// `None` if the span is not recorded.
     span: Option<ActiveSpan>,
     /// `None` if the request is not measured or has been reported.
-    progress: Option<InProgress>,
+    progress: Option<ActiveRequest>,
 }
 
 impl Measurement {
-    pub(crate) fn new(span: ActiveSpan, progress: InProgress) -> Self {
+    pub(crate) fn new(span: ActiveSpan, progress: ActiveRequest) -> Self {
         let context = span.context();
         Self { context, span: span.is_recorded().then_some(span), progress: Some(progress) }
     }

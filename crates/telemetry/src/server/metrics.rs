@@ -63,12 +63,12 @@ impl HttpMetrics {
         route: Option<&str>,
         cache: &OnceLock<Arc<Route>>,
         now: Instant,
-    ) -> InProgress {
+    ) -> ActiveRequest {
         let name = route.unwrap_or(UNMATCHED);
         let cache = cache.get_or_init(|| self.route(name));
         let route = if *cache.name == *name { Arc::clone(cache) } else { self.route(name) };
         route.active.inc();
-        InProgress { route, method: known_method(method), start: now }
+        ActiveRequest { route, method: known_method(method), start: now }
     }
 
     /// Counts a request that was rejected before it was parsed. Its duration is recorded as 0.
@@ -114,13 +114,13 @@ impl Route {
 
 /// A request that counts as active until this is dropped.
 #[derive(Debug)]
-pub(crate) struct InProgress {
+pub(crate) struct ActiveRequest {
     route: Arc<Route>,
     method: &'static str,
     start: Instant,
 }
 
-impl InProgress {
+impl ActiveRequest {
     /// Records the duration until the response headers were ready.
     pub(crate) fn finish(self, status: u16, context: TraceContext, now: Instant) {
         let seconds = now.duration_since(self.start).as_secs_f64();
@@ -128,7 +128,7 @@ impl InProgress {
     }
 }
 
-impl Drop for InProgress {
+impl Drop for ActiveRequest {
     fn drop(&mut self) {
         self.route.active.dec();
     }

@@ -21,7 +21,7 @@ const UNTRACED: (&str, &str) = ("quartet", "untraced");
 
 /// The parts of a propagated context that few requests have.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Carried {
+pub(crate) struct TraceExtras {
     /// Trace flags other than `sampled`.
     pub(crate) flags: TraceFlags,
     pub(crate) state: Option<VendorState>,
@@ -29,7 +29,7 @@ pub(crate) struct Carried {
     pub(crate) baggage: Option<http::HeaderValue>,
 }
 
-impl Carried {
+impl TraceExtras {
     /// `None` if there is nothing to carry, so that most requests allocate nothing.
     pub(crate) fn shared(self) -> Option<Arc<Self>> {
         (self != Self::default()).then(|| Arc::new(self))
@@ -40,7 +40,7 @@ impl Carried {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Scope {
     pub(crate) context: Option<TraceContext>,
-    pub(crate) carried: Option<Arc<Carried>>,
+    pub(crate) extras: Option<Arc<TraceExtras>>,
     /// The context came from another process, so this process has not made a sampling decision.
     pub(crate) remote: bool,
     /// The span that `context` identifies, if this process records it.
@@ -50,12 +50,12 @@ pub(crate) struct Scope {
 impl Scope {
     /// The scope of background work: a new, unsampled trace that is marked as untraced.
     pub(crate) fn untraced() -> Self {
-        static CARRIED: LazyLock<Arc<Carried>> = LazyLock::new(|| {
+        static EXTRAS: LazyLock<Arc<TraceExtras>> = LazyLock::new(|| {
             let state = VendorState::parse(&format!("{}={}", UNTRACED.0, UNTRACED.1));
-            Arc::new(Carried { state, ..Carried::default() })
+            Arc::new(TraceExtras { state, ..TraceExtras::default() })
         });
         let context = super::ids::new_trace();
-        Self { context: Some(context), carried: Some(Arc::clone(&CARRIED)), ..Self::default() }
+        Self { context: Some(context), extras: Some(Arc::clone(&EXTRAS)), ..Self::default() }
     }
 
     /// Returns true if this process or its caller marked the work as untraced.
@@ -71,12 +71,12 @@ impl Scope {
 
     /// The `tracestate` of the trace.
     pub(crate) fn state(&self) -> Option<&VendorState> {
-        self.carried.as_ref()?.state.as_ref()
+        self.extras.as_ref()?.state.as_ref()
     }
 
     /// The trace flags other than `sampled`.
     pub(crate) fn flags(&self) -> TraceFlags {
-        self.carried.as_ref().map(|carried| carried.flags).unwrap_or_default()
+        self.extras.as_ref().map(|extras| extras.flags).unwrap_or_default()
     }
 
     /// This scope with another span as the parent. Flags and `tracestate` belong to a trace, so they
@@ -85,13 +85,13 @@ impl Scope {
         if self.context == Some(context) {
             return self;
         }
-        let carried = if self.context.is_some_and(|own| own.trace_id == context.trace_id) {
-            self.carried
+        let extras = if self.context.is_some_and(|own| own.trace_id == context.trace_id) {
+            self.extras
         } else {
-            let baggage = self.carried.and_then(|carried| carried.baggage.clone());
-            Carried { baggage, ..Carried::default() }.shared()
+            let baggage = self.extras.and_then(|extras| extras.baggage.clone());
+            TraceExtras { baggage, ..TraceExtras::default() }.shared()
         };
-        Self { context: Some(context), carried, remote, recording: None }
+        Self { context: Some(context), extras, remote, recording: None }
     }
 
     /// The context in the SDK's type, with its flags and `tracestate`.
@@ -103,7 +103,7 @@ impl Scope {
 
 thread_local! {
     static CURRENT: RefCell<Scope> = const {
-        RefCell::new(Scope { context: None, carried: None, remote: false, recording: None })
+        RefCell::new(Scope { context: None, extras: None, remote: false, recording: None })
     };
 }
 
@@ -180,12 +180,7 @@ impl<F> InContext<F> {
 
     /// Like [`Self::new`], but also creates the future within the scope.
     pub(crate) fn start(mut scope: Scope, create: impl FnOnce() -> F) -> Self {
-        let inner = {
-            let recording = scope.recording.clone();
-            let _span = recording.as_deref().map(Recording::enter);
-            let _scope = Entered::new(&mut scope);
-            create()
-        };
+        let inner = run_in(&mut scope, create);
         Self { inner, scope }
     }
 }
@@ -195,29 +190,26 @@ impl<F: Future> Future for InContext<F> {
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
-        let recording = this.scope.recording.clone();
-        // Entering the `tracing` span attaches log events to it.
-        let _span = recording.as_deref().map(Recording::enter);
-        let _scope = Entered::new(this.scope);
-        this.inner.poll(cx)
+        run_in(this.scope, || this.inner.poll(cx))
     }
+}
+
+/// Calls `work` with `scope` as the current scope.
+fn run_in<T>(scope: &mut Scope, work: impl FnOnce() -> T) -> T {
+    let recording = scope.recording.clone();
+    // Entering the `tracing` span attaches log events to it.
+    let _span = recording.as_deref().map(Recording::enter);
+    CURRENT.with_borrow_mut(|current| std::mem::swap(current, scope));
+    let _guard = ScopeGuard(scope);
+    work()
 }
 
 /// Restores the outer scope when dropped, also if the poll panics.
-struct Entered<'a> {
-    scope: &'a mut Scope,
-}
+struct ScopeGuard<'a>(&'a mut Scope);
 
-impl<'a> Entered<'a> {
-    fn new(scope: &'a mut Scope) -> Self {
-        CURRENT.with_borrow_mut(|current| std::mem::swap(current, scope));
-        Self { scope }
-    }
-}
-
-impl Drop for Entered<'_> {
+impl Drop for ScopeGuard<'_> {
     fn drop(&mut self) {
-        CURRENT.with_borrow_mut(|current| std::mem::swap(current, self.scope));
+        CURRENT.with_borrow_mut(|current| std::mem::swap(current, self.0));
     }
 }
 

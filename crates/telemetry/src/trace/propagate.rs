@@ -4,7 +4,7 @@
 //! requires and the propagator lacks: exact field lengths, repeated headers, and the Level 2
 //! `random-trace-id` flag. [`VendorState`] validates `tracestate`.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use http::{HeaderMap, HeaderName, HeaderValue};
 use opentelemetry::Context;
@@ -13,7 +13,7 @@ use opentelemetry::trace::{SpanContext, TraceContextExt as _, TraceFlags, TraceS
 use opentelemetry_sdk::propagation::TraceContextPropagator;
 
 use super::TraceContext;
-use super::current::{Carried, Scope, scope};
+use super::current::{Scope, TraceExtras, scope};
 use super::tracestate::VendorState;
 
 const TRACEPARENT: HeaderName = HeaderName::from_static("traceparent");
@@ -26,11 +26,9 @@ const MAX_BAGGAGE_BYTES: usize = 8192;
 /// The `random-trace-id` flag of W3C Trace Context Level 2.
 const RANDOM: TraceFlags = TraceFlags::new(0x02);
 
-const TRACE_CONTEXT_BIT: u8 = 1;
-const BAGGAGE_BIT: u8 = 2;
-
-/// `OTEL_PROPAGATORS`. A process-wide setting, on unless switched off.
-static PROPAGATORS: AtomicU8 = AtomicU8::new(TRACE_CONTEXT_BIT | BAGGAGE_BIT);
+// The process-wide `OTEL_PROPAGATORS` setting.
+static PROPAGATES_TRACE_CONTEXT: AtomicBool = AtomicBool::new(true);
+static PROPAGATES_BAGGAGE: AtomicBool = AtomicBool::new(true);
 
 /// The propagation formats that are read and written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,26 +42,22 @@ pub struct Propagators {
 impl Propagators {
     /// Applies the setting to the process.
     pub(crate) fn install(self) {
-        let mut bits = 0;
-        if self.trace_context {
-            bits |= TRACE_CONTEXT_BIT;
-        }
-        if self.baggage {
-            bits |= BAGGAGE_BIT;
-        }
-        PROPAGATORS.store(bits, Ordering::Relaxed);
+        PROPAGATES_TRACE_CONTEXT.store(self.trace_context, Ordering::Relaxed);
+        PROPAGATES_BAGGAGE.store(self.baggage, Ordering::Relaxed);
     }
 
     fn installed() -> Self {
-        let bits = PROPAGATORS.load(Ordering::Relaxed);
-        Self { trace_context: bits & TRACE_CONTEXT_BIT != 0, baggage: bits & BAGGAGE_BIT != 0 }
+        Self {
+            trace_context: PROPAGATES_TRACE_CONTEXT.load(Ordering::Relaxed),
+            baggage: PROPAGATES_BAGGAGE.load(Ordering::Relaxed),
+        }
     }
 }
 
 /// The fields that the SDK's propagator reads and writes.
 #[derive(Debug, Default)]
-pub(super) struct Fields<T> {
-    pub(super) traceparent: T,
+struct Fields<T> {
+    traceparent: T,
 }
 
 impl Extractor for Fields<&str> {
@@ -104,16 +98,16 @@ pub(super) fn parse(traceparent: &str) -> Option<SpanContext> {
 }
 
 /// Formats the `traceparent` of a scope.
-pub(super) fn format(scope: &Scope) -> Option<Fields<String>> {
+pub(super) fn format(scope: &Scope) -> Option<String> {
     let context = scope.context?.to_sdk(scope.flags(), TraceState::NONE, scope.remote);
     let flags = context.trace_flags();
-    let mut fields = Fields::default();
+    let mut fields = Fields::<String>::default();
     let context = Context::new().with_remote_span_context(context);
     TraceContextPropagator::new().inject_context(&context, &mut fields);
     if flags & RANDOM == RANDOM {
         fields.traceparent.replace_range(53.., &format!("{flags:02x}"));
     }
-    Some(fields)
+    Some(fields.traceparent)
 }
 
 /// The scope of a request with these headers. A `tracestate` without a caller is dropped.
@@ -122,13 +116,13 @@ pub(super) fn remote_scope(
     tracestate: Option<&str>,
     baggage: Option<HeaderValue>,
 ) -> Scope {
-    let mut carried = Carried { baggage, ..Carried::default() };
+    let mut extras = TraceExtras { baggage, ..TraceExtras::default() };
     if let Some(caller) = caller {
-        carried.flags = caller.trace_flags().with_sampled(false);
-        carried.state = tracestate.and_then(VendorState::parse);
+        extras.flags = caller.trace_flags().with_sampled(false);
+        extras.state = tracestate.and_then(VendorState::parse);
     }
     let context = caller.map(TraceContext::of);
-    Scope { context, carried: carried.shared(), remote: true, recording: None }
+    Scope { context, extras: extras.shared(), remote: true, recording: None }
 }
 
 /// Reads the caller's scope from request headers.
@@ -175,7 +169,7 @@ fn limited_baggage(mut list: String) -> Option<HeaderValue> {
 /// The `traceparent` value of the current span, with all trace flags.
 #[must_use]
 pub fn traceparent() -> Option<String> {
-    format(&scope()).map(|fields| fields.traceparent)
+    format(&scope())
 }
 
 /// The `tracestate` value of the current trace, unless it is empty.
@@ -196,10 +190,10 @@ pub fn inject_traceparent(headers: &mut HeaderMap) {
     let Some(context) = scope.context.filter(|_| Propagators::installed().trace_context) else {
         return;
     };
-    if scope.carried.is_none() {
+    if scope.extras.is_none() {
         // Most requests have no other flags, and this costs less than the SDK's propagator.
         insert_traceparent(headers, context);
-    } else if let Some(Fields { traceparent, .. }) = format(&scope) {
+    } else if let Some(traceparent) = format(&scope) {
         headers.insert(TRACEPARENT, traceparent.try_into().expect("hex and dashes are valid"));
     }
 }
@@ -215,7 +209,7 @@ fn write(scope: &Scope, headers: &mut HeaderMap) {
 
 fn write_with(propagators: Propagators, scope: &Scope, headers: &mut HeaderMap) {
     if propagators.trace_context
-        && let Some(Fields { traceparent }) = format(scope)
+        && let Some(traceparent) = format(scope)
     {
         headers.insert(TRACEPARENT, traceparent.try_into().expect("hex and dashes are valid"));
         // A proxied request may still have the `tracestate` of a context that was discarded.
@@ -229,7 +223,7 @@ fn write_with(propagators: Propagators, scope: &Scope, headers: &mut HeaderMap) 
         headers.insert(TRACESTATE, marker.header.clone());
     }
     if propagators.baggage
-        && let Some(baggage) = scope.carried.as_ref().and_then(|carried| carried.baggage.clone())
+        && let Some(baggage) = scope.extras.as_ref().and_then(|extras| extras.baggage.clone())
     {
         headers.insert(BAGGAGE, baggage);
     }
@@ -284,7 +278,7 @@ mod tests {
         let invalid = ["00-zz", "00-abc-def-01", &format!("00-{IDS}-1"), &format!("{valid}-")];
         for text in invalid {
             let scope = extract(&headers(&[(TRACEPARENT, text), (TRACESTATE, "v=1")]));
-            assert_eq!((scope.context, scope.carried), (None, None), "{text}");
+            assert_eq!((scope.context, scope.extras), (None, None), "{text}");
         }
         assert!(forwarded(&[(TRACEPARENT, &valid), (TRACEPARENT, &valid)]).is_empty());
     }

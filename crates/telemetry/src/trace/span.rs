@@ -140,7 +140,7 @@ impl Span {
         recording.otel().set_attributes(attributes);
         let context = Some(TraceContext::of(recording.otel().span_context()));
         let recording = Some(Arc::new(recording));
-        let scope = Scope { context, carried: parent.carried, remote: false, recording };
+        let scope = Scope { context, extras: parent.extras, remote: false, recording };
         let mut span = ActiveSpan { scope };
         for link in links {
             span.link(link);
@@ -183,8 +183,8 @@ pub struct ActiveSpan {
 
 impl ActiveSpan {
     fn skipped(context: TraceContext, parent: Scope) -> Self {
-        let (context, carried) = (Some(context), parent.carried);
-        Self { scope: Scope { context, carried, remote: false, recording: None } }
+        let (context, extras) = (Some(context), parent.extras);
+        Self { scope: Scope { context, extras, remote: false, recording: None } }
     }
 
     /// The context that children and links refer to. A span that is not recorded has its parent's.
@@ -196,7 +196,7 @@ impl ActiveSpan {
     /// The span's `traceparent` value, with all trace flags.
     #[must_use]
     pub fn traceparent(&self) -> String {
-        propagate::format(&self.scope).expect("a started span has a context").traceparent
+        propagate::format(&self.scope).expect("a started span has a context")
     }
 
     /// Returns true if the span is recorded.

@@ -25,6 +25,10 @@ from! {
     i32 as value => i64::from(value);
     u16 as value => i64::from(value);
     f64 as value => value;
+    String as value => value;
+    Cow<'static, str> as value => value;
+    &str as value => value.to_owned();
+    &String as value => value.clone();
 }
 
 impl Value {
@@ -32,30 +36,6 @@ impl Value {
     #[must_use]
     pub fn constant(text: &'static str) -> Self {
         Self(text.into())
-    }
-}
-
-impl From<String> for Value {
-    fn from(value: String) -> Self {
-        Self(value.into())
-    }
-}
-
-impl From<Cow<'static, str>> for Value {
-    fn from(value: Cow<'static, str>) -> Self {
-        Self(value.into())
-    }
-}
-
-impl From<&str> for Value {
-    fn from(value: &str) -> Self {
-        Self(value.to_owned().into())
-    }
-}
-
-impl From<&String> for Value {
-    fn from(value: &String) -> Self {
-        Self::from(value.as_str())
     }
 }
 
