@@ -115,14 +115,14 @@ impl Access {
                     .into(),
             );
         }
-        if let Some(wrong) = self.hosts.iter().find(|host| !is_host(host)) {
+        if let Some(invalid) = self.hosts.iter().find(|host| !is_host(host)) {
             return Err(format!(
-                "access.hosts: {wrong:?} must be a host name such as etcd-1, or \"*\""
+                "access.hosts: {invalid:?} must be a host name such as etcd-1, or \"*\""
             ));
         }
         match self.origins.iter().find(|origin| !is_origin(origin)) {
-            Some(wrong) => Err(format!(
-                "access.origins: {wrong:?} must be an origin such as https://a.example, without a \
+            Some(invalid) => Err(format!(
+                "access.origins: {invalid:?} must be an origin such as https://a.example, without a \
                  path, or \"*\""
             )),
             None => Ok(()),

@@ -24,7 +24,7 @@ use crate::trace;
 
 /// After this time, the outcome of a command is unknown.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a write waits for a Raft snapshot to release memory, and how often it checks.
+/// The longest wait of a write for a Raft snapshot to release memory, and its poll interval.
 const MEMORY_TIMEOUT: Duration = Duration::from_secs(5);
 const MEMORY_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Revisions that one command compacts, which takes a few milliseconds.

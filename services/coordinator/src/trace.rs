@@ -31,14 +31,14 @@ fn describe(command: &Command) -> Span {
 fn describe_txn(txn: &Txn) -> Span {
     match (&txn.success[..], txn.compares.len()) {
         ([Op::Put(put)], 0) => with_key(operation("put"), &put.key),
-        ([Op::Delete(delete)], 0) => with_key(operation("delete"), first_key(&delete.range)),
+        ([Op::Delete(delete)], 0) => with_key(operation("delete"), delete.range.start()),
         (success, compares) => {
             let span = operation("txn")
                 .attr("quartet.txn.compares", compares)
                 .attr("quartet.txn.operations", success.len() + txn.failure.len());
             match success {
                 [Op::Put(put)] => with_key(span, &put.key),
-                [Op::Delete(delete)] => with_key(span, first_key(&delete.range)),
+                [Op::Delete(delete)] => with_key(span, delete.range.start()),
                 _ => span,
             }
         }
@@ -60,7 +60,7 @@ pub(crate) fn read(range: &KeyRange) {
     trace::annotate_request("db.system.name", Value::constant(SYSTEM));
     trace::annotate_request("db.operation.name", Value::constant(name));
     if trace::records_keys() {
-        trace::annotate_request(KEY, String::from_utf8_lossy(first_key(range)).into_owned());
+        trace::annotate_request(KEY, String::from_utf8_lossy(range.start()).into_owned());
     }
 }
 
@@ -88,11 +88,5 @@ fn with_key(span: Span, key: &[u8]) -> Span {
         span.attr(KEY, String::from_utf8_lossy(key).into_owned())
     } else {
         span
-    }
-}
-
-fn first_key(range: &KeyRange) -> &[u8] {
-    match range {
-        KeyRange::One(key) | KeyRange::Between { start: key, .. } | KeyRange::From(key) => key,
     }
 }

@@ -143,12 +143,11 @@ fn write<E>(store: &Store, mut sink: impl FnMut(&[u8]) -> Result<(), E>) -> Resu
 
 fn measure(store: &Store) -> (u64, [u8; CHECKSUM_BYTES]) {
     let (mut len, mut hash) = (0, Sha256::new());
-    let outcome: Result<(), std::convert::Infallible> = write(store, |bytes| {
+    let Ok(()) = write(store, |bytes| {
         len += bytes.len() as u64;
         hash.update(bytes);
-        Ok(())
+        Ok::<_, std::convert::Infallible>(())
     });
-    let Ok(()) = outcome;
     (len, hash.finalize().into())
 }
 

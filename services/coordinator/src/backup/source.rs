@@ -9,8 +9,7 @@ use storage::Wal;
 use super::BackupStartError;
 use crate::coordinator::Coordinator;
 use crate::error::Failure;
-use crate::state_machine::GROUP;
-use crate::state_machine::apply_entry;
+use crate::state_machine::{GROUP, apply_entry};
 use crate::store::{Revision, Snapshot, Store};
 
 /// Payload bytes read from the log at a time.

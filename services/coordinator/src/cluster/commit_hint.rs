@@ -22,8 +22,7 @@ use consensus::{HardState, Index, NodeId, Term};
 use raft_node::{Group, Groups};
 use storage::Write;
 
-use crate::state_machine::GROUP;
-use crate::state_machine::{LogPosition, SharedStore, StoreMachine};
+use crate::state_machine::{GROUP, LogPosition, SharedStore, StoreMachine};
 
 const FILE: &str = "commit-hint";
 const VERSION: u8 = 1;

@@ -19,7 +19,7 @@ use crate::state_machine::clock::StoreClock;
 use crate::state_machine::{GROUP, SharedStore, StoreMachine};
 use crate::store::Command;
 
-/// How long a draining leader waits for the leadership transfer.
+/// The longest wait of a draining leader for the leadership transfer.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(1);
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(50);
 /// With a small quota, the cache of recent log entries shrinks to this fraction of it.

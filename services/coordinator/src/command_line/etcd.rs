@@ -378,8 +378,7 @@ impl Settings<'_> {
             ("max-learners", "cluster.max_learners"),
         ] {
             if let Some(value) = self.flags.get(flag) {
-                let value = value.clone();
-                self.set(key, &value);
+                self.set(key, value);
             }
         }
         Ok(())

@@ -205,12 +205,12 @@ impl Options {
 /// A random ID for a single node. Several members must write the same snapshot, so theirs is
 /// derived from what they share, and `bootstrap::renew_restored` makes it unique when they first
 /// start.
-fn cluster_id(options: &Options, cluster: Option<&InitialCluster>, backup: &[u8]) -> u64 {
+fn cluster_id(options: &Options, cluster: Option<&InitialCluster>, backup_checksum: &[u8]) -> u64 {
     let Some(InitialCluster { peers, .. }) = cluster else {
         return uuid::Uuid::new_v4().as_u64_pair().0;
     };
     let mut hash = Sha256::new();
-    hash.update(backup);
+    hash.update(backup_checksum);
     hash.update(options.initial_cluster_token.as_bytes());
     hash.update([0]);
     for (name, url) in peers {

@@ -14,12 +14,10 @@ use chassis::sse;
 
 use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
+use super::openapi_parts::{ElectionPath, IdempotencyMismatch};
 use super::params::invalid;
-use super::quorum_loss;
-use super::wait_queue;
 use super::watch::json;
-use super::wire;
-use super::{App, Authenticated};
+use super::{App, Authenticated, quorum_loss, wait_queue, wire};
 use crate::locks::election_observer::{Observation, Observer};
 use crate::locks::wait_queue::AcquireError;
 use crate::store::{Enqueue, Record, waiter_keys};
@@ -38,17 +36,12 @@ pub(super) fn router() -> Router<App> {
 /// that disconnects while waiting withdraws.
 #[utoipa::path(post, path = "/v1/elections/{name}/campaign", tag = "elections",
     request_body = CampaignRequest,
-    params(
-        ("name" = String, Path, example = "scheduler",
-            description = "Election name, 1 to 512 bytes."),
-        IdempotencyKey,
-    ),
+    params(ElectionPath, IdempotencyKey),
     responses(
         (status = 200, body = Candidate, description = "The client is the leader."),
         (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
         (status = 409, description = "`held`: another candidate is still the leader."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
         (status = 503,
             description = "`unavailable`: the node is shutting down. `overloaded`: `max_waiters` \
             clients are already waiting."),
@@ -63,22 +56,16 @@ pub(super) async fn campaign(
         request.map(|Json(request)| request).unwrap_or_default();
     let (lease, ttl_seconds) = wait_queue::lease(lease, ttl_seconds)?;
     let limit = wait_queue::wait_limit(wait_seconds, deadline)?;
-    let decoded = value.map(|value| value.decode()).transpose();
-    let decoded = decoded.map_err(|error| invalid(format!("value: {error}")))?.unwrap_or_default();
-    app.check_len(decoded.len())?;
-    let enqueue = Enqueue {
-        name: wait_queue::name(&name)?,
-        value: decoded,
-        lease,
-        ttl_seconds,
-        replace: true,
-    };
+    let value = value.map(|value| value.decode()).transpose();
+    let value = value.map_err(|error| invalid(format!("value: {error}")))?.unwrap_or_default();
+    app.check_len(value.len())?;
+    let enqueue =
+        Enqueue { name: wait_queue::name(&name)?, value, lease, ttl_seconds, replace: true };
     let problem = |error| wait_queue::problem("election", &name, &error);
     let waiter =
         app.wait_queue().acquire(idempotency, enqueue, limit).await.map_err(problem)?.waiter;
-    let key = waiter.key.clone();
     // This node has applied the waiter, so a local read finds it and cannot fail.
-    let record = app.coordinator().recent().await.mvcc.get(&key).cloned();
+    let record = app.coordinator().recent().await.mvcc.get(&waiter.key).cloned();
     let record = record.filter(|record| record.create_revision == waiter.token);
     let record = record.ok_or_else(|| problem(AcquireError::Ended(waiter.lease)))?;
     Ok(Json(candidate(&name, &record)))
@@ -86,10 +73,7 @@ pub(super) async fn campaign(
 
 /// Get an election
 #[utoipa::path(get, path = "/v1/elections/{name}", tag = "elections",
-    params(
-        ("name" = String, Path, example = "scheduler",
-            description = "Election name, 1 to 512 bytes."),
-    ),
+    params(ElectionPath),
     responses(
         (status = 200, body = Election, description = "The leader and the waiting candidates."),
     ))]
@@ -98,16 +82,13 @@ pub(super) async fn show(
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
     let key = wait_queue::name(&name)?;
-    let store = app.coordinator().snapshot().await?;
-    app.coordinator().may_read(&store, &waiter_keys(&key))?;
+    let store = app.snapshot_to_read(&waiter_keys(&key)).await?;
     let election = name.clone();
     let mut candidates =
         store.mvcc.scan_wait_queue(&key).map(move |record| candidate(&election, &record));
     let leader = candidates.next();
     let head = Election { revision: store.revision().0, leader, candidates: Vec::new(), name };
-    let mut body = JsonBody::default();
-    body.unclosed(&head, "]}").items(candidates).text("]}");
-    Ok(body.into_response(&app, store.revision()))
+    Ok(JsonBody::ending_with_list(&head, candidates).into_response(&app, store.revision()))
 }
 
 fn candidate(name: &str, record: &Record) -> Candidate {
@@ -124,10 +105,7 @@ fn candidate(name: &str, record: &Record) -> Candidate {
 ///
 /// Streams the current leader and then every change as server-sent events.
 #[utoipa::path(get, path = "/v1/elections/{name}/observe", tag = "elections",
-    params(
-        ("name" = String, Path, example = "scheduler",
-            description = "Election name, 1 to 512 bytes."),
-    ),
+    params(ElectionPath),
     responses(
         (status = 200, content_type = "text/event-stream",
             description = "`leader` events carry a `Candidate`. `vacant` reports that there is no \
@@ -158,17 +136,12 @@ pub(super) async fn observe(
 /// Gives up leadership, or withdraws a waiting candidate.
 #[utoipa::path(post, path = "/v1/elections/{name}/resign", tag = "elections",
     request_body = ResignRequest,
-    params(
-        ("name" = String, Path, example = "scheduler",
-            description = "Election name, 1 to 512 bytes."),
-        IdempotencyKey,
-    ),
+    params(ElectionPath, IdempotencyKey),
     responses(
         (status = 200, body = Released, description = "The candidate has resigned."),
         (status = 404,
             description = "`lock-not-found`: the lease is not a candidate in this election."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn resign(
     Authenticated(app): Authenticated,

@@ -37,6 +37,16 @@ enum Part {
 }
 
 impl JsonBody {
+    /// Encodes `head`, whose last field is an empty list, with `items` in that list.
+    pub(super) fn ending_with_list(
+        head: &impl Serialize,
+        items: impl Iterator<Item: Serialize> + Send + 'static,
+    ) -> Self {
+        let mut body = Self::default();
+        body.unclosed(head, "]}").items(items).text("]}");
+        body
+    }
+
     /// Appends JSON text.
     pub(super) fn text(&mut self, text: &str) -> &mut Self {
         self.parts.push_back(Part::Encoded(text.into()));

@@ -15,6 +15,7 @@ use serde::Serialize;
 use super::condition::Condition;
 use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
+use super::openapi_parts::{IdempotencyMismatch, KeyPath};
 use super::params::{Params, encode, invalid, key, quoted};
 use super::wire::{key_value, lease_id};
 use super::{App, Authenticated};
@@ -45,9 +46,7 @@ pub(super) fn routes() -> RouteTable<App> {
 /// `x-revision`.
 #[utoipa::path(get, path = "/v1/kv/{key}", tag = "kv",
     params(
-        ("key" = String, Path, example = "color",
-            description = "The key, 1 to 4,096 bytes. It may contain slashes; percent-encode other \
-            special bytes."),
+        KeyPath,
         ("meta" = Option<bool>, Query,
             description = "Return the value and its metadata as JSON. Default: false."),
         ("revision" = Option<u64>, Query,
@@ -106,9 +105,7 @@ pub(super) async fn read(
         description = "The value: any bytes, at most `max_request_bytes` (default 1.5 MiB).",
         example = "blue"),
     params(
-        ("key" = String, Path, example = "color",
-            description = "The key, 1 to 4,096 bytes. It may contain slashes; percent-encode other \
-            special bytes."),
+        KeyPath,
         ("lease" = Option<String>, Query,
             description = "ID of the lease to attach the key to. Default: none."),
         ("If-Match" = Option<String>, Header,
@@ -127,8 +124,7 @@ pub(super) async fn read(
             description = "`precondition-failed`: `current_revision` has the mod revision, or 0 \
             for a missing key."),
         (status = 413, description = "`too-large`: the data exceeds `max_request_bytes`."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
         (status = 429, description = "`limit-reached`: the store has reached `quota_bytes`."),
     ))]
 pub(super) async fn write(
@@ -164,9 +160,7 @@ pub(super) async fn write(
 /// Deleting a key that does not exist succeeds with `deleted: 0`.
 #[utoipa::path(delete, path = "/v1/kv/{key}", tag = "kv",
     params(
-        ("key" = String, Path, example = "color",
-            description = "The key, 1 to 4,096 bytes. It may contain slashes; percent-encode other \
-            special bytes."),
+        KeyPath,
         ("prefix" = Option<bool>, Query,
             description = "Delete every key that starts with `key`. Cannot be combined with a \
             condition. Default: false."),
@@ -180,8 +174,7 @@ pub(super) async fn write(
         (status = 412,
             description = "`precondition-failed`: `current_revision` has the mod revision, or 0 \
             for a missing key."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn remove(
     Authenticated(app): Authenticated,

@@ -12,9 +12,9 @@ use chassis::problem::Problem;
 
 use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
+use super::openapi_parts::{IdempotencyMismatch, LeasePath};
 use super::params::{invalid, quoted};
-use super::wire;
-use super::{App, Authenticated};
+use super::{App, Authenticated, wire};
 use crate::error::ToProblem as _;
 use crate::store::{LeaseId, LeaseNotFound, MAX_TTL_SECONDS};
 
@@ -30,14 +30,11 @@ pub(super) fn router() -> Router<App> {
 /// Keys attached to the lease are deleted when it expires or is revoked.
 #[utoipa::path(post, path = "/v1/leases", tag = "leases",
     request_body = LeaseGrantRequest,
-    params(
-        IdempotencyKey,
-    ),
+    params(IdempotencyKey),
     responses(
         (status = 201, body = Lease, description = "The new lease."),
         (status = 409, description = "`already-exists`: a lease with this ID exists."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn grant(
     Authenticated(app): Authenticated,
@@ -47,8 +44,7 @@ pub(super) async fn grant(
         return Err(invalid(format!("ttl_seconds must be between 1 and {MAX_TTL_SECONDS}")));
     }
     let id = wire::lease_id(request.id.map(|id| id.0))?;
-    let grant = app.coordinator().once(idempotency).grant(id, request.ttl_seconds);
-    let lease = grant.await?;
+    let lease = app.coordinator().once(idempotency).grant(id, request.ttl_seconds).await?;
     Ok((StatusCode::CREATED, Json(wire::renewed(&lease))))
 }
 
@@ -61,17 +57,13 @@ pub(super) async fn list(Authenticated(app): Authenticated) -> Result<Response, 
     let store = app.coordinator().snapshot().await?;
     let now_ms = app.coordinator().now_ms();
     let leases = store.leases.to_iter_by_deadline().map(move |lease| wire::lease(&lease, now_ms));
-    let mut body = JsonBody::default();
-    body.unclosed(&LeaseList { leases: Vec::new() }, "]}").items(leases).text("]}");
-    Ok(body.into_response(&app, store.revision()))
+    let head = LeaseList { leases: Vec::new() };
+    Ok(JsonBody::ending_with_list(&head, leases).into_response(&app, store.revision()))
 }
 
 /// Get a lease
 #[utoipa::path(get, path = "/v1/leases/{id}", tag = "leases",
-    params(
-        ("id" = String, Path, example = "4503599627370497",
-            description = "Lease ID, a decimal number."),
-    ),
+    params(LeasePath),
     responses(
         (status = 200, body = Lease,
             description = "The lease with its remaining time and its keys."),
@@ -87,19 +79,14 @@ pub(super) async fn show(
     app.may_read_lease_keys(&store, lease)?;
     let head = Lease { keys: Some(Vec::new()), ..wire::lease(lease, app.coordinator().now_ms()) };
     let keys = lease.keys.clone().into_iter().map(|key| Text::from_bytes(&key));
-    let mut body = JsonBody::default();
-    body.unclosed(&head, "]}").items(keys).text("]}");
-    Ok(body.into_response(&app, store.revision()))
+    Ok(JsonBody::ending_with_list(&head, keys).into_response(&app, store.revision()))
 }
 
 /// Renew a lease
 ///
 /// Resets the remaining time to the full TTL. `POST` is accepted as well.
 #[utoipa::path(put, path = "/v1/leases/{id}/keepalive", tag = "leases",
-    params(
-        ("id" = String, Path, example = "4503599627370497",
-            description = "Lease ID, a decimal number."),
-    ),
+    params(LeasePath),
     responses(
         (status = 200, body = Lease, description = "The renewed lease."),
         (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
@@ -116,16 +103,11 @@ pub(super) async fn keep_alive(
 ///
 /// Ends the lease immediately and deletes its keys.
 #[utoipa::path(delete, path = "/v1/leases/{id}", tag = "leases",
-    params(
-        ("id" = String, Path, example = "4503599627370497",
-            description = "Lease ID, a decimal number."),
-        IdempotencyKey,
-    ),
+    params(LeasePath, IdempotencyKey),
     responses(
         (status = 200, body = LeaseRevoked, description = "The number of deleted keys."),
         (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn revoke(
     Authenticated(app): Authenticated,

@@ -14,10 +14,9 @@ use chassis::problem::Problem;
 
 use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
+use super::openapi_parts::{IdempotencyMismatch, LockPath};
 use super::params::{Params, invalid};
-use super::wait_queue;
-use super::wire;
-use super::{App, Authenticated};
+use super::{App, Authenticated, wait_queue, wire};
 use crate::store::{Enqueue, Record, Store, waiter_keys};
 
 const MAX_OWNER_BYTES: usize = 1024;
@@ -32,19 +31,14 @@ pub(super) fn router() -> Router<App> {
 /// disconnects leaves the wait queue.
 #[utoipa::path(post, path = "/v1/locks/{name}", tag = "locks",
     request_body = LockRequest,
-    params(
-        ("name" = String, Path, example = "nightly-report",
-            description = "Lock name, 1 to 512 bytes."),
-        IdempotencyKey,
-    ),
+    params(LockPath, IdempotencyKey),
     responses(
         (status = 200, body = Lock, description = "The client holds the lock."),
         (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
         (status = 409,
             description = "`held`: the lock was not free in time. `holder` and `fencing_token` \
             identify the holder."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
         (status = 503,
             description = "`unavailable`: the node is shutting down. `overloaded`: `max_waiters` \
             clients are already waiting."),
@@ -69,20 +63,13 @@ pub(super) async fn acquire(
     let acquired = app.wait_queue().acquire(idempotency, enqueue, limit).await;
     let waiter = acquired.map_err(|error| wait_queue::problem("lock", &name, &error))?.waiter;
     let owner = if owner.is_empty() { waiter.lease.to_string() } else { owner };
-    Ok(Json(Lock {
-        name,
-        lease: WireLeaseId(waiter.lease.0),
-        fencing_token: waiter.token.0,
-        owner,
-    }))
+    let lease = WireLeaseId(waiter.lease.0);
+    Ok(Json(Lock { name, lease, fencing_token: waiter.token.0, owner }))
 }
 
 /// Get a lock
 #[utoipa::path(get, path = "/v1/locks/{name}", tag = "locks",
-    params(
-        ("name" = String, Path, example = "nightly-report",
-            description = "Lock name, 1 to 512 bytes."),
-    ),
+    params(LockPath),
     responses(
         (status = 200, body = LockState, description = "The holder and the waiters."),
     ))]
@@ -91,8 +78,7 @@ pub(super) async fn show(
     Path(name): Path<String>,
 ) -> Result<Response, Problem> {
     let key = wait_queue::name(&name)?;
-    let store = app.coordinator().snapshot().await?;
-    app.coordinator().may_read(&store, &waiter_keys(&key))?;
+    let store = app.snapshot_to_read(&waiter_keys(&key)).await?;
     let now_ms = app.coordinator().now_ms();
     let revision = store.revision();
     let mut waiters = store
@@ -101,9 +87,7 @@ pub(super) async fn show(
         .map(move |record| describe_waiter(&store, &record, now_ms));
     let head =
         LockState { name, revision: revision.0, holder: waiters.next(), waiters: Vec::new() };
-    let mut body = JsonBody::default();
-    body.unclosed(&head, "]}").items(waiters).text("]}");
-    Ok(body.into_response(&app, revision))
+    Ok(JsonBody::ending_with_list(&head, waiters).into_response(&app, revision))
 }
 
 fn describe_waiter(store: &Store, record: &Record, now_ms: u64) -> LockPlace {
@@ -121,8 +105,7 @@ fn describe_waiter(store: &Store, record: &Record, now_ms: u64) -> LockPlace {
 /// Releases the lock, or leaves its wait queue.
 #[utoipa::path(delete, path = "/v1/locks/{name}", tag = "locks",
     params(
-        ("name" = String, Path, example = "nightly-report",
-            description = "Lock name, 1 to 512 bytes."),
+        LockPath,
         ("lease" = String, Query,
             description = "ID of the lease that holds the lock or waits for it."),
         IdempotencyKey,
@@ -131,8 +114,7 @@ fn describe_waiter(store: &Store, record: &Record, now_ms: u64) -> LockPlace {
         (status = 200, body = Released, description = "The lock was released."),
         (status = 404,
             description = "`lock-not-found`: the lease neither holds the lock nor waits for it."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn release(
     Authenticated(app): Authenticated,

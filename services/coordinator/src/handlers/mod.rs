@@ -15,6 +15,7 @@ mod leases;
 mod locks;
 mod member_start;
 mod object_limit;
+mod openapi_parts;
 mod params;
 
 mod permissions;
@@ -186,24 +187,12 @@ impl App {
         &self.inner.watch_cache
     }
 
-    fn sse_events(&self) -> &Arc<EventCache<sse::Encoded>> {
-        &self.inner.sse_events
-    }
-
-    fn etcd_events(&self) -> &EventCache<EncodedEvent> {
-        &self.inner.etcd_events
-    }
-
     fn max_request_bytes(&self) -> usize {
         self.inner.max_request_bytes
     }
 
     fn max_txn_ops(&self) -> usize {
         self.inner.max_txn_ops
-    }
-
-    fn backups(&self) -> &Backups {
-        &self.inner.backups
     }
 
     /// Rejects a payload above `max_request_bytes`.
@@ -217,6 +206,13 @@ impl App {
              max_request_bytes"
         );
         Err(Problem::new(Code::TooLarge, detail).with("max_bytes", max))
+    }
+
+    /// Returns a linearizable snapshot if the caller may read `range`.
+    async fn snapshot_to_read(&self, range: &KeyRange) -> Result<Snapshot, Failure> {
+        let store = self.coordinator.snapshot().await?;
+        self.coordinator.may_read(&store, range)?;
+        Ok(store)
     }
 
     /// Fails unless the caller may read every key of a lease.

@@ -46,7 +46,7 @@ impl Params {
     }
 
     /// As [`parse`](Self::parse), and also returns the values of `repeatable`, which may be given
-    /// any number of times. It must be among `known`.
+    /// any number of times. It must be among `allowed`.
     pub(super) fn parse_with_list(
         query: Option<&str>,
         allowed: &[&str],

@@ -18,13 +18,16 @@ use chassis::sse::Event;
 
 use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
+use super::openapi_parts::{
+    IdempotencyMismatch, InstanceNotFound, InstancePath, ServicePath, TagQuery,
+};
 use super::params::{Params, invalid};
 use super::watch::{self, SseWatch};
-use super::{App, Authenticated};
+use super::{App, Authenticated, wire};
 use crate::error::ToProblem as _;
 use crate::health_checks;
 use crate::registry::{self, InstanceName, RegistryError, has_tags};
-use crate::store::{self, KeyRange, LeaseId, Record, WatchFilter};
+use crate::store::{self, KeyRange, Record, WatchFilter};
 use crate::watch::cache::{Encoding, WatchSpec};
 
 /// Compare-and-swap attempts of one `PATCH` before it reports a conflict.
@@ -42,11 +45,7 @@ pub(super) fn router() -> Router<App> {
 
 /// List services
 #[utoipa::path(get, path = "/v1/services", tag = "services",
-    params(
-        ("tag" = Option<Vec<String>>, Query,
-            description = "Include only instances with this tag. Repeat it to require several \
-            tags."),
-    ),
+    params(TagQuery),
     responses(
         (status = 200, body = ServiceList, description = "Every service with its instance counts."),
     ))]
@@ -58,12 +57,10 @@ pub(super) async fn list(
     let pairs = query.as_deref().unwrap_or_default().split('&');
     let pairs: Vec<_> = pairs.filter(|pair| pair.split('=').next() == Some("tag")).collect();
     let (_, tags) = params_and_tags(Some(&pairs.join("&")), &["tag"])?;
-    let store = app.coordinator().snapshot().await?;
-    app.coordinator().may_read(&store, &registry::keys_of(None))?;
+    let store = app.snapshot_to_read(&registry::keys_of(None)).await?;
     let head = ServiceList { revision: store.revision().0, services: Vec::new() };
-    let mut body = JsonBody::default();
-    body.unclosed(&head, "]}").items(summaries(registry::instances(&store, None, tags))).text("]}");
-    Ok(body.into_response(&app, store.revision()))
+    let services = summaries(registry::instances(&store, None, tags));
+    Ok(JsonBody::ending_with_list(&head, services).into_response(&app, store.revision()))
 }
 
 /// Counts the instances of each service. Those of one service are consecutive.
@@ -96,13 +93,10 @@ fn params_and_tags(
 /// List the instances of a service
 #[utoipa::path(get, path = "/v1/services/{service}", tag = "services",
     params(
-        ("service" = String, Path, example = "web",
-            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
+        ServicePath,
         ("healthy" = Option<bool>, Query,
             description = "Return only instances with the status `passing`. Default: false."),
-        ("tag" = Option<Vec<String>>, Query,
-            description = "Include only instances with this tag. Repeat it to require several \
-            tags."),
+        TagQuery,
     ),
     responses(
         (status = 200, body = ServiceInstances,
@@ -116,14 +110,11 @@ pub(super) async fn show(
     let (params, tags) = params_and_tags(query.as_deref(), &["healthy", "tag"])?;
     let healthy = params.flag("healthy")?;
     let service = name("service", service)?;
-    let store = app.coordinator().snapshot().await?;
-    app.coordinator().may_read(&store, &registry::keys_of(Some(&service)))?;
+    let store = app.snapshot_to_read(&registry::keys_of(Some(&service))).await?;
     let instances = registry::instances(&store, Some(&service), tags)
         .filter(move |instance| !healthy || instance.status == InstanceStatus::Passing);
     let head = ServiceInstances { service, revision: store.revision().0, instances: Vec::new() };
-    let mut body = JsonBody::default();
-    body.unclosed(&head, "]}").items(instances).text("]}");
-    Ok(body.into_response(&app, store.revision()))
+    Ok(JsonBody::ending_with_list(&head, instances).into_response(&app, store.revision()))
 }
 
 /// List Prometheus scrape targets
@@ -134,9 +125,7 @@ pub(super) async fn show(
     params(
         ("service" = Option<String>, Query,
             description = "Return only instances of this service. Default: all services."),
-        ("tag" = Option<Vec<String>>, Query,
-            description = "Include only instances with this tag. Repeat it to require several \
-            tags."),
+        TagQuery,
     ),
     responses(
         (status = 200, body = Vec<TargetGroup>, description = "One target group per instance."),
@@ -149,8 +138,7 @@ pub(super) async fn targets(
     let service =
         params.bytes("service").map(|service| String::from_utf8_lossy(&service).into_owned());
     let service = service.map(|service| name("service", service)).transpose()?;
-    let store = app.coordinator().snapshot().await?;
-    app.coordinator().may_read(&store, &registry::keys_of(service.as_deref()))?;
+    let store = app.snapshot_to_read(&registry::keys_of(service.as_deref())).await?;
     let instances = registry::instances(&store, service.as_deref(), tags);
     let mut body = JsonBody::default();
     body.text("[").items(instances.map(target)).text("]");
@@ -172,16 +160,10 @@ fn target(instance: Instance) -> TargetGroup {
 
 /// Get an instance
 #[utoipa::path(get, path = "/v1/services/{service}/{instance}", tag = "services",
-    params(
-        ("service" = String, Path, example = "web",
-            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
-        ("instance" = String, Path, example = "web-1",
-            description = "Instance name: 1 to 128 letters, digits and `._-:@`."),
-    ),
+    params(ServicePath, InstancePath),
     responses(
         (status = 200, body = Instance, description = "The registration and its health."),
-        (status = 404,
-            description = "`service-not-found`: the instance is not registered or has expired."),
+        InstanceNotFound,
     ))]
 pub(super) async fn one(
     Authenticated(app): Authenticated,
@@ -189,8 +171,7 @@ pub(super) async fn one(
 ) -> Result<Json<Instance>, Problem> {
     let name = instance_name(service, instance)?;
     let key = name.key();
-    let store = app.coordinator().snapshot().await?;
-    app.coordinator().may_read(&store, &KeyRange::One(key.clone()))?;
+    let store = app.snapshot_to_read(&KeyRange::One(key.clone())).await?;
     let found = store.mvcc.get(&key).and_then(|record| registry::instance(record));
     found.map(Json).ok_or_else(|| name.not_found().into())
 }
@@ -201,20 +182,13 @@ pub(super) async fn one(
 /// The instance keeps its health if its address, port and `check.http` stay the same.
 #[utoipa::path(put, path = "/v1/services/{service}/{instance}", tag = "services",
     request_body = RegisterRequest,
-    params(
-        ("service" = String, Path, example = "web",
-            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
-        ("instance" = String, Path, example = "web-1",
-            description = "Instance name: 1 to 128 letters, digits and `._-:@`."),
-        IdempotencyKey,
-    ),
+    params(ServicePath, InstancePath, IdempotencyKey),
     responses(
         (status = 200, body = Registered, description = "The instance is registered."),
         (status = 400,
             description = "`invalid-request`: a name, the address or the check is invalid."),
         (status = 413, description = "`too-large`: the data exceeds `max_request_bytes`."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn register(
     Authenticated(app): Authenticated,
@@ -240,17 +214,11 @@ pub(super) async fn register(
     request_body(content = Object, content_type = "application/merge-patch+json",
         description = "The fields of `RegisterRequest` to change.",
         example = json!({"tags": ["v2"], "meta": {"zone": "b"}})),
-    params(
-        ("service" = String, Path, example = "web",
-            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
-        ("instance" = String, Path, example = "web-1",
-            description = "Instance name: 1 to 128 letters, digits and `._-:@`."),
-    ),
+    params(ServicePath, InstancePath),
     responses(
         (status = 200, body = Registered, description = "The registration was updated."),
         (status = 400, description = "The patch or the resulting registration is invalid."),
-        (status = 404,
-            description = "`service-not-found`: the instance is not registered or has expired."),
+        InstanceNotFound,
         (status = 409, description = "`conflict`: other clients kept changing the instance."),
         (status = 413, description = "`too-large`: the data exceeds `max_request_bytes`."),
     ))]
@@ -306,16 +274,10 @@ fn check_size(app: &App, value: &InstanceValue) -> Result<(), Problem> {
 ///
 /// Renews the registration of an instance that has a TTL check. `POST` is accepted as well.
 #[utoipa::path(put, path = "/v1/services/{service}/{instance}/heartbeat", tag = "services",
-    params(
-        ("service" = String, Path, example = "web",
-            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
-        ("instance" = String, Path, example = "web-1",
-            description = "Instance name: 1 to 128 letters, digits and `._-:@`."),
-    ),
+    params(ServicePath, InstancePath),
     responses(
         (status = 200, body = Registered, description = "The registration was renewed."),
-        (status = 404,
-            description = "`service-not-found`: the instance is not registered or has expired."),
+        InstanceNotFound,
         (status = 409, description = "`conflict`: the instance has no TTL check."),
     ))]
 pub(super) async fn heartbeat(
@@ -329,19 +291,11 @@ pub(super) async fn heartbeat(
 
 /// Deregister an instance
 #[utoipa::path(delete, path = "/v1/services/{service}/{instance}", tag = "services",
-    params(
-        ("service" = String, Path, example = "web",
-            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
-        ("instance" = String, Path, example = "web-1",
-            description = "Instance name: 1 to 128 letters, digits and `._-:@`."),
-        IdempotencyKey,
-    ),
+    params(ServicePath, InstancePath, IdempotencyKey),
     responses(
         (status = 200, body = DeleteReply, description = "The instance was removed."),
-        (status = 404,
-            description = "`service-not-found`: the instance is not registered or has expired."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        InstanceNotFound,
+        IdempotencyMismatch,
     ))]
 pub(super) async fn deregister(
     Authenticated(app): Authenticated,
@@ -359,13 +313,10 @@ pub(super) async fn deregister(
 /// instance that loses one of the tags is reported with a `delete` event.
 #[utoipa::path(get, path = "/v1/services/{service}/watch", tag = "services",
     params(
-        ("service" = String, Path, example = "web",
-            description = "Service name: 1 to 128 letters, digits and `._-:@`."),
+        ServicePath,
         ("from_revision" = Option<u64>, Query,
             description = "Skip the current instances and report changes from this revision on."),
-        ("tag" = Option<Vec<String>>, Query,
-            description = "Include only instances with this tag. Repeat it to require several \
-            tags."),
+        TagQuery,
         ("Last-Event-ID" = Option<u64>, Header,
             description = "Resume after this revision. Overrides `from_revision`."),
     ),
@@ -428,7 +379,7 @@ fn registered(
     entry: store::Registered,
     ttl_seconds: Option<u64>,
 ) -> Registered {
-    let lease = (entry.lease != LeaseId::NONE).then_some(api::coordinator::LeaseId(entry.lease.0));
+    let lease = wire::attached(entry.lease);
     let InstanceName { service, instance } = name;
     Registered { service, instance, revision: entry.revision.0, ttl_seconds, lease }
 }

@@ -69,7 +69,7 @@ pub(super) async fn snapshot(
 /// Authorizes the caller and starts a backup.
 pub(super) async fn start(app: &App, freshness: Freshness) -> Result<Backup, BackupStartError> {
     let store = source::select(app.coordinator(), app.groups(), freshness).await?;
-    Backup::start(app.backups(), store).await
+    Backup::start(&app.inner.backups, store).await
 }
 
 /// Streams the contents of a backup. The stream fails if it keeps too much compacted history in

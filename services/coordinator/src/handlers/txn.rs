@@ -12,9 +12,9 @@ use http::Method;
 use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::{self, JsonBody};
 use super::object_limit::ObjectLimit;
+use super::openapi_parts::IdempotencyMismatch;
 use super::params::invalid;
-use super::wire;
-use super::{App, Authenticated};
+use super::{App, Authenticated, wire};
 use crate::error::ToProblem as _;
 use crate::store::Revision;
 
@@ -32,9 +32,7 @@ pub(super) fn compaction_router() -> Router<App> {
 /// revision.
 #[utoipa::path(post, path = "/v1/txn", tag = "kv",
     request_body = TxnRequest,
-    params(
-        IdempotencyKey,
-    ),
+    params(IdempotencyKey),
     responses(
         (status = 200, body = TxnReply, description = "The results of the branch that ran."),
         (status = 400,
@@ -44,8 +42,7 @@ pub(super) fn compaction_router() -> Router<App> {
             description = "`conflict`: the request was already applied, but its response was too \
             large to cache."),
         (status = 413, description = "`too-large`: the data exceeds `max_request_bytes`."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
         (status = 429, description = "`limit-reached`: the store has reached `quota_bytes`."),
     ))]
 pub(super) async fn txn(
@@ -63,8 +60,7 @@ pub(super) async fn txn(
     if txn.is_read_only() {
         chassis::budget::mark_read_only();
     }
-    let done = app.coordinator().once(idempotency).txn_deferring(txn).await;
-    let (result, mut reads) = done?;
+    let (result, mut reads) = app.coordinator().once(idempotency).txn_deferring(txn).await?;
     let headers = [(REVISION_HEADER, result.revision.to_string())];
     if json_body::is_small(&result, &reads) {
         return Ok((headers, Json(wire::txn_reply(&result))).into_response());
@@ -79,21 +75,18 @@ pub(super) async fn txn(
 /// Discards all history before a revision. The current value of every key is kept.
 #[utoipa::path(post, path = "/v1/compact", tag = "kv",
     request_body = CompactRequest,
-    params(
-        IdempotencyKey,
-    ),
+    params(IdempotencyKey),
     responses(
         (status = 200, body = CompactReply, description = "The history was compacted."),
         (status = 410, description = "`compacted`: this revision was already compacted."),
         (status = 416, description = "The revision does not exist yet."),
-        (status = 422,
-            description = "`idempotency-mismatch`: the key was used for a different request."),
+        IdempotencyMismatch,
     ))]
 pub(super) async fn compact(
     Authenticated(app): Authenticated,
     Idempotent(idempotency, Json(request)): Idempotent<Json<CompactRequest>>,
 ) -> Result<Json<CompactReply>, Problem> {
     let at = Revision(request.revision);
-    let done = app.coordinator().once(idempotency).compact(at).await?;
-    Ok(Json(CompactReply { revision: done.revision.0, compact_revision: done.compacted.0 }))
+    let result = app.coordinator().once(idempotency).compact(at).await?;
+    Ok(Json(CompactReply { revision: result.revision.0, compact_revision: result.compacted.0 }))
 }

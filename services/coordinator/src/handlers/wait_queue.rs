@@ -7,14 +7,12 @@ use bytes::Bytes;
 use chassis::deadline::Deadline;
 use chassis::problem::Problem;
 
-use super::App;
 use super::params::{invalid, quoted};
-use super::wire;
+use super::{App, wire};
 use crate::error::ToProblem as _;
 use crate::locks::wait_queue::{AcquireError, WaitLimit};
-use crate::store::Request;
 use crate::store::{
-    Delete, KeyRange, LeaseId, MAX_TTL_SECONDS, Op, OpResult, Revision, Txn, waiter_key,
+    Delete, KeyRange, LeaseId, MAX_TTL_SECONDS, Op, OpResult, Request, Revision, Txn, waiter_key,
 };
 
 /// The default TTL of a lease that the server grants for a waiter.

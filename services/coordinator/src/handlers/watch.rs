@@ -71,7 +71,7 @@ pub(super) async fn watch(
     let previous = params.flag("prev")?;
     let from = start(&params, &headers)?;
     let filter = WatchFilter { range, puts: true, deletes: true, previous };
-    let encoded = Arc::clone(app.sse_events());
+    let encoded = Arc::clone(&app.inner.sse_events);
     let encode = move |event: &store::Event| {
         Some(match event.previous {
             None => encoded.get(&event.record, || put_or_delete(event).encode()).into(),
@@ -108,8 +108,7 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> SseWatch<E>
     /// Streams the changes starting at `from`. Fails with 410 if that history is compacted.
     pub(super) async fn open(self, app: &App, from: Option<Revision>) -> Result<Response, Problem> {
         quorum_loss::check(app)?;
-        let store = app.coordinator().snapshot().await?;
-        app.coordinator().may_read(&store, &self.spec.filter.range)?;
+        let store = app.snapshot_to_read(&self.spec.filter.range).await?;
         let from = from.unwrap_or(store.revision().next());
         store.mvcc.check_watch(from).map_err(|error| error.problem())?;
         Ok(self.stream(app, &store, Some(from), |_| false))
@@ -122,8 +121,7 @@ impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> SseWatch<E>
         keep: impl Fn(&Record) -> bool,
     ) -> Result<Response, Problem> {
         quorum_loss::check(app)?;
-        let store = app.coordinator().snapshot().await?;
-        app.coordinator().may_read(&store, &self.spec.filter.range)?;
+        let store = app.snapshot_to_read(&self.spec.filter.range).await?;
         Ok(self.stream(app, &store, None, keep))
     }
 

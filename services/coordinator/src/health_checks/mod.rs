@@ -26,7 +26,7 @@ use schedule::{Probe, Schedule};
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_INTERVAL: Duration = Duration::from_secs(3600);
-/// How often the leader polls the store for changed registrations.
+/// The interval at which the leader polls the store for changed registrations.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of a probe, unless its interval is shorter.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -106,7 +106,7 @@ pub(super) struct Schedule {
     queues: [BTreeSet<(Instant, Bytes)>; 3],
     /// For each priority, the number of probes in flight.
     in_flight: [usize; 3],
-    /// When each occupied slot becomes free, by probe ID and thereby in order of time.
+    /// The time at which each occupied slot becomes free, by probe ID and thereby in order of time.
     slots: BTreeMap<u64, Instant>,
     next_id: u64,
 }

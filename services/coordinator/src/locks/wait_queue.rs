@@ -28,9 +28,9 @@ use crate::store::{
     Waiter,
 };
 
-/// How long a request without a deadline waits for the removal of its waiter.
+/// The longest wait of a request without a deadline for the removal of its waiter.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long an unlimited wait continues without a leader: enough for several elections.
+/// An unlimited wait fails after this time without a leader, which is enough for several elections.
 const NO_LEADER_TIMEOUT: Duration = Duration::from_secs(10);
 const RENEW_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// Attempts to remove a waiter. If all fail, it expires with its lease.
@@ -52,7 +52,7 @@ pub(crate) struct WaitQueue {
     quorum: Option<QuorumMonitor>,
 }
 
-/// How long a client waits.
+/// The time limit of a client's wait.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum WaitLimit {
     /// Until it acquires the lock or disconnects. The server does not renew the lease.
@@ -401,7 +401,7 @@ impl WaiterGuard {
     fn waiter(&self) -> &Waiter {
         self.waiter
             .as_ref()
-            .expect("only `disarm` and `leave` take the entry, and both consume the guard")
+            .expect("only `disarm` and `leave` take the waiter, and both consume the guard")
     }
 
     /// Keeps the waiter in the queue.

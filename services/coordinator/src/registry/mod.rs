@@ -128,7 +128,7 @@ pub(crate) async fn register(
     name: &InstanceName,
     value: &InstanceValue,
 ) -> Result<Registered, RegistryError> {
-    let current = registered(change.coordinator(), name).await?;
+    let current = current_instance(change.coordinator(), name).await?;
     let own = own_lease(current.as_ref());
     let encoded = encode(value, current);
     let registration = Registration {
@@ -172,7 +172,7 @@ pub(crate) async fn deregister(
     change: Change<'_>,
     name: &InstanceName,
 ) -> Result<Revision, RegistryError> {
-    let own = own_lease(registered(change.coordinator(), name).await?.as_ref());
+    let own = own_lease(current_instance(change.coordinator(), name).await?.as_ref());
     let deregistered = change.deregister(name.key(), own).await?;
     if deregistered.existed { Ok(deregistered.revision) } else { Err(name.not_found()) }
 }
@@ -197,7 +197,7 @@ pub(crate) async fn put_if(
     Ok(result.succeeded.then_some(result.revision))
 }
 
-async fn registered(
+async fn current_instance(
     coordinator: &Coordinator,
     name: &InstanceName,
 ) -> Result<Option<Instance>, Failure> {

@@ -23,7 +23,7 @@ use pins::Pins;
 
 /// The coordinator's only Raft group.
 pub(crate) const GROUP: GroupId = GroupId(1);
-/// How often a Raft snapshot reports the memory that it has released.
+/// A Raft snapshot reports the memory that it has released in steps of this size.
 const RELEASE_STEP_BYTES: u64 = 1 << 20;
 
 /// Read access to the applied store. It includes every write that this node has acknowledged, and
@@ -72,7 +72,6 @@ pub(crate) struct LogPosition {
 }
 
 impl SharedStore {
-    /// Creates an empty store.
     pub(crate) fn new(quota_bytes: u64) -> Self {
         Self(Arc::new(Inner {
             state: Mutex::default(),

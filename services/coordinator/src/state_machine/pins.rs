@@ -31,7 +31,7 @@ pub(crate) struct Pins {
     /// The total over `entries`, for the write path.
     pinned_bytes: AtomicU64,
     next_id: AtomicU64,
-    /// When a Raft snapshot was first canceled since the last one that finished.
+    /// The time of the first cancellation since the last Raft snapshot that finished.
     first_canceled: Mutex<Option<Instant>>,
     /// Ordered by revision.
     entries: Mutex<Vec<Entry>>,
@@ -42,10 +42,10 @@ struct Entry {
     id: u64,
     revision: Revision,
     /// The compacted bytes that the clone holds.
-    held: u64,
-    /// The part of `held` that no older clone holds.
-    own: u64,
-    /// How much the clone holds at most.
+    held_bytes: u64,
+    /// The part of `held_bytes` that no older clone holds.
+    exclusive_bytes: u64,
+    /// The upper limit of the bytes that the clone can hold.
     max: u64,
     /// `None` for a Raft snapshot.
     response: Option<Weak<dyn Abort>>,
@@ -109,7 +109,10 @@ impl Pins {
         let id = self.next_id.fetch_add(1, Relaxed);
         self.update(|entries| {
             let at = entries.partition_point(|entry| entry.revision <= revision);
-            entries.insert(at, Entry { id, revision, held: 0, own: 0, max, response });
+            entries.insert(
+                at,
+                Entry { id, revision, held_bytes: 0, exclusive_bytes: 0, max, response },
+            );
         });
         PinGuard { pins: Arc::clone(self), id }
     }
@@ -129,12 +132,12 @@ impl Pins {
             }
         }
         self.update(|entries| {
-            let (mut held, mut own) = (0, 0);
+            let (mut held_bytes, mut exclusive_bytes) = (0, 0);
             for (id, _, sum) in sums {
-                (held, own) = (held + sum, own + sum);
+                (held_bytes, exclusive_bytes) = (held_bytes + sum, exclusive_bytes + sum);
                 if let Some(entry) = entries.iter_mut().find(|entry| entry.id == id) {
-                    entry.held += held;
-                    entry.own += std::mem::take(&mut own);
+                    entry.held_bytes += held_bytes;
+                    entry.exclusive_bytes += std::mem::take(&mut exclusive_bytes);
                 }
             }
         });
@@ -168,8 +171,8 @@ impl Pins {
     pub(crate) fn enforce(&self, store_bytes: u64) {
         while self.is_over_limit(store_bytes) {
             let largest = (self.lock().iter())
-                .filter(|entry| entry.response.is_some() && entry.held >= MIN_ABORTED_BYTES)
-                .max_by_key(|entry| entry.held)
+                .filter(|entry| entry.response.is_some() && entry.held_bytes >= MIN_ABORTED_BYTES)
+                .max_by_key(|entry| entry.held_bytes)
                 .map(|entry| entry.id);
             if !largest.is_some_and(|id| self.abort(id)) {
                 return;
@@ -204,7 +207,8 @@ impl Pins {
             let Some(at) = entries.iter().position(|entry| entry.id == id) else { return };
             let removed = entries.remove(at);
             if let Some(next) = entries.get_mut(at) {
-                next.own = next.held.min(next.own + removed.own);
+                next.exclusive_bytes =
+                    next.held_bytes.min(next.exclusive_bytes + removed.exclusive_bytes);
             }
         });
     }
@@ -212,8 +216,8 @@ impl Pins {
     fn update(&self, change: impl FnOnce(&mut Vec<Entry>)) {
         let mut entries = self.lock();
         change(&mut entries);
-        let total: u64 = entries.iter().map(|entry| entry.own.min(entry.max)).sum();
-        let largest = entries.iter().map(|entry| entry.held.min(entry.max)).max();
+        let total: u64 = entries.iter().map(|entry| entry.exclusive_bytes.min(entry.max)).sum();
+        let largest = entries.iter().map(|entry| entry.held_bytes.min(entry.max)).max();
         self.pinned_bytes.store(total.max(largest.unwrap_or(0)), Relaxed);
     }
 

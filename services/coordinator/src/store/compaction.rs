@@ -114,7 +114,7 @@ mod tests {
 
     /// Revisions: 2 a=1, 3 a=2, 4 b=1, 5 a deleted, 6 b=2.
     fn sample() -> Mvcc {
-        let mut mvcc = Mvcc::new();
+        let mut mvcc = Mvcc::default();
         put(&mut mvcc, "a", "1");
         put(&mut mvcc, "a", "2");
         put(&mut mvcc, "b", "1");

@@ -22,11 +22,10 @@ impl Store {
     #[must_use]
     pub fn digest(&self) -> u32 {
         let mut hash = 0;
-        let outcome: Result<(), Infallible> = self.without_secrets().encode_to(|bytes| {
+        let Ok(()) = self.without_secrets().encode_to(|bytes| {
             hash = crc32c::crc32c_append(hash, bytes);
-            Ok(())
+            Ok::<_, Infallible>(())
         });
-        let Ok(()) = outcome;
         hash
     }
 }

@@ -22,7 +22,7 @@ use super::txn::{OpResult, TxnResult};
 use super::wait_queue::Waiter;
 use super::{Reply, Revoked};
 
-/// How long a reply stays cached, in milliseconds.
+/// The time for which a reply stays cached, in milliseconds.
 pub const REQUEST_WINDOW_MS: u64 = 300_000;
 /// Maximum number of cached replies.
 pub const MAX_REQUESTS: usize = 100_000;

@@ -67,7 +67,7 @@ pub use watch::{Batch, Event, HistoryCompacted, WatchFilter};
 pub(crate) use watch::{BatchLimit, Position};
 
 /// The replicated state of a coordinator cluster.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Store {
     pub mvcc: Mvcc,
     pub leases: Leases,
@@ -121,22 +121,6 @@ struct Execution<'a> {
     /// The time since the previous command.
     paused_ms: u64,
     reads: &'a mut RangeReads,
-}
-
-impl Default for Store {
-    fn default() -> Self {
-        Self {
-            mvcc: Mvcc::new(),
-            leases: Leases::default(),
-            requests: Requests::default(),
-            auth: Auth::default(),
-            alarms: OrdSet::new(),
-            rejected_bytes: None,
-            cluster_id: 0,
-            now_ms: 0,
-            term: 0,
-        }
-    }
 }
 
 impl Store {

@@ -84,8 +84,8 @@ pub struct Mvcc {
     pub(super) heap_bytes: u64,
 }
 
-impl Mvcc {
-    pub(super) fn new() -> Self {
+impl Default for Mvcc {
+    fn default() -> Self {
         Self {
             revision: Revision::FIRST,
             compacted: Revision(0),
@@ -96,7 +96,9 @@ impl Mvcc {
             heap_bytes: 0,
         }
     }
+}
 
+impl Mvcc {
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.revision
@@ -177,7 +179,7 @@ impl Mvcc {
         // The compacted revision itself may have no changes left.
         let is_plausible = gaps.ordinal(revision).saturating_sub(gaps.ordinal(first)) <= count;
         let log = is_plausible.then(|| Log::spanning(first, revision, gaps))?;
-        Some(Self { revision, compacted, log, ..Self::new() })
+        Some(Self { revision, compacted, log, ..Self::default() })
     }
 
     /// Loads a record from a snapshot. The records of one key must arrive oldest first.
@@ -338,7 +340,7 @@ mod tests {
 
     #[test]
     fn every_revision_stays_readable() {
-        let mut mvcc = Mvcc::new();
+        let mut mvcc = Mvcc::default();
         let (one, two) = (put(&mut mvcc, "a", "1"), put(&mut mvcc, "a", "2"));
         let deleted = delete(&mut mvcc, "a");
         assert_eq!((one, two, deleted), (Revision(2), Revision(3), Revision(4)));
@@ -350,7 +352,7 @@ mod tests {
 
     #[test]
     fn recreated_key_starts_at_version_1() {
-        let mut mvcc = Mvcc::new();
+        let mut mvcc = Mvcc::default();
         put(&mut mvcc, "a", "1");
         put(&mut mvcc, "a", "2");
         assert_eq!(mvcc.get(b"a").unwrap().version, 2);
@@ -362,13 +364,13 @@ mod tests {
 
     #[test]
     fn deleting_missing_key_keeps_revision() {
-        let mut mvcc = Mvcc::new();
+        let mut mvcc = Mvcc::default();
         assert_eq!(delete(&mut mvcc, "a"), Revision::FIRST);
     }
 
     #[test]
     fn clone_does_not_see_later_writes() {
-        let mut mvcc = Mvcc::new();
+        let mut mvcc = Mvcc::default();
         put(&mut mvcc, "a", "1");
         let snapshot = mvcc.clone();
         put(&mut mvcc, "a", "2");

@@ -206,7 +206,7 @@ mod tests {
 
     /// a=3 b=2 c=1 d=0, at revisions 2 to 5.
     fn four() -> Mvcc {
-        let mut mvcc = Mvcc::new();
+        let mut mvcc = Mvcc::default();
         for (key, value) in [("a", "3"), ("b", "2"), ("c", "1"), ("d", "0")] {
             let mut writer = mvcc.write();
             writer.put(key.as_bytes(), Bytes::from(value), LeaseId::NONE);

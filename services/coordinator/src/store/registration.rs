@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::Store;
-use super::ids::{KeyRange, LeaseId, Revision};
+use super::ids::{LeaseId, Revision};
 use super::lease::GrantError;
 use super::mvcc::record_cost;
 
@@ -59,14 +59,9 @@ impl Store {
 
     pub(super) fn deregister(&mut self, key: Bytes, own: LeaseId) -> Deregistered {
         let own = self.own_lease(&key, own);
-        let mut writer = self.mvcc.write();
-        let previous = writer.delete(&KeyRange::One(key));
-        let revision = writer.finish();
-        for record in &previous {
-            self.leases.detach(record.lease, &record.key);
-        }
+        let existed = self.delete_leased(key);
         self.leases.remove(own);
-        Deregistered { revision, existed: !previous.is_empty() }
+        Deregistered { revision: self.revision(), existed }
     }
 
     /// Returns `candidate` if `key` is its only key, and otherwise [`LeaseId::NONE`].

@@ -158,9 +158,9 @@ impl Iterator for RangeRecords {
 /// The range reads of one request. After the first deferred read, all are deferred.
 #[derive(Debug)]
 pub(crate) struct RangeReads {
-    /// How many more records may be collected.
+    /// The number of records that may still be collected.
     budget: usize,
-    /// How many reads precede the deferred ones.
+    /// The number of reads that precede the deferred ones.
     complete: usize,
     deferred: VecDeque<RangeScan>,
 }

@@ -58,7 +58,7 @@ struct Head {
     cluster_id: u64,
     revision: Revision,
     compacted: Revision,
-    leases_chosen: u64,
+    lease_id_counter: u64,
     leases: Vec<Lease>,
     alarms: Vec<(u64, AlarmKind)>,
 }
@@ -88,11 +88,10 @@ impl Store {
         // Quota usage slightly overestimates the size, and untouched pages cost nothing. Growing
         // the buffer instead would briefly hold the data twice.
         let mut all = Vec::with_capacity(usize::try_from(self.used_bytes()).unwrap_or(0));
-        let outcome: Result<(), Infallible> = self.encode_to(|bytes| {
+        let Ok(()) = self.encode_to(|bytes| {
             all.extend_from_slice(bytes);
-            Ok(())
+            Ok::<_, Infallible>(())
         });
-        let Ok(()) = outcome;
         all
     }
 
@@ -117,7 +116,7 @@ impl Store {
     ) -> Result<(), E> {
         sink(&self.encode_head())?;
         let keys = std::mem::take(&mut self.mvcc.keys);
-        self.mvcc = Mvcc::new();
+        self.mvcc = Mvcc::default();
         let mut buffer = Vec::new();
         for (_, mut history) in keys {
             while let Some(record) = history.pop_first() {
@@ -141,13 +140,13 @@ impl Store {
     }
 
     fn head(&self) -> Head {
-        let (leases_chosen, leases) = self.leases.image();
+        let (lease_id_counter, leases) = self.leases.image();
         Head {
             now_ms: self.now_ms,
             cluster_id: self.cluster_id,
             revision: self.mvcc.revision,
             compacted: self.mvcc.compacted,
-            leases_chosen,
+            lease_id_counter,
             leases,
             alarms: self.alarms.iter().copied().collect(),
         }
@@ -238,7 +237,7 @@ impl Store {
     }
 
     fn from_head(head: Head, mvcc: Mvcc) -> Self {
-        let mut leases = Leases::from_image(head.leases_chosen, head.leases);
+        let mut leases = Leases::from_image(head.lease_id_counter, head.leases);
         for record in mvcc.scan(&super::KeyRange::all(), None) {
             if record.lease != LeaseId::NONE {
                 leases.attach(record.lease, &record.key);

@@ -162,15 +162,20 @@ impl Store {
 
     /// Removes a waiter if it still exists.
     pub(super) fn leave(&mut self, key: Bytes, token: Revision) {
-        if !self.mvcc.holds(&key, token) {
-            return;
+        if self.mvcc.holds(&key, token) {
+            self.delete_leased(key);
         }
+    }
+
+    /// Deletes a key and detaches it from its lease. Returns false if the key did not exist.
+    pub(super) fn delete_leased(&mut self, key: Bytes) -> bool {
         let mut writer = self.mvcc.write();
         let deleted = writer.delete(&KeyRange::One(key));
         writer.finish();
         for record in &deleted {
             self.leases.detach(record.lease, &record.key);
         }
+        !deleted.is_empty()
     }
 
     /// Puts a key and attaches it to an existing lease.

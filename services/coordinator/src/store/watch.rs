@@ -189,7 +189,7 @@ mod tests {
 
     /// Revision 2: a=1 and b=1 together. 3: a=2. 4: both deleted.
     fn sample() -> Mvcc {
-        let mut mvcc = Mvcc::new();
+        let mut mvcc = Mvcc::default();
         let mut writer = mvcc.write();
         writer.put(b"b", Bytes::from("1"), LeaseId::NONE);
         writer.put(b"a", Bytes::from("1"), LeaseId::NONE);
@@ -282,7 +282,7 @@ mod tests {
     fn revisions_without_changes_are_skipped() {
         let all = filter(KeyRange::all());
         let nothing = Batch { events: vec![], next: Revision(2), bytes: 0 };
-        assert_eq!(Mvcc::new().events(Revision(1), &all, 100), Ok(nothing));
+        assert_eq!(Mvcc::default().events(Revision(1), &all, 100), Ok(nothing));
         let mut jumped = sample();
         jumped.revision = Revision(1000);
         let batch = jumped.events(Revision(5), &all, 100).unwrap();

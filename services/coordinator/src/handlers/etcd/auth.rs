@@ -7,11 +7,10 @@ use api::etcd::{
 
 use super::super::App;
 use super::super::caller::Peer;
-use super::EtcdError;
 use super::maintenance::admin_snapshot;
 use super::require_leader::EtcdClient;
 use super::response::{Message, Reply};
-use super::{convert, error};
+use super::{EtcdError, convert, error};
 use crate::authn::{AuthenticateError, MAX_PASSWORD_BYTES};
 use crate::store::{AuthCommand, AuthError, PasswordHash};
 

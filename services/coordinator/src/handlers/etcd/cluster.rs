@@ -6,14 +6,13 @@ use api::etcd::{
     MemberRequest as MemberMessage, MemberUpdateRequest, Uint,
 };
 use consensus::NodeId;
-use raft_node::{Changed, MemberEntry, MemberError, MemberList, MemberRequest, Members};
+use raft_node::{MemberEntry, MemberError, MemberList, MemberRequest, Members};
 
 use super::super::App;
-use super::EtcdError;
-use super::error;
 use super::maintenance::admin_snapshot;
 use super::require_leader::EtcdClient;
 use super::response::{Message, Reply};
+use super::{EtcdError, error};
 use crate::store::Revision;
 
 /// Lists the members. Clients replace their endpoints with the result.
@@ -34,7 +33,7 @@ pub(super) async fn member_add(
     let (peer_urls, votes) = (request.peer_urls, !request.is_learner);
     let (node, name) = (Members::new_id(), String::new());
     let member_request = MemberRequest::Add { node, name, peer_urls, votes };
-    let list = change(&app, &member_request).await?.list;
+    let list = change(&app, &member_request).await?;
     let added = list.member(node).cloned().ok_or(error::MEMBER_NOT_FOUND)?;
     let MemberListResponse { header, members } = list_response(&app, list);
     Ok(Reply(MemberAddResponse { header, member: member(added), members }))
@@ -45,7 +44,7 @@ pub(super) async fn member_remove(
     Message(request): Message<MemberMessage>,
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
     let member_request = MemberRequest::Remove { node: NodeId(request.id.0), force: false };
-    Ok(Reply(list_response(&app, change(&app, &member_request).await?.list)))
+    Ok(Reply(list_response(&app, change(&app, &member_request).await?)))
 }
 
 pub(super) async fn member_update(
@@ -54,7 +53,7 @@ pub(super) async fn member_update(
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
     let (node, peer_urls) = (NodeId(request.id.0), request.peer_urls);
     let member_request = MemberRequest::Move { node, peer_urls };
-    Ok(Reply(list_response(&app, change(&app, &member_request).await?.list)))
+    Ok(Reply(list_response(&app, change(&app, &member_request).await?)))
 }
 
 pub(super) async fn member_promote(
@@ -62,12 +61,12 @@ pub(super) async fn member_promote(
     Message(request): Message<MemberMessage>,
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
     let member_request = MemberRequest::Promote { node: NodeId(request.id.0) };
-    Ok(Reply(list_response(&app, change(&app, &member_request).await?.list)))
+    Ok(Reply(list_response(&app, change(&app, &member_request).await?)))
 }
 
-async fn change(app: &App, member_request: &MemberRequest) -> Result<Changed, EtcdError> {
+async fn change(app: &App, member_request: &MemberRequest) -> Result<MemberList, EtcdError> {
     admin_snapshot(app).await?;
-    Ok(app.members().change(member_request).await?)
+    Ok(app.members().change(member_request).await?.list)
 }
 
 fn list_response(app: &App, list: MemberList) -> MemberListResponse {

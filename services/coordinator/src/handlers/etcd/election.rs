@@ -97,8 +97,7 @@ pub(super) async fn leader(
     EtcdClient(app): EtcdClient,
     Message(request): Message<LeaderRequest>,
 ) -> Result<Reply<LeaderResponse>, EtcdError> {
-    let store = app.coordinator().snapshot().await?;
-    app.coordinator().may_read(&store, &waiter_keys(&request.name.0))?;
+    let store = app.snapshot_to_read(&waiter_keys(&request.name.0)).await?;
     let candidates = store.mvcc.wait_queue(&request.name.0);
     let leader = candidates.first().ok_or(NO_LEADER)?;
     let header = app.header(store.revision());

@@ -12,11 +12,10 @@ use futures_util::stream;
 
 use super::super::App;
 use super::super::json_body::{Brackets, JsonBody};
-use super::EtcdError;
-use super::error;
 use super::request_stream::RequestStream;
 use super::require_leader::{self, EtcdClient};
 use super::response::{LargeReply, Message, Reply, chunk, live};
+use super::{EtcdError, error};
 use crate::error::CommandError;
 use crate::store::{LeaseId, Snapshot};
 

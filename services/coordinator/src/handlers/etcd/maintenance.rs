@@ -14,10 +14,9 @@ use futures_util::StreamExt as _;
 use raft_node::MemberRequest;
 
 use super::super::{App, ETCD_VERSION, audit, snapshot};
-use super::EtcdError;
 use super::require_leader::EtcdClient;
 use super::response::{Message, Reply, chunk, success};
-use super::{convert, error};
+use super::{EtcdError, convert, error};
 use crate::backup::BackupStartError;
 use crate::store::{AlarmKind, Snapshot, Store};
 

@@ -42,11 +42,9 @@ pub(super) async fn watch(EtcdClient(app): EtcdClient, request: Request) -> Resp
         Err(error) => return error.into_response(),
     };
     let mut watches = WatchStream::new(app.clone(), documents);
-    let started = match first {
-        Some(first) => watches.handle(first).await,
-        None => Ok(()),
-    };
-    if let Err(error) = started {
+    if first.is_some()
+        && let Err(error) = watches.handle(first).await
+    {
         return error.into_response();
     }
     let messages = stream::unfold(watches, async |mut watches| {
@@ -193,7 +191,7 @@ impl WatchStream {
         }
         let Some(documents) = &mut self.documents else { return Ok(()) };
         match documents.next().now_or_never() {
-            Some(request) => self.received(request?).await,
+            Some(request) => self.handle(request?).await,
             None => Ok(()),
         }
     }
@@ -210,22 +208,17 @@ impl WatchStream {
         tokio::select! {
             () = self.app.draining().cancelled() => Err(error::STOPPED),
             changed = self.changes.changed() => changed.map_err(|_stopped| error::STOPPED),
-            request = request => { let request = request?; self.received(request).await }
+            request = request => self.handle(request?).await,
             _ = self.progress.tick() => { self.notify_progress(); Ok(()) }
         }
     }
 
-    async fn received(&mut self, request: Option<WatchRequest>) -> Result<(), EtcdError> {
-        match request {
-            Some(request) => self.handle(request).await,
-            None => {
-                self.documents = None;
-                Ok(())
-            }
-        }
-    }
-
-    async fn handle(&mut self, request: WatchRequest) -> Result<(), EtcdError> {
+    /// Handles a request, or with `None` the end of the request body.
+    async fn handle(&mut self, request: Option<WatchRequest>) -> Result<(), EtcdError> {
+        let Some(request) = request else {
+            self.documents = None;
+            return Ok(());
+        };
         if let Some(create) = request.create_request {
             let store = self.app.coordinator().snapshot().await?;
             self.create(create, &store);

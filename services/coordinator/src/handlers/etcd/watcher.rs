@@ -155,7 +155,7 @@ impl Watcher {
 
 fn encoded(app: &App, event: &Event) -> EncodedEvent {
     match event.previous {
-        None => app.etcd_events().get(&event.record, || encode_event(event)),
+        None => app.inner.etcd_events.get(&event.record, || encode_event(event)),
         Some(_) => encode_event(event),
     }
 }

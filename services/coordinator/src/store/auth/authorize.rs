@@ -273,7 +273,7 @@ impl Store {
     /// Returns true if the CORRUPT alarm blocks the command, which keeps members from diverging
     /// further.
     fn is_blocked_by_alarm(&self, command: &Command) -> bool {
-        let changes = matches!(
+        let is_write = matches!(
             command,
             Command::Txn(_)
                 | Command::Compact { .. }
@@ -284,7 +284,7 @@ impl Store {
                 | Command::Deregister { .. }
                 | Command::Enqueue(_)
         );
-        changes && self.has_alarm(AlarmKind::Corrupt)
+        is_write && self.has_alarm(AlarmKind::Corrupt)
     }
 
     fn authorize_txn(&self, identity: Identity<'_>, txn: &Txn) -> Result<(), Denied> {

@@ -49,10 +49,10 @@ pub struct Rights {
 }
 
 impl Rights {
-    /// Returns true if this version is older than `others`.
+    /// Returns true if this version is older than `other`.
     #[must_use]
-    pub const fn precede(self, others: Self) -> bool {
-        self.revision < others.revision
+    pub const fn precede(self, other: Self) -> bool {
+        self.revision < other.revision
     }
 }
 
@@ -204,20 +204,20 @@ impl Auth {
 
     /// Returns false if the user already has the role.
     fn grant_role(&mut self, user: &str, role: String) -> Result<bool, AuthError> {
-        let granted = self.users.get_mut(user).ok_or(AuthError::UserNotFound)?;
+        let user = self.users.get_mut(user).ok_or(AuthError::UserNotFound)?;
         // The root role can be granted without having been added.
         if role != ROOT && !self.roles.contains_key(&role) {
             return Err(AuthError::RoleNotFound);
         }
-        Ok(granted.roles.insert(role))
+        Ok(user.roles.insert(role))
     }
 
     fn revoke_role(&mut self, user: &str, role: &str) -> Result<(), AuthError> {
         if self.enabled && user == ROOT && role == ROOT {
             return Err(AuthError::RootNeeded);
         }
-        let granted = self.users.get_mut(user).ok_or(AuthError::UserNotFound)?;
-        if granted.roles.remove(role) { Ok(()) } else { Err(AuthError::RoleNotGranted) }
+        let user = self.users.get_mut(user).ok_or(AuthError::UserNotFound)?;
+        if user.roles.remove(role) { Ok(()) } else { Err(AuthError::RoleNotGranted) }
     }
 
     fn add_role(&mut self, name: String) -> Result<(), AuthError> {
@@ -252,21 +252,23 @@ impl Auth {
 
     /// Grants a permission, replacing an existing one for the same range.
     fn grant_permission(&mut self, role: &str, permission: Permission) -> Result<(), AuthError> {
-        let granted = self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?;
-        if let Some(same) = granted.iter_mut().find(|existing| existing.range == permission.range) {
+        let permissions = self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?;
+        if let Some(same) =
+            permissions.iter_mut().find(|existing| existing.range == permission.range)
+        {
             same.kind = permission.kind;
             return Ok(());
         }
-        let at =
-            granted.partition_point(|existing| existing.range.start() <= permission.range.start());
-        granted.insert(at, permission);
+        let at = permissions
+            .partition_point(|existing| existing.range.start() <= permission.range.start());
+        permissions.insert(at, permission);
         Ok(())
     }
 
     fn revoke_permission(&mut self, role: &str, range: &KeyRange) -> Result<(), AuthError> {
-        let granted = self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?;
-        let at = granted.iter().position(|existing| existing.range == *range);
-        granted.remove(at.ok_or(AuthError::PermissionNotGranted)?);
+        let permissions = self.roles.get_mut(role).ok_or(AuthError::RoleNotFound)?;
+        let at = permissions.iter().position(|existing| existing.range == *range);
+        permissions.remove(at.ok_or(AuthError::PermissionNotGranted)?);
         Ok(())
     }
 
@@ -300,15 +302,15 @@ impl Auth {
 
     /// Returns a clone without tokens and password hashes, for comparing members.
     pub(super) fn without_secrets(&self) -> Self {
-        let mut this = self.clone();
-        this.tokens.clear();
+        let mut clone = self.clone();
+        clone.tokens.clear();
         let names: Vec<String> = self.users().map(str::to_owned).collect();
         for name in names {
-            if let Some(user) = this.users.get_mut(&name) {
+            if let Some(user) = clone.users.get_mut(&name) {
                 user.password = None;
             }
         }
-        this
+        clone
     }
 
     /// Returns true if users, roles and permissions were never changed.
