@@ -51,9 +51,8 @@ impl NewMessage {
         if creation_context(&attributes).is_none() {
             let has = |name: &str| attributes.iter().any(|(key, _)| key == name);
             if !has(api::headers::TRACEPARENT) {
-                let traceparent =
-                    (api::headers::TRACEPARENT.to_owned(), creator.traceparent.clone());
-                attributes.push(traceparent);
+                let parent = creator.traceparent.clone();
+                attributes.push((api::headers::TRACEPARENT.to_owned(), parent));
             }
             if let Some(state) = creator.tracestate.as_ref()
                 && !attributes.iter().any(|(key, _)| key == api::headers::TRACESTATE)

@@ -13,6 +13,7 @@ use crate::encoding::cloudevents;
 use crate::encoding::inline_json::{embed, is_json};
 use crate::encoding::timestamp::rfc3339;
 
+/// The key, payload, attributes and dead-letter details of a message in a JSON response.
 pub(crate) struct Parts {
     pub(crate) key: Option<String>,
     pub(crate) data: Option<Box<RawValue>>,

@@ -157,10 +157,10 @@ async fn undrain(
 async fn set_draining(
     broker: Arc<Broker>,
     id: &str,
-    on: bool,
+    draining: bool,
 ) -> Result<Json<ClusterResponse>, Problem> {
     let node = broker.cluster.find_broker(id).await?.node;
-    with_broker_names(&broker, broker.cluster.drain_broker(node, on).await).await?;
+    with_broker_names(&broker, broker.cluster.drain_broker(node, draining).await).await?;
     show(State(broker)).await
 }
 
@@ -213,19 +213,16 @@ async fn transfer(
         Some(to) => Some(broker.cluster.find_broker(to).await?),
         None => None,
     };
-    let handle = match (source, &to) {
-        (TransferSource::From(from), _) => {
-            let from = broker.cluster.find_broker(from).await?.node;
-            let to = to.map(|to| to.node);
-            if to == Some(from) {
-                return Err(invalid("`from` and `to` must be different brokers"));
-            }
-            return Ok(Json(summary_view(broker.cluster.transfer_all(from, to).await)));
+    if let TransferSource::From(from) = source {
+        let from = broker.cluster.find_broker(from).await?.node;
+        let to = to.map(|to| to.node);
+        if to == Some(from) {
+            return Err(invalid("`from` and `to` must be different brokers"));
         }
-        (_, None) => return Err(invalid("`to` is required: the id or name of the new leader")),
-        (source, Some(_)) => source.group(&broker)?,
-    };
-    let to = to.expect("`to` was checked above");
+        return Ok(Json(summary_view(broker.cluster.transfer_all(from, to).await)));
+    }
+    let to = to.ok_or_else(|| invalid("`to` is required: the id or name of the new leader"))?;
+    let handle = source.group(&broker)?;
     let new_leader = broker.cluster.transfer(&handle, to.node).await?.map_err(|reason| {
         let detail = format!(
             "cannot transfer leadership of {} to broker `{}`: {reason}",
@@ -348,7 +345,7 @@ fn broker_view(catalog: &Catalog, member: &MemberEntry, lag_entries: Option<u64>
     let (node, info) = (member.node, &member.info);
     let entry = catalog.brokers().get(&node);
     let announced = entry.map(|entry| &entry.announced);
-    let share = catalog.load().of(node);
+    let load = catalog.load().of(node);
     BrokerView {
         id: node.to_string(),
         name: announced.map_or(&info.name, |announced| &announced.name).clone(),
@@ -359,8 +356,8 @@ fn broker_view(catalog: &Catalog, member: &MemberEntry, lag_entries: Option<u64>
         up: entry.is_some_and(|entry| entry.up),
         draining: entry.is_some_and(|entry| entry.draining),
         votes: member.is_voter,
-        replicas: share.replicas,
-        preferred: share.preferred,
+        replicas: load.replicas,
+        preferred: load.preferred,
         lag_entries,
     }
 }

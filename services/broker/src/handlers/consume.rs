@@ -18,10 +18,11 @@ use messaging::ack::AckId;
 use messaging::dispatch::Release;
 use messaging::ids::Name;
 
+use super::params::{QueueParam, SubscriptionParam, TopicParam};
 use super::{outgoing, settings};
 use crate::broker::Broker;
 use crate::delivery::long_poll::{ReceiveOptions, WaitLimit};
-use crate::delivery::settle::{SettleAction, SettleOutcome};
+use crate::delivery::settle::SettleAction;
 use crate::error::MessageError;
 
 /// Maximum delay of a nack: 24 hours.
@@ -40,9 +41,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// Leases messages to the caller until their ack deadline. A message that is not acknowledged by
 /// then is redelivered. Set `wait_seconds` for a long poll.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/pull", tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    params(TopicParam, SubscriptionParam),
     request_body = PullRequest,
     responses(
         (status = 200, body = Deliveries, description = "The delivered messages, possibly none."),
@@ -60,8 +59,7 @@ pub(super) async fn pull(
 ///
 /// Leases messages to the caller until their ack deadline. A message that is not acknowledged by
 /// then is redelivered. Set `wait_seconds` for a long poll.
-#[utoipa::path(post, path = "/v1/queues/{queue}/receive", tag = "queues",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+#[utoipa::path(post, path = "/v1/queues/{queue}/receive", tag = "queues", params(QueueParam),
     request_body = PullRequest,
     responses(
         (status = 200, body = Deliveries, description = "The delivered messages, possibly none."),
@@ -79,9 +77,7 @@ pub(super) async fn receive(
 ///
 /// Marks messages as processed. The response is sent after the acks are durable.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/ack", tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    params(TopicParam, SubscriptionParam),
     request_body = AckRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -91,17 +87,14 @@ pub(super) async fn ack_messages(
     Path((topic, name)): Path<(Name, Name)>,
     Json(request): Json<AckRequest>,
 ) -> Result<Json<Settled>, Problem> {
-    let ids = AckIds::parse(request.ack_ids)?;
-    Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, SettleAction::Ack).await?))
+    Source::Subscription(topic, name).serve(&broker, request.ack_ids, SettleAction::Ack).await
 }
 
 /// Nack messages of a subscription
 ///
 /// Releases messages for redelivery. By default, the delivery counts as failed.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/nack", tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    params(TopicParam, SubscriptionParam),
     request_body = NackRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -112,18 +105,14 @@ async fn nack_messages(
     Json(request): Json<NackRequest>,
 ) -> Result<Json<Settled>, Problem> {
     let action = nack(&request)?;
-    let ids = AckIds::parse(request.ack_ids)?;
-    Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, action).await?))
+    Source::Subscription(topic, name).serve(&broker, request.ack_ids, action).await
 }
 
 /// Extend ack deadlines in a subscription
 ///
 /// Gives the consumer more time to process messages in flight.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/extend",
-    tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    tag = "subscriptions", params(TopicParam, SubscriptionParam),
     request_body = ExtendRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -133,17 +122,14 @@ async fn extend_messages(
     Path((topic, name)): Path<(Name, Name)>,
     Json(request): Json<ExtendRequest>,
 ) -> Result<Json<Settled>, Problem> {
-    let ack_timeout_ms = settings::ack_timeout(request.ack_deadline_seconds)?;
-    let action = SettleAction::Extend { ack_timeout_ms };
-    let ids = AckIds::parse(request.ack_ids)?;
-    Ok(Json(Source::Subscription(topic, name).settle(&broker, ids, action).await?))
+    let action = extend(&request)?;
+    Source::Subscription(topic, name).serve(&broker, request.ack_ids, action).await
 }
 
 /// Acknowledge messages of a queue
 ///
 /// Marks messages as processed. The response is sent after the acks are durable.
-#[utoipa::path(post, path = "/v1/queues/{queue}/ack", tag = "queues",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+#[utoipa::path(post, path = "/v1/queues/{queue}/ack", tag = "queues", params(QueueParam),
     request_body = AckRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -153,15 +139,13 @@ pub(super) async fn ack_jobs(
     Path(queue): Path<Name>,
     Json(request): Json<AckRequest>,
 ) -> Result<Json<Settled>, Problem> {
-    let ids = AckIds::parse(request.ack_ids)?;
-    Ok(Json(Source::Queue(queue).settle(&broker, ids, SettleAction::Ack).await?))
+    Source::Queue(queue).serve(&broker, request.ack_ids, SettleAction::Ack).await
 }
 
 /// Nack messages of a queue
 ///
 /// Releases messages for redelivery. By default, the delivery counts as failed.
-#[utoipa::path(post, path = "/v1/queues/{queue}/nack", tag = "queues",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+#[utoipa::path(post, path = "/v1/queues/{queue}/nack", tag = "queues", params(QueueParam),
     request_body = NackRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -172,15 +156,13 @@ async fn nack_jobs(
     Json(request): Json<NackRequest>,
 ) -> Result<Json<Settled>, Problem> {
     let action = nack(&request)?;
-    let ids = AckIds::parse(request.ack_ids)?;
-    Ok(Json(Source::Queue(queue).settle(&broker, ids, action).await?))
+    Source::Queue(queue).serve(&broker, request.ack_ids, action).await
 }
 
 /// Extend ack deadlines in a queue
 ///
 /// Gives the consumer more time to process messages in flight.
-#[utoipa::path(post, path = "/v1/queues/{queue}/extend", tag = "queues",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+#[utoipa::path(post, path = "/v1/queues/{queue}/extend", tag = "queues", params(QueueParam),
     request_body = ExtendRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -190,11 +172,8 @@ async fn extend_jobs(
     Path(queue): Path<Name>,
     Json(request): Json<ExtendRequest>,
 ) -> Result<Json<Settled>, Problem> {
-    let ack_timeout_ms = settings::ack_timeout(request.ack_deadline_seconds)?;
-    let ids = AckIds::parse(request.ack_ids)?;
-    Ok(Json(
-        Source::Queue(queue).settle(&broker, ids, SettleAction::Extend { ack_timeout_ms }).await?,
-    ))
+    let action = extend(&request)?;
+    Source::Queue(queue).serve(&broker, request.ack_ids, action).await
 }
 
 /// The subscription or queue that a request consumes from.
@@ -215,12 +194,18 @@ impl Source {
         request: Option<Json<PullRequest>>,
         deadline: Option<Deadline>,
     ) -> Result<Json<Deliveries>, Problem> {
-        let (options, ack_ids) = parse_pull(request, deadline)?;
+        let Json(request) = request.unwrap_or_default();
+        let PullRequest { max, wait_seconds, ack_deadline_seconds, ack_ids } = request;
+        let options = ReceiveOptions {
+            wait_limit: WaitLimit { wait: settings::wait(wait_seconds)?, deadline },
+            max: settings::count("max", max, DEFAULT_RECEIVE, MAX_RECEIVE)?,
+            ack_timeout_ms: settings::ack_timeout(ack_deadline_seconds)?,
+        };
         if ack_ids.is_empty() {
             let messages = self.receive(broker, options).await?;
             return Ok(Json(Deliveries { messages, settled: None }));
         }
-        let ack_ids = AckIds::parse(ack_ids)?;
+        check_count(&ack_ids)?;
         let no_wait = ReceiveOptions { wait_limit: WaitLimit::default(), ..options };
         let receive = async {
             let messages = self.receive(broker, no_wait).await?;
@@ -255,44 +240,36 @@ impl Source {
         })
     }
 
+    /// Serves an ack, nack or extend request.
+    async fn serve(
+        &self,
+        broker: &Broker,
+        ack_ids: Vec<String>,
+        action: SettleAction,
+    ) -> Result<Json<Settled>, Problem> {
+        check_count(&ack_ids)?;
+        Ok(Json(self.settle(broker, ack_ids, action).await?))
+    }
+
+    /// Applies `action` to each delivery. A malformed ack id is reported as unknown.
     async fn settle(
         &self,
         broker: &Broker,
-        ids: AckIds,
+        ack_ids: Vec<String>,
         action: SettleAction,
     ) -> Result<Settled, MessageError> {
+        let ids: Vec<Option<AckId>> = ack_ids.iter().map(|id| id.parse().ok()).collect();
         let outcomes = match self {
             Self::Subscription(topic, name) => {
-                broker.subscriptions.settle_messages(topic, name, &ids.parsed, action).await?
+                broker.subscriptions.settle_messages(topic, name, &ids, action).await?
             }
-            Self::Queue(queue) => broker.queues.settle_jobs(queue, &ids.parsed, action).await?,
+            Self::Queue(queue) => broker.queues.settle_jobs(queue, &ids, action).await?,
         };
-        Ok(settled(ids.texts, &outcomes))
-    }
-}
-
-/// The ack ids of a request, as written and parsed.
-struct AckIds {
-    texts: Vec<String>,
-    /// `None` for a malformed id, which is reported as unknown.
-    parsed: Vec<Option<AckId>>,
-}
-
-impl AckIds {
-    fn parse(texts: Vec<String>) -> Result<Self, Problem> {
-        if !(1..=MAX_ACK_IDS).contains(&texts.len()) {
-            let detail =
-                format!("ack_ids must contain 1 to {MAX_ACK_IDS} ids, not {}", texts.len());
-            return Err(settings::invalid(detail));
-        }
-        Ok(Self::from(texts))
-    }
-}
-
-impl From<Vec<String>> for AckIds {
-    fn from(texts: Vec<String>) -> Self {
-        let parsed = texts.iter().map(|id| id.parse().ok()).collect();
-        Self { texts, parsed }
+        let result =
+            |(ack_id, outcome)| AckResult { ack_id, result: outgoing::ack_outcome(outcome) };
+        let results: Vec<_> = ack_ids.into_iter().zip(outcomes).map(result).collect();
+        let ok = results.iter().filter(|result| result.result == AckOutcome::Ok).count() as u64;
+        Ok(Settled { ok, results })
     }
 }
 
@@ -319,25 +296,17 @@ impl Drop for ReleaseGuard<'_> {
         let ids: Vec<String> = self.messages.drain(..).map(|message| message.ack_id).collect();
         self.broker.node.tasks.spawn(async move {
             let release = SettleAction::Nack(Release::Free { delay_ms: 0 });
-            let _ = source.settle(&broker, ids.into(), release).await;
+            let _ = source.settle(&broker, ids, release).await;
         });
     }
 }
 
-/// Returns the receive options of a request and its ack ids.
-fn parse_pull(
-    request: Option<Json<PullRequest>>,
-    deadline: Option<Deadline>,
-) -> Result<(ReceiveOptions, Vec<String>), Problem> {
-    let Json(request) = request.unwrap_or_default();
-    let PullRequest { max, wait_seconds, ack_deadline_seconds, ack_ids } = request;
-    let wait = settings::wait(wait_seconds)?;
-    let options = ReceiveOptions {
-        max: settings::count("max", max, DEFAULT_RECEIVE, MAX_RECEIVE)?,
-        ack_timeout_ms: settings::ack_timeout(ack_deadline_seconds)?,
-        wait_limit: WaitLimit { wait, deadline },
-    };
-    Ok((options, ack_ids))
+fn check_count(ack_ids: &[String]) -> Result<(), Problem> {
+    if !(1..=MAX_ACK_IDS).contains(&ack_ids.len()) {
+        let detail = format!("ack_ids must contain 1 to {MAX_ACK_IDS} ids, not {}", ack_ids.len());
+        return Err(settings::invalid(detail));
+    }
+    Ok(())
 }
 
 fn nack(request: &NackRequest) -> Result<SettleAction, Problem> {
@@ -361,11 +330,9 @@ fn nack(request: &NackRequest) -> Result<SettleAction, Problem> {
     }))
 }
 
-fn settled(ids: Vec<String>, outcomes: &[SettleOutcome]) -> Settled {
-    let result = |(ack_id, outcome)| AckResult { ack_id, result: outgoing::ack_outcome(outcome) };
-    let results: Vec<_> = ids.into_iter().zip(outcomes.iter().copied()).map(result).collect();
-    let ok = results.iter().filter(|result| result.result == AckOutcome::Ok).count() as u64;
-    Settled { ok, results }
+fn extend(request: &ExtendRequest) -> Result<SettleAction, Problem> {
+    let ack_timeout_ms = settings::ack_timeout(request.ack_deadline_seconds)?;
+    Ok(SettleAction::Extend { ack_timeout_ms })
 }
 
 #[derive(utoipa::OpenApi)]

@@ -17,7 +17,7 @@ use serde_json::value::RawValue;
 use super::cloudevents::{self, Mode};
 use super::settings::{MAX_AHEAD_MS, invalid};
 use crate::config::Limits;
-use crate::encoding::cloudevents::decode;
+use crate::encoding::cloudevents::{decode, essence};
 use crate::encoding::inline_json::is_json;
 use crate::encoding::message::{NewJob, NewMessage};
 
@@ -78,9 +78,8 @@ pub(super) fn jobs(
     body: Bytes,
     limits: &Limits,
 ) -> Result<Vec<NewJob>, Problem> {
-    let message = defaults(request, headers::GROUP)?;
     let defaults = NewJob {
-        message,
+        message: defaults(request, headers::GROUP)?,
         priority: number(request, headers::PRIORITY)?.unwrap_or(0),
         delay_ms: number(request, headers::DELAY_MS)?,
         ttl_ms: number(request, headers::TTL_MS)?,
@@ -207,8 +206,8 @@ fn attributes(request: &HeaderMap) -> Result<Vec<(String, String)>, Problem> {
     Ok(attributes)
 }
 
-/// Merges a line's attributes over the request's. Names are compared without case, which headers
-/// lose.
+/// Merges a line's attributes over the request's. Names are compared case-insensitively, because
+/// header names arrive in lower case.
 fn merged(
     defaults: &[(String, String)],
     own: std::collections::BTreeMap<String, String>,
@@ -386,9 +385,6 @@ fn number<N: std::str::FromStr>(request: &HeaderMap, name: &str) -> Result<Optio
 }
 
 fn is_batch(request: &HeaderMap) -> bool {
-    let essence = request
-        .get(header::CONTENT_TYPE)
-        .and_then(|value| value.to_str().ok())
-        .map(|text| text.split(';').next().unwrap_or_default().trim());
-    essence.is_some_and(|essence| essence.eq_ignore_ascii_case(headers::NDJSON))
+    let content_type = request.get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
+    content_type.is_some_and(|text| essence(text).eq_ignore_ascii_case(headers::NDJSON))
 }

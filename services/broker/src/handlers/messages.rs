@@ -7,7 +7,6 @@ use api::broker::{
     Appended, DEFAULT_READ, MAX_READ, Message, Messages, PublishLine, TOPIC_MESSAGES,
 };
 use api::headers;
-use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -21,6 +20,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use messaging::ids::Name;
 use serde::Deserialize;
 
+use super::params::TopicParam;
 use super::{incoming, node_header, position, settings, trace_headers};
 use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
@@ -36,10 +36,11 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 }
 
 /// The query of a publish or send.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Deserialize, utoipa::IntoParams)]
 #[serde(default, deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
 pub(super) struct PublishQuery {
-    /// Reports where the messages would go, and stores nothing.
+    /// If true, stores nothing and reports where the messages would go. Default: false.
     pub(super) dry_run: bool,
 }
 
@@ -63,10 +64,7 @@ pub(super) struct PublishQuery {
 /// In a compacted topic, every message needs a key, and a message without a body is a tombstone
 /// that deletes its key.
 #[utoipa::path(post, path = "/v1/topics/{topic}/messages", tag = "topics",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("dry_run" = Option<bool>, Query, description = "If true, stores nothing and reports where \
-            the messages would go. Default: false."),
+    params(TopicParam, PublishQuery,
         ("x-key" = Option<String>, Header, description = "Message key, up to 256 bytes. It selects \
             the partition. Default: round robin."),
         ("idempotency-key" = Option<String>, Header,
@@ -154,8 +152,7 @@ struct ReadQuery {
 /// default), an `application/x-ndjson` page with the next cursor in `x-next`, or a live
 /// `text/event-stream`.
 #[utoipa::path(get, path = "/v1/topics/{topic}/messages", tag = "topics",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+    params(TopicParam,
         ("partition" = Option<u32>, Query,
             description = "Reads only this partition. Default: all partitions."),
         ("from" = Option<String>, Query, description = "Start position: `earliest`, `latest`, an \
@@ -185,8 +182,7 @@ async fn read(
     let accept = Accept::of(&request);
     if accept == Accept::Events {
         if query.wait_seconds.is_some() {
-            let detail = "wait_seconds does not apply to an SSE stream; omit it";
-            return Err(Problem::new(Code::InvalidRequest, detail));
+            return Err(settings::invalid("wait_seconds does not apply to an SSE stream; omit it"));
         }
         return live(broker, topic, query, &request).await;
     }
@@ -217,13 +213,8 @@ async fn live(
     let live = broker.topics.subscribe(&reader)?;
     let chunks = stream::unfold(Some((live, cursor, query.limit)), |state| async {
         let (mut live, mut cursor, remaining) = state?;
-        let mut events = match live.next().await {
-            Ok(events) => events,
-            Err(error) => {
-                tracing::debug!(%error, "SSE stream of a topic ended");
-                return None;
-            }
-        };
+        let log_end = |error: &_| tracing::debug!(%error, "SSE stream of a topic ended");
+        let mut events = live.next().await.inspect_err(log_end).ok()?;
         events.truncate(remaining);
         let remaining = remaining.map(|remaining| remaining - events.range.len() as u32);
         let chunks = cursor.encode(&events);

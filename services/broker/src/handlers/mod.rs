@@ -4,6 +4,7 @@
 mod authz;
 mod incoming;
 mod outgoing;
+mod params;
 mod placement;
 mod position;
 mod settings;

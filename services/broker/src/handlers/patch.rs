@@ -21,6 +21,7 @@ use messaging::config::QueueConfig;
 use messaging::ids::Name;
 
 use super::authz::may_send_to;
+use super::params::{QueueParam, SubscriptionParam, TopicParam};
 use super::subscriptions::{self, NewSettings};
 use super::{queues, settings, topics};
 use crate::broker::Broker;
@@ -39,8 +40,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// Applies a JSON merge patch (RFC 7396) to the stored settings, atomically. Omitted fields keep
 /// their values, and `null` has the effect of omitting the field from a `PUT`.
 #[utoipa::path(patch, path = "/v1/topics/{topic}", tag = "topics",
-    operation_id = "patch",
-    params(("topic" = String, Path, description = "Topic name.", example = "orders")),
+    operation_id = "patch", params(TopicParam),
     request_body(content((TopicSpec = "application/merge-patch+json",
         example = json!({"retention": {"seconds": 86400}})))),
     responses((status = 200, body = TopicView, description = "The updated topic."),
@@ -73,9 +73,7 @@ async fn patch_topic(
 /// a `PUT`. Setting one form of `retry` replaces the other. Removing `dead_letter` keeps
 /// `max_deliveries`, so remove both unless failed messages should be discarded.
 #[utoipa::path(patch, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
-    operation_id = "patch",
-    params(("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    operation_id = "patch", params(TopicParam, SubscriptionParam),
     request_body(content((SubscriptionSpec = "application/merge-patch+json",
         example = json!({"ack_deadline_seconds": 120})))),
     responses((status = 200, body = SubscriptionView, description = "The updated subscription."),
@@ -112,8 +110,7 @@ async fn patch_subscription(
 /// Removing `dead_letter` keeps `max_deliveries`, so remove both unless failed messages should be
 /// discarded.
 #[utoipa::path(patch, path = "/v1/queues/{queue}", tag = "queues",
-    operation_id = "patch",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    operation_id = "patch", params(QueueParam),
     request_body(content((QueueSpec = "application/merge-patch+json",
         example = json!({"capacity": {"messages": 20000}})))),
     responses((status = 200, body = QueueView, description = "The updated queue."),

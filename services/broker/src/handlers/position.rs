@@ -18,7 +18,7 @@ pub(super) fn start(text: &str) -> Result<Start, Problem> {
     if let Ok(offset) = text.parse() {
         return Ok(Start::Offset(offset));
     }
-    // A plus sign of an offset arrives as a space when a client forgets to encode it.
+    // The `+` of a UTC offset arrives as a space if the client did not percent-encode it.
     if let Ok(time) = OffsetDateTime::parse(&text.replace(' ', "+"), &Rfc3339) {
         let ms = time.unix_timestamp_nanos() / 1_000_000;
         return Ok(Start::Time(u64::try_from(ms).unwrap_or(0)));
@@ -37,19 +37,15 @@ pub(super) fn from(text: &str) -> Result<ReadPosition, Problem> {
         let (partition, offset) = part.split_once(':')?;
         Some((partition.parse().ok()?, offset.parse().ok()?))
     };
-    match text.split(',').map(pair).collect::<Option<Vec<(u32, u64)>>>() {
-        Some(offsets) => {
-            let mut partitions: Vec<_> = offsets.iter().map(|(partition, _)| partition).collect();
-            partitions.sort_unstable();
-            partitions.dedup();
-            if partitions.len() < offsets.len() {
-                let detail = "the position lists a partition twice; give one offset per partition";
-                return Err(Problem::new(Code::InvalidRequest, detail));
-            }
-            Ok(ReadPosition::Offsets(offsets))
-        }
-        None => Ok(ReadPosition::Start(start(text)?)),
+    let Some(offsets) = text.split(',').map(pair).collect::<Option<Vec<(u32, u64)>>>() else {
+        return start(text).map(ReadPosition::Start);
+    };
+    let mut partitions = std::collections::BTreeSet::new();
+    if !offsets.iter().all(|(partition, _)| partitions.insert(*partition)) {
+        let detail = "the position lists a partition twice; give one offset per partition";
+        return Err(Problem::new(Code::InvalidRequest, detail));
     }
+    Ok(ReadPosition::Offsets(offsets))
 }
 
 #[cfg(test)]

@@ -7,7 +7,6 @@ use api::broker::{
     DEFAULT_RECEIVE, MAX_PRIORITY, MAX_RECEIVE, PEEK, PURGE, Peeked, PriorityDepth, Purged, QUEUE,
     QUEUES, QueueSpec, REDRIVE, RedriveRequest, Redriven, SendLine, Sent, WouldSend,
 };
-use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -23,6 +22,7 @@ use serde::Deserialize;
 
 use super::authz::{may_redrive, may_send_to};
 use super::messages::PublishQuery;
+use super::params::QueueParam;
 use super::placement::placements;
 use super::{age_seconds, incoming, outgoing, put_status, redrives, settings, trace_headers};
 use crate::broker::Broker;
@@ -76,8 +76,7 @@ async fn put(
 /// Get a queue
 ///
 /// Returns the settings, depth, counters and replica placement.
-#[utoipa::path(get, path = "/v1/queues/{queue}", tag = "queues",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+#[utoipa::path(get, path = "/v1/queues/{queue}", tag = "queues", params(QueueParam),
     responses(
         (status = 200, body = QueueView, description = "The queue."),
         (status = 404, description = "`queue-not-found`")))]
@@ -105,8 +104,7 @@ async fn list(State(broker): State<Arc<Broker>>) -> Result<Json<QueueList>, Prob
 /// Delete a queue
 ///
 /// Also deletes its messages.
-#[utoipa::path(delete, path = "/v1/queues/{queue}", tag = "queues",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+#[utoipa::path(delete, path = "/v1/queues/{queue}", tag = "queues", params(QueueParam),
     responses(
         (status = 204, description = "The queue was deleted."),
         (status = 404, description = "`queue-not-found`"),
@@ -129,10 +127,7 @@ async fn delete(
 /// remembers the latest 100,000 idempotency keys and 1,000,000 deduplication ids, so both windows
 /// are shorter at high rates.
 #[utoipa::path(post, path = "/v1/queues/{queue}/messages", tag = "queues",
-    params(
-        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
-        ("dry_run" = Option<bool>, Query, description = "If true, stores nothing and reports where \
-            the messages would go. Default: false."),
+    params(QueueParam, PublishQuery,
         ("x-priority" = Option<u8>, Header, description = "Priority, from 0 to the queue's \
             `max_priority`. Higher priorities are delivered first. Default: 0."),
         ("x-delay-ms" = Option<u64>, Header, description = "Delay before the first delivery, in \
@@ -198,8 +193,7 @@ struct PeekQuery {
 /// Returns the next messages in delivery order without delivering them or changing any counter.
 /// Messages that wait behind an in-flight message of their group are not included.
 #[utoipa::path(get, path = "/v1/queues/{queue}/peek", tag = "queues",
-    params(
-        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+    params(QueueParam,
         ("limit" = Option<u32>, Query,
             description = "Maximum number of messages, 1 to 1,000. Default: 10."),
         ("correlation_id" = Option<String>, Query, description = "Returns only the first message \
@@ -226,7 +220,7 @@ async fn peek(
     } else {
         let detail =
             "wait_seconds requires correlation_id in a peek; use receive to wait for any message";
-        return Err(Problem::new(Code::InvalidRequest, detail));
+        return Err(settings::invalid(detail));
     };
     let messages = peeked.into_iter().map(|it| outgoing::peeked(it, broker.node.skew()));
     Ok(Json(Peeked { messages: messages.collect() }))
@@ -240,8 +234,7 @@ struct PurgeQuery {}
 /// Purge a queue
 ///
 /// Removes every message, including those in flight.
-#[utoipa::path(post, path = "/v1/queues/{queue}/purge", tag = "queues",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+#[utoipa::path(post, path = "/v1/queues/{queue}/purge", tag = "queues", params(QueueParam),
     responses(
         (status = 200, body = Purged, description = "The number of removed messages."),
         (status = 404, description = "`queue-not-found`")))]
@@ -259,8 +252,7 @@ async fn purge(
 /// If the queue has a dead-letter queue, moves its own dead letters back from there. Otherwise,
 /// treats the queue as a dead-letter queue and returns each message to its source queue or
 /// subscription.
-#[utoipa::path(post, path = "/v1/queues/{queue}/redrive", tag = "queues",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+#[utoipa::path(post, path = "/v1/queues/{queue}/redrive", tag = "queues", params(QueueParam),
     request_body = RedriveRequest,
     responses(
         (status = 200, body = Redriven, description = "The numbers of moved and skipped messages."),

@@ -18,6 +18,7 @@ use messaging::ids::Name;
 use messaging::queue::{MoveOrder, MoveState, MoveTask};
 
 use super::authz::may_redrive;
+use super::params::QueueParam;
 use super::settings::invalid;
 use crate::broker::Broker;
 use crate::error::MessageError;
@@ -34,8 +35,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// If the queue has a dead-letter queue, moves its own dead letters back from there. Otherwise,
 /// treats the queue as a dead-letter queue and returns each message to its source queue or
 /// subscription. The task runs in the background and survives restarts and leader changes.
-#[utoipa::path(post, path = "/v1/queues/{queue}/redrives", tag = "queues",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+#[utoipa::path(post, path = "/v1/queues/{queue}/redrives", tag = "queues", params(QueueParam),
     request_body = BeginRedrive,
     responses(
         (status = 202, body = RedriveView,
@@ -58,7 +58,8 @@ async fn begin(
     let to = destination(to.as_deref())?;
     may_redrive(&caller, &broker, &queue, to.as_ref())?;
     let (from, order) = broker.queues.redrive_plan(&queue, to.as_ref())?;
-    // The task routes of such a queue refer to the tasks of its dead-letter queue.
+    // The routes that list and cancel tasks look in the queue's dead-letter queue, if it has one,
+    // so they would not find a task that runs on the queue itself.
     if broker.queues.redrive_plan(&queue, None)?.0 != from {
         return Err(invalid(format!(
             "queue `{queue}` has a dead-letter queue, so it cannot run a task that redrives to a \
@@ -73,8 +74,7 @@ async fn begin(
 
 /// List redrive tasks
 #[utoipa::path(get, path = "/v1/queues/{queue}/redrives",
-    tag = "queues", operation_id = "redrives",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+    tag = "queues", operation_id = "redrives", params(QueueParam),
     responses(
         (status = 200, body = RedriveList, description = "The recent tasks, oldest first."),
         (status = 404, description = "`queue-not-found`")))]
@@ -90,8 +90,7 @@ async fn list(
 /// Get a redrive task
 #[utoipa::path(get, path = "/v1/queues/{queue}/redrives/{id}",
     tag = "queues", operation_id = "redrive_state",
-    params(
-        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+    params(QueueParam,
         ("id" = u64, Path, description = "Id of the redrive task.")),
     responses(
         (status = 200, body = RedriveView, description = "The task and its progress."),
@@ -108,8 +107,7 @@ async fn show(
 ///
 /// Messages that were already moved stay in their destination. A finished task is not changed.
 #[utoipa::path(delete, path = "/v1/queues/{queue}/redrives/{id}", tag = "queues",
-    params(
-        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+    params(QueueParam,
         ("id" = u64, Path, description = "Id of the redrive task.")),
     responses(
         (status = 200, body = RedriveView, description = "The task in its final state."),

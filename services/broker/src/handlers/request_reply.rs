@@ -6,7 +6,6 @@ use api::broker::{
     AckOutcome, DEFAULT_REPLY_SECONDS, Peeked, REPLIES, REPLY_SECONDS, REQUESTS, Replied,
     ReplyRequest, Requested,
 };
-use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
@@ -22,6 +21,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use telemetry::trace::TraceContext;
 
+use super::params::QueueParam;
 use super::{incoming, outgoing, settings};
 use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
@@ -45,8 +45,7 @@ struct RequestQuery {
 /// A retry with the same `Idempotency-Key` and correlation id does not send the request again and
 /// returns the same reply. Keys and correlation ids are scoped to the caller and the queue.
 #[utoipa::path(post, path = "/v1/queues/{queue}/requests", tag = "queues",
-    params(
-        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+    params(QueueParam,
         ("wait_seconds" = Option<f64>, Query,
             description = "Maximum time to wait for the reply, in seconds, 0 to 60. Default: 30."),
         ("x-correlation-id" = Option<String>, Header, description = "Id with which the reply can \
@@ -96,7 +95,7 @@ async fn request(
         return Ok(Json(requested).into_response());
     }
     let requests = REQUESTS.replace("{queue}", queue.as_str());
-    let location = format!("{requests}?correlation_id={}", encoded(&id));
+    let location = format!("{requests}?correlation_id={}", percent_encode(&id));
     Ok((StatusCode::ACCEPTED, [(LOCATION, location)], Json(requested)).into_response())
 }
 
@@ -111,8 +110,7 @@ struct ReplyQuery {
 ///
 /// Returns the reply to an earlier request of the same caller. Replies are kept for 1 hour.
 #[utoipa::path(get, path = "/v1/queues/{queue}/requests", tag = "queues",
-    params(
-        ("queue" = String, Path, description = "Queue name.", example = "jobs"),
+    params(QueueParam,
         ("correlation_id" = String, Query, description = "Correlation id of the request."),
         ("wait_seconds" = Option<f64>, Query,
             description = "Maximum time to wait for the reply, in seconds, 0 to 60. Default: 0.")),
@@ -138,8 +136,7 @@ async fn find(
 /// Reply to a request
 ///
 /// Stores the reply and acknowledges the delivered request.
-#[utoipa::path(post, path = "/v1/queues/{queue}/replies", tag = "queues",
-    params(("queue" = String, Path, description = "Queue name.", example = "jobs")),
+#[utoipa::path(post, path = "/v1/queues/{queue}/replies", tag = "queues", params(QueueParam),
     request_body = ReplyRequest,
     responses(
         (status = 200, body = Replied,
@@ -161,7 +158,7 @@ async fn reply(
     else {
         let detail = "the message is not a request: it has no reply-to and correlation-id \
             attributes; acknowledge it instead";
-        return Err(Problem::new(Code::InvalidRequest, detail));
+        return Err(settings::invalid(detail));
     };
     Ok(Json(Replied {
         result: outgoing::ack_outcome(outcome),
@@ -169,8 +166,7 @@ async fn reply(
     }))
 }
 
-/// Percent-encodes a query value.
-fn encoded(text: &str) -> String {
+fn percent_encode(text: &str) -> String {
     const ESCAPED: &AsciiSet =
         &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
     utf8_percent_encode(text, ESCAPED).to_string()

@@ -112,12 +112,8 @@ pub(super) fn retention_spec(retention: config::Retention) -> Retention {
 
 pub(super) fn subscription(spec: SubscriptionSpec) -> Result<SubscriptionConfig, Problem> {
     let dead_letter = dead_letter(spec.dead_letter)?;
-    let policy = policy(
-        ack_timeout(spec.ack_deadline_seconds)?,
-        spec.max_deliveries,
-        spec.retry,
-        dead_letter.is_some(),
-    )?;
+    let policy =
+        policy(spec.ack_deadline_seconds, spec.max_deliveries, spec.retry, dead_letter.is_some())?;
     if spec.filter.len() > MAX_CONDITIONS {
         return Err(invalid(format!("filter must have at most {MAX_CONDITIONS} conditions")));
     }
@@ -164,12 +160,8 @@ pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
         return Err(invalid("capacity.messages and capacity.bytes must be at least 1"));
     }
     let dead_letter = dead_letter(spec.dead_letter)?;
-    let policy = policy(
-        ack_timeout(spec.ack_deadline_seconds)?,
-        spec.max_deliveries,
-        spec.retry,
-        dead_letter.is_some(),
-    )?;
+    let policy =
+        policy(spec.ack_deadline_seconds, spec.max_deliveries, spec.retry, dead_letter.is_some())?;
     let ttl = milliseconds("message_ttl_seconds", spec.message_ttl_seconds, 0.001..=MAX_SECONDS);
     let window = 0.0..=MAX_DEDUP_SECONDS;
     let window = milliseconds("dedup_window_seconds", spec.dedup_window_seconds, window)?;
@@ -227,12 +219,13 @@ pub(super) fn queue_spec(config: &QueueConfig) -> QueueSpec {
 }
 
 fn policy(
-    ack_timeout_ms: Option<u64>,
+    ack_deadline_seconds: Option<f64>,
     max_deliveries: Option<u32>,
     retry: Option<Retry>,
     has_dead_letter: bool,
 ) -> Result<Policy, Problem> {
     let defaults = Policy::default();
+    let ack_timeout_ms = ack_timeout(ack_deadline_seconds)?;
     if max_deliveries.is_some_and(|max| !(1..=MAX_DELIVERIES).contains(&max)) {
         return Err(invalid(format!("max_deliveries must be 1 to {MAX_DELIVERIES}")));
     }
@@ -247,7 +240,11 @@ fn policy(
 fn backoff(retry: Retry) -> Result<Backoff, Problem> {
     let Retry { initial_ms, max_ms, delays_ms } = retry;
     if !delays_ms.is_empty() {
-        return listed(&delays_ms, initial_ms == 0 && max_ms == 0);
+        if initial_ms > 0 || max_ms > 0 {
+            let detail = "retry.delays_ms cannot be combined with retry.initial_ms or retry.max_ms";
+            return Err(invalid(detail));
+        }
+        return listed_backoff(&delays_ms);
     }
     let max_ms = if max_ms == 0 { Backoff::DEFAULT_MAX_MS.max(initial_ms) } else { max_ms };
     if max_ms > MAX_BACKOFF_MS {
@@ -261,12 +258,7 @@ fn backoff(retry: Retry) -> Result<Backoff, Problem> {
     Ok(Backoff::Doubling { initial_ms, max_ms })
 }
 
-fn listed(delays_ms: &[u64], is_only_form: bool) -> Result<Backoff, Problem> {
-    if !is_only_form {
-        return Err(invalid(
-            "retry.delays_ms cannot be combined with retry.initial_ms or retry.max_ms",
-        ));
-    }
+fn listed_backoff(delays_ms: &[u64]) -> Result<Backoff, Problem> {
     if delays_ms.iter().any(|delay| *delay > MAX_BACKOFF_MS) {
         return Err(invalid(format!(
             "each entry of retry.delays_ms must be at most {MAX_BACKOFF_MS} (24 hours)"
@@ -290,10 +282,7 @@ fn retry_spec(backoff: Backoff) -> Retry {
 fn dead_letter(text: Option<String>) -> Result<Option<Name>, Problem> {
     let Some(text) = text else { return Ok(None) };
     let name = text.strip_prefix("queue/").unwrap_or(&text);
-    match name.parse() {
-        Ok(name) => Ok(Some(name)),
-        Err(error) => Err(invalid(format!("dead_letter: {error}"))),
-    }
+    name.parse::<Name>().map(Some).map_err(|error| invalid(format!("dead_letter: {error}")))
 }
 
 pub(super) fn seconds(ms: u64) -> f64 {

@@ -81,13 +81,8 @@ async fn listen(
     let first = has_ids(&subscriber).then(|| sse::resume_point(id(subscriber.positions())));
     let chunks = stream::unfold(Some((subscriber, query.limit)), |state| async {
         let (mut subscriber, remaining) = state?;
-        let mut update = match subscriber.next().await {
-            Ok(update) => update,
-            Err(error) => {
-                tracing::debug!(%error, "SSE stream of a topic pattern ended");
-                return None;
-            }
-        };
+        let log_end = |error: &_| tracing::debug!(%error, "SSE stream of a topic pattern ended");
+        let mut update = subscriber.next().await.inspect_err(log_end).ok()?;
         update.events.truncate(remaining);
         let remaining = remaining.map(|remaining| remaining - update.events.range.len() as u32);
         let chunks = encode(&mut subscriber, &update);

@@ -16,6 +16,7 @@ use messaging::config::{Start, SubscriptionConfig};
 use messaging::ids::Name;
 
 use super::authz::may_send_to;
+use super::params::{SubscriptionParam, TopicParam};
 use super::{age_seconds, position, put_status, settings, webhooks};
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
@@ -33,8 +34,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// subscription keeps its position and its webhook secret. With `push`, messages are delivered to a
 /// webhook; a generated secret appears only in this response.
 #[utoipa::path(put, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
+    params(TopicParam,
         ("name" = String, Path, description = "Subscription name: 1 to 64 characters from a-z, \
             0-9, `.`, `_` and `-`.", example = "billing")),
     request_body = SubscriptionSpec,
@@ -62,9 +62,7 @@ async fn put(
 ///
 /// Returns the settings, lag and counters. `paused` reports why delivery is paused, and until when.
 #[utoipa::path(get, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    params(TopicParam, SubscriptionParam),
     responses(
         (status = 200, body = SubscriptionView, description = "The subscription."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
@@ -77,7 +75,7 @@ async fn show(
 
 /// List the subscriptions of a topic
 #[utoipa::path(get, path = "/v1/topics/{topic}/subscriptions", tag = "subscriptions",
-    params(("topic" = String, Path, description = "Topic name.", example = "orders")),
+    params(TopicParam),
     responses(
         (status = 200, body = SubscriptionList,
             description = "The subscriptions, ordered by name."),
@@ -98,9 +96,7 @@ async fn list(
 ///
 /// Discards the subscription's position. The topic keeps its messages.
 #[utoipa::path(delete, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    params(TopicParam, SubscriptionParam),
     responses(
         (status = 204, description = "The subscription was deleted."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
@@ -117,9 +113,7 @@ async fn delete(
 /// Moves the subscription to another position. The ack ids of messages in flight become invalid.
 /// Unsettled messages before the new position count as `skipped`. Redriven dead letters stay.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/seek", tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    params(TopicParam, SubscriptionParam),
     request_body = SeekRequest,
     responses(
         (status = 200, body = Sought, description = "The new positions."),

@@ -12,6 +12,7 @@ use http::StatusCode;
 use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
 
+use super::params::TopicParam;
 use super::placement::placements;
 use super::{age_seconds, put_status, settings};
 use crate::broker::Broker;
@@ -50,8 +51,7 @@ async fn put(
 /// Get a topic
 ///
 /// Returns the settings, partition statistics, subscription names and replica placement.
-#[utoipa::path(get, path = "/v1/topics/{topic}", tag = "topics",
-    params(("topic" = String, Path, description = "Topic name.", example = "orders")),
+#[utoipa::path(get, path = "/v1/topics/{topic}", tag = "topics", params(TopicParam),
     responses(
         (status = 200, body = TopicView, description = "The topic."),
         (status = 404, description = "`topic-not-found`")))]
@@ -79,8 +79,7 @@ async fn list(State(broker): State<Arc<Broker>>) -> Result<Json<TopicList>, Prob
 /// Delete a topic
 ///
 /// Also deletes its messages and subscriptions.
-#[utoipa::path(delete, path = "/v1/topics/{topic}", tag = "topics",
-    params(("topic" = String, Path, description = "Topic name.", example = "orders")),
+#[utoipa::path(delete, path = "/v1/topics/{topic}", tag = "topics", params(TopicParam),
     responses(
         (status = 204, description = "The topic was deleted."),
         (status = 404, description = "`topic-not-found`")))]

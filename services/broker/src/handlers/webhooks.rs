@@ -20,7 +20,8 @@ use messaging::catalog::{
 };
 use messaging::ids::Name;
 
-use super::settings::{invalid, milliseconds, seconds};
+use super::params::{SubscriptionParam, TopicParam};
+use super::settings::{count, invalid, milliseconds, seconds};
 use super::subscriptions::describe;
 use crate::broker::Broker;
 use crate::directory::SubscriptionHandle;
@@ -47,10 +48,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// A webhook is paused when its endpoint returns 410, or after
 /// `broker.webhooks.pause_after_seconds` of failures.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/resume",
-    tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    tag = "subscriptions", params(TopicParam, SubscriptionParam),
     responses(
         (status = 200, body = SubscriptionView, description = "The subscription."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
@@ -75,10 +73,7 @@ async fn resume(
 /// Replaces the signing secret. For `keep_seconds`, requests are signed with both the new and the
 /// previous secret.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/rotate-secret",
-    tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    tag = "subscriptions", params(TopicParam, SubscriptionParam),
     request_body = RotateSecretRequest,
     responses(
         (status = 200, body = RotatedSecret, description = "The new secret."),
@@ -91,7 +86,7 @@ async fn rotate(
 ) -> Result<Json<RotatedSecret>, Problem> {
     let Json(RotateSecretRequest { secret, keep_seconds }) = request.unwrap_or_default();
     find_webhook(&broker, &topic, &name)?;
-    let (secret, _) = secret_of(secret.as_deref())?;
+    let secret = parse_or_generate(secret.as_deref())?;
     let keep_seconds = Some(keep_seconds.unwrap_or(DEFAULT_KEEP_SECONDS));
     let keep_ms =
         milliseconds("keep_seconds", keep_seconds, 0.0..=MAX_KEEP_SECONDS)?.unwrap_or_default();
@@ -106,9 +101,7 @@ async fn rotate(
 /// Sends one signed test message (`webhook-id: msg_test_…`) and reports the endpoint's response.
 /// This also works while the webhook is paused.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/test", tag = "subscriptions",
-    params(
-        ("topic" = String, Path, description = "Topic name.", example = "orders"),
-        ("name" = String, Path, description = "Subscription name.", example = "billing")),
+    params(TopicParam, SubscriptionParam),
     responses(
         (status = 200, body = PushTested, description = "The result of the test request."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`"),
@@ -141,13 +134,9 @@ fn no_webhook(topic: Name, name: Name) -> Problem {
 pub(super) fn validate(broker: &Broker, spec: PushSpec) -> Result<NewPush, Problem> {
     let PushSpec { url, secret, format, max_in_flight, timeout_seconds } = spec;
     check_url(broker, &url)?;
-    let (secret, is_drawn) = secret_of(secret.as_deref())?;
-    let in_flight = super::settings::count(
-        "push.max_in_flight",
-        max_in_flight,
-        DEFAULT_IN_FLIGHT,
-        MAX_IN_FLIGHT,
-    )?;
+    let is_drawn = secret.is_none();
+    let secret = parse_or_generate(secret.as_deref())?;
+    let in_flight = count("push.max_in_flight", max_in_flight, DEFAULT_IN_FLIGHT, MAX_IN_FLIGHT)?;
     let timeout = milliseconds("push.timeout_seconds", timeout_seconds, TIMEOUT_SECONDS)?;
     let default = broker.limits.webhooks.timeout_seconds * 1_000;
     Ok(NewPush {
@@ -193,15 +182,9 @@ fn check_url(broker: &Broker, text: &str) -> Result<(), Problem> {
     })
 }
 
-/// Parses a secret or generates one. The flag is true if it was generated.
-fn secret_of(text: Option<&str>) -> Result<(Secret, bool), Problem> {
-    match text {
-        None => Ok((Secret(sign::generate()), true)),
-        Some(text) => match sign::parse(text) {
-            Ok(secret) => Ok((Secret(secret), false)),
-            Err(error) => Err(Problem::from_error(Code::InvalidRequest, &error)),
-        },
-    }
+fn parse_or_generate(secret: Option<&str>) -> Result<Secret, Problem> {
+    let bytes = secret.map_or_else(|| Ok(sign::generate()), sign::parse);
+    bytes.map(Secret).map_err(|error| Problem::from_error(Code::InvalidRequest, &error))
 }
 
 /// Converts webhook settings for a response, without the secret.

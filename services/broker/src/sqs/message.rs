@@ -244,6 +244,7 @@ impl AttributeFilter {
             let is_selected = is_name(name) && !value.is_empty() && self.has(name, is_trace);
             if let Some(attribute) = attribute.filter(|_| is_selected) {
                 match sqs_name {
+                    // An SQS attribute takes precedence over a native one of the same name.
                     Some(_) => drop(found.insert(name.to_owned(), attribute)),
                     None => drop(found.entry(name.to_owned()).or_insert(attribute)),
                 }

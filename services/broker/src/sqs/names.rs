@@ -31,12 +31,9 @@ impl QueueNaming {
 
     /// Parses an ARN of this account. The region is ignored, because a broker has none.
     pub(crate) fn queue_of_arn(&self, arn: &str) -> Option<Name> {
-        let mut parts = arn.split(':');
-        let is_ours =
-            (parts.next(), parts.next(), parts.next()) == (Some("arn"), Some("aws"), Some("sqs"));
+        let mut parts = arn.strip_prefix("arn:aws:sqs:")?.split(':');
         let (_region, account, name) = (parts.next()?, parts.next()?, parts.next()?);
-        let is_complete = parts.next().is_none();
-        (is_ours && is_complete && account == self.account).then(|| name.parse().ok()).flatten()
+        name.parse().ok().filter(|_| parts.next().is_none() && account == self.account)
     }
 
     /// Parses a queue URL or a bare name. The host is ignored.

@@ -57,9 +57,9 @@ pub(crate) fn prepare(entry: Entry, queue: &Settings) -> Result<Prepared, Fault>
     check_body(&body)?;
     let attributes = message::read_all(entry.message_attributes.unwrap_or_default())?;
     let system = system_attributes(entry.message_system_attributes.unwrap_or_default())?;
-    let of_attributes: usize =
+    let attribute_bytes: usize =
         attributes.iter().map(|(name, attribute)| name.len() + attribute.len()).sum();
-    let size = (body.len() + of_attributes) as u64;
+    let size = (body.len() + attribute_bytes) as u64;
     let max = queue.max_message_bytes();
     if size > max {
         let message = format!(
@@ -132,8 +132,8 @@ fn system_attributes(
 }
 
 /// Validates the message's own `DelaySeconds`.
-fn delay_ms(seconds_param: Option<i64>, queue: &Settings) -> Result<Option<u64>, Fault> {
-    match seconds_param {
+fn delay_ms(seconds: Option<i64>, queue: &Settings) -> Result<Option<u64>, Fault> {
+    match seconds {
         None => Ok(None),
         Some(0) if queue.config.fifo => Ok(None),
         Some(seconds) if queue.config.fifo => {

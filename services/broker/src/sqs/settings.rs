@@ -64,7 +64,7 @@ const MAX_SOURCES: usize = 10;
 const MAX_RETENTION_SECONDS: u64 = 1_209_600;
 
 /// The settings of a queue in the SQS API.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Settings {
     pub(crate) config: QueueConfig,
     pub(crate) metadata: QueueMetadata,
@@ -91,10 +91,7 @@ impl Settings {
         name: &str,
         attributes: &BTreeMap<String, String>,
     ) -> Result<(Name, Self), Fault> {
-        let fifo = match attributes.get("FifoQueue").map(String::as_str) {
-            None => false,
-            Some(value) => boolean("FifoQueue", value)?,
-        };
+        let fifo = attributes.get("FifoQueue").map_or(Ok(false), |it| boolean("FifoQueue", it))?;
         let name = new_name(name, fifo)?;
         let ttl_ms = Some(345_600_000);
         let config = QueueConfig { fifo, ttl_ms, drop_expired: true, ..QueueConfig::default() };
@@ -141,7 +138,7 @@ impl Settings {
             DATA_KEY_REUSE => self.store_number(name, value, 60..=86_400, 300)?,
             "RedrivePolicy" => self.set_redrive_policy(value, naming)?,
             REDRIVE_ALLOW => {
-                check_allow(value)?;
+                check_redrive_allow_policy(value)?;
                 self.store(name, value, "");
             }
             POLICY => {
@@ -181,7 +178,7 @@ impl Settings {
                     _ => return Err(Fault::attribute(name, "Must be reject or drop-oldest.")),
                 };
             }
-            _ => return Err(unknown(name)),
+            _ => return Err(unknown_attribute(name)),
         }
         Ok(())
     }
@@ -268,31 +265,19 @@ impl Settings {
         queue: &Name,
         naming: &QueueNaming,
     ) -> Result<BTreeMap<String, String>, Fault> {
+        let get = |settings: &Self, name: &str| settings.get(name, queue, naming);
+        let entry = |name: &str| Some((name.to_owned(), get(self, name)?));
+        let is_set = |name: &&str| get(self, name) != get(&Self::default(), name);
         let mut shown = BTreeMap::new();
         for name in requested {
             if name == "All" {
-                let fifo = FIFO_ATTRIBUTES.iter().filter(|_| self.config.fifo);
-                for name in COMMON_ATTRIBUTES.iter().chain(fifo) {
-                    let value = self.get(name, queue, naming);
-                    shown.extend(value.map(|value| ((*name).to_owned(), value)));
-                }
-                let defaults =
-                    Self { config: QueueConfig::default(), metadata: QueueMetadata::default() };
-                for name in OPTIONAL_ATTRIBUTES {
-                    let value = self.get(name, queue, naming);
-                    if let Some(value) = value
-                        .filter(|value| defaults.get(name, queue, naming).as_ref() != Some(value))
-                    {
-                        shown.insert(name.to_owned(), value);
-                    }
-                }
-                continue;
-            }
-            if !is_queue_attribute(name) {
-                return Err(unknown(name));
-            }
-            if let Some(value) = self.get(name, queue, naming) {
-                shown.insert(name.clone(), value);
+                let names = COMMON_ATTRIBUTES.into_iter().chain(FIFO_ATTRIBUTES);
+                let optional = OPTIONAL_ATTRIBUTES.into_iter().filter(is_set);
+                shown.extend(names.chain(optional).filter_map(entry));
+            } else if is_queue_attribute(name) {
+                shown.extend(entry(name));
+            } else {
+                return Err(unknown_attribute(name));
             }
         }
         Ok(shown)
@@ -378,16 +363,12 @@ impl Settings {
 
 /// Returns true if `GetQueueAttributes` knows the attribute.
 pub(super) fn is_queue_attribute(name: &str) -> bool {
-    let mut names = COMMON_ATTRIBUTES
-        .iter()
-        .chain(&FIFO_ATTRIBUTES)
-        .chain(&OPTIONAL_ATTRIBUTES)
-        .chain(&COUNTS)
-        .chain(&TIMES);
-    names.any(|other| *other == name)
+    let lists: [&[&str]; 5] =
+        [&COMMON_ATTRIBUTES, &FIFO_ATTRIBUTES, &OPTIONAL_ATTRIBUTES, &COUNTS, &TIMES];
+    lists.iter().any(|names| names.contains(&name))
 }
 
-fn check_allow(value: &str) -> Result<(), Fault> {
+fn check_redrive_allow_policy(value: &str) -> Result<(), Fault> {
     let invalid = |reason: &str| Err(Fault::attribute(REDRIVE_ALLOW, reason));
     if value.is_empty() {
         return Ok(());
@@ -421,7 +402,7 @@ fn boolean(name: &str, value: &str) -> Result<bool, Fault> {
     value.map_err(|_| Fault::attribute(name, "Must be true or false."))
 }
 
-fn unknown(name: &str) -> Fault {
+pub(super) fn unknown_attribute(name: &str) -> Fault {
     let name: String = name.chars().take(100).collect();
     Fault::new(Code::InvalidAttributeName, format!("Unknown Attribute {name}."))
 }

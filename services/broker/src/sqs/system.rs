@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use messaging::ids::Millis;
 
-use super::error::{Code, Fault};
-use super::settings::is_queue_attribute;
+use super::error::Fault;
+use super::settings::{is_queue_attribute, unknown_attribute};
 
 /// All system attributes, in the order of [`System::show`].
 const NAMES: [&str; 9] = [
@@ -32,16 +32,11 @@ impl SystemNames {
         for name in requested {
             if matches!(name.as_str(), "All" | "*" | ".*") {
                 names.extend(NAMES);
-                continue;
+            } else if let Some(name) = NAMES.into_iter().find(|other| other == name) {
+                names.insert(name);
+            } else if !is_queue_attribute(name) {
+                return Err(unknown_attribute(name));
             }
-            if is_queue_attribute(name) {
-                continue;
-            }
-            let selected = NAMES.iter().find(|other| *other == name);
-            names.insert(*selected.ok_or_else(|| {
-                let name: String = name.chars().take(100).collect();
-                Fault::new(Code::InvalidAttributeName, format!("Unknown Attribute {name}."))
-            })?);
         }
         Ok(Self(names))
     }
@@ -91,6 +86,7 @@ impl System {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sqs::Code;
 
     #[test]
     fn only_requested_attributes_with_values_are_returned() {

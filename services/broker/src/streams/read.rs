@@ -21,7 +21,7 @@ use crate::error::{LogError, MessageError};
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::StreamsMachine;
 
-/// A response takes no further append once it has this size.
+/// A page ends with the append that brings it to this size.
 const MAX_PAGE_BYTES: u64 = 1 << 20;
 /// Maximum size of one read from the log.
 const READ_BYTES: usize = 1 << 20;
@@ -147,13 +147,10 @@ impl Op for ReadStream {
             });
         }
         // A follower that is still backfilling lacks entries, so another replica is tried.
-        let is_leader = ctx.handle.route.led().is_some();
-        Err(if is_leader {
-            LogError::Unreadable { source: None }
-        } else {
-            LogError::NoLocalReplica
+        match ctx.handle.route.led() {
+            Some(_) => Err(LogError::Unreadable { source: None }.into()),
+            None => Err(LogError::NoLocalReplica.into()),
         }
-        .into())
     }
 }
 
@@ -191,9 +188,9 @@ async fn bodies(
         let mut position = piece.start;
         let (mut index, last) = (piece.first.0, *piece.indexes().end());
         while index <= last {
-            let (read, from) = (group.read(Index(index), READ_BYTES).await?, index);
-            for entry in read.entries {
-                if last < index || end.bytes - start.bytes >= MAX_PAGE_BYTES {
+            let from = index;
+            for entry in group.read(Index(from), READ_BYTES).await?.entries {
+                if index > last || end.bytes - start.bytes >= MAX_PAGE_BYTES {
                     break;
                 }
                 if entry.index.0 != index {

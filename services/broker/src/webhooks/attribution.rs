@@ -17,10 +17,11 @@ use messaging::ids::Millis;
 
 /// Maximum number of failed messages that are tracked per webhook.
 const MAX_TRACKED: usize = 4_096;
-/// Time without a success after which a second message may be charged without evidence.
+/// Time without a success after which a second message may be charged. To charge a message is to
+/// count its failures without evidence that the endpoint works.
 const FIRST_PAUSE_MS: Millis = 10_000;
-/// Number of messages that fail for the first time, with no success, from which earlier evidence
-/// against a message is outdated.
+/// When this many messages fail for the first time with no success in between, the endpoint is
+/// assumed to be down, and earlier evidence against a message no longer applies.
 const OUTAGE_MESSAGES: u32 = 3;
 /// Maximum time for which throttling explains the failures of one message.
 const MAX_THROTTLED_MS: Millis = 15 * 60_000;

@@ -36,7 +36,7 @@ pub(super) struct Webhook {
     /// Counts failed requests. It is not shared, so one failing path does not pause the others.
     own: BreakerHandle,
     /// End of the delay that the endpoint requested.
-    closed_until: Mutex<Option<Instant>>,
+    delayed_until: Mutex<Option<Instant>>,
     attribution: Mutex<Attribution>,
     pub(super) health: Health,
 }
@@ -60,14 +60,14 @@ impl Webhook {
     }
 
     /// Admits no request before `until`.
-    pub(super) fn close(&self, until: Instant) {
-        let mut closed_until = self.closed_until.lock().unwrap_or_else(PoisonError::into_inner);
-        *closed_until = (*closed_until).max(Some(until));
+    pub(super) fn delay_until(&self, until: Instant) {
+        let mut delayed_until = self.delayed_until.lock().unwrap_or_else(PoisonError::into_inner);
+        *delayed_until = (*delayed_until).max(Some(until));
     }
 
     /// The rest of the delay that the endpoint requested.
     pub(super) fn requested_delay(&self, now: Instant) -> Option<Duration> {
-        let until = (*self.closed_until.lock().unwrap_or_else(PoisonError::into_inner))?;
+        let until = (*self.delayed_until.lock().unwrap_or_else(PoisonError::into_inner))?;
         (until > now).then(|| until - now)
     }
 
@@ -114,7 +114,7 @@ impl Endpoints {
             url: url.clone(),
             host,
             own: new_breaker(),
-            closed_until: Mutex::default(),
+            delayed_until: Mutex::default(),
             attribution: Mutex::default(),
             health: Health::default(),
         });
@@ -210,10 +210,10 @@ mod tests {
     #[test]
     fn host_breaker_is_shared_by_origin() {
         let endpoints = Endpoints::default();
-        let gate = |url: &str| endpoints.host(&url.parse().unwrap());
-        let one = gate("http://a/x");
-        assert!(Arc::ptr_eq(&one, &gate("http://a:80/y")));
-        assert!(!Arc::ptr_eq(&one, &gate("http://a:81/x")));
+        let host = |url: &str| endpoints.host(&url.parse().unwrap());
+        let one = host("http://a/x");
+        assert!(Arc::ptr_eq(&one, &host("http://a:80/y")));
+        assert!(!Arc::ptr_eq(&one, &host("http://a:81/x")));
     }
 
     #[test]
@@ -236,19 +236,20 @@ mod tests {
         for _ in 0..5 {
             bad.enter(now).unwrap().record(breaker::Outcome::Success, breaker::Outcome::Failure);
         }
-        bad.close(now + Duration::from_secs(3));
+        bad.delay_until(now + Duration::from_secs(3));
         assert!(bad.open_breaker().is_some() && good.open_breaker().is_none());
         assert!(bad.enter(now).is_err() && good.enter(now).is_ok());
     }
 
     #[tokio::test]
     async fn longest_retry_after_delay_is_honoured() {
-        let gate = Endpoints::default().webhook(SubscriptionId(1), &"http://a/".parse().unwrap());
+        let endpoint =
+            Endpoints::default().webhook(SubscriptionId(1), &"http://a/".parse().unwrap());
         let now = tokio::time::Instant::now().into_std();
-        gate.close(now + Duration::from_secs(3));
-        gate.close(now + Duration::from_secs(2));
-        assert_eq!(gate.enter(now + Duration::from_secs(1)).unwrap_err().as_secs(), 2);
-        assert!(gate.enter(now + Duration::from_secs(3)).is_ok());
+        endpoint.delay_until(now + Duration::from_secs(3));
+        endpoint.delay_until(now + Duration::from_secs(2));
+        assert_eq!(endpoint.enter(now + Duration::from_secs(1)).unwrap_err().as_secs(), 2);
+        assert!(endpoint.enter(now + Duration::from_secs(3)).is_ok());
     }
 
     #[test]

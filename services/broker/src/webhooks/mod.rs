@@ -116,17 +116,17 @@ impl Webhooks {
 pub(crate) fn caller(config: &Config) -> Result<Caller, StartError> {
     let policy = match (config.broker.webhooks.allow_private, config.base.listen.ip()) {
         (true, _) => AddressPolicy::Everything,
-        // Only local clients can configure a webhook then.
+        // Only local clients can configure a webhook, and they can reach local ports anyway.
         (false, listen) if listen.is_loopback() => AddressPolicy::Loopback,
         (false, _) => AddressPolicy::Public,
     };
-    let trust = match &*config.broker.webhooks.ca_file {
+    let tls = match &*config.broker.webhooks.ca_file {
         "" => TlsConfig::default(),
         file => TlsConfig::with_file(file.as_ref()).map_err(|error| {
             StartError::with_source("cannot load broker.webhooks.ca_file", error)
         })?,
     };
-    Ok(Caller::new(policy, trust))
+    Ok(Caller::new(policy, tls))
 }
 
 /// The pushers of one partition in one term. Dropping this stops them.
@@ -147,24 +147,17 @@ impl Pushers {
             return self.running.clear();
         };
         let is_same = |name: &Name, running: &Arc<SubscriptionHandle>| {
-            topic.subscriptions.get(name).is_some_and(|now| Arc::ptr_eq(running, now))
+            topic.subscriptions.get(name).is_some_and(|current| Arc::ptr_eq(running, current))
         };
-        let replaced: Vec<Name> = self
-            .running
-            .iter()
-            .filter(|(name, (running, _))| !is_same(name, running))
-            .map(|(name, _)| name.clone())
-            .collect();
-        for name in replaced {
-            if let Some((_, end)) = self.running.remove(&name) {
-                end.disarm();
-            }
+        let replaced = self.running.extract_if(.., |name, (running, _)| !is_same(name, running));
+        for (_, (_, guard)) in replaced {
+            guard.disarm();
         }
         for (name, subscription) in &topic.subscriptions {
             if !self.running.contains_key(name)
-                && let Some(end) = spawn(&self.webhooks, ctx, subscription)
+                && let Some(guard) = spawn(&self.webhooks, ctx, subscription)
             {
-                self.running.insert(name.clone(), (subscription.clone(), end));
+                self.running.insert(name.clone(), (subscription.clone(), guard));
             }
         }
     }
@@ -184,12 +177,12 @@ fn spawn(
     let subscription = subscription.clone();
     let pusher =
         Pusher { webhooks: webhooks.clone(), ctx: ctx.clone(), subscription, push, webhook, slots };
-    let (end, stop) = (CancellationToken::new(), ctx.node().stop.clone());
-    let guard = end.clone().drop_guard();
+    let (cancel, stop) = (CancellationToken::new(), ctx.node().stop.clone());
+    let guard = cancel.clone().drop_guard();
     ctx.node().tasks.spawn(async move {
         tokio::select! {
             () = stop.cancelled() => (),
-            () = end.cancelled() => (),
+            () = cancel.cancelled() => (),
             () = pusher.run() => (),
         }
     });

@@ -75,7 +75,7 @@ impl Webhooks {
         subscription: &SubscriptionHandle,
     ) -> Vec<DeliveryPause> {
         let query = PauseQuery { id: subscription.entry.id };
-        // No retries: a leader that runs release 013e6e4 rejects the query every time.
+        // No retries: a leader that runs an older release rejects the query every time.
         let queries = topic.partitions.iter().map(|partition| {
             self.router.try_once(partition, &query, self.endpoints.clone(), 0, RequestScope)
         });

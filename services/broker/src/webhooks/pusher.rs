@@ -14,7 +14,7 @@ use super::Webhooks;
 use super::endpoint::{Permit, Slot, Slots, Webhook};
 use super::health::HealthChange;
 use super::outcome::{Class, Outcome, classify};
-use super::request::{self, Subject};
+use super::request::{self, Outgoing};
 use super::settlement::{Attempt, Settlement};
 use crate::delivery::settle::SettleAction;
 use crate::directory::{GroupVersion, PartitionHandle, SubscriptionHandle};
@@ -117,8 +117,9 @@ impl Pusher {
 
     fn is_current(&self) -> bool {
         let topic = self.ctx.handle.topic_in(&self.ctx.node().directory());
-        let now = topic.as_ref().and_then(|topic| topic.subscriptions.get(&self.subscription.name));
-        now.is_some_and(|now| Arc::ptr_eq(now, &self.subscription))
+        let current =
+            topic.as_ref().and_then(|topic| topic.subscriptions.get(&self.subscription.name));
+        current.is_some_and(|current| Arc::ptr_eq(current, &self.subscription))
     }
 
     fn admit(&self) -> Result<Vec<Admission>, Wait> {
@@ -165,14 +166,14 @@ impl Pusher {
         let from = Destination::subscription(topic, subscription);
         let mut span = OperationSpan::start(trace::process(correlation, from, envelope));
         let id = request::id(self.subscription.entry.created_ms, &message);
-        let subject = Subject {
+        let outgoing = Outgoing {
             id: &id,
             topic: topic.as_str(),
             subscription: subscription.as_str(),
             message: &message,
         };
         let call = async {
-            let request = request::write(&subject, &self.webhook.url, &self.push, &node.time);
+            let request = request::build(&outgoing, &self.webhook.url, &self.push, &node.time);
             self.webhooks.caller.post(request).await
         };
         let result = span.instrument(call).await;
@@ -280,7 +281,7 @@ impl Pusher {
         if let Err(error) = self.webhooks.catalog.change(command).await {
             tracing::warn!(%error, "cannot record a webhook pause in the catalog");
             // Backs off until the next response triggers the pause again.
-            self.webhook.close(node.clock.now() + MAX_POLL_INTERVAL);
+            self.webhook.delay_until(node.clock.now() + MAX_POLL_INTERVAL);
         }
     }
 }

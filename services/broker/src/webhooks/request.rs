@@ -14,7 +14,7 @@ use crate::subscriptions::pull::PulledMessage;
 use crate::time::Time;
 
 /// A message with the identifiers that its request carries.
-pub(super) struct Subject<'a> {
+pub(super) struct Outgoing<'a> {
     /// The `webhook-id`.
     pub(super) id: &'a str,
     pub(super) topic: &'a str,
@@ -45,12 +45,17 @@ pub(super) fn id(created_ms: Millis, message: &PulledMessage) -> String {
     format!("msg_{:032x}", u128::from_be_bytes(*start))
 }
 
-/// The webhook request for a message. It carries the context of the current span.
-pub(super) fn write(subject: &Subject<'_>, url: &Url, push: &Push, time: &Time) -> WebhookRequest {
-    let (id, message) = (subject.id, subject.message);
+/// Builds the webhook request for a message, with the context of the current span.
+pub(super) fn build(
+    outgoing: &Outgoing<'_>,
+    url: &Url,
+    push: &Push,
+    time: &Time,
+) -> WebhookRequest {
+    let (id, message) = (outgoing.id, outgoing.message);
     let mut headers = HeaderMap::new();
-    put(&mut headers, "x-topic", subject.topic);
-    put(&mut headers, "x-subscription", subject.subscription);
+    put(&mut headers, "x-topic", outgoing.topic);
+    put(&mut headers, "x-subscription", outgoing.subscription);
     put(&mut headers, "x-partition", &message.partition.to_string());
     put(&mut headers, "x-offset", &message.taken.id.to_string());
     put(&mut headers, "x-delivery", &message.taken.delivery.to_string());
@@ -59,7 +64,7 @@ pub(super) fn write(subject: &Subject<'_>, url: &Url, push: &Push, time: &Time) 
     if let PushFormat::Raw = push.format {
         raw(&mut headers, envelope);
     } else {
-        let event = Event::of(envelope, subject.topic, id, time.skew().to_wall(message.at_ms));
+        let event = Event::of(envelope, outgoing.topic, id, time.skew().to_wall(message.at_ms));
         // In binary mode, a receiver would mistake data of a CloudEvents type for the event itself.
         if push.format == PushFormat::CloudeventsBinary
             && !cloudevents::is_format(&envelope.content_type)

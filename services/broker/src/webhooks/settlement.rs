@@ -18,14 +18,15 @@ use crate::subscriptions::pull::PulledMessage;
 const FIRST_RETRY_MS: u64 = 1_000;
 /// Maximum backoff after a failure that does not count.
 const MAX_UNCOUNTED_MS: u64 = 60_000;
-/// Minimum backoff after a failure that does not count, which no limit on deliveries ends.
+/// Minimum backoff after a failure that does not count. `max_deliveries` does not limit such
+/// retries, so they must not be immediate.
 const MIN_UNCOUNTED: Backoff =
     Backoff::Doubling { initial_ms: FIRST_RETRY_MS, max_ms: MAX_UNCOUNTED_MS };
 /// Maximum time for which a slow failing message yields to the others.
 const MAX_YIELD_MS: u64 = 15 * 60_000;
 /// Added to a message's `Retry-After` delay, so that other messages are sent first when it ends.
 const HEAD_START_MS: u64 = 250;
-/// Number of distinct failing messages from which a long failure slows down the whole webhook.
+/// Number of distinct failing messages at which a long failure streak opens the webhook's breaker.
 const MANY_MESSAGES: u32 = 100;
 
 /// The action on a message after a request.
@@ -63,7 +64,7 @@ impl Attempt<'_> {
 }
 
 impl Pusher {
-    /// Returns the release of a message that must leave the breaker's probe to another message.
+    /// Returns a release if the message must not be the probe of a half-open breaker.
     ///
     /// The oldest message is always sent first. If it crashes the receiver, it would fail every
     /// probe, and no other message could show that the receiver works.
@@ -134,7 +135,7 @@ impl Pusher {
             _ => Failure,
         };
         if let Some(delay) = retry_after.filter(|_| fault != Fault::Message) {
-            self.webhook.close(self.ctx.node().clock.now() + delay);
+            self.webhook.delay_until(self.ctx.node().clock.now() + delay);
         }
         permit.record(Success, breaker);
 
@@ -148,8 +149,8 @@ impl Pusher {
         }
         let backoff = self.subscription.entry.config.policy.backoff;
         let backoff_ms = backoff.after(taken.id, taken.delivery);
-        // The oldest message goes first, so messages that time out would take turns forever unless
-        // each waits for as long as all of them take.
+        // The oldest message is sent first, so messages that time out could starve the others. Each
+        // therefore waits for as long as it takes to try all failing messages.
         let yield_ms = millis(attempt.elapsed).saturating_mul(failing.into()).min(MAX_YIELD_MS);
         let yield_ms = if is_repeat { yield_ms } else { 0 };
         let min_ms = MIN_UNCOUNTED.after(taken.id, taken.delivery).max(yield_ms);

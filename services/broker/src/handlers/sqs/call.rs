@@ -43,7 +43,6 @@ impl Call {
         broker: Arc<Broker>,
         attempts: Arc<Mutex<Attempts>>,
         deadline: Option<Deadline>,
-        caller: Caller,
         role: Option<Role>,
         request: &Request,
     ) -> Self {
@@ -53,6 +52,7 @@ impl Call {
         let region = signed_region(headers).unwrap_or_else(|| settings.region.clone());
         let naming = QueueNaming { base, account: settings.account.clone(), region };
         let trace_header = TraceHeader::of(headers);
+        let caller = Caller::of(request.extensions());
         Self { broker, naming, deadline, trace_header, caller, role, attempts }
     }
 
@@ -98,7 +98,7 @@ impl Call {
             .map_err(|problem| denied(&problem))
     }
 
-    /// The key to store for an id under which this caller retries a request.
+    /// Scopes a client's retry id to the caller, so that callers cannot see each other's responses.
     pub(super) fn scoped(&self, id: String) -> String {
         self.caller.principal().map(|principal| principal.scope(id.as_bytes())).unwrap_or(id)
     }
@@ -179,11 +179,10 @@ pub(super) fn bounded(
     name: &str,
     value: Option<i64>,
     bounds: RangeInclusive<u32>,
-    default: u32,
-) -> Result<u32, Fault> {
-    let Some(value) = value else { return Ok(default) };
+) -> Result<Option<u32>, Fault> {
+    let Some(value) = value else { return Ok(None) };
     let number = u32::try_from(value).ok().filter(|number| bounds.contains(number));
-    number.ok_or_else(|| {
+    number.map(Some).ok_or_else(|| {
         let reason =
             format!("Must be between {} and {}, if provided.", bounds.start(), bounds.end());
         Fault::value(name, value, &reason)

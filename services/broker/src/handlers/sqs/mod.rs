@@ -82,9 +82,8 @@ async fn serve(
     if let Some(action) = action {
         describe_span(&target, action);
     }
-    let caller = Caller::of(request.extensions());
     let audit = action.and_then(|action| audit_record(&request, action));
-    let call = Call::new(broker, attempts, deadline, caller, action.and_then(role), &request);
+    let call = Call::new(broker, attempts, deadline, action.and_then(role), &request);
     let Body(body) = Body::from_request(request, &()).await?;
     let result = match action {
         Some(action) => dispatch(&call, action, &body).await,

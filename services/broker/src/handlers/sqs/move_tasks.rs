@@ -79,8 +79,7 @@ pub(super) async fn start(call: &Call, request: Request) -> Result<Value, Fault>
         }
     };
     let rate = request.max_number_of_messages_per_second;
-    let name = "MaxNumberOfMessagesPerSecond";
-    let rate = rate.map(|_| bounded(name, rate, 1..=MAX_RATE, 0)).transpose()?;
+    let rate = bounded("MaxNumberOfMessagesPerSecond", rate, 1..=MAX_RATE)?;
     let order = MoveOrder { to, rate, ..MoveOrder::default() };
     match call.broker.queues.start_redrive_task(&from.name, order).await {
         Ok(task) => {
@@ -117,7 +116,7 @@ pub(super) async fn cancel(call: &Call, request: Request) -> Result<Value, Fault
 
 /// `ListMessageMoveTasks`: returns the newest tasks first.
 pub(super) async fn list(call: &Call, request: Request) -> Result<Value, Fault> {
-    let max = bounded("MaxResults", request.max_results, 1..=MAX_RESULTS, 1)?;
+    let max = bounded("MaxResults", request.max_results, 1..=MAX_RESULTS)?.unwrap_or(1);
     let queue = queue_of(call, request.source_arn.as_deref(), "SourceArn")?;
     let tasks = call.broker.queues.redrive_tasks(&queue.name).await?;
     let tasks = tasks.iter().rev().take(max as usize);

@@ -64,10 +64,8 @@ pub(super) async fn create(call: &Call, request: Create) -> Result<Value, Fault>
         Err(AdminError::Catalog(CatalogRejection::QueueChanged(_))) => {
             check_existing(call, &*call.broker.node.directory().queue(&name)?, &attributes)
         }
-        result => {
-            result?;
-            Ok(json!({ "QueueUrl": call.naming.url(&name) }))
-        }
+        Err(error) => Err(error.into()),
+        Ok(_) => Ok(json!({ "QueueUrl": call.naming.url(&name) })),
     }
 }
 
@@ -157,7 +155,7 @@ fn page<'a>(
     request: &ByUrl,
     member: &str,
 ) -> Result<Value, Fault> {
-    let max = bounded("MaxResults", request.max_results, 1..=MAX_RESULTS, MAX_RESULTS)?;
+    let max = bounded("MaxResults", request.max_results, 1..=MAX_RESULTS)?.unwrap_or(MAX_RESULTS);
     let after = match request.next_token.as_deref().filter(|token| !token.is_empty()) {
         None => None,
         Some(token) => {

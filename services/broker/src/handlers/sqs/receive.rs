@@ -49,17 +49,15 @@ struct MessageEncoder<'a> {
 pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
     let settings = settings(&queue);
-    let max = bounded("MaxNumberOfMessages", request.max_number_of_messages, 1..=MAX_MESSAGES, 1)?;
+    let max = bounded("MaxNumberOfMessages", request.max_number_of_messages, 1..=MAX_MESSAGES)?;
     let wait = u32::try_from(settings.wait_seconds()).unwrap_or(MAX_WAIT);
-    let wait = bounded("WaitTimeSeconds", request.wait_time_seconds, 0..=MAX_WAIT, wait)?;
-    let timeout = request.visibility_timeout;
-    let ack_timeout_ms = match timeout {
-        None => settings.config.policy.ack_timeout_ms,
-        Some(_) => u64::from(bounded("VisibilityTimeout", timeout, 0..=MAX_TIMEOUT, 0)?) * 1_000,
-    };
-    let old = request.attribute_names.iter().flatten();
+    let wait = bounded("WaitTimeSeconds", request.wait_time_seconds, 0..=MAX_WAIT)?.unwrap_or(wait);
+    let timeout = bounded("VisibilityTimeout", request.visibility_timeout, 0..=MAX_TIMEOUT)?;
+    let ack_timeout_ms =
+        timeout.map_or(settings.config.policy.ack_timeout_ms, |seconds| u64::from(seconds) * 1_000);
+    let legacy = request.attribute_names.iter().flatten();
     let names =
-        SystemNames::new(old.chain(request.message_system_attribute_names.iter().flatten()))?;
+        SystemNames::new(legacy.chain(request.message_system_attribute_names.iter().flatten()))?;
     let filter = AttributeFilter::new(request.message_attribute_names.unwrap_or_default());
     let attempt = attempt(&queue, request.receive_request_attempt_id)?;
     let attempt = attempt.map(|(group, id)| (group, call.scoped(id)));
@@ -67,8 +65,8 @@ pub(super) async fn receive(call: &Call, request: Request) -> Result<Value, Faul
         return Ok((*cached).clone());
     }
     let wait_limit = WaitLimit { wait: Duration::from_secs(wait.into()), deadline: call.deadline };
-    let options =
-        ReceiveOptions { max: max as usize, ack_timeout_ms: Some(ack_timeout_ms), wait_limit };
+    let max = max.unwrap_or(1) as usize;
+    let options = ReceiveOptions { max, ack_timeout_ms: Some(ack_timeout_ms), wait_limit };
     let jobs = call.broker.queues.receive(&queue.name, options).await?;
     if jobs.is_empty() {
         check_in_flight(call, &queue).await?;
@@ -151,15 +149,16 @@ impl MessageEncoder<'_> {
         // SQS counts receives across queues. A redriven message has no source and starts at 0.
         let dead_letter = envelope.dead_letter.as_ref().filter(|_| stored.source.is_some());
         let earlier_receives = dead_letter.map_or(0, |note| note.deliveries);
+        let attribute = |name: &str| envelope.attribute(name).map(str::to_owned);
         let system = System {
             sender: self.call.naming.account.clone(),
             sent_ms: self.call.broker.node.skew().to_wall(stored.sent_ms),
             received: receipt.taken.delivery.saturating_add(earlier_receives),
             first_ms: self.call.broker.node.skew().to_wall(receipt.first_ms),
             sequence: is_fifo.then(|| sequence_number(id)),
-            group: envelope.key.clone().or_else(|| stored_attribute(envelope, System::GROUP)),
-            dedup_id: stored_attribute(envelope, System::DEDUP_ID),
-            trace: stored_attribute(envelope, System::TRACE),
+            group: envelope.key.clone().or_else(|| attribute(System::GROUP)),
+            dedup_id: attribute(System::DEDUP_ID),
+            trace: attribute(System::TRACE),
             dead_letter_source: stored.source.and_then(|_| self.dead_letter_source(envelope)),
         };
         let mut attributes = self.filter.of(envelope);
@@ -198,8 +197,4 @@ impl MessageEncoder<'_> {
         let source: Name = source.parse().ok()?;
         Some(self.call.naming.arn(&source))
     }
-}
-
-fn stored_attribute(envelope: &messaging::frame::Envelope, name: &str) -> Option<String> {
-    envelope.attribute(name).map(str::to_owned)
 }

@@ -2,7 +2,6 @@
 
 use api::problem::ProblemDetails;
 use axum::Extension;
-use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use serde_json::{Value, json};
@@ -65,14 +64,10 @@ pub(super) fn query_protocol() -> Response {
         Code::UnsupportedOperation.query_code(),
         request_id()
     );
-    let mut response = Response::new(Body::from(body));
-    *response.status_mut() = StatusCode::BAD_REQUEST;
-    let xml = HeaderValue::from_static("text/xml");
-    response.headers_mut().insert(header::CONTENT_TYPE, xml);
-    let (code, message) =
-        (Code::UnsupportedOperation.shape(), "the query protocol is not supported");
-    response.extensions_mut().insert(telemetry::Failure::new(code, message));
-    response
+    let code = Code::UnsupportedOperation.shape();
+    let failure = telemetry::Failure::new(code, "the query protocol is not supported");
+    let headers = [(header::CONTENT_TYPE, "text/xml")];
+    (StatusCode::BAD_REQUEST, headers, Extension(failure), body).into_response()
 }
 
 fn common_headers() -> HeaderMap {

@@ -33,7 +33,9 @@ pub(super) async fn one(call: &Call, to: ToQueue, entry: Entry) -> Result<Value,
         prepare(entry, &settings(&queue))?;
     let stored = send(call, &queue, vec![job]).await?;
     let digests = [body_md5.into(), attributes_md5, system_md5];
-    let stored = stored.first().ok_or_else(missing_result)?;
+    let stored = stored.first().ok_or_else(|| {
+        Fault::new(Code::InternalFailure, "The queue returned no result for the message.")
+    })?;
     Ok(sent(&queue, *stored, digests))
 }
 
@@ -112,8 +114,4 @@ fn sent(queue: &QueueHandle, stored: SendReply, digests: [Option<String>; 3]) ->
         response["SequenceNumber"] = sequence_number(stored.id).into();
     }
     response
-}
-
-fn missing_result() -> Fault {
-    Fault::new(Code::InternalFailure, "The queue returned no result for the message.")
 }

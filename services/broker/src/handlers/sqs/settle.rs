@@ -6,13 +6,13 @@ use messaging::dispatch::Release;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::call::Call;
+use super::call::{Call, bounded};
 use crate::delivery::settle::{SettleAction, SettleOutcome};
 use crate::directory::QueueHandle;
 use crate::sqs::{Code, Fault, ReceiptHandle, check_batch};
 
 /// Maximum visibility timeout, in seconds.
-const MAX_TIMEOUT: i64 = 43_200;
+const MAX_TIMEOUT: u32 = 43_200;
 
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -110,13 +110,9 @@ pub(super) async fn change_batch(call: &Call, request: BatchRequest) -> Result<V
 
 async fn change_one(call: &Call, queue: &QueueHandle, entry: &Entry) -> Result<(), Fault> {
     let handle = entry.handle(queue)?;
-    let timeout = entry.visibility_timeout;
+    let timeout = bounded("VisibilityTimeout", entry.visibility_timeout, 0..=MAX_TIMEOUT)?;
     let timeout = timeout.ok_or_else(|| Fault::missing("VisibilityTimeout"))?;
-    if !(0..=MAX_TIMEOUT).contains(&timeout) {
-        let reason = "Must be between 0 and 43200, if provided.";
-        return Err(Fault::value("VisibilityTimeout", timeout, reason));
-    }
-    let timeout_ms = timeout.unsigned_abs() * 1_000;
+    let timeout_ms = u64::from(timeout) * 1_000;
     if handle.exceeds_max_visibility(call.broker.node.now_ms(), timeout_ms) {
         let reason = "Total VisibilityTimeout for the message is beyond the limit [43200 seconds]";
         return Err(Fault::value("VisibilityTimeout", timeout, reason));

@@ -10,9 +10,10 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use messaging::stream::{StreamCommand, StreamDone, media_type};
 
 use super::failure::Failure;
-use super::{PRODUCER_EPOCH, PRODUCER_SEQ, SEQ, request, state};
+use super::{PRODUCER_EPOCH, PRODUCER_SEQ, SEQ, offset_headers, request};
 use crate::broker::Broker;
 use crate::error::LogError;
+use crate::handlers::params::StreamParam;
 use crate::streams::json;
 
 /// Append to a stream
@@ -20,9 +21,7 @@ use crate::streams::json;
 /// Appends the body, closes the stream, or does both atomically. In a JSON stream, each element of
 /// an array becomes one message. With the producer headers, retries are deduplicated.
 #[utoipa::path(post, path = "/streams/{path}", tag = "streams",
-    params(
-        ("path" = String, Path,
-            description = "Stream path. It may contain slashes.", example = "chat"),
+    params(StreamParam,
         ("stream-seq" = Option<String>, Header, description = "Writer sequence. It must be \
             lexicographically greater than the previous one."),
         ("stream-closed" = Option<bool>, Header,
@@ -57,7 +56,7 @@ pub(super) async fn append(
     let (close, producer) = (request::closes(&headers), request::producer(&headers)?);
     let seq = request::value(&headers, &SEQ)?.map(str::to_owned);
     let (content_type, content) = content(&headers, body, close)?;
-    let epoch = producer.as_ref().map(|producer| (producer.epoch, producer.seq));
+    let epoch_and_seq = producer.as_ref().map(|producer| (producer.epoch, producer.seq));
     let command = StreamCommand::Append { path: path.clone(), content_type, seq, producer, close };
     let result = broker.streams.change_stream(&path, &command, &content).await?;
     let (mut status, tail, closed, highest_seq) = match result {
@@ -67,11 +66,11 @@ pub(super) async fn append(
         }
         _ => return Err(LogError::UnexpectedReply.into()),
     };
-    if epoch.is_none() || content.is_empty() {
+    if epoch_and_seq.is_none() || content.is_empty() {
         status = StatusCode::NO_CONTENT;
     }
-    let mut response_headers = state(tail, closed);
-    if let Some((epoch, seq)) = epoch {
+    let mut response_headers = offset_headers(tail, closed);
+    if let Some((epoch, seq)) = epoch_and_seq {
         response_headers.insert(PRODUCER_EPOCH, HeaderValue::from(epoch));
         response_headers.insert(PRODUCER_SEQ, HeaderValue::from(highest_seq.unwrap_or(seq)));
     }

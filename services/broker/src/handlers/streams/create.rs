@@ -11,10 +11,11 @@ use http::request::Parts;
 use messaging::stream::{Lifetime, StreamCommand, StreamConfig, StreamDone};
 
 use super::failure::Failure;
-use super::{request, state, text};
+use super::{offset_headers, request, text};
 use crate::broker::Broker;
 use crate::error::LogError;
 use crate::handlers::base_url;
+use crate::handlers::params::StreamParam;
 use crate::streams::json;
 
 /// The default content type.
@@ -25,9 +26,7 @@ const BYTES: &str = "application/octet-stream";
 /// The `Content-Type` header sets the stream's content type, and the body, if any, is its initial
 /// content. With `application/json`, the stream is a sequence of JSON messages.
 #[utoipa::path(put, path = "/streams/{path}", tag = "streams",
-    params(
-        ("path" = String, Path,
-            description = "Stream path. It may contain slashes.", example = "chat"),
+    params(StreamParam,
         ("stream-ttl" = Option<u64>, Header, description = "Deletes the stream after this number \
             of seconds without a read or write."),
         ("stream-expires-at" = Option<String>, Header,
@@ -54,7 +53,7 @@ pub(super) async fn create(
     let Parts { headers, uri, extensions, .. } = &parts;
     let path = request::path(&path)?;
     crate::trace::stream_request("create", path.as_str());
-    request::no_fork(headers)?;
+    request::reject_fork(headers)?;
     let content_type = request::content_type(headers)?.unwrap_or_else(|| BYTES.to_owned());
     let lifetime = match request::lifetime(headers)? {
         Lifetime::Until(end) => Lifetime::Until(broker.node.skew().to_service(end)),
@@ -73,7 +72,7 @@ pub(super) async fn create(
         StreamDone::Exists { content_type, tail } => (StatusCode::OK, content_type, tail),
         _ => return Err(LogError::UnexpectedReply.into()),
     };
-    let mut response_headers = state(tail, closed);
+    let mut response_headers = offset_headers(tail, closed);
     response_headers.insert(CONTENT_TYPE, text(&content_type));
     if status == StatusCode::CREATED {
         let base = base_url(&broker, uri, headers, extensions);

@@ -23,6 +23,7 @@ use http::{HeaderMap, StatusCode};
 use messaging::stream::{Lifetime, Position, StreamCommand};
 
 use crate::broker::Broker;
+use crate::handlers::params::StreamParam;
 use crate::streams::Start;
 use failure::Failure;
 
@@ -67,10 +68,7 @@ fn secure(headers: &mut HeaderMap) {
 /// Get stream metadata
 ///
 /// This request does not reset the stream's TTL.
-#[utoipa::path(head, path = "/streams/{path}", tag = "streams",
-    params(
-        ("path" = String, Path,
-            description = "Stream path. It may contain slashes.", example = "chat")),
+#[utoipa::path(head, path = "/streams/{path}", tag = "streams", params(StreamParam),
     responses(
         (status = 200, description = "Headers: `Content-Type`, `Stream-Next-Offset`, `Stream-TTL` \
             or `Stream-Expires-At`, `Stream-Closed`."),
@@ -82,7 +80,7 @@ async fn head(
     let path = request::path(&path)?;
     crate::trace::stream_request("head", path.as_str());
     let (_, view) = broker.streams.peek_stream(&path, Start::Tail).await?;
-    let mut headers = state(view.tail, view.closed);
+    let mut headers = offset_headers(view.tail, view.closed);
     headers.insert(CONTENT_TYPE, text(&view.config.content_type));
     headers.insert(CACHE_CONTROL, NO_STORE);
     match view.config.lifetime {
@@ -100,10 +98,7 @@ async fn head(
 /// Delete a stream
 ///
 /// Deletes the stream and its data. The path can then be reused.
-#[utoipa::path(delete, path = "/streams/{path}", tag = "streams",
-    params(
-        ("path" = String, Path,
-            description = "Stream path. It may contain slashes.", example = "chat")),
+#[utoipa::path(delete, path = "/streams/{path}", tag = "streams", params(StreamParam),
     responses(
         (status = 204, description = "The stream was deleted."),
         (status = 404, description = "The stream does not exist.")))]
@@ -119,7 +114,7 @@ async fn delete(
 }
 
 /// Returns the `Stream-Next-Offset` and `Stream-Closed` headers.
-fn state(tail: Position, closed: bool) -> HeaderMap {
+fn offset_headers(tail: Position, closed: bool) -> HeaderMap {
     let mut headers = HeaderMap::with_capacity(8);
     headers.insert(NEXT_OFFSET, text(&tail.to_string()));
     if closed {

@@ -14,10 +14,11 @@ use tokio::time::Instant;
 
 use super::failure::Failure;
 use super::request::{self, Mode, ReadOptions};
-use super::{CURSOR, NO_STORE, TRUE, UP_TO_DATE, cursor, live, state, text};
+use super::{CURSOR, NO_STORE, TRUE, UP_TO_DATE, cursor, live, offset_headers, text};
 use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
 use crate::directory::StreamsHandle;
+use crate::handlers::params::StreamParam;
 use crate::streams::{Start, StreamView, WaitOutcome, json};
 
 /// Data at an offset is immutable, so caches may serve it.
@@ -28,9 +29,7 @@ const CACHED: HeaderValue =
 ///
 /// Returns up to about 1 MiB from `offset`. Continue with the `Stream-Next-Offset` of the response.
 #[utoipa::path(get, path = "/streams/{path}", tag = "streams",
-    params(
-        ("path" = String, Path,
-            description = "Stream path. It may contain slashes.", example = "chat"),
+    params(StreamParam,
         ("offset" = Option<String>, Query, description = "Start position: `-1` (the beginning), \
             `now`, or an offset that the server returned. Required with `live`. Default: `-1`."),
         ("live" = Option<String>, Query, description = "`long-poll` waits for new data, and `sse` \
@@ -84,7 +83,7 @@ async fn long_poll(
             page(reader.group(), view, options, headers)
         }
         WaitOutcome::Changed | WaitOutcome::TimedOut => {
-            let mut response_headers = state(view.tail, view.closed);
+            let mut response_headers = offset_headers(view.tail, view.closed);
             response_headers.insert(UP_TO_DATE, TRUE);
             response_headers.insert(CACHE_CONTROL, NO_STORE);
             (StatusCode::NO_CONTENT, response_headers).into_response()
@@ -101,7 +100,7 @@ fn page(
     options: &ReadOptions,
     headers: &HeaderMap,
 ) -> Response {
-    let mut response_headers = state(view.next, view.is_end());
+    let mut response_headers = offset_headers(view.next, view.is_end());
     response_headers.insert(CONTENT_TYPE, text(&view.config.content_type));
     if view.is_up_to_date() {
         response_headers.insert(UP_TO_DATE, TRUE);

@@ -26,14 +26,12 @@ pub(super) fn path(text: &str) -> Result<StreamPath, Failure> {
 }
 
 /// Rejects a fork request. Only headers mark it, so ignoring them would create an empty stream.
-pub(super) fn no_fork(headers: &HeaderMap) -> Result<(), Failure> {
-    match headers.keys().any(|name| name.as_str().starts_with(FORK)) {
-        false => Ok(()),
-        true => {
-            let message = "forks are not supported; create a new stream and append the data to it";
-            Err(Failure::new(StatusCode::NOT_IMPLEMENTED, failure::NOT_IMPLEMENTED, message))
-        }
+pub(super) fn reject_fork(headers: &HeaderMap) -> Result<(), Failure> {
+    if headers.keys().any(|name| name.as_str().starts_with(FORK)) {
+        let message = "forks are not supported; create a new stream and append the data to it";
+        return Err(Failure::new(StatusCode::NOT_IMPLEMENTED, failure::NOT_IMPLEMENTED, message));
     }
+    Ok(())
 }
 
 /// Returns a header's value. Fails if it is repeated, too long or not printable ASCII.
