@@ -1,9 +1,8 @@
 //! The HTTP clients of the CLI, and the text of their errors. Requests are never retried here.
 //!
 //! Commands build their requests with the typed clients and pass them to [`send`] or [`fetch`].
-//! The untyped [`Request`] is for `quartet api`, health probes and Jaeger.
+//! The untyped [`Http::call`] is for `quartet api`, health probes and Jaeger.
 
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::fmt::Write;
@@ -12,7 +11,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use client::TlsConfig;
-use client::http::{Call, Client, Config, Path, Query, Reply, Streaming};
+use client::http::{Call, Client, Config, Path, Query, Reply};
 use client::request as typed;
 use http::HeaderValue;
 use serde::de::DeserializeOwned;
@@ -33,21 +32,6 @@ pub(crate) struct Http {
     trust: Arc<TlsConfig>,
     clients: Arc<Mutex<BTreeMap<String, Client>>>,
 }
-
-/// An untyped request to any URL.
-#[derive(Clone, Debug)]
-pub(crate) struct Request {
-    method: &'static str,
-    url: String,
-    headers: Vec<(Cow<'static, str>, String)>,
-    content_type: Option<Cow<'static, str>>,
-    body: Vec<u8>,
-    timeout: Duration,
-}
-
-/// A response with a status below 400.
-#[derive(Debug)]
-pub(crate) struct Response(Reply);
 
 /// A failed request. `status` is `None` if no response arrived.
 #[derive(Debug, thiserror::Error)]
@@ -102,30 +86,17 @@ impl Http {
         Ok(Self { authorization: Some(value), trust, ..Self::default() })
     }
 
-    /// Sends a request and reads the whole response.
-    pub(crate) async fn send(&self, request: Request) -> Result<Response, HttpError> {
-        Ok(Response(self.call(request)?.send().await?))
+    /// Sends a `GET` request to any URL and reads the whole response.
+    pub(crate) async fn get(&self, url: &str, timeout: Duration) -> Result<Reply, HttpError> {
+        Ok(self.call("GET", url)?.timeout(timeout).send().await?)
     }
 
-    /// Sends a request and streams the response body.
-    pub(crate) async fn stream(&self, request: Request) -> Result<Streaming, HttpError> {
-        Ok(self.call(request)?.stream().await?)
-    }
-
-    fn call(&self, request: Request) -> Result<Call, HttpError> {
-        let Request { method, url, headers, content_type, body, timeout } = request;
-        let (origin, path, query) = crate::url::split(&url).map_err(HttpError::local)?;
-        let client = self.client(origin)?;
+    /// Starts building an untyped request to any URL.
+    pub(crate) fn call(&self, method: &'static str, url: &str) -> Result<Call, HttpError> {
+        let (origin, path, query) = crate::url::split(url).map_err(HttpError::local)?;
         let method = method.parse().expect("the method is a valid constant");
-        let query = Query::raw(query);
-        let mut call = client.call(method, Path::encoded(path)).query(query).timeout(timeout);
-        for (name, value) in headers {
-            call = call.header(&name, &value);
-        }
-        if !body.is_empty() {
-            call = call.body(content_type.as_deref().unwrap_or("application/octet-stream"), body);
-        }
-        Ok(call)
+        let call = self.client(origin)?.call(method, Path::encoded(path));
+        Ok(call.query(Query::raw(query)).timeout(REQUEST_TIMEOUT))
     }
 
     /// Disables retries and the circuit breaker, so that every error comes from the service.
@@ -193,51 +164,4 @@ fn is_connection_refused(error: &client::Error) -> bool {
     let causes = std::iter::successors(error.source(), |&error| error.source());
     let mut io = causes.filter_map(|error| error.downcast_ref::<std::io::Error>());
     io.any(|error| error.kind() == std::io::ErrorKind::ConnectionRefused)
-}
-
-impl Request {
-    pub(crate) fn new(method: &'static str, url: impl Into<String>) -> Self {
-        Self {
-            method,
-            url: url.into(),
-            headers: Vec::new(),
-            content_type: None,
-            body: Vec::new(),
-            timeout: REQUEST_TIMEOUT,
-        }
-    }
-
-    pub(crate) fn get(url: impl Into<String>) -> Self {
-        Self::new("GET", url)
-    }
-
-    pub(crate) fn header(
-        mut self,
-        name: impl Into<Cow<'static, str>>,
-        value: impl Into<String>,
-    ) -> Self {
-        self.headers.push((name.into(), value.into()));
-        self
-    }
-
-    pub(crate) fn body(
-        mut self,
-        content_type: impl Into<Cow<'static, str>>,
-        body: impl Into<Vec<u8>>,
-    ) -> Self {
-        self.content_type = Some(content_type.into());
-        self.body = body.into();
-        self
-    }
-
-    pub(crate) fn timeout(mut self, timeout: Duration) -> Self {
-        self.timeout = timeout;
-        self
-    }
-}
-
-impl Response {
-    pub(crate) fn parse<T: DeserializeOwned>(&self) -> serde_json::Result<T> {
-        serde_json::from_slice(&self.0.body)
-    }
 }

@@ -85,6 +85,10 @@ pub struct Table(comfy_table::Table);
 
 impl Table {
     pub fn new<const N: usize>(header: [&str; N]) -> Self {
+        Self::with_header(header.to_vec())
+    }
+
+    fn with_header(header: Vec<&str>) -> Self {
         let mut table = comfy_table::Table::new();
         table.load_preset(presets::NOTHING).set_header(header);
         for column in table.column_iter_mut() {
@@ -99,7 +103,8 @@ impl Table {
     }
 
     pub fn print(&self) {
-        say!("{}", self.text());
+        let lines: Vec<_> = self.0.lines().map(|line| line.trim_end().to_owned()).collect();
+        say!("{}", lines.join("\n"));
     }
 
     /// Right-aligns a column.
@@ -108,8 +113,36 @@ impl Table {
             column.set_cell_alignment(comfy_table::CellAlignment::Right);
         }
     }
+}
 
-    fn text(&self) -> String {
-        self.0.lines().map(|line| line.trim_end().to_owned()).collect::<Vec<_>>().join("\n")
+/// Builds a [`Table`] with one row per item, column by column.
+#[must_use]
+pub(crate) struct Listing<'a, T> {
+    items: &'a [T],
+    header: Vec<&'static str>,
+    rows: Vec<Vec<String>>,
+}
+
+impl<'a, T> Listing<'a, T> {
+    pub(crate) fn of(items: &'a [T]) -> Self {
+        Self { items, header: Vec::new(), rows: vec![Vec::new(); items.len()] }
+    }
+
+    pub(crate) fn column<C: ToString>(
+        mut self,
+        name: &'static str,
+        cell: impl Fn(&'a T) -> C,
+    ) -> Self {
+        self.header.push(name);
+        for (row, item) in self.rows.iter_mut().zip(self.items) {
+            row.push(single_line(cell(item).to_string()));
+        }
+        self
+    }
+
+    pub(crate) fn print(self) {
+        let mut table = Table::with_header(self.header);
+        table.0.add_rows(self.rows);
+        table.print();
     }
 }

@@ -24,7 +24,6 @@ const EXEC_TIMEOUT: Duration = Duration::from_millis(500);
 /// Large enough for the paths of a shell, a service and its configuration file.
 const MAX_COMMAND_LINE_BYTES: usize = 16 * 1024;
 
-/// The way in which a process stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum StopOutcome {
     Drained,

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::process::log_tail;
 use super::{Cluster, Node};
-use crate::http::{Http, Request};
+use crate::http::Http;
 
 /// Generous, because a node replays its log at startup.
 pub(crate) const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -17,8 +17,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Returns the HTTP status of `/readyz`, or `None` if there is no response.
 pub(crate) async fn status(http: &Http, cluster: &Cluster, node: Node) -> Option<u16> {
-    let request = Request::get(cluster.url(node) + "/readyz").timeout(Duration::from_secs(2));
-    match http.send(request).await {
+    let url = cluster.url(node) + "/readyz";
+    match http.get(&url, Duration::from_secs(2)).await {
         Ok(_) => Some(200),
         Err(error) => error.status,
     }

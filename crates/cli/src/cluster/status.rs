@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::{Cluster, Node, process, ready};
 use crate::http::Http;
-use crate::output::{Output, Table, say};
+use crate::output::{Listing, Output, say};
 
 /// Lists the processes that `up` has started in this directory, and any other that responds on one
 /// of the cluster's ports.
@@ -13,28 +13,21 @@ pub(crate) async fn run(cluster: &Cluster, output: Output) -> anyhow::Result<()>
     let probes = Node::all().map(|node| probe(&http, cluster, node));
     let rows: Vec<Row> =
         futures_util::future::join_all(probes).await.into_iter().flatten().collect();
-    match output {
-        Output::Json => output.json(&Value::from_iter(rows.iter().map(Row::json))),
-        Output::Table => {
-            if rows.is_empty() {
-                say!("no local cluster is running; start one with `quartet up`");
-                return Ok(());
-            }
-            let mut table = Table::new(["PROCESS", "STATE", "PID", "URL", "LOG"]);
-            for row in &rows {
-                let pid = row.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string());
-                table.row([
-                    row.node.name(),
-                    row.state.to_owned(),
-                    pid,
-                    row.url.clone(),
-                    row.log.clone(),
-                ]);
-            }
-            table.print();
-            Ok(())
-        }
+    if output == Output::Json {
+        return output.json(&Value::from_iter(rows.iter().map(Row::json)));
     }
+    if rows.is_empty() {
+        say!("no local cluster is running; start one with `quartet up`");
+        return Ok(());
+    }
+    Listing::of(&rows)
+        .column("PROCESS", |row| row.node.name())
+        .column("STATE", |row| row.state)
+        .column("PID", |row| row.pid.map_or_else(|| "-".to_owned(), |pid| pid.to_string()))
+        .column("URL", |row| &row.url)
+        .column("LOG", |row| &row.log)
+        .print();
+    Ok(())
 }
 
 struct Row {

@@ -8,7 +8,7 @@ use serde_json::value::RawValue;
 use super::input::seconds;
 use super::{Session, long_poll_timeout};
 use crate::http;
-use crate::output::{Table, count};
+use crate::output::{Listing, count};
 
 /// Flags of `sub pull` and `queue receive`.
 #[derive(Debug, clap::Args)]
@@ -85,16 +85,12 @@ fn show(messages: &[Delivery]) {
         crate::output::note!("no messages available");
         return;
     }
-    let mut table = Table::new(["ID", "DELIVERY", "DATA", "ACK ID"]);
-    for message in messages {
-        table.row([
-            message.id.clone(),
-            message.delivery.to_string(),
-            data(message.data.as_deref(), message.data_base64.as_deref()),
-            message.ack_id.clone(),
-        ]);
-    }
-    table.print();
+    Listing::of(messages)
+        .column("ID", |message| &message.id)
+        .column("DELIVERY", |message| message.delivery)
+        .column("DATA", |message| data(message.data.as_deref(), message.data_base64.as_deref()))
+        .column("ACK ID", |message| &message.ack_id)
+        .print();
 }
 
 /// Formats a message body for display.

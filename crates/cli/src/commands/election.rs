@@ -71,9 +71,9 @@ pub(crate) async fn run(session: &Session, command: ElectionCommand) -> anyhow::
             }
         }
         ElectionCommand::Show { name } => {
-            let election = session.call(coordinator.election(&name)).await?;
-            let Some(election) = election else { return Ok(()) };
-            show(election);
+            if let Some(election) = session.call(coordinator.election(&name)).await? {
+                show(election);
+            }
         }
         ElectionCommand::Observe { name } => observe(session, &name).await?,
     }

@@ -337,8 +337,8 @@ async fn list(session: &Session, store: Store, args: ListArgs) -> anyhow::Result
                 ..ListOptions::default()
             };
             let request = session.coordinator()?.requests().list(prefix.as_bytes(), &options);
-            let page = session.call(read_options.add_to(request)).await?;
-            let Some(page) = page else { return Ok(()) };
+            let request = read_options.add_to(request);
+            let Some(page) = session.call(request).await? else { return Ok(()) };
             for kv in page.kvs {
                 let value = kv.value.as_ref().map_or_else(String::new, text);
                 table.row([text(&kv.key), truncate(&value), kv.mod_revision.to_string()]);

@@ -4,7 +4,7 @@ use api::coordinator::Lease;
 use clap::Subcommand;
 
 use super::Session;
-use crate::output::{Table, say};
+use crate::output::{Listing, say};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -40,38 +40,34 @@ pub(crate) async fn run(session: &Session, command: LeaseCommand) -> anyhow::Res
     let coordinator = session.coordinator()?.requests();
     match command {
         LeaseCommand::Grant { ttl_seconds } => {
-            let Some(lease) = session.call(coordinator.grant(ttl_seconds)).await? else {
-                return Ok(());
-            };
-            say!("{}", lease.id);
-            Ok(())
+            if let Some(lease) = session.call(coordinator.grant(ttl_seconds)).await? {
+                say!("{}", lease.id);
+            }
         }
         LeaseCommand::Ls => {
-            let Some(list) = session.call(coordinator.leases()).await? else {
-                return Ok(());
-            };
-            table(&list.leases);
-            Ok(())
+            if let Some(list) = session.call(coordinator.leases()).await? {
+                table(&list.leases);
+            }
         }
         LeaseCommand::Show { id } => {
-            let lease = session.call(coordinator.lease(id)).await?;
-            lease.inspect(|lease| table(std::slice::from_ref(lease)));
-            Ok(())
+            if let Some(lease) = session.call(coordinator.lease(id)).await? {
+                table(&[lease]);
+            }
         }
         LeaseCommand::Keepalive { id } => {
-            session.execute(coordinator.keepalive(&id), &format!("renewed lease {id}")).await
+            session.execute(coordinator.keepalive(&id), &format!("renewed lease {id}")).await?;
         }
         LeaseCommand::Revoke { id } => {
-            session.execute(coordinator.revoke(&id), &format!("revoked lease {id}")).await
+            session.execute(coordinator.revoke(&id), &format!("revoked lease {id}")).await?;
         }
     }
+    Ok(())
 }
 
 fn table(leases: &[Lease]) {
-    let mut table = Table::new(["LEASE", "TTL SECONDS", "SECONDS LEFT"]);
-    for lease in leases {
-        let left = lease.remaining_seconds.to_string();
-        table.row([lease.id.to_string(), lease.ttl_seconds.to_string(), left]);
-    }
-    table.print();
+    Listing::of(leases)
+        .column("LEASE", |lease| lease.id.to_string())
+        .column("TTL SECONDS", |lease| lease.ttl_seconds)
+        .column("SECONDS LEFT", |lease| lease.remaining_seconds)
+        .print();
 }

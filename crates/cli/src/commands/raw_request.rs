@@ -3,7 +3,7 @@
 use super::Session;
 use super::input::{content_type, pair, payload, without_bom};
 use crate::cluster::Service;
-use crate::http::Request;
+use crate::http::HttpError;
 use crate::output;
 use crate::terminal::ChunkAligner;
 
@@ -32,21 +32,19 @@ fn method(text: &str) -> Result<&'static str, String> {
 /// Streams the response body to stdout. An event stream runs until the user interrupts it.
 pub(crate) async fn run(session: &Session, args: ApiArgs) -> anyhow::Result<()> {
     let path = format!("/{}", args.path.trim_start_matches('/'));
-    let mut request = Request::new(args.method, session.url(args.service, &path));
+    let body = args.data.as_deref().map(payload).transpose()?;
     let mut headers = args.headers;
-    if let Some(data) = &args.data {
-        let body = payload(data)?;
-        let given = headers.iter().position(|(name, _)| name.eq_ignore_ascii_case("content-type"));
-        let media_type = match given {
-            Some(at) => headers.remove(at).1,
-            None => content_type(without_bom(&body)).to_owned(),
-        };
-        request = request.body(media_type, body);
-    }
+    let given = headers.iter().position(|(name, _)| name.eq_ignore_ascii_case("content-type"));
+    let media_type = given.filter(|_| body.is_some()).map(|at| headers.remove(at).1);
+    let mut call = session.http.call(args.method, &session.url(args.service, &path))?;
     for (name, value) in headers {
-        request = request.header(name, value.trim());
+        call = call.header(&name, value.trim());
     }
-    let mut response = session.http.stream(request).await?;
+    if let Some(body) = body.filter(|body| !body.is_empty()) {
+        let media_type = media_type.as_deref().unwrap_or_else(|| content_type(without_bom(&body)));
+        call = call.body(media_type, body);
+    }
+    let mut response = call.stream().await.map_err(HttpError::from)?;
     let mut aligner = ChunkAligner::default();
     while let Some(chunk) = response.chunk().await? {
         output::bytes(&aligner.push(&chunk));

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::settings::{Flags, Patch, Resource, only};
 use super::{Session, or_dash, pair};
 use crate::http::HttpError;
-use crate::output::{Output, Table, say};
+use crate::output::{Listing, Output, say};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -150,29 +150,23 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
         ServiceCommand::Ls { filter } => {
             let list = session.call(coordinator.services_tagged(&filter.tags)).await?;
             let Some(list) = list else { return Ok(()) };
-            let mut table = Table::new(["SERVICE", "INSTANCES", "HEALTHY"]);
-            for entry in list.services {
-                table.row([entry.service, entry.instances.to_string(), entry.healthy.to_string()]);
-            }
-            table.print();
+            Listing::of(&list.services)
+                .column("SERVICE", |entry| &entry.service)
+                .column("INSTANCES", |entry| entry.instances)
+                .column("HEALTHY", |entry| entry.healthy)
+                .print();
         }
         ServiceCommand::Show { service, healthy, filter } => {
             let request =
                 coordinator.service_tagged(&service, healthy.then_some(true), &filter.tags);
-            let found = session.call(request).await?;
-            let Some(found) = found else { return Ok(()) };
-            let mut table = Table::new(["INSTANCE", "ADDRESS", "STATUS", "LEASE", "TAGS"]);
-            for entry in found.instances {
-                let status = status(&entry);
-                table.row([
-                    entry.instance,
-                    format!("{}:{}", entry.address, entry.port),
-                    status,
-                    or_dash(entry.lease),
-                    entry.tags.join(", "),
-                ]);
-            }
-            table.print();
+            let Some(found) = session.call(request).await? else { return Ok(()) };
+            Listing::of(&found.instances)
+                .column("INSTANCE", |entry| &entry.instance)
+                .column("ADDRESS", |entry| format!("{}:{}", entry.address, entry.port))
+                .column("STATUS", status)
+                .column("LEASE", |entry| or_dash(entry.lease))
+                .column("TAGS", |entry| entry.tags.join(", "))
+                .print();
         }
         ServiceCommand::Register(args) => register(session, args).await?,
         ServiceCommand::Heartbeat { service, instance } => {

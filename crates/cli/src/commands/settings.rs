@@ -142,7 +142,7 @@ fn only_removes(patch: &Value) -> bool {
 /// A resource that supports `GET`, `PUT` and `PATCH` at one URL.
 pub(super) struct Resource<Spec, View, Saved> {
     pub(super) requests: request::Resource<Spec, View, Saved>,
-    /// For messages, such as `queue jobs`.
+    /// The resource's name in messages, such as `queue jobs`.
     pub(super) label: String,
     /// Extracts the body of a `PUT` from the response to a `GET`.
     pub(super) settings: fn(Value) -> Value,

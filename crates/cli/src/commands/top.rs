@@ -11,10 +11,10 @@ use client::broker::Broker;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::Session;
+use super::{Session, or_dash};
 use crate::cluster::Service;
 use crate::http::fetch;
-use crate::output::{self, Output, Table, say};
+use crate::output::{self, Listing, Output, Table, say};
 
 /// Maximum number of queues and of topics shown, so that all three tables fit on a screen.
 const MAX_ROWS: usize = 12;
@@ -35,7 +35,7 @@ type Counts = BTreeMap<String, f64>;
 /// The statistics at one point in time.
 struct Sample {
     at: Instant,
-    upstreams: Option<UpstreamList>,
+    upstreams: UpstreamList,
     queues: Option<QueueList>,
     topics: Option<TopicList>,
 }
@@ -62,7 +62,7 @@ pub(crate) async fn run(session: &Session, args: TopArgs) -> anyhow::Result<()> 
 }
 
 impl Sample {
-    /// Fails only if the gateway's own request fails; the broker may be unavailable.
+    /// Fails if the gateway is unavailable. Without the broker, there are no queues and topics.
     async fn take(session: &Session) -> anyhow::Result<Self> {
         let gateway = session.gateway()?;
         let broker = session.http.client(&session.url(Service::Gateway, "/broker"))?;
@@ -74,15 +74,14 @@ impl Sample {
         );
         Ok(Self {
             at: Instant::now(),
-            upstreams: Some(upstreams?),
+            upstreams: upstreams?,
             queues: queues.ok(),
             topics: topics.ok(),
         })
     }
 
     fn counts(&self) -> Counts {
-        let upstreams = self.upstreams.iter().flat_map(|list| &list.upstreams);
-        let endpoints = upstreams.flat_map(|upstream| &upstream.endpoints);
+        let endpoints = self.upstreams.upstreams.iter().flat_map(|upstream| &upstream.endpoints);
         let endpoints = endpoints.map(|it| (format!("endpoint/{}", it.endpoint), it.requests));
         let queues = self.queues.iter().flat_map(|list| &list.queues).flat_map(|queue| {
             let (name, stats) = (&queue.name, &queue.stats);
@@ -101,7 +100,7 @@ impl Sample {
         };
         let mut table =
             Table::new(["SERVICE", "ENDPOINT", "STATE", "REQUESTS", "LATENCY", "IN FLIGHT"]);
-        for upstream in self.upstreams.iter().flat_map(|list| &list.upstreams) {
+        for upstream in &self.upstreams.upstreams {
             for endpoint in &upstream.endpoints {
                 table.row([
                     upstream.service.clone(),
@@ -109,7 +108,7 @@ impl Sample {
                     if endpoint.health == EndpointHealth::Healthy { "healthy" } else { "ejected" }
                         .to_owned(),
                     rate(format!("endpoint/{}", endpoint.endpoint)),
-                    super::or_dash(endpoint.latency_ewma_ms.map(|ms| format!("{ms:.1} ms"))),
+                    or_dash(endpoint.latency_ewma_ms.map(|ms| format!("{ms:.1} ms"))),
                     endpoint.in_flight.to_string(),
                 ]);
             }
@@ -117,36 +116,32 @@ impl Sample {
         table.print();
         let mut queues: Vec<_> = self.queues.iter().flat_map(|list| &list.queues).collect();
         queues.sort_by_key(|queue| std::cmp::Reverse(queue.stats.messages));
-        let mut table = Table::new(["QUEUE", "MESSAGES", "IN FLIGHT", "SENT", "ACKED", "OLDEST"]);
-        for queue in queues.iter().take(MAX_ROWS) {
-            table.row([
-                queue.name.clone(),
-                queue.stats.messages.to_string(),
-                queue.stats.in_flight.to_string(),
-                rate(format!("in/{}", queue.name)),
-                rate(format!("out/{}", queue.name)),
-                super::or_dash(queue.stats.oldest_age_seconds.map(|age| format!("{age:.0} s"))),
-            ]);
-        }
+        queues.truncate(MAX_ROWS);
         if !queues.is_empty() {
             say!("");
-            table.print();
+            Listing::of(&queues)
+                .column("QUEUE", |queue| &queue.name)
+                .column("MESSAGES", |queue| queue.stats.messages)
+                .column("IN FLIGHT", |queue| queue.stats.in_flight)
+                .column("SENT", |queue| rate(format!("in/{}", queue.name)))
+                .column("ACKED", |queue| rate(format!("out/{}", queue.name)))
+                .column("OLDEST", |queue| {
+                    or_dash(queue.stats.oldest_age_seconds.map(|age| format!("{age:.0} s")))
+                })
+                .print();
         }
         let mut topics: Vec<_> = self.topics.iter().flat_map(|list| &list.topics).collect();
         let published =
             |name: &str| rates.get(&format!("topic/{name}")).copied().unwrap_or_default();
         topics.sort_by(|one, other| published(&other.name).total_cmp(&published(&one.name)));
-        let mut table = Table::new(["TOPIC", "MESSAGES", "PUBLISHED"]);
-        for topic in topics.iter().take(MAX_ROWS) {
-            table.row([
-                topic.name.clone(),
-                topic.messages.to_string(),
-                rate(format!("topic/{}", topic.name)),
-            ]);
-        }
+        topics.truncate(MAX_ROWS);
         if !topics.is_empty() {
             say!("");
-            table.print();
+            Listing::of(&topics)
+                .column("TOPIC", |topic| &topic.name)
+                .column("MESSAGES", |topic| topic.messages)
+                .column("PUBLISHED", |topic| rate(format!("topic/{}", topic.name)))
+                .print();
         }
     }
 

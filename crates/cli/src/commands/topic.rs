@@ -11,7 +11,7 @@ use super::broker::print_placement;
 use super::settings::{Flags, Patch, Resource, only};
 use super::{Session, deliveries, input, long_poll_timeout, pair};
 use crate::http::{self, HttpError};
-use crate::output::{self, Output, Table, count, say};
+use crate::output::{self, Listing, Output, count, say};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -170,17 +170,13 @@ pub(crate) async fn run(session: &Session, command: TopicCommand) -> anyhow::Res
 
 async fn list(session: &Session, request: Request<TopicList>) -> anyhow::Result<()> {
     let Some(list) = session.call(request).await? else { return Ok(()) };
-    let mut table = Table::new(["TOPIC", "PARTITIONS", "MESSAGES", "BYTES", "SUBSCRIPTIONS"]);
-    for topic in list.topics {
-        table.row([
-            topic.name,
-            topic.partitions.to_string(),
-            topic.messages.to_string(),
-            topic.bytes.to_string(),
-            topic.subscriptions.join(", "),
-        ]);
-    }
-    table.print();
+    Listing::of(&list.topics)
+        .column("TOPIC", |topic| &topic.name)
+        .column("PARTITIONS", |topic| topic.partitions)
+        .column("MESSAGES", |topic| topic.messages)
+        .column("BYTES", |topic| topic.bytes)
+        .column("SUBSCRIPTIONS", |topic| topic.subscriptions.join(", "))
+        .print();
     Ok(())
 }
 
@@ -191,17 +187,13 @@ fn show(session: &Session, response: &Response<TopicView>) -> anyhow::Result<()>
     let oldest = oldest.unwrap_or_default();
     let (messages, bytes) = (count(topic.messages, "message"), count(topic.bytes, "byte"));
     say!("topic {}: {messages}, {bytes}{oldest}{compaction}", topic.name);
-    let mut table = Table::new(["PARTITION", "EARLIEST", "NEXT", "MESSAGES", "BYTES"]);
-    for stats in topic.partition_stats {
-        table.row([
-            stats.partition.to_string(),
-            stats.earliest.to_string(),
-            stats.next.to_string(),
-            stats.messages.to_string(),
-            stats.bytes.to_string(),
-        ]);
-    }
-    table.print();
+    Listing::of(&topic.partition_stats)
+        .column("PARTITION", |stats| stats.partition)
+        .column("EARLIEST", |stats| stats.earliest)
+        .column("NEXT", |stats| stats.next)
+        .column("MESSAGES", |stats| stats.messages)
+        .column("BYTES", |stats| stats.bytes)
+        .print();
     print_placement(&topic.placement);
     Ok(())
 }
@@ -221,16 +213,14 @@ async fn publish(session: &Session, request: Request<Vec<Appended>>) -> anyhow::
 
 async fn read(session: &Session, request: Request<Messages>) -> anyhow::Result<()> {
     let Some(read) = session.call(request).await? else { return Ok(()) };
-    let mut table = Table::new(["OFFSET", "PUBLISHED", "KEY", "DATA"]);
-    for message in read.messages {
-        table.row([
-            message.offset.to_string(),
-            message.published_at,
-            super::or_dash(message.key),
-            deliveries::data(message.data.as_deref(), message.data_base64.as_deref()),
-        ]);
-    }
-    table.print();
+    Listing::of(&read.messages)
+        .column("OFFSET", |message| message.offset)
+        .column("PUBLISHED", |message| &message.published_at)
+        .column("KEY", |message| super::or_dash(message.key.as_ref()))
+        .column("DATA", |message| {
+            deliveries::data(message.data.as_deref(), message.data_base64.as_deref())
+        })
+        .print();
     crate::output::note!("continue with --from {}", read.next);
     Ok(())
 }

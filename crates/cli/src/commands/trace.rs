@@ -9,7 +9,6 @@ use telemetry::escape;
 
 use super::Session;
 use crate::cluster::banner::JAEGER_UI;
-use crate::http::Request;
 use crate::output::{Output, say};
 
 #[derive(Debug, clap::Args)]
@@ -31,11 +30,10 @@ pub(crate) async fn run(session: &Session, args: &TraceArgs) -> anyhow::Result<(
     }
     let jaeger = args.jaeger.trim_end_matches('/');
     let link = format!("{jaeger}/trace/{id}");
-    let request =
-        Request::get(format!("{jaeger}/api/v3/traces/{id}")).timeout(Duration::from_secs(5));
-    let reply = session.http.send(request).await;
+    let url = format!("{jaeger}/api/v3/traces/{id}");
+    let reply = session.http.get(&url, Duration::from_secs(5)).await;
     let spans = match &reply {
-        Ok(response) => spans(&response.parse()?),
+        Ok(response) => spans(&serde_json::from_slice(&response.body)?),
         Err(_) => Vec::new(),
     };
     if session.output == Output::Json {

@@ -44,7 +44,7 @@ use tokio_util::sync::CancellationToken;
 use crate::cluster::banner::{JAEGER_OTLP, JAEGER_UI};
 use crate::cluster::plan::OtlpArgs;
 use crate::cluster::{Cluster, Node, Service, down, up};
-use crate::http::{Http, Request};
+use crate::http::Http;
 use crate::output::{count, note};
 use retry::send_with_retry;
 
@@ -126,7 +126,7 @@ pub(crate) async fn run(args: DemoArgs, port_offset: u16) -> anyhow::Result<()> 
         }
         () = interruption => Err(anyhow!("interrupted")),
     };
-    // Before the report: printing to a closed stdout ends the process.
+    // Stops the cluster before the report, because printing to a closed stdout ends the process.
     let keep = args.keep && outcome.is_ok();
     if !keep {
         down::stop_all(&cluster).await?;
@@ -154,8 +154,8 @@ async fn otlp_endpoint(args: &DemoArgs) -> Option<String> {
         return args.otlp.endpoint.clone();
     }
     let services = args.jaeger.trim_end_matches('/').to_owned() + "/api/v3/services";
-    let request = Request::get(services).timeout(Duration::from_secs(1));
-    let found = args.jaeger == JAEGER_UI && Http::default().send(request).await.is_ok();
+    let timeout = Duration::from_secs(1);
+    let found = args.jaeger == JAEGER_UI && Http::default().get(&services, timeout).await.is_ok();
     found.then(|| JAEGER_OTLP.to_owned())
 }
 

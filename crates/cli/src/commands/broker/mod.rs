@@ -9,7 +9,7 @@ use clap::Subcommand;
 use client::request::Request;
 
 use super::{Session, or_dash};
-use crate::output::{Table, say};
+use crate::output::{Listing, say};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -111,47 +111,29 @@ pub(crate) async fn run(session: &Session, command: BrokerCommand) -> anyhow::Re
             session.execute(requests.drain(&broker), &format!("draining broker {broker}")).await
         }
         BrokerCommand::Undrain { broker } => {
-            session
-                .execute(
-                    requests.undrain(&broker),
-                    &format!("broker {broker} accepts replicas again"),
-                )
-                .await
+            let done = format!("broker {broker} accepts replicas again");
+            session.execute(requests.undrain(&broker), &done).await
         }
     }
 }
 
 async fn list(session: &Session, request: Request<ClusterResponse>) -> anyhow::Result<()> {
     let Some(ClusterResponse { cluster, .. }) = session.call(request).await? else { return Ok(()) };
-    let mut table = Table::new([
-        "BROKER",
-        "ID",
-        "STATE",
-        "ZONE",
-        "REPLICAS",
-        "PREFERRED LEADER",
-        "CLIENT URL",
-        "PEER URL",
-    ]);
-    for broker in cluster.brokers {
-        let state = match (broker.awaited, broker.up, broker.draining) {
+    Listing::of(&cluster.brokers)
+        .column("BROKER", |broker| &broker.name)
+        .column("ID", |broker| &broker.id)
+        .column("STATE", |broker| match (broker.awaited, broker.up, broker.draining) {
             (true, ..) => "unstarted",
             (_, false, _) => "down",
             (_, _, true) => "draining",
             _ => "up",
-        };
-        table.row([
-            broker.name,
-            broker.id,
-            state.to_owned(),
-            broker.zone,
-            broker.replicas.to_string(),
-            broker.preferred.to_string(),
-            broker.client_url,
-            broker.peer_url,
-        ]);
-    }
-    table.print();
+        })
+        .column("ZONE", |broker| &broker.zone)
+        .column("REPLICAS", |broker| broker.replicas)
+        .column("PREFERRED LEADER", |broker| broker.preferred)
+        .column("CLIENT URL", |broker| &broker.client_url)
+        .column("PEER URL", |broker| &broker.peer_url)
+        .print();
     let (leader, groups, moving) = (or_dash(cluster.leader), cluster.groups, cluster.moving);
     let throttle = cluster.move_mib_per_second.map(|throttle| format!(" (limit {throttle} MiB/s)"));
     let throttle = throttle.unwrap_or_default();
@@ -173,18 +155,14 @@ async fn transfer(session: &Session, request: Request<Transferred>) -> anyhow::R
 
 /// Prints the leader and the replicas of each group.
 pub(super) fn print_placement(groups: &[GroupView]) {
-    let mut table = Table::new(["GROUP", "RESOURCE", "LEADER", "TERM", "REPLICAS", "MOVING"]);
-    for group in groups {
-        table.row([
-            group.group.to_string(),
-            resource_name(group),
-            or_dash(group.leader.as_ref()),
-            or_dash(group.term),
-            group.replicas.join(", "),
-            describe_move(group),
-        ]);
-    }
-    table.print();
+    Listing::of(groups)
+        .column("GROUP", |group| group.group)
+        .column("RESOURCE", resource_name)
+        .column("LEADER", |group| or_dash(group.leader.as_ref()))
+        .column("TERM", |group| or_dash(group.term))
+        .column("REPLICAS", |group| group.replicas.join(", "))
+        .column("MOVING", describe_move)
+        .print();
 }
 
 fn resource_name(group: &GroupView) -> String {

@@ -9,7 +9,7 @@ use clap::Subcommand;
 use client::request::Request;
 
 use super::{Session, or_dash};
-use crate::output::{Table, say};
+use crate::output::{Listing, say};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -113,26 +113,22 @@ pub(crate) async fn run(session: &Session, command: CoordinatorCommand) -> anyho
 
 async fn list(session: &Session, request: Request<Cluster>) -> anyhow::Result<()> {
     let Some(cluster) = session.call(request).await? else { return Ok(()) };
-    let mut table =
-        Table::new(["MEMBER", "ID", "ROLE", "REACHABLE", "LAG", "CLIENT URL", "PEER URL"]);
-    for member in cluster.members {
-        let role = match (member.started, member.role) {
+    Listing::of(&cluster.members)
+        .column("MEMBER", |member| &member.name)
+        .column("ID", |member| &member.id)
+        .column("ROLE", |member| match (member.started, member.role) {
             (false, _) => "unstarted",
             (true, MemberRole::Leader) => "leader",
             (true, MemberRole::Follower) => "follower",
             (true, MemberRole::Learner) => "learner",
-        };
-        table.row([
-            member.name,
-            member.id,
-            role.to_owned(),
-            or_dash(member.reachable.map(|reachable| if reachable { "yes" } else { "no" })),
-            or_dash(member.lag_entries),
-            member.client_url,
-            member.peer_url,
-        ]);
-    }
-    table.print();
+        })
+        .column("REACHABLE", |member| {
+            or_dash(member.reachable.map(|up| if up { "yes" } else { "no" }))
+        })
+        .column("LAG", |member| or_dash(member.lag_entries))
+        .column("CLIENT URL", |member| &member.client_url)
+        .column("PEER URL", |member| &member.peer_url)
+        .print();
     let (leader, term, revision) = (or_dash(cluster.leader), cluster.term, cluster.revision);
     say!("leader: {leader}, term: {term}, revision: {revision}, keys: {}", cluster.keys);
     Ok(())

@@ -18,7 +18,7 @@ pub(crate) struct ChecksumVerifier {
 }
 
 impl ChecksumVerifier {
-    /// For the backups of `service`, which start with `magic`.
+    /// Creates a verifier for the backups of `service`, which start with `magic`.
     pub(crate) fn new(service: &'static str, magic: &'static [u8]) -> Self {
         Self { service, magic, head: Vec::new(), tail: Vec::new(), hash: Sha256::new() }
     }

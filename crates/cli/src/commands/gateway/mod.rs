@@ -11,7 +11,7 @@ use client::request::Request;
 
 use super::{Session, or_dash};
 use crate::http;
-use crate::output::{Output, Table, note};
+use crate::output::{Listing, Output, note};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -67,20 +67,15 @@ pub(crate) async fn method(session: &Session, command: MethodCommand) -> anyhow:
     match command {
         MethodCommand::Ls => {
             let Some(list) = session.call(gateway.methods()).await? else { return Ok(()) };
-            let mut table = Table::new(["METHOD", "SERVICE", "REQUEST", "DESCRIPTION"]);
-            for method in list.methods {
-                let spec = method.spec;
-                table.row([
-                    method.name,
-                    or_dash(spec.as_ref().map(|spec| &spec.service)),
-                    or_dash(
-                        spec.as_ref()
-                            .map(|spec| format!("{} {}", spec.http_method.as_str(), spec.path)),
-                    ),
-                    method.summary.unwrap_or_default(),
-                ]);
-            }
-            table.print();
+            Listing::of(&list.methods)
+                .column("METHOD", |method| &method.name)
+                .column("SERVICE", |method| or_dash(method.spec.as_ref().map(|spec| &spec.service)))
+                .column("REQUEST", |method| {
+                    let spec = method.spec.as_ref();
+                    or_dash(spec.map(|spec| format!("{} {}", spec.http_method.as_str(), spec.path)))
+                })
+                .column("DESCRIPTION", |method| method.summary.as_deref().unwrap_or_default())
+                .print();
             warn_rejected(&list.refused);
             Ok(())
         }
@@ -97,17 +92,15 @@ pub(crate) async fn route(session: &Session, command: RouteCommand) -> anyhow::R
     match command {
         RouteCommand::Ls => {
             let Some(list) = session.call(gateway.routes()).await? else { return Ok(()) };
-            let mut table = Table::new(["ROUTE", "HOST", "PREFIX", "DESTINATION"]);
-            for route in list.routes {
-                let fixed = route.spec.endpoints.join(", ");
-                table.row([
-                    route.name,
-                    or_dash(route.spec.matches.host),
-                    or_dash(route.spec.matches.path_prefix),
-                    route.spec.service.map_or(fixed, |service| service.to_string()),
-                ]);
-            }
-            table.print();
+            Listing::of(&list.routes)
+                .column("ROUTE", |route| &route.name)
+                .column("HOST", |route| or_dash(route.spec.matches.host.as_ref()))
+                .column("PREFIX", |route| or_dash(route.spec.matches.path_prefix.as_ref()))
+                .column("DESTINATION", |route| match &route.spec.service {
+                    Some(service) => service.to_string(),
+                    None => route.spec.endpoints.join(", "),
+                })
+                .print();
             warn_rejected(&list.refused);
             Ok(())
         }
@@ -127,55 +120,43 @@ async fn show<T>(request: Request<T>) -> anyhow::Result<()> {
 /// Prints the breaker state and the statistics of every upstream endpoint.
 pub(crate) async fn upstreams(session: &Session) -> anyhow::Result<()> {
     let Some(list) = session.call(session.gateway()?.upstreams()).await? else { return Ok(()) };
-    let mut table = Table::new([
-        "SERVICE",
-        "ENDPOINT",
-        "BREAKER",
-        "IN FLIGHT",
-        "LATENCY",
-        "REQUESTS",
-        "FAILED",
-    ]);
-    for upstream in list.upstreams {
-        for endpoint in upstream.endpoints {
-            let breaker = match endpoint.breaker {
-                BreakerState::Closed => "closed",
-                BreakerState::Open => "open",
-                BreakerState::HalfOpen => "half-open",
-                BreakerState::Recovering => "recovering",
-            };
-            table.row([
-                upstream.service.clone(),
-                endpoint.endpoint,
-                breaker.to_owned(),
-                endpoint.in_flight.to_string(),
-                or_dash(endpoint.latency_ewma_ms.map(|latency| format!("{latency:.1} ms"))),
-                endpoint.requests.to_string(),
-                endpoint.failures.to_string(),
-            ]);
-        }
-    }
-    table.print();
+    let rows: Vec<_> = list
+        .upstreams
+        .iter()
+        .flat_map(|upstream| std::iter::repeat(&upstream.service).zip(&upstream.endpoints))
+        .collect();
+    Listing::of(&rows)
+        .column("SERVICE", |(service, _)| service)
+        .column("ENDPOINT", |(_, endpoint)| &endpoint.endpoint)
+        .column("BREAKER", |(_, endpoint)| match endpoint.breaker {
+            BreakerState::Closed => "closed",
+            BreakerState::Open => "open",
+            BreakerState::HalfOpen => "half-open",
+            BreakerState::Recovering => "recovering",
+        })
+        .column("IN FLIGHT", |(_, endpoint)| endpoint.in_flight)
+        .column("LATENCY", |(_, endpoint)| {
+            or_dash(endpoint.latency_ewma_ms.map(|ms| format!("{ms:.1} ms")))
+        })
+        .column("REQUESTS", |(_, endpoint)| endpoint.requests)
+        .column("FAILED", |(_, endpoint)| endpoint.failures)
+        .print();
     Ok(())
 }
 
 /// Prints each service's availability, MTBF and MTTR.
 pub(crate) async fn availability(session: &Session) -> anyhow::Result<()> {
     let Some(list) = session.call(session.gateway()?.availability()).await? else { return Ok(()) };
-    let mut table =
-        Table::new(["SERVICE", "STATE", "AVAILABILITY", "OUTAGES", "MTBF", "MTTR", "LAST OUTAGE"]);
-    let seconds = |seconds: Option<f64>| or_dash(seconds.map(|seconds| format!("{seconds:.0} s")));
-    for service in list.services {
-        table.row([
-            service.service,
-            if service.available { "available" } else { "unavailable" }.to_owned(),
-            or_dash(service.availability.map(|share| format!("{:.3}%", share * 100.0))),
-            service.outages.to_string(),
-            seconds(service.mtbf_seconds),
-            seconds(service.mttr_seconds),
-            or_dash(service.last_outages.first().map(|outage| &outage.from)),
-        ]);
-    }
-    table.print();
+    Listing::of(&list.services)
+        .column("SERVICE", |view| &view.service)
+        .column("STATE", |view| if view.available { "available" } else { "unavailable" })
+        .column("AVAILABILITY", |view| {
+            or_dash(view.availability.map(|share| format!("{:.3}%", share * 100.0)))
+        })
+        .column("OUTAGES", |view| view.outages)
+        .column("MTBF", |view| or_dash(view.mtbf_seconds.map(|seconds| format!("{seconds:.0} s"))))
+        .column("MTTR", |view| or_dash(view.mttr_seconds.map(|seconds| format!("{seconds:.0} s"))))
+        .column("LAST OUTAGE", |view| or_dash(view.last_outages.first().map(|outage| &outage.from)))
+        .print();
     Ok(())
 }

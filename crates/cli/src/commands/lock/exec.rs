@@ -29,7 +29,7 @@ const DEFAULT_TTL_SECONDS: u64 = 60;
 const MAX_WAIT_SECONDS: u64 = 60;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The longest time between SIGTERM and SIGKILL after the lock was lost.
-const MAX_GRACE: Duration = Duration::from_secs(5);
+const MAX_KILL_DELAY: Duration = Duration::from_secs(5);
 
 /// Acquires the lock, runs the command, releases the lock and exits as the command did.
 pub(super) async fn run(
@@ -40,7 +40,7 @@ pub(super) async fn run(
     let lock = acquire(coordinator, name, &options).await?;
     let ttl = Duration::from_secs(options.ttl.unwrap_or(DEFAULT_TTL_SECONDS));
     let status = supervise(coordinator, &lock, ttl, &options).await;
-    let release = coordinator.requests().unlock(name, lock.lease).timeout(ttl.min(MAX_GRACE));
+    let release = coordinator.requests().unlock(name, lock.lease).timeout(ttl.min(MAX_KILL_DELAY));
     if let Err(error) = release.send().await
         && error.known_code() != Some(Code::LockNotFound)
     {
@@ -90,7 +90,7 @@ async fn supervise(
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
     let mut quit = signal(SignalKind::quit())?;
-    let grace = (ttl / 4).min(MAX_GRACE);
+    let grace = (ttl / 4).min(MAX_KILL_DELAY);
     let keeper = LeaseKeeper { coordinator, lock, ttl, stop_after: ttl.saturating_sub(grace) };
     // The time of the grant is unknown after a wait, so only a keepalive gives a safe deadline.
     let renewed = keeper.renew(Instant::now() + keeper.stop_after).await;

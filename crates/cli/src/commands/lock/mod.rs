@@ -111,10 +111,9 @@ pub(crate) async fn run(session: &Session, args: LockArgs) -> anyhow::Result<()>
             }
         }
         LockCommand::Show { name } => {
-            let Some(state) = session.call(coordinator.lock_state(&name)).await? else {
-                return Ok(());
-            };
-            show(state);
+            if let Some(state) = session.call(coordinator.lock_state(&name)).await? {
+                show(state);
+            }
         }
     }
     Ok(())

@@ -17,7 +17,7 @@ use super::broker::print_placement;
 use super::deliveries::{self, ExtendArgs, NackArgs, ReceiveArgs};
 use super::{Session, input, or_dash};
 use crate::http;
-use crate::output::{Table, count, say};
+use crate::output::{Listing, count, say};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -198,58 +198,43 @@ async fn send(session: &Session, args: SendArgs) -> anyhow::Result<()> {
 
 async fn list(session: &Session, request: Request<QueueList>) -> anyhow::Result<()> {
     let Some(list) = session.call(request).await? else { return Ok(()) };
-    table(list.queues);
+    table(&list.queues);
     Ok(())
 }
 
 fn show(session: &Session, response: &Response<QueueView>) -> anyhow::Result<()> {
     let Some(view) = session.render(response)? else { return Ok(()) };
-    let placement = view.placement.clone();
-    table(vec![view]);
-    print_placement(placement.as_slice());
+    table(std::slice::from_ref(&view));
+    print_placement(view.placement.as_slice());
     Ok(())
 }
 
-fn table(views: Vec<QueueView>) {
-    let mut table = Table::new([
-        "QUEUE",
-        "MESSAGES",
-        "READY",
-        "IN FLIGHT",
-        "DELAYED",
-        "OLDEST",
-        "REDELIVERED",
-        "DEAD LETTERED",
-        "DROPPED",
-    ]);
-    for QueueView { name, stats, .. } in views {
-        table.row([
-            name,
-            stats.messages.to_string(),
-            stats.ready.to_string(),
-            stats.in_flight.to_string(),
-            stats.delayed.to_string(),
-            or_dash(stats.oldest_age_seconds.map(|age| format!("{age:.1} s"))),
-            stats.redelivered.to_string(),
-            stats.dead_lettered.to_string(),
-            stats.lost().to_string(),
-        ]);
-    }
-    table.print();
+fn table(views: &[QueueView]) {
+    Listing::of(views)
+        .column("QUEUE", |view| &view.name)
+        .column("MESSAGES", |view| view.stats.messages)
+        .column("READY", |view| view.stats.ready)
+        .column("IN FLIGHT", |view| view.stats.in_flight)
+        .column("DELAYED", |view| view.stats.delayed)
+        .column("OLDEST", |view| {
+            or_dash(view.stats.oldest_age_seconds.map(|age| format!("{age:.1} s")))
+        })
+        .column("REDELIVERED", |view| view.stats.redelivered)
+        .column("DEAD LETTERED", |view| view.stats.dead_lettered)
+        .column("DROPPED", |view| view.stats.lost())
+        .print();
 }
 
 async fn peek(session: &Session, request: Request<Peeked>) -> anyhow::Result<()> {
     let Some(peeked) = session.call(request).await? else { return Ok(()) };
-    let mut table = Table::new(["ID", "PRIORITY", "DELIVERIES", "PUBLISHED", "DATA"]);
-    for message in peeked.messages {
-        table.row([
-            message.id,
-            message.priority.to_string(),
-            message.deliveries.to_string(),
-            message.published_at,
-            deliveries::data(message.data.as_deref(), message.data_base64.as_deref()),
-        ]);
-    }
-    table.print();
+    Listing::of(&peeked.messages)
+        .column("ID", |message| &message.id)
+        .column("PRIORITY", |message| message.priority)
+        .column("DELIVERIES", |message| message.deliveries)
+        .column("PUBLISHED", |message| &message.published_at)
+        .column("DATA", |message| {
+            deliveries::data(message.data.as_deref(), message.data_base64.as_deref())
+        })
+        .print();
     Ok(())
 }

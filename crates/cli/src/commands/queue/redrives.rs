@@ -5,7 +5,7 @@ use clap::Subcommand;
 use client::request::Request;
 
 use crate::commands::{Session, or_dash};
-use crate::output::{Table, note};
+use crate::output::{Listing, note};
 use crate::url::Segment;
 
 #[derive(Debug, Subcommand)]
@@ -76,26 +76,18 @@ async fn show(session: &Session, request: Request<RedriveView>) -> anyhow::Resul
 }
 
 fn table(views: &[RedriveView]) {
-    let mut table = Table::new(["ID", "FROM", "TO", "STATE", "MOVED", "SKIPPED", "REMAINING"]);
-    for view in views {
-        table.row([
-            view.id.to_string(),
-            view.from.clone(),
-            or_dash(view.to.clone()),
-            state(view.state).to_owned(),
-            view.moved.to_string(),
-            view.left.to_string(),
-            view.remaining.to_string(),
-        ]);
-    }
-    table.print();
-}
-
-const fn state(state: RedriveState) -> &'static str {
-    match state {
-        RedriveState::Running => "running",
-        RedriveState::Done => "done",
-        RedriveState::Cancelled => "cancelled",
-        RedriveState::Failed => "failed",
-    }
+    Listing::of(views)
+        .column("ID", |view| view.id)
+        .column("FROM", |view| &view.from)
+        .column("TO", |view| or_dash(view.to.as_ref()))
+        .column("STATE", |view| match view.state {
+            RedriveState::Running => "running",
+            RedriveState::Done => "done",
+            RedriveState::Cancelled => "cancelled",
+            RedriveState::Failed => "failed",
+        })
+        .column("MOVED", |view| view.moved)
+        .column("SKIPPED", |view| view.left)
+        .column("REMAINING", |view| view.remaining)
+        .print();
 }

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, bail};
 use api::broker::{AckOutcome, ReplyRequest};
+use serde_json::value::{RawValue, to_raw_value};
 
 use crate::commands::input::{messages, seconds};
 use crate::commands::{Session, deliveries, long_poll_timeout, payload};
@@ -51,12 +52,8 @@ pub(super) async fn request(session: &Session, args: RequestArgs) -> anyhow::Res
 pub(super) async fn reply(session: &Session, args: ReplyArgs) -> anyhow::Result<()> {
     let body = payload(&args.data)?;
     let text = String::from_utf8(body).context("the reply must be JSON or UTF-8 text")?;
-    let data = match serde_json::value::RawValue::from_string(
-        text.trim_start_matches('\u{feff}').to_owned(),
-    ) {
-        Ok(json) => json,
-        Err(_) => serde_json::value::to_raw_value(&text)?,
-    };
+    let json = RawValue::from_string(text.trim_start_matches('\u{feff}').to_owned());
+    let data = json.or_else(|_| to_raw_value(&text))?;
     let reply = ReplyRequest { ack_id: args.ack_id, data: Some(data), ..ReplyRequest::default() };
     let request = session.broker()?.reply(&args.queue, &reply);
     let Some(replied) = session.call(request).await? else { return Ok(()) };

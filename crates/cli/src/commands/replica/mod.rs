@@ -22,7 +22,7 @@ use serde::Serialize;
 
 use super::{Session, or_dash};
 use crate::http::{self, HttpError};
-use crate::output::{Output, Table, say};
+use crate::output::{Listing, Output, Table, say};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ReplicaCommand {
@@ -304,18 +304,18 @@ async fn slots(session: &Session, key: Option<String>) -> anyhow::Result<()> {
         say!("slot {} in group {}", or_dash(result.slot), or_dash(result.group));
         return Ok(());
     }
-    let mut groups = Table::new(["GROUP", "SLOTS", "PRIMARY", "PROBLEM"]);
-    for group in result.groups {
-        let (count, primary) = (group.count.to_string(), or_dash(group.primary));
-        groups.row([group.name, count, primary, or_dash(group.problem)]);
-    }
-    groups.print();
-    let mut ranges = Table::new(["FIRST", "LAST", "GROUP", "EPOCH"]);
-    for range in result.ranges {
-        let (first, last) = (range.first.to_string(), range.last.to_string());
-        ranges.row([first, last, range.group, range.epoch.to_string()]);
-    }
-    ranges.print();
+    Listing::of(&result.groups)
+        .column("GROUP", |group| &group.name)
+        .column("SLOTS", |group| group.count)
+        .column("PRIMARY", |group| or_dash(group.primary.as_ref()))
+        .column("PROBLEM", |group| or_dash(group.problem.as_ref()))
+        .print();
+    Listing::of(&result.ranges)
+        .column("FIRST", |range| range.first)
+        .column("LAST", |range| range.last)
+        .column("GROUP", |range| &range.group)
+        .column("EPOCH", |range| range.epoch)
+        .print();
     if !result.moves.is_empty() {
         print_moves(result.moves);
     }
