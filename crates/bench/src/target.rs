@@ -45,12 +45,8 @@ pub(crate) fn zero(id: &str, count: u64) -> Target {
 }
 
 pub(crate) fn at_least(id: &str, limit: f64, value: f64, unit: &str) -> Target {
-    Target::new(
-        id,
-        format!("at least {limit} {unit}"),
-        format!("{value:.2} {unit}"),
-        value >= limit,
-    )
+    let measured = format!("{value:.2} {unit}");
+    Target::new(id, format!("at least {limit} {unit}"), measured, value >= limit)
 }
 
 pub(crate) fn at_most(id: &str, limit: f64, value: f64, unit: &str) -> Target {
@@ -59,12 +55,8 @@ pub(crate) fn at_most(id: &str, limit: f64, value: f64, unit: &str) -> Target {
 
 /// Returns a strict upper limit. The value is shown with `digits` decimal places.
 pub(crate) fn below(id: &str, limit: f64, value: f64, unit: &str, digits: usize) -> Target {
-    Target::new(
-        id,
-        format!("below {limit} {unit}"),
-        format!("{value:.digits$} {unit}"),
-        value < limit,
-    )
+    let measured = format!("{value:.digits$} {unit}");
+    Target::new(id, format!("below {limit} {unit}"), measured, value < limit)
 }
 
 pub(crate) fn print(targets: &[Target]) {

@@ -4,8 +4,9 @@ use std::path::PathBuf;
 
 use clap::{Args, ValueEnum};
 
+use super::cases::Tool;
 use crate::args::{CommonArgs, GeneratorArgs};
-use crate::systems::System;
+use crate::systems::{Cluster, System};
 
 /// The scenarios that `--only` selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -77,9 +78,10 @@ pub(super) struct Baseline {
 }
 
 impl BrokerArgs {
-    /// Returns the path of the benchmark tool for a baseline, or `None` for Quartet.
-    pub(super) fn tool(&self, system: System) -> Option<PathBuf> {
-        Some(self.baselines().into_iter().find(|baseline| baseline.system == system)?.client)
+    /// Returns the benchmark tool for a baseline's cluster, or `None` for Quartet.
+    pub(super) fn tool<'a>(&self, cluster: &'a Cluster) -> Option<Tool<'a>> {
+        let baseline = self.baselines().into_iter().find(|it| it.system == cluster.system)?;
+        Some(Tool { path: baseline.client, cluster, window: self.common.window() })
     }
 
     pub(super) fn baselines(&self) -> Vec<Baseline> {

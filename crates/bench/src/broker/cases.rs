@@ -1,6 +1,11 @@
 //! Parameters of the throughput scenarios, shared by the built-in generator and the third-party
 //! tools.
 
+use std::path::PathBuf;
+use std::time::Duration;
+
+use crate::systems::Cluster;
+
 /// Number of producers in the cycle scenario, and also of consumers.
 pub(super) const WORKERS: u16 = 16;
 
@@ -19,6 +24,13 @@ pub(super) struct CycleCase {
     /// Maximum number of messages per receive.
     pub(super) batch: u16,
     pub(super) size: usize,
+}
+
+/// A third-party load generator, the cluster that it loads, and the length of a measurement.
+pub(super) struct Tool<'a> {
+    pub(super) path: PathBuf,
+    pub(super) cluster: &'a Cluster,
+    pub(super) window: Duration,
 }
 
 impl PublishCase {

@@ -45,8 +45,8 @@ pub(super) async fn measure(args: &BrokerArgs, launcher: &Launcher) -> anyhow::R
             args.common.announce(run, &format!("send, receive and ack: {}", system.name()));
             let cluster = launcher.start_brokers(system, 1).await?;
             for case in CASES {
-                let sample = match args.tool(system) {
-                    Some(tool) => perf_test::cycle(&tool, &cluster, case, window).await?,
+                let sample = match args.tool(&cluster) {
+                    Some(tool) => perf_test::cycle(&tool, case).await?,
                     None => sample(&cluster, case, window).await?,
                 };
                 samples.entry((case, system)).or_default().push(sample);

@@ -55,13 +55,11 @@ pub(super) async fn measure(
     api::create_topic(&cluster, TOPIC).await?;
     api::leader(&cluster, TOPIC).await?;
     let epoch = Instant::now();
+    let uri = format!("{}?from=earliest", api::messages_path(TOPIC));
     let readers = Subscribers {
         count,
         endpoints: cluster.endpoints(0),
-        request: get_as(
-            &format!("{}?from=earliest", api::messages_path(TOPIC)),
-            "text/event-stream",
-        ),
+        request: get_as(&uri, "text/event-stream"),
         format: StreamFormat::Topic,
         epoch,
         drain_timeout: DRAIN_TIMEOUT,

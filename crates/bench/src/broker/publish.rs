@@ -29,10 +29,8 @@ pub(super) async fn measure(args: &BrokerArgs, launcher: &Launcher) -> anyhow::R
                 let cluster = launcher.start_brokers(system, nodes).await?;
                 for ((batch, size), requests) in SHAPES.into_iter().zip(&prepared) {
                     let case = PublishCase { nodes, batch, size, connections: args.connections };
-                    let sample = match args.tool(system) {
-                        Some(tool) => {
-                            tools::publish(&tool, &cluster, case, args.common.window()).await?
-                        }
+                    let sample = match args.tool(&cluster) {
+                        Some(tool) => tools::publish(&tool, case).await?,
                         None => sample(args, &cluster, batch, requests.clone()).await?,
                     };
                     samples.entry((case, system)).or_default().push(sample);
@@ -65,11 +63,7 @@ async fn sample(
 ) -> anyhow::Result<Sample> {
     api::create_topic(cluster, TOPIC).await?;
     let leader = api::leader(cluster, TOPIC).await?;
-    let load = args.generator.load(
-        cluster.endpoints(leader),
-        args.connections,
-        requests,
-        args.common.window(),
-    );
+    let window = args.common.window();
+    let load = args.generator.load(cluster.endpoints(leader), args.connections, requests, window);
     Sample::of_load(load, cluster, leader, batch).await
 }

@@ -12,7 +12,7 @@ const ONE_NODE_RATE: f64 = 30_000.0;
 const CYCLE_RATIO: f64 = 3.0;
 /// Publish rate with many topics, relative to one topic.
 const TOPICS_RATIO: f64 = 0.7;
-/// These two should be 1. The margins allow for noise between identical measurements.
+/// The fsync and receive ratios should be 1. The margins allow for measurement noise.
 const FSYNC_RATIO: f64 = 1.1;
 const RECEIVE_P99_RATIO: f64 = 1.25;
 const BYTES_PER_MESSAGE: f64 = 100.0;

@@ -196,11 +196,8 @@ pub(super) fn print(results: &[WatchResult]) {
             ("GENERATOR CORES", table::optional(result.generator_cores, 2)),
         ]
     };
-    table::print(
-        "Watchers of one prefix: latency from put to event",
-        &[0],
-        results.iter().map(cells),
-    );
+    let title = "Watchers of one prefix: latency from put to event";
+    table::print(title, &[0], results.iter().map(cells));
     for result in results {
         table::print_error(&format!("{}: ", name(result)), result.first_error.as_deref());
     }

@@ -64,6 +64,7 @@ pub(super) async fn measure(args: &ReplicaArgs, launcher: &Launcher) -> anyhow::
             (system, operation, level, requests(system, operation, level))
         })
         .collect();
+    let window = args.common.window();
     let mut samples = Samples::new();
     for run in args.common.runs() {
         for system in launcher.systems(run) {
@@ -85,12 +86,8 @@ pub(super) async fn measure(args: &ReplicaArgs, launcher: &Launcher) -> anyhow::
             }
             for (_, operation, level, requests) in cases {
                 let endpoints = vec![cluster.endpoint(entry_node)];
-                let load = args.generator.load(
-                    endpoints,
-                    args.connections,
-                    requests.clone(),
-                    args.common.window(),
-                );
+                let load =
+                    args.generator.load(endpoints, args.connections, requests.clone(), window);
                 let keys = if *operation == Operation::PutBatch { BATCH_KEYS as u16 } else { 1 };
                 let sample = Sample::of_load(load, &cluster, entry_node, keys).await?;
                 samples.add(*operation, args.connections, system, level, sample);

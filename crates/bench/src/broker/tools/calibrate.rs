@@ -5,25 +5,24 @@ use std::time::Duration;
 use anyhow::ensure;
 use tokio::process::Command;
 
-use crate::broker::cases::PublishCase;
+use crate::broker::cases::{PublishCase, Tool};
 use crate::load_tool;
 use crate::report::{LoadSummary, Sample};
-use crate::systems::Cluster;
 
 /// A trial must last longer than the window divided by this.
 const TRIAL_DIVISOR: u32 = 4;
 /// A trial that was too short is repeated with this many times as many messages.
 const TRIAL_GROWTH: u64 = 4;
 
-/// Uses trial runs to find the message count that fills `window`, then measures with that count.
+/// Uses trial runs to find the message count that fills the window, then measures with that count.
 /// `parse` must normalize the tool's output to one second.
 pub(super) async fn measure(
-    cluster: &Cluster,
+    tool: &Tool<'_>,
     case: PublishCase,
-    window: Duration,
     command: impl Fn(u64) -> Command,
     parse: fn(&str) -> anyhow::Result<LoadSummary>,
 ) -> anyhow::Result<Sample> {
+    let Tool { cluster, window, .. } = *tool;
     let step = u64::from(case.connections) * u64::from(case.batch);
     let mut trial_messages = step;
     let messages = loop {

@@ -5,14 +5,11 @@ mod nats;
 pub(super) mod perf_test;
 mod redis;
 
-use std::path::Path;
-use std::time::Duration;
-
 use anyhow::bail;
 
-use super::cases::PublishCase;
+use super::cases::{PublishCase, Tool};
 use crate::report::Sample;
-use crate::systems::{Cluster, System};
+use crate::systems::System;
 
 /// Returns the name of the client that loads `system`.
 pub(super) const fn name(system: System) -> &'static str {
@@ -24,16 +21,11 @@ pub(super) const fn name(system: System) -> &'static str {
     }
 }
 
-pub(super) async fn publish(
-    tool: &Path,
-    cluster: &Cluster,
-    case: PublishCase,
-    window: Duration,
-) -> anyhow::Result<Sample> {
-    match cluster.system {
-        System::RabbitMq => perf_test::publish(tool, cluster, case, window).await,
-        System::Nats => nats::publish(tool, cluster, case, window).await,
-        System::Redis => redis::publish(tool, cluster, case, window).await,
+pub(super) async fn publish(tool: &Tool<'_>, case: PublishCase) -> anyhow::Result<Sample> {
+    match tool.cluster.system {
+        System::RabbitMq => perf_test::publish(tool, case).await,
+        System::Nats => nats::publish(tool, case).await,
+        System::Redis => redis::publish(tool, case).await,
         system => bail!("{} has no external benchmark client", system.name()),
     }
 }

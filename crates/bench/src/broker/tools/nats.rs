@@ -3,7 +3,6 @@
 //! Its `async` mode is slower when every message is synced, and `atomic` fails with this many
 //! clients on three nodes.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -11,10 +10,9 @@ use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
 use super::calibrate;
-use crate::broker::cases::PublishCase;
+use crate::broker::cases::{PublishCase, Tool};
 use crate::load_tool;
 use crate::report::{LoadSummary, Sample};
-use crate::systems::Cluster;
 
 /// A NATS cluster accepts connections before it can create streams.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -22,27 +20,20 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The default of 5 s is too short for a batch that is synced message by message.
 const PUBLISH_TIMEOUT: &str = "60s";
 
-pub(super) async fn publish(
-    tool: &Path,
-    cluster: &Cluster,
-    case: PublishCase,
-    window: Duration,
-) -> anyhow::Result<Sample> {
-    create_stream(tool, cluster, case).await?;
-    let command = |messages| command(tool, cluster, case, messages);
-    calibrate::measure(cluster, case, window, command, parse).await
+pub(super) async fn publish(tool: &Tool<'_>, case: PublishCase) -> anyhow::Result<Sample> {
+    create_stream(tool, case).await?;
+    calibrate::measure(tool, case, |messages| command(tool, case, messages), parse).await
 }
 
 /// Creates the stream by publishing one request with `--create`.
-async fn create_stream(tool: &Path, cluster: &Cluster, case: PublishCase) -> anyhow::Result<()> {
+async fn create_stream(tool: &Tool<'_>, case: PublishCase) -> anyhow::Result<()> {
     let stream = stream(case);
-    let replicas = cluster.members.len().to_string();
+    let replicas = tool.cluster.members.len().to_string();
     let start = Instant::now();
     loop {
-        let mut command =
-            command(tool, cluster, PublishCase { connections: 1, ..case }, case.batch.into());
+        let mut command = command(tool, PublishCase { connections: 1, ..case }, case.batch.into());
         command.args(["--create", "--storage", "file", "--replicas", &replicas]);
-        let Err(error) = load_tool::run(command, cluster).await else { return Ok(()) };
+        let Err(error) = load_tool::run(command, tool.cluster).await else { return Ok(()) };
         ensure!(start.elapsed() < CREATE_TIMEOUT, "cannot create NATS stream {stream}: {error:#}");
         sleep(RETRY_DELAY).await;
     }
@@ -53,11 +44,11 @@ fn stream(case: PublishCase) -> String {
     format!("bench-{}-{}", case.size, case.batch)
 }
 
-fn command(tool: &Path, cluster: &Cluster, case: PublishCase, messages: u64) -> Command {
+fn command(tool: &Tool<'_>, case: PublishCase, messages: u64) -> Command {
     let stream: &str = &stream(case);
     let servers: Vec<String> =
-        cluster.members.iter().map(|member| format!("nats://{}", member.endpoint)).collect();
-    let mut command = Command::new(tool);
+        tool.cluster.members.iter().map(|member| format!("nats://{}", member.endpoint)).collect();
+    let mut command = Command::new(&tool.path);
     command.args(["--no-context", "--server", &servers.join(","), "--timeout", PUBLISH_TIMEOUT]);
     command.args(["bench", "js", "pub"]);
     if case.batch == 1 {

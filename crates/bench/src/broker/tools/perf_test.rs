@@ -1,7 +1,6 @@
 //! Driver for RabbitMQ PerfTest. It reports once per interval: the first interval is the warm-up,
 //! and the second is the measurement.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
@@ -9,7 +8,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::broker::cases::{CycleCase, PublishCase, WORKERS};
+use crate::broker::cases::{CycleCase, PublishCase, Tool, WORKERS};
 use crate::cpu::CpuSnapshot;
 use crate::load_tool::{TOOL_TIMEOUT, spawn};
 use crate::report::{LoadSummary, Sample};
@@ -24,31 +23,22 @@ struct ReportLabels {
     latency: &'static str,
 }
 
-pub(super) async fn publish(
-    tool: &Path,
-    cluster: &Cluster,
-    case: PublishCase,
-    window: Duration,
-) -> anyhow::Result<Sample> {
+pub(super) async fn publish(tool: &Tool<'_>, case: PublishCase) -> anyhow::Result<Sample> {
     let queue = format!("publish-{}-{}", case.size, case.batch);
-    let mut command = command(tool, cluster, &queue, window);
+    let mut command = command(tool, &queue);
     command.args(["--producers", &case.connections.to_string(), "--consumers", "0"]).args([
         "--confirm",
         &case.batch.to_string(),
         "--size",
         &case.size.to_string(),
     ]);
-    run(command, cluster, ReportLabels { rate: "confirmed: ", latency: "confirm latency: " }).await
+    let labels = ReportLabels { rate: "confirmed: ", latency: "confirm latency: " };
+    run(command, tool.cluster, labels).await
 }
 
-pub(in crate::broker) async fn cycle(
-    tool: &Path,
-    cluster: &Cluster,
-    case: CycleCase,
-    window: Duration,
-) -> anyhow::Result<Sample> {
+pub(in crate::broker) async fn cycle(tool: &Tool<'_>, case: CycleCase) -> anyhow::Result<Sample> {
     let queue = format!("cycle-{}", case.batch);
-    let mut command = command(tool, cluster, &queue, window);
+    let mut command = command(tool, &queue);
     command
         .args(["--producers", &WORKERS.to_string(), "--consumers", &WORKERS.to_string()])
         .args(["--confirm", "1", "--size", &case.size.to_string()])
@@ -56,17 +46,18 @@ pub(in crate::broker) async fn cycle(
     if case.batch > 1 {
         command.args(["--multi-ack-every", &case.batch.to_string()]);
     }
-    run(command, cluster, ReportLabels { rate: "received: ", latency: "consumer latency: " }).await
+    let labels = ReportLabels { rate: "received: ", latency: "consumer latency: " };
+    run(command, tool.cluster, labels).await
 }
 
-fn command(tool: &Path, cluster: &Cluster, queue: &str, window: Duration) -> Command {
+fn command(tool: &Tool<'_>, queue: &str) -> Command {
     let uris: Vec<String> =
-        cluster.members.iter().map(|member| format!("amqp://{}", member.endpoint)).collect();
-    let seconds = window.as_secs();
+        tool.cluster.members.iter().map(|member| format!("amqp://{}", member.endpoint)).collect();
+    let seconds = tool.window.as_secs();
     let mut command = Command::new("java");
     command
         .arg("-cp")
-        .arg(tool.join("*"))
+        .arg(tool.path.join("*"))
         .args([MAIN_CLASS, "--uris", &uris.join(","), "--quorum-queue", "--queue", queue])
         .args(["--flag", "persistent", "--interval", &seconds.to_string()])
         // The benchmark kills PerfTest. This limit applies if the benchmark itself is killed.

@@ -1,31 +1,23 @@
 //! Driver for `redis-benchmark`: `XADD` to one stream, pipelined (`-P`) for batches.
 
-use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context;
 use tokio::process::Command;
 
 use super::calibrate;
-use crate::broker::cases::PublishCase;
+use crate::broker::cases::{PublishCase, Tool};
 use crate::payload;
 use crate::report::{LoadSummary, Sample};
-use crate::systems::Cluster;
 
-pub(super) async fn publish(
-    tool: &Path,
-    cluster: &Cluster,
-    case: PublishCase,
-    window: Duration,
-) -> anyhow::Result<Sample> {
-    let command = |messages| command(tool, cluster, case, messages);
-    calibrate::measure(cluster, case, window, command, parse).await
+pub(super) async fn publish(tool: &Tool<'_>, case: PublishCase) -> anyhow::Result<Sample> {
+    calibrate::measure(tool, case, |messages| command(tool, case, messages), parse).await
 }
 
 /// Builds the command line. All requests go to the primary.
-fn command(tool: &Path, cluster: &Cluster, case: PublishCase, messages: u64) -> Command {
-    let mut command = Command::new(tool);
-    let (host, port) = cluster.members[0].endpoint.host_and_port();
+fn command(tool: &Tool<'_>, case: PublishCase, messages: u64) -> Command {
+    let mut command = Command::new(&tool.path);
+    let (host, port) = tool.cluster.members[0].endpoint.host_and_port();
     command
         .args(["-h", host, "-p", port, "--csv", "-n", &messages.to_string()])
         .args(["-c", &case.connections.to_string(), "-P", &case.batch.to_string()])
