@@ -98,37 +98,38 @@ impl Survey {
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
         let Self { gateway: state, nodes: reports, .. } = self;
-        let mut findings = gateway::of_availability(&state.availability, &state.services_in_use());
-        findings.extend(gateway::of_missing_services(state));
-        findings.extend(gateway::of_upstreams(&state.upstreams, reports));
-        findings.extend(nodes::of_nodes(state, reports, &self.unauthenticated));
-        findings.extend(conflicts::of_memberships(reports));
+        let mut findings =
+            gateway::check_availability(&state.availability, &state.services_in_use());
+        findings.extend(gateway::check_missing_services(state));
+        findings.extend(gateway::check_upstreams(&state.upstreams, reports));
+        findings.extend(nodes::check_nodes(state, reports, &self.unauthenticated));
+        findings.extend(conflicts::check_memberships(reports));
 
-        findings.extend(self.of_failure(COORDINATOR_CLUSTER, &self.coordinator));
+        findings.extend(self.query_failure(COORDINATOR_CLUSTER, &self.coordinator));
         let coordinator = reports.coordinator().or_else(|| response(&self.coordinator));
-        findings.extend(coordinator.into_iter().flat_map(services::of_coordinators));
-        findings.extend(self.of_failure("/broker/v1/cluster", &self.broker));
+        findings.extend(coordinator.into_iter().flat_map(services::check_coordinators));
+        findings.extend(self.query_failure("/broker/v1/cluster", &self.broker));
         let broker = reports.broker().or_else(|| response(&self.broker));
-        findings.extend(broker.into_iter().flat_map(services::of_brokers));
-        findings.extend(self.of_failure("/broker/v1/queues", &self.queues));
-        findings.extend(response(&self.queues).into_iter().flat_map(services::of_queues));
-        findings.extend(self.of_failure("/broker/v1/topics", &self.topics));
-        findings.extend(response(&self.topics).into_iter().flat_map(services::of_topics));
+        findings.extend(broker.into_iter().flat_map(services::check_brokers));
+        findings.extend(self.query_failure("/broker/v1/queues", &self.queues));
+        findings.extend(response(&self.queues).into_iter().flat_map(services::check_queues));
+        findings.extend(self.query_failure("/broker/v1/topics", &self.topics));
+        findings.extend(response(&self.topics).into_iter().flat_map(services::check_topics));
 
         let endpoints = reports.reports.iter().filter(|report| report.target.endpoint.is_some());
         let replicas: Vec<(&str, &ReplicationStatus)> =
             endpoints.filter_map(|it| Some((it.target.url.as_str(), it.replica()?))).collect();
-        findings.extend(replicas.iter().flat_map(|(_, status)| services::of_replica(status)));
-        findings.extend(services::of_replica_groups(&replicas));
-        findings.extend(conflicts::of_primaries(&replicas));
-        findings.extend(self.of_failure("/replica/v1/replication/verify", &self.digests));
-        findings.extend(response(&self.digests).into_iter().flat_map(services::of_digests));
+        findings.extend(replicas.iter().flat_map(|(_, status)| services::check_replica(status)));
+        findings.extend(services::check_replica_groups(&replicas));
+        findings.extend(conflicts::check_primaries(&replicas));
+        findings.extend(self.query_failure("/replica/v1/replication/verify", &self.digests));
+        findings.extend(response(&self.digests).into_iter().flat_map(services::check_digests));
         findings.sort_by_key(|finding| !finding.grave);
         findings
     }
 
-    /// Reports a failed query. [`gateway::of_availability`] reports a service without nodes.
-    fn of_failure<T>(&self, path: &str, queried: &Queried<T>) -> Option<Finding> {
+    /// Reports a failed query. [`gateway::check_availability`] reports a service without nodes.
+    fn query_failure<T>(&self, path: &str, queried: &Queried<T>) -> Option<Finding> {
         let error: &Error = queried.as_ref()?.as_ref().err()?;
         let status = error.status.map(|status| status.as_u16());
         let mut problem = format!("{path}: {}", describe(error));

@@ -11,7 +11,7 @@ use client::etcd::RejectionKind;
 use crate::{Finding, NodeStatus, Nodes};
 
 /// Reports groups in which more than one node acts as the primary.
-pub(crate) fn of_primaries(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
+pub(crate) fn check_primaries(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
     let mut groups: BTreeMap<&str, Vec<String>> = BTreeMap::new();
     for (url, status) in replicas.iter().filter(|(_, status)| status.role == Role::Primary) {
         groups.entry(&status.group).or_default().push(format!("{} at {url}", status.node));
@@ -27,7 +27,7 @@ pub(crate) fn of_primaries(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Findi
 }
 
 /// Reports brokers or coordinators that receive traffic but have no cluster member in common.
-pub(crate) fn of_memberships(nodes: &Nodes) -> Vec<Finding> {
+pub(crate) fn check_memberships(nodes: &Nodes) -> Vec<Finding> {
     let (mut brokers, mut coordinators) = (Memberships::new(), Memberships::new());
     for report in nodes.reports.iter().filter(|report| report.target.is_in_rotation()) {
         let url = report.target.url.clone();

@@ -8,7 +8,7 @@ use crate::conflict::conflict_kind;
 use crate::{Finding, GatewayState, Nodes};
 
 /// Reports services that are down. A service that is not `in_use` has been decommissioned.
-pub(crate) fn of_availability(list: &AvailabilityList, in_use: &BTreeSet<&str>) -> Vec<Finding> {
+pub(crate) fn check_availability(list: &AvailabilityList, in_use: &BTreeSet<&str>) -> Vec<Finding> {
     let down = list.services.iter().filter(|it| !it.available && in_use.contains(&*it.service));
     let findings = down.map(|view| {
         let since = view.last_outages.first().map(|outage| format!(" since {}", outage.from));
@@ -21,7 +21,7 @@ pub(crate) fn of_availability(list: &AvailabilityList, in_use: &BTreeSet<&str>) 
 
 /// Reports services that were never discovered. The gateway samples availability once a second, so
 /// a service with endpoints may have no sample yet.
-pub(crate) fn of_missing_services(state: &GatewayState) -> Vec<Finding> {
+pub(crate) fn check_missing_services(state: &GatewayState) -> Vec<Finding> {
     let is_discovered = |service: &str| {
         state.upstreams.upstreams.iter().any(|it| it.service == service && !it.endpoints.is_empty())
             || state.availability.services.iter().any(|view| view.service == service)
@@ -39,7 +39,7 @@ pub(crate) fn of_missing_services(state: &GatewayState) -> Vec<Finding> {
 }
 
 /// Reports ejected endpoints, and configured coordinator endpoints that are not members.
-pub(crate) fn of_upstreams(list: &UpstreamList, nodes: &Nodes) -> Vec<Finding> {
+pub(crate) fn check_upstreams(list: &UpstreamList, nodes: &Nodes) -> Vec<Finding> {
     let former = nodes.reports.iter().filter(|it| nodes.is_former_coordinator(it));
     let former: Vec<&str> =
         former.filter_map(|it| Some(it.target.endpoint.as_ref()?.endpoint.as_str())).collect();
@@ -78,7 +78,7 @@ mod tests {
     fn unavailable_service_is_error_only_while_in_use() {
         let since = ["2026-01-31T12:00:00Z"];
         check(
-            |list| of_availability(list, &["broker", "coordinator"].into()),
+            |list| check_availability(list, &["broker", "coordinator"].into()),
             json!({ "services": [view("broker", &since), view("coordinator", &[]), view("retired", &since)] }),
             &[(true, "broker: no node is available since 2026-01-31T12:00:00Z")],
         );
@@ -94,7 +94,7 @@ mod tests {
         ] });
         check(
             |(upstreams, availability): &(UpstreamList, AvailabilityList)| {
-                of_missing_services(&GatewayState {
+                check_missing_services(&GatewayState {
                     upstreams: upstreams.clone(),
                     availability: availability.clone(),
                     readiness: Readiness::default(),

@@ -10,7 +10,7 @@ use crate::{Check, Finding, GatewayState, Nodes, Readiness};
 const STALE_REMEDY: &str = "Restore the coordinator's quorum, and check coordinator.endpoints and \
                             the network between the gateway and the coordinators.";
 
-pub(crate) fn of_nodes(
+pub(crate) fn check_nodes(
     gateway: &GatewayState,
     nodes: &Nodes,
     unauthenticated: &[String],
@@ -24,7 +24,7 @@ pub(crate) fn of_nodes(
     let mut versions = BTreeSet::new();
     for report in nodes.reports.iter().filter(|it| it.target.endpoint.is_some()) {
         let url = &report.target.url;
-        findings.extend(of_readiness(url, &report.readiness, &conflicts));
+        findings.extend(check_readiness(url, &report.readiness, &conflicts));
         if unauthenticated.contains(url) {
             findings.push(Finding::warning(
                 format!("{url} accepts unauthenticated requests"),
@@ -39,20 +39,20 @@ pub(crate) fn of_nodes(
         findings.push(Finding::warning(problem, "Finish the rolling upgrade."));
     }
     if !findings.iter().any(|finding| finding.then == STALE_REMEDY) {
-        findings.splice(0..0, of_gateway(&gateway.readiness));
+        findings.splice(0..0, check_gateway(&gateway.readiness));
     }
     findings
 }
 
 /// Checks the gateway in use, which a stale or empty registry may not list.
-fn of_gateway(readiness: &Readiness) -> Option<Finding> {
+fn check_gateway(readiness: &Readiness) -> Option<Finding> {
     let stale = readiness.checks.iter().find(|it| it.name == "coordinator_watch" && !it.ok)?;
     let problem = format!("gateway: {}", stale.reason.as_deref().unwrap_or_default());
     Some(Finding::error(problem, STALE_REMEDY))
 }
 
 /// Omits checks that repeat one of `conflicts`, which are reported as ejected endpoints.
-fn of_readiness(node: &str, readiness: &Readiness, conflicts: &[&str]) -> Vec<Finding> {
+fn check_readiness(node: &str, readiness: &Readiness, conflicts: &[&str]) -> Vec<Finding> {
     let is_listed = |check: &Check| {
         conflicts.iter().any(|it| check.reason.as_ref().is_some_and(|reason| reason.contains(it)))
     };
@@ -96,6 +96,6 @@ mod tests {
                 RejectionKind::DuplicateName.remedy(),
             ),
         ];
-        assert_eq!(of_readiness("g", &readiness, &["conflicting cluster: listed"]), expected);
+        assert_eq!(check_readiness("g", &readiness, &["conflicting cluster: listed"]), expected);
     }
 }

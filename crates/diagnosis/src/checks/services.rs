@@ -14,7 +14,7 @@ const UNCONSUMED_SECONDS: f64 = 600.0;
 /// Replication lag above which a replica is reported.
 const LAG_MS: u64 = 10_000;
 
-pub(crate) fn of_coordinators(cluster: &coordinator::Cluster) -> Vec<Finding> {
+pub(crate) fn check_coordinators(cluster: &coordinator::Cluster) -> Vec<Finding> {
     let mut findings = Vec::new();
     if cluster.leader.is_none() {
         let remedy = "Start a majority of its members.";
@@ -47,7 +47,7 @@ pub(crate) fn of_coordinators(cluster: &coordinator::Cluster) -> Vec<Finding> {
     findings
 }
 
-pub(crate) fn of_brokers(cluster: &broker::Cluster) -> Vec<Finding> {
+pub(crate) fn check_brokers(cluster: &broker::Cluster) -> Vec<Finding> {
     let down = cluster.brokers.iter().filter(|broker| !broker.up && !broker.awaited);
     let mut findings: Vec<Finding> = down
         .map(|broker| {
@@ -64,7 +64,7 @@ pub(crate) fn of_brokers(cluster: &broker::Cluster) -> Vec<Finding> {
     findings
 }
 
-pub(crate) fn of_queues(list: &broker::QueueList) -> Vec<Finding> {
+pub(crate) fn check_queues(list: &broker::QueueList) -> Vec<Finding> {
     let mut findings = Vec::new();
     let dead: BTreeSet<&str> =
         list.queues.iter().filter_map(|queue| queue.config.dead_letter.as_deref()).collect();
@@ -103,7 +103,7 @@ pub(crate) fn of_queues(list: &broker::QueueList) -> Vec<Finding> {
     findings
 }
 
-pub(crate) fn of_topics(list: &broker::TopicList) -> Vec<Finding> {
+pub(crate) fn check_topics(list: &broker::TopicList) -> Vec<Finding> {
     let grows =
         list.topics.iter().filter(|topic| topic.retention.is_unlimited() && !topic.compact_by_key);
     let names: Vec<&str> = grows.map(|topic| topic.name.as_str()).collect();
@@ -117,7 +117,7 @@ pub(crate) fn of_topics(list: &broker::TopicList) -> Vec<Finding> {
     )]
 }
 
-pub(crate) fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
+pub(crate) fn check_replica(status: &ReplicationStatus) -> Vec<Finding> {
     let mut findings: Vec<Finding> = status
         .fault
         .iter()
@@ -150,7 +150,7 @@ pub(crate) fn of_replica(status: &ReplicationStatus) -> Vec<Finding> {
     findings
 }
 
-pub(crate) fn of_digests(verified: &Verification) -> Vec<Finding> {
+pub(crate) fn check_digests(verified: &Verification) -> Vec<Finding> {
     let digests: BTreeSet<_> =
         verified.nodes.iter().filter_map(|node| node.digest.as_ref()).collect();
     if digests.len() < 2 {
@@ -163,7 +163,7 @@ pub(crate) fn of_digests(verified: &Verification) -> Vec<Finding> {
 }
 
 /// Reports groups in which no node is the primary or is connected to one.
-pub(crate) fn of_replica_groups(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
+pub(crate) fn check_replica_groups(replicas: &[(&str, &ReplicationStatus)]) -> Vec<Finding> {
     let mut groups: BTreeSet<&str> = replicas.iter().map(|(_, it)| it.group.as_str()).collect();
     for (_, status) in replicas {
         if status.role == Role::Primary || status.primary.as_ref().is_some_and(|it| it.connected) {
@@ -193,7 +193,7 @@ mod tests {
                 "durable_index": 1, "commit_index": 1, "applied_index": 1, "digest": "0",
                 "primary": { "node": "r1", "connected": connected }, "resyncs": { "log": 0, "truncate": 0, "snapshot": 0 } })
         };
-        let evaluate = |status: &ReplicationStatus| of_replica_groups(&[("http://r2", status)]);
+        let evaluate = |status: &ReplicationStatus| check_replica_groups(&[("http://r2", status)]);
         check(evaluate, status(true), &[]);
         check(evaluate, status(false), &[(true, "replica group main has no primary")]);
     }
@@ -206,9 +206,9 @@ mod tests {
                 "store_bytes": store, "quota_bytes": 100, "members": members })
         };
         let three = || vec![member("a", true), member("b", true), member("c", true)];
-        check(of_coordinators, cluster(Some("a"), three(), 10), &[]);
+        check(check_coordinators, cluster(Some("a"), three(), 10), &[]);
         check(
-            of_coordinators,
+            check_coordinators,
             cluster(None, three(), 90),
             &[
                 (true, "the coordinator has no leader"),
@@ -216,7 +216,7 @@ mod tests {
             ],
         );
         check(
-            of_coordinators,
+            check_coordinators,
             cluster(Some("a"), vec![member("a", true), member("b", false)], 10),
             &[
                 (false, "2 voting coordinators tolerate no more failures than 1"),
@@ -240,7 +240,7 @@ mod tests {
             queue("new", json!({}), 3, 1.0),
         ] });
         check(
-            of_queues,
+            check_queues,
             queues,
             &[
                 (true, "queue busy is 90% full"),
@@ -257,7 +257,11 @@ mod tests {
                 |digest| json!({ "node": "a", "digest": digest, "history": null, "adds_up": null });
             json!({ "at": "1:1", "equal": false, "nodes": digests.map(node) })
         };
-        check(of_digests, nodes([Some("a"), Some("a"), None]), &[]);
-        check(of_digests, nodes([Some("a"), Some("b"), None]), &[(true, "replicas have diverged")]);
+        check(check_digests, nodes([Some("a"), Some("a"), None]), &[]);
+        check(
+            check_digests,
+            nodes([Some("a"), Some("b"), None]),
+            &[(true, "replicas have diverged")],
+        );
     }
 }
