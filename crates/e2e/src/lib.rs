@@ -10,10 +10,13 @@
 //! - `disk`: a small tmpfs that can be filled.
 //! - `hanging_disk`: a file system that can be frozen.
 
+mod compat;
 mod damage;
 mod disk;
 mod hanging_disk;
 
+#[allow(deprecated)]
+pub use compat::{binary, free_ports};
 pub use damage::{flip, segments, snapshots};
 pub use disk::Disk;
 pub use hanging_disk::HangingDisk;

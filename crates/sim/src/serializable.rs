@@ -58,7 +58,7 @@ pub enum Fault {
         /// The offending read.
         read: Box<Read>,
         /// The actual state at that revision.
-        state_at: BTreeMap<String, (String, u64)>,
+        held: BTreeMap<String, (String, u64)>,
     },
     /// The same incarnation had already returned a newer revision before this read started.
     WentBack(Box<(Read, Read)>),
@@ -70,8 +70,8 @@ impl fmt::Display for Fault {
             Self::Future { read, unborn: (revision, called) } => {
                 write!(f, "{read} is from the future: {revision} was requested at {called}")
             }
-            Self::NeverHappened { read, state_at } => {
-                write!(f, "{read} never happened: that state held {state_at:?}")
+            Self::NeverHappened { read, held } => {
+                write!(f, "{read} never happened: that state held {held:?}")
             }
             Self::WentBack(reads) => {
                 let (first, second) = reads.as_ref();
@@ -153,9 +153,9 @@ pub fn check(store: &StoreHistory, reads: &[Read]) -> Result<(), Fault> {
         if let Some((_, unborn)) = requested.filter(|(_, (_, call))| read.returned < *call) {
             return Err(Fault::Future { read: Box::new(read.clone()), unborn: *unborn });
         }
-        let state_at = store.state_at(&read.keys, read.revision);
-        if state_at != read.found || store.last < read.revision {
-            return Err(Fault::NeverHappened { read: Box::new(read.clone()), state_at });
+        let stored = store.state_at(&read.keys, read.revision);
+        if stored != read.found || store.last < read.revision {
+            return Err(Fault::NeverHappened { read: Box::new(read.clone()), held: stored });
         }
     }
     let incarnations: BTreeSet<(u64, u64)> =

@@ -265,12 +265,12 @@ impl Coordinator {
         Change { coordinator: self, request }
     }
 
-    /// Calls [`Change::txn`] without an idempotency key.
+    /// Runs a transaction that has passed [`Txn::check`].
     pub async fn txn(&self, txn: Txn) -> Result<TxnResult, CommandError<TxnError>> {
         self.once(None).txn(txn).await
     }
 
-    /// Calls [`Change::compact`] without an idempotency key.
+    /// Drops the history before `revision`.
     pub async fn compact(
         &self,
         revision: Revision,
@@ -278,7 +278,7 @@ impl Coordinator {
         self.once(None).compact(revision).await
     }
 
-    /// Calls [`Change::grant`] without an idempotency key.
+    /// Grants a lease. With [`LeaseId::NONE`], the store chooses the ID.
     pub async fn grant(
         &self,
         id: LeaseId,
@@ -287,7 +287,7 @@ impl Coordinator {
         self.once(None).grant(id, ttl_seconds).await
     }
 
-    /// Calls [`Change::revoke`] without an idempotency key.
+    /// Revokes a lease and deletes its keys.
     pub async fn revoke(&self, id: LeaseId) -> Result<Revoked, CommandError<LeaseNotFound>> {
         self.once(None).revoke(id).await
     }

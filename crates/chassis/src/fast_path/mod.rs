@@ -5,7 +5,7 @@
 //! "Router bypass" in `docs/benchmarks.md` has the measurement that justifies it.
 //!
 //! **Invariant:** the router would serve a [`FastPath::route`] in the same way, so the fast path may leave any
-//! request to it, and does so with percent-encoded paths. A [`RouteTable`](crate::RouteTable) ensures this
+//! request to it, and does so with percent-encoded paths. A [`RouteTable`] ensures this
 //! by building both from one registration. A proxy may also claim requests by their host, which the router
 //! does not match on ([`FastPath::requests`]).
 

@@ -12,7 +12,7 @@ impl Groups {
     /// succeeds if the group is absent or corrupt.
     ///
     /// The hard state (about 50 bytes) stays, so that the node can rejoin with
-    /// [`InitialMembership::Member`] without voting twice in a term or electing a candidate that
+    /// [`crate::InitialMembership::Member`] without voting twice in a term or electing a candidate that
     /// lacks entries it had acknowledged. Wait 60 s before rejoining, so that no old message is in
     /// flight.
     ///

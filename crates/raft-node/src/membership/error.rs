@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use super::MemberList;
 
-/// Failure of a [`MemberRequest`]. Nothing was changed, except possibly after
+/// Failure of a [`crate::MemberRequest`]. Nothing was changed, except possibly after
 /// [`MemberError::Indeterminate`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

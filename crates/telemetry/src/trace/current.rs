@@ -47,6 +47,11 @@ pub(crate) struct Scope {
     pub(crate) recording: Option<Arc<Recording>>,
 }
 
+// `InContext` had these traits when it was released. Only the handle of the `tracing` span lacks
+// them, and a panic cannot leave that handle in an inconsistent state.
+impl std::panic::UnwindSafe for Scope {}
+impl std::panic::RefUnwindSafe for Scope {}
+
 impl Scope {
     /// The scope of background work: a new, unsampled trace that is marked as untraced.
     pub(crate) fn untraced() -> Self {

@@ -30,6 +30,10 @@ pub struct Span {
     decision: Decision,
 }
 
+// Part of the released API; see the same impls for `Scope`.
+impl std::panic::UnwindSafe for Span {}
+impl std::panic::RefUnwindSafe for Span {}
+
 #[derive(Debug)]
 enum Decision {
     /// The span is not recorded, and its work runs in this context.
