@@ -17,7 +17,7 @@ use chassis::clock_file::Skew;
 
 /// Clocks that differ by no more than this agree; it covers the latency of the comparison.
 pub(crate) const MAX_CLOCK_DIFFERENCE: Duration = Duration::from_secs(1);
-/// Time for which a broker without a clock file defers to the others.
+/// Time after joining for which a broker without a clock file defers to the others.
 const NEW_BROKER_MS: i64 = 30_000;
 
 /// A broker's clocks. Each is given as its value at the start of this process, which does not
@@ -40,6 +40,8 @@ struct Inner {
     clock: Clock,
     start: Instant,
     is_resumed: bool,
+    /// [`Time::elapsed_ms`] when this broker joined the cluster.
+    joined_ms: AtomicI64,
     /// Cluster time at `start`.
     start_ms: AtomicI64,
     skew_ms: AtomicI64,
@@ -57,6 +59,7 @@ impl Time {
         Self(Arc::new(Inner {
             start: clock.now(),
             is_resumed: resumed_ms.is_some(),
+            joined_ms: AtomicI64::new(0),
             start_ms: start_ms.into(),
             skew_ms: Skew::default().updated(start_ms - wall_ms).ms().into(),
             ahead_ms: AtomicI64::new(0),
@@ -82,7 +85,12 @@ impl Time {
 
     /// See [`Clocks::is_new`].
     pub(crate) fn is_new(&self) -> bool {
-        !self.0.is_resumed && self.elapsed_ms() < NEW_BROKER_MS
+        !self.0.is_resumed && self.elapsed_ms() - self.0.joined_ms.load(Relaxed) < NEW_BROKER_MS
+    }
+
+    /// Restarts [`NEW_BROKER_MS`], so that the wait for admission to the cluster does not count.
+    pub(crate) fn mark_joined(&self) {
+        self.0.joined_ms.store(self.elapsed_ms(), Relaxed);
     }
 
     /// The value at the start of this process of a clock that shows `unix_ms` now.
@@ -210,6 +218,18 @@ mod tests {
         assert_eq!(cluster_time(new(DAY), &[new(0), new(0)]), 0);
         assert_eq!(cluster_time(old(DAY), &[old(0)]), 0);
         assert_eq!(cluster_time(old(DAY), &[old(DAY), released]), 0);
+    }
+
+    #[test]
+    fn broker_that_waited_for_admission_is_new_after_joining() {
+        let clock = Clock::manual(0);
+        let time = Time::new(clock.clone(), None);
+        let period = Duration::from_millis(NEW_BROKER_MS.cast_unsigned());
+        clock.advance(2 * period);
+        time.mark_joined();
+        assert!(time.is_new());
+        clock.advance(period);
+        assert!(!time.is_new());
     }
 
     #[test]

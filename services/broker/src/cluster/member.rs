@@ -68,17 +68,11 @@ impl Member {
         };
         let clock_file = ClockFile::new(dir, context.clock.clone());
         let time = Time::new(context.clock.clone(), clock_file.resume());
-        let members = context.members.clone();
+        let (raft_config, members) = (settings(context, time.clone()), context.members.clone());
         let on_cluster_id = move |id: &str| members.set_cluster_id(id);
-        let local = LocalMember::open(
-            startup,
-            OWNER,
-            settings(context, time.clone()),
-            host,
-            on_cluster_id,
-            on_wait,
-        );
+        let local = LocalMember::open(startup, OWNER, raft_config, host, on_cluster_id, on_wait);
         let local = local.await.map_err(StartError::from_error)?;
+        time.mark_joined();
         // The clock file is written only now, so that a rejected start writes nothing.
         let recorded = time.clone();
         context.tasks.spawn(clock_file.record(move || recorded.now_ms(), context.stop.clone()));
