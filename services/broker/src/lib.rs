@@ -83,9 +83,9 @@ pub use start::start;
 /// Runs `quartet-broker`. It is in the library so that the start future is compiled only once.
 #[must_use]
 pub fn run() -> ExitCode {
-    let given = ProcessArgs::current();
-    if given.arguments.get(1).is_some_and(|first| first == "restore") {
-        return backup::restore::run(given.arguments);
+    let args = ProcessArgs::current();
+    if args.arguments.get(1).is_some_and(|first| first == "restore") {
+        return backup::restore::run(args.arguments);
     }
-    chassis::run_with_args(given, start)
+    chassis::run_with_args(args, start)
 }

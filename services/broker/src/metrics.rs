@@ -49,7 +49,6 @@ const PUSH: &[&str] =
 const OPERATION: &[&str] = &["messaging_operation_name", "messaging_destination_name"];
 
 impl Metrics {
-    /// Registers the families.
     pub(crate) fn new(registry: &Registry) -> Self {
         let counters = |name, help| registry.counters(name, help, DESTINATION);
         Self {

@@ -54,7 +54,6 @@ impl Node {
         self.groups.node()
     }
 
-    /// Returns the current directory.
     pub(crate) fn directory(&self) -> Arc<Directory> {
         self.directory.borrow().clone()
     }

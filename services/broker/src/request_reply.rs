@@ -23,7 +23,7 @@ use messaging::ack::AckId;
 use messaging::config::QueueConfig;
 use messaging::dispatch::{NotLeading, Verdict};
 use messaging::ids::{MessageId, Name, stable_hash};
-use messaging::queue::{QueueCommand, QueueReply, QueuedMessage, SettleReason};
+use messaging::queue::{QueueCommand, QueueReply, SettleReason};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
@@ -254,7 +254,7 @@ async fn find(
     until: Instant,
 ) -> Result<Option<StoredMessage>, MessageError> {
     let hash = stable_hash(correlation_id.as_bytes());
-    loop {
+    let (id, deliveries, stored) = loop {
         let query = move |machine: &mut QueueMachine| {
             let found = machine.state.by_correlation(hash).and_then(|id| {
                 let deliveries = machine.state.deliveries(id);
@@ -263,10 +263,7 @@ async fn find(
             found.ok_or_else(|| machine.reply_waiters.wait(hash))
         };
         match ctx.group.local(query).await? {
-            // Yields `None` if the message only has a colliding hash.
-            Ok((id, deliveries, stored)) => {
-                return read(ctx, id, deliveries, stored, correlation_id).await;
-            }
+            Ok(found) => break found,
             Err(notified) => {
                 let remaining = until.saturating_duration_since(ctx.node().clock.now());
                 match chassis::long_poll::wait(notified, remaining, None, &ctx.node().draining)
@@ -278,19 +275,11 @@ async fn find(
                 }
             }
         }
-    }
-}
-
-async fn read(
-    ctx: &OpContext<QueueHandle>,
-    id: MessageId,
-    deliveries: u32,
-    stored: QueuedMessage,
-    correlation_id: &str,
-) -> Result<Option<StoredMessage>, MessageError> {
+    };
     let mut records = log::read_queued(&ctx.group, &[&stored], &ctx.node().entry_cache).await?;
     ctx.confirm().await?;
     let record = records.pop().ok_or(LogError::Unreadable { source: None })?;
+    // The message may only have a colliding hash.
     let is_match = attribute(&record.envelope.attributes, CORRELATION_ID) == Some(correlation_id);
     Ok(is_match.then_some(StoredMessage { id, deliveries, stored, record }))
 }
@@ -312,10 +301,7 @@ impl Op for ReplyAddressQuery {
     type On = QueueHandle;
     type Reply = (SettleOutcome, ReplyAddress);
 
-    async fn run(
-        self,
-        ctx: OpContext<QueueHandle>,
-    ) -> Result<(SettleOutcome, ReplyAddress), MessageError> {
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Self::Reply, MessageError> {
         let (id, now) = (self.id, ctx.node().now_ms());
         let query = move |machine: &mut QueueMachine| {
             machine.state.advance(now);

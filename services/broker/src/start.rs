@@ -149,7 +149,7 @@ fn registration(context: &Context<Config>, info: &MemberInfo) -> BrokerRegistrat
 /// Reports the replicas that are not served, and a lagging directory, in `/readyz`.
 fn probe_replicas(context: &Context<Config>, node: Arc<Node>) {
     context.health.probe("logs", move || {
-        let fault = node.directory().fault().next();
+        let fault = node.directory().faults().next();
         fault.or_else(|| node.behind.borrow().clone()).map_or(Ok(()), Err)
     });
 }

@@ -124,9 +124,9 @@ fn child_of_message(span: Span, envelope: &Envelope) -> Span {
 }
 
 /// The span of an ack, nack or extend of `count` deliveries.
-pub(crate) fn settle(operation: &'static str, of: Destination<'_>, count: usize) -> OperationSpan {
+pub(crate) fn settle(operation: &'static str, on: Destination<'_>, count: usize) -> OperationSpan {
     OperationSpan::child(|| {
-        of.describe(Span::internal(operation), operation, "settle").attr(MESSAGE_COUNT, count)
+        on.describe(Span::internal(operation), operation, "settle").attr(MESSAGE_COUNT, count)
     })
 }
 

@@ -8,7 +8,6 @@ const QUEUE: &[&str] = &["messaging_destination_name"];
 const SUBSCRIPTION: &[&str] =
     &["messaging_destination_name", "messaging_destination_subscription_name"];
 
-/// The gauges of queues and of subscriptions.
 pub(super) struct Gauges {
     queues: BacklogGauges,
     subscriptions: BacklogGauges,

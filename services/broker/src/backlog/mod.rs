@@ -15,7 +15,6 @@ use crate::node::Node;
 use gauges::Gauges;
 use sampler::Sampler;
 
-/// Registers the gauges.
 pub(crate) fn register(registry: &Registry, node: &Arc<Node>) {
     // The lock serializes scrapes, so that an older sample never overwrites a newer one.
     let state = Arc::new(Mutex::new((Sampler::default(), Gauges::new(registry))));

@@ -53,7 +53,6 @@ pub(super) struct Sample {
     pub(super) subscriptions: BTreeMap<(Name, Name), Backlog>,
 }
 
-/// Samples the backlog.
 #[derive(Debug, Default)]
 pub(super) struct Sampler {
     /// Publish times of the messages that were a subscription's oldest in the last sample.
@@ -74,7 +73,6 @@ struct Position {
     redriven_ms: Option<Millis>,
 }
 
-/// The subscriptions of one partition.
 #[derive(Default)]
 struct PartitionSample {
     backlogs: BTreeMap<SubscriptionId, Backlog>,

@@ -32,7 +32,7 @@ pub(crate) struct Download {
     chunks: mpsc::Receiver<Option<Bytes>>,
 }
 
-/// Aborts the response body, so that no client takes it for complete.
+/// The error that aborts the response body, so that no client mistakes it for a complete backup.
 #[derive(Debug, thiserror::Error)]
 #[error("the backup was aborted")]
 pub(crate) struct Aborted;
@@ -47,7 +47,7 @@ impl Download {
 }
 
 impl Backups {
-    /// Captures the whole cluster, and starts to encode it.
+    /// Captures the whole cluster, and starts to encode it in a background task.
     pub(crate) async fn back_up(&self, freshness: Freshness) -> Result<Download, BackupError> {
         let permit = self.sessions.admit_download()?;
         let plan =

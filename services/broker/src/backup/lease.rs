@@ -11,11 +11,10 @@ use tokio::time::Instant;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::sessions::RENEW_INTERVAL;
-use super::source::{SourceReply, SourceRequest, Step};
+use super::source::{SourceReply, SourceRequest, SourceResult, Step};
 use super::{Backups, SourceError};
 use crate::error::MessageError;
 
-/// Pause between two attempts at a step.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Renews the backup's session on every broker that it has called, and releases them when dropped.
@@ -75,12 +74,7 @@ impl Lease {
 }
 
 impl Caller {
-    async fn call(
-        &self,
-        node: NodeId,
-        group: GroupId,
-        step: Step,
-    ) -> Result<SourceReply, SourceError> {
+    async fn call(&self, node: NodeId, group: GroupId, step: Step) -> SourceResult {
         let (backups, request) = (&self.backups, SourceRequest { backup: self.backup, step });
         if node == backups.node.id() {
             return request.execute(&backups.sessions, group).await;

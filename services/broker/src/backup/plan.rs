@@ -48,12 +48,11 @@ pub(super) enum Origin {
     Deleted,
 }
 
-/// The content of a backup.
 pub(super) struct Plan {
     pub(super) lease: Lease,
     pub(super) catalog: Catalog,
     /// Has an origin other than [`Origin::Deleted`] for every group of the catalog.
-    pub(super) origins: BTreeMap<GroupId, Origin>,
+    pub(super) origins: Origins,
     pub(super) is_stale: bool,
 }
 

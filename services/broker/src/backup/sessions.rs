@@ -27,6 +27,8 @@ pub(crate) struct Sessions {
     downloads: Arc<Semaphore>,
 }
 
+type SharedSource = Arc<tokio::sync::Mutex<Source>>;
+
 struct Session {
     renewed: Instant,
     groups: BTreeMap<GroupId, PinnedReplica>,
@@ -35,16 +37,13 @@ struct Session {
 struct PinnedReplica {
     /// Alive until the last entry has been read.
     capture: Weak<Capture>,
-    source: Arc<tokio::sync::Mutex<Source>>,
+    source: SharedSource,
 }
 
 impl Sessions {
     pub(super) fn new(node: Arc<Node>) -> Self {
-        Self {
-            node,
-            sessions: Mutex::default(),
-            downloads: Arc::new(Semaphore::new(MAX_DOWNLOADS)),
-        }
+        let downloads = Arc::new(Semaphore::new(MAX_DOWNLOADS));
+        Self { node, sessions: Mutex::default(), downloads }
     }
 
     /// Returns true if a backup has yet to read this broker's replica of `group`.
@@ -71,11 +70,7 @@ impl Sessions {
         session.groups.insert(group, replica);
     }
 
-    pub(super) fn get(
-        &self,
-        backup: u64,
-        group: GroupId,
-    ) -> Option<Arc<tokio::sync::Mutex<Source>>> {
+    pub(super) fn get(&self, backup: u64, group: GroupId) -> Option<SharedSource> {
         Some(Arc::clone(&self.lock().get(&backup)?.groups.get(&group)?.source))
     }
 

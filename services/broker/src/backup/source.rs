@@ -21,7 +21,6 @@ use crate::route::{OpKind, PeerRequest};
 use crate::storage::capture::{Capturable, Capture};
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
 
-/// Maximum size of a chunk.
 const CHUNK_BYTES: usize = 256 << 10;
 /// Chunks that are read ahead.
 const READ_AHEAD: usize = 2;
@@ -65,10 +64,12 @@ pub(crate) enum SourceReply {
     Chunk(Bytes),
 }
 
+pub(crate) type SourceResult = Result<SourceReply, SourceError>;
+
 impl PeerRequest for SourceRequest {
     const KIND: OpKind = OpKind::Backup;
     const IDEMPOTENT: bool = true;
-    type Reply = Result<SourceReply, SourceError>;
+    type Reply = SourceResult;
 }
 
 /// The progress of one group in one backup.
@@ -95,11 +96,7 @@ impl Source {
 }
 
 impl SourceRequest {
-    pub(crate) async fn execute(
-        &self,
-        sessions: &Arc<Sessions>,
-        group: GroupId,
-    ) -> Result<SourceReply, SourceError> {
+    pub(crate) async fn execute(&self, sessions: &Arc<Sessions>, group: GroupId) -> SourceResult {
         match &self.step {
             Step::Open | Step::Seal => {
                 let handle = sessions.node.directory().groups.get(&group).cloned();
@@ -123,7 +120,7 @@ impl SourceRequest {
         &self,
         sessions: &Arc<Sessions>,
         route: &GroupRoute<M>,
-    ) -> Result<SourceReply, SourceError> {
+    ) -> SourceResult {
         let (RouteTarget::Leader { group, .. } | RouteTarget::Follower { group, .. }) =
             route.resolve()?
         else {
@@ -143,11 +140,7 @@ impl SourceRequest {
         Ok(SourceReply::Opened { has_moved_messages })
     }
 
-    async fn seal<M: Capturable>(
-        &self,
-        sessions: &Arc<Sessions>,
-        group: &Group<M>,
-    ) -> Result<SourceReply, SourceError> {
+    async fn seal<M: Capturable>(&self, sessions: &Sessions, group: &Group<M>) -> SourceResult {
         let source = sessions.get(self.backup, group.id()).ok_or(SourceError::Lost)?;
         let mut source = source.lock().await;
         if let Source::Open(capture) = &*source {
@@ -158,12 +151,7 @@ impl SourceRequest {
         Ok(SourceReply::Done)
     }
 
-    fn open_log(
-        &self,
-        sessions: &Arc<Sessions>,
-        group: GroupId,
-        kind: &GroupKind,
-    ) -> Result<SourceReply, SourceError> {
+    fn open_log(&self, sessions: &Arc<Sessions>, group: GroupId, kind: &GroupKind) -> SourceResult {
         let is_corrupt =
             sessions.node.directory().groups.get(&group).is_some_and(AnyGroup::is_corrupt);
         let log = sessions.node.groups.wal().group(group);
@@ -176,12 +164,7 @@ impl SourceRequest {
         Ok(SourceReply::LogOpened { term: log.last_term, index: log.last })
     }
 
-    async fn read(
-        &self,
-        sessions: &Arc<Sessions>,
-        group: GroupId,
-        number: u64,
-    ) -> Result<SourceReply, SourceError> {
+    async fn read(&self, sessions: &Arc<Sessions>, group: GroupId, number: u64) -> SourceResult {
         let source = sessions.get(self.backup, group).ok_or(SourceError::Lost)?;
         let mut source = source.lock().await;
         *source = match std::mem::replace(&mut *source, Source::Failed) {
@@ -244,15 +227,16 @@ impl ChunkReader {
 
 impl Content {
     fn write(self, output: &mut dyn Write, groups: &Groups, group: GroupId) -> io::Result<()> {
-        match self {
-            Self::Captured(export) => format::write_group(output, group, export, groups.wal()),
-            Self::Log(GroupKind::Partition { .. }) => {
-                write_log::<PartitionMachine>(output, groups, group)
+        let kind = match self {
+            Self::Captured(export) => {
+                return format::write_group(output, group, export, groups.wal());
             }
-            Self::Log(GroupKind::Queue { .. }) => write_log::<QueueMachine>(output, groups, group),
-            Self::Log(GroupKind::Streams { .. }) => {
-                write_log::<StreamsMachine>(output, groups, group)
-            }
+            Self::Log(kind) => kind,
+        };
+        match kind {
+            GroupKind::Partition { .. } => write_log::<PartitionMachine>(output, groups, group),
+            GroupKind::Queue { .. } => write_log::<QueueMachine>(output, groups, group),
+            GroupKind::Streams { .. } => write_log::<StreamsMachine>(output, groups, group),
         }
     }
 }

@@ -169,13 +169,9 @@ impl CatalogAdmin {
             | CatalogCommand::PutSubscription { topic, .. }
             | CatalogCommand::DeleteSubscription { topic, .. } => {
                 let Ok(topic) = directory.topic(topic) else { return Ok(()) };
-                let configure_groups = ConfigurePartition { revision };
-                let partitions = topic.partitions.iter();
-                try_join_all(
-                    partitions.map(|partition| self.router.run(partition, configure_groups)),
-                )
-                .await?;
-                Ok(())
+                let configure =
+                    |partition| self.router.run(partition, ConfigurePartition { revision });
+                try_join_all(topic.partitions.iter().map(configure)).await.map(drop)
             }
             _ => Ok(()),
         }

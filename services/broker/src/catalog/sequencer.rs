@@ -33,7 +33,6 @@ const VERSION: u32 = 5;
 
 /// Maximum time to wait for a reachable catalog leader.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Pause between attempts to reach the leader.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
 /// Time that a replaced leader has to respond before the outcome counts as unknown.
 const REPLACED_LEADER_GRACE: Duration = Duration::from_secs(1);
@@ -73,7 +72,6 @@ pub(crate) struct CatalogWrite {
     pub(crate) expected: Option<SettingsVersion>,
 }
 
-/// The leader's reply to a [`CatalogWrite`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum WriteReply {
     Applied(AppliedWrite),
@@ -82,7 +80,6 @@ pub(crate) enum WriteReply {
     Rejected(Rejection),
 }
 
-/// The effect of a catalog command.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct AppliedWrite {
     pub(crate) changed: Changed,

@@ -12,8 +12,7 @@ use messaging::catalog::CatalogCommand;
 use serde::{Deserialize, Serialize};
 
 use super::ClusterAdmin;
-use crate::directory::AnyGroup;
-use crate::directory::with_handle;
+use crate::directory::{AnyGroup, with_handle};
 use crate::error::{AdminError, LogError, MessageError};
 use crate::replicas::{CompletenessQuery, HostedGroup};
 use crate::route::{Op, OpContext, OpKind, RunsOn};
@@ -22,7 +21,6 @@ use crate::route::{Op, OpContext, OpKind, RunsOn};
 const MAX_LAG: u64 = 1_000;
 /// Maximum time for the target to become leader.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum number of concurrent transfers.
 const CONCURRENCY: usize = 16;
 
 /// The leader of a group after a transfer.
@@ -106,10 +104,8 @@ impl ClusterAdmin {
         from: Option<NodeId>,
         to: Option<NodeId>,
     ) -> Result<Result<NewLeader, TransferError>, MessageError> {
-        with_handle!(handle, |handle| self
-            .router
-            .run(handle, TransferLeadership::new(from, to))
-            .await)
+        let router = &self.router;
+        with_handle!(handle, |handle| router.run(handle, TransferLeadership::new(from, to)).await)
     }
 }
 
@@ -143,10 +139,7 @@ impl<H: HostedGroup> Op for TransferLeadership<H> {
     type On = H;
     type Reply = Result<NewLeader, TransferError>;
 
-    async fn run(
-        self,
-        ctx: OpContext<H>,
-    ) -> Result<Result<NewLeader, TransferError>, MessageError> {
+    async fn run(self, ctx: OpContext<H>) -> Result<Self::Reply, MessageError> {
         let (me, term) = (ctx.node().id(), ctx.term()?);
         if self.from.is_some_and(|from| from != me) || self.to == Some(me) {
             return Ok(Ok(NewLeader { leader: me, term, is_new: false }));
@@ -179,7 +172,7 @@ impl<H: HostedGroup> Op for TransferLeadership<H> {
             return Ok(Err(TransferError::Unresponsive));
         }
         let mut leadership = ctx.group.leadership();
-        let elected = leadership.wait_for(|now| term < now.term && now.leader.is_some());
+        let elected = leadership.wait_for(|now| now.term > term && now.leader.is_some());
         let elected = tokio::time::timeout(TRANSFER_TIMEOUT, elected).await;
         Ok(match elected.ok().and_then(Result::ok).map(|now| *now) {
             Some(now) if now.leader == Some(to) => {

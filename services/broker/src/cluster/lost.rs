@@ -14,11 +14,10 @@ use crate::route::{LOST_GROUP_REMEDY, Router};
 /// Maximum number of groups that `/readyz` names.
 const MAX_LISTED: usize = 10;
 
-/// The names of all lost groups.
 pub(super) fn lost_groups(router: &Router) -> Vec<String> {
     let directory = router.node.directory();
-    let lost =
-        directory.groups.values().map(AnyGroup::placement).filter(|found| router.is_lost(found));
+    let placements = directory.groups.values().map(AnyGroup::placement);
+    let lost = placements.filter(|placement| router.is_lost(placement));
     lost.map(|placement| placement.kind.to_string()).collect()
 }
 

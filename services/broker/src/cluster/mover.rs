@@ -88,7 +88,7 @@ impl ReplicaMover {
         };
         let groups = || directory.groups.keys().copied().filter(is_led);
         let misplaced = groups().filter(prefers_other).take(IDLE_BATCH);
-        let next: Vec<_> = groups().filter(|group| self.last < *group).take(IDLE_BATCH).collect();
+        let next: Vec<_> = groups().filter(|group| *group > self.last).take(IDLE_BATCH).collect();
         self.last = next.last().copied().unwrap_or(GroupId(0));
         misplaced.chain(next).collect()
     }
@@ -158,11 +158,9 @@ impl ReplicaMover {
         // The group gains members, so reads must confirm leadership from now on.
         route.mark_shared();
         match group.change(led.term, changes).await.map_err(|_| LogError::Stopped)? {
-            Ok(_) => tracing::info!(
-                group = id.0,
-                title = handle.route().title(),
-                "replica membership changed"
-            ),
+            Ok(_) => {
+                tracing::info!(group = id.0, title = route.title(), "replica membership changed")
+            }
             Err(error) => {
                 tracing::debug!(group = id.0, refused = ?error, "replica membership change rejected")
             }

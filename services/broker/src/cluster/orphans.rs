@@ -14,7 +14,6 @@ use raft_node::Groups;
 
 use crate::node::Node;
 
-/// Interval between two counts.
 const COUNT_INTERVAL: Duration = Duration::from_secs(30);
 /// Poll interval until this broker has caught up with the catalog.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(500);

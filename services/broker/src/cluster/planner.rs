@@ -127,8 +127,8 @@ impl Planner {
                 commands.push(CatalogCommand::SetUp { node: *node, up });
             }
         }
-        for update_liveness in &commands {
-            self.propose(update_liveness).await?;
+        for command in &commands {
+            self.propose(command).await?;
         }
         Ok(())
     }

@@ -50,7 +50,7 @@ pub(crate) struct Reconciler {
     backup_sessions: Arc<Sessions>,
     /// Groups whose replicas could not be started or removed.
     failed: BTreeSet<GroupId>,
-    /// The subset of those that an outdated catalog restarted here.
+    /// The failed groups that an outdated catalog restarted here after their removal.
     stray: BTreeSet<GroupId>,
     /// Groups whose replicas are removed once a backup has read them.
     deferred: BTreeSet<GroupId>,
@@ -109,11 +109,7 @@ impl Reconciler {
                 "some partition or queue replicas are still starting or being removed".to_owned(),
             ),
         };
-        self.router.node.behind.send_if_modified(|existing| {
-            let changed = *existing != behind;
-            *existing = behind;
-            changed
-        });
+        self.router.node.behind.send_replace(behind);
         result
     }
 
@@ -199,10 +195,9 @@ impl Reconciler {
     fn update_topic(&self, catalog: &Catalog, directory: &mut Directory, name: &Name) {
         let before = directory.topics.get(name).cloned();
         let Some(entry) = catalog.topics().get(name) else {
-            if let Some(before) = directory.topics.remove(name) {
-                for partition in &before.partitions {
-                    directory.groups.remove(&partition.route.id);
-                }
+            let removed = directory.topics.remove(name);
+            for partition in removed.iter().flat_map(|topic| &topic.partitions) {
+                directory.groups.remove(&partition.route.id);
             }
             return;
         };
@@ -400,14 +395,14 @@ impl Reconciler {
         async move {
             match handle {
                 AnyGroup::Queue(queue) => {
-                    start(&router, queue, &placement, start_mode, || QueueMaintenance).await
+                    start_replica(&router, queue, &placement, start_mode, || QueueMaintenance).await
                 }
                 AnyGroup::Partition(partition) => {
                     let new_task = move || PartitionMaintenance::new(&webhooks);
-                    start(&router, partition, &placement, start_mode, new_task).await
+                    start_replica(&router, partition, &placement, start_mode, new_task).await
                 }
                 AnyGroup::Streams(streams) => {
-                    start(&router, streams, &placement, start_mode, || StreamExpiry).await
+                    start_replica(&router, streams, &placement, start_mode, || StreamExpiry).await
                 }
             }
         }
@@ -474,14 +469,12 @@ fn changed_items(catalog: &Catalog, before: &Directory) -> Vec<ChangedItem> {
     let since = (before.revision != 0).then(|| catalog.since(before.revision)).flatten();
     since.unwrap_or_else(|| {
         let brokers = catalog.brokers().keys().copied().map(ChangedItem::Broker);
-        let names = |names: Vec<Name>, touch: fn(Name) -> ChangedItem| names.into_iter().map(touch);
-        let existing = before.topics.keys().chain(catalog.topics().keys()).cloned().collect();
-        let topics = names(existing, ChangedItem::Topic);
-        let existing = before.queues.keys().chain(catalog.queues().keys()).cloned().collect();
-        let queues = names(existing, ChangedItem::Queue);
+        let topics = before.topics.keys().chain(catalog.topics().keys());
+        let topics = topics.cloned().map(ChangedItem::Topic);
+        let queues = before.queues.keys().chain(catalog.queues().keys());
+        let queues = queues.cloned().map(ChangedItem::Queue);
         let groups = catalog.groups().keys().chain(catalog.leaving().keys());
-        let groups = groups.chain(before.groups.keys());
-        let groups = groups.copied().map(ChangedItem::Group);
+        let groups = groups.chain(before.groups.keys()).copied().map(ChangedItem::Group);
         let streams = catalog.streams().map(|_| ChangedItem::Streams);
         let named = topics.chain(queues).chain(streams);
         let all: BTreeSet<_> = brokers.chain(named).chain(groups).collect();
@@ -489,7 +482,7 @@ fn changed_items(catalog: &Catalog, before: &Directory) -> Vec<ChangedItem> {
     })
 }
 
-async fn start<T: LeaderTask>(
+async fn start_replica<T: LeaderTask>(
     router: &Arc<Router>,
     handle: Arc<T::On>,
     placement: &Placement,

@@ -41,7 +41,6 @@ pub(crate) enum RecoverError {
     Admin(#[from] AdminError),
 }
 
-/// The result for one group.
 enum Outcome {
     /// The group has a majority, so the planner replaces its lost replicas.
     HasQuorum,

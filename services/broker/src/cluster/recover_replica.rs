@@ -47,9 +47,8 @@ impl RecoverReplica {
         group: GroupId,
     ) -> Result<Option<ReplicaState>, MessageError> {
         let handle = node.directory().groups.get(&group).cloned();
-        with_handle!(handle.ok_or(LogError::NoLocalReplica)?, |handle| self
-            .run(node, &handle.route)
-            .await)
+        let handle = handle.ok_or(LogError::NoLocalReplica)?;
+        with_handle!(handle, |handle| self.run(node, &handle.route).await)
     }
 
     async fn run<M: HostedMachine>(

@@ -142,30 +142,22 @@ impl Default for Config {
 
 impl Limits {
     pub(crate) fn validate(&self) -> Result<(), String> {
-        let Self {
-            max_message_bytes,
-            max_batch_messages,
-            max_waiters,
-            default_replicas,
-            ref sqs,
-            ref streams,
-            ref webhooks,
-        } = *self;
-        if !(1..=8 << 20).contains(&max_message_bytes) {
+        let Self { sqs, streams, webhooks, .. } = self;
+        if !(1..=8 << 20).contains(&self.max_message_bytes) {
             return Err("broker.max_message_bytes must be 1 to 8388608".to_owned());
         }
-        if !(1..=100_000).contains(&max_batch_messages) {
+        if !(1..=100_000).contains(&self.max_batch_messages) {
             return Err("broker.max_batch_messages must be 1 to 100000".to_owned());
         }
-        if !(1..=1_000_000).contains(&max_waiters) {
+        if !(1..=1_000_000).contains(&self.max_waiters) {
             return Err("broker.max_waiters must be 1 to 1000000".to_owned());
         }
         if !(1..=60).contains(&streams.long_poll_seconds) {
             return Err("broker.streams.long_poll_seconds must be 1 to 60".to_owned());
         }
-        if let Some(origin_error) = streams.origins.iter().find(|origin| !is_origin(origin)) {
+        if let Some(origin) = streams.origins.iter().find(|origin| !is_origin(origin)) {
             return Err(format!(
-                "broker.streams.origins: {origin_error:?} must be an origin such as \
+                "broker.streams.origins: {origin:?} must be an origin such as \
                  https://app.example.com, without a path, or *"
             ));
         }
@@ -176,7 +168,7 @@ impl Limits {
         if !(1..=32).contains(&sqs.region.len()) || !sqs.region.bytes().all(is_allowed) {
             return Err("broker.sqs.region must be 1 to 32 letters, digits or hyphens".to_owned());
         }
-        if !(1..=MAX_REPLICAS).contains(&default_replicas) {
+        if !(1..=MAX_REPLICAS).contains(&self.default_replicas) {
             return Err(format!("broker.default_replicas must be 1 to {MAX_REPLICAS}"));
         }
         if !(1..=300).contains(&webhooks.timeout_seconds) {

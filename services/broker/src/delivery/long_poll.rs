@@ -26,7 +26,6 @@ pub(crate) struct WaitLimit {
 /// The parameters of a receive or pull.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReceiveOptions {
-    /// Maximum number of messages.
     pub max: usize,
     /// Lease duration. `None` uses the setting of the queue or subscription.
     pub ack_timeout_ms: Option<u64>,

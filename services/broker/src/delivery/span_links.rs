@@ -94,7 +94,6 @@ pub(crate) fn alongside<F: Future>(
     join(contexts, settle)
 }
 
-/// Adds the links to `span`.
 pub(crate) fn link(span: &mut OperationSpan, contexts: Vec<TraceContext>) {
     if let Some(span) = span.recorded() {
         contexts.into_iter().take(MAX_LINKS).for_each(|context| span.link(context));

@@ -200,14 +200,17 @@ impl<M> GroupRoute<M> {
         self.hint.store(leader.map_or(0, |leader| leader.0), Ordering::Relaxed);
     }
 
+    fn leader_hint(&self) -> Option<NodeId> {
+        Some(NodeId(self.hint.load(Ordering::Relaxed))).filter(|hint| hint.0 != 0)
+    }
+
     /// Returns the brokers to try, starting with the most likely leader.
-    pub(crate) fn candidates(&self, me: NodeId) -> Vec<NodeId> {
-        let placement = self.placement.borrow().clone();
-        let hint = Some(NodeId(self.hint.load(Ordering::Relaxed))).filter(|hint| hint.0 != 0);
+    pub(crate) fn candidates(&self) -> Vec<NodeId> {
+        let placement = self.placement();
         let preferred = Some(placement.preferred).filter(|node| placement.replica(*node).is_some());
         let mut nodes: Vec<NodeId> = Vec::new();
-        for node in hint.into_iter().chain(preferred).chain(placement.planned()) {
-            if node != me && !nodes.contains(&node) {
+        for node in self.leader_hint().into_iter().chain(preferred).chain(placement.planned()) {
+            if node != self.me && !nodes.contains(&node) {
                 nodes.push(node);
             }
         }
@@ -287,8 +290,7 @@ impl<M: StateMachine> GroupRoute<M> {
             _ => {
                 let local_leader =
                     self.group().and_then(|group| group.leadership().borrow().leader);
-                let hint = Some(NodeId(self.hint.load(Ordering::Relaxed)));
-                local_leader.or(hint.filter(|hint| hint.0 != 0))
+                local_leader.or(self.leader_hint())
             }
         }
     }

@@ -25,7 +25,7 @@ pub(crate) use group_route::{
 };
 
 /// A snapshot of all topics, queues and groups. Clones are cheap, because they share structure.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Directory {
     /// The catalog revision that this directory reflects.
     pub(crate) revision: u64,
@@ -49,14 +49,13 @@ impl CaughtUp {
         self.0.store(true, Ordering::Release);
     }
 
-    /// Fails while a listing could be incomplete.
-    fn check(&self) -> Result<(), NotFound> {
-        if self.0.load(Ordering::Acquire) { Ok(()) } else { Err(NotFound::NotCaughtUp) }
+    fn is_set(&self) -> bool {
+        self.0.load(Ordering::Acquire)
     }
 
     /// Returns `not_found`, or a retryable error while the resource may still exist.
     fn or_not_caught_up(&self, not_found: NotFound) -> NotFound {
-        if self.0.load(Ordering::Acquire) { not_found } else { NotFound::NotCaughtUp }
+        if self.is_set() { not_found } else { NotFound::NotCaughtUp }
     }
 }
 
@@ -68,7 +67,6 @@ pub(crate) enum AnyGroup {
     Streams(Arc<StreamsHandle>),
 }
 
-/// A topic with its partitions and subscriptions.
 #[derive(Debug)]
 pub(crate) struct TopicHandle {
     pub(crate) name: Name,
@@ -81,7 +79,6 @@ pub(crate) struct TopicHandle {
     caught_up: CaughtUp,
 }
 
-/// A partition of a topic.
 #[derive(Debug)]
 pub(crate) struct PartitionHandle {
     pub(crate) route: Arc<GroupRoute<PartitionMachine>>,
@@ -105,7 +102,6 @@ pub(crate) struct SubscriptionHandle {
     first: AtomicU32,
 }
 
-/// A queue.
 #[derive(Debug)]
 pub(crate) struct QueueHandle {
     pub(crate) name: Name,
@@ -142,7 +138,7 @@ impl Directory {
     /// Fails while the directory may be incomplete. Listings need this check, and so does any
     /// irreversible action that a missing resource triggers.
     pub(crate) fn check_caught_up(&self) -> Result<(), NotFound> {
-        self.caught_up.check()
+        if self.caught_up.is_set() { Ok(()) } else { Err(NotFound::NotCaughtUp) }
     }
 
     pub(crate) fn topic(&self, name: &Name) -> Result<Arc<TopicHandle>, NotFound> {
@@ -156,9 +152,8 @@ impl Directory {
     }
 
     /// Describes each local replica that is not served.
-    pub(crate) fn fault(&self) -> impl Iterator<Item = String> + '_ {
-        let reasons = self.groups.values().filter_map(AnyGroup::fault);
-        reasons.map(|reason| reason.to_string())
+    pub(crate) fn faults(&self) -> impl Iterator<Item = String> + '_ {
+        self.groups.values().filter_map(AnyGroup::fault).map(|fault| fault.to_string())
     }
 
     /// The dead-letter queue of each queue and subscription that has one.
@@ -265,20 +260,6 @@ impl AnyGroup {
     }
 }
 
-impl Default for Directory {
-    fn default() -> Self {
-        Self {
-            revision: 0,
-            next_subscription: SubscriptionId(0),
-            topics: OrdMap::new(),
-            queues: OrdMap::new(),
-            streams: Arc::default(),
-            groups: OrdMap::new(),
-            caught_up: CaughtUp::default(),
-        }
-    }
-}
-
 impl PartitionHandle {
     /// Returns the partition's topic, unless it was deleted.
     pub(crate) fn topic_in(&self, directory: &Directory) -> Option<Arc<TopicHandle>> {
@@ -297,15 +278,8 @@ impl TopicHandle {
         caught_up: CaughtUp,
         metrics: Destination,
     ) -> Self {
-        Self {
-            name,
-            entry,
-            partitions,
-            subscriptions,
-            metrics,
-            round_robin: AtomicU32::new(0),
-            caught_up,
-        }
+        let round_robin = AtomicU32::new(0);
+        Self { name, entry, partitions, subscriptions, metrics, round_robin, caught_up }
     }
 
     pub(crate) fn subscription(&self, name: &Name) -> Result<Arc<SubscriptionHandle>, NotFound> {
@@ -347,13 +321,8 @@ impl SubscriptionHandle {
         max_waiters: usize,
         metrics: Destination,
     ) -> Self {
-        Self {
-            name,
-            entry,
-            wait_queue: WaitQueue::new(max_waiters),
-            metrics,
-            first: AtomicU32::new(0),
-        }
+        let wait_queue = WaitQueue::new(max_waiters);
+        Self { name, entry, wait_queue, metrics, first: AtomicU32::new(0) }
     }
 
     /// Returns the partitions in rotating order, so that none is starved.

@@ -13,6 +13,7 @@ use messaging::ids::{Name, SubscriptionId};
 use messaging::partition::PartitionCommand;
 use messaging::queue::{self, Outgoing, QueueCommand, QueuedMessage, Source};
 use messaging::subscription::{self, Settle};
+use raft_node::Group;
 
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::MessageError;
@@ -68,22 +69,26 @@ pub(crate) async fn remove_from_queue(
 }
 
 /// The messages that a subscription dead-letters or discards in one partition.
-pub(crate) struct SubscriptionDeadLetters<'a> {
-    pub(crate) ctx: &'a OpContext<PartitionHandle>,
-    pub(crate) id: SubscriptionId,
-    pub(crate) name: &'a Name,
-    pub(crate) generation: u32,
-    pub(crate) pending: &'a [PendingDeadLetter],
+pub(super) struct SubscriptionDeadLetters {
+    pub(super) id: SubscriptionId,
+    pub(super) name: Name,
+    pub(super) generation: u32,
+    pub(super) pending: Vec<PendingDeadLetter>,
+    /// The dead-letter queue. Without one, the messages are discarded.
+    pub(super) target: Option<Name>,
 }
 
-impl SubscriptionDeadLetters<'_> {
-    pub(crate) async fn remove(&self, target: Option<&Name>) -> Result<(), MessageError> {
-        let OpContext { router, handle: partition, group, .. } = self.ctx;
-        let Self { id, name, generation, .. } = *self;
+impl SubscriptionDeadLetters {
+    pub(super) async fn remove(
+        &self,
+        ctx: &OpContext<PartitionHandle>,
+    ) -> Result<(), MessageError> {
+        let OpContext { router, handle: partition, group, .. } = ctx;
+        let Self { id, ref name, generation, ref target, .. } = *self;
         let mut full = None;
         if let Some(target) = target {
             let (topic, number) = (&partition.topic, partition.number);
-            let (records, redriven) = self.records().await?;
+            let (records, redriven) = self.records(group).await?;
             let moves = records.into_iter().map(|(pending, record)| DeadLetterMove {
                 record,
                 from: Source::from_subscription(group.id().0, id, generation, pending.id),
@@ -104,7 +109,7 @@ impl SubscriptionDeadLetters<'_> {
         if !pending.is_empty() {
             let items = pending.iter().map(|pending| (pending.id, pending.attempts)).collect();
             let settle = Settle { generation, why, items };
-            self.ctx.propose(&PartitionCommand::Settle { id, settle }, OnFullDisk::Allow).await?;
+            ctx.propose(&PartitionCommand::Settle { id, settle }, OnFullDisk::Allow).await?;
             let topic = partition.topic_in(&router.node.directory()).filter(|_| target.is_some());
             if let Some(subscription) = topic.and_then(|topic| topic.subscription(name).ok()) {
                 subscription.metrics.dead_lettered(pending.len() as u64);
@@ -115,9 +120,9 @@ impl SubscriptionDeadLetters<'_> {
 
     async fn records(
         &self,
+        group: &Group<PartitionMachine>,
     ) -> Result<(Vec<(PendingDeadLetter, Record)>, RedrivenMessages), MessageError> {
-        let group = &self.ctx.group;
-        let mut pending = self.pending.to_vec();
+        let mut pending = self.pending.clone();
         pending.sort_unstable_by_key(|pending| pending.id);
         let offsets: Vec<_> = pending.iter().map(|pending| pending.id).collect();
         let (id, ids) = (self.id, offsets.clone());

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use messaging::catalog::Topic;
-use messaging::dispatch::PendingDeadLetter;
-use messaging::ids::{Epoch, Millis, Name, SubscriptionId};
+use messaging::ids::{Epoch, Millis};
 use messaging::partition::PartitionCommand;
 use messaging::subscription::Delivered;
 
-use super::{MAX_DEAD_LETTERS, MAX_PROGRESS, dead_letter};
+use super::dead_letter::SubscriptionDeadLetters;
+use super::{MAX_DEAD_LETTERS, MAX_PROGRESS};
 use crate::catalog::configure::configure_partition;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, PartitionHandle};
@@ -88,12 +88,8 @@ struct DueWork {
 }
 
 struct SubscriptionWork {
-    id: SubscriptionId,
-    name: Name,
-    generation: u32,
     delivered: Option<Delivered>,
-    pending: Vec<PendingDeadLetter>,
-    dead_letter: Option<Name>,
+    dead_letters: SubscriptionDeadLetters,
 }
 
 /// Logs a subscription's delivery progress and moves its dead letters. Returns true if more are due.
@@ -101,8 +97,9 @@ async fn maintain_subscription(
     ctx: &OpContext<PartitionHandle>,
     subscription: SubscriptionWork,
 ) -> Result<bool, MessageError> {
-    let SubscriptionWork { id, name, generation, delivered, pending, dead_letter } = subscription;
-    let mut more = pending.len() == MAX_DEAD_LETTERS;
+    let SubscriptionWork { delivered, dead_letters } = subscription;
+    let id = dead_letters.id;
+    let mut more = dead_letters.pending.len() == MAX_DEAD_LETTERS;
     if let Some(delivered) = delivered {
         more |= delivered.progress.len() == MAX_PROGRESS;
         let command = PartitionCommand::Delivered { id, delivered: delivered.clone() };
@@ -117,15 +114,8 @@ async fn maintain_subscription(
             return Err(error.into());
         }
     }
-    if !pending.is_empty() {
-        let dead_letters = dead_letter::SubscriptionDeadLetters {
-            ctx,
-            id,
-            name: &name,
-            generation,
-            pending: &pending,
-        };
-        dead_letters.remove(dead_letter.as_ref()).await?;
+    if !dead_letters.pending.is_empty() {
+        dead_letters.remove(ctx).await?;
     }
     Ok(more)
 }
@@ -142,14 +132,10 @@ fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
         let subscription = leader.get();
         next_due = next_due.into_iter().chain(subscription.dispatcher().next_due()).min();
         if delivered.is_some() || !pending.is_empty() {
-            subscriptions.push(SubscriptionWork {
-                id,
-                name: subscription.name().clone(),
-                generation: subscription.generation(),
-                delivered,
-                pending,
-                dead_letter: subscription.config().dead_letter.clone(),
-            });
+            let (name, generation) = (subscription.name().clone(), subscription.generation());
+            let target = subscription.config().dead_letter.clone();
+            let dead_letters = SubscriptionDeadLetters { id, name, generation, pending, target };
+            subscriptions.push(SubscriptionWork { delivered, dead_letters });
         }
     }
     let expires = machine.state.next_trim();

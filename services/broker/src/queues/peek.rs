@@ -57,14 +57,8 @@ impl Op for Peek {
         let stored: Vec<_> = peeked.iter().map(|(.., stored)| stored).collect();
         let records = log::read_queued(&ctx.group, &stored, &ctx.node().entry_cache).await?;
         ctx.confirm().await?;
-        let peeked = peeked.into_iter().zip(records);
-        Ok(peeked
-            .map(|((id, deliveries, stored), record)| StoredMessage {
-                id,
-                deliveries,
-                stored,
-                record,
-            })
-            .collect())
+        let message =
+            |((id, deliveries, stored), record)| StoredMessage { id, deliveries, stored, record };
+        Ok(peeked.into_iter().zip(records).map(message).collect())
     }
 }

@@ -40,14 +40,8 @@ impl Queues {
         let mut span = trace::receive(from);
         let ReceiveOptions { max, ack_timeout_ms, wait_limit } = options;
         let receive = |wait_ms| self.router.run(&queue, Receive { max, ack_timeout_ms, wait_ms });
-        let mut received = span
-            .instrument(long_poll::poll_remote(
-                &self.node,
-                &queue.route.deleted,
-                wait_limit,
-                receive,
-            ))
-            .await;
+        let poll = long_poll::poll_remote(&self.node, &queue.route.deleted, wait_limit, receive);
+        let mut received = span.instrument(poll).await;
         if matches!(received, Err(MessageError::Log(..)))
             && let Err(deleted) = self.node.directory().queue(&queue.name)
         {

@@ -70,11 +70,8 @@ impl Queues {
         let queue = self.node.directory().queue(queue)?;
         jobs.iter().try_for_each(|job| check_deliverable(&queue, job))?;
         let max = queue.entry.config.max_priority;
-        if let Some(NewJob { priority, .. }) = jobs.iter().find(|job| job.priority > max) {
-            return Err(MessageError::Priority(SendRejection::Priority {
-                priority: *priority,
-                max,
-            }));
+        if let Some(&NewJob { priority, .. }) = jobs.iter().find(|job| job.priority > max) {
+            return Err(MessageError::Priority(SendRejection::Priority { priority, max }));
         }
         Ok(WouldSend {
             queue: queue.name.to_string(),
@@ -100,20 +97,14 @@ fn reject_oversized(
     config: &QueueConfig,
 ) -> MessageError {
     let MessageError::QueueFull { queue, rejection } = error else { return error };
-    let (max_messages, max_bytes) = (config.max_messages, config.max_bytes);
-    if len > max_messages {
-        MessageError::ExceedsCapacity {
-            queue,
-            rejection: SendRejection::TooMany { len, max: max_messages },
-        }
-    } else if bytes > max_bytes {
-        MessageError::ExceedsCapacity {
-            queue,
-            rejection: SendRejection::TooBig { bytes, max: max_bytes },
-        }
+    let rejection = if len > config.max_messages {
+        SendRejection::TooMany { len, max: config.max_messages }
+    } else if bytes > config.max_bytes {
+        SendRejection::TooBig { bytes, max: config.max_bytes }
     } else {
-        MessageError::QueueFull { queue, rejection }
-    }
+        return MessageError::QueueFull { queue, rejection };
+    };
+    MessageError::ExceedsCapacity { queue, rejection }
 }
 
 fn outgoing(mut job: NewJob, creator: &Creator, records: &mut Records) -> Outgoing {
@@ -184,7 +175,7 @@ pub(crate) async fn store_moved(
 ) -> Result<MoveProgress, MessageError> {
     let (mut count, mut max_len) = (0, usize::MAX);
     while count < moved.len() {
-        let (len, payload) = command(router, moved[count..].iter().take(max_len));
+        let (len, payload) = encode_moved(router, moved[count..].iter().take(max_len));
         match propose(router, target, payload, Deduplication::None).await {
             Ok(_) => count += len,
             // A command is atomic, so a smaller one may fit.
@@ -199,8 +190,8 @@ pub(crate) async fn store_moved(
 }
 
 /// Encodes a send of the leading messages, and returns their number.
-fn command<'a>(
-    router: &Arc<Router>,
+fn encode_moved<'a>(
+    router: &Router,
     moved: impl Iterator<Item = &'a MovedMessage>,
 ) -> (usize, Bytes) {
     /// A command ends with the message that reaches this size.

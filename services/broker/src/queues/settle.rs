@@ -67,59 +67,54 @@ impl Op for SettleJobs {
     type Reply = Vec<SettleOutcome>;
 
     async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Vec<SettleOutcome>, MessageError> {
-        Ok(settle_in_queue(&ctx, self.ids, self.action).await?)
+        let Self { ids, action } = self;
+        let OpContext { router, handle: queue, group, .. } = &ctx;
+        let (now, is_ack) = (router.node.now_ms(), action.is_ack());
+        let validate_all = move |machine: &mut QueueMachine| {
+            let policy = machine.state.advance(now);
+            let validate = |id: &AckId| {
+                let message = MessageId(id.message);
+                let mut verdict = machine.state.verdict(message, id.delivery, id.epoch)?;
+                if verdict == Verdict::Late
+                    && action == SettleAction::AckLate
+                    && machine.state.was_last(id)
+                {
+                    verdict = Verdict::Held;
+                }
+                if verdict == Verdict::Held {
+                    match &action {
+                        SettleAction::Ack | SettleAction::AckLate => {
+                            machine.state.hold_for_ack(message, now + ACK_GRACE_MS)
+                        }
+                        SettleAction::Nack(release) => {
+                            machine.state.release(message, release.clone())
+                        }
+                        SettleAction::Extend { ack_timeout_ms } => {
+                            let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
+                            machine.state.extend(message, now.saturating_add(timeout));
+                        }
+                    }
+                }
+                Ok(verdict)
+            };
+            let verdicts = ids.iter().map(validate).collect::<Result<Vec<_>, NotLeading>>()?;
+            Ok::<_, NotLeading>((in_flight_items(&ids, &verdicts), verdicts))
+        };
+        let (items, verdicts) = group.local(validate_all).await??;
+        if !is_ack {
+            wake(&queue.route);
+        }
+        if !is_ack || items.is_empty() {
+            return Ok(outcomes(&verdicts, None));
+        }
+        let command = QueueCommand::Settle { why: queue::SettleReason::Acked, items };
+        match ctx.propose(&command, OnFullDisk::Allow).await? {
+            QueueReply::Settled(replies) => Ok(outcomes(&verdicts, Some(&replies))),
+            _ => Err(LogError::UnexpectedReply.into()),
+        }
     }
 
     fn links(&self, node: &Arc<Node>, queue: &QueueHandle) -> Option<LinkLookup> {
         span_links::in_queue(node, queue, &self.ids)
-    }
-}
-
-async fn settle_in_queue(
-    ctx: &OpContext<QueueHandle>,
-    ids: Vec<AckId>,
-    action: SettleAction,
-) -> Result<Vec<SettleOutcome>, LogError> {
-    let OpContext { router, handle: queue, group, .. } = ctx;
-    let (now, is_ack) = (router.node.now_ms(), action.is_ack());
-    let validate_all = move |machine: &mut QueueMachine| {
-        let policy = machine.state.advance(now);
-        let validate = |id: &AckId| {
-            let message = MessageId(id.message);
-            let mut verdict = machine.state.verdict(message, id.delivery, id.epoch)?;
-            if verdict == Verdict::Late
-                && action == SettleAction::AckLate
-                && machine.state.was_last(id)
-            {
-                verdict = Verdict::Held;
-            }
-            if verdict == Verdict::Held {
-                match &action {
-                    SettleAction::Ack | SettleAction::AckLate => {
-                        machine.state.hold_for_ack(message, now + ACK_GRACE_MS)
-                    }
-                    SettleAction::Nack(release) => machine.state.release(message, release.clone()),
-                    SettleAction::Extend { ack_timeout_ms } => {
-                        let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
-                        machine.state.extend(message, now.saturating_add(timeout));
-                    }
-                }
-            }
-            Ok(verdict)
-        };
-        let verdicts = ids.iter().map(validate).collect::<Result<Vec<_>, NotLeading>>()?;
-        Ok::<_, NotLeading>((in_flight_items(&ids, &verdicts), verdicts))
-    };
-    let (items, verdicts) = group.local(validate_all).await??;
-    if !is_ack {
-        wake(&queue.route);
-    }
-    if !is_ack || items.is_empty() {
-        return Ok(outcomes(&verdicts, None));
-    }
-    let command = QueueCommand::Settle { why: queue::SettleReason::Acked, items };
-    match ctx.propose(&command, OnFullDisk::Allow).await? {
-        QueueReply::Settled(replies) => Ok(outcomes(&verdicts, Some(&replies))),
-        _ => Err(LogError::UnexpectedReply),
     }
 }

@@ -13,7 +13,6 @@ use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::QueueMachine;
 
-/// The statistics of a queue.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct QueueStats {
     pub messages: u64,

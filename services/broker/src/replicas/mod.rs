@@ -14,7 +14,6 @@
 mod completeness;
 mod sleep;
 
-use crate::route::GroupHandle as _;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -27,7 +26,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::directory::{Directory, LeaderTerm, LocalReplica, ReplicaFault};
 use crate::error::MessageError;
-use crate::route::{OpContext, Router};
+use crate::route::{GroupHandle as _, OpContext, Router};
 use crate::storage::state_machine::HostedMachine;
 use completeness::report_corrupt_once;
 
@@ -148,8 +147,7 @@ async fn lead<T: LeaderTask>(mut ctx: OpContext<T::On>, term: Term, task: T) {
     if ctx.group.local(move |machine| machine.lead(epoch, maintenance)).await.is_err() {
         return;
     }
-    let led = LeaderTerm { term, since: Instant::now(), is_alone };
-    ctx.led = Some(led);
+    ctx.led = Some(LeaderTerm { term, since: Instant::now(), is_alone });
     ctx.handle.route().set_leader_term(ctx.led);
     run_task(&ctx, task).await;
 }

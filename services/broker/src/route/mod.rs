@@ -39,8 +39,7 @@ use raft_node::StateMachine;
 use crate::directory::{GroupRoute, RouteTarget};
 use crate::error::{LogError, MessageError};
 use crate::node::Node;
-use crate::route::served_by::RequestScope;
-use served_by::Recorder;
+use served_by::{Recorder, RequestScope};
 
 pub(crate) use op::{GroupHandle, LinkLookup, Op, OpContext, OpKind, RunsOn};
 pub(crate) use peer::{PeerRequest, Peers};
@@ -146,7 +145,7 @@ impl Router {
             RouteTarget::Follower { .. } => return Err(LogError::NoLeader { hint: None }.into()),
             RouteTarget::Remote => {
                 self.check_not_lost(&route.placement())?;
-                let mut others = route.candidates(me);
+                let mut others = route.candidates();
                 // Unresponsive brokers are tried last.
                 others.sort_by_key(|node| self.peers.is_unresponsive(*node));
                 *others.get(attempt % others.len().max(1)).ok_or(LogError::NoLocalReplica)?

@@ -46,7 +46,7 @@ impl<S, O: Op<S>> PeerRequest<S> for O {
 /// The other brokers, as the catalog names them.
 #[derive(Debug, Default)]
 pub(crate) struct Peers {
-    cluster: u64,
+    pub(super) cluster: u64,
     trust: Arc<TlsConfig>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
 }
@@ -62,10 +62,6 @@ struct Peer {
 impl Peers {
     pub(crate) fn new(cluster: u64, trust: Arc<TlsConfig>) -> Self {
         Self { cluster, trust, peers: Mutex::default() }
-    }
-
-    pub(crate) fn cluster(&self) -> u64 {
-        self.cluster
     }
 
     /// Adds a broker, or updates its name and peer URL.

@@ -47,7 +47,7 @@ pub(super) struct PeerProbe {
     /// `None` if the peer's URL is unusable.
     client: Option<Client>,
     /// True while the peer does not respond. Requests that wait for the peer subscribe to this.
-    silent: watch::Sender<bool>,
+    has_failed: watch::Sender<bool>,
     /// Its clocks, while it is reachable.
     clocks: Mutex<Option<Clocks>>,
 }
@@ -56,7 +56,7 @@ impl PeerProbe {
     pub(super) fn new(url: &Url, trust: &Arc<TlsConfig>) -> Self {
         Self {
             client: super::wire::client(url, trust, MAX_BYTES),
-            silent: watch::Sender::new(false),
+            has_failed: watch::Sender::new(false),
             clocks: Mutex::default(),
         }
     }
@@ -64,16 +64,16 @@ impl PeerProbe {
     /// Resolves when the peer becomes unresponsive.
     pub(super) async fn unresponsive(&self) {
         // Cannot fail, because `self` owns the sender.
-        let _ = self.silent.subscribe().wait_for(|silent| *silent).await;
+        let _ = self.has_failed.subscribe().wait_for(|has_failed| *has_failed).await;
     }
 
     /// Fails the waiting requests, because the peer was removed or has a new address.
     pub(super) fn retire(&self) {
-        self.silent.send_replace(true);
+        self.has_failed.send_replace(true);
     }
 
     pub(super) fn is_unresponsive(&self) -> bool {
-        *self.silent.borrow()
+        *self.has_failed.borrow()
     }
 
     /// Returns the peer's wall clock at the start of this process, if the peer is reachable.
@@ -88,7 +88,7 @@ impl PeerProbe {
     /// Returns true if the peer needs frequent probes: a request waits for it, or its state is
     /// unknown.
     fn is_watched(&self) -> bool {
-        self.silent.receiver_count() > 0 || self.is_unresponsive() || self.start_ms().is_none()
+        self.has_failed.receiver_count() > 0 || self.is_unresponsive() || self.start_ms().is_none()
     }
 
     async fn send(&self, time: &Time, timeout: Duration) {
@@ -100,11 +100,8 @@ impl PeerProbe {
             // An error response, from an older or starting broker, still proves liveness.
             Err(error) => (error.status.is_some(), None),
         };
-        self.silent.send_if_modified(|silent| {
-            let changed = *silent == responded;
-            *silent = !responded;
-            changed
-        });
+        let failed = !responded;
+        self.has_failed.send_if_modified(|previous| std::mem::replace(previous, failed) != failed);
         let round_trip_ms = time.now_ms().saturating_sub(before);
         match response {
             // Assumes that the peer read its clocks halfway through the round trip.
@@ -134,10 +131,7 @@ pub(crate) async fn run(router: Arc<Router>) {
             }
             let probes = router.peers.probes(router.node.id());
             let due = probes.iter().filter(|(_, probe)| is_full_round || probe.is_watched());
-            let requests = due.map(|(_, probe)| {
-                let time = &router.node.time;
-                async move { probe.send(time, timeout).await }
-            });
+            let requests = due.map(|(_, probe)| probe.send(&router.node.time, timeout));
             futures_util::future::join_all(requests).await;
             let others: Vec<_> = probes.iter().filter_map(|(_, probe)| *probe.clocks()).collect();
             router.node.time.synchronize(&others);

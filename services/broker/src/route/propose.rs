@@ -47,20 +47,20 @@ pub(crate) async fn propose_leading<M: StateMachine>(
 #[serde(bound = "")]
 pub(crate) struct Propose<H> {
     payload: Bytes,
-    freeing: bool,
+    reclaims_space: bool,
     #[serde(skip)]
     on: std::marker::PhantomData<fn() -> H>,
 }
 
 impl<H> Propose<H> {
-    fn new(payload: Bytes, freeing: bool) -> Self {
-        Self { payload, freeing, on: std::marker::PhantomData }
+    fn new(payload: Bytes, reclaims_space: bool) -> Self {
+        Self { payload, reclaims_space, on: std::marker::PhantomData }
     }
 }
 
 impl<H> Clone for Propose<H> {
     fn clone(&self) -> Self {
-        Self::new(self.payload.clone(), self.freeing)
+        Self::new(self.payload.clone(), self.reclaims_space)
     }
 }
 
@@ -95,7 +95,7 @@ impl<H: ProposalTarget> Op for Propose<H> {
 
     async fn run(self, ctx: OpContext<H>) -> Result<H::Reply, MessageError> {
         let payload = frame::restamp(self.payload, ctx.node().now_ms());
-        propose_local(&ctx.group, payload, self.freeing).await
+        propose_local(&ctx.group, payload, self.reclaims_space).await
     }
 }
 
@@ -103,9 +103,9 @@ impl<H: ProposalTarget> Op for Propose<H> {
 async fn propose_local<M: StateMachine>(
     group: &Group<M>,
     payload: Bytes,
-    freeing: bool,
+    reclaims_space: bool,
 ) -> Result<M::Reply, MessageError> {
-    let applied = match freeing {
+    let applied = match reclaims_space {
         true => group.propose_freeing(payload).await?,
         false => group.propose(payload).await?,
     };
@@ -121,18 +121,18 @@ impl Router {
         on_full_disk: OnFullDisk,
         mut recorder: impl Recorder,
     ) -> Result<H::Reply, MessageError> {
-        let freeing = on_full_disk == OnFullDisk::Allow;
+        let reclaims_space = on_full_disk == OnFullDisk::Allow;
         let in_group = |error: MessageError| error.in_group(|| on.route().title());
         let route = on.route().resolve().map_err(|error| in_group(error.into()))?;
         if let RouteTarget::Leader { group, .. } | RouteTarget::Follower { group, .. } = route {
             recorder.record(&self.node.name);
-            match propose_local(&group, payload.clone(), freeing).await {
+            match propose_local(&group, payload.clone(), reclaims_space).await {
                 // The local replica was just removed, and nothing was applied.
                 Err(MessageError::Log(LogError::Stopped, _)) => (),
                 outcome => return outcome.map_err(in_group),
             }
         }
-        Box::pin(self.run_with(on, Propose::new(payload, freeing), (), recorder)).await
+        Box::pin(self.run_with(on, Propose::new(payload, reclaims_space), (), recorder)).await
     }
 
     /// Proposes new messages. If they are deduplicated, a proposal with an unknown outcome is retried

@@ -20,7 +20,7 @@ impl Router {
         if header.version != wire::VERSION {
             return Err("incompatible peer protocol version; upgrade the older broker");
         }
-        if header.cluster != self.peers.cluster() {
+        if header.cluster != self.peers.cluster {
             return Err(
                 "the calling broker belongs to another cluster; compare cluster.token on both brokers",
             );

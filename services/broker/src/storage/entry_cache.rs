@@ -12,7 +12,6 @@ use raft_node::Entry;
 
 /// Maximum number of entries. It is small because the search is linear.
 const MAX_ENTRIES: usize = 64;
-/// Maximum total size of the entries.
 const MAX_BYTES: usize = 8 << 20;
 
 /// The most recently read entries of all groups.

@@ -16,13 +16,11 @@ use super::capture::Captures;
 use super::reply_waiters::ReplyWaiters;
 use super::stream_waiters::StreamWaiters;
 
-/// The state machine of the catalog.
 #[derive(Debug, Default)]
 pub(crate) struct CatalogMachine {
     pub state: Catalog,
 }
 
-/// The state machine of a partition.
 #[derive(Debug, Default)]
 pub(crate) struct PartitionMachine {
     pub state: Partition,
@@ -30,7 +28,6 @@ pub(crate) struct PartitionMachine {
     pub captures: Captures,
 }
 
-/// The state machine of a queue.
 #[derive(Debug, Default)]
 pub(crate) struct QueueMachine {
     pub state: Queue,
@@ -39,7 +36,6 @@ pub(crate) struct QueueMachine {
     pub captures: Captures,
 }
 
-/// The state machine of a stream group.
 #[derive(Debug, Default)]
 pub(crate) struct StreamsMachine {
     pub state: Streams,
@@ -207,7 +203,5 @@ impl HostedMachine for StreamsMachine {
 }
 
 fn unreadable(error: messaging::snapshot::SnapshotError) -> RestoreError {
-    use std::error::Error as _;
-    let cause = error.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-    RestoreError { reason: format!("{error}{cause}") }
+    RestoreError { reason: chassis::problem::chain(&error) }
 }

@@ -31,17 +31,15 @@ impl StreamWaiters {
             return;
         }
         for path in paths {
-            if let Some(sender) = self.waiters.get(path)
-                && sender.receiver_count() == 0
-            {
+            let Some(sender) = self.waiters.get(path) else { continue };
+            if sender.receiver_count() == 0 {
                 self.waiters.remove(path);
-            } else if let Some(sender) = self.waiters.get(path) {
+            } else {
                 sender.send_modify(|count| *count += 1);
             }
         }
     }
 
-    /// Wakes all readers.
     pub(crate) fn notify_all(&mut self) {
         for sender in self.waiters.values() {
             sender.send_modify(|count| *count += 1);

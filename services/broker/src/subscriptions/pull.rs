@@ -273,13 +273,8 @@ impl PartitionSource<'_> {
             };
             let taken = pulled.taken.clone();
             let guard = DeliveryGuard::new((id, generation, pulled.epoch), taken, returned, route);
-            Ok::<_, NotLeading>(Some(LeasedBatch {
-                pulled,
-                locations,
-                redriven,
-                guard,
-                generation,
-            }))
+            let batch = LeasedBatch { pulled, locations, redriven, guard, generation };
+            Ok::<_, NotLeading>(Some(batch))
         };
         Ok(self.ctx.group.local(pull).await??)
     }
@@ -300,15 +295,13 @@ impl PartitionSource<'_> {
         let feed = move |machine: &mut PartitionMachine| {
             let Some(mut leader) = machine.state.subscription_mut(id) else { return };
             let config = leader.get().config();
-            let fed: Vec<_> = messages
-                .iter()
-                .map(|message| ScannedMessage {
-                    offset: message.offset,
-                    wanted: config.filter.matches(&message.record.envelope),
-                    group: config.ordered_by_key.then(|| group_of(message)).flatten(),
-                })
-                .collect();
-            leader.feed(range, &fed);
+            let scan = |message: &PartitionMessage| ScannedMessage {
+                offset: message.offset,
+                wanted: config.filter.matches(&message.record.envelope),
+                group: config.ordered_by_key.then(|| group_of(message)).flatten(),
+            };
+            let scanned: Vec<_> = messages.iter().map(scan).collect();
+            leader.feed(range, &scanned);
         };
         group.local(feed).await?;
         // Messages that the filter skipped count as progress, which must be logged.
@@ -326,7 +319,7 @@ impl PartitionSource<'_> {
         let last = *offsets.last().expect("at least one message was leased");
         let group = &self.ctx.group;
         let batch = log::read_batch(group, &locations, |offset| match offset {
-            offset if last < offset => Selection::Stop,
+            offset if offset > last => Selection::Stop,
             offset if offsets.binary_search(&offset).is_ok() => Selection::Take,
             _ => Selection::Skip,
         });

@@ -3,12 +3,11 @@
 use messaging::config::Start;
 use messaging::ids::{Name, SubscriptionId};
 use messaging::partition::{PartitionCommand, PartitionReply};
-use messaging::subscription::Position;
 use serde::{Deserialize, Serialize};
 
 use super::Subscriptions;
 use crate::catalog::configure::position;
-use crate::directory::{PartitionHandle, TopicHandle};
+use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError, NotFound};
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
 use crate::topics::read::ReadPosition;
@@ -31,9 +30,10 @@ impl Subscriptions {
         let mut positions = Vec::with_capacity(topic.partitions.len());
         for number in 0..topic.partition_count() {
             let partition = topic.partition(number)?;
-            let offset_after =
-                self.router.run(partition, Seek { id, to: start_in(to, number) }).await?;
-            positions.push(offset_after.ok_or_else(|| gone(&topic, name))?);
+            let offset = self.router.run(partition, Seek { id, to: start_in(to, number) }).await?;
+            let deleted =
+                || NotFound::Subscription { topic: topic.name.clone(), name: name.clone() };
+            positions.push(offset.ok_or_else(deleted)?);
         }
         Ok(positions)
     }
@@ -61,15 +61,14 @@ impl Op for Seek {
                 group.query(move |machine| machine.state.subscription(id).map(|it| it.floor()));
             return Ok(Some(floor.await?.unwrap_or_default()));
         };
-        let to: Position = position(&ctx, to).await?;
-        let offset_after =
-            match ctx.propose(&PartitionCommand::Seek { id, to }, OnFullDisk::Reject).await? {
-                PartitionReply::Sought(offset) => Some(offset.0),
-                PartitionReply::NoSubscription => None,
-                _ => return Err(LogError::UnexpectedReply.into()),
-            };
+        let seek = PartitionCommand::Seek { id, to: position(&ctx, to).await? };
+        let offset = match ctx.propose(&seek, OnFullDisk::Reject).await? {
+            PartitionReply::Sought(offset) => Some(offset.0),
+            PartitionReply::NoSubscription => None,
+            _ => return Err(LogError::UnexpectedReply.into()),
+        };
         partition.route.wake();
-        Ok(offset_after)
+        Ok(offset)
     }
 }
 
@@ -82,8 +81,4 @@ fn start_in(to: &ReadPosition, partition: u32) -> Option<Start> {
             Some(Start::Offset(offset))
         }
     }
-}
-
-fn gone(topic: &TopicHandle, name: &Name) -> NotFound {
-    NotFound::Subscription { topic: topic.name.clone(), name: name.clone() }
 }

@@ -48,11 +48,8 @@ impl Subscriptions {
                 if matching.is_empty() {
                     return None;
                 }
-                let op = SettleMessages {
-                    subscription: id,
-                    ids: only_ids(&matching),
-                    action: action.clone(),
-                };
+                let ids = only_ids(&matching);
+                let op = SettleMessages { subscription: id, ids, action: action.clone() };
                 if is_recorded {
                     lookups.extend(op.links(&self.node, partition));
                 }
@@ -87,62 +84,51 @@ impl Op for SettleMessages {
     type On = PartitionHandle;
     type Reply = Vec<SettleOutcome>;
 
-    async fn run(
-        self,
-        ctx: OpContext<PartitionHandle>,
-    ) -> Result<Vec<SettleOutcome>, MessageError> {
-        Ok(settle_in_partition(&ctx, self.subscription, self.ids, self.action).await?)
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Self::Reply, MessageError> {
+        let Self { subscription: id, ids, action } = self;
+        let OpContext { router, handle: partition, group, .. } = &ctx;
+        let (now, is_ack) = (router.node.now_ms(), action.is_ack());
+        let validate_all = move |machine: &mut PartitionMachine| {
+            let Some(mut leader) = machine.state.subscription_mut(id) else {
+                return Ok((Vec::new(), vec![Verdict::Unknown; ids.len()], 0));
+            };
+            leader.advance(now);
+            let (policy, generation) = (leader.get().config().policy, leader.get().generation());
+            let validate = |id: &AckId| {
+                let verdict = leader.verdict(id.generation, id.message, id.delivery, id.epoch)?;
+                if verdict == Verdict::Held {
+                    match &action {
+                        SettleAction::Ack | SettleAction::AckLate => {
+                            leader.hold_for_ack(id.message, now + ACK_GRACE_MS)
+                        }
+                        SettleAction::Nack(release) => leader.release(id.message, release.clone()),
+                        SettleAction::Extend { ack_timeout_ms } => {
+                            let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
+                            leader.extend(id.message, now.saturating_add(timeout));
+                        }
+                    }
+                }
+                Ok(verdict)
+            };
+            let verdicts = ids.iter().map(validate).collect::<Result<Vec<_>, NotLeading>>()?;
+            Ok::<_, NotLeading>((in_flight_items(&ids, &verdicts), verdicts, generation))
+        };
+        let (items, verdicts, generation) = group.local(validate_all).await??;
+        if !is_ack {
+            wake(&partition.route);
+        }
+        if !is_ack || items.is_empty() {
+            return Ok(outcomes(&verdicts, None));
+        }
+        let settle = Settle { generation, why: subscription::SettleReason::Acked, items };
+        match ctx.propose(&PartitionCommand::Settle { id, settle }, OnFullDisk::Allow).await? {
+            PartitionReply::Settled(replies) => Ok(outcomes(&verdicts, Some(&replies))),
+            PartitionReply::NoSubscription => Ok(vec![SettleOutcome::Unknown; verdicts.len()]),
+            _ => Err(LogError::UnexpectedReply.into()),
+        }
     }
 
     fn links(&self, _: &Arc<Node>, partition: &PartitionHandle) -> Option<LinkLookup> {
         span_links::in_partition(partition, &self.ids)
-    }
-}
-
-async fn settle_in_partition(
-    ctx: &OpContext<PartitionHandle>,
-    id: SubscriptionId,
-    ids: Vec<AckId>,
-    action: SettleAction,
-) -> Result<Vec<SettleOutcome>, LogError> {
-    let OpContext { router, handle: partition, group, .. } = ctx;
-    let (now, is_ack) = (router.node.now_ms(), action.is_ack());
-    let validate_all = move |machine: &mut PartitionMachine| {
-        let Some(mut leader) = machine.state.subscription_mut(id) else {
-            return Ok((Vec::new(), vec![Verdict::Unknown; ids.len()], 0));
-        };
-        leader.advance(now);
-        let (policy, generation) = (leader.get().config().policy, leader.get().generation());
-        let validate = |id: &AckId| {
-            let verdict = leader.verdict(id.generation, id.message, id.delivery, id.epoch)?;
-            if verdict == Verdict::Held {
-                match &action {
-                    SettleAction::Ack | SettleAction::AckLate => {
-                        leader.hold_for_ack(id.message, now + ACK_GRACE_MS)
-                    }
-                    SettleAction::Nack(release) => leader.release(id.message, release.clone()),
-                    SettleAction::Extend { ack_timeout_ms } => {
-                        let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
-                        leader.extend(id.message, now.saturating_add(timeout));
-                    }
-                }
-            }
-            Ok(verdict)
-        };
-        let verdicts = ids.iter().map(validate).collect::<Result<Vec<_>, NotLeading>>()?;
-        Ok::<_, NotLeading>((in_flight_items(&ids, &verdicts), verdicts, generation))
-    };
-    let (items, verdicts, generation) = group.local(validate_all).await??;
-    if !is_ack {
-        wake(&partition.route);
-    }
-    if !is_ack || items.is_empty() {
-        return Ok(outcomes(&verdicts, None));
-    }
-    let settle = Settle { generation, why: subscription::SettleReason::Acked, items };
-    match ctx.propose(&PartitionCommand::Settle { id, settle }, OnFullDisk::Allow).await? {
-        PartitionReply::Settled(replies) => Ok(outcomes(&verdicts, Some(&replies))),
-        PartitionReply::NoSubscription => Ok(vec![SettleOutcome::Unknown; verdicts.len()]),
-        _ => Err(LogError::UnexpectedReply),
     }
 }

@@ -82,10 +82,7 @@ impl Op for SubscriptionStatsQuery {
     type On = PartitionHandle;
     type Reply = Option<SubscriptionStats>;
 
-    async fn run(
-        self,
-        ctx: OpContext<PartitionHandle>,
-    ) -> Result<Option<SubscriptionStats>, MessageError> {
+    async fn run(self, ctx: OpContext<PartitionHandle>) -> Result<Self::Reply, MessageError> {
         let (now, id) = (ctx.node().now_ms(), self.id);
         let query = move |machine: &mut PartitionMachine| {
             machine.state.subscription_mut(id)?.advance(now);

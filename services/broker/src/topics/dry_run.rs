@@ -5,11 +5,10 @@ use api::broker::{WouldDeliver, WouldPublish};
 use messaging::frame::Envelope;
 
 use super::Topics;
-use super::publish::{check_keys, check_retention_of};
+use super::publish::{check_keys, check_retention_of, partition_for_key};
 use crate::directory::TopicHandle;
 use crate::encoding::message::NewMessage;
 use crate::error::MessageError;
-use crate::topics::publish::partition_for_key;
 
 impl Topics {
     /// Reports the destination of each message. Messages without a key are partitioned by

@@ -25,20 +25,12 @@ pub(crate) struct Topics {
 
 impl Topics {
     pub(crate) fn new(router: &Arc<Router>) -> Self {
-        Self {
-            node: router.node.clone(),
-            router: router.clone(),
-            fanout: Arc::new(Fanout::new(router)),
-        }
+        let fanout = Arc::new(Fanout::new(router));
+        Self { node: router.node.clone(), router: router.clone(), fanout }
     }
 
     /// Continues from the reader's positions with a live subscription.
     pub(crate) fn subscribe(&self, reader: &Reader) -> Result<TopicSubscriber, MessageError> {
-        TopicSubscriber::new(
-            &self.fanout,
-            reader.topic.clone(),
-            reader.positions(),
-            reader.includes_new_partitions,
-        )
+        TopicSubscriber::new(&self.fanout, reader)
     }
 }

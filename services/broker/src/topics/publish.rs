@@ -207,7 +207,6 @@ pub(super) fn check_retention_of(
     parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))
 }
 
-/// Returns the partition that a key maps to.
 pub(crate) fn partition_for_key(key: &str, partitions: u32) -> u32 {
     let partition = stable_hash(key.as_bytes()) % u64::from(partitions);
     u32::try_from(partition).expect("at most 64 partitions")

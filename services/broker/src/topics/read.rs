@@ -33,8 +33,9 @@ pub(crate) struct Reader {
     /// Also reads partitions that are added later.
     pub(super) includes_new_partitions: bool,
     max: usize,
-    /// The position that is read first next time, so that a busy partition starves none.
-    turn: usize,
+    /// The index of the position that the next read starts with, so that a busy partition cannot
+    /// starve the others.
+    first_position: usize,
 }
 
 struct Position {
@@ -96,22 +97,19 @@ impl Topics {
         }
         if matches!(from, ReadPosition::Offsets(_) | ReadPosition::Start(Start::Offset(_))) {
             let explicit = positions.iter().filter(|position| position.offset > 0);
-            try_join_all(explicit.map(|position| self.check(&topic, position))).await?;
+            try_join_all(explicit.map(|position| self.check_offset(&topic, position))).await?;
         }
-        let includes_new_partitions = partition.is_none();
-        Ok(Reader {
-            router: self.router.clone(),
-            topic,
-            positions,
-            includes_new_partitions,
-            max,
-            turn: 0,
-        })
+        let (router, includes_new_partitions) = (self.router.clone(), partition.is_none());
+        Ok(Reader { router, topic, positions, includes_new_partitions, max, first_position: 0 })
     }
 
     /// Rejects an offset beyond the end of its partition. It may come from a deleted topic of the
     /// same name, and waiting there would skip new messages.
-    async fn check(&self, topic: &TopicHandle, position: &Position) -> Result<(), MessageError> {
+    async fn check_offset(
+        &self,
+        topic: &TopicHandle,
+        position: &Position,
+    ) -> Result<(), MessageError> {
         let Position { partition, offset, .. } = *position;
         let next =
             self.router.run(topic.partition(partition)?, Locate { from: Start::Latest }).await?;
@@ -137,12 +135,9 @@ impl Reader {
     /// Returns the cursor, `partition:offset,…`, starting with the partition to read next.
     #[must_use]
     pub(crate) fn cursor(&self) -> String {
-        let (after, first) = self.positions.split_at(self.turn);
-        let text = first
-            .iter()
-            .chain(after)
-            .map(|position| format!("{}:{}", position.partition, position.offset));
-        text.collect::<Vec<_>>().join(",")
+        let (last, first) = self.positions.split_at(self.first_position);
+        let format = |position: &Position| format!("{}:{}", position.partition, position.offset);
+        first.iter().chain(last).map(format).collect::<Vec<_>>().join(",")
     }
 
     /// Returns the next offset in each partition.
@@ -183,7 +178,6 @@ pub(crate) struct ReadPage {
     pub(crate) max: usize,
 }
 
-/// The reply to [`ReadPage`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct PageReply {
     pub(crate) messages: Vec<PartitionMessage>,
@@ -259,7 +253,7 @@ impl MessageSource for Reader {
             if remaining == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
                 break;
             }
-            let number = (self.turn + step) % count;
+            let number = (self.first_position + step) % count;
             let position = &mut self.positions[number];
             let page = ReadPage { from: position.offset, max: remaining };
             let reply = match self.router.run(self.topic.partition(position.partition)?, page).await
@@ -279,7 +273,7 @@ impl MessageSource for Reader {
         for (number, offset) in read_to {
             self.positions[number].offset = offset;
         }
-        self.turn = (self.turn + 1) % count.max(1);
+        self.first_position = (self.first_position + 1) % count.max(1);
         Ok(result)
     }
 

@@ -10,7 +10,6 @@ use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::state_machine::PartitionMachine;
 
-/// The statistics of a partition.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct PartitionStats {
     /// Offset of the oldest message.

@@ -58,6 +58,7 @@ pub(crate) struct RedriveSummary {
     pub reason: Option<String>,
 }
 
+/// A message that a redrive has reserved, with its delivery count.
 pub(crate) type Reserved = (MessageId, u32, QueuedMessage);
 
 impl Queues {

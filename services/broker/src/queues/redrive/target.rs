@@ -4,9 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use consensus::GroupId;
-use messaging::frame::Record;
 use messaging::ids::{MessageId, SubscriptionId};
-use messaging::queue::{Outgoing, QueuedMessage, Source};
+use messaging::queue::{Outgoing, Source};
 
 use super::{Reserved, subscription};
 use crate::directory::{Directory, QueueHandle};
@@ -94,7 +93,14 @@ impl Target {
             Self::Queue(queue) => {
                 let moved = messages.map(|((id, _, stored), record)| {
                     let source = Source { group: group.id().0, subscription: 0, message: id.0 };
-                    to_queue(queue, source, stored, record)
+                    let priority = record.envelope.priority(stored.priority);
+                    let outgoing = Outgoing {
+                        priority: priority.min(queue.entry.config.max_priority),
+                        group: stored.group,
+                        source: Some(source),
+                        ..Outgoing::default()
+                    };
+                    MovedMessage { record, outgoing }
                 });
                 let moved: Vec<_> = moved.collect();
                 let MoveProgress { count, full } = send::store_moved(router, queue, &moved).await?;
@@ -106,19 +112,4 @@ impl Target {
             }
         }
     }
-}
-
-fn to_queue(
-    queue: &QueueHandle,
-    source: Source,
-    stored: &QueuedMessage,
-    record: Record,
-) -> MovedMessage {
-    let outgoing = Outgoing {
-        priority: record.envelope.priority(stored.priority).min(queue.entry.config.max_priority),
-        group: stored.group,
-        source: Some(source),
-        ..Outgoing::default()
-    };
-    MovedMessage { record, outgoing }
 }

@@ -183,7 +183,7 @@ async fn step(ctx: &OpContext<QueueHandle>, batch: MoveBatch) -> Result<Outcome,
             for (target, messages) in targets {
                 let Transfer { count, obstacle } = target.store(ctx, &messages).await?;
                 let (stored, rest) = messages.split_at(count);
-                step.moved.extend(stored.iter().map(|(id, last, _)| (id.0, *last)));
+                step.moved.extend(stored.iter().map(|(id, attempts, _)| (id.0, *attempts)));
                 let rest = rest.iter().map(|(id, ..)| *id);
                 match obstacle {
                     None => (),

@@ -9,9 +9,8 @@ use messaging::ids::{Millis, Offset};
 use messaging::partition::{RetainedRecord, Span};
 use raft_node::Group;
 
-use super::{PartitionMessage, Selection, read_spans};
+use super::{MAX_RESPONSE_BYTES, PartitionMessage, Selection, read_spans};
 use crate::error::LogError;
-use crate::storage::log::MAX_RESPONSE_BYTES;
 use crate::storage::state_machine::PartitionMachine;
 
 /// Maximum number of spans in one page.
@@ -20,7 +19,7 @@ const PAGE_SPANS: usize = 16;
 /// at a time.
 const RANGE_SPANS: usize = 1_024;
 /// Maximum number of log entries in one read of scattered messages.
-const ENTRIES: usize = 64;
+const READ_ENTRIES: usize = 64;
 
 /// The locations of some messages, as of the time of the lookup.
 #[derive(Clone, Debug)]
@@ -131,7 +130,7 @@ pub(crate) async fn read_scattered(
     selected: &[(u64, RetainedRecord)],
 ) -> Result<Vec<PartitionMessage>, LogError> {
     let mut found = Vec::with_capacity(selected.len());
-    for chunk in selected.chunks(ENTRIES) {
+    for chunk in selected.chunks(READ_ENTRIES) {
         let indexes: Vec<Index> = chunk.iter().map(|(_, location)| location.index).collect();
         let entries = group.read_at(&indexes).await?;
         for (offset, location) in chunk {

@@ -70,7 +70,7 @@ async fn read_spans(
             }
             next = read.next;
             for entry in read.entries.iter().take_while(|entry| entry.index <= span.last_index) {
-                if !scanner.entry(&entry.payload, &mut select, &mut found)? {
+                if !scanner.scan(&entry.payload, &mut select, &mut found)? {
                     return Ok(found);
                 }
             }
@@ -104,7 +104,7 @@ pub(crate) async fn read_next(
         // The span may grow to include later entries.
         index = read.next.min(span.last_index.next());
         for entry in read.entries.iter().take_while(|entry| entry.index <= span.last_index) {
-            scanner.entry(&entry.payload, &mut select, &mut found)?;
+            scanner.scan(&entry.payload, &mut select, &mut found)?;
         }
     }
     let offset = scanner.offset.max(from.offset);
@@ -127,7 +127,8 @@ struct OffsetScanner {
 }
 
 impl OffsetScanner {
-    fn entry(
+    /// Adds the selected messages of one entry to `found`. Returns false if `select` stops the scan.
+    fn scan(
         &mut self,
         payload: &Bytes,
         select: &mut impl FnMut(u64) -> Selection,
@@ -185,9 +186,9 @@ pub(crate) async fn read_queued(
     indexes.sort_unstable();
     indexes.dedup();
     let bytes: u64 = messages.iter().map(|stored| stored.size.total()).sum();
-    let entries = entries(group, &indexes, bytes as usize, cache).await?;
+    let entries = read_entries(group, &indexes, bytes as usize, cache).await?;
     if entries.len() < indexes.len() {
-        return Box::pin(scattered(group, messages, &indexes, cache)).await;
+        return Box::pin(copy_queued(group, messages, &indexes, cache)).await;
     }
     if let [one] = &entries[..]
         && 2 * bytes < one.payload.len() as u64
@@ -206,7 +207,7 @@ pub(crate) async fn read_queued(
 }
 
 /// Reads messages whose log entries are too large to be in memory together, by copying them out.
-async fn scattered(
+async fn copy_queued(
     group: &Group<QueueMachine>,
     messages: &[&QueuedMessage],
     mut indexes: &[Index],
@@ -214,7 +215,7 @@ async fn scattered(
 ) -> Result<Vec<Record>, LogError> {
     let mut records = vec![None; messages.len()];
     while !indexes.is_empty() {
-        let entries = entries(group, indexes, READ_BYTES, cache).await?;
+        let entries = read_entries(group, indexes, READ_BYTES, cache).await?;
         indexes = &indexes[entries.len()..];
         for (stored, record) in messages.iter().zip(&mut records) {
             if let Ok(position) = entries.binary_search_by_key(&stored.index, |entry| entry.index) {
@@ -227,9 +228,9 @@ async fn scattered(
     records.into_iter().collect::<Option<_>>().ok_or(LogError::Unreadable { source: None })
 }
 
-/// The entries at these ascending indexes, or the first of them if they exceed twice the size of a
-/// response. Adjacent entries are read together.
-async fn entries(
+/// Reads the entries at these ascending indexes, or only a prefix if they exceed twice the size of
+/// a response. Adjacent entries are read together.
+async fn read_entries(
     group: &Group<QueueMachine>,
     indexes: &[Index],
     bytes: usize,

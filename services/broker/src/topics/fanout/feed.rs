@@ -24,7 +24,6 @@ pub(crate) struct Feed {
     pub(crate) wait_ms: u64,
 }
 
-/// The reply to [`Feed`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct FeedReply {
     pub(crate) messages: Vec<PartitionMessage>,
@@ -68,18 +67,15 @@ async fn next(
             locations if locations.is_empty() => route.changed_since(group, seen).await,
             Locations::Spans(spans) => {
                 let (messages, next) = log::read_next(group, &spans[0], from, READ_BYTES).await?;
-                if from.offset < next.offset {
+                if next.offset > from.offset {
                     return Ok(FeedReply { messages, next });
                 }
                 tokio::time::sleep(RETRY_DELAY).await;
             }
             Locations::Single(single) => {
                 let (last, _) = single[single.len() - 1];
-                let next = LogCursor { offset: last + 1, ..from };
-                return Ok(FeedReply {
-                    messages: log::read_scattered(group, &single).await?,
-                    next,
-                });
+                let messages = log::read_scattered(group, &single).await?;
+                return Ok(FeedReply { messages, next: LogCursor { offset: last + 1, ..from } });
             }
         }
     }

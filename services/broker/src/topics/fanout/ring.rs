@@ -47,8 +47,8 @@ impl EventBatch {
     }
 
     /// Returns the indexes of the messages at or after `offset`.
-    pub(super) fn from(&self, offset: u64) -> Range<usize> {
-        self.offsets.partition_point(|index| *index < offset)..self.offsets.len()
+    pub(super) fn range_from(&self, offset: u64) -> Range<usize> {
+        self.offsets.partition_point(|other| *other < offset)..self.offsets.len()
     }
 
     pub(crate) fn offset(&self, index: usize) -> u64 {
@@ -88,7 +88,6 @@ pub(super) struct Ring {
     bytes: usize,
 }
 
-/// The result of reading a ring at an offset.
 #[derive(Debug)]
 pub(super) enum RingRead {
     Batch(Arc<EventBatch>),
@@ -155,7 +154,7 @@ mod tests {
     fn offsets(ring: &Ring, from: u64) -> Option<Vec<u64>> {
         match ring.read(from) {
             RingRead::Batch(batch) => {
-                Some(batch.from(from).map(|index| batch.offset(index)).collect())
+                Some(batch.range_from(from).map(|index| batch.offset(index)).collect())
             }
             RingRead::Empty => None,
             RingRead::Evicted(start) => panic!("{from} is behind {start}"),

@@ -14,10 +14,10 @@ use super::tail::{Tail, TailRead};
 use crate::directory::{Directory, PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::storage::log::record_bytes;
-use crate::topics::read::{ReadMessage, ReadPage};
+use crate::topics::read::{ReadMessage, ReadPage, Reader};
 
 /// Maximum number of messages in a page that a lagging subscriber reads from the log.
-const PAGE: usize = 100;
+const PAGE_MESSAGES: usize = 100;
 /// Target size of such a page. A subscriber that stops reading keeps one page in memory.
 const PAGE_BYTES: u64 = 128 * 1024;
 /// Delay before a page is read again after the broker was overloaded.
@@ -53,21 +53,17 @@ enum SubscriberUpdate {
 }
 
 impl TopicSubscriber {
-    /// Subscribes from these offsets. With `includes_new_partitions`, partitions that are added
-    /// later are read from their start.
-    pub(crate) fn new(
-        fanout: &Arc<Fanout>,
-        topic: Arc<TopicHandle>,
-        positions: impl IntoIterator<Item = (u32, u64)>,
-        includes_new_partitions: bool,
-    ) -> Result<Self, MessageError> {
+    /// Subscribes from the reader's offsets. If the reader includes new partitions, they are read
+    /// from their start.
+    pub(crate) fn new(fanout: &Arc<Fanout>, reader: &Reader) -> Result<Self, MessageError> {
         let mut updates = SelectAll::new();
-        for (number, offset) in positions {
-            let partition = topic.partition(number)?;
+        for (number, offset) in reader.positions() {
+            let partition = reader.topic.partition(number)?;
             updates.push(PartitionSubscriber::new(fanout, partition, offset).into_stream());
         }
-        if includes_new_partitions {
-            updates.push(added(topic, fanout.router.node.directory.subscribe()));
+        if reader.includes_new_partitions {
+            let directory = fanout.router.node.directory.subscribe();
+            updates.push(added_partitions(reader.topic.clone(), directory));
         }
         Ok(Self { fanout: fanout.clone(), updates })
     }
@@ -91,7 +87,7 @@ impl TopicSubscriber {
 }
 
 /// Streams the partitions that are added to a topic, until it is deleted.
-fn added(
+fn added_partitions(
     topic: Arc<TopicHandle>,
     mut directory: watch::Receiver<Arc<Directory>>,
 ) -> BoxStream<'static, Result<SubscriberUpdate, MessageError>> {
@@ -126,14 +122,8 @@ struct PartitionSubscriber {
 impl PartitionSubscriber {
     fn new(fanout: &Arc<Fanout>, partition: &Arc<PartitionHandle>, offset: u64) -> Self {
         let (tail, changes) = fanout.tail(partition);
-        Self {
-            fanout: fanout.clone(),
-            partition: partition.clone(),
-            tail,
-            changes,
-            offset,
-            page_len: 1,
-        }
+        let (fanout, partition) = (fanout.clone(), partition.clone());
+        Self { fanout, partition, tail, changes, offset, page_len: 1 }
     }
 
     fn into_stream(self) -> BoxStream<'static, Result<SubscriberUpdate, MessageError>> {
@@ -153,7 +143,7 @@ impl PartitionSubscriber {
             self.changes.mark_unchanged();
             match self.tail.read(self.offset) {
                 TailRead::Ring(RingRead::Batch(batch)) => {
-                    let range = batch.from(self.offset);
+                    let range = batch.range_from(self.offset);
                     self.offset = batch.end();
                     if !range.is_empty() {
                         return Ok(self.events(batch, range));
@@ -165,7 +155,7 @@ impl PartitionSubscriber {
                 }
                 TailRead::Ring(RingRead::Evicted(start)) => {
                     if let Some(batch) = self.page(start).await? {
-                        let range = batch.from(self.offset);
+                        let range = batch.range_from(self.offset);
                         self.offset = batch.end();
                         return Ok(self.events(Arc::new(batch), range));
                     }
@@ -193,7 +183,8 @@ impl PartitionSubscriber {
             reply => reply?.messages,
         };
         let largest = messages.iter().map(|message| record_bytes(&message.record)).max();
-        self.page_len = ((PAGE_BYTES / largest.unwrap_or(0).max(1)) as usize).clamp(1, PAGE);
+        self.page_len =
+            ((PAGE_BYTES / largest.unwrap_or(0).max(1)) as usize).clamp(1, PAGE_MESSAGES);
         let Some(last) = messages.last() else {
             // Retention has removed everything before the ring.
             self.offset = start;

@@ -22,31 +22,25 @@ const DELAY_PER_SUBSCRIBER: Duration = Duration::from_micros(25);
 const MAX_BATCH_DELAY: Duration = Duration::from_millis(50);
 
 /// The newest messages of a partition.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Tail {
     state: Mutex<State>,
     changes: watch::Sender<()>,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 enum State {
+    #[default]
     Starting,
     Running(Ring),
     /// The partition was deleted or is unreadable.
     Stopped,
 }
 
-/// The result of reading a tail at an offset.
 #[derive(Debug)]
 pub(super) enum TailRead {
     Ring(RingRead),
     Stopped,
-}
-
-impl Default for Tail {
-    fn default() -> Self {
-        Self { state: Mutex::new(State::Starting), changes: watch::Sender::new(()) }
-    }
 }
 
 impl Tail {
@@ -127,20 +121,16 @@ async fn follow(
     tail.set_state(State::Running(Ring::new(start)));
     let number = partition.number;
     loop {
-        let reply = fanout
-            .router
-            .run_until_available(partition, Feed { from, wait_ms: POLL_TIMEOUT_MS })
-            .await?;
+        let feed = Feed { from, wait_ms: POLL_TIMEOUT_MS };
+        let reply = fanout.router.run_until_available(partition, feed).await?;
         if reply.messages.is_empty() && reply.next == from {
             continue;
         }
         from = reply.next;
-        tail.push(
-            fanout,
-            EventBatch::new(reply.messages, from.offset, |message| {
-                ReadMessage { partition: number, message }.into_json(fanout.router.node.skew())
-            }),
-        );
+        let encode = |message| {
+            ReadMessage { partition: number, message }.into_json(fanout.router.node.skew())
+        };
+        tail.push(fanout, EventBatch::new(reply.messages, from.offset, encode));
         let subscribers = u32::try_from(tail.changes.receiver_count()).unwrap_or(u32::MAX);
         tokio::time::sleep(DELAY_PER_SUBSCRIBER.saturating_mul(subscribers).min(MAX_BATCH_DELAY))
             .await;
