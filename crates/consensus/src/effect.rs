@@ -49,7 +49,6 @@ pub enum Effect {
     Send {
         /// The recipient.
         to: NodeId,
-        /// The message.
         message: Message,
     },
     /// Apply entries: they are committed, and durable in this node's log.

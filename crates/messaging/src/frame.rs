@@ -186,7 +186,6 @@ fn encode_entry(stamp: Millis, command: &impl Command, command_len: usize, body:
 pub struct Decoded<C> {
     /// The time at which the leader accepted the command.
     pub stamp: Millis,
-    /// The command.
     pub command: C,
     /// The byte offset of the first record.
     pub records: usize,

@@ -41,7 +41,6 @@ pub struct MoveTask {
     pub id: u64,
     /// The parameters.
     pub order: MoveOrder,
-    /// The state.
     pub state: MoveState,
     /// The start time.
     pub begun_ms: Millis,

@@ -63,10 +63,7 @@ pub enum Failure {
 pub enum StartError {
     /// The group is already running.
     #[error("the replica is already running on this node")]
-    Running {
-        /// The group.
-        group: GroupId,
-    },
+    Running { group: GroupId },
     /// The group's log is corrupt. The replica is not served, because the lost entries may have
     /// been acknowledged.
     #[error(
@@ -74,21 +71,16 @@ pub enum StartError {
          otherwise keep the data directory and restore a backup into a new one"
     )]
     Damaged {
-        /// The group.
         group: GroupId,
         /// File and offset.
         detail: String,
     },
     /// The initial members do not include this node.
     #[error("cannot bootstrap the replica: this node is not one of the initial members")]
-    NotFounder {
-        /// The group.
-        group: GroupId,
-    },
+    NotFounder { group: GroupId },
     /// The snapshot is unreadable or corrupt.
     #[error("cannot load the snapshot")]
     Snapshot {
-        /// The group.
         group: GroupId,
         /// The cause.
         source: SnapshotError,
@@ -96,7 +88,6 @@ pub enum StartError {
     /// The snapshot is of another state machine or version.
     #[error("the snapshot was written by another service or an incompatible release")]
     Restore {
-        /// The group.
         group: GroupId,
         /// The cause.
         source: RestoreError,
@@ -104,7 +95,6 @@ pub enum StartError {
     /// The log entries cannot be read.
     #[error("cannot replay the Raft log")]
     Read {
-        /// The group.
         group: GroupId,
         /// The cause.
         source: ReadError,
@@ -112,7 +102,6 @@ pub enum StartError {
     /// The local replica is corrupt, and the other members rejected its rebuild.
     #[error("the replica on this node is corrupt and cannot be rebuilt from other members")]
     Refused {
-        /// The group.
         group: GroupId,
         /// The rejection.
         source: MemberError,

@@ -40,7 +40,6 @@ pub struct Operation<O, R> {
     pub returned: Option<u64>,
     /// The request.
     pub op: O,
-    /// The outcome.
     pub outcome: Outcome<R>,
     /// The revision that the operation created or read, if the system reported one. An operation
     /// with a revision took effect, even if its result is unknown.

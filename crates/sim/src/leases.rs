@@ -11,7 +11,6 @@ use serde::{Deserialize, Serialize};
 /// The history of one key with its own lease, as seen by its only client. All times use one clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseHistory {
-    /// The key.
     pub key: String,
     /// The lease's time to live.
     pub ttl: u64,

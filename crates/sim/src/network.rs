@@ -72,7 +72,6 @@ pub struct Delivery<M> {
     pub from: usize,
     /// The recipient.
     pub to: usize,
-    /// The message.
     pub message: M,
 }
 

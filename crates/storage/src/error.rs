@@ -41,7 +41,6 @@ pub enum OpenError {
         file.display()
     )]
     Version {
-        /// The file.
         file: PathBuf,
         /// Its version.
         found: u32,
@@ -99,7 +98,6 @@ pub enum SubmitError {
     /// The entries do not continue the log, or a position lies outside of it.
     #[error("out-of-order log write: got index {found}, expected {expected}")]
     OutOfOrder {
-        /// The group.
         group: GroupId,
         /// The expected index, or the nearest valid one.
         expected: Index,
@@ -112,7 +110,6 @@ pub enum SubmitError {
          another replica or a backup"
     )]
     Faulty {
-        /// The group.
         group: GroupId,
         /// The location of the corruption.
         fault: Fault,
@@ -143,10 +140,7 @@ pub struct WriteError {
 pub enum ReadError {
     /// The log has no such group.
     #[error("this node has no log for the replica")]
-    UnknownGroup {
-        /// The group.
-        group: GroupId,
-    },
+    UnknownGroup { group: GroupId },
     /// The data on disk is corrupt.
     #[error(
         "the log is corrupt in {} at byte {offset}; keep the data directory until the data is \
@@ -154,7 +148,6 @@ pub enum ReadError {
         file.display()
     )]
     Corrupt {
-        /// The group.
         group: GroupId,
         /// The corrupt file.
         file: PathBuf,

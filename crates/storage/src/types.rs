@@ -12,28 +12,24 @@ use crate::error::{Fault, WriteError};
 pub enum Write {
     /// Appends entries. The first index must follow the last entry, or be 1 for a new group.
     Append {
-        /// The group.
         group: GroupId,
         /// Entries with consecutive indexes.
         entries: Vec<Entry>,
     },
     /// Replaces the group's Raft hard state.
     HardState {
-        /// The group.
         group: GroupId,
         /// Term, vote and commit hint, atomically.
         hard_state: HardState,
     },
     /// Drops the entries `from..=last`, which conflict with the leader's.
     Truncate {
-        /// The group.
         group: GroupId,
         /// The first index to drop. It must not be compacted.
         from: Index,
     },
     /// Drops the entries up to `through`, which a snapshot covers, except those in `keep`.
     Compact {
-        /// The group.
         group: GroupId,
         /// The last index the snapshot covers, at most the last entry.
         through: Index,
@@ -45,7 +41,6 @@ pub enum Write {
     /// The hard state is kept. A reset also repairs a corrupt group, which retains no entries. See
     /// also [`Write::reset`].
     Reset {
-        /// The group.
         group: GroupId,
         /// The next index to append, one after the snapshot's.
         next: Index,
@@ -61,21 +56,14 @@ pub enum Write {
     /// Backfills entries from another member's log below the start of a log that was reset as
     /// `filling`. Entries that are already present are ignored.
     Refill {
-        /// The group.
         group: GroupId,
         /// Entries in ascending order, possibly with gaps.
         entries: Vec<Entry>,
     },
     /// Ends a backfill.
-    Filled {
-        /// The group.
-        group: GroupId,
-    },
+    Filled { group: GroupId },
     /// Removes the group, if it exists. Its id must never be reused.
-    Remove {
-        /// The group.
-        group: GroupId,
-    },
+    Remove { group: GroupId },
 }
 
 impl Write {

@@ -44,7 +44,6 @@ pub struct Config {
     pub retry_budget: RetryBudget,
     /// Callbacks that deliver the results of asynchronous calls.
     pub callbacks: Callbacks,
-    /// The access log.
     pub access_log: AccessLog,
     /// Base URL of the Jaeger UI, for trace links in the dashboard. Empty: no links.
     pub jaeger_url: String,

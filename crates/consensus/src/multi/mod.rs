@@ -40,7 +40,6 @@ pub struct MultiConfig {
 pub struct GroupEffect {
     /// The group that produced the effect.
     pub group: GroupId,
-    /// The effect.
     pub effect: Effect,
 }
 

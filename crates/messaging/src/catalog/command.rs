@@ -46,7 +46,6 @@ pub enum CatalogCommand {
     },
     /// Creates a subscription or changes its settings.
     PutSubscription {
-        /// The topic.
         topic: Name,
         /// The subscription.
         name: Name,
@@ -59,7 +58,6 @@ pub enum CatalogCommand {
     },
     /// Deletes a subscription.
     DeleteSubscription {
-        /// The topic.
         topic: Name,
         /// The subscription.
         name: Name,
@@ -106,7 +104,6 @@ pub enum CatalogCommand {
     },
     /// Starts a replica reassignment. At least one of `add` and `remove` must be set.
     BeginMove {
-        /// The group.
         group: GroupId,
         /// The expected generation of the placement. If it differs, the command does nothing.
         expect: u64,
@@ -117,7 +114,6 @@ pub enum CatalogCommand {
     },
     /// Ends a reassignment. [`step`](crate::placement::step()) states when a leader may propose it.
     EndMove {
-        /// The group.
         group: GroupId,
         /// The generation of the move.
         generation: u64,
@@ -126,7 +122,6 @@ pub enum CatalogCommand {
     },
     /// Cancels a reassignment, if it can still be rolled back.
     CancelMove {
-        /// The group.
         group: GroupId,
         /// The generation of the move.
         generation: u64,
@@ -147,7 +142,6 @@ pub enum CatalogCommand {
     ReportDamaged {
         /// The broker that hosts it.
         node: NodeId,
-        /// The group.
         group: GroupId,
         /// The replica's [`since`](super::Replica::since), which distinguishes it from later ones.
         since: u64,
@@ -175,7 +169,6 @@ pub enum CatalogCommand {
     },
     /// Pauses or resumes a push subscription.
     SetPaused {
-        /// The topic.
         topic: Name,
         /// The subscription.
         name: Name,
@@ -186,7 +179,6 @@ pub enum CatalogCommand {
     },
     /// Rotates the signing secret of a webhook.
     RotateSecret {
-        /// The topic.
         topic: Name,
         /// The subscription.
         name: Name,

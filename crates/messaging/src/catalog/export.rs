@@ -17,7 +17,6 @@ const SUBSCRIPTION_GAP: u64 = 1 << 16;
 /// The catalog of a restored cluster.
 #[derive(Debug)]
 pub struct RestoredCatalog {
-    /// Its snapshot.
     pub snapshot: Vec<u8>,
     /// The new id of each group, by its id in the backup.
     pub groups: BTreeMap<GroupId, GroupId>,

@@ -31,7 +31,6 @@ pub const COMEBACK_MS: u64 = 60_000;
 pub enum Kind {
     /// A partition of a topic.
     Partition {
-        /// The topic.
         topic: Name,
         /// The partition number.
         number: u32,

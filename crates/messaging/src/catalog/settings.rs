@@ -23,7 +23,6 @@ pub struct Topic {
     pub retention: Retention,
     /// The creation time.
     pub created_ms: Millis,
-    /// Its subscriptions.
     pub subscriptions: BTreeMap<Name, SubscriptionEntry>,
     /// True if the topic is compacted by key; fixed at creation. A snapshot lists the names of
     /// compacted topics after the state.
@@ -42,7 +41,6 @@ impl Topic {
 /// A subscription.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SubscriptionEntry {
-    /// Its id.
     pub id: SubscriptionId,
     /// The version of the settings, starting at 1.
     pub version: u64,

@@ -54,7 +54,6 @@ pub enum Release {
 pub struct PendingDeadLetter {
     /// The message id or offset.
     pub id: u64,
-    /// The reason.
     pub reason: Reason,
     /// The number of deliveries.
     pub attempts: u32,

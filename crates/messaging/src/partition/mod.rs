@@ -65,7 +65,6 @@ pub enum PartitionCommand {
     PutSubscription {
         /// Its id, assigned by the catalog.
         id: SubscriptionId,
-        /// Its name.
         name: Name,
         /// The catalog's version of it.
         version: u64,
@@ -75,27 +74,21 @@ pub enum PartitionCommand {
         start: Position,
     },
     /// Removes a subscription.
-    DeleteSubscription {
-        /// The subscription.
-        id: SubscriptionId,
-    },
+    DeleteSubscription { id: SubscriptionId },
     /// Replicates delivery progress for later leaders.
     Delivered {
-        /// The subscription.
         id: SubscriptionId,
         /// The progress.
         delivered: Delivered,
     },
     /// Settles messages.
     Settle {
-        /// The subscription.
         id: SubscriptionId,
         /// The messages and the reason.
         settle: Settle,
     },
     /// Changes the position of a subscription.
     Seek {
-        /// The subscription.
         id: SubscriptionId,
         /// The new position.
         to: Position,

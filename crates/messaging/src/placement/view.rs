@@ -7,9 +7,7 @@ use consensus::{Index, NodeId};
 /// The input of [`step`](super::step()).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupView {
-    /// The voters.
     pub voters: BTreeSet<NodeId>,
-    /// The learners.
     pub learners: BTreeSet<NodeId>,
     /// The membership is not joint, and it and an entry of this leader's term are committed.
     pub settled: bool,

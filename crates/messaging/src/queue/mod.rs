@@ -130,7 +130,6 @@ pub struct Outgoing {
 /// A message in another group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Source {
-    /// The group.
     pub group: u64,
     /// The subscription, and in the upper half its generation; 0 if it was a queue.
     pub subscription: u64,

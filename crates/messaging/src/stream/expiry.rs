@@ -10,9 +10,7 @@ use crate::ids::Millis;
 /// A stream that the leader found expired.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Overdue {
-    /// Its path.
     pub path: StreamPath,
-    /// Its id.
     pub id: StreamId,
     /// Its change count. If it has changed since, the stream is not removed.
     pub changes: u64,

@@ -173,7 +173,6 @@ impl Piece {
 /// A stream.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Stream {
-    /// Its id.
     pub id: StreamId,
     /// Its settings.
     pub config: Arc<StreamConfig>,

@@ -35,7 +35,6 @@ pub struct Pulled {
 /// A message whose envelope the caller has read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScannedMessage {
-    /// Its offset.
     pub offset: u64,
     /// True if it matches the filter.
     pub wanted: bool,

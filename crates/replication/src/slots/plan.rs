@@ -7,7 +7,6 @@ use super::SlotSet;
 pub struct Holding {
     /// The group's name.
     pub group: String,
-    /// Its slots.
     pub slots: SlotSet,
 }
 

@@ -11,25 +11,17 @@ use super::Model;
 #[serde(rename_all = "snake_case")]
 pub enum Op {
     /// Reads a key.
-    Get {
-        /// The key.
-        key: String,
-    },
+    Get { key: String },
     /// Writes a key.
     Put {
-        /// The key.
         key: String,
         /// The new value.
         value: String,
     },
     /// Removes a key.
-    Delete {
-        /// The key.
-        key: String,
-    },
+    Delete { key: String },
     /// Compare-and-swap.
     Cas {
-        /// The key.
         key: String,
         /// The required current value, or `None` if the key must be absent.
         expected: Option<String>,

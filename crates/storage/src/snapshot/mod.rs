@@ -67,12 +67,7 @@ pub enum SnapshotError {
          another replica or a backup",
         file.display()
     )]
-    Corrupt {
-        /// The group.
-        group: GroupId,
-        /// The file.
-        file: PathBuf,
-    },
+    Corrupt { group: GroupId, file: PathBuf },
     /// The file comes from a newer release.
     #[error(
         "{} has format version {found}, but this release supports only up to {VERSION}; run the \
@@ -80,7 +75,6 @@ pub enum SnapshotError {
         file.display()
     )]
     Version {
-        /// The file.
         file: PathBuf,
         /// Its version.
         found: u32,

@@ -16,13 +16,11 @@ pub enum CatalogRejection {
     NoSubscription {
         /// The topic, which exists.
         topic: Name,
-        /// The name.
         name: Name,
     },
     /// The subscription has no webhook.
     #[error("subscription `{name}` of topic `{topic}` has no webhook; set `push` first")]
     NoPush {
-        /// The topic.
         topic: Name,
         /// The subscription, which exists.
         name: Name,
@@ -122,7 +120,6 @@ pub enum CatalogRejection {
          another name"
     )]
     NameTaken {
-        /// The name.
         name: String,
         /// The other broker.
         node: NodeId,
@@ -161,7 +158,6 @@ pub enum CatalogRejection {
     /// The reassignment is invalid.
     #[error("cannot reassign a replica of Raft group {group}: {why}")]
     NoMove {
-        /// The group.
         group: GroupId,
         /// The reason.
         why: &'static str,

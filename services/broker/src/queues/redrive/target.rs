@@ -58,7 +58,8 @@ impl Routed {
     ) -> Self {
         let mut by_source: BTreeMap<_, Vec<Reserved>> = BTreeMap::new();
         for message in messages {
-            let source = message.2.source.filter(|_| to.is_none());
+            let (.., queued) = &message;
+            let source = queued.source.filter(|_| to.is_none());
             let source = source.map(|source| (source.group, source.subscription_id()));
             by_source.entry(source).or_default().push(message);
         }
