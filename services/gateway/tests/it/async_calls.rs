@@ -257,7 +257,7 @@ async fn callback_is_signed_and_retried_until_accepted() {
         let signature =
             sign::signature_header(std::iter::once(&secret[..]), id, at, &received.body);
         assert_eq!(received.header("webhook-signature"), [signature]);
-        assert_eq!(received.header("webhook-id"), [signed.0]);
+        assert_eq!(received.header("webhook-id"), [id]);
         assert_eq!(received.request_line(), "POST /answers HTTP/1.1");
         let response: Value = serde_json::from_slice(&received.body).unwrap();
         assert_eq!(
