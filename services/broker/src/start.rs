@@ -68,8 +68,8 @@ pub(crate) async fn open(context: Context<Config>) -> Result<(Arc<Broker>, Servi
     let webhook_caller = webhooks::caller(&context.config)?;
     // The peer listener opens early, because the catalog's members must talk to each other to start.
     let peer_ops = Arc::new(OnceLock::new());
-    let peer_routes = |raft| handlers::peers::router(peer_ops.clone(), raft);
-    let mut member = Member::open(&context, peer_routes).await?;
+    let serve_peers = |raft| context.peers.open(handlers::peers::router(peer_ops.clone(), raft));
+    let mut member = Member::open(&context, serve_peers).await?;
     chassis::wal_metrics::observe(member.local.groups.wal(), &context.metrics, &context.health);
     let failed = member.local.groups.failed();
     let data_dir_error = member.local.monitor_data_dir(ClusterIdSource::Members).await;

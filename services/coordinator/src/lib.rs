@@ -91,7 +91,8 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     context.bounds.set(handlers::LIMIT_OVERRIDES);
 
     let clock = StoreClock::new(context.clock.clone());
-    let member = Member::open(&context, &clock).await?;
+    let serve_peers = |raft| context.peers.open(handlers::peers::router(raft));
+    let member = Member::open(&context, &clock, serve_peers).await?;
     let Member { local, group, shared_store, is_standalone } = member.clone();
     clock.follow(shared_store.load().now_ms());
     let (publish, published) = tokio::sync::watch::channel(shared_store.load());

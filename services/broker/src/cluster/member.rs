@@ -44,10 +44,10 @@ pub(crate) struct Member {
 
 impl Member {
     /// Opens the data directory, bootstraps or joins the cluster, and starts the catalog.
-    /// `peer_routes` builds the router of the peer listener around the Raft transport.
+    /// `serve_peers` opens the peer listener with the Raft transport.
     pub(crate) async fn open(
         context: &Context<Config>,
-        peer_routes: impl FnOnce(PeerService) -> axum::Router,
+        serve_peers: impl FnOnce(PeerService),
     ) -> Result<Self, StartError> {
         let config = &context.config;
         let check = context.health.check("catalog", "opening the write-ahead log");
@@ -78,7 +78,7 @@ impl Member {
         context.tasks.spawn(clock_file.record(move || recorded.now_ms(), context.stop.clone()));
         let groups = &local.groups;
         context.members.set(groups.any_peer_at(cluster));
-        context.peers.open(peer_routes(groups.peer_service()));
+        serve_peers(groups.peer_service());
         let recovery = force::recover_catalog(context, &local).await?;
         let initial = local.initial_membership(on_wait).await.map_err(StartError::from_error)?;
         let catalog = catalog_startup::start(&local, initial, context, &check).await?;

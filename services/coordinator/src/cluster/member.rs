@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::Router;
 use chassis::health::Check;
 use chassis::{Context, StartError};
 use raft_node::{
-    ClusterIdSource, Commands, DirectoryError, Group, Host, LocalMember, Removed, Startup,
+    ClusterIdSource, Commands, DirectoryError, Group, Host, LocalMember, PeerService, Removed,
+    Startup,
 };
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
@@ -41,6 +41,7 @@ impl Member {
     pub(crate) async fn open(
         context: &Context<Config>,
         clock: &StoreClock,
+        serve_peers: impl FnOnce(PeerService),
     ) -> Result<Self, StartError> {
         let config = &context.config;
         let check = context.health.check("member", "opening the log");
@@ -51,7 +52,7 @@ impl Member {
         let local = open_local(context, clock, on_wait).await?;
         let LocalMember { startup, groups, .. } = &local;
         context.members.set(groups.any_peer_at(&startup.cluster()));
-        context.peers.open(Router::new().route_service("/peer/v1/{*path}", groups.peer_service()));
+        serve_peers(groups.peer_service());
         force_new_cluster::recover(context, &local).await?;
 
         let initial = local.initial_membership(on_wait).await.map_err(StartError::from_error)?;

@@ -17,6 +17,7 @@ mod member_start;
 mod object_limit;
 mod openapi_parts;
 mod params;
+pub(crate) mod peers;
 
 mod permissions;
 mod quorum_loss;
