@@ -1,5 +1,6 @@
 //! Errors of membership requests. They are also sent between nodes.
 
+use api::problem::Code;
 use consensus::{ChangeError, ChangeRefused, Index, NodeId, TransferRefused};
 use serde::{Deserialize, Serialize};
 
@@ -170,6 +171,33 @@ pub enum MemberError {
 }
 
 impl MemberError {
+    /// Returns the problem code with which a service reports this error.
+    #[must_use]
+    pub const fn code(&self) -> Code {
+        match self {
+            Self::Unknown { .. } | Self::NoSuchName { .. } => Code::MemberNotFound,
+            Self::Exists { .. } | Self::UrlTaken { .. } | Self::NameTaken { .. } => {
+                Code::AlreadyExists
+            }
+            Self::BadUrl { .. } => Code::InvalidRequest,
+            Self::TooManyLearners { .. }
+            | Self::NotStarted { .. }
+            | Self::Unhealthy { .. }
+            | Self::Behind { .. } => Code::PreconditionFailed,
+            Self::NotLearner { .. }
+            | Self::LastVoter { .. }
+            | Self::InFlight
+            | Self::NotVoter { .. }
+            | Self::NotTaken { .. }
+            | Self::NotAdded { .. }
+            | Self::Claimed { .. }
+            | Self::OtherName { .. } => Code::Conflict,
+            Self::NoLeader => Code::NoLeader,
+            Self::Stopped => Code::Unavailable,
+            Self::Indeterminate => Code::Indeterminate,
+        }
+    }
+
     /// The error message, with the member's name from `list` in place of its numeric ID. The ID
     /// remains if the member is not in `list` or has no name yet.
     #[must_use]

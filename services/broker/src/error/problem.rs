@@ -7,7 +7,6 @@ use chassis::problem::{Problem, chain};
 use messaging::catalog::CatalogRejection;
 use messaging::partition::{Fenced, MAX_PRODUCERS};
 use messaging::queue::SendRejection;
-use raft_node::MemberError;
 
 use crate::error::{AdminError, LogError, MessageError, NotFound};
 
@@ -56,31 +55,6 @@ fn log_problem(error: &LogError, prefix: impl Display) -> Problem {
     Problem::new(code, format!("{prefix}{error}"))
 }
 
-fn member_code(error: &MemberError) -> Code {
-    match error {
-        MemberError::Unknown { .. } | MemberError::NoSuchName { .. } => Code::MemberNotFound,
-        MemberError::Exists { .. }
-        | MemberError::UrlTaken { .. }
-        | MemberError::NameTaken { .. } => Code::AlreadyExists,
-        MemberError::BadUrl { .. } => Code::InvalidRequest,
-        MemberError::TooManyLearners { .. }
-        | MemberError::NotStarted { .. }
-        | MemberError::Unhealthy { .. }
-        | MemberError::Behind { .. } => Code::PreconditionFailed,
-        MemberError::NotLearner { .. }
-        | MemberError::LastVoter { .. }
-        | MemberError::InFlight
-        | MemberError::NotVoter { .. }
-        | MemberError::NotTaken { .. }
-        | MemberError::NotAdded { .. }
-        | MemberError::Claimed { .. }
-        | MemberError::OtherName { .. } => Code::Conflict,
-        MemberError::NoLeader => Code::NoLeader,
-        MemberError::Stopped => Code::Unavailable,
-        MemberError::Indeterminate => Code::Indeterminate,
-    }
-}
-
 impl From<AdminError> for Problem {
     fn from(error: AdminError) -> Self {
         let rejection = match error {
@@ -90,7 +64,7 @@ impl From<AdminError> for Problem {
             AdminError::Stale | AdminError::Outdated { .. } | AdminError::QueueType(_) => {
                 return Self::from_error(Code::Conflict, &error);
             }
-            AdminError::Member(error) => return Self::from_error(member_code(&error), &error),
+            AdminError::Member(error) => return Self::from_error(error.code(), &error),
             AdminError::Overloaded => return Self::from_error(Code::Overloaded, &error),
             AdminError::Catalog(rejection) => rejection,
         };

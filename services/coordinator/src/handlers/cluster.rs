@@ -4,7 +4,6 @@ use api::coordinator::{
     Cluster, Member, MemberAddRequest, MemberAdded, MemberMoveRequest, MemberRemoved, MemberRole,
     TransferRequest, Transferred,
 };
-use api::problem::Code;
 use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::{delete, get, post};
@@ -205,32 +204,7 @@ pub(super) async fn transfer(
 
 impl ToProblem for MemberError {
     fn problem(&self) -> Problem {
-        Problem::from_error(member_code(self), self)
-    }
-}
-
-const fn member_code(error: &MemberError) -> Code {
-    match error {
-        MemberError::Unknown { .. } | MemberError::NoSuchName { .. } => Code::MemberNotFound,
-        MemberError::Exists { .. }
-        | MemberError::UrlTaken { .. }
-        | MemberError::NameTaken { .. } => Code::AlreadyExists,
-        MemberError::BadUrl { .. } => Code::InvalidRequest,
-        MemberError::TooManyLearners { .. }
-        | MemberError::NotStarted { .. }
-        | MemberError::Unhealthy { .. }
-        | MemberError::Behind { .. } => Code::PreconditionFailed,
-        MemberError::NotLearner { .. }
-        | MemberError::LastVoter { .. }
-        | MemberError::InFlight
-        | MemberError::NotVoter { .. }
-        | MemberError::NotTaken { .. }
-        | MemberError::NotAdded { .. }
-        | MemberError::Claimed { .. }
-        | MemberError::OtherName { .. } => Code::Conflict,
-        MemberError::NoLeader => Code::NoLeader,
-        MemberError::Stopped => Code::Unavailable,
-        MemberError::Indeterminate => Code::Indeterminate,
+        Problem::from_error(self.code(), self)
     }
 }
 
@@ -240,7 +214,7 @@ async fn change_members(app: &App, change: &MemberRequest) -> Result<Changed, Pr
         Err(error) => error,
     };
     let members = app.members().list().await.unwrap_or_default();
-    Err(Problem::new(member_code(&error), error.describe(&members)))
+    Err(Problem::new(error.code(), error.describe(&members)))
 }
 
 /// Resolves a member name or ID.
