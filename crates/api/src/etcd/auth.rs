@@ -1,7 +1,10 @@
 //! Authentication and role-based access control messages: `/v3/auth/*`.
 
+use std::borrow::Cow;
+
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
+use utoipa::openapi::{RefOr, Schema};
 
 use super::Header;
 use super::codec::{Blob, Enum, Uint, is_default, nullable, proto_enum};
@@ -41,6 +44,48 @@ pub struct PasswordRequest {
     /// Options for `/v3/auth/user/add`.
     #[serde(deserialize_with = "nullable", skip_serializing_if = "is_default")]
     pub options: UserOptions,
+}
+
+/// Defines a request that has the JSON form and the schema of another, but its own protobuf field
+/// numbers.
+macro_rules! renumbered {
+    (#[doc = $doc:literal] $name:ident($inner:ident)) => {
+        #[doc = $doc]
+        #[derive(Clone, Default, Deserialize)]
+        #[serde(transparent)]
+        pub struct $name(pub $inner);
+
+        impl utoipa::PartialSchema for $name {
+            fn schema() -> RefOr<Schema> {
+                <$inner as utoipa::PartialSchema>::schema()
+            }
+        }
+
+        impl ToSchema for $name {
+            fn name() -> Cow<'static, str> {
+                $inner::name()
+            }
+
+            fn schemas(schemas: &mut Vec<(String, RefOr<Schema>)>) {
+                $inner::schemas(schemas);
+            }
+        }
+    };
+}
+
+renumbered! {
+    /// Request to read or delete the role `role`.
+    RoleRequest(AuthRequest)
+}
+
+renumbered! {
+    /// Request to grant `role` to `user`.
+    GrantRoleRequest(AuthRequest)
+}
+
+renumbered! {
+    /// Request to change the password of the user `name`.
+    ChangePasswordRequest(PasswordRequest)
 }
 
 /// Options for a new user.
@@ -105,7 +150,7 @@ proto_enum! {
 }
 
 /// Authentication status.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
 pub struct AuthStatusResponse {
     /// Response header.
     pub header: Header,
@@ -118,7 +163,7 @@ pub struct AuthStatusResponse {
 }
 
 /// Result of a successful authentication.
-#[derive(Clone, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Default, Serialize, Deserialize, ToSchema)]
 pub struct AuthenticateResponse {
     /// Response header.
     #[serde(default)]
@@ -131,7 +176,7 @@ pub struct AuthenticateResponse {
 }
 
 /// A list of users.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct UsersResponse {
     /// Response header.
     pub header: Header,
@@ -141,7 +186,7 @@ pub struct UsersResponse {
 }
 
 /// A list of roles.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct RolesResponse {
     /// Response header.
     pub header: Header,
@@ -151,7 +196,7 @@ pub struct RolesResponse {
 }
 
 /// The permissions of a role.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct RoleResponse {
     /// Response header.
     pub header: Header,

@@ -7,7 +7,7 @@ use super::Header;
 use super::codec::{Uint, is_default, nullable};
 
 /// The cluster members.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct MemberListResponse {
     /// Response header.
     pub header: Header,
@@ -17,7 +17,7 @@ pub struct MemberListResponse {
 }
 
 /// A cluster member.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct Member {
     /// Member ID.
     #[serde(rename = "ID")]
@@ -59,7 +59,7 @@ pub struct MemberAddRequest {
 }
 
 /// Result of adding a member.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct MemberAddResponse {
     /// Response header.
     pub header: Header,

@@ -134,6 +134,8 @@ impl Visitor<'_> for BlobVisitor {
 
 /// A protobuf enum.
 pub trait ProtoEnum: Copy + Default + PartialEq + 'static {
+    /// The name of the enum.
+    const NAME: &str;
     /// The names and values, indexed by their protobuf number. The first is the default.
     const VALUES: &[(&'static str, Self)];
 }
@@ -178,6 +180,7 @@ macro_rules! proto_enum {
         }
 
         impl $crate::etcd::ProtoEnum for $name {
+            const NAME: &str = stringify!($name);
             const VALUES: &[(&'static str, Self)] =
                 &[($default_text, Self::$default), $(($text, Self::$variant),)*];
         }

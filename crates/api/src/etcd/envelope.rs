@@ -23,7 +23,7 @@ pub struct Header {
 }
 
 /// A response that has only a header.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
 pub struct HeaderOnly {
     /// Response header.
     pub header: Header,

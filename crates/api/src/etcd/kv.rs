@@ -155,7 +155,7 @@ pub struct KeyValue {
 }
 
 /// Result of a range read.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct RangeResponse {
     /// Response header.
     #[serde(default)]
@@ -173,7 +173,7 @@ pub struct RangeResponse {
 }
 
 /// Result of a put.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct PutResponse {
     /// Response header.
     #[serde(default)]
@@ -185,7 +185,7 @@ pub struct PutResponse {
 }
 
 /// Result of a delete.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct DeleteRangeResponse {
     /// Response header.
     #[serde(default)]

@@ -40,7 +40,7 @@ pub struct LeaseTimeToLiveRequest {
 }
 
 /// The granted lease.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct LeaseGrantResponse {
     /// Response header.
     #[serde(default)]
@@ -55,7 +55,7 @@ pub struct LeaseGrantResponse {
 }
 
 /// Result of one keepalive.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct LeaseKeepAliveResponse {
     /// Response header.
     #[serde(default)]
@@ -70,7 +70,7 @@ pub struct LeaseKeepAliveResponse {
 }
 
 /// The state of a lease.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct LeaseTimeToLiveResponse {
     /// Response header.
     pub header: Header,
@@ -89,7 +89,7 @@ pub struct LeaseTimeToLiveResponse {
 }
 
 /// All leases.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct LeaseLeasesResponse {
     /// Response header.
     pub header: Header,
@@ -99,7 +99,7 @@ pub struct LeaseLeasesResponse {
 }
 
 /// One lease in a list.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
 pub struct LeaseStatus {
     /// Lease ID.
     #[serde(rename = "ID", skip_serializing_if = "is_default")]

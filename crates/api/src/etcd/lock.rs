@@ -17,7 +17,7 @@ pub struct LockRequest {
 }
 
 /// An acquired lock.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct LockResponse {
     /// Response header.
     pub header: Header,
@@ -47,7 +47,7 @@ pub struct CampaignRequest {
 }
 
 /// A won election.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct CampaignResponse {
     /// Response header.
     pub header: Header,
@@ -100,7 +100,7 @@ pub struct LeaderRequest {
 }
 
 /// The leader of an election.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct LeaderResponse {
     /// Response header.
     pub header: Header,

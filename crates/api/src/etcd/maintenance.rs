@@ -9,13 +9,13 @@ use super::Header;
 use super::codec::{Blob, Enum, Int, Uint, is_default, nullable, proto_enum};
 
 /// Status of the member that handled the request.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StatusResponse {
     /// Response header.
     pub header: Header,
     /// The etcd release whose behavior `/v3` follows.
-    pub version: &'static str,
+    pub version: String,
     /// Size of all keys, values and history, in bytes.
     #[serde(skip_serializing_if = "is_default")]
     pub db_size: Int,
@@ -76,7 +76,7 @@ proto_enum! {
 }
 
 /// Result of an alarm request.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct AlarmResponse {
     /// Response header.
     pub header: Header,
@@ -86,7 +86,7 @@ pub struct AlarmResponse {
 }
 
 /// An alarm of one member.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
 pub struct AlarmMember {
     /// Member ID.
     #[serde(rename = "memberID", skip_serializing_if = "is_default")]
@@ -108,11 +108,11 @@ impl fmt::Display for AlarmMember {
 }
 
 /// A message without fields.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Empty {}
 
 /// Checksum of the whole store.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
 pub struct HashResponse {
     /// Response header.
     pub header: Header,
@@ -130,7 +130,7 @@ pub struct HashKvRequest {
 }
 
 /// Checksum of the keys.
-#[derive(Clone, Copy, Debug, Serialize, ToSchema)]
+#[derive(Clone, Copy, Debug, Default, Serialize, ToSchema)]
 pub struct HashKvResponse {
     /// Response header.
     pub header: Header,
@@ -146,7 +146,7 @@ pub struct HashKvResponse {
 }
 
 /// One chunk of a backup. The last chunk is the SHA-256 of all preceding bytes.
-#[derive(Clone, Debug, Serialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, ToSchema)]
 pub struct SnapshotResponse {
     /// Bytes that follow this chunk, not counting the checksum.
     #[serde(skip_serializing_if = "is_default")]

@@ -1,6 +1,7 @@
-//! Messages of the etcd v3 JSON API (`/v3`), which the coordinator serves and `client` calls.
+//! Messages of the etcd v3 API, which the coordinator serves and `client` calls. Each has a JSON
+//! form for `/v3` and a [`protobuf`] form for the gRPC [`method`]s.
 //!
-//! They follow the proto3 JSON mapping: see [`Int`], [`Blob`] and [`Enum`]. A missing field has its
+//! JSON follows the proto3 mapping: see [`Int`], [`Blob`] and [`Enum`]. A missing field has its
 //! default value, and unknown fields are ignored. Requests accept both spellings of a field name,
 //! such as `range_end` and `rangeEnd`. Responses omit fields that have their default value.
 //! [`JsonSplitter`] finds the messages of a streaming call.
@@ -8,10 +9,14 @@
 //! Responses put `#[serde(default)]` on their fields: on the struct, it would also add default
 //! values to the OpenAPI schema.
 
+pub mod method;
+pub mod protobuf;
+
 mod auth;
 mod cluster;
 mod codec;
 mod envelope;
+mod health;
 mod kv;
 mod lease;
 mod lock;
@@ -21,9 +26,9 @@ mod txn;
 mod watch;
 
 pub use auth::{
-    AuthRequest, AuthStatusResponse, AuthenticateResponse, GrantPermissionRequest, PasswordRequest,
-    PermissionKind, PermissionMessage, RevokePermissionRequest, RoleResponse, RolesResponse,
-    UserOptions, UsersResponse,
+    AuthRequest, AuthStatusResponse, AuthenticateResponse, ChangePasswordRequest,
+    GrantPermissionRequest, GrantRoleRequest, PasswordRequest, PermissionKind, PermissionMessage,
+    RevokePermissionRequest, RoleRequest, RoleResponse, RolesResponse, UserOptions, UsersResponse,
 };
 pub use cluster::{
     Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
@@ -31,6 +36,7 @@ pub use cluster::{
 };
 pub use codec::{Blob, Enum, Int, ProtoEnum, Uint};
 pub use envelope::{ErrorStatus, Header, HeaderOnly, StreamItem, Streamed};
+pub use health::{HealthCheckRequest, HealthCheckResponse, ServingStatus};
 pub use kv::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, PutResponse,
     RangeRequest, RangeResponse, SortOrder, SortTarget,
@@ -52,5 +58,5 @@ pub use splitter::JsonSplitter;
 pub use txn::{CompareRequest, OpRequest, OpResponse, Relation, Target, TxnRequest, TxnResponse};
 pub use watch::{
     EncodedEvent, Event, EventType, FilterType, WatchCancelRequest, WatchCreateRequest,
-    WatchProgressRequest, WatchRequest, WatchResponse,
+    WatchEvents, WatchProgressRequest, WatchRequest, WatchResponse,
 };

@@ -128,7 +128,7 @@ pub struct OpRequest {
 }
 
 /// Result of a transaction.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct TxnResponse {
     /// Response header.
     #[serde(default)]
@@ -158,4 +158,10 @@ pub enum OpResponse {
     #[serde(rename = "response_txn")]
     #[schema(no_recursion)]
     Txn(TxnResponse),
+}
+
+impl Default for OpResponse {
+    fn default() -> Self {
+        Self::Range(RangeResponse::default())
+    }
 }

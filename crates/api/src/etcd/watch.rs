@@ -37,7 +37,7 @@ pub struct WatchCreateRequest {
     /// First revision to report. 0 reports only new changes.
     #[serde(alias = "startRevision")]
     pub start_revision: Int,
-    /// If true, report the current revision every 10 minutes while there are no events.
+    /// If true, report the current revision while there are no events, every 10 minutes by default.
     #[serde(
         alias = "progressNotify",
         deserialize_with = "nullable",
@@ -112,11 +112,28 @@ pub struct WatchResponse {
     pub events: Vec<EncodedEvent>,
 }
 
-/// A serialized [`Event`]. The server encodes an event once and shares it among all watchers.
+/// One message on a gRPC watch stream, with its events decoded.
+///
+/// The protobuf encoding of a [`WatchResponse`] has no events, because those are JSON. A server
+/// appends them as field [`WatchEvents::EVENTS_FIELD`].
+#[derive(Clone, Debug, Default)]
+pub struct WatchEvents {
+    /// All fields except the events.
+    pub response: WatchResponse,
+    /// The changes, in revision order.
+    pub events: Vec<Event>,
+}
+
+impl WatchEvents {
+    /// The protobuf field number of the events.
+    pub const EVENTS_FIELD: u32 = 11;
+}
+
+/// An [`Event`] serialized as JSON. The server encodes an event once and shares it among all watchers.
 pub type EncodedEvent = Arc<RawValue>;
 
 /// One change to a key.
-#[derive(Clone, Debug, Serialize, Deserialize, ToSchema)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize, ToSchema)]
 pub struct Event {
     /// Event type. Absent for `PUT`.
     #[serde(default, rename = "type", skip_serializing_if = "is_default")]

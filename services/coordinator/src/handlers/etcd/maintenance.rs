@@ -29,7 +29,7 @@ pub(super) async fn status(
     let size = Int(store.charged_bytes().cast_signed());
     Ok(Reply(StatusResponse {
         header: app.header(store.revision()),
-        version: ETCD_VERSION,
+        version: ETCD_VERSION.to_owned(),
         db_size: size,
         leader: Uint(app.coordinator().leader()),
         raft_index: Uint(group.commit.0.max(applied)),
