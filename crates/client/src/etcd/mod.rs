@@ -2,7 +2,7 @@
 //!
 //! [`Etcd`] uses only calls that every etcd since 3.4 serves, so a real etcd can replace the
 //! coordinator by changing one URL. The JSON messages are defined in [`api::etcd`]; the types here
-//! are builders and plain views of them.
+//! are builders and plain views of them. [`GrpcClient`] calls the gRPC API of one server.
 //!
 //! [`Mirror`] caches a key prefix in memory (list and watch). [`Registration`] keeps an instance
 //! registered under a lease, and [`Discovery`] turns all registrations into endpoint lists.
@@ -19,6 +19,7 @@
 mod auth;
 mod client;
 mod failover;
+mod grpc;
 mod header;
 mod json_stream;
 mod kv;
@@ -36,6 +37,7 @@ mod registration;
 pub use auth::Credentials;
 pub use client::Etcd;
 pub use discovery::{Discovery, Endpoints, Instance, Services, failure_reason};
+pub use grpc::{GrpcClient, GrpcCode, GrpcStatus, GrpcStream};
 pub use header::Header;
 pub use identity::{
     CLUSTER_PREFIX, ClusterIdentity, ClusterKeys, ClusterRecord, Rejection, RejectionKind,
