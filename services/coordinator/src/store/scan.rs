@@ -29,7 +29,10 @@ const MIN_SORTED_BATCH: usize = if cfg!(test) { 100 } else { 1 << 15 };
 const MAX_PASSES: usize = 16;
 
 /// The records that a query returns, in its order, read one batch at a time.
-#[derive(Debug)]
+///
+/// A clone continues from the same position. It shares the keys and copies only the pointers of the
+/// current batch.
+#[derive(Clone, Debug)]
 pub(crate) struct RangeScan {
     mvcc: Mvcc,
     query: RangeQuery,
@@ -133,7 +136,7 @@ pub(crate) struct RangeTotals {
 }
 
 /// All records of a range read: the collected ones, then the deferred ones.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct RangeRecords {
     collected: std::vec::IntoIter<Arc<Record>>,
     deferred: Option<RangeScan>,
