@@ -45,6 +45,59 @@ find_prometheus() {
     PATH="$tools/usr/bin:$PATH"
 }
 
+# Newer than what distributions carry. Empty: scripts/bench takes the one on PATH.
+etcd_version="${ETCD_VERSION-v3.7.3}"
+
+# Builds etcd as its users do, once; prints where it is.
+build_etcd() {
+    local directory="$target/tools/etcd-$etcd_version"
+    if [ ! -x "$directory/etcd" ]; then
+        command -v go >/dev/null || return 1
+        echo "building etcd $etcd_version, once" >&2
+        mkdir -p "$directory"
+        # Not `go install`: the module has replacements, which that refuses.
+        cat >"$directory/main.go" <<'GO'
+package main
+
+import (
+	"os"
+
+	"go.etcd.io/etcd/server/v3/etcdmain"
+)
+
+func main() { etcdmain.Main(os.Args) }
+GO
+        (cd "$directory" && rm -f go.mod go.sum && go mod init etcd && go get "go.etcd.io/etcd/server/v3@$etcd_version" && go build -o etcd .) \
+            >"$directory/build.log" 2>&1 || {
+            echo "it does not build, see $directory/build.log" >&2
+            return 1
+        }
+    fi
+    echo "$directory/etcd"
+}
+
+# Puts the result of `build_etcd` first on PATH.
+find_built_etcd() {
+    local etcd
+    etcd=$(build_etcd) && PATH="$(dirname "$etcd"):$PATH"
+}
+
+# Puts kube-apiserver and kubeadm first on PATH. Installs them from conda-forge on the first call.
+find_kubernetes() {
+    local version=1.34
+    local directory="$target/tools/kubernetes-$version"
+    if [ ! -e "$directory/complete" ]; then
+        command -v micromamba >/dev/null || { echo "micromamba is not on PATH" >&2; return 1; }
+        echo "installing Kubernetes $version, once" >&2
+        rm -rf "$directory"
+        mkdir -p "$target/tools"
+        micromamba create --yes --quiet --prefix "$directory" --channel conda-forge "kubernetes-server=$version" >&2 ||
+            return 1
+        touch "$directory/complete"
+    fi
+    PATH="$directory/bin:$PATH"
+}
+
 # traced_services JAEGER TRACE: the services that a trace crosses, sorted; empty while Jaeger has none of it.
 traced_services() {
     curl -fsS -m 5 "$1/api/v3/traces/$2" 2>/dev/null | jq -r '[.result.resourceSpans[]
@@ -65,6 +118,9 @@ qa() {
     command -v python3 >/dev/null || die "python3 is not on PATH; this check needs Python 3.11 or later"
     PATH="$bin:$PATH" PYTHONPATH="$root/scripts" PYTHONDONTWRITEBYTECODE=1 python3 -m "qa.$1" "${@:2}"
 }
+
+# isolated COMMAND...: runs the command in private network and PID namespaces, if the system allows them.
+isolated() { qa namespaces "$@"; }
 
 # Installs playwright-core in directory $1 and exports CHROMIUM. Prints the reason if a tool is missing.
 prepare_browser() {

@@ -1,7 +1,7 @@
 """Private network and PID namespaces.
 
 A check that runs in them can use fixed ports, and the kernel stops every server that it started when
-it exits.
+it exits. `python3 -m qa.namespaces COMMAND...` runs another program in them.
 """
 
 import fcntl
@@ -35,3 +35,8 @@ def enter_if_available() -> None:
         enable_loopback()
     elif available():
         os.execvp(UNSHARE[0], [*UNSHARE, sys.executable, *sys.orig_argv[1:]])
+
+
+if __name__ == "__main__":
+    enter_if_available()
+    os.execvp(sys.argv[1], sys.argv[1:])
