@@ -278,6 +278,16 @@ impl Coordinator {
         self.once(None).compact(revision).await
     }
 
+    /// Returns the error for a compaction below the lowest revision that an API accepts.
+    pub(crate) async fn reject_compaction(&self) -> CommandError<RevisionError> {
+        let checked = self.snapshot().await.and_then(|store| {
+            let command = Command::Compact { revision: Revision(0) };
+            store.check_command(&self.actor, &command).map_err(Failure::Denied)?;
+            Ok(RevisionError::Compacted { oldest: store.mvcc.compacted() })
+        });
+        checked.map_or_else(CommandError::Failed, CommandError::Refused)
+    }
+
     /// Grants a lease. With [`LeaseId::NONE`], the store chooses the ID.
     pub async fn grant(
         &self,

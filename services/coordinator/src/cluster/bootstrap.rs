@@ -17,8 +17,8 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 use crate::state_machine::GROUP;
 use crate::store::Store;
 
-/// The version that a member announces if it takes part in this. No command has this version.
-pub(crate) const MEMBER_VERSION: u32 = 3;
+/// A member takes part in this if it announces at least this version. No command has it.
+const SALT_VERSION: u32 = 3;
 
 /// Writes the initial snapshot if `initial` bootstraps a new cluster.
 pub(crate) async fn initialize(
@@ -49,7 +49,7 @@ pub(crate) fn renew_restored(snapshot: Bytes, members: &Membership) -> Bytes {
 /// compute it.
 fn salt(members: &Membership) -> Option<u64> {
     let mut infos = members.info.iter().map(|(_, info)| MemberInfo::decode(info));
-    let is_supported = infos.all(|info| info.is_some_and(|info| info.commands >= MEMBER_VERSION));
+    let is_supported = infos.all(|info| info.is_some_and(|info| info.commands >= SALT_VERSION));
     let ids: Vec<u8> = members.voters.iter().flat_map(|node| node.0.to_le_bytes()).collect();
     // A single member has no other member to agree with.
     (is_supported || members.voters.len() == 1).then(|| xxh3_64(&ids))

@@ -162,7 +162,7 @@ fn raft_config(context: &Context<Config>, clock: &StoreClock) -> raft_node::Conf
     settings.wal.cache_bytes = settings.wal.cache_bytes.min(cache_bytes.max(MIN_WAL_CACHE_BYTES));
     settings.adopt = clock.adopt();
     settings.trust = Arc::clone(&context.peer_trust);
-    settings.commands = Commands { newest: bootstrap::MEMBER_VERSION, needed: Command::needed };
+    settings.commands = Commands { newest: Command::VERSION.into(), needed: Command::needed };
     settings
 }
 

@@ -86,6 +86,9 @@ pub(super) async fn compact(
     Authenticated(app): Authenticated,
     Idempotent(idempotency, Json(request)): Idempotent<Json<CompactRequest>>,
 ) -> Result<Json<CompactReply>, Problem> {
+    if request.revision == 0 {
+        return Err(app.coordinator().reject_compaction().await.into());
+    }
     let at = Revision(request.revision);
     let result = app.coordinator().once(idempotency).compact(at).await?;
     Ok(Json(CompactReply { revision: result.revision.0, compact_revision: result.compacted.0 }))

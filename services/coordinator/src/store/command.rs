@@ -3,6 +3,10 @@
 //! Layout: a version byte, then the postcard encoding of the stamp, the caller (since version 2)
 //! and the command. Fields and variants may only be appended. Any other change needs a new version,
 //! and old versions must stay readable, because a log outlives the release that wrote it.
+//!
+//! Each command is written with the oldest version that applies it correctly, and is proposed only
+//! if every member supports that version. Version 4 has the layout of version 2. No command has
+//! version 3: see `bootstrap::SALT_VERSION`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,10 +17,10 @@ use super::ids::{LeaseId, Revision};
 use super::lease::LeaseSeen;
 use super::registration::Registration;
 use super::txn::Txn;
+use super::validate::Overlaps;
 use super::wait_queue::Enqueue;
 
-/// The next version is 4, because members announce 3 already: see `bootstrap::MEMBER_VERSION`.
-const VERSION: u8 = 2;
+const VERSION: u8 = 4;
 /// The newest version that every release can apply.
 const BASELINE_VERSION: u8 = 2;
 
@@ -176,9 +180,33 @@ impl Command {
         }
     }
 
+    /// Returns the oldest version whose members apply this command as this release does.
+    fn version(&self) -> u8 {
+        match self {
+            Self::Once { command, .. } => command.version(),
+            Self::Txn(txn) if txn.check_overlaps(Overlaps::Rejected).is_err() => VERSION,
+            Self::Compact { revision: Revision(0) } => VERSION,
+            _ => BASELINE_VERSION,
+        }
+    }
+
+    /// Converts a command of version 1 or 2 to one that has the same effect in this release.
+    fn upgraded(self) -> Self {
+        match self {
+            Self::Once { request, command } => {
+                Self::Once { request, command: Box::new(command.upgraded()) }
+            }
+            // These versions reject revision 0, as every version rejects a future revision.
+            Self::Compact { revision: Revision(0) } => {
+                Self::Compact { revision: Revision(u64::MAX) }
+            }
+            command => command,
+        }
+    }
+
     #[must_use]
     pub fn encode(&self, stamp: Stamp, caller: Caller) -> Bytes {
-        let buffer = vec![VERSION];
+        let buffer = vec![self.version()];
         postcard::to_extend(&(stamp, caller, self), buffer)
             .expect("serializing a command cannot fail")
             .into()
@@ -209,7 +237,10 @@ impl Command {
         match bytes.split_first() {
             // Version 1 predates authentication.
             Some((1, body)) => postcard::from_bytes(body)
-                .map(|(stamp, command)| (stamp, Caller::Node, command))
+                .map(|(stamp, command)| (stamp, Caller::Node, Self::upgraded(command)))
+                .map_err(DecodeError::Malformed),
+            Some((&BASELINE_VERSION, body)) => postcard::from_bytes(body)
+                .map(|(stamp, caller, command)| (stamp, caller, Self::upgraded(command)))
                 .map_err(DecodeError::Malformed),
             Some((&VERSION, body)) => postcard::from_bytes(body).map_err(DecodeError::Malformed),
             Some((version, _)) => Err(DecodeError::Version(*version)),
@@ -223,6 +254,7 @@ mod tests {
     use super::super::ids::KeyRange;
     use super::super::range::RangeQuery;
     use super::super::txn::{Compare, Delete, Op, Operand, Put, Relation};
+    use super::super::{Reply, Store};
     use super::*;
 
     const STAMP: Stamp = Stamp { now_ms: 1_700_000_000_000, quota_bytes: 1 << 30 };
@@ -309,6 +341,34 @@ mod tests {
             assert_eq!(hex(&old), format!("01{stamp}{expected}"));
             assert_eq!(Command::decode(&old).unwrap(), (STAMP, Caller::Node, command));
         }
+    }
+
+    #[test]
+    fn commands_that_older_members_apply_differently_need_version_4() {
+        let put = Put { key: "k".into(), value: None, lease: None, previous: false };
+        let txn = |from: &'static str| {
+            let delete = Delete { range: KeyRange::From(from.into()), previous: false };
+            let success = vec![Op::Put(put.clone()), Op::Delete(delete)];
+            Command::Txn(Txn { success, ..Txn::default() })
+        };
+        let compact = |revision| Command::Compact { revision: Revision(revision) };
+        for (command, needed) in [(txn("a"), 4), (txn("l"), 0), (compact(0), 4), (compact(1), 0)] {
+            let encoded = command.encode(STAMP, Caller::Node);
+            assert_eq!(Command::needed(&encoded), needed, "{command:?}");
+            assert_eq!(Command::decode(&encoded).unwrap().2, command);
+        }
+    }
+
+    #[test]
+    fn compaction_at_zero_in_older_log_stays_rejected() {
+        let encoded = Command::Compact { revision: Revision(0) }.encode(STAMP, Caller::Node);
+        let older = [&[BASELINE_VERSION], &encoded[1..]].concat();
+        let mut store = Store::default();
+        let outcomes = [&older[..], &encoded, &encoded].map(|entry| {
+            let reply = store.apply(STAMP, Command::decode(entry).unwrap().2);
+            matches!(reply, Reply::Compact(Ok(_)))
+        });
+        assert_eq!(outcomes, [false, true, false]);
     }
 
     #[test]

@@ -1,8 +1,8 @@
 //! Compaction: discards the history before a revision.
 //!
 //! After a compaction at revision C, every read at C or later and every watch from C or later
-//! returns the same result as before. Of a key's changes up to C, only the last one is kept. A
-//! tombstone before C is removed; one at exactly C is kept for a watch that starts there.
+//! returns the same result as before. Every change at C is kept, for a watch that starts there. If
+//! a key has none, its last change before C is kept, unless that is a tombstone.
 
 use serde::{Deserialize, Serialize};
 
@@ -47,7 +47,8 @@ impl Mvcc {
         let changed = self.log.since(Revision::FIRST).take_while(move |(of, _)| *of <= at);
         changed
             .flat_map(|(_, changes)| changes.iter())
-            .filter_map(|change| self.get_at(&change.key, Revision(change.mod_revision.0 - 1)))
+            .filter_map(|change| self.keys.get(&*change.key)?.before(change))
+            .filter(move |record| !record.is_delete() && record.mod_revision < at)
             .map(|record| (record.mod_revision, footprint::record(record)))
     }
 
@@ -57,8 +58,7 @@ impl Mvcc {
         self.heap_bytes -= footprint::history(key.len(), history);
         while let Some(first) = history.first() {
             let superseded = history.get(1).is_some_and(|next| next.mod_revision <= at);
-            let is_old_tombstone = first.is_delete() && first.mod_revision < at;
-            if !superseded && !is_old_tombstone {
+            if first.mod_revision >= at || !(superseded || first.is_delete()) {
                 break;
             }
             freed += first.cost();

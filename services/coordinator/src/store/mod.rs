@@ -23,6 +23,7 @@ mod log;
 mod mvcc;
 mod quota;
 mod range;
+mod range_set;
 mod records;
 mod registration;
 mod restore;
@@ -61,7 +62,7 @@ pub use restore::Restoring;
 pub(crate) use scan::{RangeReads, RangeRecords, RangeScan};
 pub use snapshot::SnapshotError;
 pub use txn::{Compare, Delete, Op, OpResult, Operand, Put, Relation, Txn, TxnError, TxnResult};
-pub use validate::TxnInvalid;
+pub use validate::{Overlaps, TxnInvalid};
 pub use wait_queue::{Enqueue, EnqueueError, Waiter, waiter_key, waiter_keys};
 pub use watch::{Batch, Event, HistoryCompacted, WatchFilter};
 pub(crate) use watch::{BatchLimit, Position};
@@ -83,6 +84,8 @@ pub struct Store {
     now_ms: u64,
     /// Raft term of the last command, or 0 if none was recorded.
     term: u64,
+    /// True after a compaction at revision 0, which discards nothing but succeeds only once.
+    was_compacted_at_zero: bool,
 }
 
 /// The result of a command. Each kind of command has its own variant.
@@ -133,6 +136,11 @@ impl Store {
     #[must_use]
     pub const fn revision(&self) -> Revision {
         self.mvcc.revision()
+    }
+
+    /// Returns the revision of the last compaction, if there was one.
+    pub(crate) fn last_compaction(&self) -> Option<Revision> {
+        Some(self.mvcc.compacted()).filter(|at| at.0 > 0 || self.was_compacted_at_zero)
     }
 
     /// Returns the cluster ID, which is randomly generated at bootstrap and by a restore.
@@ -275,7 +283,11 @@ impl Store {
     }
 
     fn compact(&mut self, at: Revision) -> Result<Compacted, RevisionError> {
-        self.mvcc.compact(at)?;
+        if at == Revision(0) && self.last_compaction().is_none() {
+            self.was_compacted_at_zero = true;
+        } else {
+            self.mvcc.compact(at)?;
+        }
         Ok(Compacted { revision: self.revision(), compacted: self.mvcc.compacted() })
     }
 

@@ -4,7 +4,8 @@
 //! and one by revision, for watches. Cloning both is O(1), so reads, watches and backups use clones
 //! and never block a write.
 //!
-//! **Invariant:** a key changes at most once per revision.
+//! A key can change several times in one revision (see [`Overlaps`](super::Overlaps)). Watches see
+//! each change, and reads see the last one.
 //!
 //! **Invariant:** the log holds every revision from the compacted one to the current one, except
 //! those that a restore skipped (see [`Gaps`]).

@@ -3,6 +3,7 @@
 //! A store has millions of these lists, and most have one element, which is stored inline as a
 //! pointer. Longer lists use a persistent vector, whose clones share their data.
 
+use std::cmp::Ordering::Less;
 use std::sync::Arc;
 
 use imbl::Vector;
@@ -101,16 +102,24 @@ impl Records {
         first
     }
 
+    /// Returns the record that precedes `change`, in the history of one key.
+    pub(super) fn before(&self, change: &Record) -> Option<&Arc<Record>> {
+        let Self::Many(records) = self else { return None };
+        let position = |record: &Record| (record.mod_revision, record.order);
+        let at = records.binary_search_by_key(&position(change), |record| position(record)).ok()?;
+        records.get(at.checked_sub(1)?)
+    }
+
     /// Returns the last record at or before `revision`, in the history of one key.
     pub(super) fn at(&self, revision: Revision) -> Option<&Arc<Record>> {
         match self {
             Self::None => None,
             Self::One(record) => (record.mod_revision <= revision).then_some(record),
             Self::Many(records) => {
-                match records.binary_search_by_key(&revision, |record| record.mod_revision) {
-                    Ok(at) => records.get(at),
-                    Err(after) => records.get(after.checked_sub(1)?),
-                }
+                // No record compares equal, so the search ends after all changes of `revision`.
+                let (Ok(after) | Err(after)) = records
+                    .binary_search_by(|record| record.mod_revision.cmp(&revision).then(Less));
+                records.get(after.checked_sub(1)?)
             }
         }
     }

@@ -2,9 +2,12 @@
 //!
 //! Layout: a version byte, then the postcard encoding of:
 //! 1. the [`Head`];
-//! 2. the revision [`Gaps`] (version 3 only, which is written only while there are any);
+//! 2. the revision [`Gaps`] (since version 3);
 //! 3. the number of records, and each record (by key, oldest first within a key);
 //! 4. a list of [`Section`]s (since version 2).
+//!
+//! A store is written with the oldest version that reads it correctly. Version 4 has the layout of
+//! version 3, and is for state that only commands of version 4 create.
 //!
 //! The revision index and the keys of each lease are rebuilt from the records. New state gets a new
 //! section, omitted while it is empty, so that the encoding of existing state never changes.
@@ -27,7 +30,9 @@ use super::lease::{Lease, Leases};
 use super::mvcc::{Mvcc, Record};
 use super::snapshot_input::SnapshotInput;
 
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
+/// The first version with revision gaps.
+const WITH_GAPS: u8 = 3;
 /// The version of a store without revision gaps. Every release reads it.
 const WITHOUT_GAPS: u8 = 2;
 /// The version whose snapshots end after the records.
@@ -51,6 +56,8 @@ const SPACE: u8 = 3;
 const SCOPED_LEASES: u8 = 4;
 /// The Raft term of the last command.
 const TERM: u8 = 5;
+/// Present, with an empty body, if the only compaction was at revision 0.
+const COMPACTED_AT_ZERO: u8 = 6;
 
 #[derive(Serialize, Deserialize)]
 struct Head {
@@ -115,6 +122,7 @@ impl Store {
         mut sink: impl FnMut(&[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
         sink(&self.encode_head())?;
+        let sections = self.sections();
         let keys = std::mem::take(&mut self.mvcc.keys);
         self.mvcc = Mvcc::default();
         let mut buffer = Vec::new();
@@ -125,17 +133,32 @@ impl Store {
                 sink(&buffer)?;
             }
         }
-        sink(&write(&self.sections(), Vec::new()))
+        sink(&write(&sections, Vec::new()))
+    }
+
+    /// Returns the oldest version that reads this store correctly.
+    fn snapshot_version(&self) -> u8 {
+        if self.last_compaction() == Some(Revision(0)) || self.changes_key_twice_in_revision() {
+            VERSION
+        } else if self.mvcc.log.gaps.is_empty() {
+            WITHOUT_GAPS
+        } else {
+            WITH_GAPS
+        }
+    }
+
+    fn changes_key_twice_in_revision(&self) -> bool {
+        let mut pairs = self.mvcc.records().zip(self.mvcc.records().skip(1));
+        pairs.any(|(a, b)| a.mod_revision == b.mod_revision && *a.key == *b.key)
     }
 
     /// Encodes everything that precedes the records.
     fn encode_head(&self) -> Vec<u8> {
-        let gaps = &self.mvcc.log.gaps;
-        let buffer = if gaps.is_empty() {
-            write(&self.head(), vec![WITHOUT_GAPS])
-        } else {
-            write(&(self.head(), gaps), vec![VERSION])
-        };
+        let version = self.snapshot_version();
+        let mut buffer = write(&self.head(), vec![version]);
+        if version >= WITH_GAPS {
+            buffer = write(&self.mvcc.log.gaps, buffer);
+        }
         write(&(self.mvcc.record_count() as u64), buffer)
     }
 
@@ -171,6 +194,9 @@ impl Store {
         if self.term != 0 {
             sections.push(section(TERM, write(&self.term, Vec::new())));
         }
+        if self.last_compaction() == Some(Revision(0)) {
+            sections.push(section(COMPACTED_AT_ZERO, Vec::new()));
+        }
         sections
     }
 
@@ -181,6 +207,7 @@ impl Store {
             SPACE => self.rejected_bytes = Some(read(&section.body)?),
             SCOPED_LEASES => self.leases.set_scoped(read(&section.body)?),
             TERM => self.term = read(&section.body)?,
+            COMPACTED_AT_ZERO => self.was_compacted_at_zero = true,
             tag => return Err(SnapshotError::Section(tag)),
         }
         Ok(())
@@ -214,7 +241,7 @@ impl Store {
             Err(_) => return Err(SnapshotError::Empty),
         };
         let head: Head = input.take()?;
-        let gaps: Gaps = if version == VERSION { input.take()? } else { Gaps::default() };
+        let gaps: Gaps = if version >= WITH_GAPS { input.take()? } else { Gaps::default() };
         if !gaps.is_valid(head.revision) {
             return Err(SnapshotError::Inconsistent("the revision gaps are out of order"));
         }
@@ -345,6 +372,29 @@ mod tests {
         assert_eq!((store.revision(), store.mvcc.history_len()), (Revision((1 << 32) + 3), 2));
     }
 
+    /// The fixture of version 4: a compaction at 0, and a key that revision 3 deletes and puts.
+    #[test]
+    fn version_4_encoding_is_stable_and_ends_with_compaction() {
+        let fixture = include_bytes!("../../tests/fixtures/snapshot-v4.bin");
+        let compact = |revision| Command::Compact { revision: Revision(revision) };
+        let mut store = Store::default();
+        store.apply(STAMP, compact(0));
+        store.apply(STAMP, put("a"));
+        let Command::Txn(mut txn) = put("a") else { unreachable!() };
+        txn.success.insert(0, Op::Delete(Delete { range: KeyRange::all(), previous: false }));
+        store.apply(STAMP, Command::Txn(txn));
+        assert_eq!(hex(&store.encode()), hex(fixture));
+
+        let mut store = Store::decode(fixture).unwrap();
+        assert_eq!(store.last_compaction(), Some(Revision(0)));
+        store.apply(STAMP, put("b"));
+        let versions = [3, 4].map(|revision| {
+            store.apply(STAMP, compact(revision));
+            store.encode()[0]
+        });
+        assert_eq!(versions, [VERSION, WITHOUT_GAPS]);
+    }
+
     #[test]
     fn decode_rejects_invalid_input() {
         let encoded = Store::default().encode();
@@ -353,7 +403,7 @@ mod tests {
             assert!(matches!(truncated, Err(SnapshotError::Malformed(_))), "{len}");
         }
         assert!(matches!(Store::decode(&[]), Err(SnapshotError::Empty)));
-        assert!(matches!(Store::decode(&[4]), Err(SnapshotError::Version(4))));
+        assert!(matches!(Store::decode(&[5]), Err(SnapshotError::Version(5))));
         let head = Head { revision: Revision(u64::MAX), ..Store::default().head() };
         let implausible = write(&(head, 0u64), vec![WITHOUT_GAPS]);
         assert!(matches!(Store::decode(&implausible), Err(SnapshotError::Inconsistent(_))));

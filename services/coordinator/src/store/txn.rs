@@ -17,6 +17,7 @@ use super::lease::LeaseNotFound;
 use super::mvcc::{Record, RevisionError, Writer};
 use super::quota::{NoSpace, put_cost};
 use super::range::{RangeQuery, RangeResult};
+use super::range_set::RangeSet;
 use super::scan::RangeReads;
 
 /// An atomic if-then-else over keys, with the semantics of etcd's `TxnRequest`.
@@ -228,25 +229,30 @@ impl Store {
         if let Some(cost) = put_cost(plan.ops()) {
             self.check_space(cost, quota)?;
         }
-        plan.ops().try_for_each(|op| self.check_op(op))
+        let mut deleted = RangeSet::default();
+        for op in plan.ops() {
+            match op {
+                Op::Range(query) => self.mvcc.check_revision(query.revision)?,
+                Op::Put(put) => self.check_put(put, &deleted)?,
+                Op::Delete(delete) => deleted.insert(&delete.range),
+                Op::Txn(_) => {}
+            }
+        }
+        Ok(())
     }
 
-    fn check_op(&self, op: &Op) -> Result<(), TxnError> {
-        match op {
-            Op::Range(query) => self.mvcc.check_revision(query.revision)?,
-            Op::Put(put) => {
-                if (put.value.is_none() || put.lease.is_none()) && self.mvcc.get(&put.key).is_none()
-                {
-                    return Err(TxnError::NothingToKeep);
-                }
-                if let Some(lease) = put.lease
-                    && lease != LeaseId::NONE
-                    && self.leases.get(lease).is_none()
-                {
-                    return Err(LeaseNotFound(lease).into());
-                }
-            }
-            Op::Delete(_) | Op::Txn(_) => {}
+    /// `deleted` holds the keys that the earlier operations of the transaction delete.
+    fn check_put(&self, put: &Put, deleted: &RangeSet<'_>) -> Result<(), TxnError> {
+        if let Some(lease) = put.lease
+            && lease != LeaseId::NONE
+            && self.leases.get(lease).is_none()
+        {
+            return Err(LeaseNotFound(lease).into());
+        }
+        if (put.value.is_none() || put.lease.is_none())
+            && (self.mvcc.get(&put.key).is_none() || deleted.contains(&put.key))
+        {
+            return Err(TxnError::NothingToKeep);
         }
         Ok(())
     }
@@ -289,7 +295,10 @@ impl Executor<'_> {
     /// transaction attaches another key to it.
     fn finish(self) -> Revision {
         for record in &self.detached {
-            self.leases.detach(record.lease, &record.key);
+            // A deleted key may have been put again with the same lease.
+            if self.writer.mvcc.get(&record.key).is_none_or(|now| now.lease != record.lease) {
+                self.leases.detach(record.lease, &record.key);
+            }
         }
         self.writer.finish()
     }
@@ -328,7 +337,6 @@ impl Executor<'_> {
     }
 
     fn put(&mut self, put: &Put) -> OpResult {
-        // Each key changes at most once, so a kept value or lease is the one that was checked.
         let (previous, record) = self.writer.put(&put.key, put.value.clone(), put.lease);
         let lease = record.lease;
         self.leases.attach(lease, &put.key);
@@ -352,7 +360,7 @@ impl Executor<'_> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::{Command, Enqueue, Reply, Stamp, Waiter};
+    use super::super::{Caller, Command, Enqueue, Reply, Request, Stamp, Waiter};
     use super::*;
 
     fn apply(store: &mut Store, command: Command) -> Reply {
@@ -381,6 +389,49 @@ mod tests {
                 lease.is_none_or(|lease| lease.is_some_and(|l| l.keys.contains(&*record.key)));
             assert!(is_consistent, "{record:?}");
         }
+    }
+
+    fn put_a(value: Option<&'static str>, lease: i64) -> Op {
+        let (value, lease) = (value.map(Bytes::from), Some(LeaseId(lease)));
+        Op::Put(Put { key: "a".into(), value, lease, previous: false })
+    }
+
+    #[test]
+    fn missing_lease_is_reported_before_missing_key() {
+        let reply = apply(&mut Store::default(), Command::Txn(Txn::always(put_a(None, 7))));
+        assert_eq!(reply, Reply::Txn(Err(LeaseNotFound(LeaseId(7)).into())));
+    }
+
+    #[test]
+    fn put_cannot_keep_value_that_txn_has_deleted() {
+        let mut store = Store::default();
+        apply(&mut store, Command::Txn(Txn::always(put_a(Some("1"), 0))));
+        let before = store.encode();
+        let delete = Op::Delete(Delete { range: KeyRange::all(), previous: false });
+        let txn = Txn { success: vec![delete, put_a(None, 0)], ..Txn::default() };
+        assert_eq!(apply(&mut store, Command::Txn(txn)), Reply::Txn(Err(TxnError::NothingToKeep)));
+        assert_eq!(store.encode(), before);
+    }
+
+    /// The decoders of both APIs allow at most 50 levels.
+    #[test]
+    fn deeply_nested_txn_fits_small_stack() {
+        let run = || {
+            let txn = (0..50)
+                .fold(Txn::always(put_a(Some("1"), 0)), |inner, _| Txn::always(Op::Txn(inner)));
+            assert_eq!(txn.check(128), Ok(()));
+            let request = Request { key: "r".into(), fingerprint: 0 };
+            let command = Command::Once { request, command: Box::new(Command::Txn(txn)) };
+            let encoded = command.encode(Stamp { now_ms: 0, quota_bytes: 0 }, Caller::Node);
+            let mut store = Store::default();
+            let first = apply(&mut store, Command::decode(&encoded).unwrap().2);
+            assert!(matches!(first, Reply::Txn(Ok(_))));
+            let mut restored = Store::decode(&store.encode()).unwrap();
+            assert!(matches!(apply(&mut restored, command), Reply::Txn(Ok(_))));
+            assert_eq!(restored.revision(), Revision(2));
+        };
+        // A quarter of the stack of a Tokio worker.
+        std::thread::Builder::new().stack_size(512 << 10).spawn(run).unwrap().join().unwrap();
     }
 
     #[test]

@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 
 use super::ids::KeyRange;
+use super::range_set::RangeSet;
 use super::txn::{Op, Operand, Txn};
 
 /// The reason why a transaction is invalid in any state of the store.
@@ -21,6 +22,16 @@ pub enum TxnInvalid {
     DuplicateKey,
 }
 
+/// The treatment of a key that a transaction both puts and deletes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Overlaps {
+    /// Each key changes at most once.
+    Rejected,
+    /// etcd accepts a put beside a delete that has no upper bound, and a put in one nested
+    /// transaction whose key a later one deletes. It executes the operations in order.
+    AsInEtcd,
+}
+
 impl Txn {
     /// Checks keys, sizes and duplicates, nested transactions included. Each of the three lists may
     /// have `max_ops` entries.
@@ -30,9 +41,15 @@ impl Txn {
             TxnInvalid::TooManyOps { .. } => TxnInvalid::TooManyOps { max: max_ops },
             error => error,
         })?;
-        Changes::of(&self.success)?;
-        Changes::of(&self.failure)?;
-        Ok(())
+        self.check_overlaps(Overlaps::Rejected)
+    }
+
+    /// Checks that neither branch puts a key twice, or both puts and deletes it.
+    pub(crate) fn check_overlaps(&self, overlaps: Overlaps) -> Result<(), TxnInvalid> {
+        // A single operation, which is the common case, cannot overlap with itself.
+        let may_overlap = |ops: &&Vec<Op>| !matches!(ops[..], [] | [Op::Put(_) | Op::Delete(_)]);
+        let mut branches = [&self.success, &self.failure].into_iter().filter(may_overlap);
+        branches.try_for_each(|ops| Changes::of(ops, overlaps).map(drop))
     }
 
     /// Returns the total length of all keys and values in the transaction.
@@ -88,19 +105,22 @@ fn is_empty_key(range: &KeyRange) -> bool {
 }
 
 /// The keys that a list of operations may change.
-#[derive(Default)]
-struct Changes {
-    puts: BTreeSet<Bytes>,
-    deletes: Vec<KeyRange>,
+struct Changes<'a> {
+    overlaps: Overlaps,
+    puts: BTreeSet<&'a [u8]>,
+    deletes: RangeSet<'a>,
 }
 
-impl Changes {
-    fn of(ops: &[Op]) -> Result<Self, TxnInvalid> {
-        let mut all = Self::default();
-        all.deletes.extend(ops.iter().filter_map(|op| match op {
-            Op::Delete(delete) => Some(delete.range.clone()),
-            _ => None,
-        }));
+impl<'a> Changes<'a> {
+    fn of(ops: &'a [Op], overlaps: Overlaps) -> Result<Self, TxnInvalid> {
+        let mut all = Self { overlaps, puts: BTreeSet::new(), deletes: RangeSet::default() };
+        for op in ops {
+            if let Op::Delete(delete) = op
+                && (overlaps == Overlaps::Rejected || !matches!(delete.range, KeyRange::From(_)))
+            {
+                all.deletes.insert(&delete.range);
+            }
+        }
         for op in ops {
             if let Op::Txn(txn) = op {
                 all.add_nested(txn)?;
@@ -108,7 +128,7 @@ impl Changes {
         }
         for op in ops {
             if let Op::Put(put) = op {
-                all.add_put(put.key.clone())?;
+                all.add_put(&put.key)?;
             }
         }
         Ok(all)
@@ -116,24 +136,24 @@ impl Changes {
 
     /// Adds the changes of a nested transaction. Only one branch runs, so both may name the same
     /// key.
-    ///
-    /// This is stricter than etcd, which accepts a put in one nested transaction and a delete of
-    /// that key in a later one, and then records two changes of one key at one revision.
-    fn add_nested(&mut self, txn: &Txn) -> Result<(), TxnInvalid> {
-        let then = Self::of(&txn.success)?;
-        let otherwise = Self::of(&txn.failure)?;
-        let deletes: Vec<KeyRange> = then.deletes.into_iter().chain(otherwise.deletes).collect();
-        if self.puts.iter().any(|key| deletes.iter().any(|range| range.contains(key))) {
+    fn add_nested(&mut self, txn: &'a Txn) -> Result<(), TxnInvalid> {
+        let mut then = Self::of(&txn.success, self.overlaps)?;
+        let mut otherwise = Self::of(&txn.failure, self.overlaps)?;
+        let deletes: Vec<&KeyRange> =
+            then.deletes.into_ranges().chain(otherwise.deletes.into_ranges()).collect();
+        let has_put =
+            |range: &&KeyRange| self.puts.range::<[u8], _>(range.bounds()).next().is_some();
+        if self.overlaps == Overlaps::Rejected && deletes.iter().any(has_put) {
             return Err(TxnInvalid::DuplicateKey);
         }
-        let puts: BTreeSet<Bytes> = then.puts.into_iter().chain(otherwise.puts).collect();
-        puts.into_iter().try_for_each(|key| self.add_put(key))?;
-        self.deletes.extend(deletes);
+        then.puts.append(&mut otherwise.puts);
+        then.puts.into_iter().try_for_each(|key| self.add_put(key))?;
+        deletes.into_iter().for_each(|range| self.deletes.insert(range));
         Ok(())
     }
 
-    fn add_put(&mut self, key: Bytes) -> Result<(), TxnInvalid> {
-        if self.deletes.iter().any(|range| range.contains(&key)) || !self.puts.insert(key) {
+    fn add_put(&mut self, key: &'a [u8]) -> Result<(), TxnInvalid> {
+        if self.deletes.contains(key) || !self.puts.insert(key) {
             return Err(TxnInvalid::DuplicateKey);
         }
         Ok(())
@@ -189,6 +209,28 @@ mod tests {
             ),
         ] {
             assert_eq!(then(ops.clone()).check(128), expected, "{ops:?}");
+        }
+    }
+
+    #[test]
+    fn etcd_rules_accept_only_open_ended_and_later_nested_deletes() {
+        let from = |key: &'static str| {
+            Op::Delete(Delete { range: KeyRange::From(key.into()), previous: false })
+        };
+        let nested = |op| either(vec![op], vec![]);
+        for (ops, is_accepted) in [
+            (vec![put("b"), from("a")], true),
+            (vec![from("a"), put("b")], true),
+            (vec![nested(from("a")), nested(put("b")), from("b")], true),
+            (vec![nested(put("ab")), either(vec![], vec![delete("a")])], true),
+            (vec![nested(delete("a")), nested(put("ab"))], false),
+            (vec![put("ab"), nested(delete("a"))], false),
+            (vec![nested(put("ab")), delete("a")], false),
+            (vec![put("b"), from("a"), put("b")], false),
+        ] {
+            let txn = then(ops);
+            assert_eq!(txn.check_overlaps(Overlaps::AsInEtcd).is_ok(), is_accepted, "{txn:?}");
+            assert_eq!(txn.check(128), Err(TxnInvalid::DuplicateKey), "{txn:?}");
         }
     }
 

@@ -28,7 +28,7 @@ pub struct WatchFilter {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
     pub record: Arc<Record>,
-    /// The previous record, if the filter requests it and it is not compacted.
+    /// The record at the preceding revision, if the filter requests it and it is not compacted.
     pub previous: Option<Arc<Record>>,
 }
 
@@ -162,7 +162,8 @@ impl Mvcc {
 
     fn before(&self, record: &Record) -> Option<Arc<Record>> {
         let before = Revision(record.mod_revision.0 - 1);
-        if before < self.compacted {
+        // As in etcd, a key that is deleted and created in one revision has no previous record.
+        if before < self.compacted || record.create_revision == record.mod_revision {
             return None;
         }
         self.get_at(&record.key, before).cloned()

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use coordinator::store::{
-    Caller, Command, Compare, Delete, KeyRange, LeaseId, Op, Operand, Put, Relation, Revision,
-    Stamp, Store, Txn, WatchFilter,
+    Caller, Command, Compare, Delete, KeyRange, LeaseId, Op, Operand, Put, RangeQuery, Relation,
+    Revision, Stamp, Store, Txn, WatchFilter,
 };
 use proptest::prelude::*;
 
@@ -26,6 +26,14 @@ enum Step {
         key: u8,
         other: u8,
         version: i64,
+    },
+    /// One transaction: deletes the keys from `before` on, puts `key`, and deletes the keys from
+    /// `after` on.
+    Overlap {
+        before: u8,
+        key: u8,
+        lease: u8,
+        after: u8,
     },
     Compact {
         back: u64,
@@ -50,9 +58,11 @@ fn step() -> impl Strategy<Value = Step> {
     let key = 0..5_u8;
     let lease = 0..3_u8;
     prop_oneof![
-        4 => (key.clone(), any::<u8>(), lease)
+        4 => (key.clone(), any::<u8>(), lease.clone())
             .prop_map(|(key, value, lease)| Step::Put { key, value, lease }),
         2 => (key.clone(), 0..6_u8).prop_map(|(from, to)| Step::Delete { from, to }),
+        2 => (0..8_u8, key.clone(), lease, 0..8_u8)
+            .prop_map(|(before, key, lease, after)| Step::Overlap { before, key, lease, after }),
         2 => (key.clone(), key, 0..3_i64)
             .prop_map(|(key, other, version)| Step::PutIf { key, other, version }),
         1 => (0..6_u64).prop_map(|back| Step::Compact { back }),
@@ -95,9 +105,17 @@ impl Model {
         self.revisions.last().unwrap().clone()
     }
 
+    fn has_lease(&self, lease: u8) -> bool {
+        lease == 0 || self.leases.contains_key(&lease.into())
+    }
+
     fn put(&mut self, key: Bytes, value: Bytes, lease: i64) {
+        self.put_into(self.state(), key, value, lease);
+    }
+
+    /// Appends `state` with the put as the next revision.
+    fn put_into(&mut self, mut state: State, key: Bytes, value: Bytes, lease: i64) {
         let revision = self.newest() + 1;
-        let mut state = self.state();
         let row = match state.get(&key) {
             Some(old) => (value, old.1, revision, old.3 + 1, lease),
             None => (value, revision, revision, 1, lease),
@@ -124,9 +142,16 @@ impl Model {
     fn step(&mut self, step: &Step) {
         match *step {
             Step::Put { key: at, value, lease } => {
-                let lease = i64::from(lease);
-                if lease == 0 || self.leases.contains_key(&lease) {
-                    self.put(key(at), vec![value].into(), lease);
+                if self.has_lease(lease) {
+                    self.put(key(at), vec![value].into(), lease.into());
+                }
+            }
+            Step::Overlap { before, key: at, lease, after } => {
+                if self.has_lease(lease) {
+                    let mut state = self.state();
+                    state.retain(|found, _| *found < key(before));
+                    self.put_into(state, key(at), Bytes::new(), lease.into());
+                    self.revisions.last_mut().unwrap().retain(|found, _| *found < key(after));
                 }
             }
             Step::Delete { from, to } => {
@@ -190,6 +215,11 @@ fn command(step: &Step, store: &Store, now_ms: u64) -> Command {
             success: vec![put(at, vec![], 0)],
             failure: vec![delete(KeyRange::One(key(at)))],
         }),
+        Step::Overlap { before, key: at, lease, after } => {
+            let [before, after] = [before, after].map(|from| delete(KeyRange::From(key(from))));
+            let success = vec![before, put(at, vec![], lease), after];
+            Command::Txn(Txn { success, ..Txn::default() })
+        }
         Step::Compact { back } => {
             Command::Compact { revision: Revision(store.revision().0.saturating_sub(back)) }
         }
@@ -227,7 +257,11 @@ fn check(store: &Store, model: &Model) {
     assert_eq!(store.mvcc.compacted().0, model.compacted);
     assert_eq!(store.mvcc.live_keys() as usize, model.state().len());
     for revision in model.compacted.max(1)..=model.newest() {
-        assert_eq!(rows(store, revision), model.revisions[revision as usize - 1], "at {revision}");
+        let expected = &model.revisions[revision as usize - 1];
+        assert_eq!(&rows(store, revision), expected, "at {revision}");
+        let query =
+            RangeQuery { revision: Some(Revision(revision)), ..RangeQuery::of(KeyRange::all()) };
+        assert_eq!(store.mvcc.range(&query).unwrap().count, expected.len() as u64);
     }
     let filter = WatchFilter { range: KeyRange::all(), puts: true, deletes: true, previous: false };
     let from = model.compacted.max(2);
@@ -259,6 +293,10 @@ fn check(store: &Store, model: &Model) {
         store.leases.by_deadline().map(|lease| (lease.id.0, lease.deadline_ms)).collect();
     let expected = model.leases.iter().map(|(id, (deadline, _))| (*id, *deadline)).collect();
     assert_eq!(deadlines, expected);
+    for lease in store.leases.by_deadline() {
+        let attached = model.state().into_iter().filter(|(_, row)| row.4 == lease.id.0);
+        assert!(attached.map(|(key, _)| key).eq(lease.keys.clone()), "keys of {}", lease.id);
+    }
 }
 
 proptest! {
@@ -273,6 +311,9 @@ proptest! {
             store.apply(stamp, command(step, &store, model.now_ms));
             check(&store, &model);
         }
+        let decoded = Store::decode(&store.encode()).unwrap();
+        check(&decoded, &model);
+        prop_assert_eq!(decoded.mvcc.keys_hash(None), store.mvcc.keys_hash(None));
     }
 
     /// Replaying the encoded log on top of any snapshot, including the empty one, yields an
