@@ -161,7 +161,7 @@ mod tests {
                 }
             }
         };
-        let received = tokio::time::timeout(Duration::from_secs(20), listen).await;
+        let received = tokio::time::timeout(testkit::TIMEOUT, listen).await;
         assert!(matches!(received, Ok(Err(PeerError::Timeout))), "{received:?}");
     }
 

@@ -172,8 +172,7 @@ impl Metrics {
         ] {
             self.resyncs.with(&[how]).catch_up(count);
         }
-        let lease = replica.shared.lease.as_ref();
-        let lease = lease.and_then(|lease| lease.valid_for(replica.shared.clock.now()));
+        let lease = replica.primary_lease_validity(&view);
         self.lease_seconds.set(lease.unwrap_or_default().as_secs_f64());
         let stats = replica.shared.log.wal().stats();
         self.fsyncs.catch_up(stats.fsyncs);

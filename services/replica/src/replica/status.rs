@@ -1,5 +1,7 @@
 //! Builds the response of `GET /v1/replication` from a view.
 
+use std::time::Duration;
+
 use api::replica::{
     FollowerStatus, LeaseStatus, PrimaryStatus, ReplicaStatus, ReplicationStatus, Role,
 };
@@ -39,10 +41,16 @@ impl ReplicaHandle {
         others.into_iter().map(|member| member.name).collect()
     }
 
-    fn lease_status(&self) -> Option<LeaseStatus> {
-        let lease = self.shared.lease.as_ref()?;
-        let state = lease.state();
-        let valid_for = lease.valid_for(self.shared.clock.now());
+    /// Returns the time for which this node is the primary with a valid lease. A candidate holds the
+    /// lease before its promotion, and a deposed primary until it finds its successor.
+    pub(crate) fn primary_lease_validity(&self, view: &View) -> Option<Duration> {
+        let lease = self.shared.lease.as_ref().filter(|_| view.role == config::Role::Primary)?;
+        lease.valid_for(self.shared.clock.now())
+    }
+
+    fn lease_status(&self, view: &View) -> Option<LeaseStatus> {
+        let state = self.shared.lease.as_ref()?.state();
+        let valid_for = self.primary_lease_validity(view);
         Some(LeaseStatus {
             holder: state.holder.as_deref().map(str::to_owned),
             certain_ms: valid_for.map(|left| left.as_millis() as u64),
@@ -69,7 +77,7 @@ impl ReplicaHandle {
             fault: fault(&view).or_else(|| self.shared.survey.fault()),
             primary: self.primary(&view, now_ms),
             replicas: self.replicas(&view, now_ms),
-            lease: self.lease_status(),
+            lease: self.lease_status(&view),
             followers: self.followers(),
             resyncs: view.resyncs,
         }

@@ -6,7 +6,6 @@ use reqwest::StatusCode;
 use testkit::Link;
 
 use crate::cluster_fixture::Cluster;
-use crate::sessions::elected;
 use crate::support::{BufferedResponse, http, send};
 
 async fn snapshot(cluster: &Cluster, node: usize, query: &str) -> BufferedResponse {
@@ -36,7 +35,7 @@ async fn lagging_follower_snapshot_contains_every_acknowledged_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn survivor_without_quorum_gives_only_stale_snapshot_with_its_whole_log() {
-    let (mut cluster, primary) = elected(3).await;
+    let (mut cluster, primary) = Cluster::elected(3).await;
     let follower = (primary + 1) % 3;
     let put = send(http().put(cluster.url(primary, "/v1/kv/a?ack=all")).body("1")).await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");

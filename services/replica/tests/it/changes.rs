@@ -1,20 +1,19 @@
 //! Resuming the change stream after a failover, after compaction, and on a prefix without changes.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
 use api::replica::Position;
 use reqwest::StatusCode;
-use serde_json::{Value, json};
+use serde_json::Value;
 use testkit::eventually;
 
-use crate::sessions::{elected, promote};
+use crate::cluster_fixture::Cluster;
 use crate::streams::events;
 use crate::support::{config, http, send, start_standalone};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn stream_resumes_on_other_node_after_failover() {
-    let (mut cluster, old) = elected(3).await;
+    let (mut cluster, old) = Cluster::elected(3).await;
     let (next, other) = ((old + 1) % 3, (old + 2) % 3);
     let mut written = Vec::new();
     for i in 0..10 {
@@ -23,8 +22,10 @@ async fn stream_resumes_on_other_node_after_failover() {
     let url = |node: usize| cluster.url(node, "/v1/changes?prefix=k/");
     let first = events(&format!("{}&from=0:0", url(other)), None, 6).await;
     let last = first[5].0.clone();
+    // The quorum need not have included the successor.
+    cluster.converged().await;
     cluster.kill(old).await;
-    promote(&cluster, next).await;
+    cluster.promote(next).await;
     for i in 10..15 {
         written
             .push(cluster.put(other, &format!("k/{i}"), "x").await.header("x-session").to_owned());
@@ -91,7 +92,7 @@ async fn next_id(stream: &mut reqwest::Response, after: Option<Position>) -> Pos
             text.push_str(std::str::from_utf8(&chunk).expect("text"));
         }
     };
-    tokio::time::timeout(Duration::from_secs(60), read).await.expect("a resume position arrives")
+    tokio::time::timeout(testkit::TIMEOUT, read).await.expect("a resume position arrives")
 }
 
 #[tokio::test]
@@ -201,10 +202,12 @@ async fn future_position_is_awaited_then_rejected() {
     let node = start_standalone(dir.path()).await;
     let put = send(http().put(format!("{}/v1/kv/a", node.url)).body("1")).await;
     let at: Position = put.header("x-session").parse().unwrap();
-    let ahead = Position { index: at.index + 1, ..at };
+    let ahead = Position { index: at.index + 1000, ..at };
     let url = format!("{}/v1/changes?from={ahead}", node.url);
     let rejected = send(http().get(&url).header("x-deadline-ms", "200")).await;
     assert_eq!(rejected.code(), "too-stale", "{rejected:?}");
-    assert_eq!(rejected.json()["position"], json!(at.to_string()));
+    // The primary may have logged a digest since the write.
+    let reached: Position = serde_json::from_value(rejected.json()["position"].take()).unwrap();
+    assert!((at..ahead).contains(&reached), "{rejected:?}");
     node.stop().await;
 }

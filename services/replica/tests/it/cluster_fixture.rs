@@ -3,15 +3,16 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use api::replica::Position;
 use chassis::clock::Clock;
 use chassis::testing::{Options, Running};
-use replica::{Config, Member, Role};
+use replica::{Config, Failover, Member, Role};
 use serde_json::Value;
 use tempfile::TempDir;
 use testkit::{Link, Relay, eventually};
 use tokio::net::TcpListener;
 
-use crate::support::{BufferedResponse, http, send};
+use crate::support::{self, BufferedResponse, http, send, send_expiring, send_until_ok};
 
 /// The nodes of one group. The first is configured as the primary.
 pub(crate) struct Cluster {
@@ -37,6 +38,14 @@ impl Cluster {
         cluster
     }
 
+    /// Starts a group with manual failover, and returns it with the index of its primary.
+    pub(crate) async fn elected(count: usize) -> (Self, usize) {
+        let cluster = Self::start(count, |config| config.replication.failover = Failover::Manual);
+        let cluster = cluster.await;
+        let primary = cluster.primary().await;
+        (cluster, primary)
+    }
+
     /// Assigns addresses to `count` nodes without starting them, since other groups may need the
     /// addresses first.
     pub(crate) async fn prepare(count: usize, change: impl Fn(&mut Config) + 'static) -> Self {
@@ -57,7 +66,8 @@ impl Cluster {
         cluster
     }
 
-    /// Starts all nodes, and waits until they are ready.
+    /// Starts all nodes, and waits until they are ready and have the same log. A ready member of a
+    /// new group may still be catching up, and would not count in an election.
     pub(crate) async fn launch(&mut self) {
         for node in 0..self.members {
             self.run(node).await;
@@ -65,6 +75,7 @@ impl Cluster {
         for node in 0..self.members {
             self.ready(node).await;
         }
+        self.converged().await;
     }
 
     /// Returns the member list, as other groups configure it.
@@ -110,9 +121,8 @@ impl Cluster {
     }
 
     pub(crate) fn config(&self, node: usize) -> Config {
-        let mut config = Config::default();
+        let mut config = support::config(&self.dir(node));
         config.base.node = name(node);
-        config.base.data_dir = self.dir(node);
         config.replication.role = if node == 0 { Role::Primary } else { Role::Replica };
         let member = |i: usize| Member {
             name: name(i),
@@ -212,14 +222,40 @@ impl Cluster {
         send(http().get(self.url(node, "/v1/replication"))).await.json()
     }
 
-    /// Waits until `fault` in the node's status contains `text`, and checks that it is not ready.
+    fn running(&self) -> impl Iterator<Item = usize> {
+        (0..self.nodes.len()).filter(|node| self.nodes[*node].is_some())
+    }
+
+    /// Waits until exactly one running node is a primary, and returns its index.
+    pub(crate) async fn primary(&self) -> usize {
+        eventually("there is one primary", async || {
+            let mut primaries = Vec::new();
+            for node in self.running() {
+                if self.status(node).await["role"] == "primary" {
+                    primaries.push(node);
+                }
+            }
+            primaries.pop().filter(|_| primaries.is_empty())
+        })
+        .await
+    }
+
+    /// Promotes a node, retrying until that succeeds.
+    pub(crate) async fn promote(&self, node: usize) {
+        send_until_ok(http().post(self.url(node, "/v1/replication/promote"))).await;
+    }
+
+    /// Waits until the node reports `text` as its fault and as the reason why it is not ready.
     pub(crate) async fn faulted(&self, node: usize, text: &str) {
         eventually(text, async || {
-            self.status(node).await["fault"].as_str().is_some_and(|fault| fault.contains(text))
+            let fault = self.status(node).await["fault"].clone();
+            let ready = send(http().get(self.url(node, "/readyz?verbose"))).await;
+            let is_reported = fault.as_str().is_some_and(|fault| fault.contains(text))
+                && ready.status == 503
+                && ready.text().contains(text);
+            is_reported.then_some(()).ok_or_else(|| format!("{fault}; {}", ready.text()))
         })
         .await;
-        let ready = send(http().get(self.url(node, "/readyz?verbose"))).await;
-        assert!(ready.status == 503 && ready.text().contains(text), "{}", ready.text());
     }
 
     pub(crate) async fn ready(&self, node: usize) {
@@ -230,24 +266,30 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until every running node has applied what the first has, and compares digests.
+    /// Waits until every running node has applied the newest log, and compares digests.
     pub(crate) async fn converged(&self) {
-        let status = self.status(0).await;
-        let at = status["last"].as_str().expect("a position").to_owned();
-        let mut digests = Vec::new();
-        for node in 0..self.nodes.len() {
-            if self.nodes[node].is_some() {
-                let path = format!("/v1/digest?at={at}");
-                // The request waits for the position, but may time out on a busy machine.
-                let digest = eventually("the node has applied the whole log", async || {
-                    let response = send(http().get(self.url(node, &path))).await;
-                    (response.status == 200).then(|| response.json())
-                })
-                .await;
-                digests.push((digest["digest"].clone(), digest["history"].clone()));
-            }
+        let digests = eventually("all nodes have applied the log", async || self.digests().await);
+        let digests = digests.await;
+        assert!(digests.windows(2).all(|pair| pair[0] == pair[1]), "{digests:?}");
+    }
+
+    /// Returns each running node's digest and history hash at the end of the newest log.
+    async fn digests(&self) -> Result<Vec<(Value, Value)>, String> {
+        let mut ends: Vec<Position> = Vec::new();
+        for node in self.running() {
+            ends.push(serde_json::from_value(self.status(node).await["last"].take()).unwrap());
         }
-        assert!(digests.windows(2).all(|pair| pair[0] == pair[1]), "at {at}: {digests:?}");
+        let path = format!("/v1/digest?at={}", ends.iter().max().expect("a node is running"));
+        let mut digests = Vec::new();
+        for node in self.running() {
+            let response = send_expiring(http().get(self.url(node, &path))).await;
+            if response.status != 200 {
+                return Err(format!("{}: {}", name(node), response.text()));
+            }
+            let mut digest = response.json();
+            digests.push((digest["digest"].take(), digest["history"].take()));
+        }
+        Ok(digests)
     }
 }
 

@@ -6,7 +6,6 @@ use reqwest::StatusCode;
 use testkit::{copy_dir, eventually};
 
 use crate::cluster_fixture::Cluster;
-use crate::sessions::{elected, promote};
 use crate::support::{config, http, replace_dir, send, start_standalone};
 
 async fn start_error(config: Config) -> String {
@@ -90,7 +89,7 @@ async fn directory_with_missing_part_is_rejected() {
 /// Only the primary and the rolled-back member had the write.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn old_copy_of_directory_does_not_help_elect_outdated_member() {
-    let (mut cluster, old) = elected(3).await;
+    let (mut cluster, old) = Cluster::elected(3).await;
     let (copied, lagging) = ((old + 1) % 3, (old + 2) % 3);
     let copy = cluster.dir(copied).with_extension("copy");
     assert_eq!(cluster.put(old, "a?ack=all", "1").await.status, StatusCode::OK);
@@ -121,7 +120,7 @@ async fn old_copy_of_directory_does_not_help_elect_outdated_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn foreign_directory_with_higher_epoch_affects_only_its_node() {
-    let (mut cluster, primary) = elected(3).await;
+    let (mut cluster, primary) = Cluster::elected(3).await;
     let (foreign, healthy) = ((primary + 1) % 3, (primary + 2) % 3);
     assert_eq!(cluster.put(primary, "a?ack=all", "1").await.status, StatusCode::OK);
     let before = cluster.status(primary).await;
@@ -141,7 +140,7 @@ async fn foreign_directory_with_higher_epoch_affects_only_its_node() {
     let replicas = after["replicas"].as_array().unwrap();
     let listed = replicas.iter().find(|it| it["node"] == format!("replica-{}", foreign + 1));
     assert_ne!(listed.unwrap()["lag_entries"], 0, "{after}");
-    promote(&cluster, healthy).await;
+    cluster.promote(healthy).await;
     assert_eq!(cluster.get(healthy, "a?consistency=strong").await.text(), "1");
     assert_eq!(cluster.status(healthy).await["cluster_id"], before["cluster_id"]);
 }

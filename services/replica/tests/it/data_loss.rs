@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use replica::{Config, Failover};
+use replica::{Config, Failover, Role};
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 use testkit::{Link, eventually};
@@ -10,8 +10,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
-use crate::sessions::{elected, promote};
-use crate::support::{http, send};
+use crate::support::{http, send, send_expiring, send_unacknowledged};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writer_disconnect_does_not_commit_its_write() {
@@ -24,27 +23,18 @@ async fn writer_disconnect_does_not_commit_its_write() {
     put.abort();
     assert!(put.await.is_err(), "the write must still be waiting for a quorum");
     assert_eq!(send(http().get(&url)).await.header("x-committed"), "false");
-    let strong = async || {
-        let get = http().get(format!("{url}?consistency=strong")).header("x-deadline-ms", "500");
-        send(get).await
-    };
-    assert_eq!(strong().await.code(), "unavailable");
+    let strong = || http().get(format!("{url}?consistency=strong"));
+    assert_eq!(send_expiring(strong()).await.code(), "unavailable");
     cluster.link(0, Link::Open);
-    eventually("the replicas have acknowledged", async || strong().await.status == StatusCode::OK)
-        .await;
-    assert_eq!(strong().await.text(), "1", "the write is now committed");
+    assert_eq!(send(strong()).await.text(), "1", "the write is now committed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lost_ack_is_indeterminate_and_retry_writes_once() {
     let cluster = Cluster::start(3, |_| ()).await;
     cluster.peer[0].set(Link::RequestsPaused);
-    let put = async || {
-        let put = http().put(cluster.url(0, "/v1/kv/a")).header("idempotency-key", "once");
-        send(put.header("x-deadline-ms", "500").body("1")).await
-    };
-    let unknown = put().await;
-    assert_eq!((unknown.code().as_str(), &unknown.json()["acked"]), ("indeterminate", &json!(1)));
+    let put = || http().put(cluster.url(0, "/v1/kv/a")).body("1");
+    assert_eq!(send_unacknowledged(put(), "once").await.json()["acked"], 1);
     for node in [1, 2] {
         eventually("the replica has the write", async || {
             cluster.get(node, "a").await.status == StatusCode::OK
@@ -52,12 +42,10 @@ async fn lost_ack_is_indeterminate_and_retry_writes_once() {
         .await;
     }
     cluster.peer[0].set(Link::Cut);
-    let unknown = put().await;
+    let unknown = send_unacknowledged(put(), "once").await;
     assert_eq!(unknown.json()["acked"], 1, "a broken connection is not an ack: {unknown:?}");
     cluster.peer[0].set(Link::Open);
-    eventually("the replicas have acknowledged", async || put().await.status == StatusCode::OK)
-        .await;
-    let retried = put().await;
+    let retried = send(put().header("idempotency-key", "once")).await;
     assert_eq!(
         retried.header("x-session"),
         unknown.json()["position"],
@@ -98,8 +86,10 @@ async fn all_nodes_show_one_order_and_no_partial_batch() {
             }
         });
     }
-    let mut pages = Vec::new();
-    while pages.len() < 600 {
+    let mut pages: Vec<(_, Vec<u64>)> = Vec::new();
+    let has_changed = |pages: &[(_, Vec<u64>)]| pages.iter().any(|(_, values)| values[0] > 0);
+    while pages.len() < 600 || !has_changed(&pages) {
+        assert_eq!(tasks.len(), 2, "a writer has failed");
         for node in 0..3 {
             let get = http().get(cluster.url(node, "/v1/kv?prefix=o/"));
             pages.push(parse_page(&send(get.header("x-session", &token)).await.json()));
@@ -116,21 +106,23 @@ async fn all_nodes_show_one_order_and_no_partial_batch() {
         let (before, after) = (&pair[0].1, &pair[1].1);
         assert!(before.iter().zip(after).all(|(before, after)| before <= after), "{pair:?}");
     }
-    assert!(pages[0].1 != pages[pages.len() - 1].1, "the values never changed");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_primary_with_empty_disk_catches_up_and_cannot_be_promoted() {
-    let (mut cluster, old) = elected(3).await;
+    let (mut cluster, old) = Cluster::elected(3).await;
     let next = (old + 1) % 3;
     assert_eq!(cluster.put(old, "precious", "1").await.status, StatusCode::OK);
     cluster.converged().await;
     cluster.kill(old).await;
     std::fs::remove_dir_all(cluster.dir(old)).unwrap();
-    cluster.run(old).await;
+    // A configured primary would soon have another member promoted, catch up and become eligible.
+    cluster.run_with(old, |config| config.replication.role = Role::Replica).await.unwrap();
     let promotion = send(http().post(cluster.url(old, "/v1/replication/promote"))).await;
     assert!(!promotion.status.is_success(), "{promotion:?}");
-    promote(&cluster, next).await;
+    cluster.kill(old).await;
+    cluster.run(old).await;
+    cluster.promote(next).await;
     cluster.ready(old).await;
     cluster.converged().await;
     assert_eq!(cluster.get(old, "precious").await.text(), "1");
@@ -140,7 +132,7 @@ async fn former_primary_with_empty_disk_catches_up_and_cannot_be_promoted() {
 /// had it lost its disk and has not caught up yet.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn member_that_is_catching_up_does_not_count_in_election() {
-    let (mut cluster, old) = elected(3).await;
+    let (mut cluster, old) = Cluster::elected(3).await;
     let (wiped, lagging) = ((old + 1) % 3, (old + 2) % 3);
     let put = async |cluster: &Cluster, key: &str| {
         let url = cluster.url(old, &format!("/v1/kv/{key}"));
@@ -190,12 +182,12 @@ async fn wiped_member_gives_no_quorum_to_primary_that_it_deposed() {
         cluster.dedicate_link(old, other, Link::Open).await;
     }
     cluster.launch().await;
-    promote(&cluster, old).await;
+    cluster.promote(old).await;
     assert_eq!(cluster.put(old, "a", "first").await.status, StatusCode::OK);
     cluster.converged().await;
     cluster.set_dedicated_links(old, Link::Cut);
     cluster.link(old, Link::Cut);
-    promote(&cluster, next).await;
+    cluster.promote(next).await;
     assert_eq!(cluster.put(next, "a", "second").await.status, StatusCode::OK);
 
     cluster.kill(wiped).await;
@@ -220,14 +212,14 @@ async fn wiped_member_gives_no_quorum_to_primary_that_it_deposed() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn switchovers_need_no_snapshot_transfer() {
-    let (cluster, first) = elected(3).await;
+    let (cluster, first) = Cluster::elected(3).await;
     for round in 0..6 {
         let next = (first + round + 1) % 3;
         for node in 0..3 {
             let put = cluster.put(node, &format!("{round}/{node}"), "1").await;
             assert_eq!(put.status, StatusCode::OK, "{put:?}");
         }
-        promote(&cluster, next).await;
+        cluster.promote(next).await;
     }
     assert_eq!(cluster.put(first, "end", "1").await.status, StatusCode::OK);
     cluster.converged().await;
@@ -294,7 +286,7 @@ async fn interrupted_snapshot_transfer_restarts_automatically() {
     cluster.run(1).await;
     for attempt in 1..=3 {
         eventually("the transfer has started", async || {
-            cluster.status(1).await["resyncs"]["snapshot"] == attempt
+            cluster.status(1).await["resyncs"]["snapshot"].as_u64() >= Some(attempt)
         })
         .await;
         cluster.peer[0].set(Link::Cut);

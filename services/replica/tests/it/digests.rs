@@ -75,6 +75,7 @@ async fn diverge(cluster: &mut Cluster, node: usize) {
     }
     cluster.run(node).await;
     cluster.ready(node).await;
+    cluster.converged().await;
     assert_eq!(
         cluster.get(node, "left-alone").await.text(),
         "0",
@@ -136,8 +137,7 @@ async fn diverged_replica_is_rebuilt_from_peers() {
 async fn diverged_primary_steps_down_without_failing_writes() {
     let mut cluster = start(3, Failover::Manual).await;
     diverge(&mut cluster, 1).await;
-    let promoted = send(http().post(cluster.url(1, "/v1/replication/promote"))).await;
-    assert_eq!(promoted.status, StatusCode::OK, "{promoted:?}");
+    cluster.promote(1).await;
     assert_eq!(cluster.put(1, "written-again", "2").await.status, StatusCode::OK);
     write_past_digest(&cluster, 1).await;
     assert_rebuilt(&cluster, 1).await;

@@ -9,12 +9,15 @@ use reqwest::StatusCode;
 use serde_json::json;
 use testkit::eventually;
 
-use crate::sessions::{elected, promote};
+use crate::cluster_fixture::Cluster;
 use crate::support::{BufferedResponse, config, http, send};
 
 /// Starts a standalone node with a clock that the test controls.
 async fn node(dir: &std::path::Path, clock: &Clock) -> Running<Config> {
-    chassis::testing::try_start(config(dir), clock.clone(), replica::start)
+    let mut config = config(dir);
+    // Deadlines start from this clock but expire in real time, so they must cover the whole test.
+    config.replication.wait_timeout_ms = 600_000;
+    chassis::testing::try_start(config, clock.clone(), replica::start)
         .await
         .expect("the node starts")
 }
@@ -138,13 +141,12 @@ async fn keys_expiring_together_are_deleted_in_consecutive_batches() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn ttl_is_unaffected_by_clock_skew_between_nodes() {
-    let (cluster, primary) = elected(3).await;
+    let (mut cluster, primary) = Cluster::elected(3).await;
     let others = [(primary + 1) % 3, (primary + 2) % 3];
     let hour = 3_600_000;
     cluster.clocks[others[0]].shift(2 * hour);
     cluster.clocks[others[1]].shift(-2 * hour);
     // Restart the nodes, so that their clocks are already skewed at startup.
-    let mut cluster = cluster;
     for node in others {
         cluster.kill(node).await;
         cluster.run(node).await;
@@ -170,7 +172,7 @@ async fn ttl_is_unaffected_by_clock_skew_between_nodes() {
     // An expired key stays expired after clocks are set back and after any change of primary.
     cluster.clocks.iter().for_each(|clock| clock.shift(-3 * hour));
     for next in [others[1], others[0]] {
-        promote(&cluster, next).await;
+        cluster.promote(next).await;
         for node in 0..3 {
             assert_eq!(cluster.get(node, "short").await.code(), "key-not-found");
             assert_eq!(cluster.get(node, "long").await.text(), "v");
@@ -195,7 +197,8 @@ async fn clock_set_back_revives_no_expired_key() {
     for _ in 0..10 {
         assert_eq!(send(http().get(&url)).await.code(), "key-not-found");
     }
-    send(http().put(format!("{url}?ttl_seconds=2")).body("w")).await;
+    let put = send(http().put(format!("{url}?ttl_seconds=600")).body("w")).await;
+    assert_eq!(put.status, StatusCode::OK, "{put:?}");
     clock.shift(3_600_000);
     assert_eq!(send(http().get(&url)).await.text(), "w", "the key must not expire early");
     node.stop().await;

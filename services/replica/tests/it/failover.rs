@@ -10,30 +10,14 @@ use testkit::{Link, eventually};
 use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
-use crate::support::{BufferedResponse, http, send};
+use crate::support::{BufferedResponse, http, send, send_until_ok};
 
 async fn start(count: usize) -> Cluster {
     Cluster::start(count, |config| config.replication.failover = Failover::Manual).await
 }
 
-async fn promote(cluster: &Cluster, node: usize) -> BufferedResponse {
+async fn try_promote(cluster: &Cluster, node: usize) -> BufferedResponse {
     send(http().post(cluster.url(node, "/v1/replication/promote"))).await
-}
-
-/// Waits for a primary and returns its index.
-async fn primary(cluster: &Cluster) -> usize {
-    let mut found = 0;
-    eventually("there is a primary", async || {
-        for node in 0..cluster.nodes.len() {
-            if cluster.nodes[node].is_some() && cluster.status(node).await["role"] == "primary" {
-                found = node;
-                return true;
-            }
-        }
-        false
-    })
-    .await;
-    found
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -71,12 +55,10 @@ async fn switchover_fails_no_request_and_loses_no_write() {
     let writers: Vec<_> = (0..3).map(writer).collect();
     let readers: Vec<_> = (0..3).map(reader).collect();
     for node in [1, 2, 0] {
-        let promoted = promote(&cluster, node).await;
-        assert_eq!(promoted.status, StatusCode::OK, "{promoted:?}");
+        cluster.promote(node).await;
         assert_eq!(cluster.status(node).await["role"], "primary");
     }
-    let demoted = send(http().post(cluster.url(1, "/v1/replication/demote"))).await;
-    assert_eq!(demoted.status, StatusCode::OK, "{demoted:?}");
+    let demoted = send_until_ok(http().post(cluster.url(1, "/v1/replication/demote"))).await;
     assert_ne!(demoted.json()["node"], "replica-1");
     stop.store(true, Ordering::Relaxed);
     for reader in readers {
@@ -96,7 +78,7 @@ async fn switchover_fails_no_request_and_loses_no_write() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreplicated_writes_of_former_primary_are_listed_as_discarded() {
     let mut cluster = start(3).await;
-    let old = primary(&cluster).await;
+    let old = cluster.primary().await;
     let (next, other) = ((old + 1) % 3, (old + 2) % 3);
     let kept = cluster.put(old, "kept", "1").await;
     assert_eq!(kept.status, StatusCode::OK, "{kept:?}");
@@ -108,8 +90,7 @@ async fn unreplicated_writes_of_former_primary_are_listed_as_discarded() {
     assert_eq!(lost.status, StatusCode::OK, "{lost:?}");
     let deleted = send(http().delete(async_url("kept"))).await;
     assert_eq!(deleted.status, StatusCode::OK, "{deleted:?}");
-    let promoted = promote(&cluster, next).await;
-    assert_eq!(promoted.status, StatusCode::OK, "{promoted:?}");
+    cluster.promote(next).await;
     let put = cluster.put(other, "after", "3").await;
     assert_eq!(put.status, StatusCode::OK, "a write to a replica reaches the new primary: {put:?}");
     let strong = send(http().get(cluster.url(old, "/v1/kv/kept?consistency=strong"))).await;
@@ -146,7 +127,7 @@ async fn unreplicated_writes_of_former_primary_are_listed_as_discarded() {
 async fn strong_reads_append_no_log_entries() {
     const READS: u64 = 100;
     let cluster = start(3).await;
-    let leader = primary(&cluster).await;
+    let leader = cluster.primary().await;
     assert_eq!(cluster.put(leader, "a", "1").await.status, StatusCode::OK);
     let last = async || cluster.status(leader).await["commit_index"].as_u64().unwrap();
     let before = last().await;
@@ -162,12 +143,12 @@ async fn strong_reads_append_no_log_entries() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn deposed_primary_does_not_evaluate_preconditions() {
     let cluster = start(3).await;
-    let old = primary(&cluster).await;
+    let old = cluster.primary().await;
     let next = (old + 1) % 3;
     assert_eq!(cluster.put(old, "a", "1").await.status, StatusCode::OK);
     cluster.converged().await;
     cluster.link(old, Link::Cut);
-    assert_eq!(promote(&cluster, next).await.status, StatusCode::OK);
+    cluster.promote(next).await;
     let mut newest = cluster.put(next, "a", "2").await;
     assert_eq!(newest.status, StatusCode::OK, "{newest:?}");
     for ack in ["async", "quorum"] {
@@ -186,26 +167,26 @@ async fn deposed_primary_does_not_evaluate_preconditions() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rejected_promotion_names_member_with_newer_writes() {
     let mut cluster = start(3).await;
-    assert_eq!(promote(&cluster, 0).await.status, StatusCode::OK);
+    cluster.promote(0).await;
     assert_eq!(cluster.put(0, "all", "1").await.status, StatusCode::OK);
     cluster.converged().await;
     cluster.kill(2).await;
     assert_eq!(cluster.put(0, "two", "2").await.status, StatusCode::OK);
     cluster.kill(0).await;
     cluster.run(2).await;
-    let rejected = promote(&cluster, 2).await;
+    let rejected = try_promote(&cluster, 2).await;
     assert!(rejected.text().contains("`replica-2` has newer writes"), "{rejected:?}");
-    assert_eq!(promote(&cluster, 1).await.status, StatusCode::OK);
+    cluster.promote(1).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn minority_cannot_promote() {
     let mut cluster = start(3).await;
-    let old = primary(&cluster).await;
+    let old = cluster.primary().await;
     let (next, other) = ((old + 1) % 3, (old + 2) % 3);
     cluster.kill(old).await;
     cluster.kill(other).await;
-    let rejected = promote(&cluster, next).await;
+    let rejected = try_promote(&cluster, next).await;
     assert_eq!(rejected.code(), "unavailable", "{rejected:?}");
     cluster.kill(next).await;
     cluster.run(next).await;
@@ -217,7 +198,7 @@ async fn minority_cannot_promote() {
         "the error must name the remedy: {put:?}"
     );
     cluster.run(other).await;
-    eventually("promoted", async || promote(&cluster, next).await.status == StatusCode::OK).await;
+    cluster.promote(next).await;
     cluster.run(old).await;
     cluster.ready(old).await;
     assert_eq!(cluster.status(old).await["role"], "replica", "the node was deposed");
@@ -226,7 +207,7 @@ async fn minority_cannot_promote() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn static_group_rejects_promotion() {
     let cluster = Cluster::start(2, |_| ()).await;
-    let rejected = promote(&cluster, 1).await;
+    let rejected = try_promote(&cluster, 1).await;
     assert_eq!((rejected.status, rejected.code().as_str()), (StatusCode::CONFLICT, "conflict"));
     assert!(rejected.json()["detail"].as_str().unwrap().contains("failover"), "{rejected:?}");
     assert_eq!(cluster.status(0).await["role"], "primary");
@@ -235,7 +216,7 @@ async fn static_group_rejects_promotion() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn demotion_target_must_be_another_member() {
     let cluster = start(2).await;
-    let leader = primary(&cluster).await;
+    let leader = cluster.primary().await;
     let demote = async |to: &str| {
         let request = http().post(cluster.url(1, "/v1/replication/demote"));
         send(request.json(&json!({"to": to}))).await
@@ -249,7 +230,7 @@ async fn demotion_target_must_be_another_member() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn former_primary_drops_lag_series_of_its_followers() {
     let cluster = start(3).await;
-    let old = primary(&cluster).await;
+    let old = cluster.primary().await;
     let count = async |prefix: &str| {
         let metrics = send(http().get(cluster.url(old, "/metrics"))).await;
         metrics.text().lines().filter(|line| line.starts_with(prefix)).count()
@@ -258,7 +239,7 @@ async fn former_primary_drops_lag_series_of_its_followers() {
         count("replica_lag_entries{").await == 2
     })
     .await;
-    crate::sessions::promote(&cluster, (old + 1) % 3).await;
+    cluster.promote((old + 1) % 3).await;
     eventually("the former primary reports only itself", async || {
         count("replica_lag_entries{").await == 0 && count("replica_lag_milliseconds{").await == 1
     })

@@ -4,7 +4,6 @@ use reqwest::StatusCode;
 use testkit::eventually;
 
 use crate::cluster_fixture::Cluster;
-use crate::sessions::{elected, promote};
 use crate::support::{http, send};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -80,18 +79,18 @@ async fn follower_resumes_after_its_source_returns() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn follower_keeps_replicating_across_switchovers() {
-    let (mut cluster, old) = elected(3).await;
+    let (mut cluster, old) = Cluster::elected(3).await;
     let (next, source) = ((old + 1) % 3, (old + 2) % 3);
     let follower = cluster.follow(source).await;
     cluster.put(follower, "a", "1").await;
-    promote(&cluster, next).await;
+    cluster.promote(next).await;
     let put = cluster.put(follower, "a", "2").await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");
     let url = cluster.url(follower, "/v1/kv/a");
     let read = send(http().get(&url).header("x-session", put.header("x-session"))).await;
     assert_eq!(read.text(), "2", "{read:?}");
     // The follower's source becomes the primary.
-    promote(&cluster, source).await;
+    cluster.promote(source).await;
     let put = cluster.put(follower, "a", "3").await;
     assert_eq!(put.status, StatusCode::OK, "{put:?}");
     let read = send(http().get(&url).header("x-session", put.header("x-session"))).await;

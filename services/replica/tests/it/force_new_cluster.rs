@@ -4,8 +4,15 @@ use reqwest::StatusCode;
 use testkit::eventually;
 
 use crate::cluster_fixture::Cluster;
-use crate::sessions::elected;
 use crate::support::{http, send};
+
+/// Waits until `node` knows the ID of its cluster, which requires a committed entry.
+async fn cluster_id(cluster: &Cluster, node: usize) -> String {
+    eventually("the cluster ID is known", async || {
+        cluster.status(node).await["cluster_id"].as_str().map(str::to_owned)
+    })
+    .await
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn force_with_available_majority_is_rejected() {
@@ -21,14 +28,13 @@ async fn force_with_available_majority_is_rejected() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn forced_survivor_serves_fences_old_members_and_grows() {
-    let (mut cluster, old) = elected(3).await;
+    let (mut cluster, old) = Cluster::elected(3).await;
     let (survivor, other) = ((old + 1) % 3, (old + 2) % 3);
     let kept = cluster.put(old, "kept?ack=all", "1").await;
-    let old_id = cluster.status(old).await["cluster_id"].clone();
+    let old_id = cluster_id(&cluster, old).await;
     // A member writes the cluster ID to its manifest shortly after it has joined.
     let manifest = cluster.dir(other).join("manifest.json");
-    let is_recorded =
-        || std::fs::read_to_string(&manifest).unwrap().contains(old_id.as_str().unwrap());
+    let is_recorded = || std::fs::read_to_string(&manifest).unwrap().contains(&old_id);
     eventually("the cluster ID is recorded", async || is_recorded()).await;
     cluster.kill(survivor).await;
     let lost = cluster.put(old, "lost", "1").await;
@@ -37,8 +43,8 @@ async fn forced_survivor_serves_fences_old_members_and_grows() {
     cluster.kill(other).await;
 
     cluster.run_forced(survivor).await.unwrap();
-    let new_id = cluster.status(survivor).await["cluster_id"].clone();
-    assert!(new_id.is_string() && new_id != old_id);
+    let new_id = cluster_id(&cluster, survivor).await;
+    assert_ne!(new_id, old_id);
     assert_eq!(cluster.put(survivor, "lost", "2").await.status, StatusCode::OK);
     let url = cluster.url(survivor, "/v1/kv/kept");
     let read = send(http().get(&url).header("x-session", kept.header("x-session"))).await;
@@ -51,7 +57,7 @@ async fn forced_survivor_serves_fences_old_members_and_grows() {
 
     cluster.kill(survivor).await;
     cluster.run_forced(survivor).await.unwrap();
-    assert_eq!(cluster.status(survivor).await["cluster_id"], new_id, "the flag takes effect once");
+    assert_eq!(cluster_id(&cluster, survivor).await, new_id, "the flag takes effect once");
     let error = cluster.run_forced(other).await.unwrap_err().to_string();
     assert!(error.contains("this node is fenced"), "{error}");
 

@@ -4,13 +4,12 @@ use api::replica::Position;
 use reqwest::StatusCode;
 use reqwest::header::HeaderValue;
 use serde_json::json;
-use testkit::{Link, eventually};
+use testkit::Link;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::cluster_fixture::Cluster;
-use crate::sessions::elected;
-use crate::support::{BufferedResponse, http, send};
+use crate::support::{BufferedResponse, http, send, send_expiring};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_on_other_node_is_recognized_as_duplicate() {
@@ -18,7 +17,7 @@ async fn retry_on_other_node_is_recognized_as_duplicate() {
     for (first, second, name) in [(0, 1, "plain"), (1, 0, "заказ 7")] {
         let batch = json!({"operations": [{"op": "delete", "key": name}]});
         // No content type, which is how most libraries send text.
-        let put = |node| http().put(cluster.url(node, "/v1/kv/a?ttl_seconds=60")).body("1");
+        let put = |node| http().put(cluster.url(node, "/v1/kv/a?ttl_seconds=3600")).body("1");
         let delete = |node| http().delete(cluster.url(node, "/v1/kv/b"));
         let batch = |node| http().post(cluster.url(node, "/v1/batch")).json(&batch);
         let requests: [(&str, &dyn Fn(usize) -> _); 3] =
@@ -103,17 +102,15 @@ async fn dot_segments_in_key_are_not_normalized() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn partitioned_primary_reports_no_lag_and_rejects_bounded_reads() {
-    let (cluster, primary) = elected(3).await;
+    let (cluster, primary) = Cluster::elected(3).await;
     assert_eq!(cluster.put(primary, "a", "1").await.status, StatusCode::OK);
     let url = cluster.url(primary, "/v1/kv/a");
-    let bounded = async || {
-        let get = http().get(format!("{url}?max_lag_ms=1000")).header("x-deadline-ms", "1000");
-        send(get).await
-    };
-    eventually("a bounded read succeeds", async || bounded().await.status == StatusCode::OK).await;
-    assert_eq!(bounded().await.header("x-lag-ms"), "0", "a quorum has just confirmed the primary");
+    let bounded = || http().get(format!("{url}?max_lag_ms=1000"));
+    let confirmed = send(bounded()).await;
+    assert_eq!(confirmed.status, StatusCode::OK, "{confirmed:?}");
+    assert_eq!(confirmed.header("x-lag-ms"), "0", "a quorum has just confirmed the primary");
     cluster.link(primary, Link::Cut);
     let eventual = send(http().get(&url)).await;
     assert_eq!((eventual.text(), eventual.headers.get("x-lag-ms")), ("1", None));
-    assert_eq!(bounded().await.status, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(send_expiring(bounded()).await.status, StatusCode::SERVICE_UNAVAILABLE);
 }

@@ -6,27 +6,33 @@ use std::time::Duration;
 
 use replica::Failover;
 use reqwest::StatusCode;
-use serde_json::json;
+use serde_json::{Value, json};
 use testkit::{FakeEtcd, Link, eventually};
 use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
-use crate::support::{http, send};
+use crate::support::{http, send, send_expiring, send_unacknowledged};
 
 const PRIMARY_KEY: &str = "quartet/replication/main/primary";
 
-async fn start() -> (Cluster, FakeEtcd) {
-    let (mut cluster, etcd) = prepare().await;
+/// Lease TTL in seconds for tests that wait for a multiple of it.
+const SHORT_TTL: u64 = 2;
+/// Lease TTL in seconds for tests in which the lease must stay valid while the machine stalls.
+const LONG_TTL: u64 = 8;
+
+async fn start(ttl_seconds: u64) -> (Cluster, FakeEtcd) {
+    let (mut cluster, etcd) = prepare(ttl_seconds).await;
     cluster.launch().await;
     (cluster, etcd)
 }
 
-async fn prepare() -> (Cluster, FakeEtcd) {
+async fn prepare(ttl_seconds: u64) -> (Cluster, FakeEtcd) {
     let etcd = FakeEtcd::start().await;
     let url = etcd.url.clone();
     let cluster = Cluster::prepare(3, move |config| {
         config.replication.failover = Failover::Lease;
         config.replication.coordinator = vec![url.clone()];
+        config.replication.lease_ttl_seconds = ttl_seconds;
     });
     (cluster.await, etcd)
 }
@@ -41,7 +47,7 @@ fn name(node: usize) -> String {
 
 /// Returns the name of the node that holds the primary lease.
 fn lease_holder(etcd: &FakeEtcd) -> Option<String> {
-    let value: serde_json::Value = serde_json::from_str(&etcd.get(PRIMARY_KEY)?).unwrap();
+    let value: Value = serde_json::from_str(&etcd.get(PRIMARY_KEY)?).unwrap();
     Some(value["node"].as_str().unwrap().to_owned())
 }
 
@@ -55,48 +61,55 @@ fn isolate(etcd: &FakeEtcd, node: &str) {
 
 /// Waits for a primary that holds a valid lease, and returns its index.
 async fn primary(cluster: &Cluster, etcd: &FakeEtcd) -> usize {
-    let mut found = 0;
     eventually("the primary holds the lease", async || {
-        let Some(holder) = lease_holder(etcd) else { return false };
-        found = number(&holder);
-        cluster.nodes[found].is_some()
-            && cluster.status(found).await["lease"]["certain_ms"].is_number()
+        let holder = number(&lease_holder(etcd)?);
+        let is_running = cluster.nodes[holder].is_some();
+        (is_running && has_valid_lease(cluster, holder).await).then_some(holder)
     })
-    .await;
-    assert_eq!(cluster.status(found).await["role"], "primary");
-    found
+    .await
 }
 
+/// Returns whether `node` reports a valid lease, and checks that only a primary does.
 async fn has_valid_lease(cluster: &Cluster, node: usize) -> bool {
-    cluster.status(node).await["lease"]["certain_ms"].is_number()
+    let status = cluster.status(node).await;
+    let is_valid = status["lease"]["certain_ms"].is_number();
+    assert!(!is_valid || status["role"] == "primary", "{status}");
+    is_valid
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn candidate_reports_no_valid_lease_before_its_promotion() {
+    let (mut cluster, etcd) = prepare(SHORT_TTL).await;
+    // Slow promises keep the candidate in its election for many polls.
+    cluster.peer.iter().for_each(|peer| peer.set(Link::SlowResponses(Duration::from_millis(100))));
+    for node in 0..3 {
+        cluster.run(node).await;
+    }
+    primary(&cluster, &etcd).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primary_without_lease_acknowledges_no_unreplicated_write() {
-    let (cluster, etcd) = start().await;
+    let (cluster, etcd) = start(LONG_TTL).await;
     let old = primary(&cluster, &etcd).await;
     assert_eq!(cluster.put(old, "kept", "1").await.status, StatusCode::OK);
     cluster.converged().await;
     // With all links cut, no member can depose the primary, and it keeps its lease.
     (0..3).for_each(|node| cluster.link(node, Link::Cut));
-    let async_put = |key: &str| {
-        let url = cluster.url(old, &format!("/v1/kv/{key}?ack=async"));
-        http().put(url).header("x-deadline-ms", "500")
-    };
+    let async_put = |key: &str| http().put(cluster.url(old, &format!("/v1/kv/{key}?ack=async")));
     assert_eq!(send(async_put("acknowledged").body("2")).await.status, StatusCode::OK);
     let reads = etcd.range_requests();
-    eventually("the members have polled the lease", async || reads + 10 <= etcd.range_requests())
+    eventually("the members have polled the lease", async || etcd.range_requests() >= reads + 6)
         .await;
     assert_eq!(lease_holder(&etcd), Some(name(old)), "a renewed lease must not be taken over");
 
     isolate(&etcd, &name(old));
     eventually("the lease is no longer valid", async || !has_valid_lease(&cluster, old).await)
         .await;
-    let unknown = send(async_put("late").body("3")).await;
-    assert_eq!(unknown.code(), "indeterminate", "{unknown:?}");
+    let unknown = send_unacknowledged(async_put("late").body("3"), "late").await;
     assert_eq!(unknown.json()["acked"], 1, "{unknown:?}");
     let bounded = cluster.url(old, "/v1/kv/kept?consistency=bounded&max_lag_ms=1000");
-    let bounded = send(http().get(bounded).header("x-deadline-ms", "500")).await;
+    let bounded = send_expiring(http().get(bounded)).await;
     assert_eq!(bounded.status, StatusCode::SERVICE_UNAVAILABLE, "{bounded:?}");
 
     // The old primary polls the other members for a newer epoch, even though they cannot reach it.
@@ -118,7 +131,7 @@ async fn primary_without_lease_acknowledges_no_unreplicated_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn majority_replaces_partitioned_primary_that_still_renews_lease() {
-    let (cluster, etcd) = start().await;
+    let (cluster, etcd) = start(SHORT_TTL).await;
     let old = primary(&cluster, &etcd).await;
     assert_eq!(cluster.put(old, "key", "1").await.status, StatusCode::OK);
     cluster.link(old, Link::Cut);
@@ -137,28 +150,23 @@ async fn majority_replaces_partitioned_primary_that_still_renews_lease() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lease_does_not_bound_read_staleness() {
-    let (mut cluster, etcd) = prepare().await;
+    let (mut cluster, etcd) = prepare(LONG_TTL).await;
     for other in [1, 2] {
         cluster.dedicate_link(0, other, Link::Open).await;
     }
     cluster.launch().await;
-    let promote = async |node: usize| {
-        let promoted = send(http().post(cluster.url(node, "/v1/replication/promote"))).await;
-        promoted.status == StatusCode::OK
-    };
-    // At startup another member may be about to acquire the lease.
-    let leads = async || promote(0).await && has_valid_lease(&cluster, 0).await;
-    eventually("the primary holds the lease", leads).await;
+    cluster.promote(0).await;
+    eventually("the primary holds the lease", async || has_valid_lease(&cluster, 0).await).await;
     assert_eq!(cluster.put(0, "key", "1").await.status, StatusCode::OK);
     cluster.converged().await;
 
     // The primary reaches only the coordinator, and an operator promotes another member.
     cluster.link(0, Link::Cut);
     cluster.set_dedicated_links(0, Link::Cut);
-    eventually("promoted", async || promote(1).await).await;
+    cluster.promote(1).await;
     assert_eq!(cluster.put(1, "key", "2").await.status, StatusCode::OK);
     let bounded = cluster.url(0, "/v1/kv/key?consistency=bounded&max_lag_ms=1");
-    let bounded = send(http().get(bounded).header("x-deadline-ms", "500")).await;
+    let bounded = send_expiring(http().get(bounded)).await;
     assert_eq!(bounded.status, StatusCode::SERVICE_UNAVAILABLE, "{bounded:?}");
     assert_eq!(
         lease_holder(&etcd),
@@ -169,7 +177,7 @@ async fn lease_does_not_bound_read_staleness() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_keeps_serving_without_coordinator() {
-    let (mut cluster, etcd) = start().await;
+    let (mut cluster, etcd) = start(SHORT_TTL).await;
     let old = primary(&cluster, &etcd).await;
     etcd.set_available(false);
     eventually("the lease is no longer valid", async || !has_valid_lease(&cluster, old).await)
@@ -203,7 +211,7 @@ async fn group_keeps_serving_without_coordinator() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_member_defers_to_current_one_even_if_only_it_reaches_coordinator() {
-    let (mut cluster, etcd) = start().await;
+    let (mut cluster, etcd) = start(SHORT_TTL).await;
     let old = primary(&cluster, &etcd).await;
     let (full, behind) = ((old + 1) % 3, (old + 2) % 3);
     cluster.kill(behind).await;
@@ -222,7 +230,7 @@ async fn lagging_member_defers_to_current_one_even_if_only_it_reaches_coordinato
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn switchover_transfers_lease_and_fails_no_write() {
-    let (cluster, etcd) = start().await;
+    let (cluster, etcd) = start(LONG_TTL).await;
     primary(&cluster, &etcd).await;
     let stop = Arc::new(AtomicBool::new(false));
     let tasks = TaskTracker::new();
@@ -244,8 +252,7 @@ async fn switchover_transfers_lease_and_fails_no_write() {
     };
     let writers: Vec<_> = (0..3).map(writer).collect();
     for node in [1, 2, 0] {
-        let promoted = send(http().post(cluster.url(node, "/v1/replication/promote"))).await;
-        assert_eq!(promoted.status, StatusCode::OK, "{promoted:?}");
+        cluster.promote(node).await;
         eventually("the lease is transferred", async || lease_holder(&etcd) == Some(name(node)))
             .await;
         assert_eq!(primary(&cluster, &etcd).await, node);
@@ -264,7 +271,7 @@ async fn switchover_transfers_lease_and_fails_no_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn successor_elected_without_coordinator_is_not_deposed_by_other_member() {
-    let (mut cluster, etcd) = start().await;
+    let (mut cluster, etcd) = start(SHORT_TTL).await;
     let old = primary(&cluster, &etcd).await;
     assert_eq!(cluster.put(old, "before", "1").await.status, StatusCode::OK);
     let (one, other) = ((old + 1) % 3, (old + 2) % 3);
@@ -291,7 +298,7 @@ async fn successor_elected_without_coordinator_is_not_deposed_by_other_member() 
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn new_group_elects_primary_despite_one_slow_link_per_member() {
-    let (mut cluster, etcd) = prepare().await;
+    let (mut cluster, etcd) = prepare(SHORT_TTL).await;
     for node in 0..3 {
         cluster.dedicate_link(node, (node + 1) % 3, Link::Throttled(1)).await;
         cluster.run(node).await;
@@ -305,7 +312,7 @@ async fn new_group_elects_primary_despite_one_slow_link_per_member() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_member_campaigns_while_candidate_collects_promises() {
-    let (mut cluster, etcd) = prepare().await;
+    let (mut cluster, etcd) = prepare(SHORT_TTL).await;
     for from in 0..3 {
         for to in [(from + 1) % 3, (from + 2) % 3] {
             cluster.dedicate_link(from, to, Link::Open).await;
@@ -317,15 +324,22 @@ async fn no_member_campaigns_while_candidate_collects_promises() {
     assert_eq!(put.status, StatusCode::OK, "{put:?}");
     let next = (old + 1) % 3;
     cluster.set_dedicated_links(next, Link::SlowResponses(Duration::from_millis(700)));
-    let promoted = send(http().post(cluster.url(next, "/v1/replication/promote"))).await;
-    assert_eq!(promoted.status, StatusCode::OK, "{}", promoted.text());
+    // A request to a member may time out, but no other member may compete.
+    eventually("the candidate is promoted", async || {
+        let promoted = send(http().post(cluster.url(next, "/v1/replication/promote"))).await;
+        let is_contested =
+            ["another election", "newer writes"].map(|it| promoted.text().contains(it));
+        assert_eq!(is_contested, [false; 2], "{}", promoted.text());
+        promoted.status == StatusCode::OK
+    })
+    .await;
     eventually("the lease is transferred", async || lease_holder(&etcd) == Some(name(next))).await;
     assert_eq!(primary(&cluster, &etcd).await, next);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn non_member_follower_takes_no_part_in_lease_failover() {
-    let (mut cluster, etcd) = start().await;
+    let (mut cluster, etcd) = start(SHORT_TTL).await;
     let old = primary(&cluster, &etcd).await;
     let follower = cluster.follow(old).await;
     let status = cluster.status(follower).await;

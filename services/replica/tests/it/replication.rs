@@ -1,12 +1,10 @@
 //! Three nodes: replication, acknowledgement levels, sessions, failures.
 
-use std::time::Duration;
-
 use reqwest::StatusCode;
 use testkit::{Link, eventually};
 
 use crate::cluster_fixture::Cluster;
-use crate::support::{http, send};
+use crate::support::{http, send, send_expiring, send_unacknowledged};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_on_any_node_is_readable_on_every_node() {
@@ -96,32 +94,27 @@ async fn restarted_primary_continues_in_new_epoch() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unreached_ack_level_is_indeterminate_and_never_downgraded() {
-    let mut cluster = Cluster::start(3, |config| config.replication.wait_timeout_ms = 700).await;
+    let mut cluster = Cluster::start(3, |_| ()).await;
     let url = cluster.url(0, "/v1/kv/a");
-    let put =
-        async |ack: &str| send(http().put(format!("{url}?ack={ack}")).body(ack.to_owned())).await;
+    let request = |ack: &str| http().put(format!("{url}?ack={ack}")).body(ack.to_owned());
+    let put = async |ack: &str| send(request(ack)).await;
     for ack in ["async", "semi", "quorum", "all"] {
         let put = put(ack).await;
         assert_eq!(put.status, StatusCode::OK, "{put:?}");
     }
     cluster.kill(2).await;
     assert_eq!(put("quorum").await.status, StatusCode::OK);
-    assert_eq!(put("all").await.code(), "indeterminate");
+    assert_eq!(send_expiring(request("all")).await.code(), "indeterminate");
     // Replicas connect to the primary, so its relay carries all replication traffic.
     cluster.link(0, Link::Paused);
     for ack in ["semi", "quorum", "all"] {
-        let put = put(ack).await;
-        assert_eq!(
-            (put.status, put.code().as_str()),
-            (StatusCode::GATEWAY_TIMEOUT, "indeterminate")
-        );
-        let facts = put.json();
-        assert_eq!((&facts["applied"], &facts["acked"]), (&true.into(), &1.into()), "{facts}");
+        let facts = send_unacknowledged(request(ack), ack).await.json();
+        assert_eq!(facts["acked"], 1, "{facts}");
     }
     assert_eq!(put("async").await.status, StatusCode::OK);
     let eventual = cluster.get(0, "a").await;
     assert_eq!(eventual.text(), "async", "eventual reads stay available");
-    let strong = send(http().get(cluster.url(0, "/v1/kv/a?consistency=strong"))).await;
+    let strong = send_expiring(http().get(cluster.url(0, "/v1/kv/a?consistency=strong"))).await;
     assert_eq!(strong.code(), "unavailable", "a strong read must not see uncommitted writes");
     cluster.link(0, Link::Open);
     cluster.run(2).await;
@@ -131,13 +124,12 @@ async fn unreached_ack_level_is_indeterminate_and_never_downgraded() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn lagging_replica_waits_for_session_token_and_rejects_bounded_read() {
-    let cluster = Cluster::start(3, |config| config.replication.wait_timeout_ms = 500).await;
+    let cluster = Cluster::start(3, |_| ()).await;
     cluster.link(0, Link::Paused);
     let url = cluster.url(0, "/v1/kv/a?ack=async");
     let token = send(http().put(url).body("1")).await.header("x-session").to_owned();
-    let read =
-        async || send(http().get(cluster.url(1, "/v1/kv/a")).header("x-session", &token)).await;
-    let behind = read().await;
+    let read = || http().get(cluster.url(1, "/v1/kv/a")).header("x-session", &token);
+    let behind = send_expiring(read()).await;
     assert_eq!(
         (behind.status, behind.code().as_str()),
         (StatusCode::SERVICE_UNAVAILABLE, "too-stale")
@@ -148,11 +140,8 @@ async fn lagging_replica_waits_for_session_token_and_rejects_bounded_read() {
         send(http().get(bounded)).await.status == StatusCode::SERVICE_UNAVAILABLE
     })
     .await;
-    let waiting = tokio::time::timeout(Duration::from_secs(20), async {
-        cluster.link(0, Link::Open);
-        while read().await.status != StatusCode::OK {}
-    });
-    waiting.await.expect("the token is reached once the link is open");
+    cluster.link(0, Link::Open);
+    assert_eq!(send(read()).await.text(), "1", "the token is reached once the link is open");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -201,7 +190,7 @@ async fn replica_behind_compacted_log_gets_snapshot() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn wiped_primary_does_not_erase_its_replicas() {
-    let mut cluster = Cluster::start(3, |config| config.replication.wait_timeout_ms = 500).await;
+    let mut cluster = Cluster::start(3, |_| ()).await;
     assert_eq!(cluster.put(0, "precious", "1").await.status, StatusCode::OK);
     // The quorum need not have included the replica that is read below.
     cluster.converged().await;

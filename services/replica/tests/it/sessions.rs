@@ -1,38 +1,12 @@
 //! Client state across a change of primary: session tokens, idempotency keys and page cursors.
 
-use replica::Failover;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
-use testkit::{Link, eventually};
+use testkit::Link;
 use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
 use crate::support::{BufferedResponse, http, send};
-
-/// Starts a group with manual failover, and returns it with the index of its primary.
-pub(crate) async fn elected(count: usize) -> (Cluster, usize) {
-    let change = |config: &mut replica::Config| config.replication.failover = Failover::Manual;
-    let cluster = Cluster::start(count, change).await;
-    let mut primary = 0;
-    eventually("there is a primary", async || {
-        primary = 0;
-        while primary < count && cluster.status(primary).await["role"] != "primary" {
-            primary += 1;
-        }
-        primary < count
-    })
-    .await;
-    (cluster, primary)
-}
-
-/// Promotes a node, retrying until that succeeds.
-pub(crate) async fn promote(cluster: &Cluster, node: usize) {
-    eventually("promoted", async || {
-        let promoted = send(http().post(cluster.url(node, "/v1/replication/promote"))).await;
-        promoted.status == StatusCode::OK
-    })
-    .await;
-}
 
 fn position(text: &Value) -> api::replica::Position {
     text.as_str().expect("a position").parse().expect("a position")
@@ -40,7 +14,7 @@ fn position(text: &Value) -> api::replica::Position {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn token_of_lost_write_returns_last_common_position() {
-    let (cluster, old) = elected(3).await;
+    let (cluster, old) = Cluster::elected(3).await;
     let (next, other) = ((old + 1) % 3, (old + 2) % 3);
     let kept = cluster.put(old, "a", "kept").await;
     cluster.converged().await;
@@ -54,7 +28,7 @@ async fn token_of_lost_write_returns_last_common_position() {
         ("lost", "false"),
         "the read is marked as uncommitted"
     );
-    promote(&cluster, next).await;
+    cluster.promote(next).await;
     let after = cluster.put(next, "b", "1").await;
     assert_eq!(after.status, StatusCode::OK, "{after:?}");
     for reader in [next, other] {
@@ -80,7 +54,7 @@ async fn token_of_lost_write_returns_last_common_position() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn retry_is_deduplicated_by_next_primary_and_after_restart() {
-    let (mut cluster, old) = elected(3).await;
+    let (mut cluster, old) = Cluster::elected(3).await;
     let next = (old + 1) % 3;
     let batch = json!({"operations": [{"op": "put", "key": "n", "value": "1"}]});
     let write = async |cluster: &Cluster, node: usize| {
@@ -89,8 +63,10 @@ async fn retry_is_deduplicated_by_next_primary_and_after_restart() {
     };
     let first = write(&cluster, old).await;
     assert_eq!(first.status, StatusCode::OK, "{first:?}");
+    // The quorum need not have included the successor.
+    cluster.converged().await;
     cluster.kill(old).await;
-    promote(&cluster, next).await;
+    cluster.promote(next).await;
     let check = |again: &BufferedResponse| {
         assert_eq!(again.header("x-session"), first.header("x-session"), "{again:?}");
         assert_eq!(again.json()["replayed"], true);
@@ -113,6 +89,7 @@ async fn pagination_skips_and_repeats_no_key_under_concurrent_writes() {
     for i in 0..60 {
         cluster.put(0, &stable_key(i), "stays").await;
     }
+    cluster.converged().await;
     let stop = tokio_util::sync::CancellationToken::new();
     let (url, stopped) = (cluster.url(0, "/v1/kv"), stop.clone());
     let writer = TaskTracker::new().spawn(async move {

@@ -11,7 +11,7 @@ use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
 use crate::kv::check_pages;
-use crate::support::{BufferedResponse, http, send, start_standalone};
+use crate::support::{BufferedResponse, http, send, send_until_ok, start_standalone};
 
 /// Starts the groups `a` and `b`. Initially `a` owns all slots.
 async fn start(count: usize, failover: Failover) -> [Cluster; 2] {
@@ -19,8 +19,7 @@ async fn start(count: usize, failover: Failover) -> [Cluster; 2] {
     for cluster in &mut clusters {
         cluster.launch().await;
     }
-    eventually("the slot table is initialized", async || counts(&clusters[1]).await == [1024, 0])
-        .await;
+    settled(clusters.each_ref(), [1024, 0]).await;
     clusters
 }
 
@@ -65,12 +64,15 @@ async fn move_slots(cluster: &Cluster, request: Value) -> BufferedResponse {
     send(http().post(cluster.url(0, "/v1/slots/move")).json(&request)).await
 }
 
-async fn settled(cluster: &Cluster, counts: [u64; 2]) {
-    eventually("the migration has finished", async || {
-        let is_idle = table(cluster).await["moves"].as_array().is_some_and(Vec::is_empty);
-        is_idle && self::counts(cluster).await == counts
-    })
-    .await;
+/// Waits until both groups report no move and these slot counts. Each caches the other's table.
+async fn settled(clusters: [&Cluster; 2], counts: [u64; 2]) {
+    for cluster in clusters {
+        eventually("the migration has finished", async || {
+            let is_idle = table(cluster).await["moves"].as_array().is_some_and(Vec::is_empty);
+            is_idle && self::counts(cluster).await == counts
+        })
+        .await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -86,7 +88,7 @@ async fn prefix_delete_covers_all_groups_while_slots_move() {
         async |prefix| send(http().delete(b.url(0, &format!("/v1/kv/{prefix}?prefix=true")))).await;
     eventually("deleted during the move", async || delete("early").await.status == StatusCode::OK)
         .await;
-    settled(&b, [512, 512]).await;
+    settled([&a, &b], [512, 512]).await;
     assert_eq!(delete("late").await.json()["deleted"], 20);
     assert_eq!(crate::prefix::keys(&a, 0).await, ["other"]);
 }
@@ -99,12 +101,12 @@ async fn any_node_serves_every_group_and_listings_are_complete() {
         assert_eq!(put.status, StatusCode::OK, "{put:?}");
     }
     let etag = a.get(0, "key/07").await.header("etag").to_owned();
-    let with_ttl = send(http().put(a.url(0, "/v1/kv/short?ttl_seconds=100")).body("x")).await;
+    let with_ttl = send(http().put(a.url(0, "/v1/kv/short?ttl_seconds=3600")).body("x")).await;
     assert_eq!(with_ttl.status, StatusCode::OK, "{with_ttl:?}");
     let moved = move_slots(&a, json!({"rebalance": true})).await;
     assert_eq!(moved.status, StatusCode::OK, "{moved:?}");
     assert_eq!(moved.json()["moves"][0]["count"], 512);
-    settled(&b, [512, 512]).await;
+    settled([&a, &b], [512, 512]).await;
 
     let mut key_counts = [0, 0];
     for i in 0..40 {
@@ -160,7 +162,7 @@ async fn pagination_spans_groups_for_binary_keys() {
     let [a, b] = start(1, Failover::Static).await;
     let moved = move_slots(&a, json!({"rebalance": true})).await;
     assert_eq!(moved.status, StatusCode::OK, "{moved:?}");
-    settled(&b, [512, 512]).await;
+    settled([&a, &b], [512, 512]).await;
     check_pages(&a.url(0, ""), &b.url(0, "")).await;
 }
 
@@ -206,20 +208,20 @@ async fn slots_of_wiped_group_can_be_adopted_by_first_group() {
     }
     let moved = move_slots(&a, json!({"slots": "866", "to": "b"})).await;
     assert_eq!(moved.status, StatusCode::OK, "{moved:?}");
-    settled(&a, [1023, 1]).await;
+    settled([&a, &b], [1023, 1]).await;
     b.kill(0).await;
     std::fs::remove_dir_all(b.dir(0)).expect("the data exists");
     b.run(0).await;
-    settled(&a, [1023, 0]).await;
+    settled([&a, &b], [1023, 0]).await;
     let lost = send(http().get(a.url(0, "/v1/kv/hello")).header("x-deadline-ms", "900")).await;
     assert!(lost.status.is_server_error(), "{lost:?}");
     eventually("adopted", async || {
         let adopted = move_slots(&a, json!({"adopt": true})).await;
         // The group must first delete its own stale records of the slot.
-        adopted.status == StatusCode::OK || adopted.code() != "conflict"
+        adopted.status == StatusCode::OK
     })
     .await;
-    assert_eq!(counts(&b).await, [1024, 0]);
+    settled([&a, &b], [1024, 0]).await;
     assert_eq!(b.get(0, "hello").await.code(), "key-not-found");
     assert_eq!(b.get(0, "foo").await.text(), "1");
 }
@@ -227,18 +229,17 @@ async fn slots_of_wiped_group_can_be_adopted_by_first_group() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn group_parameter_selects_target_group() {
     let [a, b] = start(3, Failover::Manual).await;
-    let before = [primary(&a).await, primary(&b).await];
-    let demoted = send(http().post(a.url(0, "/v1/replication/demote?group=b"))).await;
-    assert_eq!(demoted.status, StatusCode::OK, "{demoted:?}");
-    let now = [primary(&a).await, primary(&b).await];
+    let before = [a.primary().await, b.primary().await];
+    let demoted = send_until_ok(http().post(a.url(0, "/v1/replication/demote?group=b"))).await;
+    let now = [a.primary().await, b.primary().await];
     assert_eq!(now[0], before[0], "the other group must keep its primary");
     assert_eq!(demoted.json()["node"], format!("replica-{}", now[1] + 1));
     assert_ne!(now[1], before[1]);
     let back = json!({"node": format!("replica-{}", before[1] + 1)});
     let promote = http().post(a.url(1, "/v1/replication/promote?group=b")).json(&back);
-    let promoted = send(promote).await;
-    assert_eq!((promoted.status, promoted.json()), (StatusCode::OK, back), "{promoted:?}");
-    assert_eq!([primary(&a).await, primary(&b).await], before);
+    let promoted = send_until_ok(promote).await;
+    assert_eq!(promoted.json(), back);
+    assert_eq!([a.primary().await, b.primary().await], before);
     let unknown = send(http().post(a.url(0, "/v1/replication/demote?group=c"))).await;
     assert_eq!(unknown.status, StatusCode::BAD_REQUEST, "{unknown:?}");
 
@@ -351,10 +352,9 @@ async fn slots_move_under_load_while_primaries_change() {
         let moved = move_slots(&clusters[0], request).await;
         assert_eq!(moved.status, StatusCode::OK, "{moved:?}");
         for (cluster, node) in clusters.iter().zip([1, 2]) {
-            let demoted = send(http().post(cluster.url(node, "/v1/replication/demote"))).await;
-            assert_eq!(demoted.status, StatusCode::OK, "{demoted:?}");
+            send_until_ok(http().post(cluster.url(node, "/v1/replication/demote"))).await;
         }
-        settled(&clusters[1], counts).await;
+        settled(clusters.each_ref(), counts).await;
         let before = rounds.load(Ordering::Relaxed);
         eventually("the counters make progress", async || {
             before + KEYS < rounds.load(Ordering::Relaxed)
@@ -372,24 +372,9 @@ async fn slots_move_under_load_while_primaries_change() {
     }
 }
 
-/// Waits for a group's primary and returns its index.
-async fn primary(cluster: &Cluster) -> usize {
-    let mut found = None;
-    eventually("there is a primary", async || {
-        for node in (0..3).filter(|node| cluster.nodes[*node].is_some()) {
-            if cluster.status(node).await["role"] == "primary" {
-                found = Some(node);
-            }
-        }
-        found.is_some()
-    })
-    .await;
-    found.expect("there is a primary")
-}
-
 /// Kills a group's primary and promotes another node. Returns the index of the killed node.
 async fn lose_primary(cluster: &mut Cluster) -> usize {
-    let lost = primary(cluster).await;
+    let lost = cluster.primary().await;
     cluster.kill(lost).await;
     eventually("another node is promoted", async || {
         let promote = cluster.url((lost + 1) % 3, "/v1/replication/promote");
@@ -426,7 +411,7 @@ async fn migration_continues_after_both_primaries_die() {
     let lost = [lose_primary(&mut b).await, lose_primary(&mut a).await];
     a.run(lost[1]).await;
     b.run(lost[0]).await;
-    settled(&b, [0, 1024]).await;
+    settled([&a, &b], [0, 1024]).await;
     for key in 0..KEYS {
         let url = a.url(key % 3, &format!("/v1/kv/{key}?consistency=strong"));
         let get = send(http().get(url)).await;
@@ -455,14 +440,10 @@ async fn former_primary_reports_no_stale_problem() {
         let table = send(http().get(a.url(node, "/v1/slots"))).await.json();
         table["groups"][0]["problem"].clone()
     };
-    let former = primary(&a).await;
+    let former = a.primary().await;
     eventually("the primary reports the missing group", async || problem(former).await.is_string())
         .await;
-    let promote = a.url((former + 1) % 3, "/v1/replication/promote");
-    eventually("another node is promoted", async || {
-        send(http().post(&promote)).await.status.is_success()
-    })
-    .await;
+    a.promote((former + 1) % 3).await;
     b.launch().await;
     eventually("the slot table is initialized", async || counts(&b).await == [1024, 0]).await;
     for node in 0..3 {

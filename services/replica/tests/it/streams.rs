@@ -1,12 +1,10 @@
 //! The change stream, digests, snapshots and the OpenAPI document.
 
-use std::time::Duration;
-
 use client::http::EventParser;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
 
-use crate::support::{http, send, start_standalone};
+use crate::support::{http, send, send_expiring, start_standalone};
 
 /// Reads events until there are `count`.
 pub(crate) async fn events(url: &str, last: Option<&str>, count: usize) -> Vec<(String, Value)> {
@@ -27,7 +25,7 @@ pub(crate) async fn events(url: &str, last: Option<&str>, count: usize) -> Vec<(
         }
         events
     };
-    tokio::time::timeout(Duration::from_secs(30), read).await.expect("the events arrive")
+    tokio::time::timeout(testkit::TIMEOUT, read).await.expect("the events arrive")
 }
 
 #[tokio::test]
@@ -98,7 +96,8 @@ async fn digest_is_specific_to_its_position() {
     let at_second = digest(&second).await.json();
     assert_ne!(at_first.json()["digest"], at_second["digest"], "the digest covers versions");
     assert_eq!(digest(&first).await.json(), at_first.json());
-    assert_eq!(digest("9:2").await.code(), "too-stale");
+    let future = http().get(format!("{}/v1/digest?at=9:2", node.url));
+    assert_eq!(send_expiring(future).await.code(), "too-stale");
     node.stop().await;
 
     let node = start_standalone(dir.path()).await;
@@ -123,7 +122,8 @@ async fn snapshot_is_complete_and_ends_with_trailer() {
     assert_eq!(snapshot.header("content-type"), "application/x-ndjson");
     let lines: Vec<Value> =
         snapshot.text().lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let digest = send(http().get(format!("{}/v1/digest", node.url))).await.json();
+    let at = lines[0]["position"].as_str().unwrap();
+    let digest = send(http().get(format!("{}/v1/digest?at={at}", node.url))).await.json();
     assert_eq!((&lines[0]["position"], &lines[0]["digest"]), (&digest["at"], &digest["digest"]));
     // The state contains only user keys, so the digest of the records equals that of the state.
     let last = json!({"end": true, "count": 30, "records": lines[0]["digest"]});

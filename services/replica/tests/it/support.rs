@@ -6,7 +6,11 @@ use chassis::testing::Running;
 use replica::Config;
 use reqwest::{Client, RequestBuilder, Response, StatusCode};
 use serde_json::Value;
-use testkit::copy_dir;
+use testkit::{copy_dir, eventually};
+
+/// Timeout of a request without a deadline. It outlasts a stalled disk, and leaves `eventually` time
+/// for further attempts. A request that must time out sets its own deadline instead.
+const WAIT_TIMEOUT_MS: u64 = 25_000;
 
 /// Starts a standalone node in `dir`.
 pub(crate) async fn start_standalone(dir: &Path) -> Running<Config> {
@@ -16,6 +20,7 @@ pub(crate) async fn start_standalone(dir: &Path) -> Running<Config> {
 pub(crate) fn config(dir: &Path) -> Config {
     let mut config = Config::default();
     config.base.data_dir = dir.to_owned();
+    config.replication.wait_timeout_ms = WAIT_TIMEOUT_MS;
     config
 }
 
@@ -29,6 +34,41 @@ pub(crate) fn replace_dir(from: &Path, to: &Path) {
 pub(crate) async fn send(request: RequestBuilder) -> BufferedResponse {
     let response = request.send().await.expect("the server responds");
     BufferedResponse::read(response).await
+}
+
+/// Sends a request that must time out, with a short deadline.
+pub(crate) async fn send_expiring(request: RequestBuilder) -> BufferedResponse {
+    send(request.header(api::headers::DEADLINE_MS, "500")).await
+}
+
+/// Sends a write that cannot reach its ack level, and returns the `indeterminate` response that
+/// reports it as durable on the primary. The fsync may outlast the deadline, so the write is retried
+/// with `idempotency_key`.
+pub(crate) async fn send_unacknowledged(
+    request: RequestBuilder,
+    idempotency_key: &str,
+) -> BufferedResponse {
+    let request = request.header(api::headers::IDEMPOTENCY_KEY, idempotency_key);
+    eventually("the write is durable on the primary", async || {
+        let response = send_expiring(request.try_clone().expect("a buffered body")).await;
+        assert_eq!(response.status, StatusCode::GATEWAY_TIMEOUT, "{response:?}");
+        assert_eq!(response.code(), "indeterminate", "{response:?}");
+        (response.json()["applied"] == true).then_some(response)
+    })
+    .await
+}
+
+/// Retries a request until it returns 200, as needed for one that involves an election: members wait
+/// only 2 seconds for each other's fsync.
+pub(crate) async fn send_until_ok(request: RequestBuilder) -> BufferedResponse {
+    eventually("the request succeeds", async || {
+        let response = send(request.try_clone().expect("a buffered body")).await;
+        match response.status {
+            StatusCode::OK => Ok(response),
+            status => Err(format!("{status}: {}", response.text())),
+        }
+    })
+    .await
 }
 
 /// A response with its complete body.

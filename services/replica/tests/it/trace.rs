@@ -34,7 +34,7 @@ fn followers(spans: &[RecordedSpan]) -> Vec<(&str, bool, bool)> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn write_shows_each_follower_and_fails_only_missing_ones() {
     let _recorder = record();
-    let mut cluster = Cluster::start(3, |config| config.replication.wait_timeout_ms = 700).await;
+    let mut cluster = Cluster::start(3, |_| ()).await;
     let members = cluster.members();
     let (second, third) = (&*members[1].name, &*members[2].name);
     let put = |url: String| http().put(url).body("sentinel");
@@ -55,8 +55,13 @@ async fn write_shows_each_follower_and_fails_only_missing_ones() {
     cluster.kill(2).await;
     let (_, spans) = traced(put(cluster.url(0, "/v1/kv/sentinel?ack=quorum"))).await;
     assert_eq!(followers(&spans), [(second, true, false), (third, false, false)]);
-    let (status, spans) = traced(all(&cluster, 0)).await;
-    assert_eq!(status, 504);
+    // The running follower may miss a short deadline too.
+    let spans = eventually("only the stopped follower misses the deadline", async || {
+        let (status, spans) = traced(all(&cluster, 0).header("x-deadline-ms", "700")).await;
+        assert_eq!(status, 504);
+        followers(&spans).contains(&(second, true, false)).then_some(spans)
+    })
+    .await;
     assert_eq!(followers(&spans), [(second, true, false), (third, false, true)]);
     let write = spans.iter().find(|span| span.attributes.contains_key("quartet.ack")).unwrap();
     assert_eq!(write.attributes["quartet.replication.missing"], third);
