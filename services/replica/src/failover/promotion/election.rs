@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use replication::Epoch;
+use replication::{Epoch, Position};
 
 use super::{MemberStatus, Promotion, PromotionError, Result};
 use crate::driver::RoleChange;
@@ -53,12 +53,16 @@ impl Promotion {
         }
     }
 
-    /// Returns whether a majority has replied but is not sufficient, as in a new group.
+    /// Returns whether a majority has replied but is not sufficient: in a new group, or if a member
+    /// that has not replied may be a candidate, which a campaign would depose.
     fn needs_stragglers(&self, statuses: &[MemberStatus]) -> bool {
         let others = self.members.others();
+        let view = Arc::clone(&self.view.borrow());
+        let logs = statuses.iter().map(|status| (status.epoch, status.last));
         (others.div_ceil(2)..others).contains(&statuses.len())
             && !self.has_primary(statuses)
-            && matches!(self.may_win(statuses), Err(PromotionError::NoMajority { .. }))
+            && (has_unstarted_epoch(logs.chain([(view.epoch, view.visible)]))
+                || matches!(self.may_win(statuses), Err(PromotionError::NoMajority { .. })))
     }
 
     /// Returns whether the group has or is electing a primary, even one that this node cannot
@@ -141,5 +145,32 @@ impl Promotion {
         if let Err(error) = promoted {
             tracing::info!(%error, "group has no primary and the election did not succeed");
         }
+    }
+}
+
+/// Returns whether a member has promised an epoch of which no member has an entry yet. Each item is
+/// a member's epoch and the end of its log.
+fn has_unstarted_epoch(members: impl Iterator<Item = (Epoch, Position)> + Clone) -> bool {
+    let promised = members.clone().map(|(epoch, _)| epoch).max();
+    promised > members.map(|(_, last)| last.epoch).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::Index;
+
+    use super::*;
+
+    #[test]
+    fn epoch_is_unstarted_from_first_promise_until_first_entry() {
+        let is_unstarted = |members: [(u64, u64); 2]| {
+            let member =
+                |(epoch, last)| (Epoch(epoch), Position { epoch: Epoch(last), index: Index(7) });
+            has_unstarted_epoch(members.into_iter().map(member))
+        };
+        assert!(!is_unstarted([(1, 1), (1, 1)]), "a failover must not wait for a paused primary");
+        assert!(is_unstarted([(1, 1), (2, 1)]));
+        assert!(is_unstarted([(2, 1), (2, 1)]));
+        assert!(!is_unstarted([(2, 1), (2, 2)]));
     }
 }
