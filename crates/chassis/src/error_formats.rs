@@ -1,4 +1,4 @@
-//! Error formats of compatible APIs, such as etcd's and SQS's, selected by path or by header.
+//! Error formats of compatible APIs, such as etcd's and SQS's, selected by path, header or protocol.
 //!
 //! The middleware rejects some requests before a handler runs: oversized bodies, overload, expired
 //! deadlines, unknown paths. A service registers its formats here so that these errors use them
@@ -11,6 +11,7 @@ use axum::response::Response;
 use http::{HeaderMap, header};
 
 use crate::header_lookup::find_header;
+use crate::limit_overrides::is_grpc;
 
 /// Renders a problem as the error response of a compatible API.
 pub type Render = fn(&ProblemDetails) -> Response;
@@ -23,6 +24,7 @@ pub struct ErrorFormats(Arc<Registered>);
 struct Registered {
     paths: OnceLock<Vec<(&'static str, Render)>>,
     header: OnceLock<(&'static str, Render)>,
+    grpc: OnceLock<Render>,
 }
 
 impl ErrorFormats {
@@ -38,11 +40,18 @@ impl ErrorFormats {
         let _ = self.0.header.set((name, render));
     }
 
+    /// Sets the format for gRPC requests, including those for an unknown method. A path's format
+    /// takes precedence.
+    pub fn set_grpc(&self, render: Render) {
+        let _ = self.0.grpc.set(render);
+    }
+
     /// Returns the format for a request, or `None` for problem details.
     pub(crate) fn for_request(&self, path: &str, headers: &HeaderMap) -> Option<Render> {
         let by_header =
             || self.0.header.get().filter(|(name, _)| find_header(headers, name).is_some());
-        self.for_path(path).or_else(|| by_header().map(|(_, render)| *render))
+        let for_grpc = || self.0.grpc.get().copied().filter(|_| is_grpc(headers));
+        self.for_path(path).or_else(|| by_header().map(|(_, render)| *render)).or_else(for_grpc)
     }
 
     pub(crate) fn for_path(&self, path: &str) -> Option<Render> {

@@ -14,7 +14,7 @@
 //! | Middleware | `layers`, [`budget`] (body memory), [`deadline`], [`limit_overrides`] |
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
 //! | Requests | [`extract`], `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
-//! | Responses | [`problem`], [`error_formats`], [`sse`], [`long_poll`] |
+//! | Responses | [`problem`], [`error_formats`], [`grpc`], [`sse`], [`long_poll`] |
 //! | Observability | [`access_log`], [`operation_span`], [`wal_metrics`] |
 //! | Time | [`clock`], [`clock_file`] (service time across restarts) |
 //! | Support | [`testing`], `mutex`, `compat` (deprecated names) |
@@ -47,6 +47,7 @@ pub mod fast_path;
 pub mod forwarded;
 #[cfg(test)]
 mod fuzz;
+pub mod grpc;
 mod header_lookup;
 pub mod health;
 mod layers;

@@ -11,6 +11,8 @@ pub(crate) struct RequestInfo {
     /// The listener has already received the whole body.
     pub(crate) is_body_received: bool,
     pub(crate) is_secure: bool,
+    /// The HTTP/2 connection has so many open streams that even small responses are charged.
+    pub(crate) has_many_streams: bool,
     /// The route pattern of a fast-path request, which has no `MatchedPath`.
     pub(crate) route: Option<&'static str>,
 }
@@ -31,6 +33,10 @@ pub fn is_secure(extensions: &http::Extensions) -> bool {
 #[must_use]
 pub fn is_body_received(extensions: &http::Extensions) -> bool {
     extensions.get::<RequestInfo>().is_some_and(|info| info.is_body_received)
+}
+
+pub(crate) fn has_many_streams(extensions: &http::Extensions) -> bool {
+    extensions.get::<RequestInfo>().is_some_and(|info| info.has_many_streams)
 }
 
 /// Returns the route pattern that a request matched, such as `/v1/kv/{*key}`.

@@ -89,7 +89,8 @@ impl Authenticator {
         }
         let is_service_auth = requirement == Requirement::ServiceAuth;
         let headers = request.headers();
-        let token = token(headers).or_else(|| bare_token(headers).filter(|_| is_service_auth));
+        let etcd_token = || etcd_token(headers).filter(|_| is_service_auth);
+        let token = etcd_token().or_else(|| token(headers));
         let token = token.or_else(|| cookie_token(headers));
         let Some(grant) = token.and_then(|token| self.tokens.find(token, self.clock.unix_ms()))
         else {
@@ -163,9 +164,10 @@ fn token(headers: &HeaderMap) -> Option<&str> {
     (!token.is_empty()).then_some(token)
 }
 
-/// A token without a scheme, as etcd clients send it.
-fn bare_token(headers: &HeaderMap) -> Option<&str> {
-    let value = headers.get(AUTHORIZATION)?.to_str().ok()?.trim();
+/// A token as etcd clients send it: without a scheme, in `authorization` or in gRPC's `token`.
+fn etcd_token(headers: &HeaderMap) -> Option<&str> {
+    let value = crate::grpc::token(headers).or_else(|| headers.get(AUTHORIZATION));
+    let value = value?.to_str().ok()?.trim();
     (!value.is_empty() && !value.contains(' ')).then_some(value)
 }
 

@@ -267,7 +267,12 @@ impl UnsentResponses {
     pub(crate) fn add(&self, response: &Response) {
         let Some(UnsentHandle(unsent)) = response.extensions().get() else { return };
         let mut responses = lock(&self.0);
-        responses.retain(|unsent| unsent.strong_count() > 0);
+        // Pruning only a full list keeps the cost per response constant with thousands of streams.
+        if responses.len() == responses.capacity() {
+            responses.retain(|unsent| unsent.strong_count() > 0);
+            let live = responses.len();
+            responses.reserve(live);
+        }
         responses.push(unsent.clone());
     }
 

@@ -22,7 +22,7 @@ use crate::problem::Problem;
 
 /// Headers with credentials. `Debug` hides a sensitive value, and HTTP/2 never indexes it.
 static SENSITIVE_IN_REQUESTS: LazyLock<Arc<[HeaderName]>> =
-    LazyLock::new(|| Arc::from([AUTHORIZATION, PROXY_AUTHORIZATION, COOKIE]));
+    LazyLock::new(|| Arc::from([AUTHORIZATION, PROXY_AUTHORIZATION, COOKIE, crate::grpc::TOKEN]));
 static SENSITIVE_IN_RESPONSES: LazyLock<Arc<[HeaderName]>> =
     LazyLock::new(|| Arc::from([SET_COOKIE]));
 

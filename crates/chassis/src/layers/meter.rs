@@ -22,10 +22,13 @@ use crate::extract::{BodyError, MaxBody};
 use crate::limit_overrides::{LimitOverride, is_grpc};
 use crate::mutex::lock;
 use crate::problem::Problem;
-use crate::request_info::{is_body_received, route};
+use crate::request_info::{has_many_streams, is_body_received, route};
 
 /// Responses and frames up to this size are not charged on HTTP/2.
 const HTTP2_FREE_BYTES: u64 = 1024;
+
+/// The least charge for a response, which stands for the state of its HTTP/2 stream.
+const MIN_CHARGE_BYTES: u64 = 2048;
 
 /// A shorter frame of a proxied body is copied, or it would keep its whole read buffer in memory.
 const MIN_SHARED_FRAME_BYTES: usize = 2048;
@@ -74,6 +77,7 @@ impl BodyAdmission {
         }
         let free_bytes = match request.version() {
             _ if request.method() == Method::HEAD => None,
+            Version::HTTP_2 if has_many_streams(request.extensions()) => Some(0),
             Version::HTTP_2 => Some(HTTP2_FREE_BYTES),
             _ => Some(SMALL_BYTES),
         };
@@ -175,7 +179,9 @@ impl Meter {
         let charged = match (response.body().size_hint().exact(), responder, effect) {
             (Some(len), ..) if len <= free_bytes => return response,
             (None, _, Effect::Peer) => return response,
-            (Some(len), Responder::Local, _) => response::buffered(budget, response, len, effect),
+            (Some(len), Responder::Local, _) => {
+                response::buffered(budget, response, len.max(MIN_CHARGE_BYTES), effect)
+            }
             (Some(len), Responder::Upstream, Effect::None)
                 if len > SMALL_BYTES && !budget.has_capacity(SMALL_BYTES, Tier::Medium) =>
             {

@@ -94,7 +94,8 @@ impl<F: Future<Output = Result<Response, Infallible>>> Future for ReportFuture<F
 
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
-        let (Ok(response), span) = ready!(this.inner.poll_response(cx));
+        let (Ok(mut response), span) = ready!(this.inner.poll_response(cx));
+        crate::grpc::finish(&mut response);
         if span.is_none() && this.log.is_none() {
             return Poll::Ready(Ok(response));
         }

@@ -61,14 +61,16 @@ pub(super) fn wrap(
     if request.body().is_end_stream() && first.is_none() {
         return (request.map(|_| Body::empty()), None);
     }
-    if request.version() == Version::HTTP_2 {
+    let is_http2 = request.version() == Version::HTTP_2;
+    if is_http2 && first.is_none() {
         return (request.map(Body::new), None);
     }
     let state = Arc::new(Mutex::new(State::InUse));
     let expects_continue = request.headers().contains_key(header::EXPECT);
     let unread = UnreadBody { state: Arc::clone(&state), expects_continue };
     let request = request.map(|body| Body::new(DrainableBody { first, body: Some(body), state }));
-    (request, Some(unread))
+    // An HTTP/2 stream is reset instead.
+    (request, (!is_http2).then_some(unread))
 }
 
 impl UnreadBody {

@@ -25,14 +25,17 @@ pub(super) enum Prefetched {
     Partial(Option<Result<Bytes, hyper::Error>>),
 }
 
-/// Reads a small HTTP/1 body of known length without waiting. hyper delivers the bytes that have
-/// already arrived before it first polls the service.
+/// Reads a small body without waiting. hyper delivers the bytes that have already arrived before it
+/// first polls the service.
 pub(super) async fn read(request: &mut Request<Incoming>) -> Prefetched {
-    let is_small =
-        request.body().size_hint().exact().is_some_and(|len| len > 0 && len <= MAX_PREFETCH_BYTES);
+    let is_http2 = request.version() == Version::HTTP_2;
+    let is_small = match request.body().size_hint().exact() {
+        Some(len) => len > 0 && len <= MAX_PREFETCH_BYTES,
+        // gRPC declares no length. One frame is small enough, as 16 KiB is the frame size limit.
+        None => is_http2,
+    };
     // Reading would send `100 Continue` before the request has been admitted.
-    let expects_continue = request.headers().contains_key(header::EXPECT);
-    if !is_small || expects_continue || request.version() == Version::HTTP_2 {
+    if !is_small || request.headers().contains_key(header::EXPECT) {
         return Prefetched::Partial(None);
     }
     let body = request.body_mut();

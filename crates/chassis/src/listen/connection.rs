@@ -4,19 +4,16 @@ use std::convert::Infallible;
 use std::future::poll_fn;
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::{HeaderValue, Request, StatusCode, Version, header};
-use http_body::{Frame, SizeHint};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -30,19 +27,25 @@ use super::body_drain;
 use super::body_prefetch::{self, Prefetched};
 use super::connection_state::{ConnectionState, TimeoutStatus, TimeoutTracker};
 use super::rejection::Rejections;
+use super::response_body::{Framing, ResponseBody};
 use super::socket::HttpSocket;
 use super::tls::{ServerTls, Transport};
 use super::wake_filter::WakeFilter;
 use super::{App, Settings, Shutdown};
 use crate::config::Limits;
+use crate::limit_overrides::is_grpc;
 use crate::request_info::RequestInfo;
 
 /// Maximum size of the request line and headers. Beyond it the response is 431, or 414 if the
 /// request line alone is too long.
 const MAX_HEAD_BYTES: usize = 64 * 1024;
 
-/// Maximum concurrent requests on one HTTP/2 connection.
-const MAX_STREAMS: u32 = 200;
+/// Streams of one HTTP/2 connection whose small responses are not charged to the memory budget.
+const UNCHARGED_STREAMS: usize = 256;
+
+/// Streams that a client may cancel before the server has accepted them. hyper's default of 20
+/// would close the connection of a gRPC client that cancels many calls together.
+const MAX_PENDING_RESETS: usize = 4096;
 
 /// The interval of HTTP/2 keepalive pings, which is also their timeout.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
@@ -71,7 +74,8 @@ impl Server {
             .timer(TokioTimer::new())
             .keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_INTERVAL)
-            .max_concurrent_streams(MAX_STREAMS)
+            .max_concurrent_streams(max_streams(&limits))
+            .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
             .max_header_list_size(MAX_HEAD_BYTES as u32);
         Self { app, http, rejections: Arc::new(rejections), tls, limits }
     }
@@ -180,12 +184,25 @@ impl Server {
         TokioExecutor,
     > {
         let is_secure = matches!(socket, Either::Right(_));
-        let info = RequestInfo { address, is_body_received: false, is_secure, route: None };
+        let info = RequestInfo {
+            address,
+            is_body_received: false,
+            is_secure,
+            has_many_streams: false,
+            route: None,
+        };
         let io = HttpSocket::new(socket, Arc::clone(state), Arc::clone(&self.rejections));
         let (app, state) = (Arc::clone(&self.app), Arc::clone(state));
         let service = service_fn(move |request| {
             state.start_handling();
-            handle(Arc::clone(&app), info, Arc::clone(&state), request)
+            // Each open stream holds one reference to the state.
+            let has_many_streams = Arc::strong_count(&state) > UNCHARGED_STREAMS;
+            handle(
+                Arc::clone(&app),
+                RequestInfo { has_many_streams, ..info },
+                Arc::clone(&state),
+                request,
+            )
         });
         self.http.serve_connection_with_upgrades(TokioIo::new(io), service)
     }
@@ -215,6 +232,13 @@ impl Server {
         };
         (tick, TimeoutTracker::new(ticks(header), ticks(idle)))
     }
+}
+
+/// Returns the maximum concurrent streams of one HTTP/2 connection. At that limit a gRPC client waits
+/// without an error, so it is high enough that the node's own limits reject a request first.
+fn max_streams(limits: &Limits) -> u32 {
+    let streams = limits.max_in_flight.saturating_add(limits.max_waiting);
+    u32::try_from(streams).unwrap_or(u32::MAX)
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -273,7 +297,15 @@ fn handle(
             state.linger();
             close(&mut response, version);
         }
-        Ok(response.map(|body| ResponseBody { body, state, is_waiting: false }))
+        let framing = match version {
+            Version::HTTP_2 if is_grpc(response.headers()) => {
+                response.headers_mut().remove(header::CONTENT_LENGTH);
+                Framing::Grpc
+            }
+            Version::HTTP_2 => Framing::Http2,
+            _ => Framing::Http1,
+        };
+        Ok(response.map(|body| ResponseBody::new(body, state, framing)))
     }
 }
 
@@ -283,55 +315,6 @@ fn close(response: &mut Response, version: Version) {
     if version == Version::HTTP_10 {
         // Otherwise hyper would add `keep-alive` for an HTTP/1.0 client that requested it.
         *response.version_mut() = version;
-    }
-}
-
-/// A response body that reports its progress to the connection. hyper drops it after the last
-/// frame.
-struct ResponseBody {
-    body: Body,
-    state: Arc<ConnectionState>,
-    /// The body is waiting for the service, so the connection does not count as idle.
-    is_waiting: bool,
-}
-
-impl ResponseBody {
-    fn set_waiting(&mut self, is_waiting: bool) {
-        match (self.is_waiting, is_waiting) {
-            (false, true) => self.state.pause_body(),
-            (true, false) => self.state.resume_body(),
-            _ => {}
-        }
-        self.is_waiting = is_waiting;
-    }
-}
-
-impl Drop for ResponseBody {
-    fn drop(&mut self) {
-        self.set_waiting(false);
-        self.state.start_flushing();
-    }
-}
-
-impl http_body::Body for ResponseBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        let frame = Pin::new(&mut self.body).poll_frame(cx);
-        self.set_waiting(frame.is_pending());
-        frame
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 

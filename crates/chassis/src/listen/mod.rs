@@ -9,6 +9,7 @@ mod body_prefetch;
 mod connection;
 mod connection_state;
 mod rejection;
+mod response_body;
 pub(crate) mod routes;
 mod socket;
 mod tls;

@@ -67,7 +67,7 @@ async fn settings_advertise_limits_and_no_extended_connect() {
             (name, u32::from_be_bytes(value.try_into().unwrap()))
         })
         .collect();
-    assert_eq!(settings.get(&3), Some(&200), "MAX_CONCURRENT_STREAMS: {settings:?}");
+    assert_eq!(settings.get(&3), Some(&8192), "MAX_CONCURRENT_STREAMS: {settings:?}");
     assert_eq!(settings.get(&6), Some(&(64 * 1024)), "MAX_HEADER_LIST_SIZE: {settings:?}");
     assert_eq!(settings.get(&8), None, "ENABLE_CONNECT_PROTOCOL: {settings:?}");
 }

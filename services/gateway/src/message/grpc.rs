@@ -6,18 +6,16 @@
 //! protocol](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md).
 
 use api::problem::Code;
+use chassis::grpc::{MEDIA_TYPE, STATUS};
 use chassis::problem::Problem;
 use http::header::CONTENT_TYPE;
-use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode};
-use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use resilience::balance::Report;
 use resilience::retry::Failure;
 
 use crate::message::body::{BoxBody, full};
 use crate::message::headers::text;
 
-const STATUS: HeaderName = HeaderName::from_static("grpc-status");
-const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 /// The equivalent of HTTP 503.
 const UNAVAILABLE: &str = "14";
 /// `RESOURCE_EXHAUSTED`, the equivalent of HTTP 429.
@@ -68,10 +66,9 @@ pub(crate) fn timeout(remaining_ms: u64) -> HeaderValue {
 /// Encodes a problem as a trailers-only gRPC response.
 pub(crate) fn local_reply(problem: &Problem) -> Response<BoxBody> {
     let mut response = Response::new(full(""));
-    let headers = response.headers_mut();
-    headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    headers.insert(STATUS, HeaderValue::from_static(status(problem.code())));
-    headers.insert(MESSAGE, text(&encoded(&problem.details().detail)));
+    let code = status(problem.code()).parse().expect("a status code is a small number");
+    *response.headers_mut() = chassis::grpc::error_trailers(code, &problem.details().detail);
+    response.headers_mut().insert(CONTENT_TYPE, MEDIA_TYPE);
     let failure = telemetry::Failure::new(problem.code().as_str(), &problem.details().detail);
     response.extensions_mut().insert(failure);
     response.extensions_mut().insert(problem.code());
@@ -90,12 +87,6 @@ pub(crate) fn status(code: Code) -> &'static str {
         _ if code.status() < 500 => "3",
         _ => UNAVAILABLE,
     }
-}
-
-/// Percent-encodes a `grpc-message`.
-fn encoded(message: &str) -> String {
-    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
-    utf8_percent_encode(message, ESCAPED).to_string()
 }
 
 #[cfg(test)]
@@ -121,7 +112,7 @@ mod tests {
     fn local_reply_has_status_and_encoded_message() {
         let response = local_reply(&Problem::new(Code::RateLimited, "100 % used – wait"));
         assert_eq!(response.headers()[STATUS], "8");
-        assert_eq!(response.headers()[MESSAGE], "100 %25 used %E2%80%93 wait");
+        assert_eq!(response.headers()[chassis::grpc::MESSAGE], "100 %25 used %E2%80%93 wait");
         assert_eq!(local_reply(&Problem::new(Code::NoEndpoint, "")).headers()[STATUS], "14");
     }
 }
