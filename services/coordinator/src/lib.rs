@@ -1,6 +1,6 @@
 //! The coordinator service: a linearizable key-value store with transactions, watches, leases,
-//! locks, elections and service discovery, replicated with Raft and compatible with etcd's JSON
-//! API.
+//! locks, elections and service discovery, replicated with Raft and compatible with etcd's gRPC
+//! and JSON APIs.
 //!
 //! ```text
 //! handlers ─▶ Coordinator ─▶ raft_node::Group ─▶ log ─▶ state_machine ─▶ store
@@ -21,7 +21,7 @@
 //! - [`backup`]: the backup file format and its streaming.
 //! - `maintenance`: the leader's lease expiry and automatic compaction.
 //! - `cluster`: startup, bootstrap, disaster recovery and readiness of this member.
-//! - `handlers`: the native API under `/v1` and the etcd-compatible API under `/v3`.
+//! - `handlers`: the native API under `/v1` and the etcd-compatible API, over gRPC and under `/v3`.
 //! - `config`, `command_line`: the settings, etcd's flags and the `restore` subcommand.
 //! - `compat`: deprecated names.
 //!
@@ -87,7 +87,7 @@ pub fn run() -> ExitCode {
 pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let config = &context.config;
     // These come first, because the listener already rejects requests during startup.
-    context.faces.set(handlers::error_formats(config));
+    handlers::register_error_formats(&context.faces, config);
     context.bounds.set(handlers::LIMIT_OVERRIDES);
 
     let clock = StoreClock::new(context.clock.clone());

@@ -65,7 +65,8 @@ pub(super) fn actor(app: &App, parts: &Parts) -> Actor {
 /// Accepts `Bearer TOKEN`, or a bare token as etcd clients send it. Any other scheme is treated as
 /// an unknown token.
 fn caller(headers: &HeaderMap) -> Caller {
-    let Some(value) = headers.get(header::AUTHORIZATION) else { return Caller::Anonymous };
+    let value = chassis::grpc::token(headers).or_else(|| headers.get(header::AUTHORIZATION));
+    let Some(value) = value else { return Caller::Anonymous };
     let text = value.to_str().unwrap_or_default().trim();
     let token = match text.split_once(' ') {
         Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => token.trim(),

@@ -1,40 +1,22 @@
 //! JSON responses whose lists are encoded while the client reads them.
-//!
-//! A response holds one chunk at a time, however long its lists are. One that fits into the first
-//! chunk is sent with a `Content-Length`.
 
-use std::collections::VecDeque;
 use std::sync::Arc;
 
 use axum::body::Body;
 use axum::http::header;
 use axum::response::{IntoResponse as _, Response};
-use bytes::Bytes;
-use futures_util::stream;
 use serde::Serialize;
 
 use super::App;
+use super::chunked_body::{ChunkedBody, FIRST_CHUNK_BYTES};
 use crate::store::{OpResult, RangeReads, Record, Revision, TxnResult};
 
-/// A chunk ends with the list item that reaches this size.
-const FIRST_CHUNK_BYTES: usize = 256 << 10;
-const CHUNK_BYTES: usize = 64 << 10;
 /// The encoded size of a record without its key and value, roughly.
 const RECORD_BYTES: usize = 100;
 
 /// A JSON document, built from left to right.
 #[derive(Default)]
-pub(super) struct JsonBody {
-    parts: VecDeque<Part>,
-}
-
-/// Appends the next item of a list to a chunk, or else ends the list and returns false.
-type WriteItem = Box<dyn FnMut(&mut Vec<u8>) -> bool + Send>;
-
-enum Part {
-    Encoded(Vec<u8>),
-    List(WriteItem),
-}
+pub(super) struct JsonBody(ChunkedBody);
 
 impl JsonBody {
     /// Encodes `head`, whose last field is an empty list, with `items` in that list.
@@ -49,7 +31,7 @@ impl JsonBody {
 
     /// Appends JSON text.
     pub(super) fn text(&mut self, text: &str) -> &mut Self {
-        self.parts.push_back(Part::Encoded(text.into()));
+        self.0.push(text.into());
         self
     }
 
@@ -63,7 +45,7 @@ impl JsonBody {
         write(&mut encoded, value);
         debug_assert!(encoded.ends_with(end.as_bytes()), "the value must end with {end}");
         encoded.truncate(encoded.len() - end.len());
-        self.parts.push_back(Part::Encoded(encoded));
+        self.0.push(encoded);
         self
     }
 
@@ -93,7 +75,7 @@ impl JsonBody {
         finish: impl Fn(&mut I, &mut Vec<u8>) + Send + 'static,
     ) -> &mut Self {
         let mut is_empty = true;
-        self.parts.push_back(Part::List(Box::new(move |chunk| {
+        self.0.push_list(move |chunk| {
             let Some(item) = items.next() else {
                 chunk.extend_from_slice(if is_empty { "" } else { brackets.close }.as_bytes());
                 finish(&mut items, chunk);
@@ -103,20 +85,13 @@ impl JsonBody {
             is_empty = false;
             write(chunk, &convert(item));
             true
-        })));
+        });
         self
     }
 
     /// `revision` is that of the store which the lists are read from.
-    pub(super) fn into_body(mut self, app: &App, revision: Revision) -> Body {
-        let first = self.chunk(FIRST_CHUNK_BYTES);
-        if self.parts.is_empty() {
-            return Body::from(first);
-        }
-        let rest =
-            std::iter::from_fn(move || (!self.parts.is_empty()).then(|| self.chunk(CHUNK_BYTES)));
-        let chunks = stream::iter(std::iter::once(first).chain(rest));
-        Body::from_stream(app.coordinator().pins().abortable(revision, chunks))
+    pub(super) fn into_body(self, app: &App, revision: Revision) -> Body {
+        self.0.into_body(app, revision)
     }
 
     /// A response of the native API. See [`into_body`](Self::into_body).
@@ -125,28 +100,9 @@ impl JsonBody {
             .into_response()
     }
 
-    fn chunk(&mut self, bytes: usize) -> Bytes {
-        let mut chunk = Vec::new();
-        while chunk.len() < bytes
-            && let Some(part) = self.parts.front_mut()
-        {
-            let has_more = match part {
-                Part::List(write_item) => write_item(&mut chunk),
-                Part::Encoded(encoded) => {
-                    chunk.append(encoded);
-                    false
-                }
-            };
-            if !has_more {
-                self.parts.pop_front();
-            }
-        }
-        chunk.into()
-    }
-
     #[cfg(test)]
     pub(super) fn into_text(mut self) -> String {
-        String::from_utf8(self.chunk(usize::MAX).into()).unwrap()
+        String::from_utf8(self.0.chunk(usize::MAX).into()).unwrap()
     }
 }
 

@@ -1,7 +1,8 @@
-//! HTTP handlers: the native API under `/v1`, and the etcd-compatible API under `/v3` ([`etcd`]).
+//! HTTP handlers: the native API under `/v1`, and the etcd-compatible API ([`etcd`]).
 
 mod audit;
 mod caller;
+mod chunked_body;
 mod cluster;
 mod condition;
 mod elections;
@@ -58,7 +59,7 @@ use crate::state_machine::GROUP;
 use crate::store::{Actor, Caller, KeyRange, Lease, Snapshot, Store};
 use crate::watch::cache::WatchCache;
 use caller::Authenticated;
-pub(crate) use etcd::{LIMIT_OVERRIDES, error_formats};
+pub(crate) use etcd::{LIMIT_OVERRIDES, register_error_formats};
 use event_cache::EventCache;
 use host_cors::Access;
 
@@ -74,6 +75,8 @@ pub(crate) struct App {
     /// Set if streams and waits of this request end when the quorum is lost. That is always so in
     /// the native API; an etcd request must ask for it.
     requires_leader: bool,
+    /// The protocol of an etcd request.
+    protocol: etcd::Protocol,
 }
 
 struct Inner {
@@ -131,7 +134,12 @@ impl App {
             etcd_events: EventCache::default(),
         };
         let coordinator = coordinator.acting_for(Actor::Caller(Caller::Anonymous));
-        Self { inner: Arc::new(inner), coordinator, requires_leader: true }
+        Self {
+            inner: Arc::new(inner),
+            coordinator,
+            requires_leader: true,
+            protocol: etcd::Protocol::Json,
+        }
     }
 
     fn acting_for(&self, actor: Actor) -> Self {
@@ -139,6 +147,7 @@ impl App {
             coordinator: self.coordinator.acting_for(actor),
             inner: Arc::clone(&self.inner),
             requires_leader: self.requires_leader,
+            protocol: self.protocol,
         }
     }
 
@@ -279,7 +288,7 @@ pub(crate) fn public_routes(app: App) -> (Router, Option<FastPath>) {
         (name = "cluster", description = "Cluster status, membership and backups."),
         (name = "etcd", description = "The etcd v3 JSON API, also served under `/v3beta`. Keys and \
             values are base64, 64-bit integers are strings, and responses omit fields that are \
-            zero, false or empty. gRPC is not supported."),
+            zero, false or empty. The same calls are served over gRPC on this port."),
     ),
     paths(
         kv::read,

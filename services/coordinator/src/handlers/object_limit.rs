@@ -13,7 +13,7 @@ use super::App;
 use super::params::invalid;
 
 /// Enough for the comparisons and both branches at the highest `max_txn_ops`.
-const MAX_OBJECTS: usize = 100_000;
+pub(super) const MAX_OBJECTS: usize = 100_000;
 /// A body up to this size cannot exceed the limit.
 const UNCHECKED_BYTES: usize = 2 * MAX_OBJECTS;
 

@@ -48,8 +48,10 @@ pub(crate) enum Encoding {
     Change,
     /// Server-sent events about the instances of a service that have all these tags.
     Instance { tags: Vec<String> },
-    /// Messages of the etcd-compatible API, which include the watch ID.
+    /// JSON messages of the etcd-compatible API, which include the watch ID.
     Message { watch_id: i64 },
+    /// The same messages as gRPC frames.
+    Grpc { watch_id: i64 },
 }
 
 /// The result of one read by a watcher.

@@ -16,6 +16,7 @@ mod etcd_flags;
 mod etcd_limits;
 mod etcd_rejections;
 mod force_new_cluster;
+mod grpc;
 mod health_checks;
 mod idempotency;
 mod idempotency_model;

@@ -1,15 +1,17 @@
-//! `/v3/auth/*`: login, users, roles and permissions.
+//! The Auth service: login, users, roles and permissions.
 
 use api::etcd::{
-    AuthRequest, AuthStatusResponse, AuthenticateResponse, GrantPermissionRequest, HeaderOnly,
-    PasswordRequest, RevokePermissionRequest, RoleResponse, RolesResponse, Uint, UsersResponse,
+    AuthRequest, AuthStatusResponse, AuthenticateResponse, ChangePasswordRequest,
+    GrantPermissionRequest, GrantRoleRequest, HeaderOnly, PasswordRequest, RevokePermissionRequest,
+    RoleRequest, RoleResponse, RolesResponse, Uint, UsersResponse,
 };
 
 use super::super::App;
 use super::super::caller::Peer;
 use super::maintenance::admin_snapshot;
+use super::request_body::{Message, NoMessage};
 use super::require_leader::EtcdClient;
-use super::response::{Message, Reply};
+use super::response::Reply;
 use super::{EtcdError, convert, error};
 use crate::authn::{AuthenticateError, MAX_PASSWORD_BYTES};
 use crate::store::{AuthCommand, AuthError, PasswordHash};
@@ -18,22 +20,23 @@ type ChangeResult = Result<Reply<HeaderOnly>, EtcdError>;
 
 async fn change(app: &App, command: AuthCommand) -> ChangeResult {
     app.coordinator().auth(command).await?;
-    Ok(Reply(HeaderOnly { header: app.header_now().await }))
+    Ok(app.reply(HeaderOnly { header: app.header_now().await }))
 }
 
-pub(super) async fn enable(EtcdClient(app): EtcdClient) -> ChangeResult {
+pub(super) async fn enable(EtcdClient(app): EtcdClient, _: NoMessage) -> ChangeResult {
     change(&app, AuthCommand::Enable).await
 }
 
-pub(super) async fn disable(EtcdClient(app): EtcdClient) -> ChangeResult {
+pub(super) async fn disable(EtcdClient(app): EtcdClient, _: NoMessage) -> ChangeResult {
     change(&app, AuthCommand::Disable).await
 }
 
 pub(super) async fn status(
     EtcdClient(app): EtcdClient,
+    _: NoMessage,
 ) -> Result<Reply<AuthStatusResponse>, EtcdError> {
     let store = admin_snapshot(&app).await?;
-    Ok(Reply(AuthStatusResponse {
+    Ok(app.reply(AuthStatusResponse {
         header: app.header(store.revision()),
         enabled: store.auth.is_enabled(),
         auth_revision: Uint(store.auth.revision()),
@@ -49,7 +52,7 @@ pub(super) async fn authenticate(
 
     let token =
         app.authenticator().authenticate(app.coordinator(), address, &name, &password).await?;
-    Ok(Reply(AuthenticateResponse { header: app.header_now().await, token }))
+    Ok(app.reply(AuthenticateResponse { header: app.header_now().await, token }))
 }
 
 pub(super) async fn user_add(
@@ -66,7 +69,7 @@ pub(super) async fn user_add(
 
 pub(super) async fn user_change_password(
     EtcdClient(app): EtcdClient,
-    Message(request): Message<PasswordRequest>,
+    Message(ChangePasswordRequest(request)): Message<ChangePasswordRequest>,
 ) -> ChangeResult {
     reject_hashed_password(&request)?;
     let password = new_password(&app, request.password, false).await?;
@@ -111,15 +114,16 @@ pub(super) async fn user_get(
     }
     let user = store.auth.user(&request.name).ok_or(error::USER_NOT_FOUND)?;
     let roles = user.roles.iter().cloned().collect();
-    Ok(Reply(RolesResponse { header: app.header(store.revision()), roles }))
+    Ok(app.reply(RolesResponse { header: app.header(store.revision()), roles }))
 }
 
 pub(super) async fn user_list(
     EtcdClient(app): EtcdClient,
+    _: NoMessage,
 ) -> Result<Reply<UsersResponse>, EtcdError> {
     let store = admin_snapshot(&app).await?;
     let users = store.auth.users().map(str::to_owned).collect();
-    Ok(Reply(UsersResponse { header: app.header(store.revision()), users }))
+    Ok(app.reply(UsersResponse { header: app.header(store.revision()), users }))
 }
 
 pub(super) async fn user_delete(
@@ -131,7 +135,7 @@ pub(super) async fn user_delete(
 
 pub(super) async fn user_grant(
     EtcdClient(app): EtcdClient,
-    Message(AuthRequest { user, role, .. }): Message<AuthRequest>,
+    Message(GrantRoleRequest(AuthRequest { user, role, .. })): Message<GrantRoleRequest>,
 ) -> ChangeResult {
     change(&app, AuthCommand::GrantRole { user, role }).await
 }
@@ -153,7 +157,7 @@ pub(super) async fn role_add(
 /// A user may read its own roles without being an administrator.
 pub(super) async fn role_get(
     EtcdClient(app): EtcdClient,
-    Message(request): Message<AuthRequest>,
+    Message(RoleRequest(request)): Message<RoleRequest>,
 ) -> Result<Reply<RoleResponse>, EtcdError> {
     let store = app.coordinator().snapshot().await?;
     let user = app.coordinator().user(&store)?.and_then(|name| store.auth.user(name));
@@ -162,20 +166,21 @@ pub(super) async fn role_get(
     }
     let role = store.auth.role(&request.role).ok_or(error::ROLE_NOT_FOUND)?;
     let perm = role.iter().map(convert::permission_message).collect();
-    Ok(Reply(RoleResponse { header: app.header(store.revision()), perm }))
+    Ok(app.reply(RoleResponse { header: app.header(store.revision()), perm }))
 }
 
 pub(super) async fn role_list(
     EtcdClient(app): EtcdClient,
+    _: NoMessage,
 ) -> Result<Reply<RolesResponse>, EtcdError> {
     let store = admin_snapshot(&app).await?;
     let roles = store.auth.roles().map(str::to_owned).collect();
-    Ok(Reply(RolesResponse { header: app.header(store.revision()), roles }))
+    Ok(app.reply(RolesResponse { header: app.header(store.revision()), roles }))
 }
 
 pub(super) async fn role_delete(
     EtcdClient(app): EtcdClient,
-    Message(request): Message<AuthRequest>,
+    Message(RoleRequest(request)): Message<RoleRequest>,
 ) -> ChangeResult {
     change(&app, AuthCommand::DeleteRole { name: request.role }).await
 }

@@ -1,9 +1,12 @@
-//! Route definitions whose OpenAPI request and response types are inferred from the handler's
-//! signature, so that the two cannot disagree.
+//! Route definitions. One handler serves a call under `/v3`, under `/v3beta` and as a gRPC method.
+//!
+//! The OpenAPI request and response types are inferred from the handler's signature, so that the two
+//! cannot disagree.
 
 use api::etcd::Empty;
 use axum::Extension;
 use axum::handler::Handler;
+use axum::middleware::from_fn_with_state;
 use axum::routing::{MethodRouter, options, post};
 use chassis::RouteTable;
 use chassis::fast_path::ResponseFuture;
@@ -12,44 +15,97 @@ use utoipa::ToSchema;
 
 use super::super::caller::Peer;
 use super::super::{App, audit};
+use super::grpc::GrpcMethod;
 use super::openapi::Messages;
+use super::request_body::{Message, NoMessage};
 use super::require_leader::EtcdClient;
-use super::response::{LargeReply, Message, Reply};
-use super::{EtcdError, Route, preflight};
+use super::response::Reply;
+use super::{EtcdError, preflight};
 
+/// One call of the API.
 pub(super) struct Call {
-    pub(super) method: MethodRouter<App>,
+    /// The JSON path below `/v3`.
+    pub(super) path: &'static str,
     pub(super) messages: fn() -> Messages,
-    /// The route under `/v3`, if the fast path serves it.
-    pub(super) fast: Option<RouteTable<App>>,
+    json: MethodRouter<App>,
+    /// The gRPC path and its route. A second JSON path of a call has none.
+    grpc: Option<(&'static str, MethodRouter<App>)>,
+    /// The routes under `/v3` and of gRPC, if the fast path serves them.
+    fast: Option<RouteTable<App>>,
+    is_audited: bool,
 }
 
-/// Defines a unary call: POST, and OPTIONS for CORS preflight.
-pub(super) fn call<H, T>(handler: H) -> Call
+impl Call {
+    fn new<T: 'static>(
+        path: &'static str,
+        method: Option<&'static str>,
+        handler: impl Handler<T, App>,
+        messages: fn() -> Messages,
+    ) -> Self {
+        let grpc = method.map(|method| (method, post(GrpcMethod(handler.clone()))));
+        let json = post(handler).options(preflight);
+        Self { path, messages, json, grpc, fast: None, is_audited: false }
+    }
+
+    /// Marks an administrative call that changes state, for the audit log.
+    pub(super) fn audited(self) -> Self {
+        Self { is_audited: true, ..self }
+    }
+
+    /// Registers each route by its full path, because a nested router rewrites the URI of every
+    /// request.
+    pub(super) fn register(self, routes: RouteTable<App>, app: &App) -> RouteTable<App> {
+        let audited = |route: MethodRouter<App>| match self.is_audited {
+            true => route.layer(from_fn_with_state(app.clone(), audit::log)),
+            false => route,
+        };
+        let json = audited(self.json);
+        let routes = routes.route(&format!("/v3beta{}", self.path), json.clone());
+        if let Some(fast) = self.fast {
+            return routes.merge(fast);
+        }
+        let routes = routes.route(&format!("/v3{}", self.path), json);
+        match self.grpc {
+            Some((method, route)) => routes.route(method, audited(route)),
+            None => routes,
+        }
+    }
+}
+
+/// Defines a unary call by its path below `/v3` and its gRPC method.
+pub(super) fn unary<H, T>(
+    path: &'static str,
+    method: impl Into<Option<&'static str>>,
+    handler: H,
+) -> Call
 where
     H: Handler<T, App> + Signature<T>,
     T: 'static,
 {
-    let method = post(handler).options(preflight);
-    Call { method, messages: Messages::of::<H::Request, H::Response>, fast: None }
+    Call::new(path, method.into(), handler, Messages::of::<H::Request, H::Response>)
 }
 
 /// Defines a hot call by its full path under `/v3`. The fast path does not write the audit log.
-pub(super) fn fast<H, T>(path: &'static str, handler: H) -> Route
+pub(super) fn fast<H, T>(path: &'static str, method: &'static str, handler: H) -> Call
 where
     H: Handler<T, App, Future = ResponseFuture> + Signature<T>,
     T: 'static,
 {
-    let routes = RouteTable::new().fast(&Method::POST, path, handler.clone());
-    let fast = Some(routes.route(path, options(preflight)));
-    (path.trim_start_matches("/v3"), Call { fast, ..call(handler) })
+    let routes = RouteTable::new()
+        .fast(&Method::POST, method, GrpcMethod(handler.clone()))
+        .fast(&Method::POST, path, handler.clone())
+        .route(path, options(preflight));
+    Call { fast: Some(routes), ..unary(path.trim_start_matches("/v3"), None, handler) }
 }
 
 /// Defines a streaming call with request `Q` and response `R`, which its handler's signature does
 /// not name.
-pub(super) fn stream<Q: ToSchema, R: ToSchema, T: 'static>(handler: impl Handler<T, App>) -> Call {
-    let method = post(handler).options(preflight);
-    Call { method, messages: Messages::streamed::<Q, R>, fast: None }
+pub(super) fn stream<Q: ToSchema, R: ToSchema, T: 'static>(
+    path: &'static str,
+    method: &'static str,
+    handler: impl Handler<T, App>,
+) -> Call {
+    Call::new(path, Some(method), handler, Messages::streamed::<Q, R>)
 }
 
 /// The request and response messages of a handler. `T` is axum's type for its extractors.
@@ -58,9 +114,9 @@ pub(super) trait Signature<T> {
     type Response: ToSchema;
 }
 
-impl<F, Fut, M, R> Signature<(M, EtcdClient)> for F
+impl<F, Fut, M, R> Signature<(M, EtcdClient, NoMessage)> for F
 where
-    F: Fn(EtcdClient) -> Fut,
+    F: Fn(EtcdClient, NoMessage) -> Fut,
     Fut: Future<Output = Result<R, EtcdError>>,
     R: HandlerOutput,
 {
@@ -96,10 +152,6 @@ pub(super) trait HandlerOutput {
 }
 
 impl<T: ToSchema> HandlerOutput for Reply<T> {
-    type Message = T;
-}
-
-impl<T: ToSchema> HandlerOutput for LargeReply<T> {
     type Message = T;
 }
 

@@ -1,4 +1,4 @@
-//! `/v3/cluster/*`: membership. Every new member starts as a learner. Unless the client requested a
+//! The Cluster service: membership. Every new member starts as a learner. Unless the client requested a
 //! learner, it is promoted automatically once it has caught up.
 
 use api::etcd::{
@@ -10,8 +10,9 @@ use raft_node::{MemberEntry, MemberError, MemberList, MemberRequest, Members};
 
 use super::super::App;
 use super::maintenance::admin_snapshot;
+use super::request_body::Message;
 use super::require_leader::EtcdClient;
-use super::response::{Message, Reply};
+use super::response::Reply;
 use super::{EtcdError, error};
 use crate::store::Revision;
 
@@ -23,7 +24,7 @@ pub(super) async fn member_list(
     if request.linearizable {
         app.coordinator().snapshot().await?;
     }
-    Ok(Reply(list_response(&app, app.members().list().await?)))
+    Ok(app.reply(list_response(&app, app.members().list().await?)))
 }
 
 pub(super) async fn member_add(
@@ -36,7 +37,7 @@ pub(super) async fn member_add(
     let list = change(&app, &member_request).await?;
     let added = list.member(node).cloned().ok_or(error::MEMBER_NOT_FOUND)?;
     let MemberListResponse { header, members } = list_response(&app, list);
-    Ok(Reply(MemberAddResponse { header, member: member(added), members }))
+    Ok(app.reply(MemberAddResponse { header, member: member(added), members }))
 }
 
 pub(super) async fn member_remove(
@@ -44,7 +45,7 @@ pub(super) async fn member_remove(
     Message(request): Message<MemberMessage>,
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
     let member_request = MemberRequest::Remove { node: NodeId(request.id.0), force: false };
-    Ok(Reply(list_response(&app, change(&app, &member_request).await?)))
+    Ok(app.reply(list_response(&app, change(&app, &member_request).await?)))
 }
 
 pub(super) async fn member_update(
@@ -53,7 +54,7 @@ pub(super) async fn member_update(
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
     let (node, peer_urls) = (NodeId(request.id.0), request.peer_urls);
     let member_request = MemberRequest::Move { node, peer_urls };
-    Ok(Reply(list_response(&app, change(&app, &member_request).await?)))
+    Ok(app.reply(list_response(&app, change(&app, &member_request).await?)))
 }
 
 pub(super) async fn member_promote(
@@ -61,7 +62,7 @@ pub(super) async fn member_promote(
     Message(request): Message<MemberMessage>,
 ) -> Result<Reply<MemberListResponse>, EtcdError> {
     let member_request = MemberRequest::Promote { node: NodeId(request.id.0) };
-    Ok(Reply(list_response(&app, change(&app, &member_request).await?)))
+    Ok(app.reply(list_response(&app, change(&app, &member_request).await?)))
 }
 
 async fn change(app: &App, member_request: &MemberRequest) -> Result<MemberList, EtcdError> {

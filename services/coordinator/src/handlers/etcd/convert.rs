@@ -1,9 +1,9 @@
-//! Converts between etcd's JSON messages and the store's types.
+//! Converts between etcd's messages and the store's types.
 
 use api::etcd::{
-    self, Alarm, Blob, CompareRequest, DeleteRangeRequest, DeleteRangeResponse, EncodedEvent, Enum,
-    EventType, Header, Int, KeyValue, OpRequest, OpResponse, PermissionMessage, PutRequest,
-    PutResponse, RangeRequest, RangeResponse, Target, TxnRequest, TxnResponse,
+    self, Alarm, Blob, CompareRequest, DeleteRangeRequest, DeleteRangeResponse, Enum, EventType,
+    Header, Int, KeyValue, OpRequest, OpResponse, PermissionMessage, PutRequest, PutResponse,
+    RangeRequest, RangeResponse, Target, TxnRequest, TxnResponse,
 };
 use bytes::Bytes;
 
@@ -178,10 +178,10 @@ fn op_response(result: &OpResult) -> OpResponse {
     }
 }
 
-pub(super) fn encode_event(event: &Event) -> EncodedEvent {
+pub(super) fn event(event: &Event) -> etcd::Event {
     let kind = if event.record.is_delete() { EventType::Delete } else { EventType::Put };
     let prev_kv = event.previous.as_deref().map(key_value);
-    etcd::Event { kind: Enum(kind), kv: key_value(&event.record), prev_kv }.encode()
+    etcd::Event { kind: Enum(kind), kv: key_value(&event.record), prev_kv }
 }
 
 pub(super) fn permission(message: PermissionMessage) -> Permission {

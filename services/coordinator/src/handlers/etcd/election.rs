@@ -1,4 +1,4 @@
-//! `/v3/election/*`: etcd's election service.
+//! The Election service.
 
 use api::etcd::{
     Blob, CampaignRequest, CampaignResponse, HeaderOnly, Int, LeaderKey, LeaderRequest,
@@ -13,8 +13,9 @@ use super::EtcdError;
 use super::convert::key_value;
 use super::error::{self, GrpcCode};
 use super::lock::SESSION_TTL_SECONDS;
-use super::require_leader::{self, EtcdClient};
-use super::response::{Message, Reply, chunk, endless};
+use super::request_body::Message;
+use super::require_leader::EtcdClient;
+use super::response::Reply;
 use crate::locks::election_observer::Observer;
 use crate::locks::wait_queue::WaitLimit;
 use crate::store::{
@@ -40,7 +41,7 @@ pub(super) async fn campaign(
         replace: true,
     };
     let waiter = app.wait_queue().acquire(None, enqueue, WaitLimit::Unlimited).await?.waiter;
-    Ok(Reply(CampaignResponse {
+    Ok(app.reply(CampaignResponse {
         // The header has the revision at which the candidate was enqueued.
         header: app.header(waiter.revision),
         leader: LeaderKey {
@@ -65,7 +66,7 @@ pub(super) async fn proclaim(
     if !result.succeeded {
         return Err(NOT_LEADER);
     }
-    Ok(Reply(HeaderOnly { header: app.header(result.revision) }))
+    Ok(app.reply(HeaderOnly { header: app.header(result.revision) }))
 }
 
 /// Resigns. This also succeeds for a client that is not the leader.
@@ -77,7 +78,7 @@ pub(super) async fn resign(
     let range = KeyRange::One(leader.key.0.clone());
     let delete = Op::Delete(Delete { range, previous: false });
     let result = app.coordinator().txn(as_leader(&leader, delete)?).await?;
-    Ok(Reply(HeaderOnly { header: app.header(result.revision) }))
+    Ok(app.reply(HeaderOnly { header: app.header(result.revision) }))
 }
 
 /// Returns a transaction that runs `op` only if the key still belongs to this leader.
@@ -101,7 +102,7 @@ pub(super) async fn leader(
     let candidates = store.mvcc.wait_queue(&request.name.0);
     let leader = candidates.first().ok_or(NO_LEADER)?;
     let header = app.header(store.revision());
-    Ok(Reply(LeaderResponse { header, kv: key_value(leader) }))
+    Ok(app.reply(LeaderResponse { header, kv: key_value(leader) }))
 }
 
 /// Streams the current leader, if there is one, then every new leader and proclaimed value.
@@ -110,38 +111,20 @@ pub(super) async fn observe(
     Message(request): Message<LeaderRequest>,
 ) -> Result<Response, EtcdError> {
     let observer = Observer::open(app.coordinator(), request.name.0).await?;
-    let state = ObserveStream { app: app.clone(), observer, ended: false };
-    let messages = stream::unfold(state, async |mut state| {
-        let message = state.next().await?;
-        Some((message, state))
+    let messages = stream::unfold((app.clone(), observer), async |(app, mut observer)| {
+        Some((next_leader(&app, &mut observer).await, (app, observer)))
     });
-    Ok(endless(require_leader::guard(&app, messages)))
+    Ok(app.endless_stream(messages))
 }
 
-struct ObserveStream {
-    app: App,
-    observer: Observer,
-    ended: bool,
-}
-
-impl ObserveStream {
-    /// Returns the next message, or `None` after the final error.
-    async fn next(&mut self) -> Option<Bytes> {
-        while !self.ended {
-            let observed = tokio::select! {
-                () = self.app.draining().cancelled() => None,
-                observed = self.observer.next() => observed,
-            };
-            let Some(observed) = observed else {
-                self.ended = true;
-                return Some(error::STOPPED.streamed().into());
-            };
-            // etcd sends nothing while there is no leader.
-            if let Some(leader) = observed.leader {
-                let header = self.app.header(observed.revision);
-                return Some(chunk(LeaderResponse { header, kv: key_value(&leader) }));
-            }
+async fn next_leader(app: &App, observer: &mut Observer) -> Result<Bytes, EtcdError> {
+    loop {
+        let observed = app.draining().run_until_cancelled(observer.next()).await;
+        let observed = observed.flatten().ok_or(error::STOPPED)?;
+        // etcd sends nothing while there is no leader.
+        if let Some(leader) = observed.leader {
+            let header = app.header(observed.revision);
+            return Ok(app.stream_message(&LeaderResponse { header, kv: key_value(&leader) }));
         }
-        None
     }
 }

@@ -1,8 +1,9 @@
-//! etcd's errors, in a JSON form that clients of every etcd version can parse.
+//! etcd's errors, and a JSON form of them that clients of every etcd version can parse.
 
 use std::borrow::Cow;
 use std::fmt::Display;
 
+use http::StatusCode;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -21,23 +22,40 @@ pub(crate) enum GrpcCode {
     ResourceExhausted = 8,
     FailedPrecondition = 9,
     OutOfRange = 11,
+    Unimplemented = 12,
     Internal = 13,
     Unavailable = 14,
     DataLoss = 15,
     Unauthenticated = 16,
+    /// A gRPC message that cannot be decoded. It is sent as `Internal`, as etcd does, but is counted
+    /// as a client error.
+    InvalidMessage,
 }
 
 impl GrpcCode {
+    pub(crate) const fn number(self) -> u8 {
+        match self {
+            Self::InvalidMessage => Self::Internal as u8,
+            code => code as u8,
+        }
+    }
+
+    pub(crate) fn http_status(self) -> StatusCode {
+        StatusCode::from_u16(self.status()).expect("every code has a valid status")
+    }
+
     pub(crate) const fn status(self) -> u16 {
         match self {
             // etcd maps `Unknown` to 500, although it reports client errors with it. We use 400,
             // because clients treat a 5xx as a sign of a failed node.
-            Self::Unknown | Self::InvalidArgument | Self::FailedPrecondition | Self::OutOfRange => {
-                400
-            }
+            Self::Unknown
+            | Self::InvalidArgument
+            | Self::InvalidMessage
+            | Self::FailedPrecondition
+            | Self::OutOfRange => 400,
             Self::Unauthenticated => 401,
             Self::PermissionDenied => 403,
-            Self::NotFound => 404,
+            Self::NotFound | Self::Unimplemented => 404,
             Self::Canceled => 408,
             Self::ResourceExhausted => 429,
             Self::Internal | Self::DataLoss => 500,
@@ -61,7 +79,7 @@ impl GrpcCode {
     }
 }
 
-/// The error of a `/v3` call. Clients match on the message text.
+/// The error of a call. Clients match on the message text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct EtcdError {
     pub(crate) code: GrpcCode,
@@ -112,12 +130,12 @@ impl EtcdError {
     pub(crate) fn unary(&self) -> Vec<u8> {
         // Formatted manually to keep etcd's field order, which client test suites compare.
         let message = json!(self.message);
-        format!(r#"{{"error":{message},"code":{},"message":{message}}}"#, self.code as u8).into()
+        format!(r#"{{"error":{message},"code":{},"message":{message}}}"#, self.code.number()).into()
     }
 
     /// Returns the last message of a failed stream, with the fields of both etcd 3.5 and 3.6.
     pub(crate) fn streamed(&self) -> Vec<u8> {
-        let (code, status, text) = (self.code as u8, self.code.status(), self.code.http_text());
+        let (code, status, text) = (self.code.number(), self.code.status(), self.code.http_text());
         let message = json!(self.message);
         format!(
             "{{\"error\":{{\"grpc_code\":{code},\"code\":{code},\"http_code\":{status},\
@@ -144,6 +162,7 @@ errors! {
     TOO_MANY_OPS = InvalidArgument "etcdserver: too many operations in txn request";
     DUPLICATE_KEY = InvalidArgument "etcdserver: duplicate key given in txn request";
     TOO_LARGE = InvalidArgument "etcdserver: request is too large";
+    INVALID_SORT = InvalidArgument "etcdserver: invalid sort option";
     BAD_MEMBER_URLS = InvalidArgument "etcdserver: given member URLs are invalid";
     MEMBER_NOT_FOUND = NotFound "etcdserver: member not found";
     LEASE_NOT_FOUND = NotFound "etcdserver: requested lease not found";

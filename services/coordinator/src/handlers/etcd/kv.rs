@@ -1,4 +1,4 @@
-//! `/v3/kv/*`: range reads, puts, deletes, transactions and compaction.
+//! The KV service: range reads, puts, deletes, transactions and compaction.
 
 use api::etcd::{
     CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderOnly, PutRequest,
@@ -6,15 +6,18 @@ use api::etcd::{
 };
 
 use super::super::json_body::{self, JsonBody};
+use super::grpc::body::ProtobufBody;
+use super::protocol::Protocol;
+use super::request_body::Message;
 use super::require_leader::EtcdClient;
-use super::response::{LargeReply, Message, Reply};
-use super::{EtcdError, convert, streamed};
+use super::response::Reply;
+use super::{EtcdError, convert, grpc, streamed};
 use crate::store::{Op, OpResult, RangeReads, Txn};
 
 pub(super) async fn range(
     EtcdClient(app): EtcdClient,
     Message(request): Message<RangeRequest>,
-) -> Result<LargeReply<RangeResponse>, EtcdError> {
+) -> Result<Reply<RangeResponse>, EtcdError> {
     let serializable = request.serializable;
     let query = convert::range_query(request)?;
     crate::trace::read(&query.range);
@@ -26,11 +29,15 @@ pub(super) async fn range(
     let result = reads.read(&store.mvcc, &query)?;
     let header = app.header(result.revision);
     if reads.is_complete() && json_body::are_few(&result.records) {
-        return Ok(LargeReply::small(convert::range_response(header, &result)));
+        return Ok(app.reply(convert::range_response(header, &result)));
+    }
+    if app.protocol == Protocol::Grpc {
+        let body = measure(reads, move |reads| grpc::kv::range(header, result, reads)).await?;
+        return Ok(Reply::grpc(&app, store.revision(), body));
     }
     let mut body = JsonBody::default();
     streamed::range(&mut body, header, result, &mut reads);
-    Ok(LargeReply::streamed(&app, store.revision(), body))
+    Ok(Reply::json(&app, store.revision(), body))
 }
 
 pub(super) async fn put(
@@ -43,28 +50,35 @@ pub(super) async fn put(
         OpResult::Put { previous, .. } => previous.as_deref().map(convert::key_value),
         OpResult::Range(_) | OpResult::Delete { .. } | OpResult::Txn(_) => None,
     });
-    Ok(Reply(PutResponse { header, prev_kv }))
+    Ok(app.reply(PutResponse { header, prev_kv }))
 }
 
 pub(super) async fn delete_range(
     EtcdClient(app): EtcdClient,
     Message(request): Message<DeleteRangeRequest>,
-) -> Result<LargeReply<DeleteRangeResponse>, EtcdError> {
+) -> Result<Reply<DeleteRangeResponse>, EtcdError> {
     let mut result =
         app.coordinator().txn(Txn::always(Op::Delete(convert::delete(request)?))).await?;
     let header = app.header(result.revision);
     let Some(OpResult::Delete { deleted, previous, .. }) = result.results.pop() else {
         unreachable!("a delete operation returns a delete result")
     };
+    if app.protocol == Protocol::Grpc {
+        return Ok(Reply::grpc(
+            &app,
+            result.revision,
+            grpc::kv::delete(header, deleted, previous)?,
+        ));
+    }
     let mut body = JsonBody::default();
     streamed::delete(&mut body, header, deleted, previous);
-    Ok(LargeReply::streamed(&app, result.revision, body))
+    Ok(Reply::json(&app, result.revision, body))
 }
 
 pub(super) async fn txn(
     EtcdClient(app): EtcdClient,
     Message(request): Message<TxnRequest>,
-) -> Result<LargeReply<TxnResponse>, EtcdError> {
+) -> Result<Reply<TxnResponse>, EtcdError> {
     let serializable = request.is_serializable();
     let txn = convert::txn(request)?;
     txn.check(app.max_txn_ops())?;
@@ -81,11 +95,28 @@ pub(super) async fn txn(
     };
     let (header, revision) = (app.header(result.revision), result.revision);
     if json_body::is_small(&result, &reads) {
-        return Ok(LargeReply::small(convert::txn_response(header, &result)));
+        return Ok(app.reply(convert::txn_response(header, &result)));
+    }
+    if app.protocol == Protocol::Grpc {
+        let body = measure(reads, move |reads| grpc::kv::txn(header, result, reads)).await?;
+        return Ok(Reply::grpc(&app, revision, body));
     }
     let mut body = JsonBody::default();
     streamed::txn(&mut body, header, result, &mut reads);
-    Ok(LargeReply::streamed(&app, revision, body))
+    Ok(Reply::json(&app, revision, body))
+}
+
+/// Builds a large gRPC response. Measuring deferred reads may scan the whole store, so that runs on
+/// a blocking thread.
+async fn measure(
+    mut reads: RangeReads,
+    build: impl FnOnce(&mut RangeReads) -> Result<ProtobufBody, EtcdError> + Send + 'static,
+) -> Result<ProtobufBody, EtcdError> {
+    if reads.is_complete() {
+        return build(&mut reads);
+    }
+    let built = tokio::task::spawn_blocking(move || build(&mut reads)).await;
+    built.map_err(|error| EtcdError::internal(&error))?
 }
 
 pub(super) async fn compaction(
@@ -93,5 +124,5 @@ pub(super) async fn compaction(
     Message(request): Message<CompactionRequest>,
 ) -> Result<Reply<HeaderOnly>, EtcdError> {
     app.coordinator().compact(convert::revision(request.revision).unwrap_or_default()).await?;
-    Ok(Reply(HeaderOnly { header: app.header_now().await }))
+    Ok(app.reply(HeaderOnly { header: app.header_now().await }))
 }

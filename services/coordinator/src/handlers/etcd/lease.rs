@@ -1,4 +1,4 @@
-//! `/v3/lease/*` and its aliases under `/v3/kv/lease/`.
+//! The Lease service.
 
 use api::etcd::{
     Blob, HeaderOnly, Int, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse,
@@ -6,21 +6,31 @@ use api::etcd::{
     LeaseTimeToLiveResponse,
 };
 use axum::extract::Request;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{StreamExt as _, stream};
 
 use super::super::App;
 use super::super::json_body::{Brackets, JsonBody};
+use super::grpc::body::ProtobufBody;
+use super::protocol::Protocol;
+use super::request_body::{Message, NoMessage};
 use super::request_stream::RequestStream;
-use super::require_leader::{self, EtcdClient};
-use super::response::{LargeReply, Message, Reply, chunk, live};
+use super::require_leader::EtcdClient;
+use super::response::Reply;
 use super::{EtcdError, error};
 use crate::error::CommandError;
 use crate::store::{LeaseId, Snapshot};
 
 /// etcd's minimum TTL at its default election timeout. Shorter TTLs are raised to it.
 const MIN_TTL_SECONDS: i64 = 2;
+
+/// Renewals of one stream that are in flight together. A client renews all its leases on one
+/// stream, and each renewal waits for a commit.
+const MAX_CONCURRENT_RENEWALS: usize = 256;
+
+const TIME_TO_LIVE_KEYS_FIELD: u32 = 5;
+const LEASES_FIELD: u32 = 2;
 
 /// Returns a linearizable snapshot if the client has valid credentials.
 async fn authenticated(app: &App) -> Result<Snapshot, EtcdError> {
@@ -37,7 +47,7 @@ pub(super) async fn grant(
     let lease = app.coordinator().grant(LeaseId(request.id.0), ttl).await?;
     let header = app.header_now().await;
     let ttl = Int(lease.ttl_seconds.cast_signed());
-    Ok(Reply(LeaseGrantResponse { header, id: Int(lease.id.0), ttl }))
+    Ok(app.reply(LeaseGrantResponse { header, id: Int(lease.id.0), ttl }))
 }
 
 pub(super) async fn revoke(
@@ -49,13 +59,13 @@ pub(super) async fn revoke(
         authenticated(&app).await?;
     }
     let revoked = app.coordinator().revoke(LeaseId(request.id.0)).await?;
-    Ok(Reply(HeaderOnly { header: app.header(revoked.revision) }))
+    Ok(app.reply(HeaderOnly { header: app.header(revoked.revision) }))
 }
 
 pub(super) async fn time_to_live(
     EtcdClient(app): EtcdClient,
     Message(request): Message<LeaseTimeToLiveRequest>,
-) -> Result<LargeReply<LeaseTimeToLiveResponse>, EtcdError> {
+) -> Result<Reply<LeaseTimeToLiveResponse>, EtcdError> {
     let id = LeaseId(request.id.0);
     let store = authenticated(&app).await?;
     let lease = store.leases.get(id);
@@ -73,84 +83,71 @@ pub(super) async fn time_to_live(
         response.granted_ttl = Int(lease.ttl_seconds.cast_signed());
         if request.keys {
             app.may_read_lease_keys(&store, lease)?;
-            let (mut body, keys) = (JsonBody::default(), lease.keys.clone().into_iter().map(Blob));
+            let keys = || lease.keys.clone().into_iter().map(Blob);
+            if app.protocol == Protocol::Grpc {
+                let keys = ProtobufBody::repeated(TIME_TO_LIVE_KEYS_FIELD, keys(), keys())?;
+                let body = ProtobufBody::of(&response).and(keys)?;
+                return Ok(Reply::grpc(&app, store.revision(), body));
+            }
+            let mut body = JsonBody::default();
             body.unclosed(&response, "}");
-            body.optional_items(Brackets::array(r#","keys":["#), keys).text("}");
-            return Ok(LargeReply::streamed(&app, store.revision(), body));
+            body.optional_items(Brackets::array(r#","keys":["#), keys()).text("}");
+            return Ok(Reply::json(&app, store.revision(), body));
         }
     }
-    Ok(LargeReply::small(response))
+    Ok(app.reply(response))
 }
 
 pub(super) async fn leases(
     EtcdClient(app): EtcdClient,
-) -> Result<LargeReply<LeaseLeasesResponse>, EtcdError> {
+    _: NoMessage,
+) -> Result<Reply<LeaseLeasesResponse>, EtcdError> {
     let store = authenticated(&app).await?;
     let leases =
-        store.leases.to_iter_by_deadline().map(|lease| LeaseStatus { id: Int(lease.id.0) });
+        || store.leases.to_iter_by_deadline().map(|lease| LeaseStatus { id: Int(lease.id.0) });
     let head = LeaseLeasesResponse { header: app.header(store.revision()), leases: Vec::new() };
+    if app.protocol == Protocol::Grpc {
+        let leases = ProtobufBody::repeated(LEASES_FIELD, leases(), leases())?;
+        return Ok(Reply::grpc(&app, store.revision(), ProtobufBody::of(&head).and(leases)?));
+    }
     let mut body = JsonBody::default();
-    body.unclosed(&head, "}").optional_items(Brackets::array(r#","leases":["#), leases).text("}");
-    Ok(LargeReply::streamed(&app, store.revision(), body))
+    body.unclosed(&head, "}").optional_items(Brackets::array(r#","leases":["#), leases()).text("}");
+    Ok(Reply::json(&app, store.revision(), body))
 }
 
-/// Sends one response per request message. The response stream ends with the request stream,
-/// because clients read it to the end.
-pub(super) async fn keep_alive(EtcdClient(app): EtcdClient, request: Request) -> Response {
-    let mut documents = RequestStream::new(request.into_body(), app.max_request_bytes());
-    let first = match documents.first::<LeaseRequest>(&app).await {
-        Ok(first) => first,
-        Err(error) => return error.into_response(),
-    };
+/// Sends one response per request message, in order. The response stream ends with the request
+/// stream, because clients read it to the end.
+pub(super) async fn keep_alive(
+    EtcdClient(app): EtcdClient,
+    request: Request,
+) -> Result<Response, EtcdError> {
+    let mut requests =
+        RequestStream::new(request.into_body(), app.protocol, app.max_request_bytes());
+    let first = requests.first::<LeaseRequest>(&app).await?;
     // As in etcd, a renewal needs no user, but a node with a tokens file requires credentials. They
     // are checked once, because a stream may outlive the token of a user.
-    if app.inner.has_tokens_file
-        && let Err(error) = authenticated(&app).await
-    {
-        return error.into_response();
+    if app.inner.has_tokens_file {
+        authenticated(&app).await?;
     }
 
-    let state = KeepAliveStream { app: app.clone(), documents, first, ended: false };
-    let messages = stream::unfold(state, async |mut state| {
-        let response = state.next().await?;
-        Some((response, state))
+    let rest = stream::try_unfold((app.clone(), requests), async |(app, mut requests)| {
+        let next = app.draining().run_until_cancelled(requests.next()).await;
+        Ok(next.ok_or(error::STOPPED)??.map(|request| (request, (app, requests))))
     });
-    live(require_leader::guard(&app, messages))
+    let renewer = app.clone();
+    let messages = stream::iter(first.map(Ok))
+        .chain(rest)
+        .map(move |request| renew(renewer.clone(), request))
+        .buffered(MAX_CONCURRENT_RENEWALS);
+    // A JSON client usually sends one renewal per request, and a gRPC client keeps its stream.
+    Ok(match app.protocol {
+        Protocol::Json => app.stream(messages),
+        Protocol::Grpc => app.endless_stream(messages),
+    })
 }
 
-struct KeepAliveStream {
-    app: App,
-    documents: RequestStream,
-    first: Option<LeaseRequest>,
-    ended: bool,
-}
-
-impl KeepAliveStream {
-    async fn next(&mut self) -> Option<Bytes> {
-        if self.ended {
-            return None;
-        }
-        let request = match self.first.take() {
-            Some(request) => Ok(Some(request)),
-            None => tokio::select! {
-                () = self.app.draining().cancelled() => Err(error::STOPPED),
-                next = self.documents.next() => next,
-            },
-        };
-        let response = match request {
-            Ok(Some(request)) => renew(&self.app, request).await,
-            Ok(None) => return None,
-            Err(error) => Err(error),
-        };
-        Some(response.unwrap_or_else(|error| {
-            self.ended = true;
-            error.streamed().into()
-        }))
-    }
-}
-
-async fn renew(app: &App, request: LeaseRequest) -> Result<Bytes, EtcdError> {
-    let coordinator = app.coordinator();
+async fn renew(app: App, request: Result<LeaseRequest, EtcdError>) -> Result<Bytes, EtcdError> {
+    let (coordinator, request) = (app.coordinator(), request?);
     // Read the revision before the renewal, so that a successful renewal never reports a revision
     // later than the lease's revocation.
     let revision = coordinator.snapshot().await?.revision();
@@ -160,5 +157,9 @@ async fn renew(app: &App, request: LeaseRequest) -> Result<Bytes, EtcdError> {
         Err(CommandError::Failed(failure)) => return Err(failure.into()),
     };
     let ttl = Int(ttl.cast_signed());
-    Ok(chunk(LeaseKeepAliveResponse { header: app.header(revision), id: request.id, ttl }))
+    Ok(app.stream_message(&LeaseKeepAliveResponse {
+        header: app.header(revision),
+        id: request.id,
+        ttl,
+    }))
 }

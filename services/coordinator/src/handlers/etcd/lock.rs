@@ -1,4 +1,4 @@
-//! `/v3/lock/*`: etcd's lock service.
+//! The Lock service.
 //!
 //! etcd implements locks and elections with an in-process client, and so reports their failures
 //! with the code `Unknown` (2) and the text of the underlying error.
@@ -7,8 +7,9 @@ use api::etcd::{Blob, HeaderOnly, LockRequest, LockResponse, UnlockRequest};
 
 use super::EtcdError;
 use super::error::{self, GrpcCode};
+use super::request_body::Message;
 use super::require_leader::EtcdClient;
-use super::response::{Message, Reply};
+use super::response::Reply;
 use crate::locks::wait_queue::{AcquireError, WaitLimit};
 use crate::store::{Delete, Enqueue, EnqueueError, KeyRange, LeaseId, Op, Txn};
 
@@ -30,7 +31,7 @@ pub(super) async fn lock(
         replace: false,
     };
     let acquired = app.wait_queue().acquire(None, enqueue, WaitLimit::Unlimited).await?;
-    Ok(Reply(LockResponse {
+    Ok(app.reply(LockResponse {
         header: app.header(acquired.revision),
         key: Blob(acquired.waiter.key),
     }))
@@ -46,7 +47,7 @@ pub(super) async fn unlock(
     }
     let delete = Delete { range: KeyRange::One(request.key.0), previous: false };
     let result = app.coordinator().txn(Txn::always(Op::Delete(delete))).await?;
-    Ok(Reply(HeaderOnly { header: app.header(result.revision) }))
+    Ok(app.reply(HeaderOnly { header: app.header(result.revision) }))
 }
 
 impl From<AcquireError> for EtcdError {

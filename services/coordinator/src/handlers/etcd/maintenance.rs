@@ -1,4 +1,4 @@
-//! `/v3/maintenance/*`: status, alarms, hashes, backups and leadership transfer.
+//! The Maintenance service: status, alarms, hashes, backups and leadership transfer.
 
 use api::etcd::{
     Alarm, AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, Blob, DowngradeAction,
@@ -8,26 +8,30 @@ use api::etcd::{
 use axum::Extension;
 use axum::body::Body;
 use axum::extract::RawQuery;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use consensus::{NodeId, RoleName};
-use futures_util::StreamExt as _;
+use futures_util::TryStreamExt as _;
 use raft_node::MemberRequest;
 
 use super::super::{App, ETCD_VERSION, audit, snapshot};
+use super::error::GrpcCode;
+use super::protocol::Protocol;
+use super::request_body::{Message, NoMessage};
 use super::require_leader::EtcdClient;
-use super::response::{Message, Reply, chunk, success};
-use super::{EtcdError, convert, error};
+use super::response::{Reply, success};
+use super::{EtcdError, convert, error, grpc};
 use crate::backup::BackupStartError;
 use crate::store::{AlarmKind, Snapshot, Store};
 
 pub(super) async fn status(
     EtcdClient(app): EtcdClient,
+    _: NoMessage,
 ) -> Result<Reply<StatusResponse>, EtcdError> {
     let store = app.read(true).await?;
     let applied = app.coordinator().applied_index();
     let group = app.coordinator().status().await?;
     let size = Int(store.charged_bytes().cast_signed());
-    Ok(Reply(StatusResponse {
+    Ok(app.reply(StatusResponse {
         header: app.header(store.revision()),
         version: ETCD_VERSION.to_owned(),
         db_size: size,
@@ -61,11 +65,11 @@ pub(super) async fn alarm(
         (AlarmAction::Activate | AlarmAction::Deactivate, None) => Some(Vec::new()),
     };
     if let Some(alarms) = listed {
-        return Ok((None, Reply(AlarmResponse { header: app.header_now().await, alarms })));
+        return Ok((None, app.reply(AlarmResponse { header: app.header_now().await, alarms })));
     }
     let store = app.coordinator().snapshot().await?;
     let alarms = alarms(&app, &store, alarm);
-    let listed = Reply(AlarmResponse { header: app.header(store.revision()), alarms });
+    let listed = app.reply(AlarmResponse { header: app.header(store.revision()), alarms });
     Ok((Some(Extension(audit::ReadOnly)), listed))
 }
 
@@ -86,9 +90,12 @@ fn alarms(app: &App, store: &Store, filter: Alarm) -> Vec<AlarmMember> {
 }
 
 /// Does nothing, because the store does not fragment.
-pub(super) async fn defragment(EtcdClient(app): EtcdClient) -> Result<Reply<Empty>, EtcdError> {
+pub(super) async fn defragment(
+    EtcdClient(app): EtcdClient,
+    _: NoMessage,
+) -> Result<Reply<Empty>, EtcdError> {
     admin_snapshot(&app).await?;
-    Ok(Reply(Empty {}))
+    Ok(app.reply(Empty {}))
 }
 
 /// Returns a linearizable snapshot if the caller is an administrator.
@@ -98,13 +105,16 @@ pub(super) async fn admin_snapshot(app: &App) -> Result<Snapshot, EtcdError> {
     Ok(store)
 }
 
-pub(super) async fn hash(EtcdClient(app): EtcdClient) -> Result<Reply<HashResponse>, EtcdError> {
+pub(super) async fn hash(
+    EtcdClient(app): EtcdClient,
+    _: NoMessage,
+) -> Result<Reply<HashResponse>, EtcdError> {
     let store = admin_snapshot(&app).await?;
     let header = app.header(store.revision());
     let hash = tokio::task::spawn_blocking(move || store.digest())
         .await
         .map_err(|error| EtcdError::internal(&error))?;
-    Ok(Reply(HashResponse { header, hash }))
+    Ok(app.reply(HashResponse { header, hash }))
 }
 
 pub(super) async fn hash_kv(
@@ -117,7 +127,7 @@ pub(super) async fn hash_kv(
     let hashed = tokio::task::spawn_blocking(move || store.mvcc.keys_hash(revision))
         .await
         .map_err(|error| EtcdError::internal(&error))??;
-    Ok(Reply(HashKvResponse {
+    Ok(app.reply(HashKvResponse {
         header,
         hash: hashed.hash,
         compact_revision: Int(hashed.compacted.0.cast_signed()),
@@ -130,6 +140,7 @@ pub(super) async fn hash_kv(
 pub(super) async fn snapshot(
     EtcdClient(app): EtcdClient,
     RawQuery(query): RawQuery,
+    _: NoMessage,
 ) -> Result<Response, EtcdError> {
     let started = snapshot::start(&app, snapshot::freshness(query.as_deref())?).await;
     let backup = started.map_err(|cause| match cause {
@@ -141,12 +152,18 @@ pub(super) async fn snapshot(
         BackupStartError::Coordinator(failure) => failure.into(),
         BackupStartError::Failed(_) | BackupStartError::Log(_) => EtcdError::internal(&cause),
     })?;
-    let messages = snapshot::chunks(&app, backup).map(|part| {
-        let part = part?;
+    let encoder = app.clone();
+    let messages = snapshot::chunks(&app, backup).map_ok(move |part| {
         let (remaining_bytes, blob) = (Uint(part.remaining), Blob(part.bytes));
-        Ok::<_, crate::backup::Interrupted>(chunk(SnapshotResponse { remaining_bytes, blob }))
+        encoder.stream_message(&SnapshotResponse { remaining_bytes, blob })
     });
-    Ok(success(Body::from_stream(messages)).into_response())
+    // An interrupted JSON stream is aborted, because clients may not look for an error message.
+    Ok(match app.protocol {
+        Protocol::Json => success(Body::from_stream(messages)),
+        Protocol::Grpc => grpc::streaming(
+            messages.map_err(|cause| EtcdError::with_text(GrpcCode::Unavailable, cause)),
+        ),
+    })
 }
 
 pub(super) async fn transfer_leadership(
@@ -156,7 +173,7 @@ pub(super) async fn transfer_leadership(
     admin_snapshot(&app).await?;
     let to = NodeId(request.target_id.0);
     app.members().change(&MemberRequest::Transfer { to }).await?;
-    Ok(Reply(Empty {}))
+    Ok(app.reply(Empty {}))
 }
 
 /// Always fails, because there is no older format to downgrade to.

@@ -94,8 +94,8 @@ pub(in crate::handlers) fn document() -> OpenApi {
     let mut paths = PathsBuilder::new().path_from::<health::__path_health>().build();
     let mut schemas = Vec::new();
     add::<Failure>(&mut schemas);
-    for (path, call) in calls() {
-        let messages = (call.messages)();
+    for call in calls() {
+        let (path, messages) = (call.path, (call.messages)());
         let mut operation =
             operation(&messages, OPERATION_DOCS.iter().find(|doc| doc.path == path));
         operation.operation_id = Some(path[1..].replace(['/', '-'], "_"));
@@ -166,7 +166,7 @@ mod tests {
     fn every_call_is_described_with_its_schemas() {
         let document = serde_json::to_value(document()).unwrap();
         let schemas = &document["components"]["schemas"];
-        for (path, ..) in calls() {
+        for path in calls().map(|call| call.path) {
             let call = &document["paths"][format!("/v3{path}")]["post"];
             assert!(call["summary"].is_string(), "{path} has no entry in OPERATION_DOCS");
             assert!(call["requestBody"]["content"][JSON]["example"].is_object(), "{path}");

@@ -5,20 +5,30 @@ use api::problem::{Code, ProblemDetails};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse as _, Response};
 use chassis::budget;
-use chassis::error_formats::Render;
+use chassis::error_formats::{ErrorFormats, Render};
 use chassis::problem::Problem;
 
-use super::cors;
 use super::error::{self, EtcdError, GrpcCode};
 use super::response::{METHOD_NOT_ALLOWED, NOT_FOUND, text};
+use super::{cors, grpc};
 use crate::config::Config;
 
-/// Returns the error format for each etcd path prefix. An early rejection precedes the origin
-/// check, so it allows cross-origin reads only if `access.origins` lists no specific origins.
-pub(crate) fn error_formats(config: &Config) -> [(&'static str, Render); 2] {
+/// Registers the error formats of `/v3` and of gRPC. An early rejection precedes the origin check, so
+/// it allows cross-origin reads only if `access.origins` lists no specific origins.
+pub(crate) fn register_error_formats(formats: &ErrorFormats, config: &Config) {
     let is_open = !config.access.lists_origins();
-    let render = if is_open { render } else { |details: &_| cors::closed(render(details)) };
-    [("/v3", render), ("/v3beta", render)]
+    let render: Render = if is_open { render } else { |details: &_| cors::closed(render(details)) };
+    formats.set([("/v3", render), ("/v3beta", render)]);
+    formats.set_grpc(render_grpc);
+}
+
+fn render_grpc(details: &ProblemDetails) -> Response {
+    grpc::error_response(&match details.known_code() {
+        Some(Code::NotFound | Code::MethodNotAllowed) => {
+            EtcdError::new(GrpcCode::Unimplemented, "unknown service or method")
+        }
+        _ => details.into(),
+    })
 }
 
 fn render(details: &ProblemDetails) -> Response {

@@ -1,30 +1,108 @@
-//! Reads the body of an etcd request. A client without valid credentials may send only a small one.
+//! Reads the message of a unary request. A client without valid credentials may send only a small
+//! one.
 //!
-//! A small body is read in any case: `/v3/auth/authenticate` needs no token, and etcd reports an invalid
+//! A small message is read in any case: `Authenticate` needs no token, and etcd reports an invalid
 //! request before a missing token.
 
+use api::etcd::{Empty, protobuf};
 use api::problem::Code;
 use axum::body::HttpBody as _;
-use axum::extract::{FromRequest as _, Request};
+use axum::extract::{FromRequest, Request};
 use bytes::Bytes;
 use chassis::budget::SMALL_BYTES;
-use chassis::extract::Body;
+use chassis::extract::{Body, unreadable};
+use http::request::Parts;
+use http_body_util::BodyExt as _;
+use serde::de::DeserializeOwned;
 
 use super::super::App;
 use super::super::caller::actor;
-use super::EtcdError;
+use super::super::object_limit::has_too_many_objects;
+use super::error::{self, EtcdError};
+use super::grpc::frame;
+use super::protocol::Protocol;
 use crate::error::Failure;
+use crate::limits::encoded_bytes;
 
-pub(super) async fn read(request: Request, app: &App) -> Result<Bytes, EtcdError> {
+/// Extracts the request message.
+pub(super) struct Message<T>(pub(super) T);
+
+impl<T: DeserializeOwned + protobuf::Message> FromRequest<App> for Message<T> {
+    type Rejection = EtcdError;
+
+    async fn from_request(request: Request, app: &App) -> Result<Self, EtcdError> {
+        match Protocol::of_path(request.uri().path()) {
+            Protocol::Json => decode_json(&read_json(request, app).await?, app).map(Self),
+            Protocol::Grpc => read_grpc(request, app).await.map(Self),
+        }
+    }
+}
+
+/// Extractor for a call whose request has no fields. A JSON body is ignored, but a gRPC message must
+/// be complete and valid.
+pub(super) struct NoMessage;
+
+impl FromRequest<App> for NoMessage {
+    type Rejection = EtcdError;
+
+    async fn from_request(request: Request, app: &App) -> Result<Self, EtcdError> {
+        if Protocol::of_path(request.uri().path()) == Protocol::Grpc {
+            read_grpc::<Empty>(request, app).await?;
+        }
+        Ok(Self)
+    }
+}
+
+/// Reads the body to its end, which must be that of the first message.
+pub(super) async fn read_grpc<T: protobuf::Message>(
+    request: Request,
+    app: &App,
+) -> Result<T, EtcdError> {
+    let (parts, mut body) = request.into_parts();
+    let (mut received, mut expected) = (Vec::new(), None);
+    while let Some(chunk) = body.frame().await {
+        let chunk = chunk.map_err(|error| unreadable(&error))?;
+        received.extend_from_slice(chunk.data_ref().map_or(&[], |data| data));
+        if expected.is_none() {
+            expected = frame::frame_len(&received, app.max_request_bytes())?;
+            if expected.is_some_and(|len| len as u64 > SMALL_BYTES) {
+                Box::pin(authenticate(&parts, app)).await?;
+            }
+        }
+        if expected.is_some_and(|len| received.len() > len) {
+            return Err(frame::EXTRA_MESSAGE);
+        }
+    }
+    if expected != Some(received.len()) {
+        return Err(frame::TRUNCATED);
+    }
+    frame::decode(&received)
+}
+
+/// An empty body is the default message, and anything after the first document is ignored.
+fn decode_json<T: DeserializeOwned + Default>(body: &[u8], app: &App) -> Result<T, EtcdError> {
+    if body.len() > encoded_bytes(app.max_request_bytes()) {
+        return Err(error::TOO_LARGE);
+    }
+    if has_too_many_objects(body) {
+        return Err(error::TOO_MANY_OPS);
+    }
+    let body = chassis::extract::strip_bom(body);
+    let mut documents = serde_json::Deserializer::from_slice(body).into_iter::<T>();
+    let first = documents.next().unwrap_or_else(|| Ok(T::default()));
+    first.map_err(|error| EtcdError::invalid_json::<T>(body, &error))
+}
+
+async fn read_json(request: Request, app: &App) -> Result<Bytes, EtcdError> {
     if request.body().size_hint().exact().is_some_and(|len| len <= SMALL_BYTES) {
         return Ok(Body::from_request(request, app).await?.0);
     }
-    Box::pin(read_large(request, app)).await
+    Box::pin(read_large_json(request, app)).await
 }
 
-async fn read_large(request: Request, app: &App) -> Result<Bytes, EtcdError> {
+async fn read_large_json(request: Request, app: &App) -> Result<Bytes, EtcdError> {
     let (parts, body) = request.into_parts();
-    let authenticated = authenticate(&app.acting_for(actor(app, &parts))).await;
+    let authenticated = authenticate(&parts, app).await;
     let request = Request::from_parts(parts, body);
     let Err(failure) = authenticated else {
         return Ok(Body::from_request(request, app).await?.0);
@@ -35,8 +113,8 @@ async fn read_large(request: Request, app: &App) -> Result<Bytes, EtcdError> {
     }
 }
 
-async fn authenticate(app: &App) -> Result<(), Failure> {
-    let coordinator = app.coordinator();
+async fn authenticate(parts: &Parts, app: &App) -> Result<(), Failure> {
+    let coordinator = app.coordinator().acting_for(actor(app, parts));
     if coordinator.requires_auth() {
         let store = coordinator.snapshot().await?;
         coordinator.user(&store)?;

@@ -1,9 +1,10 @@
-//! Reads the request stream of a streaming call: JSON documents that need not align with chunks.
+//! Reads the request stream of a streaming call, whose messages need not align with chunks.
 //!
-//! The body may be of any length and may be idle between documents. Each document has a size limit,
+//! The body may be of any length and may be idle between messages. Each message has a size limit,
 //! is charged to the memory budget, and must not stall if it is large.
 
 use api::etcd::JsonSplitter;
+use api::etcd::protobuf::Message;
 use api::problem::Code;
 use axum::body::{Body, BodyDataStream};
 use chassis::budget::{Charge, SMALL_BYTES};
@@ -12,33 +13,82 @@ use serde::de::DeserializeOwned;
 
 use super::super::App;
 use super::error::{self, EtcdError};
+use super::grpc::frame::{self, FrameSplitter};
+use super::protocol::Protocol;
 
 pub(super) struct RequestStream {
     body: BodyDataStream,
-    splitter: JsonSplitter,
+    splitter: Splitter,
     charge: Charge,
     ended: bool,
     max_bytes: usize,
 }
 
-impl RequestStream {
-    /// A single document may be up to `max_bytes` long.
-    pub(super) fn new(body: Body, max_bytes: usize) -> Self {
-        Self {
-            body: body.into_data_stream(),
-            splitter: JsonSplitter::default(),
-            charge: Charge::current(),
-            ended: false,
-            max_bytes,
+enum Splitter {
+    Json(JsonSplitter),
+    Grpc(FrameSplitter),
+}
+
+impl Splitter {
+    fn push(&mut self, bytes: &[u8]) {
+        match self {
+            Self::Json(splitter) => splitter.push(bytes),
+            Self::Grpc(splitter) => splitter.push(bytes),
         }
     }
 
-    /// Waits for the first document, until the node drains. An invalid one fails the call before
+    fn pending_bytes(&self) -> usize {
+        match self {
+            Self::Json(splitter) => splitter.pending().len(),
+            Self::Grpc(splitter) => splitter.pending_bytes(),
+        }
+    }
+
+    /// Returns the next message, or `None` if it is incomplete.
+    fn take<T: DeserializeOwned + Message>(
+        &mut self,
+        max_bytes: usize,
+    ) -> Result<Option<T>, EtcdError> {
+        match self {
+            Self::Grpc(splitter) => splitter.take(max_bytes),
+            Self::Json(splitter) => match splitter.take() {
+                Ok(None) if splitter.pending().len() > max_bytes => Err(error::TOO_LARGE),
+                Ok(message) => Ok(message),
+                Err(error) => Err(EtcdError::invalid_json::<T>(splitter.pending(), &error)),
+            },
+        }
+    }
+
+    fn truncated(&self) -> EtcdError {
+        match self {
+            Self::Json(_) => EtcdError::malformed("unexpected EOF"),
+            Self::Grpc(_) => frame::TRUNCATED,
+        }
+    }
+}
+
+impl RequestStream {
+    /// A single message may be up to `max_bytes` long.
+    pub(super) fn new(body: Body, protocol: Protocol, max_bytes: usize) -> Self {
+        let splitter = match protocol {
+            Protocol::Json => Splitter::Json(JsonSplitter::default()),
+            Protocol::Grpc => Splitter::Grpc(FrameSplitter::default()),
+        };
+        let charge = Charge::current();
+        Self { body: body.into_data_stream(), splitter, charge, ended: false, max_bytes }
+    }
+
+    /// Waits for the first JSON message, until the node drains. An invalid one fails the call before
     /// the response stream starts.
-    pub(super) async fn first<T: DeserializeOwned>(
+    ///
+    /// Returns `None` for gRPC, whose clients may wait for the response headers before they send.
+    pub(super) async fn first<T: DeserializeOwned + Message>(
         &mut self,
         app: &App,
     ) -> Result<Option<T>, EtcdError> {
+        if matches!(self.splitter, Splitter::Grpc(_)) {
+            return Ok(None);
+        }
         tokio::select! {
             biased;
             first = self.next() => first.map_err(|error| error.as_unknown()),
@@ -47,28 +97,20 @@ impl RequestStream {
         }
     }
 
-    /// Returns the next document, or `None` at the end of the body. It is cancel-safe.
-    pub(super) async fn next<T: DeserializeOwned>(&mut self) -> Result<Option<T>, EtcdError> {
+    /// Returns the next message, or `None` at the end of the body. It is cancel-safe.
+    pub(super) async fn next<T: DeserializeOwned + Message>(
+        &mut self,
+    ) -> Result<Option<T>, EtcdError> {
         loop {
-            let document = self.splitter.take();
-            let pending = self.splitter.pending();
-            if let Some(document) =
-                document.map_err(|error| EtcdError::invalid_json::<T>(pending, &error))?
-            {
-                return Ok(Some(document));
+            if let Some(message) = self.splitter.take(self.max_bytes)? {
+                return Ok(Some(message));
             }
+            let pending = self.splitter.pending_bytes() as u64;
             if self.ended {
-                if pending.is_empty() {
-                    return Ok(None);
-                }
-                self.splitter = JsonSplitter::default();
-                return Err(EtcdError::malformed("unexpected EOF"));
+                return if pending == 0 { Ok(None) } else { Err(self.splitter.truncated()) };
             }
-            if pending.len() > self.max_bytes {
-                return Err(error::TOO_LARGE);
-            }
-            let is_large = pending.len() as u64 > SMALL_BYTES;
-            self.charge.resize(pending.len() as u64)?;
+            let is_large = pending > SMALL_BYTES;
+            self.charge.resize(pending)?;
             match self.body.next().await {
                 Some(Ok(bytes)) => self.splitter.push(&bytes),
                 Some(Err(error)) => match chassis::extract::unreadable(&error) {
@@ -90,48 +132,48 @@ impl RequestStream {
 
 #[cfg(test)]
 mod tests {
+    use api::etcd::LeaseRequest;
     use futures_util::stream;
-    use serde_json::Value;
 
     use super::*;
 
     fn documents(chunks: &[&'static str]) -> RequestStream {
         let chunks: Vec<_> =
             chunks.iter().map(|chunk| Ok::<_, std::convert::Infallible>(*chunk)).collect();
-        RequestStream::new(Body::from_stream(stream::iter(chunks)), 100)
+        RequestStream::new(Body::from_stream(stream::iter(chunks)), Protocol::Json, 100)
     }
 
     #[tokio::test]
     async fn documents_are_found_at_any_chunk_boundary() {
-        let mut documents = documents(&["{\"a\"", ":1}{\"b\":2}\n", " {\"c\":", "3}", "\n"]);
-        for expected in ["{\"a\":1}", "{\"b\":2}", "{\"c\":3}"] {
-            let value: Value = documents.next().await.unwrap().unwrap();
-            assert_eq!(value.to_string(), expected);
+        let mut documents = documents(&["{\"ID\"", ":1}{\"ID\":2}\n", " {\"ID\":", "3}", "\n"]);
+        for expected in [1, 2, 3] {
+            let request: LeaseRequest = documents.next().await.unwrap().unwrap();
+            assert_eq!(request.id.0, expected);
         }
-        assert_eq!(documents.next::<Value>().await, Ok(None));
+        assert!(documents.next::<LeaseRequest>().await.unwrap().is_none());
     }
 
     #[tokio::test]
     async fn body_may_exceed_document_limit() {
         let mut documents = documents(&[
-            "{\"a\":1}                                                           ",
+            "{\"ID\":1}                                                           ",
             "                                                                     \n",
             "                                                                     \n",
-            "\n{\"b\":2}",
+            "\n{\"ID\":2}",
             "                                                                     \n",
         ]);
-        for expected in ["{\"a\":1}", "{\"b\":2}"] {
-            let value: Value = documents.next().await.unwrap().unwrap();
-            assert_eq!(value.to_string(), expected);
+        for expected in [1, 2] {
+            let request: LeaseRequest = documents.next().await.unwrap().unwrap();
+            assert_eq!(request.id.0, expected);
         }
-        assert_eq!(documents.next::<Value>().await, Ok(None));
+        assert!(documents.next::<LeaseRequest>().await.unwrap().is_none());
     }
 
     #[tokio::test]
     async fn invalid_or_oversized_document_is_rejected() {
-        assert!(documents(&["{bad"]).next::<Value>().await.is_err());
-        assert!(documents(&["{\"a\":"]).next::<Value>().await.is_err());
-        let long: &'static str = "\"0123456789012345678901234567890123456789012345678901234567890123456789012345678901234567890123456789";
-        assert_eq!(documents(&[long]).next::<Value>().await, Err(error::TOO_LARGE));
+        assert!(documents(&["{bad"]).next::<LeaseRequest>().await.is_err());
+        assert!(documents(&["{\"ID\":"]).next::<LeaseRequest>().await.is_err());
+        let long: &'static str = "{\"0123456789012345678901234567890123456789012345678901234567890123456789012345678901234567890123456789";
+        assert_eq!(documents(&[long]).next::<LeaseRequest>().await.err(), Some(error::TOO_LARGE));
     }
 }

@@ -4,6 +4,7 @@
 //! stream ends only after several election timeouts. Streams without it stay open.
 
 use axum::extract::FromRequestParts;
+use axum::http::HeaderName;
 use axum::http::request::Parts;
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt as _};
@@ -11,8 +12,10 @@ use futures_util::{Stream, StreamExt as _};
 use super::super::caller::actor;
 use super::super::{App, quorum_loss};
 use super::error::{self, EtcdError};
+use super::protocol::Protocol;
 
-const HEADER: &str = "grpc-metadata-hasleader";
+const GRPC_HEADER: HeaderName = HeaderName::from_static("hasleader");
+const JSON_HEADER: HeaderName = HeaderName::from_static("grpc-metadata-hasleader");
 
 /// Extractor that yields the [`App`] acting for the client of an etcd request. It enforces
 /// `hasleader` but authorizes nothing; the handler must do that.
@@ -22,22 +25,23 @@ impl FromRequestParts<App> for EtcdClient {
     type Rejection = EtcdError;
 
     async fn from_request_parts(parts: &mut Parts, app: &App) -> Result<Self, EtcdError> {
-        let requires_leader = parts.headers.get(HEADER).is_some_and(|value| value == "true");
+        let protocol = Protocol::of_path(parts.uri.path());
+        let header = if protocol == Protocol::Grpc { GRPC_HEADER } else { JSON_HEADER };
+        let requires_leader = parts.headers.get(header).is_some_and(|value| value == "true");
         if requires_leader && (app.coordinator().leader() == 0 || app.quorum().is_lost()) {
             return Err(error::NO_LEADER);
         }
-        Ok(Self(App { requires_leader, ..app.acting_for(actor(app, parts)) }))
+        Ok(Self(App { requires_leader, protocol, ..app.acting_for(actor(app, parts)) }))
     }
 }
 
 /// Ends `messages` with etcd's error when the quorum is lost, if the request required a leader.
-pub(super) fn guard<S: Stream<Item = Bytes> + Send + 'static>(
+pub(super) fn guard<S: Stream<Item = Result<Bytes, EtcdError>> + Send + 'static>(
     app: &App,
     messages: S,
-) -> impl Stream<Item = Bytes> + Send + use<S> {
+) -> impl Stream<Item = Result<Bytes, EtcdError>> + Send + use<S> {
     if !app.requires_leader {
         return messages.left_stream();
     }
-    let error = || Bytes::from(error::NO_LEADER.streamed());
-    quorum_loss::interrupt(messages, app.quorum().lost(), error).right_stream()
+    quorum_loss::interrupt(messages, app.quorum().lost(), || Err(error::NO_LEADER)).right_stream()
 }

@@ -1,97 +1,58 @@
-//! Decodes requests and encodes responses and streams, as etcd's gRPC gateway does.
+//! Encodes responses and streams in the protocol of the request.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use api::etcd::{Header, Int, Streamed, Uint};
+use api::etcd::{Header, Int, Streamed, Uint, protobuf};
 use axum::body::Body;
-use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use chassis::sse::Endless;
 use futures_util::{Stream, StreamExt as _, stream};
+use http_body_util::Full;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
 use telemetry::trace;
 
 use super::super::App;
 use super::super::json_body::JsonBody;
-use super::super::object_limit::has_too_many_objects;
-use super::cors;
-use super::error::{self, EtcdError};
-use crate::limits::encoded_bytes;
+use super::grpc::body::ProtobufBody;
+use super::grpc::{self, frame};
+use super::protocol::Protocol;
+use super::{EtcdError, cors, require_leader};
 use crate::store::Revision;
-
-/// Extracts the request message. An empty body is the default message, and anything after the first
-/// JSON document is ignored.
-pub(super) struct Message<T>(pub(super) T);
-
-impl<T: DeserializeOwned + Default> FromRequest<App> for Message<T> {
-    type Rejection = EtcdError;
-
-    async fn from_request(request: Request, app: &App) -> Result<Self, EtcdError> {
-        let body = super::request_body::read(request, app).await?;
-        if body.len() > encoded_bytes(app.max_request_bytes()) {
-            return Err(error::TOO_LARGE);
-        }
-        if has_too_many_objects(&body) {
-            return Err(error::TOO_MANY_OPS);
-        }
-        first_document(&body).map(Self)
-    }
-}
-
-fn first_document<T: DeserializeOwned + Default>(body: &[u8]) -> Result<T, EtcdError> {
-    let body = chassis::extract::strip_bom(body);
-    let mut documents = serde_json::Deserializer::from_slice(body).into_iter::<T>();
-    let first = documents.next().unwrap_or_else(|| Ok(T::default()));
-    first.map_err(|error| EtcdError::invalid_json::<T>(body, &error))
-}
 
 /// Initial buffer size, which is enough for most responses.
 const BODY_CAPACITY: usize = 1024;
 
-/// The response of a unary call.
-pub(super) struct Reply<T>(pub(super) T);
+/// The encoded response of a unary call whose message is a `T`.
+pub(super) struct Reply<T>(Response, PhantomData<fn() -> T>);
 
-impl<T: Serialize> IntoResponse for Reply<T> {
-    fn into_response(self) -> Response {
-        let mut body = Vec::with_capacity(BODY_CAPACITY);
-        match serde_json::to_writer(&mut body, &self.0) {
-            Ok(()) => success(body.into()),
-            Err(error) => EtcdError::internal(&error).into_response(),
-        }
-    }
-}
-
-/// A response of type `T` that is streamed if it is large.
-pub(super) struct LargeReply<T>(Response, PhantomData<fn() -> T>);
-
-impl<T: Serialize> LargeReply<T> {
-    pub(super) fn small(message: T) -> Self {
-        Self(Reply(message).into_response(), PhantomData)
-    }
-
-    /// See [`JsonBody::into_body`].
-    pub(super) fn streamed(app: &App, revision: Revision, body: JsonBody) -> Self {
+impl<T> Reply<T> {
+    /// A JSON response that is streamed if it is large. See [`JsonBody::into_body`].
+    pub(super) fn json(app: &App, revision: Revision, body: JsonBody) -> Self {
         Self(success(body.into_body(app, revision)), PhantomData)
     }
+
+    /// A gRPC response that is streamed if it is large.
+    pub(super) fn grpc(app: &App, revision: Revision, body: ProtobufBody) -> Self {
+        Self(grpc::success(body.framed().into_body(app, revision)), PhantomData)
+    }
 }
 
-impl<T> IntoResponse for LargeReply<T> {
+impl<T> IntoResponse for Reply<T> {
     fn into_response(self) -> Response {
         self.0
     }
 }
 
+/// The JSON form of the error. [`grpc::GrpcMethod`] replaces it, using the error in the extensions.
 impl IntoResponse for EtcdError {
     fn into_response(self) -> Response {
         let mut response = Response::new(Body::from(self.unary()));
-        *response.status_mut() =
-            StatusCode::from_u16(self.code.status()).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        *response.status_mut() = self.code.http_status();
         response.headers_mut().insert(header::CONTENT_TYPE, JSON);
         if response.status() == StatusCode::SERVICE_UNAVAILABLE {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
@@ -101,9 +62,10 @@ impl IntoResponse for EtcdError {
             if let Cow::Borrowed(message) = self.message {
                 trace::annotate_request("quartet.etcd.error", message);
             }
-            let failure = telemetry::Failure::new(format!("{:?}", self.code), self.message);
+            let failure = telemetry::Failure::new(format!("{:?}", self.code), &*self.message);
             response.extensions_mut().insert(failure);
         }
+        response.extensions_mut().insert(self);
         cors::open(response)
     }
 }
@@ -125,20 +87,22 @@ pub(super) fn success(body: Body) -> Response {
     cors::open(response)
 }
 
-/// An idle stream sends a space at this interval. JSON parsers skip it, it keeps proxies from
+/// An idle JSON stream sends a space at this interval. JSON parsers skip it, it keeps proxies from
 /// closing the stream, and it detects a disconnected client.
 const KEEP_ALIVE_INTERVAL: Duration = chassis::sse::KEEP_ALIVE;
 
-/// Like [`live`], for a stream that stays open until the client closes it.
-pub(super) fn endless(messages: impl Stream<Item = Bytes> + Send + 'static) -> Response {
-    let mut response = live(messages);
-    response.extensions_mut().insert(Endless);
-    response
-}
-
-/// Streams messages as they are produced.
-pub(super) fn live(messages: impl Stream<Item = Bytes> + Send + 'static) -> Response {
-    success(Body::from_stream(with_keep_alive(messages, KEEP_ALIVE_INTERVAL)))
+/// Streams JSON messages as they are produced. An error is the last message.
+fn json_stream(
+    messages: impl Stream<Item = Result<Bytes, EtcdError>> + Send + 'static,
+) -> Response {
+    let lines = stream::unfold(Some(Box::pin(messages)), async |messages| {
+        let mut messages = messages?;
+        Some(match messages.next().await? {
+            Ok(line) => (line, Some(messages)),
+            Err(error) => (error.streamed().into(), None),
+        })
+    });
+    success(Body::from_stream(with_keep_alive(lines, KEEP_ALIVE_INTERVAL)))
 }
 
 fn with_keep_alive(
@@ -161,8 +125,8 @@ pub(super) fn text(status: StatusCode, text: &'static str) -> Response {
     cors::open((status, [("x-content-type-options", "nosniff")], text).into_response())
 }
 
-/// Encodes one stream message as one line, to be sent as one chunk.
-pub(super) fn chunk<T: Serialize>(result: T) -> Bytes {
+/// Encodes one JSON stream message as one line, to be sent as one chunk.
+pub(super) fn json_line<T: Serialize>(result: T) -> Bytes {
     let mut line =
         serde_json::to_vec(&Streamed { result }).expect("serializing a message cannot fail");
     line.push(b'\n');
@@ -170,6 +134,51 @@ pub(super) fn chunk<T: Serialize>(result: T) -> Bytes {
 }
 
 impl App {
+    /// Encodes the response of a unary call.
+    pub(super) fn reply<T: Serialize + protobuf::Message>(&self, message: T) -> Reply<T> {
+        let response = match self.protocol {
+            Protocol::Grpc => grpc::success(Full::new(frame::encode(&message))),
+            Protocol::Json => {
+                let mut body = Vec::with_capacity(BODY_CAPACITY);
+                serde_json::to_writer(&mut body, &message)
+                    .expect("serializing a message cannot fail");
+                success(body.into())
+            }
+        };
+        Reply(response, PhantomData)
+    }
+
+    /// Encodes one message of a response stream.
+    pub(super) fn stream_message(&self, message: &(impl Serialize + protobuf::Message)) -> Bytes {
+        match self.protocol {
+            Protocol::Json => json_line(message),
+            Protocol::Grpc => frame::encode(message),
+        }
+    }
+
+    /// Streams encoded messages as they are produced, until their end or the first error.
+    pub(super) fn stream(
+        &self,
+        messages: impl Stream<Item = Result<Bytes, EtcdError>> + Send + 'static,
+    ) -> Response {
+        let messages = require_leader::guard(self, messages);
+        match self.protocol {
+            Protocol::Json => json_stream(messages),
+            Protocol::Grpc => grpc::streaming(messages),
+        }
+    }
+
+    /// Like [`stream`](Self::stream), for a stream that stays open until the client closes it. It
+    /// counts against `limits.max_waiting`.
+    pub(super) fn endless_stream(
+        &self,
+        messages: impl Stream<Item = Result<Bytes, EtcdError>> + Send + 'static,
+    ) -> Response {
+        let mut response = self.stream(messages);
+        response.extensions_mut().insert(Endless);
+        response
+    }
+
     pub(super) fn header(&self, revision: Revision) -> Header {
         Header {
             cluster_id: Uint(self.coordinator().cluster_id()),
@@ -191,6 +200,7 @@ mod tests {
     use futures_util::StreamExt as _;
 
     use super::*;
+    use crate::limits::encoded_bytes;
 
     #[tokio::test]
     async fn idle_stream_sends_keep_alive_spaces() {

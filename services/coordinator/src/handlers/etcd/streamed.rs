@@ -1,4 +1,4 @@
-//! The streamed forms of the `/v3/kv` responses. Each has the same bytes as its serialized message.
+//! The chunked JSON forms of the KV service's responses. Each has the same bytes as its serialized message.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! `/v3/watch`: a bidirectional stream that multiplexes many watches.
+//! The Watch service: a bidirectional stream that multiplexes many watches.
 //!
 //! The stream pulls events from the latest snapshot, one limited batch per watch in round-robin
 //! order. It queues nothing per watch and reads nothing while the client does not, which gives
@@ -13,19 +13,21 @@ use std::time::Duration;
 
 use api::etcd::{Int, WatchCreateRequest, WatchRequest, WatchResponse};
 use axum::extract::Request;
-use axum::response::{IntoResponse, Response};
+use axum::response::Response;
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::{FutureExt as _, stream};
 use tokio::sync::watch;
 use tokio::time::Interval;
 
 use super::super::App;
 use super::error;
+use super::protocol::Protocol;
 use super::request_stream::RequestStream;
-use super::require_leader::{self, EtcdClient};
-use super::response::{chunk, endless};
+use super::require_leader::EtcdClient;
 use super::watcher::Watcher;
 use super::{EtcdError, error::GrpcCode};
+use crate::error::Failure;
 use crate::store::{Access, HistoryCompacted, Revision, Rights, Snapshot, Store};
 
 /// Maximum watches per stream.
@@ -35,42 +37,48 @@ const MAX_KEY_BYTES: usize = 4 << 20;
 /// Interval of progress notifications for an idle watch with `progress_notify`.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
-pub(super) async fn watch(EtcdClient(app): EtcdClient, request: Request) -> Response {
-    let mut documents = RequestStream::new(request.into_body(), app.max_request_bytes());
-    let first = match documents.first::<WatchRequest>(&app).await {
-        Ok(first) => first,
-        Err(error) => return error.into_response(),
-    };
-    let mut watches = WatchStream::new(app.clone(), documents);
-    if first.is_some()
-        && let Err(error) = watches.handle(first).await
-    {
-        return error.into_response();
+/// Ends a gRPC stream within a message. The client resumes its watches and learns of the compaction.
+const INTERRUPTED: EtcdError =
+    EtcdError::new(GrpcCode::Unavailable, "etcdserver: revision compacted while it was being sent");
+
+pub(super) async fn watch(
+    EtcdClient(app): EtcdClient,
+    request: Request,
+) -> Result<Response, EtcdError> {
+    let mut requests =
+        RequestStream::new(request.into_body(), app.protocol, app.max_request_bytes());
+    let first = requests.first::<WatchRequest>(&app).await?;
+    let mut watches = WatchStream::new(app.clone(), requests);
+    if first.is_some() {
+        watches.handle(first).await?;
     }
     let messages = stream::unfold(watches, async |mut watches| {
-        let message = watches.next().await?;
+        let message = watches.next().await.transpose()?;
         Some((message, watches))
     });
-    endless(require_leader::guard(&app, messages))
+    Ok(app.endless_stream(messages))
 }
 
 struct WatchStream {
     app: App,
     /// `None` after the request body has ended. The response stream continues.
-    documents: Option<RequestStream>,
+    requests: Option<RequestStream>,
     watchers: BTreeMap<i64, Watcher>,
     /// Total length of the keys in `watchers`.
     key_bytes: usize,
     changes: watch::Receiver<Snapshot>,
     /// Encoded messages that are not sent yet, from at most one batch.
     output: VecDeque<Bytes>,
+    /// The linearizable read for a progress request. Events are sent while it is in flight.
+    progress_read: Option<BoxFuture<'static, Result<Revision, Failure>>>,
+    /// True if the client requested progress again after that read had started.
+    is_progress_queued: bool,
     /// The revision of the store when the client requested progress.
     progress_requested: Option<Revision>,
     progress: Interval,
     /// The ID of the watch that read last.
     last_read_id: i64,
     next_id: i64,
-    ended: bool,
     /// The user that opened the stream. The stream may outlive the user's token, but not its
     /// permissions.
     user: Option<String>,
@@ -78,14 +86,18 @@ struct WatchStream {
     rights: Option<Rights>,
 }
 
-/// Returns etcd's error for a denied watch, which it also uses for a missing token.
+/// Returns the cancel reason of a watch that was not authorized, which is Go's text of a status.
+fn cancel_reason(error: &EtcdError) -> EtcdError {
+    let text = format_args!("rpc error: code = {:?} desc = {}", error.code, error.message);
+    EtcdError::with_text(error.code, text)
+}
+
 fn denied() -> EtcdError {
-    const TEXT: &str = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
-    EtcdError::new(GrpcCode::PermissionDenied, TEXT)
+    cancel_reason(&error::PERMISSION_DENIED)
 }
 
 impl WatchStream {
-    fn new(app: App, documents: RequestStream) -> Self {
+    fn new(app: App, requests: RequestStream) -> Self {
         app.coordinator().metrics().watch_streams.inc();
         let first = tokio::time::Instant::now() + PROGRESS_INTERVAL;
         Self {
@@ -93,31 +105,34 @@ impl WatchStream {
             rights: None,
             changes: app.coordinator().subscribe(),
             app,
-            documents: Some(documents),
+            requests: Some(requests),
             watchers: BTreeMap::new(),
             key_bytes: 0,
             output: VecDeque::new(),
+            progress_read: None,
+            is_progress_queued: false,
             progress_requested: None,
             progress: tokio::time::interval_at(first, PROGRESS_INTERVAL),
             last_read_id: -1,
             next_id: 0,
-            ended: false,
         }
     }
 
     /// Returns the next message, or `None` at the end of the stream.
-    async fn next(&mut self) -> Option<Bytes> {
+    async fn next(&mut self) -> Result<Option<Bytes>, EtcdError> {
         loop {
             if let Some(message) = self.output.pop_front() {
-                return Some(message);
+                return Ok(Some(message));
             }
-            if self.ended {
-                return None;
+            match self.continue_revision() {
+                Ok(true) => continue,
+                Ok(false) => {}
+                // A JSON error would become a part of the incomplete message.
+                Err(_) if self.app.protocol == Protocol::Json => return Ok(None),
+                Err(_) => return Err(INTERRUPTED),
             }
+            self.poll_request().await?;
             let store = self.changes.borrow_and_update().clone();
-            if self.continue_revision(&store) {
-                continue;
-            }
             self.recheck_permissions(&store);
             let behind = self.read_next_watch(&store);
             if !behind {
@@ -126,29 +141,29 @@ impl WatchStream {
             // The clone would keep compacted history in memory.
             drop(store);
             if self.output.is_empty() {
-                let outcome = if behind { self.poll_request().await } else { self.wait().await };
-                if let Err(error) = outcome {
-                    self.output.push_back(error.streamed().into());
-                    self.ended = true;
-                }
+                if behind { tokio::task::yield_now().await } else { self.wait().await? }
             }
         }
     }
 
+    fn send(&mut self, message: &WatchResponse) {
+        self.output.push_back(self.app.stream_message(message));
+    }
+
     /// Reads the next part of a revision that is partly sent. Returns false if there is none.
     ///
-    /// A message that has begun cannot be canceled, so the stream ends if the rest is compacted.
-    fn continue_revision(&mut self, store: &Store) -> bool {
+    /// A message that has begun cannot be canceled, so the stream must end if the rest is compacted.
+    fn continue_revision(&mut self) -> Result<bool, HistoryCompacted> {
         let watcher = self.watchers.get_mut(&self.last_read_id);
         let Some(watcher) = watcher.filter(|watcher| watcher.is_inside_revision()) else {
-            return false;
+            return Ok(false);
         };
-        let parts = (!watcher.is_caught_up(store)).then(|| watcher.read(&self.app, store));
-        match parts {
-            Some(Ok(parts)) => self.output.extend(parts),
-            Some(Err(HistoryCompacted { .. })) | None => self.ended = true,
+        let store = self.changes.borrow().clone();
+        if watcher.is_caught_up(&store) {
+            return Err(HistoryCompacted { oldest: store.revision() });
         }
-        true
+        self.output.extend(watcher.read(&self.app, &store)?);
+        Ok(true)
     }
 
     /// Reads a batch for the next lagging watch. Returns false if all are caught up.
@@ -162,11 +177,9 @@ impl WatchStream {
         match watcher.read(&self.app, store) {
             Ok(messages) => self.output.extend(messages),
             Err(HistoryCompacted { oldest }) => {
-                self.output.push_back(chunk(WatchResponse {
-                    canceled: true,
-                    compact_revision: Int(oldest.0.cast_signed()),
-                    ..watcher.message(&self.app, store)
-                }));
+                let message = watcher.message(&self.app, store);
+                let compact_revision = Int(oldest.0.cast_signed());
+                self.send(&WatchResponse { canceled: true, compact_revision, ..message });
                 self.remove(id);
             }
         }
@@ -174,23 +187,29 @@ impl WatchStream {
     }
 
     fn send_requested_progress(&mut self, store: &Store) {
-        if self.progress_requested.take_if(|requested| *requested <= store.revision()).is_some() {
-            self.output.push_back(chunk(WatchResponse {
+        let is_due = |requested: &mut Revision| {
+            *requested <= store.revision()
+                && self.watchers.values().all(|watcher| watcher.is_at(store))
+        };
+        if self.progress_requested.take_if(is_due).is_some() {
+            self.send(&WatchResponse {
                 header: self.app.header(store.revision()),
                 watch_id: Int(-1),
                 ..WatchResponse::default()
-            }));
+            });
         }
     }
 
-    /// Between two batches, yields to other tasks and handles a request that has already arrived.
+    /// Handles a request that has already arrived, so that a busy stream does not starve it.
     async fn poll_request(&mut self) -> Result<(), EtcdError> {
-        tokio::task::yield_now().await;
         if self.app.draining().is_cancelled() {
             return Err(error::STOPPED);
         }
-        let Some(documents) = &mut self.documents else { return Ok(()) };
-        match documents.next().now_or_never() {
+        if let Some(read) = self.progress_read.as_mut().and_then(|read| read.now_or_never()) {
+            self.finish_progress_read(read)?;
+        }
+        let Some(requests) = &mut self.requests else { return Ok(()) };
+        match requests.next().now_or_never() {
             Some(request) => self.handle(request?).await,
             None => Ok(()),
         }
@@ -198,16 +217,19 @@ impl WatchStream {
 
     /// Waits for a newer snapshot, a request, a progress tick or the drain.
     async fn wait(&mut self) -> Result<(), EtcdError> {
-        let documents = &mut self.documents;
+        let requests = &mut self.requests;
         let request = async {
-            match documents {
-                Some(documents) => documents.next::<WatchRequest>().await,
+            match requests {
+                Some(requests) => requests.next::<WatchRequest>().await,
                 None => std::future::pending().await,
             }
         };
         tokio::select! {
             () = self.app.draining().cancelled() => Err(error::STOPPED),
             changed = self.changes.changed() => changed.map_err(|_stopped| error::STOPPED),
+            Some(read) = OptionFuture::from(self.progress_read.as_mut()) => {
+                self.finish_progress_read(read)
+            }
             request = request => self.handle(request?).await,
             _ = self.progress.tick() => { self.notify_progress(); Ok(()) }
         }
@@ -216,16 +238,60 @@ impl WatchStream {
     /// Handles a request, or with `None` the end of the request body.
     async fn handle(&mut self, request: Option<WatchRequest>) -> Result<(), EtcdError> {
         let Some(request) = request else {
-            self.documents = None;
+            self.requests = None;
             return Ok(());
         };
         if let Some(create) = request.create_request {
-            let store = self.app.coordinator().snapshot().await?;
+            let store = self.store_for(&create).await?;
             self.create(create, &store);
         } else if let Some(cancel) = request.cancel_request {
             self.cancel(cancel.watch_id.0);
         } else if request.progress_request.is_some() {
-            self.progress_requested = Some(self.app.coordinator().snapshot().await?.revision());
+            self.request_progress();
+        }
+        Ok(())
+    }
+
+    /// Returns the state in which a watch is created.
+    ///
+    /// In etcd this needs no leader, and an error would end all watches of a gRPC stream. A gRPC
+    /// watch therefore uses this node's state if that suffices or if there is no leader.
+    async fn store_for(&mut self, request: &WatchCreateRequest) -> Result<Snapshot, Failure> {
+        let coordinator = self.app.coordinator();
+        if self.app.protocol == Protocol::Json {
+            return coordinator.snapshot().await;
+        }
+        // A node that has not applied any entry does not know whether authentication is enabled.
+        let has_state = coordinator.cluster_id() != 0;
+        if has_state && request.start_revision.0 != 0 && !coordinator.requires_auth() {
+            return Ok(coordinator.recent().await);
+        }
+        match coordinator.snapshot().await {
+            Err(Failure::NoLeader) if has_state && !self.app.requires_leader => {
+                Ok(coordinator.recent().await)
+            }
+            read => read,
+        }
+    }
+
+    /// Starts the read for a progress response. Requests that arrive meanwhile share the next one.
+    fn request_progress(&mut self) {
+        self.is_progress_queued = self.progress_read.is_some();
+        let coordinator = self.app.coordinator().clone();
+        let read = async move { coordinator.snapshot().await.map(|store| store.revision()) };
+        self.progress_read.get_or_insert_with(|| read.boxed());
+    }
+
+    fn finish_progress_read(&mut self, read: Result<Revision, Failure>) -> Result<(), EtcdError> {
+        self.progress_read = None;
+        match read {
+            Ok(revision) => self.progress_requested = Some(revision),
+            // As in etcd, a gRPC client gets no response and asks again.
+            Err(_) if self.app.protocol == Protocol::Grpc => {}
+            Err(failure) => return Err(failure.into()),
+        }
+        if self.is_progress_queued {
+            self.request_progress();
         }
         Ok(())
     }
@@ -233,21 +299,22 @@ impl WatchStream {
     /// Creates a watch. As in etcd, the `created` response carries no events.
     fn create(&mut self, request: WatchCreateRequest, store: &Store) {
         let header = self.app.header(store.revision());
+        let is_json = self.app.protocol == Protocol::Json;
         let message = match self.try_create(request, store) {
             Ok(id) => {
                 WatchResponse { header, watch_id: Int(id), created: true, ..Default::default() }
             }
             Err(error) => WatchResponse {
                 header,
-                // etcd 3.5 omits the watch ID if permission is denied.
-                watch_id: Int(if error == denied() { 0 } else { -1 }),
+                // etcd 3.5, which `/v3` follows, omits the watch ID if permission is denied.
+                watch_id: Int(if is_json && error == denied() { 0 } else { -1 }),
                 created: true,
                 canceled: true,
                 cancel_reason: error.message.into_owned(),
                 ..Default::default()
             },
         };
-        self.output.push_back(chunk(message));
+        self.send(&message);
     }
 
     fn try_create(&mut self, request: WatchCreateRequest, store: &Store) -> Result<i64, EtcdError> {
@@ -262,13 +329,19 @@ impl WatchStream {
             }
             id => id,
         };
-        let watcher = Watcher::new(id, request, store.revision())?;
+        let watcher = Watcher::new(id, request, store.revision(), self.app.protocol)?;
         if self.key_bytes + watcher.range().byte_len() > MAX_KEY_BYTES {
             return Err(error::TOO_MANY_REQUESTS);
         }
         if self.user.is_none() {
-            let user = self.app.coordinator().user(store).ok().flatten();
-            self.user = user.map(str::to_owned);
+            self.user = match self.app.coordinator().user(store) {
+                Ok(user) => user.map(str::to_owned),
+                // By this reason, a gRPC client knows that it must authenticate again.
+                Err(failure) if self.app.protocol == Protocol::Grpc => {
+                    return Err(cancel_reason(&failure.into()));
+                }
+                Err(_) => None,
+            };
         }
         self.recheck_permissions(store);
         if !self.may_watch(&watcher, store) {
@@ -302,13 +375,13 @@ impl WatchStream {
             .map(|(id, _)| *id)
             .collect();
         for id in denied_ids {
-            self.output.push_back(chunk(WatchResponse {
+            self.send(&WatchResponse {
                 header: self.app.header(store.revision()),
                 watch_id: Int(id),
                 canceled: true,
                 cancel_reason: denied().message.into_owned(),
                 ..WatchResponse::default()
-            }));
+            });
             self.remove(id);
         }
     }
@@ -324,12 +397,13 @@ impl WatchStream {
 
     fn cancel(&mut self, id: i64) {
         if self.remove(id) {
-            self.output.push_back(chunk(WatchResponse {
-                header: self.app.header(self.changes.borrow().revision()),
+            let header = self.app.header(self.changes.borrow().revision());
+            self.send(&WatchResponse {
+                header,
                 watch_id: Int(id),
                 canceled: true,
                 ..WatchResponse::default()
-            }));
+            });
         }
     }
 
@@ -349,8 +423,8 @@ impl WatchStream {
         }
         for watcher in self.watchers.values_mut() {
             let quiet = !std::mem::take(&mut watcher.active);
-            if watcher.progress_notify && quiet && watcher.is_caught_up(&store) {
-                self.output.push_back(chunk(watcher.message(&self.app, &store)));
+            if watcher.progress_notify && quiet && watcher.is_at(&store) {
+                self.output.push_back(self.app.stream_message(&watcher.message(&self.app, &store)));
             }
         }
     }

@@ -1,17 +1,19 @@
-//! One watch of a `/v3/watch` stream.
+//! One watch of a watch stream.
 
 use std::sync::Arc;
 
-use api::etcd::{EncodedEvent, FilterType, Int, WatchCreateRequest, WatchResponse};
+use api::etcd::{FilterType, Int, WatchCreateRequest, WatchResponse};
 use bytes::Bytes;
 
 use super::super::App;
 use super::EtcdError;
-use super::convert::{self, encode_event, key_range};
-use super::error::GrpcCode;
-use super::response::chunk;
+use super::convert::{self, key_range};
+use super::error::{self, GrpcCode};
+use super::grpc::frame::MAX_RESPONSE_BYTES;
+use super::protocol::Protocol;
+use super::watch_message;
 use crate::store::{Event, HistoryCompacted, KeyRange, Position, Revision, Store, WatchFilter};
-use crate::watch::cache::{Encoding, Read, WatchSpec};
+use crate::watch::cache::{Encoding, Read, WatchSpec, read_batch};
 
 /// With `fragment`, messages are split at about this size.
 const FRAGMENT_BYTES: usize = 1 << 20;
@@ -22,6 +24,8 @@ pub(super) struct Watcher {
     /// The first change that has not been read.
     next: Position,
     fragment: bool,
+    /// The bytes that a gRPC message has announced and that are not encoded yet.
+    announced_bytes: usize,
     pub(super) progress_notify: bool,
     /// True if events were sent since the last progress notification.
     pub(super) active: bool,
@@ -33,7 +37,11 @@ impl Watcher {
         id: i64,
         request: WatchCreateRequest,
         now: Revision,
+        protocol: Protocol,
     ) -> Result<Self, EtcdError> {
+        if request.start_revision.0 < 0 {
+            return Err(error::COMPACTED);
+        }
         // As in etcd, an empty key means the smallest possible key.
         let key = request.key.0;
         let key = if key.is_empty() { Bytes::from_static(b"\0") } else { key };
@@ -49,14 +57,18 @@ impl Watcher {
             deletes: !without(FilterType::NoDelete),
             previous: request.prev_kv,
         };
-
+        let encoding = match protocol {
+            Protocol::Json => Encoding::Message { watch_id: id },
+            Protocol::Grpc => Encoding::Grpc { watch_id: id },
+        };
         Ok(Self {
             id,
-            spec: Arc::new(WatchSpec { filter, encoding: Encoding::Message { watch_id: id } }),
+            spec: Arc::new(WatchSpec { filter, encoding }),
             next: Position::start_of(
                 convert::revision(request.start_revision).unwrap_or(now.next()),
             ),
             fragment: request.fragment,
+            announced_bytes: 0,
             progress_notify: request.progress_notify,
             active: false,
         })
@@ -70,6 +82,12 @@ impl Watcher {
     /// not, so that its next read cancels it.
     pub(super) fn is_caught_up(&self, store: &Store) -> bool {
         store.revision() < self.next.revision && store.mvcc.check_watch(self.next.revision).is_ok()
+    }
+
+    /// Returns true if the watch has read exactly up to the revision of `store`. Only then may it be
+    /// told that revision: a client resumes after it, even if it asked to start later.
+    pub(super) fn is_at(&self, store: &Store) -> bool {
+        self.next.revision == store.revision().next() && self.is_caught_up(store)
     }
 
     /// Returns the messages for the next events, if there are any.
@@ -89,7 +107,7 @@ impl Watcher {
             Read::Batch(batch, end) => {
                 let start = std::mem::replace(&mut self.next, end);
                 self.active |= !batch.events.is_empty();
-                Ok(self.messages(app, store, &batch.events, start))
+                self.messages(app, store, &batch.events, start)
             }
         }
     }
@@ -100,47 +118,75 @@ impl Watcher {
     }
 
     /// Encodes the events that were read from `start` up to the watch's current position.
-    fn messages(&self, app: &App, store: &Store, events: &[Event], start: Position) -> Vec<Bytes> {
+    fn messages(
+        &mut self,
+        app: &App,
+        store: &Store,
+        events: &[Event],
+        start: Position,
+    ) -> Result<Vec<Bytes>, HistoryCompacted> {
         if events.is_empty() {
-            return Vec::new();
+            return Ok(Vec::new());
         }
         if !self.fragment {
-            return vec![self.message_part(app, store, events, start)];
+            return Ok(vec![self.message_part(app, store, events, start)?]);
         }
         let parts = split(events, FRAGMENT_BYTES);
         let last = parts.len() - 1;
         let continues = |at| at < last || self.is_inside_revision();
-        let parts = parts.into_iter().enumerate();
-        parts.map(|(at, events)| self.encode_message(app, store, events, continues(at))).collect()
+        let encode = |(at, events)| self.encode_message(app, store, events, continues(at));
+        Ok(parts.into_iter().enumerate().map(encode).collect())
     }
 
     /// Without `fragment`, a revision is one message. If it is read in several batches, each
     /// becomes one part of that message.
-    fn message_part(&self, app: &App, store: &Store, events: &[Event], start: Position) -> Bytes {
-        const END: &[u8] = b"]}}\n";
-        let mut part = if start.is_inside_revision() {
-            let mut part = Vec::new();
-            for event in events {
-                part.push(b',');
-                part.extend_from_slice(encoded(app, event).get().as_bytes());
-            }
-            part.extend_from_slice(END);
-            Bytes::from(part)
-        } else {
-            self.encode_message(app, store, events, false)
-        };
-        if self.is_inside_revision() {
-            part.truncate(part.len() - END.len());
+    fn message_part(
+        &mut self,
+        app: &App,
+        store: &Store,
+        events: &[Event],
+        start: Position,
+    ) -> Result<Bytes, HistoryCompacted> {
+        let head = (!start.is_inside_revision()).then(|| self.message(app, store));
+        let is_last = !self.is_inside_revision();
+        if app.protocol == Protocol::Json {
+            return Ok(watch_message::json_part(app, head, events, is_last));
         }
-        part
+        let Some(head) = head else {
+            let part = watch_message::grpc_events(events);
+            // A compaction at this revision removes the previous values, and so shortens the events.
+            let left = self.announced_bytes.checked_sub(part.len());
+            let left = left.filter(|left| is_last == (*left == 0));
+            self.announced_bytes = left.ok_or(HistoryCompacted { oldest: start.revision })?;
+            return Ok(part);
+        };
+        self.announced_bytes = self.measure_rest_of_revision(store)?;
+        Ok(watch_message::grpc_start(&head, events, self.announced_bytes))
+    }
+
+    /// Returns the protobuf length of the unread events of a partly read revision.
+    ///
+    /// No client can receive a revision of about 2 GiB as one message. It is reported as compacted, so
+    /// that the client reads the keys again.
+    fn measure_rest_of_revision(&self, store: &Store) -> Result<usize, HistoryCompacted> {
+        let (mut next, mut bytes) = (self.next, 0);
+        while next.is_inside_revision() {
+            let (batch, end) = read_batch(&self.spec.filter, next, store)?;
+            bytes += watch_message::grpc_events_len(&batch.events);
+            if bytes > MAX_RESPONSE_BYTES {
+                return Err(HistoryCompacted { oldest: next.revision.next() });
+            }
+            next = end;
+        }
+        Ok(bytes)
     }
 
     fn encode_message(&self, app: &App, store: &Store, events: &[Event], fragment: bool) -> Bytes {
-        chunk(WatchResponse {
-            events: events.iter().map(|event| encoded(app, event)).collect(),
-            fragment,
-            ..self.message(app, store)
-        })
+        let head = WatchResponse { fragment, ..self.message(app, store) };
+        match app.protocol {
+            Protocol::Json => watch_message::json_part(app, Some(head), events, true),
+            Protocol::Grpc => watch_message::grpc_start(&head, events, 0),
+        }
     }
 
     /// Returns an empty response for this watch.
@@ -150,13 +196,6 @@ impl Watcher {
             watch_id: Int(self.id),
             ..WatchResponse::default()
         }
-    }
-}
-
-fn encoded(app: &App, event: &Event) -> EncodedEvent {
-    match event.previous {
-        None => app.inner.etcd_events.get(&event.record, || encode_event(event)),
-        Some(_) => encode_event(event),
     }
 }
 

@@ -1,0 +1,142 @@
+//! The gRPC transport: framing, trailers and statuses.
+//!
+//! gRPC calls pass through the same middleware and handlers as `/v3`. tonic's server is not used,
+//! because it encodes each response into one buffer: it could neither send a large range in chunks
+//! nor share encoded events among watchers.
+
+pub(super) mod body;
+pub(super) mod frame;
+#[cfg(test)]
+mod fuzz;
+pub(super) mod health;
+pub(super) mod kv;
+
+use std::convert::Infallible;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use api::problem::Code;
+use axum::body::Body;
+use axum::extract::Request;
+use axum::handler::Handler;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use chassis::fast_path::ResponseFuture;
+use chassis::grpc::{MEDIA_TYPE, STATUS};
+use chassis::limit_overrides::is_grpc;
+use chassis::problem::Problem;
+use futures_util::{FutureExt as _, Stream, StreamExt as _, stream};
+use http::{HeaderMap, HeaderValue, Version, header};
+use http_body::{Frame, SizeHint};
+use http_body_util::StreamBody;
+use telemetry::trace::{self, Value};
+
+use super::super::App;
+use super::EtcdError;
+
+/// Serves a handler as a gRPC method: checks the protocol, and turns its error into a status.
+#[derive(Clone)]
+pub(super) struct GrpcMethod<H>(pub(super) H);
+
+impl<H: Handler<T, App>, T> Handler<T, App> for GrpcMethod<H> {
+    type Future = ResponseFuture;
+
+    fn call(self, request: Request, app: App) -> ResponseFuture {
+        if request.version() != Version::HTTP_2 || !is_grpc(request.headers()) {
+            let detail = "this path is a gRPC method, which needs HTTP/2 and the content type \
+                          application/grpc; send JSON to the paths under /v3";
+            let rejection = Problem::new(Code::UnsupportedMediaType, detail).into_response();
+            return std::future::ready(rejection).boxed();
+        }
+        Box::pin(async move {
+            if trace::is_recorded() {
+                trace::annotate_request("rpc.system", Value::constant("grpc"));
+                trace::annotate_request("rpc.system.name", Value::constant("grpc"));
+                trace::annotate_request("rpc.method", request.uri().path()[1..].to_owned());
+            }
+            let mut response = self.0.call(request, app).await;
+            let Some(error) = response.extensions_mut().remove::<EtcdError>() else {
+                return response;
+            };
+            let mut status = error_response(&error);
+            status.extensions_mut().extend(std::mem::take(response.extensions_mut()));
+            status
+        })
+    }
+}
+
+/// Returns the trailers-only response for an error.
+pub(super) fn error_response(error: &EtcdError) -> Response {
+    if trace::is_recorded() {
+        trace::annotate_request("rpc.grpc.status_code", u16::from(error.code.number()));
+    }
+    chassis::grpc::error_response(error.code.http_status(), error.code.number(), &error.message)
+}
+
+/// Returns a successful response whose `body` consists of framed messages.
+pub(super) fn success<B>(body: B) -> Response
+where
+    B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Unpin + Send + 'static,
+{
+    response(Body::new(WithOkStatus { body, has_ended: false }))
+}
+
+/// Streams framed messages. The first error, or else the end, becomes the status of the call.
+pub(super) fn streaming(
+    messages: impl Stream<Item = Result<Bytes, EtcdError>> + Send + 'static,
+) -> Response {
+    let frames = stream::unfold(Some(Box::pin(messages)), async |messages| {
+        let mut messages = messages?;
+        let trailers = match messages.next().await {
+            Some(Ok(message)) => return Some((Frame::data(message), Some(messages))),
+            Some(Err(error)) => chassis::grpc::error_trailers(error.code.number(), &error.message),
+            None => ok_trailers(),
+        };
+        Some((Frame::trailers(trailers), None))
+    });
+    response(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))))
+}
+
+fn response(body: Body) -> Response {
+    let mut response = Response::new(body);
+    *response.headers_mut() = HeaderMap::with_capacity(App::HEADER_CAPACITY);
+    response.headers_mut().insert(header::CONTENT_TYPE, MEDIA_TYPE);
+    response
+}
+
+fn ok_trailers() -> HeaderMap {
+    HeaderMap::from_iter([(STATUS, HeaderValue::from_static("0"))])
+}
+
+/// A body that is followed by the status `OK`. It keeps the size hint, by which the memory budget
+/// charges a response before it is sent.
+struct WithOkStatus<B> {
+    body: B,
+    has_ended: bool,
+}
+
+impl<B: http_body::Body + Unpin> http_body::Body for WithOkStatus<B> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        if self.has_ended {
+            return None.into();
+        }
+        Pin::new(&mut self.body).poll_frame(cx).map(|frame| {
+            self.has_ended = frame.is_none();
+            frame.or_else(|| Some(Ok(Frame::trailers(ok_trailers()))))
+        })
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.has_ended
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
