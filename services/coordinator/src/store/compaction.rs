@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::footprint;
 use super::ids::Revision;
+use super::key_counts::KeyChange;
 use super::mvcc::{Mvcc, RevisionError};
 
 /// The result of a compaction.
@@ -70,6 +71,7 @@ impl Mvcc {
         self.heap_bytes += footprint::history(key.len(), history);
         if empty {
             self.keys.remove(key);
+            self.counts.update(&self.keys, key, KeyChange::COMPACTED);
         }
     }
 

@@ -17,6 +17,8 @@ const RECORD_BYTES: u64 = 112;
 const SHARED_BYTES: u64 = 32;
 /// The share of one entry in half-full B-tree nodes.
 const ENTRY_BYTES: u64 = 88;
+/// The share of one key in the index of key counts.
+const COUNT_BYTES: u64 = 2;
 /// A B-tree leaf or a vector chunk.
 const NODE_BYTES: u64 = 640;
 /// One revision in the log.
@@ -70,9 +72,13 @@ pub(super) fn list(records: &Records) -> u64 {
     }
 }
 
-/// A key with its entry in the map and its list of records.
+/// A key with its entries in the indexes and its list of records.
 pub(super) fn history(key_len: usize, records: &Records) -> u64 {
-    if records.is_empty() { 0 } else { ENTRY_BYTES + allocation(16 + key_len) + list(records) }
+    if records.is_empty() {
+        0
+    } else {
+        ENTRY_BYTES + COUNT_BYTES + allocation(16 + key_len) + list(records)
+    }
 }
 
 /// A lease's copy of one of its keys.

@@ -18,6 +18,7 @@ mod hash;
 mod idempotency;
 mod ids;
 mod key;
+mod key_counts;
 mod lease;
 mod log;
 mod mvcc;

@@ -20,6 +20,7 @@ use super::footprint;
 use super::gaps::Gaps;
 use super::ids::{KeyRange, LeaseId, Revision};
 use super::key::Key;
+use super::key_counts::{KeyChange, KeyCounts};
 use super::log::Log;
 use super::records::Records;
 
@@ -69,17 +70,18 @@ pub enum RevisionError {
     Future { asked: Revision, newest: Revision },
 }
 
+/// All changes of each key that can still be read, oldest first.
+pub(super) type KeyMap = OrdMap<Key, Records>;
+
 /// The keys and their history.
 #[derive(Clone, Debug)]
 pub struct Mvcc {
     pub(super) revision: Revision,
     /// 0 if the store was never compacted.
     pub(super) compacted: Revision,
-    /// All changes of each key that can still be read, oldest first.
-    pub(super) keys: OrdMap<Key, Records>,
+    pub(super) keys: KeyMap,
+    pub(super) counts: KeyCounts,
     pub(super) log: Log,
-    /// The number of keys that currently exist.
-    live: u64,
     pub(super) bytes: u64,
     /// The estimated memory of `keys` and its records.
     pub(super) heap_bytes: u64,
@@ -91,8 +93,8 @@ impl Default for Mvcc {
             revision: Revision::FIRST,
             compacted: Revision(0),
             keys: OrdMap::new(),
+            counts: KeyCounts::default(),
             log: Log::new(),
-            live: 0,
             bytes: 0,
             heap_bytes: 0,
         }
@@ -114,7 +116,7 @@ impl Mvcc {
     /// Returns the number of keys that currently exist.
     #[must_use]
     pub const fn live_keys(&self) -> u64 {
-        self.live
+        self.counts.live()
     }
 
     /// Returns the quota charge for all keys, values and history.
@@ -190,22 +192,21 @@ impl Mvcc {
         }
         let record = Arc::new(record);
         self.log.insert(Arc::clone(&record));
-        let was_live = self.get(&record.key).is_some();
-        self.count(was_live, !record.is_delete());
-        self.bytes += record.cost();
-        self.heap_bytes += append(self.keys.entry(record.key.clone()).or_default(), &record);
+        let history = self.keys.entry(record.key.clone()).or_default();
+        let was_live = history.last().map(|last| !last.is_delete());
+        self.heap_bytes += append(history, &record);
+        self.count(&record, was_live);
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
         self.keys.iter().flat_map(|(_, history)| history.iter().map(Arc::as_ref))
     }
 
-    fn count(&mut self, was_live: bool, is_live: bool) {
-        match (was_live, is_live) {
-            (false, true) => self.live += 1,
-            (true, false) => self.live -= 1,
-            _ => {}
-        }
+    /// Counts a record that was appended to `keys`. `was_live` is `None` for a key without history.
+    fn count(&mut self, record: &Record, was_live: Option<bool>) {
+        let change = KeyChange::written(record.mod_revision, was_live, !record.is_delete());
+        self.counts.update(&self.keys, &record.key, change);
+        self.bytes += record.cost();
     }
 }
 
@@ -218,6 +219,8 @@ fn append(history: &mut Records, record: &Arc<Record>) -> u64 {
 
 /// Returns the last record at or before `revision`, unless it is a tombstone.
 pub(super) fn visible(history: &Records, revision: Option<Revision>) -> Option<&Arc<Record>> {
+    #[cfg(test)]
+    visits::record();
     let newest = history.last()?;
     let record = match revision {
         Some(revision) if revision < newest.mod_revision => history.at(revision)?,
@@ -263,23 +266,23 @@ impl Writer<'_> {
                 order,
             })
         };
-        let (previous, record) = match self.mvcc.keys.get_mut(key) {
+        let (was_live, previous, record) = match self.mvcc.keys.get_mut(key) {
             Some(history) => {
                 let shared_key = history.last().map_or_else(|| key.into(), |last| last.key.clone());
                 let previous = visible(history, None).cloned();
                 let record = next(shared_key, previous.as_deref());
                 self.mvcc.heap_bytes += append(history, &record);
-                (previous, record)
+                (Some(previous.is_some()), previous, record)
             }
             None => {
                 let record = next(key.into(), None);
                 let mut history = Records::default();
                 self.mvcc.heap_bytes += append(&mut history, &record);
                 self.mvcc.keys.insert(record.key.clone(), history);
-                (None, record)
+                (None, None, record)
             }
         };
-        self.record_change(&record, previous.is_some());
+        self.record_change(&record, was_live);
         (previous, record)
     }
 
@@ -298,7 +301,7 @@ impl Writer<'_> {
             });
             let history = self.mvcc.keys.get_mut(&*record.key).expect("the key exists");
             self.mvcc.heap_bytes += append(history, &deletion);
-            self.record_change(&deletion, true);
+            self.record_change(&deletion, Some(true));
         }
         previous
     }
@@ -316,10 +319,27 @@ impl Writer<'_> {
         u32::try_from(self.changes.len()).expect("a transaction changes fewer than 2^32 keys")
     }
 
-    fn record_change(&mut self, record: &Arc<Record>, was_live: bool) {
-        self.mvcc.count(was_live, !record.is_delete());
-        self.mvcc.bytes += record.cost();
+    fn record_change(&mut self, record: &Arc<Record>, was_live: Option<bool>) {
+        self.mvcc.count(record, was_live);
         self.changes.push(Arc::clone(record));
+    }
+}
+
+/// Counts the entries that reads visit, so that tests can limit work without measuring time.
+#[cfg(test)]
+pub(super) mod visits {
+    use std::cell::Cell;
+
+    thread_local!(static VISITS: Cell<usize> = const { Cell::new(0) });
+
+    pub(in crate::store) fn record() {
+        VISITS.set(VISITS.get() + 1);
+    }
+
+    /// Returns the result of `read` and the number of entries that it visited.
+    pub(in crate::store) fn during<T>(read: impl FnOnce() -> T) -> (T, usize) {
+        VISITS.set(0);
+        (read(), VISITS.get())
     }
 }
 

@@ -81,13 +81,24 @@ impl RangeQuery {
         }
     }
 
+    /// Returns true if the records are returned in ascending key order, which needs no sort.
+    pub(super) fn is_key_order(&self) -> bool {
+        self.target == SortTarget::Key && self.order != SortOrder::Descend
+    }
+
+    /// Returns the number of records to read. One beyond the limit shows whether there are more.
+    pub(super) fn max_records(&self) -> usize {
+        match self.limit {
+            0 => usize::MAX,
+            limit => usize::try_from(limit).unwrap_or(usize::MAX).saturating_add(1),
+        }
+    }
+
     /// Returns how many keys, taken in key order, take part in the sort. As in etcd, a sort target
     /// without an order applies only to the first keys.
     pub(super) fn candidates(&self) -> usize {
         match self.order {
-            SortOrder::None if self.limit > 0 && !self.filter.is_set() => {
-                usize::try_from(self.limit).unwrap_or(usize::MAX).saturating_add(1)
-            }
+            SortOrder::None if !self.filter.is_set() => self.max_records(),
             _ => usize::MAX,
         }
     }
@@ -141,9 +152,12 @@ impl Mvcc {
             .scan(&query.range, query.revision)
             .take(query.candidates())
             .filter(|record| query.filter.keeps(record))
+            .take(if query.is_key_order() { query.max_records() } else { usize::MAX })
             .cloned()
             .collect();
-        sort(&mut result.records, query.order, query.target);
+        if !query.is_key_order() {
+            result.records.sort_by(|a, b| compare(a, b, query.order, query.target));
+        }
         if limit > 0 && result.records.len() > limit {
             result.records.truncate(limit);
             result.more = true;
@@ -175,16 +189,7 @@ impl Mvcc {
     }
 
     pub(super) fn count_range(&self, range: &KeyRange, revision: Option<Revision>) -> u64 {
-        if revision.is_none() && matches!(range, KeyRange::From(start) if start.is_empty()) {
-            return self.live_keys();
-        }
-        self.scan(range, revision).count() as u64
-    }
-}
-
-fn sort(records: &mut [Arc<Record>], order: SortOrder, target: SortTarget) {
-    if target != SortTarget::Key || order == SortOrder::Descend {
-        records.sort_by(|a, b| compare(a, b, order, target));
+        self.counts.count(&self.keys, range, revision)
     }
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::idempotency::MAX_REPLY_BYTES;
 use super::ids::KeyRange;
 use super::mvcc::{Mvcc, Record, RevisionError, record_cost, visible};
-use super::range::{RangeQuery, RangeResult, SortOrder, SortTarget, compare};
+use super::range::{RangeQuery, RangeResult, compare};
 use super::txn::{OpResult, TxnResult};
 
 /// Records that one request collects before its range reads are deferred.
@@ -52,8 +52,7 @@ impl RangeScan {
 
     fn next_unlimited(&mut self) -> Option<Arc<Record>> {
         if self.batch.as_slice().is_empty() && !self.is_last_batch {
-            let is_key_order =
-                self.query.target == SortTarget::Key && self.query.order != SortOrder::Descend;
+            let is_key_order = self.query.is_key_order();
             let len = self.batch_len(is_key_order);
             let batch = if is_key_order { self.read_in_key_order(len) } else { self.select(len) };
             self.is_last_batch = batch.len() < len;
@@ -65,13 +64,9 @@ impl RangeScan {
 
     fn batch_len(&self, is_key_order: bool) -> usize {
         let sorted = || MIN_SORTED_BATCH.max(self.mvcc.keys.len() / MAX_PASSES);
-        // One record beyond the limit shows whether there are more.
-        let max_records = self.limit().saturating_add(1);
-        max_records.min(if is_key_order { BATCH } else { sorted() })
-    }
-
-    fn limit(&self) -> usize {
-        usize::try_from(self.query.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+        let returned = usize::try_from(self.returned).unwrap_or(usize::MAX);
+        let remaining = self.query.max_records().saturating_sub(returned);
+        remaining.min(if is_key_order { BATCH } else { sorted() })
     }
 
     fn read_in_key_order(&self, len: usize) -> Vec<Arc<Record>> {
@@ -123,8 +118,9 @@ impl Iterator for RangeScan {
         if self.query.limit > 0 && self.returned >= self.query.limit {
             return None;
         }
+        let record = self.next_unlimited()?;
         self.returned += 1;
-        self.next_unlimited()
+        Some(record)
     }
 }
 
@@ -241,8 +237,8 @@ impl RangeReads {
 #[cfg(test)]
 mod tests {
     use super::super::{
-        Caller, Command, Delete, LeaseId, Op, Put, Reply, Request, Revision, RevisionFilter, Stamp,
-        Store, Txn,
+        Caller, Command, Delete, LeaseId, Op, Put, Reply, Request, Revision, RevisionFilter,
+        SortOrder, SortTarget, Stamp, Store, Txn,
     };
     use super::*;
 
