@@ -1,0 +1,76 @@
+package checks
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"quartet/etcdclients/harness"
+)
+
+// A clientCheck uses an empty, single-member store through the given endpoint.
+type clientCheck struct {
+	name string
+	run  func(t *testing.T, endpoint string)
+}
+
+// proxiedChecks also pass through the gateway.
+var proxiedChecks = []clientCheck{
+	{"keys and transactions", checkKeysAndTransactions},
+	{"namespace", checkNamespace},
+	{"error values", checkErrorValues},
+	{"large responses and fragments", checkLargeResponses},
+	{"watches share a stream", checkWatchesShareStream},
+	{"progress follows events", checkProgressFollowsEvents},
+	{"lease keepalive", checkKeepAlive},
+	{"mutex", checkMutex},
+}
+
+var directChecks = []clientCheck{
+	{"compacted watch", checkCompactedWatch},
+	{"half-closed watch", checkHalfClosedWatch},
+	{"lease expiry", checkLeaseExpiry},
+	{"session outlives its TTL", checkSessionOutlivesTTL},
+	{"election", checkElection},
+	{"STM", checkSTM},
+	{"lock service", checkLockService},
+	{"election service", checkElectionService},
+	{"health and unknown methods", checkHealthAndUnknownMethods},
+	{"token renewal", checkTokenRenewal},
+	{"2000 streams", checkManyStreams},
+	{"mass cancellation", checkMassCancellation},
+}
+
+func TestClientv3SingleMember(t *testing.T) {
+	for _, check := range slices.Concat(proxiedChecks, directChecks) {
+		t.Run(check.name, func(t *testing.T) { check.run(t, startServer(t)) })
+	}
+}
+
+func TestGatewayProxiesGRPC(t *testing.T) {
+	for _, check := range proxiedChecks {
+		t.Run(check.name, func(t *testing.T) { check.run(t, startGateway(t, startServer(t))) })
+	}
+}
+
+// startGateway starts a gateway that routes etcd's services to upstream, and returns its URL.
+func startGateway(t *testing.T, upstream string) string {
+	directory, host := t.TempDir(), harness.NewHost()
+	var routes strings.Builder
+	for _, service := range []string{"KV", "Watch", "Lease"} {
+		fmt.Fprintf(&routes, "[routes.%s]\nmatch = { path_prefix = %q }\nendpoints = [%q]\nprotocol = \"http2\"\n",
+			strings.ToLower(service), "/etcdserverpb."+service, upstream)
+	}
+	routesPath := filepath.Join(directory, "routes.toml")
+	check(t, os.WriteFile(routesPath, []byte(routes.String()), 0o600))
+	gateway := must(harness.Start(filepath.Join(directory, "gateway.log"), "quartet-gateway",
+		"--listen", host+":28080", "--peer-listen", host+":28081",
+		"--data-dir", filepath.Join(directory, "data"), "--set", "routes_file="+routesPath))(t)
+	killAtEnd(t, gateway)
+	url := "http://" + host + ":28080"
+	check(t, gateway.Await(func() error { return harness.Probe(url + "/readyz") }))
+	return url
+}
