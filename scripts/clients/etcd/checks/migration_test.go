@@ -48,7 +48,7 @@ func TestMigrationKeepsKubernetesObjects(t *testing.T) {
 	secret.Metadata.Labels = map[string]string{"migrated": "true"}
 	updated := must(after.Do(ctx, http.MethodPut, harness.Secrets+"/password", secret))(t)
 	equal(t, "revision is above etcd's", updated.Metadata.ResourceVersion > oldEvent.Header.Revision, true)
-	// The history is not migrated, so a watcher must be told to list again.
+	// The history is not migrated, so the API server must make a watcher list again.
 	for _, err := range after.Watch(ctx, harness.Secrets, oldEvent.Header.Revision) {
 		equal(t, "status of a watch from etcd's revision", harness.StatusCode(err), http.StatusGone)
 	}
