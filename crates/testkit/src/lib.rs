@@ -9,6 +9,7 @@
 //! | `server` | [`Server`]: one Quartet service or a real etcd, with its own ports and directory |
 //! | `relay` | [`Relay`]: a TCP proxy that pauses, delays or cuts connections |
 //! | `fake_etcd` | [`FakeEtcd`]: an in-memory server of the etcd v3 JSON API |
+//! | `virtual_time` | `VirtualTime`: a Tokio clock that skips stalls (feature `virtual-time`) |
 //!
 //! To run a service inside the test's own process, use `chassis::testing`. To read an SSE stream,
 //! use `client::http::EventParser`.
@@ -27,11 +28,15 @@ mod ports;
 mod process;
 mod relay;
 mod server;
+#[cfg(feature = "virtual-time")]
+mod virtual_time;
 
 pub use fake_etcd::FakeEtcd;
 pub use files::{binary, copy_dir};
 pub use poll::{Outcome, TIMEOUT, eventually, eventually_blocking, eventually_within};
-pub use ports::{free_address, free_port, free_ports};
+pub use ports::{free_address, free_port, free_ports, reserved_address};
 pub use process::{Process, Signal};
 pub use relay::{Link, Relay, relay_connection};
 pub use server::Server;
+#[cfg(feature = "virtual-time")]
+pub use virtual_time::VirtualTime;

@@ -12,6 +12,8 @@
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::sync::{Mutex, PoisonError};
 
+use tokio::net::TcpSocket;
+
 const FIRST_PORT: u16 = 10_000;
 const PORT_COUNT: u32 = 10_000;
 /// Fixed ports within the range, which a local etcd or coordinator may need.
@@ -43,4 +45,20 @@ pub fn free_port() -> u16 {
 #[must_use]
 pub fn free_address() -> SocketAddr {
     (Ipv4Addr::LOCALHOST, free_port()).into()
+}
+
+/// Returns a loopback address that refuses connections, and that the kernel assigns to no other
+/// socket until the current runtime ends. A Tokio listener may bind it, also repeatedly.
+#[must_use]
+#[expect(clippy::disallowed_methods, reason = "the task ends with the test's runtime")]
+pub fn reserved_address() -> SocketAddr {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.set_reuseaddr(true).expect("SO_REUSEADDR is supported");
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("a free port");
+    let address = socket.local_addr().expect("the socket is bound");
+    tokio::spawn(async move {
+        let _reservation = socket;
+        std::future::pending::<()>().await;
+    });
+    address
 }

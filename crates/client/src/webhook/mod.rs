@@ -230,7 +230,7 @@ mod tests {
 
     #[tokio::test]
     async fn refused_connection_is_distinguished_from_disconnect() {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let listener = tokio::net::TcpListener::bind(testkit::reserved_address()).await.unwrap();
         let url = format!("http://{}/", listener.local_addr().unwrap());
         let caller = Caller::new(AddressPolicy::Loopback, TlsConfig::default());
         let hang_up = async {

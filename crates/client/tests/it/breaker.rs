@@ -1,6 +1,7 @@
 //! Circuit breakers, load balancing and endpoint URLs.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use client::Outcome;
 use client::http::{Client, Config};
@@ -11,11 +12,13 @@ use crate::scripted_server::{ScriptedServer, Step, client, closed_port_url, ok, 
 
 #[tokio::test]
 async fn dead_endpoint_opens_breaker_after_five_calls() {
-    let client = Client::new(Config::default(), [closed_port_url().await]).unwrap();
+    let mut config = Config::default();
+    let stays_open = Duration::from_secs(600);
+    (config.breaker.open_min, config.breaker.open_max) = (stays_open, stays_open);
+    let client = Client::new(config, [closed_port_url()]).unwrap();
     let mut codes = Vec::new();
     for _ in 0..6 {
-        let call = client.call(Method::GET, "/x").timeout(std::time::Duration::from_millis(300));
-        let error = call.send().await.unwrap_err();
+        let error = client.call(Method::GET, "/x").send().await.unwrap_err();
         assert_eq!(error.outcome, Outcome::NotDone);
         assert!(error.detail.contains("Connection refused"), "the cause is kept: {error}");
         codes.push(error.code);
@@ -28,7 +31,7 @@ async fn short_call_timeouts_leave_breaker_closed() {
     let peer = ScriptedServer::start([Step::Hang]).await;
     let client = client(&[&peer]);
     for _ in 0..7 {
-        let call = client.call(Method::POST, "/x").timeout(std::time::Duration::from_millis(20));
+        let call = client.call(Method::POST, "/x").timeout(Duration::from_millis(20));
         assert_ne!(&*call.send().await.unwrap_err().code, "breaker-open");
     }
 }

@@ -43,7 +43,7 @@ async fn failed_read_is_never_unknown() {
 #[tokio::test]
 async fn unresponsive_server_times_out_with_unknown_outcome() {
     let peer = ScriptedServer::start([Step::Hang]).await;
-    let call = client(&[&peer]).call(Method::POST, "/x").timeout(Duration::from_millis(100));
+    let call = client(&[&peer]).call(Method::POST, "/x").timeout(Duration::from_millis(500));
     let error = call.send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("indeterminate", Outcome::Unknown));
     assert!(error.to_string().contains("timed out"), "{error}");
@@ -51,7 +51,7 @@ async fn unresponsive_server_times_out_with_unknown_outcome() {
 
 #[tokio::test]
 async fn connection_refused_is_not_applied() {
-    let client = Client::new(Config::default(), [closed_port_url().await]).unwrap();
+    let client = Client::new(Config::default(), [closed_port_url()]).unwrap();
     let error = client.call(Method::POST, "/x").send().await.unwrap_err();
     assert_eq!((&*error.code, error.outcome), ("unavailable", Outcome::NotDone));
     assert!(error.to_string().contains("Connection refused"), "{error}");

@@ -44,7 +44,7 @@ async fn remaining_deadline_is_sent_with_each_attempt() {
 #[tokio::test]
 async fn unsent_write_is_retried_on_other_endpoint() {
     let peer = ScriptedServer::start([ok("stored")]).await;
-    let urls = [closed_port_url().await, peer.url()];
+    let urls = [closed_port_url(), peer.url()];
     for _ in 0..5 {
         let client = Client::new(Config::default(), urls.clone()).unwrap();
         let reply = client.call(Method::POST, "/x").body("text/plain", "m").send().await;

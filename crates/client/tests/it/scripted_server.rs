@@ -7,6 +7,7 @@ use client::Url;
 use client::http::{Client, Config};
 use client::webhook::WebhookRequest;
 use http::HeaderMap;
+use testkit::{VirtualTime, reserved_address};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
@@ -58,7 +59,9 @@ pub(crate) struct ScriptedServer {
 }
 
 impl ScriptedServer {
+    /// Starts the server, and switches the test to [`VirtualTime`].
     pub(crate) async fn start(script: impl IntoIterator<Item = Step>) -> Self {
+        VirtualTime::enable();
         let script: Vec<Step> = script.into_iter().collect();
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap()).parse().unwrap();
@@ -171,8 +174,8 @@ pub(crate) fn webhook_request(url: Url) -> WebhookRequest {
     }
 }
 
-/// Returns a local URL with no listener.
-pub(crate) async fn closed_port_url() -> Url {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    format!("http://{}", listener.local_addr().unwrap()).parse().unwrap()
+/// Returns a local URL with no listener, and switches the test to [`VirtualTime`].
+pub(crate) fn closed_port_url() -> Url {
+    VirtualTime::enable();
+    format!("http://{}", reserved_address()).parse().unwrap()
 }

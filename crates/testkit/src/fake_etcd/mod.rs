@@ -31,7 +31,7 @@ pub struct FakeEtcd {
 impl FakeEtcd {
     /// Starts an empty store on a loopback port.
     pub async fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+        let listener = TcpListener::bind(crate::reserved_address()).await.expect("a free port");
         let url = format!("http://{}", listener.local_addr().expect("the listener is bound"));
         let store = watch::Sender::new(Store::default());
         let mut task = JoinSet::new();

@@ -250,7 +250,7 @@ mod tests {
         HeaderMap::from_iter([(HeaderName::from_static("x-user"), HeaderValue::from_static(user))])
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn rate_limit_is_separate_per_header_value() {
         let limits = limits(
             r#"{"rate_limit": {"requests": 2, "per_seconds": 60, "by": {"header": "x-user"}}}"#,
@@ -265,7 +265,7 @@ mod tests {
         assert!(limits.admit(&from("bob"), None).await.is_ok());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn global_rate_limit_follows_share() {
         let limits = limits(
             r#"{"rate_limit": {"requests": 7, "per_seconds": 60, "by": "all", "shared": true}}"#,
@@ -291,7 +291,7 @@ mod tests {
         assert!(limits.admit(&HeaderMap::new(), None).await.is_ok());
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn throttle_sends_less_to_shedding_upstream() {
         let limits = limits(r#"{"throttle": true}"#);
         let no_headers = HeaderMap::new();
@@ -317,7 +317,7 @@ mod tests {
         assert!((500..950).contains(&sent), "{sent}");
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn throttle_ignores_cancelled_requests_but_counts_upstream_failures() {
         let (cancelled, failed) =
             (limits(r#"{"throttle": true}"#), limits(r#"{"throttle": true}"#));

@@ -1,5 +1,6 @@
 //! Body streaming, size limits, timeouts and cancellation (rows B1 to B5 of the proxy checklist).
 
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -243,9 +244,25 @@ async fn sink_and_source(len: usize) -> std::net::SocketAddr {
     address
 }
 
+/// Runs the test `name` in a process of its own, unless this is that process. Returns whether it did.
+fn ran_in_child_process(name: &str) -> bool {
+    let arguments = ["--exact", name, "--test-threads=1"];
+    if std::env::args().skip(1).eq(arguments) {
+        return false;
+    }
+    let child = Command::new(std::env::current_exe().unwrap()).args(arguments).output().unwrap();
+    let stdout = String::from_utf8_lossy(&child.stdout);
+    assert!(stdout.contains("1 passed"), "{stdout}");
+    true
+}
+
 #[tokio::test]
 async fn b1_large_body_is_not_buffered_in_either_direction() {
     const LEN: usize = 64 * 1024 * 1024;
+    // Concurrent tests would add to the resident set.
+    if ran_in_child_process("bodies::b1_large_body_is_not_buffered_in_either_direction") {
+        return;
+    }
     let address = sink_and_source(LEN).await;
     let backend = Backend::always("").await.with_address(address);
     let gateway =

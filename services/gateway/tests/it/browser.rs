@@ -1,10 +1,10 @@
 //! Requests from browsers to the gateway's own API, its built-in routes and user routes.
 
-use chassis::testing::{Options, Running, start_with};
+use chassis::testing::{Options, Running};
 use gateway::Config;
 use reqwest::Response;
 
-use crate::support::{Backend, config, gateway_with, http};
+use crate::support::{Backend, config, gateway_with, http, start_with};
 
 const CHECKED: &str = "sec-quartet-checked";
 const BROWSER: (&str, &str) = ("user-agent", "Mozilla/5.0 (X11; Linux x86_64) Gecko/20100101");
@@ -46,7 +46,7 @@ async fn built_in_route_reports_gateway_checks_to_service() {
     let mut options = Options::of::<Config>();
     options.extensions.browser.hosts = vec!["gateway.example".to_owned()];
     options.extensions.browser.origins = vec![APP_ORIGIN.1.to_owned()];
-    let gateway = start_with(config(&[&backend]), options, gateway::start).await.unwrap();
+    let gateway = start_with(config(&[&backend]), options).await;
     let response =
         get(&gateway, "/broker/v1/queues", &[BROWSER, ("host", "gateway.example")]).await;
     assert_eq!(response.headers()["content-security-policy"], "sandbox; default-src 'none'");

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use chassis::testing::Running;
 use gateway::Config;
-use testkit::{FakeEtcd, eventually};
+use testkit::{FakeEtcd, eventually, reserved_address};
 
 use crate::support::{Backend, REQUEST_TIMEOUT, Reply, http, problem, upstream};
 
@@ -13,7 +13,7 @@ pub(crate) async fn gateway(etcd: &FakeEtcd) -> Running<Config> {
     let mut config = Config::default();
     config.base.coordinator.endpoints = vec![etcd.url.clone()];
     config.base.data_dir = std::path::PathBuf::new();
-    let gateway = chassis::testing::start(config, gateway::start).await;
+    let gateway = crate::support::start(config).await;
     let ready = format!("{}/readyz", gateway.url);
     eventually("the gateway is ready", async || {
         (http().get(&ready).send().await.unwrap().status() == 200).then_some(())
@@ -82,7 +82,7 @@ async fn instances_in_own_zone_are_preferred_while_registered() {
     config.base.coordinator.endpoints = vec![etcd.url.clone()];
     config.base.data_dir = std::path::PathBuf::new();
     config.base.zone = "near".to_owned();
-    let gateway = chassis::testing::start(config, gateway::start).await;
+    let gateway = crate::support::start(config).await;
     eventually("both instances are discovered", async || {
         (upstream(&gateway, "broker").await.endpoints.len() == 2).then_some(())
     })
@@ -107,7 +107,7 @@ async fn reregistered_instance_starts_with_closed_breaker() {
     config.base.data_dir = std::path::PathBuf::new();
     config.breaker.open_min_ms = 600_000;
     config.breaker.open_max_ms = 600_000;
-    let gateway = chassis::testing::start(config, gateway::start).await;
+    let gateway = crate::support::start(config).await;
     etcd.register("broker", "broker-1", &broken.url);
     let ejected = async || {
         let view = upstream(&gateway, "broker").await;
@@ -167,8 +167,9 @@ async fn gateway_keeps_serving_after_losing_coordinator() {
 #[tokio::test]
 async fn gateway_is_not_ready_before_first_coordinator_sync() {
     let mut config = Config::default();
-    config.base.coordinator.endpoints = vec!["http://127.0.0.1:9".to_owned()];
-    let gateway = chassis::testing::start(config, gateway::start).await;
+    config.base.coordinator.endpoints = vec![format!("http://{}", reserved_address())];
+    config.base.data_dir = std::path::PathBuf::new();
+    let gateway = crate::support::start(config).await;
     assert_eq!(get(&gateway, "/livez").await.0, 200);
     let (status, text) = get(&gateway, "/readyz?verbose").await;
     assert_eq!(status, 503);
@@ -243,7 +244,8 @@ async fn unknown_route_before_first_sync_returns_503_not_404() {
     let before = r#"{"broker":{"up_ms":5000,"seen_ms":1}}"#;
     std::fs::write(directory.path().join("availability.json"), before).unwrap();
     let backend = Backend::always("ok").await;
-    let gateway = gateway_in("http://127.0.0.1:9", directory.path(), &backend).await;
+    let closed = format!("http://{}", reserved_address());
+    let gateway = gateway_in(&closed, directory.path(), &backend).await;
     for path in ["/shop", "/broker/x"] {
         let response = http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
         assert_eq!(response.status(), 503, "{path}");

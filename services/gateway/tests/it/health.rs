@@ -8,7 +8,7 @@ use chassis::testing::Running;
 use gateway::Config;
 use testkit::eventually;
 
-use crate::support::{Backend, Reply, gateway_with, http, upstream};
+use crate::support::{Backend, Reply, access_log, gateway_with, http, upstream};
 
 async fn availability(gateway: &Running<Config>) -> Option<AvailabilityView> {
     let response = http().get(format!("{}/v1/availability", gateway.url)).send().await.unwrap();
@@ -98,9 +98,7 @@ async fn access_log_always_records_failures_despite_sampling() {
         http().get(format!("{}{path}", gateway.url)).send().await.unwrap();
     }
     let lines = eventually("the failures are logged", async || {
-        let text = std::fs::read_to_string(&file).unwrap();
-        let lines: Vec<serde_json::Value> =
-            text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let lines = access_log(&file);
         (lines.len() >= 2).then_some(lines)
     })
     .await;

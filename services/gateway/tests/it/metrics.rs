@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 
 use crate::support::backend::response;
 use crate::support::raw::{RawClient, exchange, get, status};
-use crate::support::{Backend, Reply, gateway_with, http, http2};
+use crate::support::{Backend, Reply, access_log, gateway_with, http, http2};
 
 /// Starts a gateway with an access log and `routes` (TOML), which treats the test as a trusted
 /// proxy.
@@ -33,8 +33,7 @@ async fn gateway(backend: &Backend, routes: &str) -> (Running<Config>, tempfile:
 async fn lines(directory: &tempfile::TempDir, count: usize) -> Vec<Value> {
     let file: PathBuf = directory.path().join("access.log");
     eventually("all lines are written", async || {
-        let text = std::fs::read_to_string(&file).unwrap();
-        let lines: Vec<_> = text.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
+        let lines = access_log(&file);
         (lines.len() >= count).then_some(lines)
     })
     .await

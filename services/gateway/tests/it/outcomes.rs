@@ -12,7 +12,7 @@ use testkit::eventually;
 use tokio::sync::Notify;
 
 use crate::support::raw::{RawClient, exchange, get, status};
-use crate::support::{Backend, Reply, gateway_with, http2};
+use crate::support::{Backend, Reply, access_log, gateway_with, http2};
 
 const CHUNKED: &str = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n4\r\npart\r\n";
 
@@ -73,8 +73,7 @@ impl Fixture {
     /// Asserts that the access log has a line with this index and that all three signals agree on it.
     async fn check(&self, index: usize, status: u16, code: Option<&str>) -> (Value, RecordedSpan) {
         let lines = eventually("the access log has the line", async || {
-            let text = std::fs::read_to_string(self.directory.path().join("access.log")).unwrap();
-            let lines: Vec<Value> = text.lines().flat_map(serde_json::from_str).collect();
+            let lines = access_log(&self.directory.path().join("access.log"));
             (lines.len() > index).then_some(lines)
         })
         .await;

@@ -15,14 +15,7 @@ use crate::support::{Backend, Reply, gateway, gateway_with, http, problem, upstr
 
 /// Returns a backend whose address has no listener.
 async fn dead() -> Backend {
-    let backend = Backend::always("").await;
-    let address = backend.address;
-    drop(backend);
-    eventually("the port is closed", async || {
-        TcpStream::connect(address).await.is_err().then_some(())
-    })
-    .await;
-    Backend::always("").await.with_address(address)
+    Backend::always("").await.with_address(testkit::reserved_address())
 }
 
 #[tokio::test]

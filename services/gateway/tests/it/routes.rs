@@ -150,7 +150,7 @@ async fn shared_rate_limit_is_split_between_gateways_by_demand() {
     };
     assert_eq!(remaining().await, 999, "a single gateway has the full quota");
     etcd.register("gateway", "gateway-1", &gateway.url);
-    etcd.register("gateway", "gateway-2", "http://127.0.0.1:9");
+    etcd.register("gateway", "gateway-2", &format!("http://{}", testkit::reserved_address()));
     eventually("the other gateway gets half of the quota", async || {
         (remaining().await < 500).then_some(())
     })

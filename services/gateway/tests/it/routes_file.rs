@@ -6,7 +6,7 @@ use chassis::testing::Running;
 use gateway::Config;
 use testkit::eventually;
 
-use crate::support::{Backend, gateway_with, http, problem};
+use crate::support::{Backend, gateway_with, http, problem, replace_file};
 
 fn write(path: &Path, prefix: &str, backend: &Backend) {
     let text = format!(
@@ -14,7 +14,7 @@ fn write(path: &Path, prefix: &str, backend: &Backend) {
          [upstreams.shop]\nendpoints = [\"{}\"]\n",
         backend.url
     );
-    std::fs::write(path, text).unwrap();
+    replace_file(path, &text);
 }
 
 async fn status(gateway: &Running<Config>, path: &str) -> u16 {
@@ -43,7 +43,7 @@ async fn valid_file_change_is_applied_and_invalid_one_is_ignored() {
     .await;
     assert_eq!(status(&gateway, "/old").await, 404);
 
-    std::fs::write(&path, "[routes.shop]\nservice = 7").unwrap();
+    replace_file(&path, "[routes.shop]\nservice = 7");
     eventually("the file is reported as invalid", async || {
         metrics(&gateway).await.contains("gateway_routes_file_valid 0").then_some(())
     })

@@ -87,7 +87,7 @@ async fn gateway_in(directory: &Path, etcd: &FakeEtcd) -> Running<Config> {
     let mut config = Config::default();
     config.base.coordinator.endpoints = vec![etcd.url.clone()];
     config.base.data_dir = directory.to_owned();
-    chassis::testing::start(config, gateway::start).await
+    crate::support::start(config).await
 }
 
 #[tokio::test]

@@ -8,6 +8,7 @@ use api::coordinator::InstanceValue;
 use client::etcd::{
     DeleteRequest, Discovery, Mirror, Registration, RegistrationConfig, RegistrationState, Services,
 };
+use testkit::eventually;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -33,7 +34,7 @@ impl TaskGroup {
 }
 
 async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
-    let done = tokio::time::timeout(Duration::from_secs(30), future).await;
+    let done = tokio::time::timeout(testkit::TIMEOUT, future).await;
     done.unwrap_or_else(|_| panic!("timed out waiting for: {description}"))
 }
 
@@ -56,7 +57,8 @@ pub(super) fn config(instance: &str, port: u16) -> RegistrationConfig {
         status: None,
     };
     RegistrationConfig {
-        ttl: Duration::from_secs(3),
+        // It leaves 4 seconds for a renewal, so that the lease outlasts a stall.
+        ttl: Duration::from_secs(6),
         ..RegistrationConfig::new("shop", instance, value)
     }
 }
@@ -129,8 +131,8 @@ pub(super) async fn lost_registration_is_restored(server: Server) {
     let config = config("a", 1001);
     let key = config.key();
     let registration = Registration::start(etcd.clone(), config, &group.tasks, group.stop.clone());
-    with_timeout("the instance is registered", registration.registered()).await;
-    let before = etcd.get(key.as_bytes()).await.unwrap().unwrap();
+    let stored = async || etcd.get(key.as_bytes()).await.unwrap();
+    let before = eventually("the instance is registered", stored).await;
     // Revoke the lease externally.
     etcd.revoke(before.lease).await.unwrap();
     let state = registration.state();
@@ -142,12 +144,7 @@ pub(super) async fn lost_registration_is_restored(server: Server) {
     .await;
     // Delete the key externally. The registration must restore it although its lease is alive.
     etcd.delete(&DeleteRequest::key(key.as_bytes())).await.unwrap();
-    with_timeout("the key is restored", async {
-        while etcd.get(key.as_bytes()).await.unwrap().is_none() {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    })
-    .await;
+    eventually("the key is restored", stored).await;
     group.shut_down().await;
     assert_eq!(etcd.get(key.as_bytes()).await.unwrap(), None, "deregistered at the end");
 }

@@ -148,7 +148,7 @@ async fn watch_delivers_past_and_live_events(server: Server) {
     let mut events = Vec::new();
     let mut created = 0;
     while events.len() < 4 {
-        let next = tokio::time::timeout(Duration::from_secs(10), watch.next()).await;
+        let next = tokio::time::timeout(testkit::TIMEOUT, watch.next()).await;
         let message =
             next.expect("a message arrives in time").unwrap().expect("the watch stays open");
         created += u32::from(message.created);
@@ -167,7 +167,7 @@ async fn watch_delivers_past_and_live_events(server: Server) {
 #[tokio::test]
 async fn unavailable_endpoint_is_skipped() {
     let Some(server) = Server::start(Kind::Etcd).await else { return };
-    let nodes = [crate::scripted_server::closed_port_url().await, server.url()];
+    let nodes = [crate::scripted_server::closed_port_url(), server.url()];
     let etcd = Etcd::new(nodes).unwrap();
     for number in 0..10 {
         etcd.put(&put("k", &number.to_string())).await.unwrap();

@@ -6,9 +6,7 @@ mod coordinator;
 mod gateway;
 mod replica;
 
-use std::time::Duration;
-
 async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
-    let done = tokio::time::timeout(Duration::from_secs(30), future).await;
+    let done = tokio::time::timeout(testkit::TIMEOUT, future).await;
     done.unwrap_or_else(|_| panic!("timed out waiting for: {description}"))
 }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use serde_json::json;
-use testkit::eventually;
+use testkit::{eventually, reserved_address};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
@@ -69,6 +69,7 @@ pub(crate) fn response(status: &str, body: &str) -> Vec<u8> {
 type Respond = Arc<dyn Fn(&RecordedRequest) -> Reply + Send + Sync>;
 
 /// A running upstream. Dropping it closes all its sockets immediately, like a killed process.
+/// Its port stays reserved, so that no server of another test responds in its place.
 pub(crate) struct Backend {
     pub(crate) url: String,
     pub(crate) address: std::net::SocketAddr,
@@ -88,8 +89,7 @@ impl Backend {
     pub(crate) async fn start(
         respond: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
     ) -> Self {
-        let free = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-        Self::with_listener(TcpListener::bind(free).await.unwrap(), respond, true)
+        Self::with_listener(TcpListener::bind(reserved_address()).await.unwrap(), respond, true)
     }
 
     /// Starts a backend that calls `respond` as soon as it has the headers, without reading the
@@ -97,8 +97,7 @@ impl Backend {
     pub(crate) async fn start_early(
         respond: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
     ) -> Self {
-        let free = std::net::SocketAddr::from(([127, 0, 0, 1], 0));
-        Self::with_listener(TcpListener::bind(free).await.unwrap(), respond, false)
+        Self::with_listener(TcpListener::bind(reserved_address()).await.unwrap(), respond, false)
     }
 
     /// Starts a backend on the address of one that was dropped.
@@ -106,13 +105,8 @@ impl Backend {
         address: std::net::SocketAddr,
         respond: impl Fn(&RecordedRequest) -> Reply + Send + Sync + 'static,
     ) -> Self {
-        let listener = eventually("the address is free again", async || {
-            let socket = tokio::net::TcpSocket::new_v4().unwrap();
-            socket.set_reuseaddr(true).unwrap();
-            socket.bind(address).ok()?;
-            socket.listen(64).ok()
-        })
-        .await;
+        let bind = async || TcpListener::bind(address).await;
+        let listener = eventually("the address is free again", bind).await;
         Self::with_listener(listener, respond, true)
     }
 
