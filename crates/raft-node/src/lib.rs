@@ -85,8 +85,8 @@ pub use error::{
     ControlError, Failure, OpenError, ProposeError, QueryError, RemoveError, StartError,
 };
 pub use from_backup::{
-    ImportError, Importer, PrepareSnapshot, StagedRestore, assign_timed_id, restore_standalone,
-    stage_restore, time_of_id,
+    ImportError, Importer, PrepareSnapshot, StagedRestore, assign_timed_id, read_restored,
+    restore_standalone, stage_restore, time_of_id,
 };
 pub use groups::{
     Applied, BootstrapError, Group, Groups, Host, InitialMembership, Members, ReadBack, Removed,

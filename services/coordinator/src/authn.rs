@@ -1,9 +1,9 @@
 //! Password authentication: verifies a password and issues a token.
 //!
-//! Passwords are hashed with Argon2id, which is deliberately slow and memory-hard. Hashing
-//! therefore runs on blocking threads with a concurrency limit, and verified credentials are
-//! cached. The cache holds keyed hashes, not passwords. They include the stored hash, so a password
-//! change invalidates them.
+//! Passwords are hashed with Argon2id, and bcrypt hashes from etcd are verified too. Both are
+//! deliberately slow, so hashing runs on blocking threads with a concurrency limit, and verified
+//! credentials are cached. The cache holds keyed hashes, not passwords. They include the stored
+//! hash, so a password change invalidates them.
 
 use std::collections::HashSet;
 use std::net::IpAddr;
@@ -20,7 +20,9 @@ use tokio_util::sync::CancellationToken;
 
 use crate::coordinator::Coordinator;
 use crate::error::{CommandError, Failure};
-use crate::store::{Actor, AuthCommand, AuthError, Caller, Command, PasswordHash, TokenDigest};
+use crate::store::{
+    Actor, AuthCommand, AuthError, BCRYPT_HASH_BYTES, Caller, Command, PasswordHash, TokenDigest,
+};
 
 /// Argon2id parameters for new hashes: 19 MiB and 2 passes, about 20 ms.
 const MEMORY_KIB: u32 = 19 * 1024;
@@ -32,6 +34,8 @@ const MAX_PENDING_HASHES: usize = 64;
 /// Capacity of the cache of verified credentials.
 const MAX_VERIFIED: usize = 4096;
 pub(crate) const MAX_PASSWORD_BYTES: usize = 1024;
+/// bcrypt ignores the rest of a longer password.
+const BCRYPT_KEY_BYTES: usize = 72;
 /// Login attempts before a user that keeps changing is reported as an error.
 const MAX_ATTEMPTS: usize = 3;
 /// Tokens refreshed by one command.
@@ -48,7 +52,7 @@ struct Inner {
     secret: [u8; 32],
     verified: Mutex<HashSet<[u8; 32]>>,
     /// Verified in place of an unknown user's hash, so that timing does not reveal which users
-    /// exist.
+    /// exist. It still reveals the users with a bcrypt hash, which takes a different time.
     dummy_hash: PasswordHash,
     failure_limit: AuthFailureLimit,
 }
@@ -97,7 +101,7 @@ impl Authenticator {
             salt,
             hash: [0; 32],
         };
-        Ok(PasswordHash { hash: self.argon2(&params, password).await?, ..params })
+        Ok(PasswordHash { hash: self.derive(&params, password).await?, ..params })
     }
 
     /// Verifies the password and issues a token.
@@ -155,7 +159,7 @@ impl Authenticator {
         if self.verified().contains(&fingerprint) {
             return Ok(true);
         }
-        let hash = self.argon2(stored, password.to_owned()).await?;
+        let hash = self.derive(stored, password.to_owned()).await?;
         let is_correct = constant_time_eq(&hash, &stored.hash);
         if is_correct {
             let mut verified = self.verified();
@@ -189,9 +193,9 @@ impl Authenticator {
             .into()
     }
 
-    /// Hashes `password` with the salt and the cost parameters of `params`.
-    async fn argon2(&self, params: &PasswordHash, password: String) -> Result<[u8; 32], Failure> {
-        let PasswordHash { memory_kib, passes, lanes, salt, .. } = *params;
+    /// Runs [`derive`] on a blocking thread.
+    async fn derive(&self, params: &PasswordHash, password: String) -> Result<[u8; 32], Failure> {
+        let params = params.clone();
         let waiting = Arc::clone(&self.0.waiting).try_acquire_owned();
         let waiting = waiting.map_err(|_full| Failure::Overloaded)?;
         let hashing = Arc::clone(&self.0.hashing).acquire_owned().await;
@@ -199,14 +203,7 @@ impl Authenticator {
         let hashed = tokio::task::spawn_blocking(move || {
             // Hold the permits until the hash is done, even if the request is cancelled.
             let _permits = (waiting, hashing);
-            let mut hash = [0; 32];
-            let params = Params::new(memory_kib, passes, lanes, Some(hash.len()))?;
-            Argon2::new(Algorithm::Argon2id, Version::V0x13, params).hash_password_into(
-                password.as_bytes(),
-                &salt,
-                &mut hash,
-            )?;
-            Ok::<_, argon2::Error>(hash)
+            derive(&params, &password)
         });
         match hashed.await {
             Ok(Ok(hash)) => Ok(hash),
@@ -217,6 +214,27 @@ impl Authenticator {
             Err(_stopped) => Err(Failure::Stopped),
         }
     }
+}
+
+/// Hashes `password` with the algorithm, the salt and the cost parameters of `params`.
+fn derive(params: &PasswordHash, password: &str) -> Result<[u8; 32], argon2::Error> {
+    let PasswordHash { memory_kib, passes, lanes, salt, .. } = *params;
+    let mut hash = [0; 32];
+    if params.is_bcrypt() {
+        let key: Vec<u8> = password.bytes().chain([0]).take(BCRYPT_KEY_BYTES).collect();
+        let output = bcrypt::bcrypt(passes, salt, &key);
+        hash[..BCRYPT_HASH_BYTES].copy_from_slice(&output[..BCRYPT_HASH_BYTES]);
+    } else {
+        let params = Params::new(memory_kib, passes, lanes, Some(hash.len()))?;
+        let argon2 = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);
+        argon2.hash_password_into(password.as_bytes(), &salt, &mut hash)?;
+    }
+    Ok(hash)
+}
+
+/// Verifies a password on the calling thread, without the cache and the limits of a server.
+pub(crate) fn is_password(stored: &PasswordHash, password: &str) -> bool {
+    derive(stored, password).is_ok_and(|hash| constant_time_eq(&hash, &stored.hash))
 }
 
 /// Generates a token in etcd's format, `<alphanumeric>.<number>`, with 142 random bits.
@@ -293,6 +311,22 @@ mod tests {
             tokio::time::sleep(std::time::Duration::from_millis(25)).await;
         }
         panic!("the permit was never released");
+    }
+
+    /// The hashes are from crypt(3).
+    #[tokio::test]
+    async fn bcrypt_hash_accepts_only_its_password() {
+        let authenticator = Authenticator::new(1000, Clock::system());
+        for (password, hash) in [
+            ("secret", "2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW"),
+            ("", "byCG3zY1GIXMyxfivm.ClDiInHzxjiq"),
+            (&"é".repeat(40), "KiIlCeXB6chNXkLyAo8C7XcLPzh6zUe"),
+        ] {
+            let text = format!("$2b$04$abcdefghijklmnopqrstuu{hash}");
+            let hash = PasswordHash::parse_bcrypt(text.as_bytes()).unwrap();
+            assert!(authenticator.verify(&hash, password).await.unwrap(), "{password}");
+            assert!(!authenticator.verify(&hash, &format!("x{password}")).await.unwrap());
+        }
     }
 
     #[test]

@@ -7,6 +7,7 @@ use raft_node::{DataDir, Owner, Startup};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
+use crate::limits::{DEFAULT_MAX_REQUEST_BYTES, DEFAULT_QUOTA_BYTES};
 use crate::state_machine::GROUP;
 
 /// Identifies a data directory as the coordinator's.
@@ -163,10 +164,10 @@ impl Default for Config {
     fn default() -> Self {
         Self {
             base: Base::new(Self::SERVICE, 2379, 2380),
-            max_request_bytes: 1536 * 1024,
+            max_request_bytes: DEFAULT_MAX_REQUEST_BYTES,
             max_txn_ops: 128,
             max_waiters: 2048,
-            quota_bytes: 2 << 30,
+            quota_bytes: DEFAULT_QUOTA_BYTES,
             history_revisions: 100_000,
             history_seconds: 0,
             auth: Auth::default(),
@@ -189,7 +190,7 @@ impl ServiceConfig for Config {
     const READY: &'static str = "ready to serve client requests";
 
     fn subcommands() -> Vec<clap::Command> {
-        vec![crate::command_line::restore::command()]
+        vec![crate::command_line::restore::command(), crate::command_line::migrate::command()]
     }
 
     fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {

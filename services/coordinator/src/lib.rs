@@ -18,11 +18,12 @@
 //! - `locks`: wait queues and observers for locks and elections.
 //! - `registry`, `health_checks`: service instances and their HTTP health checks.
 //! - `authn`: password verification and login tokens.
-//! - [`backup`]: the backup file format and its streaming.
+//! - [`backup`]: the backup file format, its streaming and its restore.
+//! - `migration`: copies the state of an etcd cluster.
 //! - `maintenance`: the leader's lease expiry and automatic compaction.
 //! - `cluster`: startup, bootstrap, disaster recovery and readiness of this member.
 //! - `handlers`: the native API under `/v1` and the etcd-compatible API, over gRPC and under `/v3`.
-//! - `config`, `command_line`: the settings, etcd's flags and the `restore` subcommand.
+//! - `config`, `command_line`: the settings, etcd's flags and the subcommands.
 //! - `compat`: deprecated names.
 //!
 //! # Invariants
@@ -56,6 +57,7 @@ mod limits;
 mod locks;
 mod maintenance;
 mod metrics;
+mod migration;
 mod registry;
 mod state_machine;
 mod trace;

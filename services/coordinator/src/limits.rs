@@ -8,6 +8,8 @@ use std::path::PathBuf;
 use storage::SpaceReserve;
 use storage::snapshot::SnapshotStore;
 
+pub(crate) const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
+pub(crate) const DEFAULT_MAX_REQUEST_BYTES: usize = 1536 * 1024;
 /// A store of this size fits into the node's [`SpaceReserve`], so the disk is not checked.
 const SMALL_STORE_BYTES: u64 = 16 << 20;
 

@@ -125,6 +125,20 @@ pub fn stage_restore(
     RealFileSystem.sync_dir(data_dir).map_err(failed)
 }
 
+/// Reads back the snapshot that [`restore_standalone`] or [`stage_restore`] wrote, before the
+/// directory's first start. Returns `None` if it is missing or malformed.
+///
+/// # Errors
+///
+/// Fails if the snapshot file cannot be read or is corrupt.
+pub fn read_restored(data_dir: &Path, group: GroupId) -> Result<Option<Bytes>, ImportError> {
+    let is_staged = StagedRestore::of(data_dir)?.is_some();
+    let dir = data_dir.join(if is_staged { STAGING_DIR } else { "snapshots" });
+    let snapshot = SnapshotStore::open(Arc::new(RealFileSystem), &dir)?.load(group)?;
+    let bytes = snapshot.map(|snapshot| snapshot.bytes);
+    Ok(if is_staged { bytes } else { bytes.and_then(SnapshotFile::without_header) })
+}
+
 impl StagedRestore {
     /// Reads the staged restore of a data directory. Returns `None` if there is none, or if the
     /// group has been initialized.

@@ -10,7 +10,7 @@ pub(crate) mod retained;
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use bytes::Buf as _;
+use bytes::{Buf as _, Bytes};
 use consensus::Membership;
 
 use crate::state_machine::{RestoreError, SnapshotData};
@@ -29,6 +29,12 @@ impl SnapshotFile {
         let len = u32::try_from(membership.len()).expect("a membership is smaller than 4 GiB");
         to.write_all(&len.to_le_bytes())?;
         to.write_all(&membership)
+    }
+
+    /// Returns the encoded state machine of a snapshot file that is in memory.
+    pub(crate) fn without_header(mut file: Bytes) -> Option<Bytes> {
+        let len = file.try_get_u32_le().ok()? as usize;
+        (len <= file.len()).then(|| file.split_off(len))
     }
 
     pub(crate) fn decode(mut data: SnapshotData) -> Result<Self, RestoreError> {

@@ -1,15 +1,18 @@
 //! Backups: one file with the whole store at one revision.
 //!
-//! Layout: the 8 bytes `QTCOORD1`, the output of [`Store::encode`], and the 32-byte SHA-256 of
-//! both. `GET /v1/snapshot` and `/v3/maintenance/snapshot` stream the file, and `restore` reads it.
+//! Layout: the 8 bytes `QTCOORD1`, the output of [`Store::encode`], optional zero bytes of padding,
+//! and the 32-byte SHA-256 of all that. Every release ignores the padding. `GET /v1/snapshot` and
+//! etcd's Snapshot method stream the file, and `restore` reads it.
 //!
 //! A backup is encoded in chunks from a clone of the store, so a slow client blocks no writes and
 //! the node needs no second copy in memory.
 //!
 //! **Invariant:** an interrupted backup never looks complete, because it lacks the checksum.
 
+pub(crate) mod restore;
 pub(crate) mod source;
 
+use std::io::{self, Write};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -21,13 +24,23 @@ use tokio::task::JoinError;
 use crate::error::Failure;
 use crate::store::{Revision, Snapshot, SnapshotError, Store};
 
-const MAGIC: &[u8; 8] = b"QTCOORD1";
-const CHECKSUM_BYTES: usize = 32;
+pub(crate) const MAGIC: &[u8; 8] = b"QTCOORD1";
+pub(crate) const CHECKSUM_BYTES: usize = 32;
+/// etcdctl recognizes the checksum of a snapshot only if it starts at a multiple of this.
+pub(crate) const ALIGNMENT_BYTES: u64 = 512;
 const CHUNK_BYTES: usize = 32 << 10;
 /// Chunks buffered for the client.
 const MAX_BUFFERED_CHUNKS: usize = 4;
 /// Maximum concurrent backups per node.
 const MAX_BACKUPS: usize = 4;
+
+/// The bytes between the store and the checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Padding {
+    None,
+    /// Zeros up to a multiple of [`ALIGNMENT_BYTES`].
+    Aligned,
+}
 
 pub(crate) struct Backup {
     pub(crate) revision: Revision,
@@ -98,16 +111,18 @@ impl Backup {
     pub(crate) async fn start(
         Backups(permits): &Backups,
         store: Snapshot,
+        padding: Padding,
     ) -> Result<Self, BackupStartError> {
         let permit =
             Arc::clone(permits).try_acquire_owned().map_err(|_full| BackupStartError::TooMany)?;
         let measured = Snapshot::clone(&store);
         // The task holds the permit, so it stays in use even if the request is cancelled.
-        let measured = tokio::task::spawn_blocking(move || (measure(&measured), permit)).await?;
+        let measured =
+            tokio::task::spawn_blocking(move || (measure(&measured, padding), permit)).await?;
         let ((len, checksum), permit) = measured;
         let (sender, chunks) = mpsc::channel(MAX_BUFFERED_CHUNKS);
         let revision = store.revision();
-        tokio::task::spawn_blocking(move || send(&store, &sender));
+        tokio::task::spawn_blocking(move || send(&store, padding, &sender));
         Ok(Self { revision, checksum, len, chunks, permit })
     }
 
@@ -136,14 +151,40 @@ impl Backup {
     }
 }
 
-fn write<E>(store: &Store, mut sink: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+/// Passes everything before the checksum to `sink`.
+fn write<E>(
+    store: &Store,
+    padding: Padding,
+    mut sink: impl FnMut(&[u8]) -> Result<(), E>,
+) -> Result<(), E> {
     sink(MAGIC)?;
-    store.encode_to(sink)
+    let mut len = MAGIC.len() as u64;
+    store.encode_to(|bytes| {
+        len += bytes.len() as u64;
+        sink(bytes)
+    })?;
+    match padding {
+        Padding::None => Ok(()),
+        Padding::Aligned => sink(&vec![0; (len.next_multiple_of(ALIGNMENT_BYTES) - len) as usize]),
+    }
 }
 
-fn measure(store: &Store) -> (u64, [u8; CHECKSUM_BYTES]) {
+/// Writes a whole backup without padding, and returns its checksum.
+pub(crate) fn write_file(store: &Store, mut file: impl Write) -> io::Result<[u8; CHECKSUM_BYTES]> {
+    let checksum = checksum(store);
+    write(store, Padding::None, |bytes| file.write_all(bytes))?;
+    file.write_all(&checksum)?;
+    file.flush().map(|()| checksum)
+}
+
+/// Returns the checksum of the store's backup without padding.
+pub(crate) fn checksum(store: &Store) -> [u8; CHECKSUM_BYTES] {
+    measure(store, Padding::None).1
+}
+
+fn measure(store: &Store, padding: Padding) -> (u64, [u8; CHECKSUM_BYTES]) {
     let (mut len, mut hash) = (0, Sha256::new());
-    let Ok(()) = write(store, |bytes| {
+    let Ok(()) = write(store, padding, |bytes| {
         len += bytes.len() as u64;
         hash.update(bytes);
         Ok::<_, std::convert::Infallible>(())
@@ -151,9 +192,9 @@ fn measure(store: &Store) -> (u64, [u8; CHECKSUM_BYTES]) {
     (len, hash.finalize().into())
 }
 
-fn send(store: &Store, sender: &mpsc::Sender<Bytes>) {
+fn send(store: &Store, padding: Padding, sender: &mpsc::Sender<Bytes>) {
     let mut chunk = Vec::with_capacity(CHUNK_BYTES);
-    let outcome = write(store, |mut bytes| {
+    let outcome = write(store, padding, |mut bytes| {
         while chunk.len() + bytes.len() >= CHUNK_BYTES {
             let (head, tail) = bytes.split_at(CHUNK_BYTES - chunk.len());
             chunk.extend_from_slice(head);
@@ -201,8 +242,9 @@ mod tests {
         store
     }
 
-    async fn file(store: &Store) -> Vec<u8> {
-        let backup = Backup::start(&Backups::default(), Arc::new(store.clone())).await.unwrap();
+    async fn file(store: &Store, padding: Padding) -> Vec<u8> {
+        let backup =
+            Backup::start(&Backups::default(), Arc::new(store.clone()), padding).await.unwrap();
         let (len, mut file) = (backup.len(), Vec::new());
         let mut chunks = std::pin::pin!(backup.chunks());
         while let Some(chunk) = chunks.next().await {
@@ -221,27 +263,45 @@ mod tests {
         let (permits, store) = (Backups::default(), Snapshot::default());
         let mut open = Vec::new();
         for _ in 0..MAX_BACKUPS {
-            open.push(Box::pin(Backup::start(&permits, store.clone()).await.unwrap().chunks()));
+            open.push(Box::pin(
+                Backup::start(&permits, store.clone(), Padding::None).await.unwrap().chunks(),
+            ));
         }
-        let rejected = Backup::start(&permits, store.clone()).await.err();
+        let rejected = Backup::start(&permits, store.clone(), Padding::None).await.err();
         assert!(matches!(rejected, Some(BackupStartError::TooMany)));
         open.pop();
-        assert!(Backup::start(&permits, store).await.is_ok());
+        assert!(Backup::start(&permits, store, Padding::None).await.is_ok());
     }
 
     #[tokio::test]
     async fn backup_round_trips_store() {
         for keys in [0, 1, 32, 100] {
             let store = store(keys);
-            let read = read(&file(&store).await).unwrap();
-            assert_eq!(read.encode(), store.encode());
+            let plain = file(&store, Padding::None).await;
+            let padded = file(&store, Padding::Aligned).await;
+            assert_eq!(plain.len(), MAGIC.len() + store.encode().len() + CHECKSUM_BYTES);
+            assert_eq!(padded.len() % 512, 32);
+            for file in [plain, padded] {
+                assert_eq!(read(&file).unwrap().encode(), store.encode());
+            }
         }
+    }
+
+    /// `etcdctl snapshot save` wrote the fixture. The coordinator was migrated from the etcd 3.7
+    /// fixture, so its users have bcrypt hashes.
+    #[test]
+    fn padded_backup_fixture_is_readable() {
+        let fixture = include_bytes!("../../tests/fixtures/backup-padded.bin");
+        let store = read(fixture).unwrap();
+        assert_eq!((fixture.len() % 512, store.mvcc.live_keys()), (32, 44));
+        let hash = store.auth.user("alice").unwrap().password.as_ref().unwrap();
+        assert!(hash.is_bcrypt() && crate::authn::is_password(hash, "alice-password"));
     }
 
     #[tokio::test]
     async fn corrupt_backup_is_rejected() {
-        let file = file(&store(3)).await;
-        for at in [0, 8, 100, file.len() - 1] {
+        let file = file(&store(3), Padding::Aligned).await;
+        for at in [0, 8, 100, file.len() - 33, file.len() - 1] {
             let mut corrupt = file.clone();
             corrupt[at] ^= 1;
             assert!(read(&corrupt).is_err(), "byte {at}");

@@ -1,13 +1,18 @@
-//! The command line of `quartet-coordinator`: the server, and the `restore` subcommand.
+//! The command line of `quartet-coordinator`: the server, and the `restore` and `migrate`
+//! subcommands.
 //!
 //! The server also accepts etcd's flags and `ETCD_*` variables (see [`etcd`]), so it can replace
 //! etcd in a script or a unit file.
 
+mod cluster_options;
 mod etcd;
 mod etcd_values;
 mod etcd_warnings;
+mod etcdctl_options;
+pub(crate) mod migrate;
 pub(crate) mod restore;
 
+use std::error::Error;
 use std::process::ExitCode;
 
 use chassis::ProcessArgs;
@@ -15,22 +20,45 @@ use chassis::ProcessArgs;
 /// The exit code for an invalid command line.
 const USAGE: u8 = 2;
 
-/// Runs `restore`, or calls `serve` with the arguments after translating etcd's flags.
+/// Runs a subcommand, or calls `serve` with the arguments after translating etcd's flags.
 pub(crate) fn run(serve: impl FnOnce(ProcessArgs) -> ExitCode) -> ExitCode {
     let args = ProcessArgs::current();
-    if args.arguments.get(1).is_some_and(|first| first == "restore") {
-        return restore::run(args.arguments);
+    match args.arguments.get(1).map(String::as_str) {
+        Some("restore") => return run_subcommand(args, restore::run),
+        Some("migrate") => return run_subcommand(args, migrate::run),
+        _ => {}
     }
     match etcd::translate(args) {
         Ok(translated) => {
-            for warning in &translated.warnings {
-                telemetry::note!("quartet-coordinator: warning: {warning}");
-            }
+            warn(translated.warnings);
             serve(translated.args)
         }
         Err(error) => {
             telemetry::note!("quartet-coordinator: {error}");
             ExitCode::from(USAGE)
         }
+    }
+}
+
+fn run_subcommand<O: clap::Parser>(
+    args: ProcessArgs,
+    run: fn(&O) -> Result<(), Box<dyn Error>>,
+) -> ExitCode {
+    match O::try_parse_from(args.arguments.into_iter().skip(1)).map(|options| run(&options)) {
+        Ok(Ok(())) => ExitCode::SUCCESS,
+        Ok(Err(error)) => {
+            telemetry::note!("quartet-coordinator: {}", chassis::problem::chain(&*error));
+            ExitCode::FAILURE
+        }
+        Err(error) => {
+            let _ = error.print();
+            ExitCode::from(if error.use_stderr() { USAGE } else { 0 })
+        }
+    }
+}
+
+fn warn(warnings: impl IntoIterator<Item = String>) {
+    for warning in warnings {
+        telemetry::note!("quartet-coordinator: warning: {warning}");
     }
 }

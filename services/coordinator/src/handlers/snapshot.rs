@@ -14,7 +14,7 @@ use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 use super::params::Params;
 use super::{App, Authenticated};
 use crate::backup::source::{self, Freshness};
-use crate::backup::{Backup, BackupStartError, Chunk, Interrupted};
+use crate::backup::{Backup, BackupStartError, Chunk, Interrupted, Padding};
 
 /// The SHA-256 of the backup, which also is its last 32 bytes.
 const CHECKSUM_HEADER: &str = "x-checksum-sha256";
@@ -52,7 +52,7 @@ pub(super) async fn snapshot(
     Authenticated(app): Authenticated,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    let backup = start(&app, freshness(query.as_deref())?).await?;
+    let backup = start(&app, freshness(query.as_deref())?, Padding::None).await?;
     let checksum: String = backup.checksum.iter().map(|byte| format!("{byte:02x}")).collect();
     let name = format!("attachment; filename=\"coordinator-{}.backup\"", backup.revision);
     let headers = [
@@ -67,9 +67,13 @@ pub(super) async fn snapshot(
 }
 
 /// Authorizes the caller and starts a backup.
-pub(super) async fn start(app: &App, freshness: Freshness) -> Result<Backup, BackupStartError> {
+pub(super) async fn start(
+    app: &App,
+    freshness: Freshness,
+    padding: Padding,
+) -> Result<Backup, BackupStartError> {
     let store = source::select(app.coordinator(), app.groups(), freshness).await?;
-    Backup::start(&app.inner.backups, store).await
+    Backup::start(&app.inner.backups, store, padding).await
 }
 
 /// Streams the contents of a backup. The stream fails if it keeps too much compacted history in

@@ -186,6 +186,7 @@ impl Command {
             Self::Once { command, .. } => command.version(),
             Self::Txn(txn) if txn.check_overlaps(Overlaps::Rejected).is_err() => VERSION,
             Self::Compact { revision: Revision(0) } => VERSION,
+            Self::Auth(command) if command.sets_bcrypt_hash() => VERSION,
             _ => BASELINE_VERSION,
         }
     }

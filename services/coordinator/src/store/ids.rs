@@ -76,6 +76,15 @@ impl KeyRange {
         }
     }
 
+    /// Converts etcd's `key` and `range_end`: an empty end selects one key, and `\0` has no end.
+    pub(crate) fn with_etcd_end(key: Bytes, range_end: Bytes) -> Self {
+        match &range_end[..] {
+            [] => Self::One(key),
+            [0] => Self::From(key),
+            _ => Self::Between { start: key, end: range_end },
+        }
+    }
+
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         match self {

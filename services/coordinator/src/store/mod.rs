@@ -17,6 +17,7 @@ mod gaps;
 mod hash;
 mod idempotency;
 mod ids;
+mod import;
 mod key;
 mod key_counts;
 mod lease;
@@ -46,6 +47,7 @@ pub use auth::{
     Access, Actor, Auth, AuthCommand, AuthError, Caller, Denied, Granted, PasswordHash, Permission,
     PermissionKind, Rights, TokenDigest,
 };
+pub(crate) use auth::{BCRYPT_HASH_BYTES, BcryptError, User};
 pub use command::{AlarmKind, Command, DecodeError, Stamp};
 pub use compaction::Compacted;
 pub use hash::KeysHash;
@@ -55,6 +57,7 @@ pub use idempotency::{
 pub use ids::{KeyRange, LeaseId, Revision};
 pub use key::Key;
 pub use lease::{GrantError, Lease, LeaseNotFound, LeaseSeen, Leases, MAX_TTL_SECONDS};
+pub(crate) use mvcc::record_cost;
 pub use mvcc::{Mvcc, Record, RevisionError};
 pub use quota::NoSpace;
 pub use range::{Page, PageLimit, RangeQuery, RangeResult, RevisionFilter, SortOrder, SortTarget};

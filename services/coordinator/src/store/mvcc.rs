@@ -55,7 +55,7 @@ impl Record {
 }
 
 /// Returns the quota charge for a record with these lengths, in bytes.
-pub(super) const fn record_cost(key: usize, value: usize) -> u64 {
+pub(crate) const fn record_cost(key: usize, value: usize) -> u64 {
     key as u64 + value as u64 + RECORD_OVERHEAD_BYTES
 }
 

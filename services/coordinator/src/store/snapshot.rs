@@ -138,7 +138,10 @@ impl Store {
 
     /// Returns the oldest version that reads this store correctly.
     fn snapshot_version(&self) -> u8 {
-        if self.last_compaction() == Some(Revision(0)) || self.changes_key_twice_in_revision() {
+        if self.last_compaction() == Some(Revision(0))
+            || self.auth.has_bcrypt_hash()
+            || self.changes_key_twice_in_revision()
+        {
             VERSION
         } else if self.mvcc.log.gaps.is_empty() {
             WITHOUT_GAPS

@@ -387,7 +387,24 @@ async fn watch_honours_permission_granted_just_before() {
 }
 
 #[tokio::test]
-async fn prehashed_password_is_rejected() {
+async fn bcrypt_hash_is_accepted_as_hashed_password() {
+    let server = start_with_users().await;
+    let root = token(&server, "root").await;
+    let hash = b64("$2b$04$abcdefghijklmnopqrstuu2r9OfJnfCsdneAXAGHnS4UpFFP8WIrW");
+    for (path, name) in [("user/add", "migrated"), ("user/changepw", "reader")] {
+        admin(&server, &root, path, json!({ "name": name, "hashedPassword": hash })).await;
+        for (password, status) in [("secret", 200), ("p", 400), ("", 400)] {
+            let login = json!({ "name": name, "password": password });
+            assert_eq!(call(&server, "", "/v3/auth/authenticate", login).await.status, status);
+        }
+    }
+    let both = json!({ "name": "reader", "password": "p", "hashedPassword": hash });
+    admin(&server, &root, "user/changepw", both).await;
+    token(&server, "reader").await;
+}
+
+#[tokio::test]
+async fn malformed_hashed_password_is_rejected() {
     let server = start_with_users().await;
     let root = token(&server, "root").await;
     let hashed = json!({ "name": "migrated", "hashedPassword": "JDJhJDEwJA==" });

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use api::etcd::{Empty, SnapshotResponse, method};
+use client::etcd::GrpcClient;
 use serde_json::{Value, json};
 use testkit::{Process, free_port};
 
@@ -92,6 +94,25 @@ async fn backup_under_load_is_consistent_at_one_revision() {
     let put = client.put(format!("{url}/v1/kv/new")).body("v").send().await.unwrap();
     let put: Value = serde_json::from_str(&put.text().await.unwrap()).unwrap();
     assert_eq!(put["revision"], now + 1);
+}
+
+#[tokio::test]
+async fn grpc_snapshot_has_length_that_etcdctl_needs_and_restores() {
+    let server = Server::start().await;
+    server.put("/v1/kv/a", &"v".repeat(100_000)).await;
+    let client = GrpcClient::new(&server.url(""), Arc::default()).unwrap();
+    let request = futures_util::stream::iter([Empty {}]);
+    let mut chunks = client.stream::<SnapshotResponse>(method::SNAPSHOT, request).await.unwrap();
+    let mut file = Vec::new();
+    while let Some(chunk) = chunks.message().await.unwrap() {
+        file.extend_from_slice(&chunk.blob.0);
+    }
+    assert_eq!(file.len() % 512, 32);
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("backup"), file).unwrap();
+    restore(dir.path(), &["--data-dir", "restored"]);
+    let (_restored, url) = start(dir.path(), "restored").await;
+    assert_eq!(all_keys(&url, 2).await, all_keys(&server.url(""), 2).await);
 }
 
 #[track_caller]

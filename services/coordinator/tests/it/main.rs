@@ -27,6 +27,7 @@ mod leases;
 mod locks;
 mod maintenance;
 mod members;
+mod migrate;
 mod model;
 mod patch;
 mod process;

@@ -11,7 +11,7 @@ pub(crate) fn command(dir: &Path) -> Command {
     command.current_dir(dir).stdin(Stdio::null());
     for (name, _) in std::env::vars_os() {
         let name = name.to_string_lossy().into_owned();
-        if name.starts_with("ETCD_") || name.starts_with("QUARTET_") {
+        if ["ETCD_", "ETCDCTL_", "QUARTET_"].iter().any(|prefix| name.starts_with(prefix)) {
             command.env_remove(name);
         }
     }

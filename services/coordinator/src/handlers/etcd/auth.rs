@@ -5,6 +5,8 @@ use api::etcd::{
     GrantPermissionRequest, GrantRoleRequest, HeaderOnly, PasswordRequest, RevokePermissionRequest,
     RoleRequest, RoleResponse, RolesResponse, Uint, UsersResponse,
 };
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 
 use super::super::App;
 use super::super::caller::Peer;
@@ -14,7 +16,7 @@ use super::require_leader::EtcdClient;
 use super::response::Reply;
 use super::{EtcdError, convert, error};
 use crate::authn::{AuthenticateError, MAX_PASSWORD_BYTES};
-use crate::store::{AuthCommand, AuthError, PasswordHash};
+use crate::store::{AuthCommand, AuthError, BcryptError, KeyRange, PasswordHash};
 
 type ChangeResult = Result<Reply<HeaderOnly>, EtcdError>;
 
@@ -62,8 +64,7 @@ pub(super) async fn user_add(
     if request.name.is_empty() {
         return Err(error::USER_EMPTY);
     }
-    reject_hashed_password(&request)?;
-    let password = new_password(&app, request.password, request.options.no_password).await?;
+    let password = new_password(&app, &request, request.options.no_password).await?;
     change(&app, AuthCommand::AddUser { name: request.name, password }).await
 }
 
@@ -71,36 +72,42 @@ pub(super) async fn user_change_password(
     EtcdClient(app): EtcdClient,
     Message(ChangePasswordRequest(request)): Message<ChangePasswordRequest>,
 ) -> ChangeResult {
-    reject_hashed_password(&request)?;
-    let password = new_password(&app, request.password, false).await?;
+    let password = new_password(&app, &request, false).await?;
     change(&app, AuthCommand::SetPassword { name: request.name, password }).await
 }
 
-/// Rejects `hashedPassword`. Ignoring it would silently set an empty password.
-fn reject_hashed_password(request: &PasswordRequest) -> Result<(), EtcdError> {
-    if request.hashed_password.is_empty() {
-        return Ok(());
-    }
-    Err(EtcdError::malformed("hashedPassword is not supported; send password instead"))
+/// Parses `hashedPassword`, which is a bcrypt hash in base64.
+fn parse_hashed_password(encoded: &str) -> Result<PasswordHash, EtcdError> {
+    let text = STANDARD.decode(encoded.split_ascii_whitespace().collect::<String>());
+    let text = text.map_err(|_invalid| BcryptError::Malformed);
+    text.and_then(|text| PasswordHash::parse_bcrypt(&text)).map_err(|reason| {
+        EtcdError::malformed(format_args!(
+            "hashedPassword must be the base64 encoding of a bcrypt hash: {reason}"
+        ))
+    })
 }
 
 /// Hashes a password, after checking that the caller is an administrator, because hashing is
 /// expensive.
 async fn new_password(
     app: &App,
-    password: String,
+    PasswordRequest { password, hashed_password, .. }: &PasswordRequest,
     no_password: bool,
 ) -> Result<Option<PasswordHash>, EtcdError> {
     admin_snapshot(app).await?;
     if no_password {
         return Ok(None);
     }
+    // As in etcd, a password takes precedence over a hash.
+    if password.is_empty() && !hashed_password.is_empty() {
+        return parse_hashed_password(hashed_password).map(Some);
+    }
     if password.len() > MAX_PASSWORD_BYTES {
         return Err(EtcdError::malformed(format_args!(
             "password must be at most {MAX_PASSWORD_BYTES} bytes long"
         )));
     }
-    Ok(Some(app.authenticator().hash(password).await?))
+    Ok(Some(app.authenticator().hash(password.clone()).await?))
 }
 
 /// A user may read itself without being an administrator.
@@ -197,7 +204,7 @@ pub(super) async fn role_revoke(
     EtcdClient(app): EtcdClient,
     Message(request): Message<RevokePermissionRequest>,
 ) -> ChangeResult {
-    let range = convert::key_range(request.key.0, request.range_end.0);
+    let range = KeyRange::with_etcd_end(request.key.0, request.range_end.0);
     change(&app, AuthCommand::RevokePermission { role: request.role, range }).await
 }
 

@@ -19,20 +19,11 @@ pub(super) fn revision(revision: Int) -> Option<Revision> {
     u64::try_from(revision.0).ok().filter(|revision| *revision > 0).map(Revision)
 }
 
-/// An empty `range_end` selects only `key`, and a single zero byte every key from `key` on.
-pub(super) fn key_range(key: Bytes, range_end: Bytes) -> KeyRange {
-    match &range_end[..] {
-        [] => KeyRange::One(key),
-        [0] => KeyRange::From(key),
-        _ => KeyRange::Between { start: key, end: range_end },
-    }
-}
-
 fn required_range(key: Blob, range_end: Blob) -> Result<KeyRange, EtcdError> {
     if key.0.is_empty() {
         return Err(error::EMPTY_KEY);
     }
-    Ok(key_range(key.0, range_end.0))
+    Ok(KeyRange::with_etcd_end(key.0, range_end.0))
 }
 
 pub(super) fn range_query(request: RangeRequest) -> Result<RangeQuery, EtcdError> {
@@ -190,7 +181,7 @@ pub(super) fn permission(message: PermissionMessage) -> Permission {
         etcd::PermissionKind::Write => PermissionKind::Write,
         etcd::PermissionKind::ReadWrite => PermissionKind::ReadWrite,
     };
-    Permission { kind, range: key_range(message.key.0, message.range_end.0) }
+    Permission { kind, range: KeyRange::with_etcd_end(message.key.0, message.range_end.0) }
 }
 
 pub(super) fn permission_message(permission: &Permission) -> PermissionMessage {

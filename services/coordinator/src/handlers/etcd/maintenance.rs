@@ -20,7 +20,7 @@ use super::request_body::{Message, NoMessage};
 use super::require_leader::EtcdClient;
 use super::response::{Reply, success};
 use super::{EtcdError, convert, error, grpc};
-use crate::backup::BackupStartError;
+use crate::backup::{BackupStartError, Padding};
 use crate::store::{AlarmKind, Snapshot, Store};
 
 pub(super) async fn status(
@@ -142,7 +142,11 @@ pub(super) async fn snapshot(
     RawQuery(query): RawQuery,
     _: NoMessage,
 ) -> Result<Response, EtcdError> {
-    let started = snapshot::start(&app, snapshot::freshness(query.as_deref())?).await;
+    let padding = match app.protocol {
+        Protocol::Json => Padding::None,
+        Protocol::Grpc => Padding::Aligned,
+    };
+    let started = snapshot::start(&app, snapshot::freshness(query.as_deref())?, padding).await;
     let backup = started.map_err(|cause| match cause {
         BackupStartError::TooMany => error::TOO_MANY_REQUESTS,
         BackupStartError::NotCaughtUp | BackupStartError::NoData => {

@@ -7,9 +7,8 @@
 //! integers are strings, errors have etcd's codes and texts, and a stream sends one JSON document
 //! per chunk. The content type of a request is ignored. The messages are in [`api::etcd`].
 //!
-//! It is stricter than etcd in two cases. A key changes once per revision, so a put in one nested
+//! It is stricter than etcd in one case. A key changes once per revision, so a put in one nested
 //! transaction and a delete of that key in a later one is rejected as a duplicate key.
-//! `hashedPassword` is rejected, because this server cannot verify etcd's hashes.
 //!
 //! **Invariant:** this API never responds with a problem document.
 

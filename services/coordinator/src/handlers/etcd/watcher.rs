@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::super::App;
 use super::EtcdError;
-use super::convert::{self, key_range};
+use super::convert;
 use super::error::{self, GrpcCode};
 use super::grpc::frame::MAX_RESPONSE_BYTES;
 use super::protocol::Protocol;
@@ -45,7 +45,7 @@ impl Watcher {
         // As in etcd, an empty key means the smallest possible key.
         let key = request.key.0;
         let key = if key.is_empty() { Bytes::from_static(b"\0") } else { key };
-        let range = key_range(key, request.range_end.0);
+        let range = KeyRange::with_etcd_end(key, request.range_end.0);
         if range.is_empty() {
             const EMPTY: &str = "mvcc: watcher range is empty";
             return Err(EtcdError::new(GrpcCode::InvalidArgument, EMPTY));

@@ -3,24 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use super::super::ids::KeyRange;
+use super::password::PasswordHash;
 use super::permission::Permission;
 use super::token::TokenDigest;
-
-/// An Argon2id password hash with its parameters. The store neither computes nor verifies it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PasswordHash {
-    pub memory_kib: u32,
-    pub passes: u32,
-    pub lanes: u32,
-    pub salt: [u8; 16],
-    pub hash: [u8; 32],
-}
-
-impl std::fmt::Debug for PasswordHash {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("PasswordHash")
-    }
-}
 
 /// A change to the authentication state.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +56,16 @@ pub enum AuthCommand {
     Refresh {
         tokens: Vec<TokenDigest>,
     },
+}
+
+impl AuthCommand {
+    pub(in crate::store) const fn sets_bcrypt_hash(&self) -> bool {
+        matches!(
+            self,
+            Self::AddUser { password: Some(hash), .. } | Self::SetPassword { password: Some(hash), .. }
+                if hash.is_bcrypt()
+        )
+    }
 }
 
 /// The reason why an [`AuthCommand`] was rejected. The store is unchanged.

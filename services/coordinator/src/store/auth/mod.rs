@@ -8,6 +8,7 @@
 
 mod authorize;
 mod command;
+mod password;
 mod permission;
 mod token;
 
@@ -17,7 +18,9 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 pub use authorize::{Actor, Caller, Denied, Granted};
-pub use command::{AuthCommand, AuthError, PasswordHash};
+pub use command::{AuthCommand, AuthError};
+pub use password::PasswordHash;
+pub(crate) use password::{BCRYPT_HASH_BYTES, BcryptError};
 pub use permission::{Access, Permission, PermissionKind};
 pub use token::TokenDigest;
 use token::{Token, Tokens};
@@ -316,6 +319,24 @@ impl Auth {
     /// Returns true if users, roles and permissions were never changed.
     pub(crate) fn is_new(&self) -> bool {
         self.revision == Self::default().revision
+    }
+
+    pub(super) fn has_bcrypt_hash(&self) -> bool {
+        self.users.values().filter_map(|user| user.password.as_ref()).any(PasswordHash::is_bcrypt)
+    }
+
+    /// Returns the state that another system had at `revision`. Each role's permissions must be
+    /// sorted by the start of their range, with one permission per range.
+    pub(crate) fn imported(
+        enabled: bool,
+        revision: u64,
+        users: Vec<(String, User)>,
+        roles: Vec<(String, Vec<Permission>)>,
+    ) -> Self {
+        // A snapshot omits the state if it is at the first revision.
+        let is_changed = !users.is_empty() || !roles.is_empty();
+        let revision = revision.max(Self::default().revision + u64::from(is_changed));
+        Self::from_image(AuthImage { enabled, revision, users, roles, tokens: Vec::new() })
     }
 
     /// Revokes all tokens, which must not be valid in a restored cluster.
