@@ -4,6 +4,9 @@ use sim::history::{History, Operation, Outcome};
 use sim::linearizability::kv::{Op, Ret};
 use sim::linearizability::lock;
 use sim::seeds;
+use sim::serializable::Read;
+use sim::watch::Watched;
+use testkit::eventually;
 
 use crate::checker::check_history;
 use crate::record::Record;
@@ -14,8 +17,15 @@ async fn checker_detects_every_injected_anomaly() {
     for seed in seeds(1) {
         let run = Run::start("lies", seed).await;
         run.progress(200).await;
+        eventually("the history has an operation for every anomaly", || async {
+            let record = run.record();
+            let missing =
+                CLIENT_ANOMALIES.iter().find(|(_, inject, _)| !inject(&mut record.clone()));
+            missing.map_or(Ok(()), |(anomaly, ..)| Err(anomaly))
+        })
+        .await;
         let record = run.finish().await.record;
-        for (anomaly, inject, words) in ANOMALIES {
+        for (anomaly, inject, words) in CLIENT_ANOMALIES.into_iter().chain(FINAL_ANOMALIES) {
             let mut record = record.clone();
             assert!(inject(&mut record), "cannot inject: {anomaly}");
             let found =
@@ -27,16 +37,17 @@ async fn checker_detects_every_injected_anomaly() {
 
 type Injector = fn(&mut Record) -> bool;
 
-/// For each anomaly: its description, the function that injects it, and part of the expected error.
-const ANOMALIES: [(&str, Injector, &str); 18] = [
+/// An anomaly's description, the function that injects it, and part of the expected error.
+type Anomaly = (&'static str, Injector, &'static str);
+
+/// Anomalies that alter the clients' history. An injector that succeeds during the run must also
+/// succeed at its end.
+const CLIENT_ANOMALIES: [Anomaly; 14] = [
     ("revision regression", old_revision, "went back"),
     ("stale read", stale_read, "not linearizable"),
-    ("lost write", lost_write, "acknowledged and lost"),
     ("failed write that was applied", applied_failed_write, "failed write was applied"),
     ("compare-and-swap that ignored its condition", swap_that_failed, "not linearizable"),
     ("partially visible transaction", half_a_transaction, "not linearizable"),
-    ("missed watch event", missed_change, "never came"),
-    ("reordered watch events", wrong_order, "came after a later one"),
     ("lock with two holders", double_grant, "not linearizable"),
     ("read of a future write", read_of_the_future, "from the future"),
     ("read of a state that never existed", read_of_nothing, "never happened"),
@@ -46,6 +57,13 @@ const ANOMALIES: [(&str, Injector, &str); 18] = [
     ("grant without an election win", false_winner, "and never did"),
     ("key that expired before its lease", short_lease, "its lease lived until"),
     ("key that outlived its lease", long_lease, "its lease was revoked"),
+];
+
+/// Anomalies that alter the data that is collected at the end of the run.
+const FINAL_ANOMALIES: [Anomaly; 4] = [
+    ("lost write", lost_write, "acknowledged and lost"),
+    ("missed watch event", missed_change, "never came"),
+    ("reordered watch events", wrong_order, "came after a later one"),
     ("diverged member histories", other_history, "members 1 and 3"),
 ];
 
@@ -74,8 +92,12 @@ pub(crate) fn stale_read(record: &mut Record) -> bool {
 }
 
 fn old_revision(record: &mut Record) -> bool {
+    let advanced = record.kv.operations().iter().filter(|operation| operation.at > Some(1));
+    let Some(since) = advanced.filter_map(|operation| operation.returned).min() else {
+        return false;
+    };
     change(&mut record.kv, |operation| {
-        let is_late = operation.at.is_some_and(|at| at > 100);
+        let is_late = operation.at.is_some() && operation.call > since;
         is_late.then(|| Operation { at: Some(1), ..operation.clone() })
     })
 }
@@ -120,14 +142,18 @@ fn half_a_transaction(record: &mut Record) -> bool {
     })
 }
 
+fn busiest_watch(record: &mut Record) -> Option<&mut Watched> {
+    record.watched.iter_mut().max_by_key(|watched| watched.events.len())
+}
+
 fn missed_change(record: &mut Record) -> bool {
-    let Some(watched) = record.watched.first_mut() else { return false };
+    let Some(watched) = busiest_watch(record) else { return false };
     let middle = watched.events.len() / 2;
     middle > 0 && !watched.events.remove(middle).key.is_empty()
 }
 
 fn wrong_order(record: &mut Record) -> bool {
-    let Some(watched) = record.watched.last_mut() else { return false };
+    let Some(watched) = busiest_watch(record) else { return false };
     let is_pair = |two: &[sim::watch::Event]| two[0].revision < two[1].revision;
     let found = watched.events.windows(2).position(is_pair);
     found.is_some_and(|at| {
@@ -156,11 +182,11 @@ fn double_grant(record: &mut Record) -> bool {
     true
 }
 
-/// Moves a read of the final state to before the first operation.
+/// Moves a read that found a register to the start of the run.
 fn read_of_the_future(record: &mut Record) -> bool {
-    let first = record.kv.operations().first().map_or(0, |operation| operation.call);
-    record.serializable.last_mut().is_some_and(|read| {
-        (read.call, read.returned, read.life) = (0, first, None);
+    let read = record.serializable.iter_mut().rfind(|read| !read.found.is_empty());
+    read.is_some_and(|read| {
+        (read.call, read.returned, read.life) = (0, 0, None);
         true
     })
 }
@@ -170,16 +196,18 @@ fn read_of_nothing(record: &mut Record) -> bool {
     found.next().is_some()
 }
 
-/// Repeats a process's first serializable read after its last one.
+/// Repeats a serializable read after one of the same process that returned a later revision.
 fn forgotten_read(record: &mut Record) -> bool {
-    let Some(last) = record.serializable.last().cloned() else { return false };
-    let same = |read: &&sim::serializable::Read| {
-        (read.node, read.life) == (last.node, last.life) && read.revision < last.revision
-    };
-    let Some(first) = record.serializable.iter().find(same).cloned() else { return false };
-    let (call, returned) = (last.returned + 1, last.returned + 2);
-    record.serializable.push(sim::serializable::Read { call, returned, ..first });
-    last.life.is_some()
+    let reads = &record.serializable;
+    let repeated = reads.iter().filter(|new| new.life.is_some()).find_map(|new| {
+        let is_older = |old: &&Read| {
+            (old.node, old.life) == (new.node, new.life) && old.revision < new.revision
+        };
+        let old = reads.iter().find(is_older)?;
+        let call = new.returned.max(old.returned) + 1;
+        Some(Read { call, returned: call + 1, ..old.clone() })
+    });
+    repeated.map(|read| record.serializable.push(read)).is_some()
 }
 
 fn missed_reign(record: &mut Record) -> bool {
@@ -207,17 +235,22 @@ fn false_winner(record: &mut Record) -> bool {
     })
 }
 
+/// Changes a read that returned within the TTL of the grant.
 fn short_lease(record: &mut Record) -> bool {
-    let mut looks = record.tenancies.iter_mut().filter_map(|tenancy| tenancy.looks.first_mut());
-    looks.next().is_some_and(|look| std::mem::replace(&mut look.is_there, false))
+    let look = record.tenancies.iter_mut().find_map(|tenancy| {
+        let until = tenancy.renewed.first()?.0 + tenancy.ttl;
+        tenancy.looks.iter_mut().find(|look| look.is_there && look.returned < until)
+    });
+    look.map(|look| look.is_there = false).is_some()
 }
 
+/// Changes a read that started after a revocation.
 fn long_lease(record: &mut Record) -> bool {
-    let revoked = record.tenancies.iter_mut().find(|tenancy| tenancy.revoked.is_some());
-    revoked.and_then(|tenancy| tenancy.looks.last_mut()).is_some_and(|look| {
-        look.is_there = true;
-        true
-    })
+    let look = record.tenancies.iter_mut().find_map(|tenancy| {
+        let revoked = tenancy.revoked?;
+        tenancy.looks.iter_mut().find(|look| look.call >= revoked)
+    });
+    look.map(|look| look.is_there = true).is_some()
 }
 
 pub(crate) fn other_history(record: &mut Record) -> bool {

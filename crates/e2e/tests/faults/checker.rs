@@ -70,8 +70,11 @@ pub(crate) fn check_history(record: &Record) -> Result<Checked, String> {
         )
         .map_err(|fault| format!("{}: {fault}", observed.name))?;
     }
+    let with_owner =
+        |event: &Event| Event { value: owner_of(event).map(str::to_owned), ..event.clone() };
+    let waiters: Vec<Event> = final_history.iter().map(with_owner).collect();
     for (name, grants) in &record.grants {
-        elections::check_winners(&elections::leader_changes(final_history, name), grants)
+        elections::check_winners(&elections::leader_changes(&waiters, name), grants)
             .map_err(|fault| format!("line {name}: {fault}"))?;
         fencing::check_grants(grants).map_err(|fault| format!("lock {name}: {fault}"))?;
         fencing::check_accepted(&accepted(final_history, name)?)

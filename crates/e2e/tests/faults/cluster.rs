@@ -6,9 +6,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use client::etcd::GrpcClient;
 use e2e::Disk;
 use reqwest::{Client, Method};
 use serde_json::{Value, json};
+use testkit::eventually;
 use tokio::time::{sleep, timeout};
 
 use crate::member::{Launch, Location, Member, POLL_INTERVAL, WAIT_TIMEOUT};
@@ -26,6 +28,8 @@ const SNAPSHOT_ENTRIES: u64 = 300;
 const DISK: &str = "size=256m";
 /// More 1 MiB commands than fit on that disk.
 const COMMANDS_MAX: usize = 400;
+/// Timeout of one such command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Field order is drop order: disks are unmounted before their directories are removed, and members
 /// stop before their network is removed.
@@ -45,6 +49,7 @@ pub(crate) struct Endpoint {
     pub(crate) number: usize,
     pub(crate) url: String,
     pub(crate) client: Client,
+    pub(crate) grpc: GrpcClient,
     start_count: Arc<AtomicU64>,
 }
 
@@ -154,17 +159,25 @@ impl Cluster {
             "if": [{ "key": "there is none", "exists": true }],
             "then": [{ "put": { "key": "large", "value": "x".repeat(1 << 20) } }],
         });
-        let endpoints = self.endpoints();
-        for attempt in 0..COMMANDS_MAX {
-            let member = &self.members[number];
-            let ready = member.client().get(member.url("/readyz?verbose")).send().await;
-            let readiness = ready.expect("a response").text().await.unwrap_or_default();
-            if readiness.contains("the disk is full") {
+        let (member, endpoints) = (&self.members[number], self.endpoints());
+        let mut endpoints = endpoints.iter().cycle();
+        for _ in 0..COMMANDS_MAX {
+            // Only accepted commands count, since any number may be rejected during an election.
+            let is_full = eventually("the disk is full or a command is accepted", || {
+                let endpoint = endpoints.next().expect("there are members");
+                let command = endpoint.request(Method::POST, "/v1/txn").json(&no_op);
+                async move {
+                    let ready = member.client().get(member.url("/readyz?verbose")).send().await;
+                    if ready.ok()?.text().await.ok()?.contains("the disk is full") {
+                        return Some(true);
+                    }
+                    let response = command.timeout(COMMAND_TIMEOUT).send().await.ok()?;
+                    response.status().is_success().then_some(false)
+                }
+            });
+            if is_full.await {
                 return;
             }
-            let endpoint = &endpoints[attempt % endpoints.len()];
-            // Ignore the result: `/readyz` shows when the disk is full.
-            let _ = endpoint.request(Method::POST, "/v1/txn").json(&no_op).send().await;
         }
         panic!("the disk of {} is never full", self.members[number].name());
     }
@@ -199,6 +212,7 @@ impl Cluster {
             number,
             url: member.url(""),
             client: member.client().clone(),
+            grpc: member.grpc().clone(),
             start_count: member.start_count(),
         };
         self.members.iter().enumerate().map(endpoint).collect()

@@ -6,6 +6,7 @@ use sim::seeds;
 use tokio::time::sleep;
 
 use crate::cluster::Cluster;
+use crate::load::grpc_watch::LeaderWatch;
 use crate::network::{Kind, Link, all, around, between};
 use crate::run::Run;
 
@@ -17,10 +18,12 @@ async fn partitioned_leader_is_replaced_and_history_stays_valid() {
     for seed in seeds(1) {
         let run = Run::start("isolation", seed).await;
         let old = run.cluster.leader().await;
+        let watch = LeaderWatch::idle(&run.cluster.endpoints()[old]).await;
         cut(&run, &around(old));
         let others = [(old + 1) % 3, (old + 2) % 3];
         run.cluster.successor_among(&others, old).await;
         run.progress(40).await;
+        watch.assert_ends_without_leader().await;
         run.cluster.network.heal();
         run.finish().await;
     }
@@ -81,11 +84,7 @@ async fn latency_and_jitter_keep_history_valid() {
             run.cluster.network.slow(link, Duration::from_millis(20), Duration::from_millis(60));
         }
         run.progress(50).await;
-        // One follower is so slow that its messages rarely arrive in time.
-        let leader = run.cluster.leader().await;
-        slow_down(&run, (leader + 1) % 3);
-        run.progress(40).await;
-        run.cluster.network.heal();
+        progress_with_slow_follower(&run).await;
         // An equally slow leader need not be replaced, since its heartbeats still arrive. Clients
         // then time out, so no progress is required.
         slow_down(&run, run.cluster.leader().await);
@@ -93,6 +92,28 @@ async fn latency_and_jitter_keep_history_valid() {
         run.cluster.network.heal();
         run.progress(15).await;
         run.finish().await;
+    }
+}
+
+/// Requires progress while one follower is so slow that its messages rarely arrive in time.
+async fn progress_with_slow_follower(run: &Run) {
+    loop {
+        let follower = (run.cluster.leader().await + 1) % 3;
+        slow_down(run, follower);
+        // On a busy machine it may win an election, and a slow leader can stop all progress.
+        let is_elected = async {
+            while run.cluster.leader().await != follower {
+                sleep(PARTITION).await;
+            }
+        };
+        let has_progressed = tokio::select! {
+            () = run.progress(40) => true,
+            () = is_elected => false,
+        };
+        run.cluster.network.heal();
+        if has_progressed {
+            return;
+        }
     }
 }
 

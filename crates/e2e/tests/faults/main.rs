@@ -4,8 +4,8 @@
 //!
 //! A run consists of a [`cluster`] of [`member`] processes on a [`network`] that can be
 //! partitioned, a workload ([`load`]: registers, transactions, watches, leases, locks and
-//! elections, over `/v1` and `/v3`) and faults, either random ([`nemesis`]) or scripted. Faults
-//! include [`membership`] changes. After healing the cluster, [`run`] reads the store's full
+//! elections, over `/v1`, `/v3` and gRPC) and faults, either random ([`nemesis`]) or scripted.
+//! Faults include [`membership`] changes. After healing the cluster, [`run`] reads the store's full
 //! history from each member, and [`checker`] compares it with the clients' history ([`record`]).
 //!
 //! [`mistakes`] adds operator mistakes, such as a wrong configuration or an old data directory, to

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use client::etcd::GrpcClient;
 use reqwest::Client;
 use tempfile::TempDir;
 use testkit::{Process, Signal, binary, free_ports};
@@ -54,6 +55,7 @@ pub(crate) struct Member {
     /// The number of processes started so far.
     start_count: Arc<AtomicU64>,
     client: Client,
+    grpc: GrpcClient,
 }
 
 impl Member {
@@ -65,6 +67,7 @@ impl Member {
     ) -> Self {
         // Do not wait long for a connection that a partition has black-holed.
         let client = Client::builder().no_proxy().connect_timeout(Duration::from_secs(1));
+        let url = format!("http://{}:{}", location.address, location.port);
         Self {
             program: format!("quartet-{service}"),
             name,
@@ -75,6 +78,7 @@ impl Member {
             process: None,
             start_count: Arc::default(),
             client: client.build().expect("a client"),
+            grpc: GrpcClient::new(&url, Arc::default()).expect("a valid URL"),
         }
     }
 
@@ -238,6 +242,11 @@ impl Member {
 
     pub(crate) fn client(&self) -> &Client {
         &self.client
+    }
+
+    /// The gRPC client of a coordinator. All callers share its connection.
+    pub(crate) fn grpc(&self) -> &GrpcClient {
+        &self.grpc
     }
 
     /// The number of times that its process has been started.

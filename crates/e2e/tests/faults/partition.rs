@@ -9,6 +9,7 @@ use serde_json::Value;
 use testkit::eventually;
 
 use crate::cluster::{Cluster, Endpoint};
+use crate::member::WAIT_TIMEOUT;
 use crate::network::{Kind, MEMBERS, around};
 use crate::replica;
 
@@ -26,8 +27,8 @@ async fn partitioned_node_rejects_or_serves_stale_reads_as_requested() {
     let replica = isolate(&replicas, MEMBERS - 1, "?consistency=eventual").await;
 
     assert_eq!(read(&coordinator, "").await, None, "the read needs a quorum");
-    assert_eq!(read(&coordinator, "?consistency=serializable").await.as_deref(), Some("before"));
-    assert_eq!(read(&replica, "").await.as_deref(), Some("before"));
+    assert_eq!(read_until_served(&coordinator, "?consistency=serializable").await, "before");
+    assert_eq!(read_until_served(&replica, "").await, "before");
     assert_eq!(read(&replica, "?consistency=strong").await, None, "the read needs a quorum");
     assert_eq!(
         read(&replica, "?consistency=bounded&max_lag_ms=1").await,
@@ -56,10 +57,7 @@ async fn isolate(cluster: &Cluster, isolated: usize, local_query: &str) -> Endpo
     let endpoints = cluster.endpoints();
     let (isolated, other) = (&endpoints[isolated], &endpoints[(isolated + 1) % MEMBERS]);
     write(other, "before").await;
-    eventually("the node has the first value", || async {
-        read(isolated, local_query).await.is_some()
-    })
-    .await;
+    read_until_served(isolated, local_query).await;
     around(isolated.number).into_iter().for_each(|link| cluster.network.cut(link));
     write(other, "after").await;
     isolated.clone()
@@ -67,10 +65,15 @@ async fn isolate(cluster: &Cluster, isolated: usize, local_query: &str) -> Endpo
 
 async fn write(endpoint: &Endpoint, value: &'static str) {
     eventually("the majority accepts the write", || async {
-        let put = endpoint.request(Method::PUT, "/v1/kv/color").body(value);
+        // A request that the client abandons could be applied after the next write.
+        let put = endpoint.request(Method::PUT, "/v1/kv/color").timeout(WAIT_TIMEOUT).body(value);
         put.send().await.is_ok_and(|response| response.status().is_success())
     })
     .await;
+}
+
+async fn read_until_served(endpoint: &Endpoint, query: &str) -> String {
+    eventually("the node returns a value", || read(endpoint, query)).await
 }
 
 /// Returns `None` if the read fails or is rejected.

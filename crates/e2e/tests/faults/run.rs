@@ -1,7 +1,6 @@
 //! One test run against coordinators: the cluster, the workload and the final check.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use reqwest::Method;
 use sim::Rng;
@@ -73,17 +72,23 @@ impl Run {
         self.load.as_ref().expect("the workload is running").progress(more).await;
     }
 
+    /// Returns a copy of the clients' history so far.
+    pub(crate) fn record(&self) -> Record {
+        self.evidence.0.record().clone()
+    }
+
     /// Heals all faults, waits for the cluster to recover, and checks the history.
     pub(crate) async fn finish(mut self) -> Passed {
         self.cluster.network.heal();
         self.cluster.ready().await;
         self.progress(25).await;
         let mut load = self.load.take().expect("the workload is running");
+        load.await_grpc_coverage().await;
         load.stop().await;
         let endpoints = self.cluster.endpoints();
         let left = self.evidence.0.record().tenancies.clone();
         leases::all_gone(&endpoints[0], &left).await;
-        let end = end(&endpoints[0]).await;
+        let end = write(&endpoints[0], END, "end").await;
         let watched = load.watched(end).await;
         // A watcher may have seen later revisions, from leases that expired after the final write.
         let events = watched.iter().flat_map(|watched| &watched.events);
@@ -113,22 +118,22 @@ impl Run {
     }
 }
 
-/// Makes the final write of a run and returns its revision.
-async fn end(endpoint: &Endpoint) -> u64 {
+/// Writes `key` until a write is acknowledged, and returns its revision.
+///
+/// An earlier attempt may still be applied, even afterwards. Each attempt therefore appends its
+/// number to `value`, which keeps the values of a run unique.
+pub(crate) async fn write(endpoint: &Endpoint, key: &str, value: &str) -> u64 {
     let mut attempt = 0;
-    let revision = &AtomicU64::new(0);
-    eventually("the final write is accepted", || {
+    eventually("a write is accepted", || {
         attempt += 1;
-        let put = endpoint.request(Method::PUT, &format!("/v1/kv/{END}")).body(attempt.to_string());
+        let put = endpoint.request(Method::PUT, &format!("/v1/kv/{key}"));
+        let put = put.body(format!("{value}-{attempt}"));
         async move {
-            let Ok(response) = put.send().await else { return false };
-            let reply: serde_json::Value = response.json().await.unwrap_or_default();
-            revision.store(reply["revision"].as_u64().unwrap_or(0), Ordering::Relaxed);
-            revision.load(Ordering::Relaxed) != 0
+            let response = put.send().await.ok()?.error_for_status().ok()?;
+            response.json::<serde_json::Value>().await.ok()?["revision"].as_u64()
         }
     })
-    .await;
-    revision.load(Ordering::Relaxed)
+    .await
 }
 
 /// Reads every change up to the revision `through` from one member.

@@ -11,7 +11,7 @@ use crate::cluster::Endpoint;
 
 /// Client timeout, about one election. With a longer one, clients would spend most of a partition
 /// waiting.
-const TIMEOUT: Duration = Duration::from_secs(1);
+pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Endpoint {
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {

@@ -1,16 +1,18 @@
-//! Lease workload: clients that keep a key alive with a lease for a while, over `/v3`.
+//! Lease workload: clients that keep a key alive with a lease for a while, over the etcd API.
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::{Value, json};
+use api::etcd::{Int, LeaseRequest, PutRequest};
 use sim::Rng;
 use sim::leases::{LeaseHistory, Observation};
 use testkit::eventually;
 use tokio::time::sleep;
 
-use super::etcd::{call, encode, key_values};
-use super::{Shared, http::CallResult};
+use super::coverage::GrpcCall;
+use super::etcd::{CallError, EtcdClient, Transport};
+use super::keepalive::KeepAlive;
+use super::{Shared, etcd_kv};
 use crate::cluster::Endpoint;
 
 const TTL_SECONDS: u64 = 2;
@@ -18,14 +20,16 @@ const THINK_DELAY: Duration = Duration::from_millis(60);
 
 pub(super) struct LeaseClient {
     process: u64,
+    transport: Transport,
+    keep_alive: KeepAlive,
     shared: Arc<Shared>,
     rng: Rng,
     sequence: u64,
 }
 
 impl LeaseClient {
-    pub(super) fn new(process: u64, shared: Arc<Shared>, rng: Rng) -> Self {
-        Self { process, shared, rng, sequence: 0 }
+    pub(super) fn new(process: u64, transport: Transport, shared: Arc<Shared>, rng: Rng) -> Self {
+        Self { process, transport, keep_alive: KeepAlive::default(), shared, rng, sequence: 0 }
     }
 
     pub(super) async fn run(mut self) {
@@ -35,7 +39,7 @@ impl LeaseClient {
             let mut tenancy =
                 LeaseHistory { key, ttl: TTL_SECONDS * 1_000_000, ..LeaseHistory::default() };
             if let Some(lease) = self.grant(&mut tenancy).await {
-                self.keep_alive(&lease, &mut tenancy).await;
+                self.hold(lease, &mut tenancy).await;
                 self.shared.recorder.record().tenancies.push(tenancy);
             }
             sleep(self.shared.intensity.pause(THINK_DELAY)).await;
@@ -43,24 +47,21 @@ impl LeaseClient {
     }
 
     /// Grants a lease and attaches the key. Returns `None` if either step may have failed.
-    async fn grant(&mut self, tenancy: &mut LeaseHistory) -> Option<Value> {
-        let body = json!({ "TTL": TTL_SECONDS.to_string() });
-        let (granted, called, returned) = self.timed_call("/v3/lease/grant", body).await;
-        let lease = granted.success()?["ID"].clone();
-        tenancy.renewed.push((called, returned));
-        let key = encode(&tenancy.key);
-        let body = json!({ "key": key, "value": encode("here"), "lease": lease });
-        let (written, call, returned) = self.timed_call("/v3/kv/put", body).await;
-        if matches!(written.complete(), Some((404, _))) {
-            tenancy.looks.push(Observation { call, returned, is_there: false });
-        } else {
-            written.success()?;
+    async fn grant(&mut self, tenancy: &mut LeaseHistory) -> Option<Int> {
+        let called = self.now();
+        let lease = self.client().grant(TTL_SECONDS).await.ok()?;
+        tenancy.renewed.push((called, self.now()));
+        let call = self.now();
+        match self.client().call(PutRequest { lease, ..etcd_kv::put(&tenancy.key, "here") }).await {
+            Ok(_) => {}
+            Err(CallError::LeaseNotFound) => tenancy.looks.push(self.observation(call, false)),
+            Err(_) => return None,
         }
         Some(lease)
     }
 
     /// Renews the lease for a while, and then revokes or abandons it.
-    async fn keep_alive(&mut self, lease: &Value, tenancy: &mut LeaseHistory) {
+    async fn hold(&mut self, lease: Int, tenancy: &mut LeaseHistory) {
         for _ in 0..self.rng.range(1..8) {
             sleep(THINK_DELAY).await;
             self.renew(lease, tenancy).await;
@@ -71,59 +72,64 @@ impl LeaseClient {
         }
         // At the end of the run every lease is revoked, so that the test need not wait for expiry.
         if self.rng.chance(1, 2) || self.shared.is_over() {
-            let revoke = json!({ "ID": lease });
-            let (revoked, call, returned) = self.timed_call("/v3/lease/revoke", revoke).await;
-            match revoked.complete() {
-                Some((200, _)) => tenancy.revoked = Some(returned),
-                Some((404, _)) => {
-                    tenancy.looks.push(Observation { call, returned, is_there: false })
-                }
-                // The revocation is indeterminate, so further reads would prove nothing.
-                _ => return,
+            let call = self.now();
+            match self.client().call(LeaseRequest { id: lease }).await {
+                Ok(_) => tenancy.revoked = Some(self.now()),
+                Err(CallError::LeaseNotFound) => tenancy.looks.push(self.observation(call, false)),
+                // The revocation may be indeterminate, so further reads would prove nothing.
+                Err(_) => return,
             }
             self.read_key(tenancy).await;
         }
     }
 
-    async fn renew(&mut self, lease: &Value, tenancy: &mut LeaseHistory) {
-        let body = json!({ "ID": lease });
-        let (renewed, call, returned) = self.timed_call("/v3/lease/keepalive", body).await;
-        let reply = renewed.success().unwrap_or_default();
-        // An expired lease has a TTL of zero, which the response omits.
-        match (reply["result"].is_object(), reply["result"]["TTL"].is_null()) {
-            (true, false) => tenancy.renewed.push((call, returned)),
-            (true, true) => tenancy.looks.push(Observation { call, returned, is_there: false }),
-            (false, _) => {}
+    async fn renew(&mut self, lease: Int, tenancy: &mut LeaseHistory) {
+        let (call, transport) = (self.now(), self.transport);
+        let endpoint = self.shared.any_endpoint(&mut self.rng);
+        match self.keep_alive.renew(EtcdClient { endpoint, transport }, lease).await {
+            Some(true) => {
+                tenancy.renewed.push((call, self.now()));
+                if transport == Transport::Grpc {
+                    self.shared.coverage.succeeded(GrpcCall::KeepAlive);
+                }
+            }
+            Some(false) => tenancy.looks.push(self.observation(call, false)),
+            None => {}
         }
     }
 
     async fn read_key(&mut self, tenancy: &mut LeaseHistory) {
-        let call = self.shared.recorder.now();
-        let endpoint = self.shared.any_endpoint(&mut self.rng);
-        let present = is_there(endpoint, &tenancy.key).await;
-        let returned = self.shared.recorder.now();
-        tenancy.looks.extend(present.map(|is_there| Observation { call, returned, is_there }));
+        let call = self.now();
+        let present = is_there(self.client(), &tenancy.key).await;
+        tenancy.looks.extend(present.map(|is_there| self.observation(call, is_there)));
     }
 
-    /// Makes a call, and returns its result with the invocation and completion times.
-    async fn timed_call(&mut self, path: &str, body: Value) -> (CallResult, u64, u64) {
-        let called = self.shared.recorder.now();
-        let endpoint = self.shared.any_endpoint(&mut self.rng);
-        let result = call(endpoint, path, body).await;
-        (result, called, self.shared.recorder.now())
+    /// Returns a client of a random member.
+    fn client(&mut self) -> EtcdClient<'_> {
+        EtcdClient { endpoint: self.shared.any_endpoint(&mut self.rng), transport: self.transport }
+    }
+
+    fn now(&self) -> u64 {
+        self.shared.recorder.now()
+    }
+
+    /// Returns the observation of a call that has just completed.
+    fn observation(&self, call: u64, is_there: bool) -> Observation {
+        Observation { call, returned: self.now(), is_there }
     }
 }
 
-async fn is_there(endpoint: &Endpoint, key: &str) -> Option<bool> {
-    let reply = call(endpoint, "/v3/kv/range", json!({ "key": encode(key) })).await.success()?;
-    Some(key_values(&reply).contains_key(key))
+async fn is_there(client: EtcdClient<'_>, key: &str) -> Option<bool> {
+    let response = client.call(etcd_kv::get(key)).await.ok()?;
+    Some(etcd_kv::key_values(&response).contains_key(key))
 }
 
 /// Waits until the keys of all these abandoned leases have expired.
 pub(crate) async fn all_gone(endpoint: &Endpoint, tenancies: &[LeaseHistory]) {
+    let client = EtcdClient { endpoint, transport: Transport::Json };
     for LeaseHistory { key, .. } in tenancies {
         eventually(&format!("{key} is gone with its lease"), || async {
-            is_there(endpoint, key).await == Some(false)
+            is_there(client, key).await == Some(false)
         })
         .await;
     }

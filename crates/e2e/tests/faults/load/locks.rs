@@ -15,8 +15,9 @@ use testkit::eventually;
 use tokio::time::sleep;
 
 use super::Shared;
+use super::coverage::GrpcCall;
 use super::http::send;
-use super::wait_queues::{Ownership, TTL_SECONDS, WAIT_QUEUES, WaitQueue};
+use super::wait_queues::{Kind, Ownership, TTL_SECONDS, WAIT_QUEUES, WaitQueue};
 use crate::cluster::Endpoint;
 use crate::member;
 
@@ -25,9 +26,13 @@ pub(crate) const FENCE: &str = "fence/";
 const OWNER: &str = "owner-";
 const THINK_DELAY: Duration = Duration::from_millis(40);
 
-/// Returns the owner if the event adds an entry to a wait queue.
+/// Returns the owner if the event adds an entry to a wait queue. An entry without a value is
+/// identified by its key.
 pub(crate) fn owner_of(event: &Event) -> Option<&str> {
-    event.value.as_deref().filter(|value| value.starts_with(OWNER))
+    match event.value.as_deref()? {
+        "" => Some(&event.key),
+        value => value.starts_with(OWNER).then_some(value),
+    }
 }
 
 /// Acquires a lock as soon as it is free, and never renews its lease.
@@ -75,14 +80,14 @@ impl Locker {
     async fn acquire(&mut self) -> Option<Holding> {
         self.sequence += 1;
         let queue = *self.rng.pick(&WAIT_QUEUES).expect("the list is not empty");
-        let owner = format!("{OWNER}{}-{}", self.process, self.sequence);
         let since = self.shared.recorder.now();
         let endpoint = self.shared.any_endpoint(&mut self.rng);
         let lease = queue.lease(endpoint).await?;
+        let owner = queue.owner(format!("{OWNER}{}-{}", self.process, self.sequence), lease);
         let (called, recorder) = (self.shared.recorder.now(), &self.shared.recorder);
         let op = Op::Acquire { lock: queue.name.to_owned(), owner: owner.clone() };
         let call = recorder.call_lock(self.process, op);
-        let ownership = match queue.acquire(endpoint, &owner, &lease).await {
+        let ownership = match queue.acquire(endpoint, &owner, lease).await {
             Ok(ownership) => ownership,
             Err(failure) => {
                 let is_unknown = matches!(failure, Outcome::Unknown);
@@ -99,6 +104,9 @@ impl Locker {
         recorder.end_lock(call, Outcome::Done(Ret::Granted(token)));
         let grant = Grant { owner, call: called, returned: recorder.now(), token };
         recorder.record().grants.entry(queue.name.to_owned()).or_default().push(grant);
+        if queue.kind == Kind::GrpcLock {
+            self.shared.coverage.succeeded(GrpcCall::Lock);
+        }
         Some(Holding { queue, ownership, certain_until: since + TTL_SECONDS * 1_000_000 })
     }
 
@@ -121,7 +129,7 @@ impl Locker {
         let called = self.shared.recorder.now();
         let call = self.begin_release(holding);
         let endpoint = self.shared.any_endpoint(&mut self.rng);
-        let renewed = holding.queue.renew(endpoint, &holding.ownership).await;
+        let renewed = holding.ownership.renew(endpoint).await;
         if renewed == Some(true) {
             holding.certain_until = called + TTL_SECONDS * 1_000_000;
         }
@@ -185,6 +193,9 @@ impl Locker {
         let call = self.begin_release(holding);
         let endpoint = self.shared.any_endpoint(&mut self.rng);
         let outcome = holding.queue.release(endpoint, &holding.ownership).await;
+        if holding.queue.kind == Kind::GrpcLock && matches!(outcome, Outcome::Done(_)) {
+            self.shared.coverage.succeeded(GrpcCall::Unlock);
+        }
         self.shared.recorder.end_lock(call, outcome);
     }
 

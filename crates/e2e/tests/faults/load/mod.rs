@@ -1,7 +1,12 @@
 //! The coordinator workload: clients that keep working through faults and record their history.
 
+mod coverage;
 mod etcd;
+mod etcd_kv;
+mod grpc_stream;
+pub(crate) mod grpc_watch;
 mod http;
+mod keepalive;
 pub(crate) mod leases;
 pub(crate) mod locks;
 mod native;
@@ -26,6 +31,8 @@ use tokio::time::{Instant, timeout_at};
 use crate::cluster::Endpoint;
 use crate::member;
 use crate::record::Recorder;
+use coverage::GrpcCoverage;
+use etcd::Transport;
 
 /// Clients of registers and transactions.
 const WRITERS: u64 = 8;
@@ -33,13 +40,15 @@ const WRITERS: u64 = 8;
 const LOCKERS: u64 = 4;
 /// Clients that make serializable reads.
 const READERS: u64 = 2;
-/// Clients of leases.
-const LEASE_CLIENTS: u64 = 2;
+/// Clients of leases, by their transport.
+const LEASE_CLIENTS: [Transport; 2] = [Transport::Json, Transport::Grpc];
 const FIRST_LEASE_CLIENT: u64 = WRITERS + LOCKERS + READERS;
 /// The prefixes watched over `/v1`. Every run ends with a write under all of them.
 const WATCHED: [&str; 2] = ["r/", ""];
 /// The prefixes watched over `/v3`.
 const STREAMED: [&str; 2] = ["", "r/"];
+/// The prefixes watched over gRPC. The second changes rarely, so it relies on progress responses.
+const GRPC_WATCHED: [&str; 2] = ["", locks::FENCE];
 
 /// The request rate of a run's clients.
 #[derive(Clone, Copy)]
@@ -77,6 +86,7 @@ pub(crate) struct Shared {
     done: AtomicU64,
     /// The number of invoked register operations.
     invoked: AtomicU64,
+    coverage: GrpcCoverage,
 }
 
 impl Load {
@@ -93,6 +103,7 @@ impl Load {
             stop: AtomicBool::new(false),
             done: AtomicU64::new(0),
             invoked: AtomicU64::new(0),
+            coverage: GrpcCoverage::new(),
         });
         let goal = watch::Sender::new(None);
         let (mut workers, mut watchers) = (JoinSet::new(), JoinSet::new());
@@ -105,11 +116,12 @@ impl Load {
         for process in WRITERS + LOCKERS..WRITERS + LOCKERS + READERS {
             workers.spawn(readers::Reader::new(process, Arc::clone(&shared), rng.fork()).run());
         }
-        for process in FIRST_LEASE_CLIENT..FIRST_LEASE_CLIENT + LEASE_CLIENTS {
-            workers.spawn(leases::LeaseClient::new(process, Arc::clone(&shared), rng.fork()).run());
+        for (process, transport) in (FIRST_LEASE_CLIENT..).zip(LEASE_CLIENTS) {
+            let client =
+                leases::LeaseClient::new(process, transport, Arc::clone(&shared), rng.fork());
+            workers.spawn(client.run());
         }
-        let is_election = |queue: &&wait_queues::WaitQueue| queue.kind != wait_queues::Kind::Lock;
-        for queue in wait_queues::WAIT_QUEUES.iter().filter(is_election) {
+        for queue in wait_queues::WAIT_QUEUES.iter().filter(|queue| queue.is_election()) {
             let observer = observers::Observer::new(queue.name, Arc::clone(&shared), rng.fork());
             workers.spawn(observer.run());
         }
@@ -133,6 +145,10 @@ impl Load {
             let endpoints = endpoints_from(number + 2);
             watchers.spawn(streams::follow(name, endpoints, prefix, goal.subscribe()));
         }
+        for prefix in GRPC_WATCHED {
+            let name = format!("gRPC watch of {prefix:?}");
+            watchers.spawn(grpc_watch::follow(name, Arc::clone(&shared), prefix, goal.subscribe()));
+        }
         Self { workers, watchers, shared, goal }
     }
 
@@ -146,6 +162,11 @@ impl Load {
         eventually("writes are acknowledged", reached).await;
     }
 
+    /// Waits until every kind of gRPC call has succeeded once.
+    pub(crate) async fn await_grpc_coverage(&self) {
+        eventually("the gRPC clients succeed", || async { self.shared.coverage.check() }).await;
+    }
+
     /// Stops the clients and waits for their current operations.
     pub(crate) async fn stop(&mut self) {
         self.shared.stop.store(true, Ordering::Relaxed);
@@ -157,6 +178,9 @@ impl Load {
     /// Waits until every watcher has reached the revision `through`, and returns their events.
     pub(crate) async fn watched(mut self, through: u64) -> Vec<Watched> {
         self.goal.send_replace(Some(through));
+        // This watch is a whole run behind when it requests progress.
+        let (name, shared) = ("late gRPC watch".to_owned(), Arc::clone(&self.shared));
+        self.watchers.spawn(grpc_watch::follow(name, shared, "", self.goal.subscribe()));
         let mut all = Vec::new();
         let deadline = Instant::now() + member::WAIT_TIMEOUT;
         while let Some(watched) = timeout_at(deadline, self.watchers.join_next())

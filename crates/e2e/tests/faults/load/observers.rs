@@ -20,13 +20,21 @@ const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Observer {
     shared: Arc<Shared>,
     rng: Rng,
-    observed: Observed,
+    election: &'static str,
+    /// The index of its entry in the record.
+    index: usize,
 }
 
 impl Observer {
-    pub(super) fn new(election: &str, shared: Arc<Shared>, rng: Rng) -> Self {
-        let (name, election) = (format!("observer of {election}"), election.to_owned());
-        Self { shared, rng, observed: Observed { name, election, streams: Vec::new() } }
+    pub(super) fn new(election: &'static str, shared: Arc<Shared>, rng: Rng) -> Self {
+        let name = format!("observer of {election}");
+        let observed = Observed { name, election: election.to_owned(), streams: Vec::new() };
+        let index = {
+            let mut record = shared.recorder.record();
+            record.observed.push(observed);
+            record.observed.len() - 1
+        };
+        Self { shared, rng, election, index }
     }
 
     pub(super) async fn run(mut self) {
@@ -34,24 +42,24 @@ impl Observer {
             self.observe().await;
             sleep(POLL_INTERVAL).await;
         }
-        self.shared.recorder.record().observed.push(self.observed);
     }
 
     /// Reads one stream until it ends or is idle for too long.
     async fn observe(&mut self) {
-        let path = format!("/v1/elections/{}/observe", self.observed.election);
+        let path = format!("/v1/elections/{}/observe", self.election);
         let endpoint = self.shared.any_endpoint(&mut self.rng);
         let request = endpoint.request(Method::GET, &path).timeout(STREAM_TIMEOUT);
         let Some(mut stream) = open(request).await else { return };
-        let mut observations = Vec::new();
+        self.shared.recorder.record().observed[self.index].streams.push(Vec::new());
         let mut parser = EventParser::default();
         while let Some(chunk) = self.next_chunk(&mut stream).await {
             parser.push(&chunk);
             while let Some(message) = parser.take().expect("the stream is valid SSE") {
-                observations.extend(parse_event(&message));
+                let state = parse_event(&message);
+                let streams = &mut self.shared.recorder.record().observed[self.index].streams;
+                streams.last_mut().expect("the stream is recorded").extend(state);
             }
         }
-        self.observed.streams.push(observations);
     }
 
     async fn next_chunk(&self, stream: &mut Response) -> Option<Vec<u8>> {

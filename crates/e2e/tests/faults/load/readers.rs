@@ -4,16 +4,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::etcd::RangeRequest;
 use reqwest::Method;
-use serde_json::{Value, json};
+use serde_json::Value;
 use sim::Rng;
 use sim::serializable::{Keys, Read};
 use tokio::time::sleep;
 
+use super::etcd::{EtcdClient, Transport, number, prefix_range};
 use super::http::{CallResult, send};
 use super::native::path;
 use super::registers::{GENERATION, REGISTERS};
-use super::{Shared, etcd};
+use super::{Shared, etcd_kv};
 use crate::cluster::Endpoint;
 
 /// Think time between two reads.
@@ -49,7 +51,10 @@ impl Reader {
     async fn read(&mut self, endpoint: &Endpoint, keys: Keys) {
         let (call, life) = (self.shared.recorder.now(), endpoint.incarnation());
         let read_result = match &keys {
-            keys if self.rng.chance(1, 2) => range(endpoint, keys).await,
+            keys if self.rng.chance(2, 3) => {
+                let transport = Transport::draw(&mut self.rng);
+                range(EtcdClient { endpoint, transport }, keys).await
+            }
             Keys::One(key) => one(endpoint, key).await,
             Keys::Prefix(prefix) => page(endpoint, prefix).await,
         };
@@ -82,17 +87,18 @@ async fn page(endpoint: &Endpoint, prefix: &str) -> Option<ReadResult> {
     Some((page["revision"].as_u64()?, found))
 }
 
-/// Reads over `/v3`.
-async fn range(endpoint: &Endpoint, keys: &Keys) -> Option<ReadResult> {
+/// Reads over the etcd API.
+async fn range(client: EtcdClient<'_>, keys: &Keys) -> Option<ReadResult> {
     let request = match keys {
-        Keys::One(key) => json!({ "key": etcd::encode(key), "serializable": true }),
+        Keys::One(key) => etcd_kv::get(key),
         Keys::Prefix(prefix) => {
-            let (key, end) = etcd::prefix(prefix);
-            json!({ "key": key, "range_end": end, "serializable": true })
+            let (key, range_end) = prefix_range(prefix);
+            RangeRequest { key, range_end, ..RangeRequest::default() }
         }
     };
-    let reply = etcd::call(endpoint, "/v3/kv/range", request).await.success()?;
-    Some((etcd::number(&reply["header"]["revision"]), etcd::key_values(&reply)))
+    let response = client.call(RangeRequest { serializable: true, ..request }).await.ok()?;
+    assert_eq!(number(response.count), response.kvs.len() as u64, "the count of {keys:?}");
+    Some((number(response.header.revision), etcd_kv::key_values(&response)))
 }
 
 fn key_value(record: &Value) -> Option<(String, (String, u64))> {

@@ -8,10 +8,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use sim::Rng;
-use sim::linearizability::kv::Op;
+use sim::history::Outcome;
+use sim::linearizability::kv::{Op, Ret};
 use tokio::time::sleep;
 
-use super::{Shared, etcd, native};
+use super::coverage::GrpcCall;
+use super::etcd::{EtcdClient, Transport};
+use super::{Shared, etcd_kv, native};
+use crate::cluster::Endpoint;
 use crate::record::Completion;
 
 /// Number of keys in use at a time, in addition to one pair.
@@ -57,11 +61,7 @@ impl Writer {
             let endpoint = self.shared.any_endpoint(&mut self.rng).clone();
             let op = self.draw(generation);
             let call = self.shared.recorder.call(self.process, op.clone());
-            // Clients mix both APIs, which must form one linearizable store.
-            let OpResult { ended, reads } = match self.rng.chance(1, 2) {
-                true => native::execute(&endpoint, &op, &self.last_reads).await,
-                false => etcd::execute(&endpoint, &op, &self.last_reads).await,
-            };
+            let OpResult { ended, reads } = self.execute(&endpoint, &op).await;
             self.last_reads.extend(reads);
             if !ended.written.is_empty() {
                 self.shared.done();
@@ -69,6 +69,26 @@ impl Writer {
             self.shared.recorder.end(call, ended);
             sleep(self.shared.intensity.pause(THINK_DELAY)).await;
         }
+    }
+
+    /// Uses a random API, because all of them must form one linearizable store.
+    async fn execute(&mut self, endpoint: &Endpoint, op: &Op) -> OpResult {
+        if self.rng.chance(1, 3) {
+            return native::execute(endpoint, op, &self.last_reads).await;
+        }
+        let transport = Transport::draw(&mut self.rng);
+        let result =
+            etcd_kv::execute(EtcdClient { endpoint, transport }, op, &self.last_reads).await;
+        let call = match result.ended.outcome {
+            Outcome::Done(Ret::Value(Some(_))) => GrpcCall::Get,
+            Outcome::Done(Ret::Written) => GrpcCall::Put,
+            Outcome::Done(Ret::Swapped(true)) => GrpcCall::CompareAndPut,
+            _ => return result,
+        };
+        if transport == Transport::Grpc {
+            self.shared.coverage.succeeded(call);
+        }
+        result
     }
 
     fn draw(&mut self, generation: u64) -> Op {

@@ -1,12 +1,12 @@
 //! Watches over `/v3` that resume after a disconnect.
 
+use api::etcd::{self, EventType, StreamItem, WatchCreateRequest, WatchRequest, WatchResponse};
 use reqwest::Method;
-use serde_json::{Value, json};
 use sim::watch::{Event, Watched};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::etcd::{decode, number, prefix};
+use super::etcd::{int, number, prefix_range, text};
 use super::watchers::{STREAM_TIMEOUT, has_reached, next_chunk, open};
 use crate::cluster::Endpoint;
 use crate::member::POLL_INTERVAL;
@@ -33,10 +33,7 @@ pub(super) async fn follow(
 
 /// Reads one stream until it ends or the goal is reached.
 async fn read(endpoint: &Endpoint, watched: &mut Watched, goal: &mut watch::Receiver<Option<u64>>) {
-    let (key, range_end) = prefix(&watched.prefix);
-    let create = json!({ "create_request": {
-        "key": key, "range_end": range_end, "start_revision": (watched.through + 1).to_string(),
-    } });
+    let create = create_request(&watched.prefix, watched.through + 1);
     let request = endpoint.request(Method::POST, "/v3/watch").timeout(STREAM_TIMEOUT).json(&create);
     let Some(mut stream) = open(request).await else { return };
     let mut buffer = Vec::new();
@@ -45,22 +42,29 @@ async fn read(endpoint: &Endpoint, watched: &mut Watched, goal: &mut watch::Rece
         buffer.extend_from_slice(&chunk);
         while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = buffer.drain(..=end).collect();
-            let message: Value = serde_json::from_slice(&line).expect("a line is a message");
+            let message: StreamItem<WatchResponse> =
+                serde_json::from_slice(&line).expect("a line is a message");
             // The node is stopping or has lost its leader. The watch resumes on another node.
-            let Some(result) = message.get("result") else { return };
-            assert!(result["canceled"].is_null(), "{} got {message}", watched.name);
-            record_events(watched, result);
+            let Some(response) = message.result else { return };
+            assert!(!response.canceled, "{} got {response:?}", watched.name);
+            for event in &response.events {
+                record_event(watched, &serde_json::from_str(event.get()).expect("an event"));
+            }
         }
     }
 }
 
-fn record_events(watched: &mut Watched, result: &Value) {
-    for event in result["events"].as_array().map(Vec::as_slice).unwrap_or_default() {
-        let kv = &event["kv"];
-        let is_put = event["type"].is_null();
-        let revision = number(&kv["mod_revision"]);
-        let value = is_put.then(|| decode(&kv["value"]));
-        watched.events.push(Event { revision, key: decode(&kv["key"]), value });
-        watched.through = watched.through.max(revision);
-    }
+/// Returns the request to watch a prefix from the revision `from` (0: the next one).
+pub(super) fn create_request(prefix: &str, from: u64) -> WatchRequest {
+    let (key, range_end) = prefix_range(prefix);
+    let create =
+        WatchCreateRequest { key, range_end, start_revision: int(from), ..Default::default() };
+    WatchRequest { create_request: Some(create), ..WatchRequest::default() }
+}
+
+pub(super) fn record_event(watched: &mut Watched, event: &etcd::Event) {
+    let revision = number(event.kv.mod_revision);
+    let value = (event.kind.0 == EventType::Put).then(|| text(&event.kv.value));
+    watched.events.push(Event { revision, key: text(&event.kv.key), value });
+    watched.through = watched.through.max(revision);
 }

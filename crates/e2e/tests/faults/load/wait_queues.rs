@@ -1,14 +1,20 @@
-//! Locks and elections over both APIs, behind one wait queue interface.
+//! Locks and elections over all APIs, behind one wait queue interface.
 
 use std::time::Duration;
 
+use api::etcd::{
+    Blob, HeaderOnly, Int, LeaderKey, LockRequest, LockResponse, RangeRequest, UnlockRequest,
+    method,
+};
 use reqwest::Method;
 use serde_json::{Value, json};
 use sim::history::Outcome;
 use sim::linearizability::lock::Ret;
+use tokio::time::timeout;
 
-use super::etcd;
-use super::http::{CallResult, send};
+use super::etcd::{self, CallError, EtcdClient, Transport, blob, number};
+use super::http::{TIMEOUT, send};
+use super::keepalive::KeepAlive;
 use crate::cluster::Endpoint;
 
 /// Lease TTL, after which an abandoned lock is released.
@@ -23,6 +29,8 @@ pub(super) enum Kind {
     Election,
     /// An election over `/v3`, with a lease that the client grants itself.
     EtcdElection,
+    /// A lock over gRPC, likewise.
+    GrpcLock,
 }
 
 /// A lock or an election. Both share one namespace.
@@ -33,30 +41,46 @@ pub(super) struct WaitQueue {
 }
 
 /// The wait queues of a run.
-pub(super) const WAIT_QUEUES: [WaitQueue; 4] = [
+pub(super) const WAIT_QUEUES: [WaitQueue; 5] = [
     WaitQueue { name: "door", kind: Kind::Lock },
     WaitQueue { name: "gate", kind: Kind::Lock },
     WaitQueue { name: "chair", kind: Kind::Election },
     WaitQueue { name: "bench", kind: Kind::EtcdElection },
+    WaitQueue { name: "latch", kind: Kind::GrpcLock },
 ];
 
 /// Ownership of a lock or election.
 pub(super) struct Ownership {
     pub(super) token: u64,
-    lease: String,
-    /// The leader key of an etcd election, which is needed to resign.
-    leader: Value,
+    handle: Handle,
+}
+
+/// The data with which an owner renews and releases.
+enum Handle {
+    Native { lease: String },
+    Leader(LeaderKey),
+    Lock { key: Blob, lease: Int },
 }
 
 impl WaitQueue {
-    /// Grants a lease if the API needs one from the client, and otherwise returns an empty ID.
-    pub(super) async fn lease(&self, endpoint: &Endpoint) -> Option<String> {
-        if self.kind != Kind::EtcdElection {
-            return Some(String::new());
-        }
-        let body = json!({ "TTL": TTL_SECONDS.to_string() });
-        let granted = etcd::call(endpoint, "/v3/lease/grant", body).await.success()?;
-        granted["ID"].as_str().map(str::to_owned)
+    pub(super) const fn is_election(&self) -> bool {
+        matches!(self.kind, Kind::Election | Kind::EtcdElection)
+    }
+
+    /// Grants a lease if the API needs one from the client, and otherwise returns ID 0.
+    pub(super) async fn lease(&self, endpoint: &Endpoint) -> Option<Int> {
+        let transport = match self.kind {
+            Kind::Lock | Kind::Election => return Some(Int(0)),
+            Kind::EtcdElection => Transport::Json,
+            Kind::GrpcLock => Transport::Grpc,
+        };
+        EtcdClient { endpoint, transport }.grant(TTL_SECONDS).await.ok()
+    }
+
+    /// Returns the name by which the store's history identifies a waiter. The waiter of an etcd
+    /// lock has no value, so its key identifies it.
+    pub(super) fn owner(&self, value: String, lease: Int) -> String {
+        if self.kind == Kind::GrpcLock { format!("{}/{:x}", self.name, lease.0) } else { value }
     }
 
     /// Waits a limited time for ownership.
@@ -64,93 +88,111 @@ impl WaitQueue {
         &self,
         endpoint: &Endpoint,
         owner: &str,
-        lease: &str,
+        lease: Int,
     ) -> Result<Ownership, Outcome<Ret>> {
-        let (path, body) = match self.kind {
-            Kind::Lock => (
-                format!("/v1/locks/{}", self.name),
-                json!({ "ttl_seconds": TTL_SECONDS, "wait_seconds": 1, "owner": owner }),
-            ),
-            Kind::Election => (
-                format!("/v1/elections/{}/campaign", self.name),
-                json!({ "ttl_seconds": TTL_SECONDS, "wait_seconds": 1, "value": owner }),
-            ),
+        let name = self.name;
+        let (path, field) = match self.kind {
+            Kind::Lock => (format!("/v1/locks/{name}"), "owner"),
+            Kind::Election => (format!("/v1/elections/{name}/campaign"), "value"),
             Kind::EtcdElection => {
-                let (name, value) = (etcd::encode(self.name), etcd::encode(owner));
-                let body = json!({ "name": name, "lease": lease, "value": value });
-                ("/v3/election/campaign".to_owned(), body)
+                return self.campaign(endpoint, owner, lease).await.map_err(CallError::outcome);
             }
+            Kind::GrpcLock => return self.lock(endpoint, lease).await.map_err(CallError::outcome),
         };
+        let body = json!({ "ttl_seconds": TTL_SECONDS, "wait_seconds": 1, field: owner });
         let result =
             send(endpoint.request(Method::POST, &path).timeout(ACQUIRE_TIMEOUT).json(&body)).await;
         let Some(reply) = result.success() else {
             return Err(match result.complete() {
                 // Another client is ahead in the queue, and may not know of its grant yet.
                 Some((409, _)) => Outcome::Failed,
-                _ => self.failure(&result),
+                _ => result.failure(),
             });
         };
-        Ok(match self.kind {
-            Kind::Lock | Kind::Election => Ownership {
-                token: reply["fencing_token"].as_u64().expect("a token"),
-                lease: reply["lease"].as_str().expect("a lease").to_owned(),
-                leader: Value::Null,
-            },
-            Kind::EtcdElection => Ownership {
-                token: etcd::number(&reply["leader"]["rev"]),
-                lease: lease.to_owned(),
-                leader: reply["leader"].clone(),
-            },
-        })
+        let lease = reply["lease"].as_str().expect("a lease").to_owned();
+        let token = reply["fencing_token"].as_u64().expect("a token");
+        Ok(Ownership { token, handle: Handle::Native { lease } })
     }
 
-    /// Renews the lease. Returns `Some(false)` if it has expired, and `None` if the call failed.
-    pub(super) async fn renew(&self, endpoint: &Endpoint, ownership: &Ownership) -> Option<bool> {
-        if self.kind == Kind::EtcdElection {
-            let body = json!({ "ID": ownership.lease });
-            let reply = etcd::call(endpoint, "/v3/lease/keepalive", body).await.success()?;
-            // The response omits a TTL of zero.
-            return reply["result"].is_object().then(|| !reply["result"]["TTL"].is_null());
-        }
-        let path = format!("/v1/leases/{}/keepalive", ownership.lease);
-        let result = send(endpoint.request(Method::PUT, &path)).await;
-        match result.complete()? {
-            (404, _) => Some(false),
-            (200..300, _) => Some(true),
-            _ => None,
-        }
+    async fn campaign(
+        &self,
+        endpoint: &Endpoint,
+        owner: &str,
+        lease: Int,
+    ) -> Result<Ownership, CallError> {
+        let body = json!({ "name": blob(self.name), "lease": lease, "value": blob(owner) });
+        let request = endpoint.request(Method::POST, "/v3/election/campaign").json(&body);
+        let mut reply: Value = etcd::parse(send(request.timeout(ACQUIRE_TIMEOUT)).await)?;
+        let leader: LeaderKey = serde_json::from_value(reply["leader"].take()).expect("a leader");
+        Ok(Ownership { token: number(leader.rev), handle: Handle::Leader(leader) })
+    }
+
+    async fn lock(&self, endpoint: &Endpoint, lease: Int) -> Result<Ownership, CallError> {
+        let call = endpoint.grpc.call(method::LOCK, LockRequest { name: blob(self.name), lease });
+        let LockResponse { header, key } = timeout(ACQUIRE_TIMEOUT, call).await??;
+        // The fencing token is the creation revision of the key. Without it, the grant is recorded
+        // like one whose response was lost.
+        let get =
+            RangeRequest { key: key.clone(), revision: header.revision, ..Default::default() };
+        let client = EtcdClient { endpoint, transport: Transport::Grpc };
+        let response = client.call(get).await.map_err(|_| CallError::Indeterminate)?;
+        let waiter = response.kvs.first().expect("the key exists at the revision of the grant");
+        Ok(Ownership { token: number(waiter.create_revision), handle: Handle::Lock { key, lease } })
     }
 
     /// Releases the lock or resigns.
     pub(super) async fn release(&self, endpoint: &Endpoint, ownership: &Ownership) -> Outcome<Ret> {
-        let (name, lease) = (self.name, &ownership.lease);
-        let result = match self.kind {
-            Kind::Lock => {
-                send(endpoint.request(Method::DELETE, &format!("/v1/locks/{name}?lease={lease}")))
-                    .await
+        let result = match &ownership.handle {
+            Handle::Native { lease } => return self.release_native(endpoint, lease).await,
+            Handle::Leader(leader) => {
+                let request = endpoint.request(Method::POST, "/v3/election/resign");
+                etcd::parse::<Value>(send(request.json(&json!({ "leader": leader }))).await)
+                    .map(drop)
             }
-            Kind::Election => {
-                let path = format!("/v1/elections/{name}/resign");
-                send(endpoint.request(Method::POST, &path).json(&json!({ "lease": lease }))).await
-            }
-            Kind::EtcdElection => {
-                let body = json!({ "leader": ownership.leader });
-                etcd::call(endpoint, "/v3/election/resign", body).await
-            }
+            Handle::Lock { key, .. } => unlock(endpoint, key.clone()).await,
         };
-        match result.complete() {
-            // The etcd API also returns 200 to a client that is no longer the leader.
-            Some((200, _)) if self.kind == Kind::EtcdElection => Outcome::Done(Ret::Gone),
-            Some((200, _)) => Outcome::Done(Ret::Released),
-            Some((404, _)) => Outcome::Done(Ret::NotHeld),
-            _ => self.failure(&result),
-        }
+        // The etcd API also reports success to a client that is no longer the owner.
+        result.map_or_else(CallError::outcome, |()| Outcome::Done(Ret::Gone))
     }
 
-    fn failure(&self, result: &CallResult) -> Outcome<Ret> {
-        match self.kind {
-            Kind::EtcdElection => etcd::failure(result),
-            Kind::Lock | Kind::Election => result.failure(),
+    async fn release_native(&self, endpoint: &Endpoint, lease: &str) -> Outcome<Ret> {
+        let name = self.name;
+        let request = if self.is_election() {
+            let path = format!("/v1/elections/{name}/resign");
+            endpoint.request(Method::POST, &path).json(&json!({ "lease": lease }))
+        } else {
+            endpoint.request(Method::DELETE, &format!("/v1/locks/{name}?lease={lease}"))
+        };
+        let result = send(request).await;
+        match result.complete() {
+            Some((200, _)) => Outcome::Done(Ret::Released),
+            Some((404, _)) => Outcome::Done(Ret::NotHeld),
+            _ => result.failure(),
         }
+    }
+}
+
+async fn unlock(endpoint: &Endpoint, key: Blob) -> Result<(), CallError> {
+    let call = endpoint.grpc.call::<HeaderOnly>(method::UNLOCK, UnlockRequest { key });
+    timeout(TIMEOUT, call).await??;
+    Ok(())
+}
+
+impl Ownership {
+    /// Renews the lease. Returns `Some(false)` if it has expired, and `None` if the call failed.
+    pub(super) async fn renew(&self, endpoint: &Endpoint) -> Option<bool> {
+        let (transport, lease) = match &self.handle {
+            Handle::Leader(leader) => (Transport::Json, leader.lease),
+            Handle::Lock { lease, .. } => (Transport::Grpc, *lease),
+            Handle::Native { lease } => {
+                let path = format!("/v1/leases/{lease}/keepalive");
+                return match send(endpoint.request(Method::PUT, &path)).await.complete()? {
+                    (404, _) => Some(false),
+                    (200..300, _) => Some(true),
+                    _ => None,
+                };
+            }
+        };
+        KeepAlive::default().renew(EtcdClient { endpoint, transport }, lease).await
     }
 }

@@ -8,7 +8,7 @@ use std::io::Write as _;
 use std::net::Ipv4Addr;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use super::{Link, links};
 use crate::member::Location;
@@ -36,9 +36,12 @@ pub(crate) struct Namespaces {
 impl Namespaces {
     /// Creates the namespaces, or returns the reason why that is not possible.
     pub(crate) fn new(members: usize) -> Result<Self, String> {
-        static NEXT: AtomicU32 = AtomicU32::new(0);
+        static CREATED: Mutex<u32> = Mutex::new(0);
+        // The lock is held until the subnet is in use, so that no other test selects it.
+        let mut created = CREATED.lock().unwrap_or_else(PoisonError::into_inner);
+        *created += 1;
+        let sequence = *created;
         remove_leftovers();
-        let sequence = NEXT.fetch_add(1, Ordering::Relaxed);
         let pid = std::process::id();
         let subnet = free_subnet(pid * 7 + sequence)?;
         let host = format!("qf{pid}-{sequence}");

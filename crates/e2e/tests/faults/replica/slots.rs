@@ -9,6 +9,7 @@ use serde_json::{Value, json};
 use sim::linearizability::Model as _;
 use sim::linearizability::kv::Kv;
 use sim::{Rng, seeds};
+use testkit::eventually;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::call::send;
@@ -135,9 +136,9 @@ async fn run(scenario: &str, seed: u64, faults: usize) -> super::Histories {
         let (fault, group) = run.draw_among_groups().await;
         run.inject(fault, group).await;
     }
-    let collected = run.finish().await;
-    assert!(collected.client_history.has_migrated_key(), "no key has moved");
-    collected
+    eventually("a key has moved", || async { run.load.shared.client_history().has_migrated_key() })
+        .await;
+    run.finish().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
