@@ -22,6 +22,10 @@ use crate::network::{Kind, MEMBERS, Network};
 const HEARTBEAT_MS: u64 = 60;
 const ELECTION_MS: u64 = 600;
 
+/// Client timeout, about one election. With a longer one, clients would spend most of a partition
+/// waiting.
+pub(crate) const CLIENT_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// Low, so that members restart from snapshots and receive them from peers.
 const SNAPSHOT_ENTRIES: u64 = 300;
 /// Enough for the first WAL segments and their reserve.
@@ -50,6 +54,8 @@ pub(crate) struct Endpoint {
     pub(crate) url: String,
     pub(crate) client: Client,
     pub(crate) grpc: GrpcClient,
+    /// The timeout of a call.
+    pub(crate) timeout: Duration,
     start_count: Arc<AtomicU64>,
 }
 
@@ -213,6 +219,7 @@ impl Cluster {
             url: member.url(""),
             client: member.client().clone(),
             grpc: member.grpc().clone(),
+            timeout: CLIENT_TIMEOUT,
             start_count: member.start_count(),
         };
         self.members.iter().enumerate().map(endpoint).collect()

@@ -17,7 +17,7 @@ use sim::Rng;
 use sim::history::Outcome;
 use tokio::time::timeout;
 
-use super::http::{CallResult, TIMEOUT, send};
+use super::http::{CallResult, send};
 use crate::cluster::Endpoint;
 
 pub(super) const NO_LEADER: &str = "etcdserver: no leader";
@@ -78,7 +78,8 @@ impl EtcdClient<'_> {
                 parse(send(self.endpoint.request(Method::POST, Q::PATH).json(&request)).await)
             }
             Transport::Grpc => {
-                Ok(timeout(TIMEOUT, self.endpoint.grpc.call(Q::METHOD, request)).await??)
+                Ok(timeout(self.endpoint.timeout, self.endpoint.grpc.call(Q::METHOD, request))
+                    .await??)
             }
         }
     }

@@ -1,7 +1,5 @@
 //! HTTP calls of the workload, and the classification of their outcomes.
 
-use std::time::Duration;
-
 use reqwest::header::{ETAG, HeaderMap};
 use reqwest::{Method, RequestBuilder};
 use serde_json::Value;
@@ -9,13 +7,9 @@ use sim::history::Outcome;
 
 use crate::cluster::Endpoint;
 
-/// Client timeout, about one election. With a longer one, clients would spend most of a partition
-/// waiting.
-pub(super) const TIMEOUT: Duration = Duration::from_secs(1);
-
 impl Endpoint {
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
-        self.client.request(method, format!("{}{path}", self.url)).timeout(TIMEOUT)
+        self.client.request(method, format!("{}{path}", self.url)).timeout(self.timeout)
     }
 }
 

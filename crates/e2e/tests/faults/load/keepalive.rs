@@ -6,7 +6,7 @@ use tokio::time::timeout;
 
 use super::etcd::{EtcdClient, Transport};
 use super::grpc_stream::BidiStream;
-use super::http::{TIMEOUT, send};
+use super::http::send;
 
 /// Renews leases. As in etcd's Go client, renewals over gRPC share one stream until it fails.
 #[derive(Default)]
@@ -25,7 +25,9 @@ impl KeepAlive {
                 let body = send(post.json(&request)).await.success()?;
                 serde_json::from_value::<StreamItem<_>>(body).expect("a stream message").result?
             }
-            Transport::Grpc => timeout(TIMEOUT, self.exchange(client, request)).await.ok()??,
+            Transport::Grpc => {
+                timeout(client.endpoint.timeout, self.exchange(client, request)).await.ok()??
+            }
         };
         assert_eq!(response.id, id, "the response belongs to the request");
         Some(response.ttl.0 > 0)

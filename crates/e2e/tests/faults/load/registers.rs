@@ -10,12 +10,12 @@ use std::time::Duration;
 use sim::Rng;
 use sim::history::Outcome;
 use sim::linearizability::kv::{Op, Ret};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::coverage::GrpcCall;
 use super::etcd::{EtcdClient, Transport};
 use super::{Shared, etcd_kv, native};
-use crate::cluster::Endpoint;
+use crate::cluster::{CLIENT_TIMEOUT, Endpoint};
 use crate::record::Completion;
 
 /// Number of keys in use at a time, in addition to one pair.
@@ -24,6 +24,8 @@ pub(super) const REGISTERS: u64 = 3;
 pub(super) const GENERATION: u64 = 240;
 /// Think time, so that a run lasts long enough for its faults.
 const THINK_DELAY: Duration = Duration::from_millis(10);
+/// The limit up to which a client extends its timeout.
+const MAX_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// The most recently read value and revision of each key.
 pub(super) type LastReads = BTreeMap<String, Option<(String, u64)>>;
@@ -56,12 +58,17 @@ impl Writer {
     }
 
     pub(super) async fn run(mut self) {
+        let mut timeout = CLIENT_TIMEOUT;
         while !self.shared.is_over() {
             let generation = self.shared.count_invocation() / GENERATION;
-            let endpoint = self.shared.any_endpoint(&mut self.rng).clone();
+            let mut endpoint = self.shared.any_endpoint(&mut self.rng).clone();
+            endpoint.timeout = timeout;
             let op = self.draw(generation);
             let call = self.shared.recorder.call(self.process, op.clone());
+            let started = Instant::now();
             let OpResult { ended, reads } = self.execute(&endpoint, &op).await;
+            // With a fixed timeout, no write would be acknowledged on an overloaded machine.
+            timeout = (2 * started.elapsed()).clamp(CLIENT_TIMEOUT, MAX_TIMEOUT);
             self.last_reads.extend(reads);
             if !ended.written.is_empty() {
                 self.shared.done();

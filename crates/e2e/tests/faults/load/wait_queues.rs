@@ -13,7 +13,7 @@ use sim::linearizability::lock::Ret;
 use tokio::time::timeout;
 
 use super::etcd::{self, CallError, EtcdClient, Transport, blob, number};
-use super::http::{TIMEOUT, send};
+use super::http::send;
 use super::keepalive::KeepAlive;
 use crate::cluster::Endpoint;
 
@@ -174,7 +174,7 @@ impl WaitQueue {
 
 async fn unlock(endpoint: &Endpoint, key: Blob) -> Result<(), CallError> {
     let call = endpoint.grpc.call::<HeaderOnly>(method::UNLOCK, UnlockRequest { key });
-    timeout(TIMEOUT, call).await??;
+    timeout(endpoint.timeout, call).await??;
     Ok(())
 }
 
