@@ -90,6 +90,7 @@ pub(crate) fn run(migration: &Migration) -> Result<Report, MigrationError> {
     result
 }
 
+#[expect(clippy::disallowed_methods, reason = "the tasks end with the runtime")]
 fn cancel_on_signal() -> std::io::Result<CancellationToken> {
     let stop = CancellationToken::new();
     for kind in [SignalKind::interrupt(), SignalKind::terminate()] {

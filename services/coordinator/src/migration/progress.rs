@@ -3,7 +3,7 @@
 //! Each step prints a line. A terminal also shows a progress bar, and a log gets a line every 5
 //! seconds.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio_util::sync::CancellationToken;
@@ -19,13 +19,14 @@ pub(super) struct Progress {
     step: &'static str,
     /// It counts even if it is hidden because stderr is not a terminal.
     bar: ProgressBar,
-    logged_at: Instant,
+    /// The time of the last line, since the start of the step.
+    logged_at: Duration,
 }
 
 impl Progress {
     pub(super) fn new(stop: CancellationToken) -> Self {
         let print = |line: &str| telemetry::note!("{line}");
-        Self { stop, print, step: "", bar: ProgressBar::hidden(), logged_at: Instant::now() }
+        Self { stop, print, step: "", bar: ProgressBar::hidden(), logged_at: Duration::ZERO }
     }
 
     #[cfg(test)]
@@ -51,15 +52,15 @@ impl Progress {
         if !bar.is_hidden() {
             bar.enable_steady_tick(REDRAW_INTERVAL);
         }
-        (self.step, self.bar, self.logged_at) = (step, bar, Instant::now());
+        (self.step, self.bar, self.logged_at) = (step, bar, Duration::ZERO);
         Ok(())
     }
 
     /// Records finished work. Fails after a signal.
     pub(super) fn advance(&mut self, units: u64) -> Result<(), MigrationError> {
         self.bar.inc(units);
-        if self.bar.is_hidden() && self.logged_at.elapsed() >= LOG_INTERVAL {
-            self.logged_at = Instant::now();
+        if self.bar.is_hidden() && self.bar.elapsed() >= self.logged_at + LOG_INTERVAL {
+            self.logged_at = self.bar.elapsed();
             let (step, done) = (self.step, self.bar.position());
             (self.print)(&match self.bar.length() {
                 Some(total) => format!("{step}: {}%", done.saturating_mul(100) / total.max(1)),

@@ -12,6 +12,7 @@ const ALL_KEYS: &[u8] = b"\x0a\x01\x00\x12\x01\x00\x18";
 pub(super) type Resume = oneshot::Sender<Option<u8>>;
 
 /// Returns the URL of a proxy for one connection, and a receiver for the held request.
+#[expect(clippy::disallowed_methods, reason = "the tasks end with the test's runtime")]
 pub(super) async fn start(etcd_url: &str) -> (String, oneshot::Receiver<Resume>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
