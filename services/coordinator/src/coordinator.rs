@@ -265,7 +265,7 @@ impl Coordinator {
         Change { coordinator: self, request }
     }
 
-    /// Runs a transaction that has passed [`Txn::check`].
+    /// Runs a transaction that has passed [`Txn::check`] or its etcd counterpart.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResult, CommandError<TxnError>> {
         self.once(None).txn(txn).await
     }

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::idempotency::MAX_REPLY_BYTES;
 use super::ids::KeyRange;
 use super::mvcc::{Mvcc, Record, RevisionError, record_cost, visible};
-use super::range::{RangeQuery, RangeResult, compare};
+use super::range::{RangeQuery, RangeResult, SortTarget, compare};
 use super::txn::{OpResult, TxnResult};
 
 /// Records that one request collects before its range reads are deferred.
@@ -137,6 +137,8 @@ pub(crate) struct RangeRecords {
     collected: std::vec::IntoIter<Arc<Record>>,
     deferred: Option<RangeScan>,
     totals: RangeTotals,
+    /// True if the read needs no values, neither for its response nor for its order.
+    pub(crate) is_key_listing: bool,
 }
 
 impl RangeRecords {
@@ -162,17 +164,25 @@ pub(crate) struct RangeReads {
     /// The number of reads that precede the deferred ones.
     complete: usize,
     deferred: VecDeque<RangeScan>,
+    /// The positions of the [key listings](RangeRecords::is_key_listing) among the reads.
+    key_listings: Vec<usize>,
+    /// The number of calls of [`records`](Self::records).
+    joined: usize,
 }
 
 impl RangeReads {
     /// For a caller that obtains each result through [`records`](Self::records).
     pub(crate) const fn deferring() -> Self {
-        Self { budget: MAX_COLLECTED, complete: 0, deferred: VecDeque::new() }
+        Self::with_budget(MAX_COLLECTED)
     }
 
     /// For a caller that needs complete results.
     pub(super) const fn collecting() -> Self {
-        Self { budget: usize::MAX, complete: 0, deferred: VecDeque::new() }
+        Self::with_budget(usize::MAX)
+    }
+
+    const fn with_budget(budget: usize) -> Self {
+        Self { budget, complete: 0, deferred: VecDeque::new(), key_listings: Vec::new(), joined: 0 }
     }
 
     /// Runs a read. If it is deferred, the result lacks records and its totals are not set.
@@ -181,6 +191,9 @@ impl RangeReads {
         mvcc: &Mvcc,
         query: &RangeQuery,
     ) -> Result<RangeResult, RevisionError> {
+        if query.keys_only && query.target != SortTarget::Value {
+            self.key_listings.push(self.complete + self.deferred.len());
+        }
         let is_deferring = !self.deferred.is_empty();
         if !is_deferring && matches!(query.range, KeyRange::One(_)) {
             self.complete += 1;
@@ -208,7 +221,14 @@ impl RangeReads {
         let deferred = if self.complete > 0 { None } else { self.deferred.pop_front() };
         self.complete = self.complete.saturating_sub(1);
         let totals = RangeTotals { more: result.more, count: result.count };
-        RangeRecords { collected: result.records.into_iter(), deferred, totals }
+        let is_key_listing = self.key_listings.binary_search(&self.joined).is_ok();
+        self.joined += 1;
+        RangeRecords { collected: result.records.into_iter(), deferred, totals, is_key_listing }
+    }
+
+    /// Returns true if any read is a [key listing](RangeRecords::is_key_listing).
+    pub(crate) const fn has_key_listing(&self) -> bool {
+        !self.key_listings.is_empty()
     }
 
     /// Returns true if no read was deferred.
@@ -238,7 +258,7 @@ impl RangeReads {
 mod tests {
     use super::super::{
         Caller, Command, Delete, LeaseId, Op, Put, Reply, Request, Revision, RevisionFilter,
-        SortOrder, SortTarget, Stamp, Store, Txn,
+        SortOrder, Stamp, Store, Txn,
     };
     use super::*;
 

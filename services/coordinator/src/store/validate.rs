@@ -45,7 +45,7 @@ impl Txn {
     }
 
     /// Checks that neither branch puts a key twice, or both puts and deletes it.
-    pub(crate) fn check_overlaps(&self, overlaps: Overlaps) -> Result<(), TxnInvalid> {
+    pub fn check_overlaps(&self, overlaps: Overlaps) -> Result<(), TxnInvalid> {
         // A single operation, which is the common case, cannot overlap with itself.
         let may_overlap = |ops: &&Vec<Op>| !matches!(ops[..], [] | [Op::Put(_) | Op::Delete(_)]);
         let mut branches = [&self.success, &self.failure].into_iter().filter(may_overlap);

@@ -11,12 +11,16 @@ use base64::engine::general_purpose::STANDARD;
 use super::super::App;
 use super::super::caller::Peer;
 use super::maintenance::admin_snapshot;
+use super::protocol::Protocol;
 use super::request_body::{Message, NoMessage};
 use super::require_leader::EtcdClient;
 use super::response::Reply;
 use super::{EtcdError, convert, error};
 use crate::authn::{AuthenticateError, MAX_PASSWORD_BYTES};
-use crate::store::{AuthCommand, AuthError, BcryptError, KeyRange, PasswordHash};
+use crate::error::Failure;
+use crate::store::{
+    AuthCommand, AuthError, BcryptError, Denied, KeyRange, PasswordHash, Permission, PermissionKind,
+};
 
 type ChangeResult = Result<Reply<HeaderOnly>, EtcdError>;
 
@@ -37,7 +41,13 @@ pub(super) async fn status(
     EtcdClient(app): EtcdClient,
     _: NoMessage,
 ) -> Result<Reply<AuthStatusResponse>, EtcdError> {
-    let store = admin_snapshot(&app).await?;
+    let store = app.coordinator().snapshot().await?;
+    match app.coordinator().may_administer(&store) {
+        // Since etcd 3.7, any client may ask whether it must authenticate.
+        Err(Failure::Denied(Denied::NoToken | Denied::Forbidden))
+            if app.protocol == Protocol::Grpc => {}
+        checked => checked?,
+    }
     Ok(app.reply(AuthStatusResponse {
         header: app.header(store.revision()),
         enabled: store.auth.is_enabled(),
@@ -61,9 +71,6 @@ pub(super) async fn user_add(
     EtcdClient(app): EtcdClient,
     Message(request): Message<PasswordRequest>,
 ) -> ChangeResult {
-    if request.name.is_empty() {
-        return Err(error::USER_EMPTY);
-    }
     let password = new_password(&app, &request, request.options.no_password).await?;
     change(&app, AuthCommand::AddUser { name: request.name, password }).await
 }
@@ -172,6 +179,8 @@ pub(super) async fn role_get(
         app.coordinator().may_administer(&store)?;
     }
     let role = store.auth.role(&request.role).ok_or(error::ROLE_NOT_FOUND)?;
+    let everything = [Permission { kind: PermissionKind::ReadWrite, range: KeyRange::all() }];
+    let role = if request.role == "root" { &everything } else { role };
     let perm = role.iter().map(convert::permission_message).collect();
     Ok(app.reply(RoleResponse { header: app.header(store.revision()), perm }))
 }
@@ -196,8 +205,20 @@ pub(super) async fn role_grant(
     EtcdClient(app): EtcdClient,
     Message(request): Message<GrantPermissionRequest>,
 ) -> ChangeResult {
-    let permission = convert::permission(request.perm.ok_or(error::PERMISSION_NOT_GIVEN)?);
-    change(&app, AuthCommand::GrantPermission { role: request.name, permission }).await
+    // `/v3` accepts the ranges that older releases of etcd accept.
+    let is_valid = |range: &KeyRange| {
+        app.protocol == Protocol::Json || !(range.start().is_empty() || range.is_empty())
+    };
+    let rejection = match request.perm.map(convert::permission) {
+        Some(permission) if is_valid(&permission.range) => {
+            let command = AuthCommand::GrantPermission { role: request.name, permission };
+            return change(&app, command).await;
+        }
+        Some(_) => error::INVALID_AUTH_MGMT,
+        None => error::PERMISSION_NOT_GIVEN,
+    };
+    admin_snapshot(&app).await?;
+    Err(rejection)
 }
 
 pub(super) async fn role_revoke(

@@ -13,7 +13,7 @@ use super::maintenance::admin_snapshot;
 use super::request_body::Message;
 use super::require_leader::EtcdClient;
 use super::response::Reply;
-use super::{EtcdError, error};
+use super::{EtcdError, credentials, error};
 use crate::store::Revision;
 
 /// Lists the members. Clients replace their endpoints with the result.
@@ -24,6 +24,7 @@ pub(super) async fn member_list(
     if request.linearizable {
         app.coordinator().snapshot().await?;
     }
+    credentials::require(&app).await?;
     Ok(app.reply(list_response(&app, app.members().list().await?)))
 }
 

@@ -19,6 +19,11 @@ pub(super) fn revision(revision: Int) -> Option<Revision> {
     u64::try_from(revision.0).ok().filter(|revision| *revision > 0).map(Revision)
 }
 
+/// Converts a bound of a revision filter. Only zero means that it is not set.
+fn bound(revision: Int) -> Option<Revision> {
+    (revision.0 != 0).then(|| Revision(u64::try_from(revision.0).unwrap_or(0)))
+}
+
 fn required_range(key: Blob, range_end: Blob) -> Result<KeyRange, EtcdError> {
     if key.0.is_empty() {
         return Err(error::EMPTY_KEY);
@@ -46,10 +51,10 @@ pub(super) fn range_query(request: RangeRequest) -> Result<RangeQuery, EtcdError
         keys_only: request.keys_only,
         count_only: request.count_only,
         filter: RevisionFilter {
-            min_mod: revision(request.min_mod_revision),
-            max_mod: revision(request.max_mod_revision),
-            min_create: revision(request.min_create_revision),
-            max_create: revision(request.max_create_revision),
+            min_mod: bound(request.min_mod_revision),
+            max_mod: bound(request.max_mod_revision),
+            min_create: bound(request.min_create_revision),
+            max_create: bound(request.max_create_revision),
         },
     })
 }
@@ -76,11 +81,18 @@ pub(super) fn delete(request: DeleteRangeRequest) -> Result<Delete, EtcdError> {
     Ok(Delete { range: required_range(request.key, request.range_end)?, previous: request.prev_kv })
 }
 
-pub(super) fn txn(request: TxnRequest) -> Result<Txn, EtcdError> {
+/// Converts a transaction whose lists may each have `max_ops` entries. Nested transactions share
+/// what the longest list leaves. Of several errors, this returns the same one as etcd.
+pub(super) fn txn(request: TxnRequest, max_ops: usize) -> Result<Txn, EtcdError> {
+    let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
+    let remaining = max_ops.checked_sub(longest).ok_or(error::TOO_MANY_OPS)?;
+    let ops = |ops: Vec<OpRequest>| -> Result<_, EtcdError> {
+        ops.into_iter().map(|request| op(request, remaining)).collect()
+    };
     Ok(Txn {
         compares: request.compare.into_iter().map(compare).collect::<Result<_, _>>()?,
-        success: request.success.into_iter().map(op).collect::<Result<_, _>>()?,
-        failure: request.failure.into_iter().map(op).collect::<Result<_, _>>()?,
+        success: ops(request.success)?,
+        failure: ops(request.failure)?,
     })
 }
 
@@ -101,7 +113,7 @@ fn compare(request: CompareRequest) -> Result<Compare, EtcdError> {
     Ok(Compare { range: required_range(request.key, request.range_end)?, relation, operand })
 }
 
-fn op(request: OpRequest) -> Result<Op, EtcdError> {
+fn op(request: OpRequest, max_ops: usize) -> Result<Op, EtcdError> {
     if let Some(request) = request.request_range {
         return range_query(request).map(Op::Range);
     }
@@ -111,7 +123,7 @@ fn op(request: OpRequest) -> Result<Op, EtcdError> {
     if let Some(request) = request.request_delete_range {
         return delete(request).map(Op::Delete);
     }
-    txn(request.request_txn.ok_or(error::KEY_NOT_FOUND)?).map(Op::Txn)
+    txn(request.request_txn.ok_or(error::KEY_NOT_FOUND)?, max_ops).map(Op::Txn)
 }
 
 const fn int(revision: Revision) -> Int {

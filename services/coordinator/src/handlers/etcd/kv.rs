@@ -5,6 +5,7 @@ use api::etcd::{
     PutResponse, RangeRequest, RangeResponse, TxnRequest, TxnResponse,
 };
 
+use super::super::App;
 use super::super::json_body::{self, JsonBody};
 use super::grpc::body::ProtobufBody;
 use super::protocol::Protocol;
@@ -12,7 +13,7 @@ use super::request_body::Message;
 use super::require_leader::EtcdClient;
 use super::response::Reply;
 use super::{EtcdError, convert, grpc, streamed};
-use crate::store::{Op, OpResult, RangeReads, Txn};
+use crate::store::{Op, OpResult, Overlaps, RangeReads, Revision, Txn};
 
 pub(super) async fn range(
     EtcdClient(app): EtcdClient,
@@ -28,7 +29,7 @@ pub(super) async fn range(
     let mut reads = RangeReads::deferring();
     let result = reads.read(&store.mvcc, &query)?;
     let header = app.header(result.revision);
-    if reads.is_complete() && json_body::are_few(&result.records) {
+    if reads.is_complete() && json_body::are_few(&result.records) && !omits_leases(&app, &reads) {
         return Ok(app.reply(convert::range_response(header, &result)));
     }
     if app.protocol == Protocol::Grpc {
@@ -80,8 +81,8 @@ pub(super) async fn txn(
     Message(request): Message<TxnRequest>,
 ) -> Result<Reply<TxnResponse>, EtcdError> {
     let serializable = request.is_serializable();
-    let txn = convert::txn(request)?;
-    txn.check(app.max_txn_ops())?;
+    let txn = convert::txn(request, app.max_txn_ops())?;
+    txn.check_overlaps(Overlaps::AsInEtcd)?;
     if txn.is_read_only() {
         chassis::budget::mark_read_only();
     }
@@ -94,7 +95,7 @@ pub(super) async fn txn(
         app.coordinator().once(None).txn_deferring(txn).await?
     };
     let (header, revision) = (app.header(result.revision), result.revision);
-    if json_body::is_small(&result, &reads) {
+    if json_body::is_small(&result, &reads) && !omits_leases(&app, &reads) {
         return Ok(app.reply(convert::txn_response(header, &result)));
     }
     if app.protocol == Protocol::Grpc {
@@ -104,6 +105,11 @@ pub(super) async fn txn(
     let mut body = JsonBody::default();
     streamed::txn(&mut body, header, result, &mut reads);
     Ok(Reply::json(&app, revision, body))
+}
+
+/// Returns true if the response must be built by [`grpc::kv`], which omits some leases.
+fn omits_leases(app: &App, reads: &RangeReads) -> bool {
+    app.protocol == Protocol::Grpc && reads.has_key_listing()
 }
 
 /// Builds a large gRPC response. Measuring deferred reads may scan the whole store, so that runs on
@@ -123,6 +129,9 @@ pub(super) async fn compaction(
     EtcdClient(app): EtcdClient,
     Message(request): Message<CompactionRequest>,
 ) -> Result<Reply<HeaderOnly>, EtcdError> {
-    app.coordinator().compact(convert::revision(request.revision).unwrap_or_default()).await?;
+    let Ok(revision) = u64::try_from(request.revision.0) else {
+        return Err(app.coordinator().reject_compaction().await.into());
+    };
+    app.coordinator().compact(Revision(revision)).await?;
     Ok(app.reply(HeaderOnly { header: app.header_now().await }))
 }

@@ -1,5 +1,7 @@
 //! The Lease service.
 
+use std::sync::Arc;
+
 use api::etcd::{
     Blob, HeaderOnly, Int, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse,
     LeaseLeasesResponse, LeaseRequest, LeaseStatus, LeaseTimeToLiveRequest,
@@ -18,7 +20,7 @@ use super::request_body::{Message, NoMessage};
 use super::request_stream::RequestStream;
 use super::require_leader::EtcdClient;
 use super::response::Reply;
-use super::{EtcdError, error};
+use super::{EtcdError, credentials, error};
 use crate::error::CommandError;
 use crate::store::{LeaseId, Snapshot};
 
@@ -43,6 +45,7 @@ pub(super) async fn grant(
     EtcdClient(app): EtcdClient,
     Message(request): Message<LeaseGrantRequest>,
 ) -> Result<Reply<LeaseGrantResponse>, EtcdError> {
+    credentials::require(&app).await?;
     let ttl = request.ttl.0.max(MIN_TTL_SECONDS).unsigned_abs();
     let lease = app.coordinator().grant(LeaseId(request.id.0), ttl).await?;
     let header = app.header_now().await;
@@ -103,6 +106,7 @@ pub(super) async fn leases(
     _: NoMessage,
 ) -> Result<Reply<LeaseLeasesResponse>, EtcdError> {
     let store = authenticated(&app).await?;
+    credentials::may_list_leases(&app, &store)?;
     let leases =
         || store.leases.to_iter_by_deadline().map(|lease| LeaseStatus { id: Int(lease.id.0) });
     let head = LeaseLeasesResponse { header: app.header(store.revision()), leases: Vec::new() };
@@ -124,11 +128,13 @@ pub(super) async fn keep_alive(
     let mut requests =
         RequestStream::new(request.into_body(), app.protocol, app.max_request_bytes());
     let first = requests.first::<LeaseRequest>(&app).await?;
-    // As in etcd, a renewal needs no user, but a node with a tokens file requires credentials. They
+    // On `/v3`, a renewal needs no user, but a node with a tokens file requires credentials. They
     // are checked once, because a stream may outlive the token of a user.
     if app.inner.has_tokens_file {
         authenticated(&app).await?;
     }
+    // Without valid credentials, the first renewal fails.
+    let user: Option<Arc<str>> = credentials::require(&app).await.ok().flatten().map(Arc::from);
 
     let rest = stream::try_unfold((app.clone(), requests), async |(app, mut requests)| {
         let next = app.draining().run_until_cancelled(requests.next()).await;
@@ -137,7 +143,7 @@ pub(super) async fn keep_alive(
     let renewer = app.clone();
     let messages = stream::iter(first.map(Ok))
         .chain(rest)
-        .map(move |request| renew(renewer.clone(), request))
+        .map(move |request| renew(renewer.clone(), user.clone(), request))
         .buffered(MAX_CONCURRENT_RENEWALS);
     // A JSON client usually sends one renewal per request, and a gRPC client keeps its stream.
     Ok(match app.protocol {
@@ -146,12 +152,20 @@ pub(super) async fn keep_alive(
     })
 }
 
-async fn renew(app: App, request: Result<LeaseRequest, EtcdError>) -> Result<Bytes, EtcdError> {
+async fn renew(
+    app: App,
+    user: Option<Arc<str>>,
+    request: Result<LeaseRequest, EtcdError>,
+) -> Result<Bytes, EtcdError> {
     let (coordinator, request) = (app.coordinator(), request?);
     // Read the revision before the renewal, so that a successful renewal never reports a revision
     // later than the lease's revocation.
-    let revision = coordinator.snapshot().await?.revision();
-    let ttl = match coordinator.keep_alive(LeaseId(request.id.0)).await {
+    let (store, id) = (coordinator.snapshot().await?, LeaseId(request.id.0));
+    credentials::may_renew(&app, user.as_deref(), &store, store.leases.get(id))?;
+    let revision = store.revision();
+    // The clone would make every write copy the nodes that it touches.
+    drop(store);
+    let ttl = match coordinator.keep_alive(id).await {
         Ok(lease) => lease.ttl_seconds,
         Err(CommandError::Refused(_not_found)) => 0,
         Err(CommandError::Failed(failure)) => return Err(failure.into()),

@@ -19,7 +19,7 @@ use super::protocol::Protocol;
 use super::request_body::{Message, NoMessage};
 use super::require_leader::EtcdClient;
 use super::response::{Reply, success};
-use super::{EtcdError, convert, error, grpc};
+use super::{EtcdError, convert, credentials, error, grpc};
 use crate::backup::{BackupStartError, Padding};
 use crate::store::{AlarmKind, Snapshot, Store};
 
@@ -27,6 +27,7 @@ pub(super) async fn status(
     EtcdClient(app): EtcdClient,
     _: NoMessage,
 ) -> Result<Reply<StatusResponse>, EtcdError> {
+    credentials::require(&app).await?;
     let store = app.read(true).await?;
     let applied = app.coordinator().applied_index();
     let group = app.coordinator().status().await?;
@@ -52,7 +53,10 @@ pub(super) async fn alarm(
     let (member, alarm) = (request.member_id.0, request.alarm.0);
     let requested = AlarmMember { member_id: Uint(member), alarm: Enum(alarm) };
     let listed = match (request.action.0, convert::alarm_kind(alarm)) {
-        (AlarmAction::Get, _) => None,
+        (AlarmAction::Get, _) => {
+            credentials::require(&app).await?;
+            None
+        }
         (AlarmAction::Activate, Some(kind)) => {
             app.coordinator().set_alarm(member, kind, true).await?;
             Some(vec![requested])
@@ -62,7 +66,12 @@ pub(super) async fn alarm(
             Some(if changed { vec![requested] } else { Vec::new() })
         }
         // The type `NONE` changes nothing.
-        (AlarmAction::Activate | AlarmAction::Deactivate, None) => Some(Vec::new()),
+        (AlarmAction::Activate | AlarmAction::Deactivate, None) => {
+            if app.protocol == Protocol::Grpc {
+                admin_snapshot(&app).await?;
+            }
+            Some(Vec::new())
+        }
     };
     if let Some(alarms) = listed {
         return Ok((None, app.reply(AlarmResponse { header: app.header_now().await, alarms })));
@@ -124,13 +133,14 @@ pub(super) async fn hash_kv(
     let store = admin_snapshot(&app).await?;
     let header = app.header(store.revision());
     let revision = convert::revision(request.revision);
+    let compact_revision = Int(store.last_compaction().map_or(-1, |at| at.0.cast_signed()));
     let hashed = tokio::task::spawn_blocking(move || store.mvcc.keys_hash(revision))
         .await
         .map_err(|error| EtcdError::internal(&error))??;
     Ok(app.reply(HashKvResponse {
         header,
         hash: hashed.hash,
-        compact_revision: Int(hashed.compacted.0.cast_signed()),
+        compact_revision,
         hash_revision: Int(hashed.revision.0.cast_signed()),
     }))
 }

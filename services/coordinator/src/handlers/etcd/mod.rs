@@ -7,8 +7,7 @@
 //! integers are strings, errors have etcd's codes and texts, and a stream sends one JSON document
 //! per chunk. The content type of a request is ignored. The messages are in [`api::etcd`].
 //!
-//! It is stricter than etcd in one case. A key changes once per revision, so a put in one nested
-//! transaction and a delete of that key in a later one is rejected as a duplicate key.
+//! Results are those of etcd 3.7. Where 3.7 rejects or omits more than 3.5, only gRPC follows it.
 //!
 //! **Invariant:** this API never responds with a problem document.
 
@@ -17,6 +16,7 @@ mod call;
 mod cluster;
 mod convert;
 pub(super) mod cors;
+mod credentials;
 mod election;
 mod error;
 mod grpc;

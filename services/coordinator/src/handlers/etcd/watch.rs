@@ -41,6 +41,13 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 const INTERRUPTED: EtcdError =
     EtcdError::new(GrpcCode::Unavailable, "etcdserver: revision compacted while it was being sent");
 
+const EMPTY_RANGE: EtcdError =
+    EtcdError::new(GrpcCode::InvalidArgument, "mvcc: watcher range is empty");
+const DUPLICATE_ID: EtcdError = EtcdError::new(
+    GrpcCode::InvalidArgument,
+    "mvcc: duplicate watch ID provided on the WatchStream",
+);
+
 pub(super) async fn watch(
     EtcdClient(app): EtcdClient,
     request: Request,
@@ -321,18 +328,32 @@ impl WatchStream {
         if self.watchers.len() >= MAX_WATCHES {
             return Err(error::TOO_MANY_REQUESTS);
         }
-        let id = match request.watch_id.0 {
-            0 => self.free_id(),
-            id if self.watchers.contains_key(&id) => {
-                const DUPLICATE: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-                return Err(EtcdError::new(GrpcCode::InvalidArgument, DUPLICATE));
-            }
-            id => id,
-        };
-        let watcher = Watcher::new(id, request, store.revision(), self.app.protocol)?;
+        if request.start_revision.0 < 0 {
+            return Err(error::COMPACTED);
+        }
+        let is_automatic = request.watch_id.0 == 0;
+        let id = if is_automatic { self.free_id() } else { request.watch_id.0 };
+        let watcher = Watcher::new(id, request, store.revision(), self.app.protocol);
+        self.authorize(&watcher, store)?;
+        if watcher.range().is_empty() {
+            return Err(EMPTY_RANGE);
+        }
+        if self.watchers.contains_key(&id) {
+            return Err(DUPLICATE_ID);
+        }
         if self.key_bytes + watcher.range().byte_len() > MAX_KEY_BYTES {
             return Err(error::TOO_MANY_REQUESTS);
         }
+        if is_automatic {
+            self.next_id = id + 1;
+        }
+        self.key_bytes += watcher.range().byte_len();
+        self.watchers.insert(id, watcher);
+        self.app.coordinator().metrics().watchers.inc();
+        Ok(id)
+    }
+
+    fn authorize(&mut self, watcher: &Watcher, store: &Store) -> Result<(), EtcdError> {
         if self.user.is_none() {
             self.user = match self.app.coordinator().user(store) {
                 Ok(user) => user.map(str::to_owned),
@@ -344,13 +365,7 @@ impl WatchStream {
             };
         }
         self.recheck_permissions(store);
-        if !self.may_watch(&watcher, store) {
-            return Err(denied());
-        }
-        self.key_bytes += watcher.range().byte_len();
-        self.watchers.insert(id, watcher);
-        self.app.coordinator().metrics().watchers.inc();
-        Ok(id)
+        if self.may_watch(watcher, store) { Ok(()) } else { Err(denied()) }
     }
 
     fn may_watch(&self, watcher: &Watcher, store: &Store) -> bool {
@@ -386,13 +401,8 @@ impl WatchStream {
         }
     }
 
-    fn free_id(&mut self) -> i64 {
-        while self.watchers.contains_key(&self.next_id) {
-            self.next_id += 1;
-        }
-        let id = self.next_id;
-        self.next_id += 1;
-        id
+    fn free_id(&self) -> i64 {
+        (self.next_id..).find(|id| !self.watchers.contains_key(id)).expect("most IDs are free")
     }
 
     fn cancel(&mut self, id: i64) {

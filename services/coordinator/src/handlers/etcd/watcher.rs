@@ -6,9 +6,7 @@ use api::etcd::{FilterType, Int, WatchCreateRequest, WatchResponse};
 use bytes::Bytes;
 
 use super::super::App;
-use super::EtcdError;
 use super::convert;
-use super::error::{self, GrpcCode};
 use super::grpc::frame::MAX_RESPONSE_BYTES;
 use super::protocol::Protocol;
 use super::watch_message;
@@ -38,18 +36,11 @@ impl Watcher {
         request: WatchCreateRequest,
         now: Revision,
         protocol: Protocol,
-    ) -> Result<Self, EtcdError> {
-        if request.start_revision.0 < 0 {
-            return Err(error::COMPACTED);
-        }
+    ) -> Self {
         // As in etcd, an empty key means the smallest possible key.
         let key = request.key.0;
         let key = if key.is_empty() { Bytes::from_static(b"\0") } else { key };
         let range = KeyRange::with_etcd_end(key, request.range_end.0);
-        if range.is_empty() {
-            const EMPTY: &str = "mvcc: watcher range is empty";
-            return Err(EtcdError::new(GrpcCode::InvalidArgument, EMPTY));
-        }
         let without = |kind| request.filters.iter().any(|filter| filter.0 == kind);
         let filter = WatchFilter {
             range,
@@ -61,7 +52,7 @@ impl Watcher {
             Protocol::Json => Encoding::Message { watch_id: id },
             Protocol::Grpc => Encoding::Grpc { watch_id: id },
         };
-        Ok(Self {
+        Self {
             id,
             spec: Arc::new(WatchSpec { filter, encoding }),
             next: Position::start_of(
@@ -71,7 +62,7 @@ impl Watcher {
             announced_bytes: 0,
             progress_notify: request.progress_notify,
             active: false,
-        })
+        }
     }
 
     pub(super) fn range(&self) -> &KeyRange {

@@ -1,9 +1,9 @@
 //! The chunked forms of the KV service's responses. Each has the same bytes as its encoded message,
-//! apart from the order of fields.
+//! apart from the order of fields and the leases in a key listing.
 
 use std::sync::Arc;
 
-use api::etcd::{DeleteRangeResponse, Header, HeaderOnly, Int, RangeResponse};
+use api::etcd::{DeleteRangeResponse, Header, HeaderOnly, Int, KeyValue, RangeResponse};
 
 use super::super::EtcdError;
 use super::super::convert::{self, nested_header};
@@ -21,8 +21,13 @@ pub(in super::super) fn range(
     reads: &mut RangeReads,
 ) -> Result<ProtobufBody, EtcdError> {
     let keys_only = result.keys_only;
-    let convert = move |record: Arc<Record>| convert::range_key_value(&record, keys_only);
     let records = reads.records(result);
+    // etcd 3.7 serves a key listing from its index, which has no leases.
+    let omits_lease = records.is_key_listing;
+    let convert = move |record: Arc<Record>| {
+        let kv = convert::range_key_value(&record, keys_only);
+        if omits_lease { KeyValue { lease: Int(0), ..kv } } else { kv }
+    };
     let mut measured = records.clone();
     let kvs =
         ProtobufBody::repeated(RANGE_KVS, measured.by_ref().map(convert), records.map(convert))?;

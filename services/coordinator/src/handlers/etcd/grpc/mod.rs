@@ -33,6 +33,7 @@ use telemetry::trace::{self, Value};
 
 use super::super::App;
 use super::EtcdError;
+use super::error::{INVALID_AUTH_TOKEN, PERMISSION_DENIED, USER_EMPTY};
 
 /// Serves a handler as a gRPC method: checks the protocol, and turns its error into a status.
 #[derive(Clone)]
@@ -54,10 +55,14 @@ impl<H: Handler<T, App>, T> Handler<T, App> for GrpcMethod<H> {
                 trace::annotate_request("rpc.system.name", Value::constant("grpc"));
                 trace::annotate_request("rpc.method", request.uri().path()[1..].to_owned());
             }
+            let is_lock_or_election = request.uri().path().starts_with("/v3");
             let mut response = self.0.call(request, app).await;
             let Some(error) = response.extensions_mut().remove::<EtcdError>() else {
                 return response;
             };
+            // etcd implements these services with a client, which loses the code of a denial.
+            let is_denial = [USER_EMPTY, INVALID_AUTH_TOKEN, PERMISSION_DENIED].contains(&error);
+            let error = if is_lock_or_election && is_denial { error.as_unknown() } else { error };
             let mut status = error_response(&error);
             status.extensions_mut().extend(std::mem::take(response.extensions_mut()));
             status
