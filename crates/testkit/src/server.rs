@@ -39,11 +39,17 @@ impl Server {
 
     /// Starts the `etcd` on `PATH` (Debian: `etcd-server`) as a cluster of one member, `m1`.
     pub async fn etcd() -> Option<Self> {
+        Self::etcd_at("etcd", &[]).await
+    }
+
+    /// As [`etcd`](Self::etcd), for another program and with additional flags.
+    pub async fn etcd_at(program: &str, flags: &[&str]) -> Option<Self> {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let address = free_address();
         let [url, peer_url] = [address, free_address()].map(|address| format!("http://{address}"));
-        let mut command = Command::new("etcd");
+        let mut command = Command::new(program);
         command
+            .args(flags)
             .args(["--name", "m1", "--initial-cluster", &format!("m1={peer_url}")])
             .args(["--listen-client-urls", &url, "--advertise-client-urls", &url])
             .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])

@@ -9,6 +9,7 @@ mod captures;
 mod cluster_fixture;
 mod data_dir;
 mod differential;
+mod differential_grpc;
 mod durability;
 mod elections;
 mod error_messages;
