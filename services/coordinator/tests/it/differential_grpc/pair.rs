@@ -78,7 +78,7 @@ impl Pair {
         };
         let flags = ["--bcrypt-cost", "4", "--unsafe-no-fsync", "--auth-token-ttl", "3600"];
         let etcd = testkit::Server::etcd_at(&program, &flags).await.expect("ETCD_3_7 exists");
-        let server = Server::start().await;
+        let server = Box::pin(Server::start()).await;
         let sides = [Side::new(&etcd.url()), Side::new(&server.url(""))];
         let status = send(&sides[0].clients[ANONYMOUS], &("maintenance/status", json!({}))).await;
         let version = status["version"].as_str().unwrap_or_default();

@@ -15,9 +15,11 @@ use crate::differential::normalize;
 
 /// etcd ignores a progress request while a watch is catching up, so the request is retried.
 const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(25);
+/// Exceeds the number of retries within [`testkit::TIMEOUT`].
+const MAX_QUEUED_REQUESTS: usize = 1 << 16;
 
 pub(super) struct Watches {
-    requests: mpsc::UnboundedSender<WatchRequest>,
+    requests: mpsc::Sender<WatchRequest>,
     responses: GrpcStream<WatchEvents>,
     /// The events and compaction notices of each watch since the last [`Self::settle`].
     received: BTreeMap<i64, Vec<Value>>,
@@ -31,10 +33,10 @@ pub(super) struct Watches {
 
 impl Watches {
     pub(super) async fn open(client: &GrpcClient) -> Self {
-        let (requests, mut queued) = mpsc::unbounded_channel();
+        let (requests, mut queued) = mpsc::channel(MAX_QUEUED_REQUESTS);
         // etcd reports progress only on a stream that has a watch, and sends its headers late.
         let idle = json!({ "create_request": { "key": base64("idle"), "watch_id": 1000 } });
-        requests.send(serde_json::from_value(idle).unwrap()).unwrap();
+        requests.try_send(serde_json::from_value(idle).unwrap()).unwrap();
         let queued = stream::poll_fn(move |context| queued.poll_recv(context));
         let responses = client.stream(method::WATCH, queued).await.unwrap();
         let (received, compacted, fragmented) = Default::default();
@@ -86,7 +88,7 @@ impl Watches {
     }
 
     fn send(&self, request: Value) {
-        self.requests.send(serde_json::from_value(request).unwrap()).unwrap();
+        self.requests.try_send(serde_json::from_value(request).unwrap()).unwrap();
     }
 
     /// Reads one message, and returns it if it is the response to a create or cancel request.

@@ -8,6 +8,7 @@ use sim::given_anything;
 
 use super::super::convert;
 use super::frame::{self, FrameSplitter};
+use crate::store::Overlaps;
 
 /// Keys of fields with and without their values, and varints of several lengths.
 const FIELDS: &[&str] = &[
@@ -49,7 +50,7 @@ fn requests(input: &[u8]) {
     round_trip::<ProclaimRequest>(input);
     if let Some(txn) = round_trip::<TxnRequest>(input) {
         // Validation may accept or reject the transaction, but must not panic.
-        let _outcome = convert::txn(txn).map(|txn| txn.check(128));
+        let _outcome = convert::txn(txn, 128).map(|txn| txn.check_overlaps(Overlaps::AsInEtcd));
     }
 }
 
