@@ -1,9 +1,10 @@
 //! The interface of a service's start function, which takes a [`Context`] and returns a
 //! [`Service`].
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::net::SocketAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use axum::Router;
 use client::TlsConfig;
@@ -16,11 +17,12 @@ use utoipa::openapi::OpenApi;
 
 use crate::budget::Budget;
 use crate::clock::Clock;
-use crate::config::{Base, Extensions, ServiceConfig};
+use crate::config::{Base, Endpoint, Extensions, Purpose, ServiceConfig};
 use crate::error_formats::ErrorFormats;
 use crate::fast_path::FastPath;
 use crate::health::Health;
 use crate::limit_overrides::LimitOverrides;
+use crate::mutex::lock;
 
 /// The settings and shared facilities that a service's start function receives.
 #[derive(Clone, Debug)]
@@ -63,13 +65,24 @@ impl<C> Context<C> {
     /// The settings that `config` has no field for.
     #[must_use]
     pub fn extensions(&self) -> &Extensions {
-        &self.peers.extensions
+        &self.peers.facilities.extensions
     }
 
     /// The budget for request and response bodies in memory.
     #[must_use]
     pub fn budget(&self) -> &Budget {
-        &self.peers.budget
+        &self.peers.facilities.budget
+    }
+
+    /// The additional listeners.
+    #[must_use]
+    pub fn listeners(&self) -> &Listeners {
+        &self.peers.facilities.listeners
+    }
+
+    /// TLS settings for the coordinator, if `coordinator.certificate_file` is set.
+    pub(crate) fn coordinator_trust(&self) -> &Arc<TlsConfig> {
+        &self.peers.facilities.coordinator_trust
     }
 
     /// The same context with another configuration type.
@@ -165,19 +178,58 @@ impl fmt::Debug for Members {
     }
 }
 
+/// The addresses and routes of the listeners that a service declares with
+/// [`ServiceConfig::listeners`], and of [`Listener::METRICS`](crate::config::Listener::METRICS).
+#[derive(Debug)]
+pub struct Listeners {
+    /// Every bound address of the node.
+    pub(crate) endpoints: Vec<Endpoint>,
+    routers: Mutex<BTreeMap<&'static str, Router>>,
+}
+
+impl Listeners {
+    pub(crate) fn new(endpoints: Vec<Endpoint>) -> Self {
+        Self { endpoints, routers: Mutex::default() }
+    }
+
+    /// Sets the routes of the listener `name`. Call it in the start function: like the client
+    /// listener, it responds with 503 until that returns.
+    pub fn serve(&self, name: &'static str, router: Router) {
+        lock(&self.routers).insert(name, router);
+    }
+
+    /// Returns the bound addresses of the listener `name`, with their actual ports.
+    #[must_use]
+    pub fn addresses(&self, name: &'static str) -> Vec<SocketAddr> {
+        let named = self.endpoints.iter().filter(|it| it.purpose == Purpose::Named(name));
+        named.map(|endpoint| endpoint.address).collect()
+    }
+
+    pub(crate) fn take_router(&self, name: &str) -> Router {
+        lock(&self.routers).remove(name).unwrap_or_default()
+    }
+}
+
+/// Parts of [`Context`] that cannot be fields of it, because a new field would break programs that
+/// destructure it.
+#[derive(Debug)]
+pub(crate) struct Facilities {
+    pub(crate) extensions: Extensions,
+    pub(crate) budget: Budget,
+    pub(crate) listeners: Listeners,
+    pub(crate) coordinator_trust: Arc<TlsConfig>,
+}
+
 /// Opens the peer listener early, for a service that needs its peers in order to start.
 #[derive(Clone, Debug)]
 pub struct PeerGate {
     router: mpsc::Sender<Router>,
-    // These belong to `Context`, but a new field there would break programs that destructure it.
-    extensions: Arc<Extensions>,
-    budget: Budget,
+    facilities: Arc<Facilities>,
 }
 
 impl PeerGate {
-    pub(crate) fn new(extensions: Extensions, budget: Budget) -> (Self, mpsc::Receiver<Router>) {
-        let (sender, receiver) = mpsc::channel(1);
-        (Self { router: sender, extensions: Arc::new(extensions), budget }, receiver)
+    pub(crate) fn new(router: mpsc::Sender<Router>, facilities: Facilities) -> Self {
+        Self { router, facilities: Arc::new(facilities) }
     }
 
     /// Starts serving `router` on the peer listener, in place of [`Service::peer`]. Only the first

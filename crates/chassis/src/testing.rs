@@ -107,16 +107,17 @@ where
     config.validate().map_err(StartError::new)?;
     let Options { clock, extensions, use_configured_addresses } = options;
     config.validate_extensions(&extensions).map_err(StartError::new)?;
-    let free_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
-    let sockets = if use_configured_addresses {
-        Sockets::bind(config.base().listen, config.base().peer_listen).await?
-    } else {
-        Sockets::bind(free_port, free_port).await?
-    };
-    let (info, config) = (ServiceInfo::of(&config, extensions), Arc::new(config));
+    let mut info = ServiceInfo::of(&config, extensions)?;
+    if !use_configured_addresses {
+        for endpoint in &mut info.endpoints {
+            endpoint.address = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        }
+    }
+    let (sockets, config) = (Sockets::bind(&info.endpoints).await?, Arc::new(config));
     let typed = Arc::clone(&config);
     let start = move |context: Context<ServiceInfo>| start(context.with_config(typed));
-    let server = server::start(info, sockets, clock, Registry::default(), start).await?;
+    // Boxed, or the future of every test would contain that of the service's start function.
+    let server = Box::pin(server::start(info, sockets, clock, Registry::default(), start)).await?;
     let context = server.context.clone().with_config(config);
     Ok(Running {
         url: format!("http://{}", context.listen),

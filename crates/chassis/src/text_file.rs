@@ -11,7 +11,7 @@ pub fn strip_bom(bytes: &[u8]) -> &[u8] {
 
 /// Reads a file as text. Fails with the line number if it is neither UTF-8 nor UTF-16.
 pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
-    String::from_utf8(read_bytes(path)?).map_err(|error| {
+    String::from_utf8(to_utf8(&std::fs::read(path)?)?).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;
         invalid_data(format!("line {line} is not valid UTF-8; save the file as UTF-8"))
@@ -21,13 +21,17 @@ pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
 /// Reads a PEM file. Concatenating certificates can leave a byte order mark before any of them,
 /// and the text between the blocks may have any encoding.
 pub(crate) fn read_pem(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-    Ok(String::from_utf8_lossy(&read_bytes(path)?).replace('\u{feff}', "").into_bytes())
+    decode_pem(&std::fs::read(path)?)
+}
+
+/// Like [`read_pem`], for the contents of a file.
+pub(crate) fn decode_pem(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    Ok(String::from_utf8_lossy(&to_utf8(bytes)?).replace('\u{feff}', "").into_bytes())
 }
 
 /// Drops the byte order mark and converts UTF-16, which Windows PowerShell writes, to UTF-8.
-fn read_bytes(path: impl AsRef<Path>) -> io::Result<Vec<u8>> {
-    let bytes = std::fs::read(path)?;
-    let (unit, rest): (fn([u8; 2]) -> u16, _) = match bytes.as_slice() {
+fn to_utf8(bytes: &[u8]) -> io::Result<Vec<u8>> {
+    let (unit, rest): (fn([u8; 2]) -> u16, _) = match bytes {
         [0xFF, 0xFE, rest @ ..] => (u16::from_le_bytes, rest),
         [0xFE, 0xFF, rest @ ..] => (u16::from_be_bytes, rest),
         bytes => return Ok(strip_bom(bytes).to_vec()),

@@ -25,6 +25,7 @@ use crate::commands::top::TopArgs;
 use crate::commands::topic::TopicCommand;
 use crate::commands::trace::TraceArgs;
 use crate::demo::DemoArgs;
+use crate::http::CertificateArgs;
 use crate::output::Output;
 use crate::url;
 
@@ -41,6 +42,9 @@ pub(crate) struct Args {
 
     #[command(flatten)]
     pub(crate) global: GlobalArgs,
+
+    #[command(flatten)]
+    pub(crate) certificate: CertificateArgs,
 }
 
 /// Flags that every command accepts, including those of `quartet-bench`.

@@ -21,10 +21,10 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     for flag in ineffective_flags(&args) {
         output::note!("warning: {flag} has no effect on this command");
     }
-    let Args { global, command } = args;
+    let Args { global, certificate, command } = args;
     let GlobalArgs { output, endpoint, token, ca_file, port_offset } = global;
     let session = || {
-        let http = Http::new(token.as_deref(), ca_file.as_deref())?;
+        let http = Http::new(token.as_deref(), ca_file.as_deref(), &certificate)?;
         Session::new(http, output, endpoint, port_offset)
     };
     match command {
@@ -74,7 +74,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 /// Returns the global flags that were given although the command does not use them.
-fn ineffective_flags(Args { global, command }: &Args) -> Vec<&'static str> {
+fn ineffective_flags(Args { global, certificate, command }: &Args) -> Vec<&'static str> {
     let prints_no_data = matches!(
         command,
         Command::Down { .. } | Command::Demo(_) | Command::Completion { .. } | Command::Man { .. }
@@ -90,10 +90,14 @@ fn ineffective_flags(Args { global, command }: &Args) -> Vec<&'static str> {
     };
     let token = global.token.as_deref().map(OsStr::new);
     let ca_file = global.ca_file.as_deref().map(Path::as_os_str);
+    let cert_file = certificate.cert_file.as_deref().map(Path::as_os_str);
+    let key_file = certificate.key_file.as_deref().map(Path::as_os_str);
     let flags = [
         ("--endpoint", is_local && global.endpoint.is_some()),
         ("--token", is_local && is_flag(token, "QUARTET_TOKEN")),
         ("--ca-file", is_local && is_flag(ca_file, "QUARTET_CA_FILE")),
+        ("--cert-file", is_local && is_flag(cert_file, "QUARTET_CERT_FILE")),
+        ("--key-file", is_local && is_flag(key_file, "QUARTET_KEY_FILE")),
         ("--output", prints_no_data && global.output == Output::Json),
     ];
     flags.into_iter().filter_map(|(flag, is_ineffective)| is_ineffective.then_some(flag)).collect()

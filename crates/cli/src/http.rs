@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::error::Error as _;
 use std::fmt::Write;
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -67,15 +68,37 @@ pub(crate) fn json_value<T>(response: &typed::Response<T>) -> anyhow::Result<Val
     }
 }
 
+/// The client certificate, for services that require one.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Global options")]
+pub(crate) struct CertificateArgs {
+    /// PEM file with a client certificate, for a service that requires one.
+    #[arg(long, global = true, env = "QUARTET_CERT_FILE", value_name = "FILE")]
+    pub(crate) cert_file: Option<PathBuf>,
+
+    /// PEM file with the private key of --cert-file.
+    #[arg(long, global = true, env = "QUARTET_KEY_FILE", value_name = "FILE")]
+    pub(crate) key_file: Option<PathBuf>,
+}
+
 impl Http {
-    /// Creates clients that send the bearer `token` and also trust the CAs in `ca_file`.
+    /// Creates clients that send the bearer `token`, also trust the CAs in `ca_file`, and present
+    /// `certificate`.
     pub(crate) fn new(
         token: Option<&str>,
         ca_file: Option<&std::path::Path>,
+        certificate: &CertificateArgs,
     ) -> anyhow::Result<Self> {
         let trust =
             ca_file.map(TlsConfig::with_file).transpose().context("cannot load --ca-file")?;
-        let trust = Arc::new(trust.unwrap_or_default());
+        let trust = trust.unwrap_or_default();
+        let trust = Arc::new(match (&certificate.cert_file, &certificate.key_file) {
+            (None, None) => trust,
+            (Some(certificate), Some(key)) => trust
+                .with_certificate(certificate, key)
+                .context("cannot load --cert-file and --key-file")?,
+            _ => anyhow::bail!("--cert-file and --key-file must be given together"),
+        });
         let Some(token) = token.filter(|token| !token.is_empty()) else {
             return Ok(Self { trust, ..Self::default() });
         };

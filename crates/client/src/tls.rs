@@ -22,6 +22,8 @@ use crate::Error;
 #[derive(Debug, Default)]
 pub struct TlsConfig {
     ca_certificates: Vec<CertificateDer<'static>>,
+    /// The system's CAs are not trusted.
+    is_private: bool,
     client_certificate: Option<Arc<ClientCertificate>>,
     /// Built on first use, so that a process that never uses `https` does not load the system's
     /// CAs.
@@ -55,12 +57,21 @@ impl TlsConfig {
     ///
     /// Fails if a file cannot be read or parsed, or the certificate does not match the key.
     pub fn mutual(files: ClientIdentity<'_>) -> Result<Self, Error> {
-        let client_certificate = ClientCertificate(Mutex::new(read_certified_key(files)?));
-        Ok(Self {
-            ca_certificates: read_ca_certificates(files.authorities)?,
-            client_certificate: Some(Arc::new(client_certificate)),
-            config: OnceCell::new(),
-        })
+        let config = Self { is_private: true, ..Self::with_file(files.authorities)? };
+        config.with_certificate(files.certificate, files.key)
+    }
+
+    /// Presents the certificate chain and the key in these PEM files to a server that requests a
+    /// client certificate.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a file cannot be read or parsed, or the certificate does not match the key.
+    pub fn with_certificate(self, certificate: &Path, key: &Path) -> Result<Self, Error> {
+        let client_certificate =
+            ClientCertificate(Mutex::new(read_certified_key(certificate, key)?));
+        let client_certificate = Some(Arc::new(client_certificate));
+        Ok(Self { client_certificate, config: OnceCell::new(), ..self })
     }
 
     /// Reloads the client certificate and its key. New connections present the new certificate.
@@ -69,11 +80,21 @@ impl TlsConfig {
     ///
     /// Fails like [`TlsConfig::mutual`]. The previous certificate then stays in use.
     pub fn renew(&self, files: ClientIdentity<'_>) -> Result<(), Error> {
-        let renewed = read_certified_key(files)?;
-        if let Some(client_certificate) = &self.client_certificate {
-            *client_certificate.0.lock().unwrap_or_else(PoisonError::into_inner) = renewed;
-        }
-        Ok(())
+        self.reload_certificate(files.certificate, files.key).map(drop)
+    }
+
+    /// Like [`TlsConfig::renew`], and returns true if the certificate has changed.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`TlsConfig::with_certificate`]. The previous certificate then stays in use.
+    pub fn reload_certificate(&self, certificate: &Path, key: &Path) -> Result<bool, Error> {
+        let renewed = read_certified_key(certificate, key)?;
+        let Some(client_certificate) = &self.client_certificate else { return Ok(false) };
+        let mut current = client_certificate.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let has_changed = current.cert != renewed.cert;
+        *current = renewed;
+        Ok(has_changed)
     }
 
     /// Returns the rustls configuration, and builds it on the first call.
@@ -106,7 +127,7 @@ impl TlsConfig {
 
     async fn build(&self) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
-        if self.client_certificate.is_none()
+        if !self.is_private
             && let Ok(system) =
                 tokio::task::spawn_blocking(rustls_native_certs::load_native_certs).await
         {
@@ -186,16 +207,16 @@ fn read_ca_certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, Err
     Ok(certificates)
 }
 
-fn read_certified_key(files: ClientIdentity<'_>) -> Result<Arc<CertifiedKey>, Error> {
-    let chain = read_certificates(files.certificate)?;
-    let key = PrivateKeyDer::from_pem_slice(&read_pem(files.key)?).map_err(|error| {
-        file_error(files.key, "the file contains no valid PEM private key").because(error)
+fn read_certified_key(certificate: &Path, key: &Path) -> Result<Arc<CertifiedKey>, Error> {
+    let chain = read_certificates(certificate)?;
+    let key = PrivateKeyDer::from_pem_slice(&read_pem(key)?).map_err(|error| {
+        file_error(key, "the file contains no valid PEM private key").because(error)
     })?;
     let provider = rustls::crypto::ring::default_provider();
     let certified_key = CertifiedKey::from_der(chain, key, &provider).map_err(|error| {
         let problem =
             "the certificate does not match the private key, or the key type is unsupported";
-        file_error(files.certificate, problem).because(error)
+        file_error(certificate, problem).because(error)
     })?;
     Ok(Arc::new(certified_key))
 }

@@ -1,5 +1,7 @@
 //! Coordinator settings: `deploy/config/coordinator.toml`, then `QUARTET_*` variables, then flags.
 
+use std::path::Path;
+
 use chassis::auth::{Need, Rule, rule};
 use chassis::config::Extensions;
 use chassis::{Base, ServiceConfig, StartError, browser};
@@ -66,12 +68,38 @@ impl Default for Auth {
     }
 }
 
-/// Settings for `--force-new-cluster`. They are an extension, because a new field in [`Config`]
-/// would break struct literals.
+/// The settings that are extensions, because a new field in [`Config`] would break struct literals.
 #[derive(Serialize, Deserialize)]
-pub(crate) struct RecoverySettings {
+#[serde(default)]
+pub(crate) struct ConfigExtensions {
     /// Added to the revision by a forced recovery, so that no revision is issued twice.
     pub(crate) force_bump_revision: u64,
+    /// Interval of the progress notifications for idle etcd watches that request them.
+    pub(crate) watch_progress_interval_ms: u64,
+    pub(crate) auth: AuthExtensions,
+}
+
+/// The keys of `[auth]` that [`Auth`] has no field for.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct AuthExtensions {
+    /// A request without a token acts as the user that its client certificate's common name names.
+    pub(crate) certificate_users: bool,
+}
+
+impl Default for ConfigExtensions {
+    fn default() -> Self {
+        Self {
+            force_bump_revision: 1_000_000_000,
+            watch_progress_interval_ms: 600_000,
+            auth: AuthExtensions { certificate_users: true },
+        }
+    }
+}
+
+impl ConfigExtensions {
+    pub(crate) fn of(extensions: &Extensions) -> Self {
+        extensions.service().expect("the settings were validated before startup")
+    }
 }
 
 /// The equivalents of etcd's `--host-whitelist` and `--cors`. They add to the `[browser]` settings.
@@ -217,12 +245,16 @@ impl ServiceConfig for Config {
     }
 
     fn default_extensions() -> Extensions {
-        Extensions::default().with_service(&RecoverySettings { force_bump_revision: 1_000_000_000 })
+        Extensions::default().with_service(&ConfigExtensions::default())
     }
 
     fn validate_extensions(&self, extensions: &Extensions) -> Result<(), String> {
+        let extensions: ConfigExtensions = extensions.service()?;
+        if !(100..=86_400_000).contains(&extensions.watch_progress_interval_ms) {
+            return Err("watch_progress_interval_ms must be between 100 and 86400000".into());
+        }
         // Clients read revisions as JSON numbers, which are exact up to 2^53.
-        if extensions.service::<RecoverySettings>()?.force_bump_revision > 1_000_000_000_000 {
+        if extensions.force_bump_revision > 1_000_000_000_000 {
             return Err("force_bump_revision must be at most 1000000000000".into());
         }
         Ok(())
@@ -230,6 +262,7 @@ impl ServiceConfig for Config {
 
     fn check_files(&self) -> Result<(), StartError> {
         let Base { data_dir, node, .. } = &self.base;
+        check_not_etcd(data_dir)?;
         let cluster = &self.cluster.members;
         // The peer and client URLs play no part in the check.
         Startup::new(data_dir, GROUP, cluster, node, "", "").map_err(StartError::from_error)?;
@@ -261,6 +294,18 @@ impl ServiceConfig for Config {
         }
         Ok(())
     }
+}
+
+/// Rejects etcd's data directory. Starting in it would look to clients like the loss of all keys.
+fn check_not_etcd(data_dir: &Path) -> Result<(), StartError> {
+    if !data_dir.join("member/snap/db").exists() || data_dir.join("wal").exists() {
+        return Ok(());
+    }
+    Err(StartError::new(format!(
+        "data_dir: `{}` contains etcd's data, which the coordinator cannot read; use an empty \
+         directory, or copy the data with `quartet-coordinator migrate`",
+        data_dir.display()
+    )))
 }
 
 #[cfg(test)]

@@ -15,10 +15,11 @@ use crate::state_machine::clock::StoreClock;
 use crate::state_machine::pins::Pins;
 use crate::state_machine::{Outcome, SharedStore, StoreMachine};
 use crate::store::{
-    Access, Actor, AlarmKind, AuthCommand, AuthError, Caller, Command, Compacted, Denied,
-    Deregistered, Enqueue, EnqueueError, GrantError, KeyRange, Lease, LeaseId, LeaseNotFound,
-    LeaseSeen, RangeReads, Registered, Registration, Reply, Request, Revision, RevisionError,
-    Revoked, Snapshot, Stamp, Store, TokenDigest, Txn, TxnError, TxnResult, Waiter,
+    Access, Actor, AlarmKind, AuthCommand, AuthError, Author, Caller, Command, Compacted, Denied,
+    Deregistered, Enqueue, EnqueueError, GrantError, Identity, KeyRange, Lease, LeaseId,
+    LeaseNotFound, LeaseSeen, RangeReads, Registered, Registration, Reply, Request, Revision,
+    RevisionError, Revoked, Snapshot, Stamp, Store, Subject, TokenDigest, Txn, TxnError, TxnResult,
+    Waiter,
 };
 use crate::trace;
 
@@ -40,7 +41,7 @@ const MAX_USED_TOKENS: usize = 1024;
 #[derive(Clone)]
 pub struct Coordinator {
     inner: Arc<Inner>,
-    actor: Actor,
+    subject: Subject,
 }
 
 impl std::fmt::Debug for Coordinator {
@@ -82,58 +83,66 @@ impl Coordinator {
             metrics,
             used_tokens,
         };
-        (Self { inner: Arc::new(inner), actor: Actor::Caller(Caller::Node) }, used)
+        (
+            Self { inner: Arc::new(inner), subject: Subject::Actor(Actor::Caller(Caller::Node)) },
+            used,
+        )
     }
 
     /// Returns a handle that acts on behalf of `actor`.
     #[must_use]
     pub fn acting_for(&self, actor: Actor) -> Self {
-        Self { inner: Arc::clone(&self.inner), actor }
+        self.with_subject(Subject::Actor(actor))
+    }
+
+    /// Like [`acting_for`](Self::acting_for), for any kind of client.
+    pub(crate) fn with_subject(&self, subject: Subject) -> Self {
+        Self { inner: Arc::clone(&self.inner), subject }
     }
 
     /// Returns true if requests need credentials, because of the store's users or a tokens file.
     #[must_use]
     pub fn requires_auth(&self) -> bool {
-        self.is_auth_enabled() || !matches!(self.actor, Actor::Caller(_))
+        self.is_auth_enabled()
+            || matches!(self.subject, Subject::Actor(Actor::Granted(_) | Actor::Refused(_)))
     }
 
     /// Fails unless the caller may read every key in the range.
     pub fn may_read(&self, store: &Store, range: &KeyRange) -> Result<(), Failure> {
-        self.authorize(store, |now_ms| store.check_access(&self.actor, now_ms, Access::Read, range))
+        self.authorize(store, |identity| store.auth.check(identity, Access::Read, range))
     }
 
     /// Fails unless the caller may write every key in the range.
     pub fn may_write(&self, store: &Store, range: &KeyRange) -> Result<(), Failure> {
-        self.authorize(store, |now_ms| {
-            store.check_access(&self.actor, now_ms, Access::Write, range)
-        })
+        self.authorize(store, |identity| store.auth.check(identity, Access::Write, range))
     }
 
     /// Fails unless the caller is an administrator.
     pub fn may_administer(&self, store: &Store) -> Result<(), Failure> {
-        self.authorize(store, |now_ms| store.check_root(&self.actor, now_ms))
+        self.authorize(store, |identity| store.auth.check_root(identity))
     }
 
     /// Fails unless the caller may run both branches of the transaction.
     pub fn check_txn(&self, store: &Store, txn: &Txn) -> Result<(), Failure> {
-        self.authorize(store, |now_ms| store.check_txn(&self.actor, now_ms, txn))
+        self.authorize(store, |identity| store.check_txn_as(identity, txn))
     }
 
     /// Returns the caller's user name, or `None` if authentication is disabled or the caller is not
     /// a user of the store.
     pub fn user<'a>(&self, store: &'a Store) -> Result<Option<&'a str>, Failure> {
-        let user = store.auth.user_of(&self.actor, self.now_ms());
+        let user = store.auth.user_of_subject(&self.subject, self.now_ms());
         user.map_err(Failure::Denied)
     }
 
     fn authorize(
         &self,
         store: &Store,
-        check: impl FnOnce(u64) -> Result<(), Denied>,
+        check: impl FnOnce(Identity<'_>) -> Result<(), Denied>,
     ) -> Result<(), Failure> {
         let now_ms = self.now_ms();
-        check(now_ms).map_err(Failure::Denied)?;
-        if let Actor::Caller(Caller::Token(token)) = self.actor
+        let identity = store.auth.identify_subject(&self.subject, now_ms);
+        identity.and_then(check).map_err(Failure::Denied)?;
+        if let Subject::Actor(Actor::Caller(Caller::Token(token))) = self.subject
             && store.auth.needs_refresh(token, now_ms)
         {
             // If the queue is full, a later use refreshes the token.
@@ -282,7 +291,7 @@ impl Coordinator {
     pub(crate) async fn reject_compaction(&self) -> CommandError<RevisionError> {
         let checked = self.snapshot().await.and_then(|store| {
             let command = Command::Compact { revision: Revision(0) };
-            store.check_command(&self.actor, &command).map_err(Failure::Denied)?;
+            self.authorize(&store, |identity| store.check_command_as(identity, &command))?;
             Ok(RevisionError::Compacted { oldest: store.mvcc.compacted() })
         });
         checked.map_or_else(CommandError::Failed, CommandError::Refused)
@@ -370,19 +379,38 @@ impl Coordinator {
             // Boxed, because few commands get here and the future of each would grow.
             Box::pin(self.wait_for_memory()).await?;
         }
+        let mut author = match &self.subject {
+            Subject::Actor(Actor::Caller(caller)) => Author::Caller(*caller),
+            Subject::Actor(actor) => {
+                self.recent().await.check_command(actor, &command).map_err(Failure::Denied)?;
+                Author::Caller(Caller::Node)
+            }
+            Subject::Certificate(name) if self.is_auth_enabled() => Author::Certificate(name),
+            // Without authentication the name is irrelevant, and older members cannot apply it.
+            Subject::Certificate(_) => Author::Caller(Caller::Anonymous),
+        };
+        loop {
+            let outcome = self.submit(&command, author).await;
+            match (&outcome, &self.subject, author) {
+                // Authentication was enabled before the command was applied, so it changed nothing.
+                (
+                    Err(Failure::Denied(Denied::NoToken)),
+                    Subject::Certificate(name),
+                    Author::Caller(_),
+                ) => author = Author::Certificate(name),
+                _ => return outcome,
+            }
+        }
+    }
+
+    /// Proposes a command and waits until it has been applied.
+    async fn submit(&self, command: &Command, author: Author<'_>) -> Result<Outcome, Failure> {
         // A compaction makes the surcharge obsolete, and it would keep the NOSPACE alarm raised.
         let surcharge =
             if command.is_compaction() { 0 } else { self.inner.shared_store.surcharge_bytes() };
         let surcharge = surcharge.min(self.quota_bytes());
         let stamp = Stamp { now_ms: self.now_ms(), quota_bytes: self.quota_bytes() - surcharge };
-        let caller = match &self.actor {
-            Actor::Caller(caller) => *caller,
-            actor => {
-                self.recent().await.check_command(actor, &command).map_err(Failure::Denied)?;
-                Caller::Node
-            }
-        };
-        let (encoded, group) = (command.encode(stamp, caller), &self.inner.group);
+        let (encoded, group) = (command.encode_with_author(stamp, author), &self.inner.group);
         let proposed = async {
             match command.is_freeing() {
                 true => group.propose_freeing(encoded).await,
@@ -390,7 +418,7 @@ impl Coordinator {
                 false => group.propose(encoded).await,
             }
         };
-        let span = trace::command(&command);
+        let span = trace::command(command);
         let outcome = match tokio::time::timeout(COMMAND_TIMEOUT, span.instrument(proposed)).await {
             Ok(outcome) => outcome.map_err(Failure::from),
             Err(_elapsed) => Err(Failure::Indeterminate),

@@ -66,6 +66,7 @@ mod watch;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use chassis::config::Listener;
 use chassis::{Context, Service, StartError};
 use tokio::sync::Notify;
 
@@ -99,21 +100,17 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     clock.follow(shared_store.load().now_ms());
     let (publish, published) = tokio::sync::watch::channel(shared_store.load());
     let subscribed = Arc::new(Notify::new());
+    let quota_bytes = config.quota_bytes;
     let (coordinator, used_tokens) = Coordinator::new(
         group.clone(),
         shared_store.clone(),
         published,
         Arc::clone(&subscribed),
         clock,
-        Capacity { quota_bytes: config.quota_bytes, data_dir: config.base.data_dir.clone() },
+        Capacity { quota_bytes, data_dir: config.base.data_dir.clone() },
         Metrics::new(&context.metrics),
     );
-    Metrics::observe(
-        &context.metrics,
-        shared_store.clone(),
-        group.leadership(),
-        config.quota_bytes,
-    );
+    Metrics::observe(&context.metrics, shared_store.clone(), group.leadership(), quota_bytes);
     let mut leader_init = LeaderInit::new(coordinator.clone());
     if is_standalone {
         leader_init.initialize_at_start().await?;
@@ -138,6 +135,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let fenced = local.startup.fenced(&local.groups);
     let (failed, ended) = (local.groups.failed(), member.group.ended());
     let app = handlers::App::new(coordinator, &member, member.monitor(&context), &context);
+    context.listeners().serve(Listener::METRICS, handlers::monitoring_routes(app.clone()));
     let (public, fast_path) = handlers::public_routes(app);
     Ok(Service {
         front: fast_path,

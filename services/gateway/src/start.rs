@@ -59,7 +59,7 @@ pub fn run() -> ExitCode {
 pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     context.faces.set([(DASHBOARD, ui::error_page as Render)]);
     let config = &context.config;
-    let etcd = chassis::coordinator(&config.base.coordinator)?;
+    let etcd = chassis::coordinator_client(&context, &config.base.coordinator)?;
     let (tasks, stop) = (&context.tasks, &context.stop);
     let prefixes = [SERVICE_KEYS, METHOD_KEYS, ROUTE_KEYS, CLUSTER_PREFIX];
     let mirrors = prefixes.map(|prefix| watch_prefix(etcd.as_ref(), prefix, &context));

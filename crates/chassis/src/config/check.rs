@@ -1,7 +1,7 @@
 //! Validation of the shared settings.
 
 use super::base::Coordinator;
-use super::{Base, Extensions, ServiceConfig};
+use super::{Base, Extensions, ServiceConfig, listeners};
 
 /// Node names appear in headers, metrics and paths.
 const MAX_NODE_LEN: usize = 64;
@@ -16,13 +16,17 @@ pub(super) fn check<C: ServiceConfig>(config: &C, extensions: &Extensions) -> Re
     if base.zone.len() > MAX_ZONE_LEN {
         return Err(format!("zone must not be longer than {MAX_ZONE_LEN} bytes"));
     }
-    check_listeners(base, config.auth().is_on())?;
+    let (has_tokens, own) = (config.auth().is_on(), config.listeners(extensions));
+    listeners::check(&listeners::endpoints(base, extensions, has_tokens, &own)?, base.insecure)?;
     check_limits(base, extensions)?;
     check_maximums(base)?;
     check_endpoints(base)?;
     check_user(&base.coordinator)?;
     base.tls.check()?;
     base.peer_tls.check()?;
+    extensions.tls.check(&base.tls)?;
+    extensions.peer_tls.check("peer_tls")?;
+    extensions.coordinator.check()?;
     extensions.browser.check()?;
     check_telemetry(base, extensions)?;
     config.validate()?;
@@ -38,29 +42,6 @@ fn check_node(base: &Base) -> Result<(), String> {
         "invalid node name {:?}; use 1 to {MAX_NODE_LEN} letters, digits, `.`, `_` or `-`",
         base.node
     ))
-}
-
-fn check_listeners(base: &Base, has_tokens: bool) -> Result<(), String> {
-    let (public, peer) = (("listen", base.listen), ("peer_listen", base.peer_listen));
-    for ((key, address), is_authenticated) in [(public, has_tokens), (peer, base.peer_tls.is_on())]
-    {
-        if !is_authenticated && !base.insecure && !address.ip().is_loopback() {
-            let remedy = if key == "listen" { "auth.tokens_file" } else { "peer_tls" };
-            let port = address.port();
-            return Err(format!(
-                "{key} = {address} is reachable from other machines but has no \
-                     authentication; listen on 127.0.0.1:{port}, configure {remedy}, or pass \
-                     --insecure"
-            ));
-        }
-    }
-    if base.listen == base.peer_listen && base.listen.port() != 0 {
-        return Err(format!(
-            "listen and peer_listen are both {}; use different ports",
-            base.listen
-        ));
-    }
-    Ok(())
 }
 
 fn check_limits(base: &Base, extensions: &Extensions) -> Result<(), String> {

@@ -7,13 +7,25 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
-use super::{Browser, ServiceConfig};
+use super::{Browser, CoordinatorExtensions, ServiceConfig, TlsExtensions, TlsPolicy};
 
 /// The settings beyond a service's `Config`. A service reads them from `Context::extensions`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
 pub struct Extensions {
+    /// Further addresses of the client listener, in the format of [`super::Listener::new`].
+    pub extra_listen: Vec<String>,
+    /// Further addresses of the peer listener.
+    pub extra_peer_listen: Vec<String>,
+    /// The addresses of a listener that serves only probes and metrics.
+    pub metrics_listen: Vec<String>,
+    /// Further keys of `[coordinator]`.
+    pub coordinator: CoordinatorExtensions,
+    /// Further keys of `[tls]`.
+    pub tls: TlsExtensions,
+    /// Further keys of `[peer_tls]`.
+    pub peer_tls: TlsPolicy,
     /// Host names and origins that web browsers may use.
     pub browser: Browser,
     /// Further keys of `[limits]`.

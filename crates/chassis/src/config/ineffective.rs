@@ -40,6 +40,9 @@ pub(crate) fn setting_warnings<C: ServiceConfig>(config: &C, effective: &[Settin
     if C::SERVICE != "broker" {
         ineffective.push(IneffectiveSetting::new("telemetry.messaging", "outside the broker"));
     }
+    if !config.base().tls.is_on() {
+        ineffective.push(IneffectiveSetting::new("tls", "without tls.certificate_file"));
+    }
     if config.base().peer_tls.certificate_file.is_empty() {
         ineffective.push(IneffectiveSetting::new("peer_tls", "without peer_tls.certificate_file"));
     }

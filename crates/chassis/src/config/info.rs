@@ -2,8 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{Auth, Base, Extensions, ServiceConfig};
+use super::{Auth, Base, Endpoint, Extensions, ServiceConfig, listeners};
 use crate::auth::Rule;
+use crate::start_error::StartError;
 
 /// A [`ServiceConfig`] without its type, so that the server is compiled once, in this crate,
 /// instead of once per service.
@@ -16,14 +17,21 @@ pub(crate) struct ServiceInfo {
     pub(crate) rules: &'static [Rule],
     pub(crate) base: Base,
     pub(crate) extensions: Extensions,
+    /// The configured addresses, starting with `listen` and `peer_listen`.
+    pub(crate) endpoints: Vec<Endpoint>,
     pub(crate) auth: Auth,
     pub(crate) browser: crate::browser::Rules,
     pub(crate) meta: BTreeMap<String, String>,
 }
 
 impl ServiceInfo {
-    pub(crate) fn of<C: ServiceConfig>(config: &C, extensions: Extensions) -> Self {
-        Self {
+    pub(crate) fn of<C: ServiceConfig>(
+        config: &C,
+        extensions: Extensions,
+    ) -> Result<Self, StartError> {
+        let (auth, own) = (config.auth(), config.listeners(&extensions));
+        let endpoints = listeners::endpoints(config.base(), &extensions, auth.is_on(), &own);
+        Ok(Self {
             service: C::SERVICE,
             ready_message: C::READY,
             writes_in_bursts: C::WRITES_IN_BURSTS,
@@ -31,9 +39,10 @@ impl ServiceInfo {
             rules: C::RULES,
             base: config.base().clone(),
             extensions,
-            auth: config.auth(),
+            endpoints: endpoints.map_err(StartError::new)?,
+            auth,
             browser: config.browser_rules(),
             meta: config.meta(),
-        }
+        })
     }
 }

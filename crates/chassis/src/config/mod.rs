@@ -21,9 +21,11 @@ mod file;
 mod ineffective;
 mod info;
 mod keys;
+mod listeners;
 mod load;
 mod show;
 mod sources;
+mod tls;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -39,8 +41,11 @@ pub use extensions::{Extensions, LimitExtensions, TelemetryExtensions};
 pub use ineffective::IneffectiveSetting;
 pub(crate) use ineffective::setting_warnings;
 pub(crate) use info::ServiceInfo;
+pub use listeners::Listener;
+pub(crate) use listeners::{Endpoint, Purpose};
 pub(crate) use load::{Loaded, Sources, load, variable_warnings};
 pub(crate) use show::show;
+pub use tls::{CoordinatorExtensions, TlsExtensions, TlsPolicy};
 
 use crate::auth::Rule;
 pub use crate::browser::settings::Browser;
@@ -86,6 +91,11 @@ pub trait ServiceConfig:
 
     /// The authorization rules, which apply if authentication is enabled.
     const RULES: &'static [Rule] = &[];
+
+    /// The service's listeners besides the client, peer and metrics listeners.
+    fn listeners(&self, _extensions: &Extensions) -> Vec<Listener> {
+        Vec::new()
+    }
 
     /// The service's additions to the `[browser]` settings.
     fn browser_rules(&self) -> crate::browser::Rules {

@@ -11,6 +11,8 @@ pub(super) const PREFIX: &str = "QUARTET_";
 const NOT_SETTINGS: &[&str] = &[
     "QUARTET_BIN",
     "QUARTET_CA_FILE",
+    "QUARTET_CERT_FILE",
+    "QUARTET_KEY_FILE",
     "QUARTET_CONFIG",
     "QUARTET_PORT_OFFSET",
     "QUARTET_PROFILE",

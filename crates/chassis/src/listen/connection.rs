@@ -191,9 +191,14 @@ impl Server {
             has_many_streams: false,
             route: None,
         };
+        // Boxed, because the size of the connection's future matters.
+        let common_name = super::tls::common_name(&socket).map(Box::new);
         let io = HttpSocket::new(socket, Arc::clone(state), Arc::clone(&self.rejections));
         let (app, state) = (Arc::clone(&self.app), Arc::clone(state));
-        let service = service_fn(move |request| {
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            if let Some(name) = common_name.as_deref() {
+                request.extensions_mut().insert(name.clone());
+            }
             state.start_handling();
             // Each open stream holds one reference to the state.
             let has_many_streams = Arc::strong_count(&state) > UNCHARGED_STREAMS;

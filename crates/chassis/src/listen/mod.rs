@@ -6,6 +6,7 @@
 mod background;
 mod body_drain;
 mod body_prefetch;
+mod certificate;
 mod connection;
 mod connection_state;
 mod rejection;
@@ -36,6 +37,7 @@ use crate::config::Limits;
 use crate::layers::{FastPathService, RejectionReporter};
 use crate::per_ip_limit::PerIpLimit;
 use crate::request_info::RequestInfo;
+pub use certificate::client_common_name;
 use routes::Routes;
 pub(crate) use tls::ServerTls;
 pub use wake_filter::without_self_wake;

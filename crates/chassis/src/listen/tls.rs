@@ -1,4 +1,4 @@
-//! TLS for the client listener and mTLS for the peer listener.
+//! TLS for the client listener, optionally with client certificates, and mTLS for the peer listener.
 //!
 //! Certificates are reloaded when their files change. If the new files are invalid, the previous
 //! certificate stays in use.
@@ -6,16 +6,16 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
-use rustls::client::verify_server_name;
 use rustls::pki_types::pem::{self, PemObject as _};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::{ParsedCertificate, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
 use tokio_util::either::Either;
 
-use crate::config::{PeerTls, Tls};
+use super::certificate::{self, CommonName, RevokedSerials};
+use crate::config::{PeerTls, Tls, TlsExtensions, TlsPolicy};
 use crate::context::Members;
 use crate::mutex::lock;
 
@@ -37,6 +37,8 @@ pub(crate) enum TlsError {
     Unusable { certificate: &'static str, key: &'static str, source: rustls::Error },
     #[error("{key}: `{path}` contains no usable CA certificate")]
     InvalidCa { key: &'static str, path: String, source: VerifierBuilderError },
+    #[error("{key}: `{path}` contains no valid certificate revocation list in PEM or DER")]
+    InvalidCrl { key: &'static str, path: String },
 }
 
 /// A setting that names a file.
@@ -52,6 +54,7 @@ struct Files {
     key: File,
     /// The CA for client certificates, with mTLS.
     ca: Option<File>,
+    crl: Option<File>,
 }
 
 #[derive(PartialEq, Eq)]
@@ -59,14 +62,22 @@ struct Contents {
     chain: Vec<u8>,
     key: Vec<u8>,
     ca: Option<Vec<u8>>,
+    crl: Option<Vec<u8>>,
+}
+
+/// One version of the files, parsed.
+struct Loaded {
+    config: Arc<ServerConfig>,
+    revoked: RevokedSerials,
 }
 
 /// The reloadable TLS configuration of a listener.
 pub(crate) struct ServerTls {
     files: Files,
-    /// The hosts whose client certificates are accepted, with mTLS.
-    members: Members,
-    current: Mutex<(Contents, Arc<ServerConfig>)>,
+    policy: TlsPolicy,
+    /// The hosts whose client certificates the peer listener accepts.
+    members: Option<Members>,
+    current: Mutex<(Contents, Arc<Loaded>)>,
 }
 
 impl std::fmt::Debug for ServerTls {
@@ -77,21 +88,26 @@ impl std::fmt::Debug for ServerTls {
 
 impl ServerTls {
     /// Loads the configuration of the client listener. Returns `None` if TLS is off.
-    pub(crate) fn open(tls: &Tls) -> Result<Option<Arc<Self>>, TlsError> {
+    pub(crate) fn open(
+        tls: &Tls,
+        extensions: &TlsExtensions,
+    ) -> Result<Option<Arc<Self>>, TlsError> {
         if !tls.is_on() {
             return Ok(None);
         }
         let files = Files {
             certificate: File::new("tls.certificate_file", &tls.certificate_file),
             key: File::new("tls.key_file", &tls.key_file),
-            ca: None,
+            ca: File::optional("tls.client_ca_file", &extensions.client_ca_file),
+            crl: File::optional("tls.crl_file", &extensions.policy.crl_file),
         };
-        Self::of(files, Members::default()).map(Some)
+        Self::of(files, extensions.policy.clone(), None).map(Some)
     }
 
     /// Loads the configuration of the peer listener, which requires a member's client certificate.
     pub(crate) fn open_for_peers(
         tls: &PeerTls,
+        policy: &TlsPolicy,
         members: Members,
     ) -> Result<Option<Arc<Self>>, TlsError> {
         if !tls.is_on() {
@@ -101,14 +117,19 @@ impl ServerTls {
             certificate: File::new("peer_tls.certificate_file", &tls.certificate_file),
             key: File::new("peer_tls.key_file", &tls.key_file),
             ca: Some(File::new("peer_tls.ca_file", &tls.ca_file)),
+            crl: File::optional("peer_tls.crl_file", &policy.crl_file),
         };
-        Self::of(files, members).map(Some)
+        Self::of(files, policy.clone(), Some(members)).map(Some)
     }
 
-    fn of(files: Files, members: Members) -> Result<Arc<Self>, TlsError> {
+    fn of(
+        files: Files,
+        policy: TlsPolicy,
+        members: Option<Members>,
+    ) -> Result<Arc<Self>, TlsError> {
         let contents = files.read()?;
-        let config = files.configure(&contents)?;
-        Ok(Arc::new(Self { files, members, current: Mutex::new((contents, config)) }))
+        let loaded = files.load(&contents, &policy)?;
+        Ok(Arc::new(Self { files, policy, members, current: Mutex::new((contents, loaded)) }))
     }
 
     /// Reloads the files and returns true if they have changed.
@@ -117,8 +138,8 @@ impl ServerTls {
         if lock(&self.current).0 == contents {
             return Ok(false);
         }
-        let config = self.files.configure(&contents)?;
-        *lock(&self.current) = (contents, config);
+        let loaded = self.files.load(&contents, &self.policy)?;
+        *lock(&self.current) = (contents, loaded);
         Ok(true)
     }
 
@@ -132,30 +153,55 @@ impl ServerTls {
         if stream.peek(&mut first).await? == 1 && first != [HANDSHAKE] {
             return Ok(Err(stream));
         }
-        let config = Arc::clone(&lock(&self.current).1);
-        let stream = TlsAcceptor::from(config).accept(stream).await?;
+        let (loaded, peer) = (Arc::clone(&lock(&self.current).1), stream.peer_addr()?);
+        let accepted = TlsAcceptor::from(Arc::clone(&loaded.config)).accept(stream).await;
+        let stream = accepted.inspect_err(|error| {
+            let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+            if let Some(reason @ rustls::Error::InvalidCertificate(_)) = cause {
+                tracing::warn!(%peer, %reason, "rejected a client certificate");
+            }
+        })?;
         if self.files.ca.is_some() {
-            let presented = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
-            if !presented.is_some_and(|presented| is_member_certificate(presented, &self.members)) {
-                // The CA may also sign certificates for hosts outside the cluster.
-                tracing::warn!(
-                    "rejected a peer certificate that matches no member's host; reissue \
-                         it or add its host to peer_tls.also"
-                );
+            let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+            if let Err(reason) = self.authorize(chain, &loaded.revoked) {
+                tracing::warn!(%peer, reason, "rejected a client certificate");
                 return Err(io::ErrorKind::PermissionDenied.into());
             }
         }
         Ok(Ok(Either::Right(Box::new(stream))))
     }
+
+    /// Applies the restrictions to a chain that the CA has signed. The error is the reason.
+    fn authorize(
+        &self,
+        chain: &[CertificateDer<'_>],
+        revoked: &RevokedSerials,
+    ) -> Result<(), &'static str> {
+        let TlsPolicy { allowed_common_names: names, allowed_sans: hosts, .. } = &self.policy;
+        let leaf = chain.first().ok_or("the client presented no certificate")?;
+        let is_valid_for = |host: &str| certificate::is_valid_for(leaf, host);
+        let has_allowed_name =
+            || certificate::common_name(leaf).is_some_and(|it| names.contains(&it));
+        if chain.iter().any(|certificate| revoked.contains(certificate)) {
+            Err("it is revoked in crl_file")
+        } else if !names.is_empty() && !has_allowed_name() {
+            Err("its common name is not in allowed_common_names")
+        } else if !hosts.is_empty() && !hosts.iter().any(|host| is_valid_for(host)) {
+            Err("it is not valid for any host in allowed_sans")
+        } else if self.members.as_ref().is_some_and(|members| !members.any(&is_valid_for)) {
+            // The CA may also sign certificates for clients and for hosts outside the cluster.
+            Err("it matches no member's host; reissue it or add its host to peer_tls.also")
+        } else {
+            Ok(())
+        }
+    }
 }
 
-/// Returns true if a certificate is valid for the host of a member.
-fn is_member_certificate(presented: &CertificateDer<'_>, members: &Members) -> bool {
-    let Ok(parsed) = ParsedCertificate::try_from(presented) else { return false };
-    members.any(&|host| {
-        let name = ServerName::try_from(host.trim_matches(['[', ']']));
-        name.is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
-    })
+/// Returns the common name of the connection's verified client certificate.
+pub(super) fn common_name(transport: &Transport) -> Option<CommonName> {
+    let Either::Right(stream) = transport else { return None };
+    let name = certificate::common_name(stream.get_ref().1.peer_certificates()?.first()?)?;
+    Some(CommonName(name.into()))
 }
 
 impl File {
@@ -163,10 +209,20 @@ impl File {
         Self { key, path: path.to_owned() }
     }
 
+    fn optional(key: &'static str, path: &str) -> Option<Self> {
+        (!path.is_empty()).then(|| Self::new(key, path))
+    }
+
+    fn unreadable(&self, source: io::Error) -> TlsError {
+        TlsError::Unreadable { key: self.key, path: self.path.clone(), source }
+    }
+
+    fn read_binary(&self) -> Result<Vec<u8>, TlsError> {
+        std::fs::read(&self.path).map_err(|source| self.unreadable(source))
+    }
+
     fn read(&self) -> Result<Vec<u8>, TlsError> {
-        let Self { key, path } = self;
-        let unreadable = |source| TlsError::Unreadable { key, path: path.clone(), source };
-        crate::text_file::read_pem(path).map_err(unreadable)
+        crate::text_file::read_pem(&self.path).map_err(|source| self.unreadable(source))
     }
 
     fn certificates(&self, contents: &[u8]) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -187,19 +243,37 @@ impl Files {
             chain: self.certificate.read()?,
             key: self.key.read()?,
             ca: self.ca.as_ref().map(File::read).transpose()?,
+            crl: self.crl.as_ref().map(File::read_binary).transpose()?,
         })
     }
 
-    fn configure(&self, contents: &Contents) -> Result<Arc<ServerConfig>, TlsError> {
+    fn load(&self, contents: &Contents, policy: &TlsPolicy) -> Result<Arc<Loaded>, TlsError> {
+        let revoked = match (&self.crl, &contents.crl) {
+            (Some(File { key, path }), Some(contents)) => RevokedSerials::parse(contents)
+                .ok_or_else(|| TlsError::InvalidCrl { key, path: path.clone() })?,
+            _ => RevokedSerials::default(),
+        };
+        Ok(Arc::new(Loaded { config: self.configure(contents, policy)?, revoked }))
+    }
+
+    fn configure(
+        &self,
+        contents: &Contents,
+        policy: &TlsPolicy,
+    ) -> Result<Arc<ServerConfig>, TlsError> {
         let chain = self.certificate.certificates(&contents.chain)?;
         let key = PrivateKeyDer::from_pem_slice(&contents.key).map_err(|source| {
             let File { key, path } = self.key.clone();
             TlsError::Malformed { key, path, kind: "private key", source }
         })?;
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut provider = rustls::crypto::ring::default_provider();
+        provider.cipher_suites.retain(|suite| policy.allows_suite(*suite));
+        let mut versions = rustls::ALL_VERSIONS.to_vec();
+        versions.retain(|it| provider.cipher_suites.iter().any(|suite| suite.version() == *it));
+        let provider = Arc::new(provider);
         let config = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .expect("the crypto provider supports TLS 1.2 and 1.3");
+            .with_protocol_versions(&versions)
+            .expect("a valid policy allows at least one cipher suite");
         let config = match (&self.ca, &contents.ca) {
             (Some(file), Some(contents)) => {
                 let mut roots = RootCertStore::empty();
@@ -241,7 +315,8 @@ mod tests {
                 .unwrap();
         };
         renew();
-        let tls = ServerTls::open(&files).unwrap().expect("TLS is configured");
+        let tls =
+            ServerTls::open(&files, &TlsExtensions::default()).unwrap().expect("TLS is configured");
         assert!(!tls.reload().unwrap());
         let first = Arc::clone(&lock(&tls.current).1);
         renew();

@@ -1,11 +1,10 @@
 //! The startup banner.
 
 use std::fmt::Write as _;
-use std::net::SocketAddr;
 
 use super::healthcheck::reachable;
 use crate::VERSION;
-use crate::config::{Base, LogFormat};
+use crate::config::{Endpoint, Listener, LogFormat, Purpose};
 use crate::context::Context;
 use crate::server::Server;
 
@@ -35,10 +34,16 @@ fn banner(server: &Server, tracing: &str) -> String {
         let _ = writeln!(text, "  {name:<8} {value}");
     };
     let scheme = if base.tls.is_on() { "https" } else { "http" };
-    line("listen", &format!("{scheme}://{listen}"));
-    if server.has_peer_listener {
-        let scheme = if base.peer_tls.is_on() { "https" } else { "http" };
-        line("peers", &format!("{scheme}://{}", context.peer_listen));
+    let is_used = |it: &&Endpoint| server.has_peer_listener || it.purpose != Purpose::Peers;
+    let endpoints = context.listeners().endpoints.iter().filter(is_used);
+    for endpoint in endpoints.clone() {
+        let name = match endpoint.purpose {
+            Purpose::Clients => "listen",
+            Purpose::Peers => "peers",
+            Purpose::Named(Listener::METRICS) => "metrics",
+            Purpose::Named(name) => name,
+        };
+        line(name, &format!("{}://{}", endpoint.scheme(), endpoint.address));
     }
     line("data", &base.data_dir.display().to_string());
     let address = reachable(listen).to_string();
@@ -50,20 +55,13 @@ fn banner(server: &Server, tracing: &str) -> String {
     let address = if scheme == "https" { format!("https://{address}") } else { address };
     let token = if has_tokens { "-H \"Authorization: Bearer $QUARTET_TOKEN\" " } else { "" };
     line("try", &format!("curl {token}{}", example(service, &address)));
-    for address in unauthenticated(base, has_tokens, server.has_peer_listener) {
+    for Endpoint { address, .. } in endpoints.filter(|endpoint| endpoint.is_exposed) {
         line(
             "WARNING",
             &format!("{address} has no authentication: any client can read and change all data"),
         );
     }
     text
-}
-
-/// Returns the listeners that other machines can reach without authentication.
-fn unauthenticated(base: &Base, has_tokens: bool, has_peers: bool) -> Vec<SocketAddr> {
-    let public = (!has_tokens).then_some(base.listen);
-    let peer = (has_peers && !base.peer_tls.is_on()).then_some(base.peer_listen);
-    public.into_iter().chain(peer).filter(|address| !address.ip().is_loopback()).collect()
 }
 
 fn example(service: &str, listen: &str) -> String {
@@ -74,24 +72,5 @@ fn example(service: &str, listen: &str) -> String {
             format!("{listen}/v1/rpc -d '{{\"id\":\"1\",\"method\":\"echo\",\"data\":\"hello\"}}'")
         }
         _ => format!("{listen}/readyz?verbose"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn warning_lists_only_exposed_unauthenticated_listeners() {
-        let mut base = Base { insecure: true, ..Base::new("broker", 7070, 7071) };
-        assert_eq!(unauthenticated(&base, false, true), []);
-        base.peer_listen = "0.0.0.0:7071".parse().unwrap();
-        assert_eq!(unauthenticated(&base, false, true), [base.peer_listen]);
-        base.listen = "0.0.0.0:7070".parse().unwrap();
-        assert_eq!(unauthenticated(&base, false, true), [base.listen, base.peer_listen]);
-        assert_eq!(unauthenticated(&base, true, true), [base.peer_listen]);
-        assert_eq!(unauthenticated(&base, true, false), []);
-        base.peer_tls.certificate_file = "node.pem".into();
-        assert_eq!(unauthenticated(&base, true, true), []);
     }
 }

@@ -6,6 +6,7 @@ use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint, value_parser};
 use clap_complete::Shell;
 
+use super::healthcheck::CertificateFiles;
 use super::preflight::Target;
 use crate::VERSION;
 use crate::config::Sources;
@@ -18,11 +19,12 @@ pub(super) enum Invocation {
 }
 
 /// The commands that need the settings.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Task {
     Serve,
     CheckConfig(Target),
-    Healthcheck,
+    /// With the client certificate from the flags.
+    Healthcheck(Option<CertificateFiles>),
 }
 
 /// Flags that stand for a key: (key, flag, placeholder, help).
@@ -64,7 +66,12 @@ pub(super) fn parse(
             (Task::CheckConfig(Target::OtherHost), Some(after))
         }
         Some(("check-config", after)) => (Task::CheckConfig(Target::ThisHost), Some(after)),
-        Some(("healthcheck", after)) => (Task::Healthcheck, Some(after)),
+        Some(("healthcheck", after)) => {
+            let file = |flag| after.get_one::<PathBuf>(flag).cloned();
+            let files = file("cert-file").zip(file("key-file"));
+            let files = files.map(|(certificate, key)| CertificateFiles { certificate, key });
+            (Task::Healthcheck(files), Some(after))
+        }
         Some(("man", _)) => return Ok(Invocation::Man),
         Some(("completion", after)) => {
             return Ok(Invocation::Completion(*after.get_one("shell").expect("it is required")));
@@ -97,7 +104,8 @@ pub(super) fn command(service: &'static str, help: &str, subcommands: Vec<Comman
         .arg(other_host);
     let healthcheck = Command::new("healthcheck")
         .about("Query /readyz of the running service; exit with 0 if it is ready and 1 if not")
-        .args(setting_flags());
+        .args(setting_flags())
+        .args(client_certificate_flags());
     let shell = Arg::new("shell")
         .value_name("SHELL")
         .value_parser(value_parser!(Shell))
@@ -151,6 +159,20 @@ fn setting_flags() -> Vec<Arg> {
         Arg::new(flag).long(flag).value_name(placeholder).help(help)
     });
     [file].into_iter().chain(keys).chain([insecure, set]).collect()
+}
+
+fn client_certificate_flags() -> [Arg; 2] {
+    let flag = |name: &'static str, other: &'static str| {
+        let flag = Arg::new(name).long(name).value_name("FILE").requires(other);
+        flag.value_parser(value_parser!(PathBuf)).value_hint(ValueHint::FilePath)
+    };
+    [
+        flag("cert-file", "key-file").help(
+            "PEM file with a client certificate, for a node that requires one. Default: \
+             tls.certificate_file",
+        ),
+        flag("key-file", "cert-file").help("PEM file with the private key of --cert-file"),
+    ]
 }
 
 fn about(service: &str) -> &'static str {
@@ -207,7 +229,7 @@ mod tests {
         assert_eq!(sources.flags, [("node", "n1".to_owned(), "node")]);
         assert_eq!(sources.assignments, ["a=1", "b=2"]);
         let (task, sources) = read(&["healthcheck", "--listen", "127.0.0.1:1", "--insecure"]);
-        assert_eq!((task, sources.flags.len()), (Task::Healthcheck, 2));
+        assert_eq!((task, sources.flags.len()), (Task::Healthcheck(None), 2));
         assert_eq!(read(&[]).0, Task::Serve);
     }
 

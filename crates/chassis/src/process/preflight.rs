@@ -6,7 +6,6 @@
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
-use std::net::SocketAddr;
 use std::path::Path;
 
 use rustix::fs::Access;
@@ -15,10 +14,10 @@ use tokio::net::TcpSocket;
 
 use crate::auth::Authenticator;
 use crate::clock::Clock;
-use crate::config::{Base, ServiceInfo};
+use crate::config::{Base, Endpoint, Purpose, ServiceInfo};
 use crate::context::Members;
 use crate::listen::ServerTls;
-use crate::server::{self, registration};
+use crate::server::{self, ClientTls, registration};
 use crate::start_error::StartError;
 
 /// The machine that the settings are checked for.
@@ -35,15 +34,15 @@ pub(super) fn check(
     service_files: Result<(), StartError>,
     target: Target,
 ) -> Result<(), StartError> {
-    let base = &info.base;
+    let ServiceInfo { base, extensions, .. } = info;
     let files = [
         Authenticator::open(&info.auth.tokens_file, info.rules, Clock::system())
             .map(drop)
             .map_err(StartError::from_error),
-        ServerTls::open(&base.tls).map(drop).map_err(StartError::from_error),
-        ServerTls::open_for_peers(&base.peer_tls, Members::default())
+        ServerTls::open(&base.tls, &extensions.tls).map(drop).map_err(StartError::from_error),
+        ServerTls::open_for_peers(&base.peer_tls, &extensions.peer_tls, Members::default())
             .map_err(StartError::from_error)
-            .and_then(|_| server::trust(&base.peer_tls).map(drop)),
+            .and_then(|_| ClientTls::load(info).map(drop)),
         registration::coordinator(&base.coordinator).map(drop),
         service_files,
     ];
@@ -61,7 +60,8 @@ pub(super) fn check(
     if !base.coordinator.endpoints.is_empty() {
         registration::advertised(&base.advertise, base.listen)?;
     }
-    check_address("listen", base.listen)?;
+    let is_used = |endpoint: &&Endpoint| info.is_stateful || endpoint.purpose != Purpose::Peers;
+    info.endpoints.iter().filter(is_used).try_for_each(check_address)?;
     if info.is_stateful {
         check_peer_address(base)?;
         check_data_dir(&base.data_dir)?;
@@ -86,11 +86,12 @@ fn check_peer_address(Base { listen, peer_listen, .. }: &Base) -> Result<(), Sta
             "listen = {listen} and peer_listen = {peer_listen} overlap; use different ports"
         )));
     }
-    check_address("peer_listen", *peer_listen)
+    Ok(())
 }
 
 /// Binds without listening, which finds foreign addresses and privileged ports.
-fn check_address(key: &str, address: SocketAddr) -> Result<(), StartError> {
+fn check_address(endpoint: &Endpoint) -> Result<(), StartError> {
+    let address = endpoint.address;
     let socket = if address.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() };
     let bound = socket.and_then(|socket| {
         socket.set_reuseaddr(true)?;
@@ -98,7 +99,7 @@ fn check_address(key: &str, address: SocketAddr) -> Result<(), StartError> {
     });
     match bound {
         Err(error) if error.kind() != ErrorKind::AddrInUse => {
-            Err(server::cannot_listen(key, address, error))
+            Err(server::cannot_listen(endpoint, error))
         }
         _ => Ok(()),
     }

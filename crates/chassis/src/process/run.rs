@@ -14,7 +14,7 @@ use tokio::runtime::{Builder, Runtime};
 use super::allocator;
 use super::banner::announce;
 use super::flags::{self, Invocation, Task};
-use super::healthcheck;
+use super::healthcheck::Probe;
 use super::manual;
 use super::notify::notify;
 use super::preflight::{self, Target};
@@ -94,10 +94,13 @@ where
         }
     };
     warnings.extend(config::setting_warnings(&config, &effective));
-    let launch = Launch { info: ServiceInfo::of(&config, extensions), environment, warnings };
+    let launch = match ServiceInfo::of(&config, extensions) {
+        Ok(info) => Launch { info, environment, warnings },
+        Err(error) => return report_error(C::SERVICE, &error, USAGE),
+    };
     match task {
         Task::CheckConfig(target) => launch.check_config(config.check_files(), target, &effective),
-        Task::Healthcheck => run_healthcheck(&launch.info.base),
+        Task::Healthcheck(certificate) => run_healthcheck(&Probe::new(&launch.info, certificate)),
         Task::Serve => {
             let service_files = config.check_files();
             let start: Start<'_> =
@@ -147,8 +150,8 @@ fn print(text: &str) {
     let _ = std::io::stdout().write_all(text.as_bytes());
 }
 
-fn run_healthcheck(Base { listen, tls, .. }: &Base) -> ExitCode {
-    match healthcheck::query(*listen, tls.is_on()) {
+fn run_healthcheck(probe: &Probe) -> ExitCode {
+    match probe.query() {
         Ok(Ok(body)) => {
             print(&format!("{body}\n"));
             ExitCode::SUCCESS
@@ -158,7 +161,7 @@ fn run_healthcheck(Base { listen, tls, .. }: &Base) -> ExitCode {
             ExitCode::FAILURE
         }
         Err(error) => {
-            telemetry::note!("cannot query {listen}/readyz: {error}; is the service running?");
+            telemetry::note!("{}", probe.explain(&error));
             ExitCode::FAILURE
         }
     }
@@ -284,8 +287,7 @@ impl Process<'_> {
     async fn run_until_exit(self, info: ServiceInfo, start: Start<'_>) -> Result<(), StartError> {
         let mut signals = Signals::listen()
             .map_err(|error| StartError::with_source("cannot install signal handlers", error))?;
-        let (listen, peer_listen) = (info.base.listen, info.base.peer_listen);
-        let sockets = Sockets::bind(listen, peer_listen).await?;
+        let sockets = Sockets::bind(&info.endpoints).await?;
         let starting = server::start(info, sockets, Clock::system(), self.metrics.clone(), start);
         let mut server = tokio::select! {
             server = starting => server?,

@@ -1,20 +1,21 @@
 //! The server's lifecycle: binding the listeners, starting the service, and graceful shutdown.
 
+mod credentials;
 mod file_reload;
 pub(crate) mod registration;
+mod sockets;
 
-use std::net::SocketAddr;
+use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::Router;
-use client::TlsConfig;
 use client::etcd::{ClusterIdentity, Registration};
 use futures_util::future::BoxFuture;
 use telemetry::ServerLayer;
 use telemetry::metrics::Registry;
-use tokio::net::TcpListener;
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use utoipa::openapi::OpenApi;
@@ -22,8 +23,8 @@ use utoipa::openapi::OpenApi;
 use crate::auth::Authenticator;
 use crate::budget::Budget;
 use crate::clock::Clock;
-use crate::config::{PeerTls, ServiceInfo};
-use crate::context::{Context, Members, PeerGate, Service};
+use crate::config::{Purpose, ServiceInfo};
+use crate::context::{Context, Facilities, Listeners, Members, PeerGate, Service};
 use crate::error_formats::ErrorFormats;
 use crate::fast_path::FastPath;
 use crate::health::{Check, Health};
@@ -34,17 +35,12 @@ use crate::listen::{self, App, Ready, ServerTls, Shutdown};
 use crate::problem::Problem;
 use crate::start_error::StartError;
 use crate::system_routes::SystemRoutes;
+pub(crate) use credentials::ClientTls;
+use sockets::Socket;
+pub(crate) use sockets::{Sockets, cannot_listen};
 
 /// Time for background tasks to flush after `stop`. Each has at most one batch left.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// The two listening sockets. They are bound first, so that a port in use fails startup early.
-#[derive(Debug)]
-pub(crate) struct Sockets {
-    public: TcpListener,
-    /// A bind error matters only if the service has peers.
-    peer: Result<TcpListener, StartError>,
-}
 
 pub(crate) struct Server {
     pub(crate) context: Context<ServiceInfo>,
@@ -54,26 +50,6 @@ pub(crate) struct Server {
     shutdown: Shutdown,
     pub(crate) has_peer_listener: bool,
     _registration: Option<Registration>,
-}
-
-impl Sockets {
-    pub(crate) async fn bind(
-        listen: SocketAddr,
-        peer_listen: SocketAddr,
-    ) -> Result<Self, StartError> {
-        Ok(Self {
-            public: bind("listen", listen).await?,
-            peer: bind("peer_listen", peer_listen).await,
-        })
-    }
-}
-
-async fn bind(key: &str, address: SocketAddr) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).await.map_err(|error| cannot_listen(key, address, error))
-}
-
-pub(crate) fn cannot_listen(key: &str, address: SocketAddr, error: std::io::Error) -> StartError {
-    StartError::with_source(format!("cannot listen on {address}; choose another `{key}`"), error)
 }
 
 /// Starts the server. It serves probes immediately, and the service's routes once `start` returns.
@@ -89,28 +65,36 @@ where
     Fut: Future<Output = Result<Service, StartError>>,
 {
     telemetry::register_client_metrics(&metrics);
-    let budget = Budget::new(config.extensions.limits.max_buffered_bytes, &metrics);
-    let (gate, mut opened) = PeerGate::new(config.extensions.clone(), budget);
-    let context = context(config, &sockets, clock, metrics, gate)?;
+    let (peer_router, mut opened) = mpsc::channel(1);
+    let context = context(config, &sockets, clock, metrics, peer_router)?;
     let started = context.health.check("started", "the service is starting");
     let accepting = context.health.check("accepting", "the service is starting");
     let shutdown = Shutdown::default();
-    // Both listeners share the layer, because a metric can be registered only once.
+    // All listeners share the layer, because a metric can be registered only once.
     let layer = ServerLayer::new(&context.metrics, LOOKUP);
-    let builder = AppBuilder::new(&context, &shutdown, authenticator(&context)?, layer.clone());
-    let public = builder.app();
-    let tls = client_tls(&context)?;
-    let peer_tls = peer_tls(&context)?;
-    let settings = builder.listen_settings(tls);
-    listen::spawn(&context.tasks, sockets.public, public.clone(), settings, shutdown.clone());
+    let authenticator = credentials::authenticator(&context)?;
+    let builder = AppBuilder::new(&context, &shutdown, authenticator, layer.clone());
+    let (tls, peer_tls) = (credentials::server_tls(&context)?, credentials::peer_tls(&context)?);
+    credentials::reload_coordinator_certificate(&context);
+    let (public, mut named) = (builder.app(), BTreeMap::new());
+    for Socket { endpoint, listener } in sockets.public {
+        let app = match endpoint.purpose {
+            Purpose::Named(name) => named.entry(name).or_insert_with(|| builder.named_app()),
+            _ => &public,
+        };
+        let settings = builder.listen_settings(tls.clone().filter(|_| endpoint.is_tls));
+        listen::spawn(&context.tasks, listener, Arc::clone(app), settings, shutdown.clone());
+    }
 
     let mut peer_socket = Some(sockets.peer);
-    let serve_peers = |router, socket: Result<TcpListener, StartError>| {
+    let serve_peers = |router, sockets: Result<Vec<Socket>, StartError>| {
         let builder = AppBuilder::new(&context, &shutdown, None, layer.clone()).for_peers();
         let app = builder.app();
         let _ = app.ready.set(builder.ready(router, None, &OpenApi::default()));
-        let settings = builder.listen_settings(peer_tls.clone());
-        listen::spawn(&context.tasks, socket?, app, settings, shutdown.clone());
+        for Socket { listener, .. } in sockets? {
+            let settings = builder.listen_settings(peer_tls.clone());
+            listen::spawn(&context.tasks, listener, Arc::clone(&app), settings, shutdown.clone());
+        }
         Ok::<(), StartError>(())
     };
     let starting = start(context.clone());
@@ -127,14 +111,13 @@ where
             break service;
         }
     };
-    // The service may have opened the peer gate and finished starting in the same poll.
-    if let Ok(router) = opened.try_recv()
-        && let Some(socket) = peer_socket.take()
-    {
-        serve_peers(router, socket)?;
-    }
     let _ = public.ready.set(builder.ready(service.public, service.front, &service.openapi));
-    if let Some(router) = service.peer
+    for (name, app) in named {
+        let routes = builder.named_routes(context.listeners().take_router(name));
+        let _ = app.ready.set(Ready { routes, fast_path: None });
+    }
+    // The service may have opened the peer gate and finished starting in the same poll.
+    if let Some(router) = opened.try_recv().ok().or(service.peer)
         && let Some(socket) = peer_socket.take()
     {
         serve_peers(router, socket)?;
@@ -153,84 +136,30 @@ where
     })
 }
 
-/// Loads the certificate of the client listener and reloads it when it changes.
-fn client_tls(context: &Context<ServiceInfo>) -> Result<Option<Arc<ServerTls>>, StartError> {
-    let tls = ServerTls::open(&context.config.base.tls).map_err(StartError::from_error)?;
-    if let Some(tls) = tls.clone() {
-        file_reload::spawn(context, "TLS certificate", move || {
-            tls.reload().map_err(StartError::from_error)
-        });
-    }
-    Ok(tls)
-}
-
-/// Loads and reloads the peer certificate, which serves both incoming and outgoing mTLS.
-fn peer_tls(context: &Context<ServiceInfo>) -> Result<Option<Arc<ServerTls>>, StartError> {
-    let tls = ServerTls::open_for_peers(&context.config.base.peer_tls, context.members.clone());
-    let tls = tls.map_err(StartError::from_error)?;
-    if let Some(tls) = tls.clone() {
-        let (trust, config) = (Arc::clone(&context.peer_trust), Arc::clone(&context.config));
-        file_reload::spawn(context, "peer TLS certificate", move || {
-            let has_changed = tls.reload().map_err(StartError::from_error)?;
-            if has_changed {
-                let reloaded = trust.renew(config.base.peer_tls.files());
-                reloaded.map_err(StartError::from_error)?;
-            }
-            Ok(has_changed)
-        });
-    }
-    Ok(tls)
-}
-
-/// Loads the tokens file, if one is configured, and reloads it when it changes.
-fn authenticator(context: &Context<ServiceInfo>) -> Result<Option<Arc<Authenticator>>, StartError> {
-    let ServiceInfo { auth, rules, .. } = &*context.config;
-    let authenticator = Authenticator::open(&auth.tokens_file, rules, context.clock.clone());
-    let authenticator = authenticator.map_err(StartError::from_error)?;
-    if let Some(authenticator) = authenticator.clone() {
-        file_reload::spawn(context, "tokens file", move || {
-            authenticator.tokens.reload().map_err(StartError::from_error)
-        });
-    }
-    Ok(authenticator)
-}
-
-/// TLS client settings for calls to other nodes: to their client listener, and to their peer listener.
-pub(crate) fn trust(peer_tls: &PeerTls) -> Result<(TlsConfig, TlsConfig), StartError> {
-    if !peer_tls.is_on() {
-        return Ok(Default::default());
-    }
-    let failed = |error| StartError::with_source("peer_tls", error);
-    Ok((
-        TlsConfig::with_file(peer_tls.files().authorities).map_err(failed)?,
-        TlsConfig::mutual(peer_tls.files()).map_err(failed)?,
-    ))
-}
-
 fn context(
     config: ServiceInfo,
     sockets: &Sockets,
     clock: Clock,
     metrics: Registry,
-    peers: PeerGate,
+    peer_router: mpsc::Sender<Router>,
 ) -> Result<Context<ServiceInfo>, StartError> {
-    let address = |socket: &TcpListener| {
-        let failed = |error| StartError::with_source("cannot get the address of a listener", error);
-        socket.local_addr().map_err(failed)
+    let (tls, endpoints) = (ClientTls::load(&config)?, sockets.endpoints());
+    let bound = |purpose| endpoints.iter().find(|it| it.purpose == purpose).map(|it| it.address);
+    let listen = bound(Purpose::Clients).unwrap_or(config.base.listen);
+    let peer_listen = bound(Purpose::Peers).unwrap_or(config.base.peer_listen);
+    let facilities = Facilities {
+        extensions: config.extensions.clone(),
+        budget: Budget::new(config.extensions.limits.max_buffered_bytes, &metrics),
+        listeners: Listeners::new(endpoints),
+        coordinator_trust: tls.coordinator,
     };
-    let peer_tls = &config.base.peer_tls;
-    let (trust, peer_trust) = trust(peer_tls)?;
     Ok(Context {
-        trust: Arc::new(trust),
-        peer_trust: Arc::new(peer_trust),
-        members: Members::with(&peer_tls.also),
+        trust: tls.nodes,
+        peer_trust: tls.peers,
+        members: Members::with(&config.base.peer_tls.also),
         node: config.base.node.clone(),
-
-        listen: address(&sockets.public)?,
-        peer_listen: match &sockets.peer {
-            Ok(socket) => address(socket)?,
-            Err(_in_use) => config.base.peer_listen,
-        },
+        listen,
+        peer_listen,
         config: Arc::new(config),
         clock,
         tasks: TaskTracker::new(),
@@ -240,7 +169,7 @@ fn context(
         metrics,
         faces: ErrorFormats::default(),
         bounds: LimitOverrides::default(),
-        peers,
+        peers: PeerGate::new(peer_router, facilities),
     })
 }
 
@@ -292,15 +221,20 @@ impl AppBuilder {
 
     /// Builds the app for the startup phase, which serves the system routes and 503 for all others.
     fn app(&self) -> Arc<App> {
-        let unavailable = || async {
-            let detail = "the service is starting; retry shortly";
-            Problem::new(api::problem::Code::Unavailable, detail)
-                .with_header(http::HeaderName::from_static(client::http::NODE_STATE), "starting")
-        };
-        let router = Router::new()
-            .route("/", axum::routing::any(unavailable))
-            .route("/{*path}", axum::routing::any(unavailable));
-        Arc::new(App { starting: self.routes(router, &OpenApi::default()), ready: OnceLock::new() })
+        let starting = self.routes(unavailable(), &OpenApi::default());
+        Arc::new(App { starting, ready: OnceLock::new() })
+    }
+
+    /// Like [`Self::app`], for an additional listener.
+    fn named_app(&self) -> Arc<App> {
+        Arc::new(App { starting: self.named_routes(unavailable()), ready: OnceLock::new() })
+    }
+
+    /// Adds the probes, the metrics and the middleware to the router of an additional listener.
+    fn named_routes(&self, router: Router) -> Routes {
+        let router = router.merge(self.system_routes.clone().monitoring_router());
+        let router = layers::wrap(router, Arc::clone(&self.middleware), self.layer.clone());
+        Routes::new(router, None, self.middleware.error_formats.clone())
     }
 
     fn ready(&self, router: Router, fast_path: Option<FastPath>, openapi: &OpenApi) -> Ready {
@@ -322,6 +256,18 @@ impl AppBuilder {
         let index = self.system_routes.clone().index_router(openapi).map(wrap);
         Routes::new(router, index, self.middleware.error_formats.clone())
     }
+}
+
+/// Returns a router that responds to every request with 503, for the startup phase.
+fn unavailable() -> Router {
+    let unavailable = || async {
+        let detail = "the service is starting; retry shortly";
+        Problem::new(api::problem::Code::Unavailable, detail)
+            .with_header(http::HeaderName::from_static(client::http::NODE_STATE), "starting")
+    };
+    Router::new()
+        .route("/", axum::routing::any(unavailable))
+        .route("/{*path}", axum::routing::any(unavailable))
 }
 
 impl Server {

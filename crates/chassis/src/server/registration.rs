@@ -25,7 +25,7 @@ const CHECK: &str = "registration";
 /// so that callers stop using it before its listener closes.
 pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registration>, StartError> {
     let base = &context.config.base;
-    let Some(etcd) = coordinator(&base.coordinator)? else { return Ok(None) };
+    let Some(etcd) = coordinator_client(context, &base.coordinator)? else { return Ok(None) };
     let (address, port) = advertised(&base.advertise, context.listen)?;
     let mut meta = context.config.meta.clone();
     // Gateways probe this path and skip nodes that are not ready.
@@ -77,8 +77,34 @@ pub fn is_registration_rejected(health: &Health) -> bool {
     health.findings().iter().any(|finding| finding.name == CHECK && finding.failure.is_some())
 }
 
-/// Creates a client for the configured coordinator, or returns `None` if there is none.
+/// Creates a client for the configured coordinator, or returns `None` if there is none. It presents
+/// no client certificate; see [`coordinator_client`].
 pub fn coordinator(settings: &Coordinator) -> Result<Option<Etcd>, StartError> {
+    connect(settings, None)
+}
+
+/// Like [`coordinator`], and presents `coordinator.certificate_file` if that is set.
+pub fn coordinator_client<C>(
+    context: &Context<C>,
+    settings: &Coordinator,
+) -> Result<Option<Etcd>, StartError> {
+    let certificate = context.extensions().coordinator.files();
+    connect(settings, certificate.map(|_| Arc::clone(context.coordinator_trust())))
+}
+
+/// Returns the TLS settings for the coordinator, without a client certificate.
+pub(super) fn trust(settings: &Coordinator) -> Result<TlsConfig, StartError> {
+    match settings.ca_file.as_str() {
+        "" => Ok(TlsConfig::default()),
+        file => TlsConfig::with_file(Path::new(file))
+            .map_err(|error| StartError::with_source("coordinator.ca_file", error)),
+    }
+}
+
+fn connect(
+    settings: &Coordinator,
+    tls: Option<Arc<TlsConfig>>,
+) -> Result<Option<Etcd>, StartError> {
     if settings.endpoints.is_empty() {
         return Ok(None);
     }
@@ -88,13 +114,9 @@ pub fn coordinator(settings: &Coordinator) -> Result<Option<Etcd>, StartError> {
     });
     let urls = urls.collect::<Result<Vec<_>, _>>()?;
     let failed = |error| StartError::with_source("coordinator.endpoints", error);
-    let trust = match settings.ca_file.as_str() {
-        "" => TlsConfig::default(),
-        file => TlsConfig::with_file(Path::new(file))
-            .map_err(|error| StartError::with_source("coordinator.ca_file", error))?,
-    };
+    let tls = tls.map_or_else(|| trust(settings).map(Arc::new), Ok)?;
     let token = bearer("coordinator.token_file", &settings.token_file)?;
-    let etcd = Etcd::with(urls, Arc::new(trust), token).map_err(failed)?;
+    let etcd = Etcd::with(urls, tls, token).map_err(failed)?;
     Ok(Some(match credentials(settings)? {
         Some(user) => etcd.with_credentials(user),
         None => etcd,

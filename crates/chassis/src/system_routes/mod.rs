@@ -41,12 +41,7 @@ impl SystemRoutes {
         let document = openapi::complete(self.service, openapi);
         let text = serde_json::to_vec(&document).expect("an OpenAPI document is JSON").into();
         let document = JsonBytes(text);
-        let routes: [(&str, MethodRouter<Self>); 9] = [
-            ("/livez", get(health::livez)),
-            ("/healthz", get(health::livez)),
-            ("/readyz", get(health::readyz)),
-            ("/readyz/{check}", get(health::readyz_check)),
-            ("/metrics", get(metrics)),
+        let routes: [(&str, MethodRouter<Self>); 4] = [
             ("/version", get(version)),
             (
                 "/openapi.json",
@@ -55,8 +50,29 @@ impl SystemRoutes {
             ("/docs", get(docs::page)),
             ("/docs/{asset}", get(docs::asset)),
         ];
-        let free = routes.into_iter().filter(|(path, _)| !taken.contains(path));
-        free.fold(Router::new(), |router, (path, route)| router.route(path, route)).with_state(self)
+        let all = Self::monitoring().into_iter().chain(routes);
+        self.router_of(all.filter(|(path, _)| !taken.contains(path)))
+    }
+
+    /// Builds only the probes and `/metrics`.
+    pub(crate) fn monitoring_router(self) -> Router {
+        self.router_of(Self::monitoring().into_iter())
+    }
+
+    fn monitoring() -> [(&'static str, MethodRouter<Self>); 5] {
+        [
+            ("/livez", get(health::livez)),
+            ("/healthz", get(health::livez)),
+            ("/readyz", get(health::readyz)),
+            ("/readyz/{check}", get(health::readyz_check)),
+            ("/metrics", get(metrics)),
+        ]
+    }
+
+    fn router_of(self, routes: impl Iterator<Item = (&'static str, MethodRouter<Self>)>) -> Router {
+        routes
+            .fold(Router::new(), |router, (path, route)| router.route(path, route))
+            .with_state(self)
     }
 
     /// Serves `GET /`, unless `openapi` shows that the service does.

@@ -23,6 +23,8 @@ mod listener;
 #[cfg(test)]
 mod long_poll_limit;
 #[cfg(test)]
+mod named_listener;
+#[cfg(test)]
 mod outcomes;
 #[cfg(test)]
 mod parse_errors;
@@ -37,6 +39,8 @@ mod service;
 mod system_routes;
 #[cfg(test)]
 mod tls;
+#[cfg(test)]
+mod tls_policy;
 #[cfg(test)]
 mod trial;
 

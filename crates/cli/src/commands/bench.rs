@@ -62,7 +62,7 @@ mod tests {
 
     fn forwarded(line: &str) -> String {
         let line = forward_help(line.split(' ').map(OsString::from).collect());
-        let Args { global, command } = Args::try_parse_from(line).unwrap();
+        let Args { global, command, .. } = Args::try_parse_from(line).unwrap();
         let Command::Bench(args) = command else { panic!("not bench") };
         let arguments = arguments(args, global.port_offset, global.output);
         arguments.join(" ".as_ref()).into_string().unwrap()

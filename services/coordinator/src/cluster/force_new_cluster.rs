@@ -3,7 +3,7 @@
 use chassis::{Context, StartError};
 use raft_node::LocalMember;
 
-use crate::config::{Config, RecoverySettings};
+use crate::config::{Config, ConfigExtensions};
 use crate::state_machine::{SharedStore, StoreMachine};
 use crate::store::{Restoring, Store};
 
@@ -13,7 +13,7 @@ pub(crate) async fn recover(
     local: &LocalMember,
 ) -> Result<(), StartError> {
     let extensions = context.extensions();
-    let settings: RecoverySettings = extensions.service().map_err(StartError::new)?;
+    let settings = ConfigExtensions::of(extensions);
     let (survivor, bump_revision) = (local.groups.node().0, settings.force_bump_revision);
     let fork = move |store: Store| {
         let (cluster_id, _) = uuid::Uuid::new_v4().as_u64_pair();

@@ -34,7 +34,7 @@ impl ClusterOptions {
     /// Returns `None` for a single node.
     pub(super) fn parse(&self) -> Result<Option<InitialCluster>, ClusterOptionsError> {
         let (Some(name), Some(list)) = (&self.name, &self.initial_cluster) else { return Ok(None) };
-        let peers = etcd_values::peers_with_tls(list)?;
+        let peers = etcd_values::peers(list)?;
         if !peers.contains_key(name) {
             return Err(ClusterOptionsError::NotListed { name: name.clone() });
         }

@@ -2,7 +2,7 @@
 //!
 //! Any etcd flag also selects etcd's defaults for the node name and the data directory, and allows
 //! a non-loopback address without `--insecure`, as etcd does. A flag without an equivalent is
-//! accepted with a warning, except for TLS flags, where ignoring them would be unsafe. Native flags
+//! accepted with a warning, or rejected if ignoring it would be unsafe. Native flags
 //! pass through unchanged and may be mixed with etcd's.
 
 use std::collections::BTreeMap;
@@ -12,6 +12,8 @@ use chassis::config::Limits;
 
 use crate::limits::encoded_bytes;
 
+use super::etcd_flag_names::{ALWAYS_ON, IGNORED, SUPPORTED, SWITCHES, TLS};
+use super::etcd_tls::{CLIENT, PEER};
 use super::etcd_values::{self as values, ValueError};
 use super::etcd_warnings;
 
@@ -29,11 +31,17 @@ pub(super) enum FlagError {
     NoValue { flag: String },
     #[error("--{flag}={value}: {source}")]
     Value { flag: String, value: String, source: ValueError },
+    #[error("--{flag} is not supported; {remedy}")]
+    Unsupported { flag: &'static str, remedy: &'static str },
+    #[error("the TLS flag --{flag} requires --{required}")]
+    Requires { flag: &'static str, required: &'static str },
+    #[error("--{flag} has an https:// URL, but TLS requires --{certificate}")]
+    NoCertificate { flag: &'static str, certificate: &'static str },
     #[error(
-        "etcd's TLS flag --{flag} is not supported; remove it and configure TLS with the tls and \
-         peer_tls settings"
+        "--{flag} uses http://, which would bypass the TLS of --{certificate}; use https:// or \
+         remove the TLS flags"
     )]
-    Tls { flag: String },
+    PlainUrl { flag: &'static str, certificate: &'static str },
     #[error(
         "etcd's --config-file is not supported; pass its settings as flags, or write them as TOML \
          and use --config"
@@ -46,160 +54,14 @@ pub(super) enum FlagError {
     Peers { own: String, name: String, listed: String },
 }
 
-/// Flags that have a native equivalent.
-const SUPPORTED: &[&str] = &[
-    "name",
-    "data-dir",
-    "listen-client-urls",
-    "advertise-client-urls",
-    "listen-peer-urls",
-    "initial-advertise-peer-urls",
-    "initial-cluster",
-    "initial-cluster-state",
-    "initial-cluster-token",
-    "heartbeat-interval",
-    "election-timeout",
-    "snapshot-count",
-    "max-learners",
-    "experimental-max-learners",
-    "quota-backend-bytes",
-    "max-request-bytes",
-    "auto-compaction-mode",
-    "auto-compaction-retention",
-    "auth-token",
-    "auth-token-ttl",
-    "log-level",
-    "log-format",
-    "max-txn-ops",
-    "cors",
-    "host-whitelist",
-];
-
-/// Flags that enable TLS unless their value is `false`.
-const TLS: &[&str] = &[
-    "cert-file",
-    "key-file",
-    "trusted-ca-file",
-    "client-cert-auth",
-    "auto-tls",
-    "client-crl-file",
-    "peer-cert-file",
-    "peer-key-file",
-    "peer-trusted-ca-file",
-    "peer-client-cert-auth",
-    "peer-auto-tls",
-    "peer-crl-file",
-    "client-cert-file",
-    "client-key-file",
-    "ca-file",
-    "peer-ca-file",
-    "peer-client-cert-file",
-    "peer-client-key-file",
-];
-
-/// Boolean flags of etcd 3.4 and 3.5, whose value is optional.
-const SWITCHES: &[&str] = &[
-    "client-cert-auth",
-    "auto-tls",
-    "peer-client-cert-auth",
-    "peer-auto-tls",
-    "debug",
-    "enable-pprof",
-    "enable-v2",
-    "experimental-initial-corrupt-check",
-    "experimental-compact-hash-check-enabled",
-    "experimental-enable-distributed-tracing",
-    "experimental-enable-lease-checkpoint",
-    "experimental-enable-lease-checkpoint-persist",
-    "experimental-memory-mlock",
-    "experimental-peer-skip-client-san-verification",
-    "experimental-stop-grpc-service-on-defrag",
-    "experimental-txn-mode-write-with-shared-buffer",
-    "force-new-cluster",
-    "initial-election-tick-advance",
-    "pre-vote",
-    "socket-reuse-address",
-    "socket-reuse-port",
-    "strict-reconfig-check",
-    "unsafe-no-fsync",
-    "enable-log-rotation",
-    "enable-grpc-gateway",
-];
-
-/// Switches for behavior that is always on here, so `=false` does not describe this server.
-const ALWAYS_ON: &[&str] = &[
-    "enable-grpc-gateway",
-    "experimental-enable-lease-checkpoint",
-    "experimental-enable-lease-checkpoint-persist",
-    "experimental-txn-mode-write-with-shared-buffer",
-    "initial-election-tick-advance",
-    "pre-vote",
-    "strict-reconfig-check",
-];
-
-/// The remaining flags of etcd 3.4 and 3.5, which are accepted and ignored.
-const IGNORED: &[&str] = &[
-    "backend-batch-interval",
-    "backend-batch-limit",
-    "backend-bbolt-freelist-type",
-    "bcrypt-cost",
-    "cipher-suites",
-    "client-cert-allowed-hostname",
-    "discovery",
-    "discovery-fallback",
-    "discovery-proxy",
-    "discovery-srv",
-    "discovery-srv-name",
-    "experimental-backend-bbolt-freelist-type",
-    "experimental-bootstrap-defrag-threshold-megabytes",
-    "experimental-compact-hash-check-time",
-    "experimental-compaction-batch-limit",
-    "experimental-compaction-sleep-interval",
-    "experimental-corrupt-check-time",
-    "experimental-distributed-tracing-address",
-    "experimental-distributed-tracing-instance-id",
-    "experimental-distributed-tracing-sampling-rate",
-    "experimental-distributed-tracing-service-name",
-    "experimental-downgrade-check-time",
-    "experimental-enable-v2v3",
-    "experimental-snapshot-catchup-entries",
-    "experimental-warning-apply-duration",
-    "experimental-warning-unary-request-duration",
-    "experimental-watch-progress-notify-interval",
-    "grpc-keepalive-interval",
-    "grpc-keepalive-min-time",
-    "grpc-keepalive-timeout",
-    "listen-client-http-urls",
-    "listen-metrics-urls",
-    "log-outputs",
-    "log-package-levels",
-    "log-rotation-config-json",
-    "logger",
-    "max-concurrent-streams",
-    "max-snapshots",
-    "max-wals",
-    "metrics",
-    "peer-cert-allowed-cn",
-    "peer-cert-allowed-hostname",
-    "proxy",
-    "proxy-dial-timeout",
-    "proxy-failure-wait",
-    "proxy-read-timeout",
-    "proxy-refresh-interval",
-    "proxy-write-timeout",
-    "raft-read-timeout",
-    "raft-write-timeout",
-    "tls-max-version",
-    "tls-min-version",
-    "v2-deprecation",
-    "wal-dir",
-    "warning-unary-request-duration",
-];
-
 /// Also a native flag with the same meaning, so it does not select etcd's defaults by itself.
 const DATA_DIR: &str = "data-dir";
 /// Also a native flag, so it must not select etcd's default name and data directory.
 const FORCE_NEW_CLUSTER: &str = "force-new-cluster";
+/// Also native flags of `healthcheck`, where they name the client certificate.
+const CLIENT_CERTIFICATE: [&str; 2] = [CLIENT.certificate, CLIENT.key];
+/// etcd raises a shorter interval of watch progress notifications to this.
+const MIN_PROGRESS_INTERVAL_MS: u64 = 100;
 
 /// Replaces the etcd flags and variables in a command line with native flags.
 pub(super) fn translate(args: ProcessArgs) -> Result<Translated, FlagError> {
@@ -207,6 +69,7 @@ pub(super) fn translate(args: ProcessArgs) -> Result<Translated, FlagError> {
     let mut flags = from_environment(&environment);
     let (mut native, mut arguments) = (Vec::new(), arguments.into_iter().peekable());
     native.extend(arguments.next());
+    let mut given = BTreeMap::new();
     while let Some(argument) = arguments.next() {
         let Some((flag, value)) = etcd_flag(&argument) else {
             native.push(argument);
@@ -220,16 +83,23 @@ pub(super) fn translate(args: ProcessArgs) -> Result<Translated, FlagError> {
             }
             None => arguments.next().ok_or_else(|| FlagError::NoValue { flag: flag.clone() })?,
         };
-        flags.insert(flag, value);
+        given.insert(flag, value);
     }
+    let is_healthcheck = native.get(1).is_some_and(|first| first == "healthcheck");
+    // With further etcd flags, this is the server's command line and the certificate is its own.
+    if is_healthcheck && given.keys().all(|flag| CLIENT_CERTIFICATE.contains(&&**flag)) {
+        let files = std::mem::take(&mut given);
+        native.extend(files.into_iter().map(|(flag, file)| format!("--{flag}={file}")));
+    }
+    flags.extend(given);
+    // Templates of unit files leave the flags that a host does not use empty.
+    flags.retain(|flag, value| {
+        !(value.is_empty() && (TLS.contains(&&**flag) || flag == "listen-metrics-urls"))
+    });
     let mut warnings = etcd_warnings::unknown_variables(&environment, is_etcd);
     if let Some(value) = flags.remove(FORCE_NEW_CLUSTER) {
-        // Go's spellings of a boolean. The settings reject any other value.
-        let value = match value.as_str() {
-            "1" | "t" | "T" | "TRUE" | "True" => "true",
-            "0" | "f" | "F" | "FALSE" | "False" => "false",
-            other => other,
-        };
+        // The settings reject any other value.
+        let value = values::boolean(&value).map_or(value, |is_on| is_on.to_string());
         native.extend(["--set".to_owned(), format!("force_new_cluster={value}")]);
     }
     if flags.keys().any(|flag| flag != DATA_DIR) {
@@ -275,22 +145,20 @@ fn settings(
     if flags.contains_key("config-file") {
         return Err(FlagError::File);
     }
-    let mut settings = Settings { flags, arguments: Vec::new() };
+    let mut settings = Settings { flags, arguments: Vec::new(), warnings };
     let name = flags.get("name").map_or("default", String::as_str);
     settings.flag("node", name.to_owned());
     let dir = flags.get("data-dir").cloned().unwrap_or_else(|| format!("{name}.etcd"));
     settings.flag("data-dir", dir);
-    settings.listeners(warnings)?;
+    settings.tls()?;
+    settings.listeners()?;
     settings.cluster(name)?;
-    settings.limits(warnings)?;
+    settings.progress_interval()?;
+    settings.limits()?;
     for (flag, value) in flags {
-        if TLS.contains(&&**flag) && value != "false" {
-            return Err(FlagError::Tls { flag: flag.clone() });
-        }
-        let is_expected =
-            SUPPORTED.contains(&&**flag) || (value == "false" && is_off_by_default(flag));
-        if !is_expected {
-            warnings.push(format!("--{flag}={value} is accepted but has no effect"));
+        let is_translated = SUPPORTED.contains(&&**flag) || TLS.contains(&&**flag);
+        if !(is_translated || value == "false" && is_off_by_default(flag)) {
+            settings.warnings.push(format!("--{flag}={value} is accepted but has no effect"));
         }
     }
     Ok(settings.arguments)
@@ -300,22 +168,38 @@ fn is_off_by_default(flag: &str) -> bool {
     !ALWAYS_ON.contains(&flag) && !IGNORED.contains(&flag)
 }
 
-struct Settings<'a> {
-    flags: &'a BTreeMap<String, String>,
-    arguments: Vec<String>,
+/// Collects the native arguments for a set of etcd flags.
+pub(super) struct Settings<'a> {
+    pub(super) flags: &'a BTreeMap<String, String>,
+    pub(super) arguments: Vec<String>,
+    pub(super) warnings: &'a mut Vec<String>,
 }
 
 impl Settings<'_> {
-    fn flag(&mut self, flag: &str, value: String) {
+    pub(super) fn flag(&mut self, flag: &str, value: String) {
         self.arguments.extend([format!("--{flag}"), value]);
     }
 
-    fn set(&mut self, key: &str, value: &str) {
+    pub(super) fn set(&mut self, key: &str, value: &str) {
         self.arguments.extend(["--set".to_owned(), format!("{key}={value}")]);
     }
 
+    pub(super) fn set_list(&mut self, key: &str, items: &[impl ToString]) {
+        let items: Vec<_> = items.iter().map(ToString::to_string).collect();
+        self.set(key, &serde_json::json!(items).to_string());
+    }
+
+    pub(super) fn has(&self, flag: &str) -> bool {
+        self.flags.contains_key(flag)
+    }
+
+    /// Returns true if a boolean flag is set to true.
+    pub(super) fn is_on(&self, flag: &str) -> Result<bool, FlagError> {
+        Ok(self.read(flag, values::boolean)? == Some(true))
+    }
+
     /// Parses the value of a flag, if it is set.
-    fn read<T>(
+    pub(super) fn read<T>(
         &self,
         flag: &str,
         read: impl FnOnce(&str) -> Result<T, ValueError>,
@@ -328,24 +212,15 @@ impl Settings<'_> {
         })
     }
 
-    fn listeners(&mut self, warnings: &mut Vec<String>) -> Result<(), FlagError> {
-        let mut is_exposed = false;
-        for (flag, native) in
-            [("listen-client-urls", "listen"), ("listen-peer-urls", "peer-listen")]
+    fn progress_interval(&mut self) -> Result<(), FlagError> {
+        for flag in
+            ["experimental-watch-progress-notify-interval", "watch-progress-notify-interval"]
         {
-            let Some(listen) = self.read(flag, values::listen)? else { continue };
-            is_exposed |= !listen.first.ip().is_loopback();
-            for other in listen.others {
-                warnings
-                    .push(format!("--{flag}: ignoring {other}; only the first address is used"));
+            // 0 selects the default.
+            if let Some(ms) = self.read(flag, values::duration_ms)?.filter(|ms| *ms > 0) {
+                let ms = ms.max(MIN_PROGRESS_INTERVAL_MS);
+                self.set("watch_progress_interval_ms", &ms.to_string());
             }
-            self.flag(native, listen.first.to_string());
-        }
-        if is_exposed {
-            self.arguments.push("--insecure".to_owned());
-        }
-        if let Some(urls) = self.read("advertise-client-urls", values::urls)? {
-            self.set("advertise", values::authority(&urls[0]));
         }
         Ok(())
     }
@@ -354,6 +229,10 @@ impl Settings<'_> {
         let own = self.read("initial-advertise-peer-urls", values::urls)?;
         let own = own.map(|urls| urls[0].clone());
         let mut peers = self.read("initial-cluster", values::peers)?.unwrap_or_default();
+        let advertised = own.iter().map(|url| ("initial-advertise-peer-urls", url));
+        for (flag, url) in advertised.chain(peers.values().map(|url| ("initial-cluster", url))) {
+            self.check_scheme(flag, values::is_tls(url), &PEER)?;
+        }
         match (peers.get(name), own) {
             (Some(listed), Some(own)) if *listed != own => {
                 let (name, listed) = (name.to_owned(), listed.clone());
@@ -384,7 +263,7 @@ impl Settings<'_> {
         Ok(())
     }
 
-    fn limits(&mut self, warnings: &mut Vec<String>) -> Result<(), FlagError> {
+    fn limits(&mut self) -> Result<(), FlagError> {
         if let Some(quota) = self.read("quota-backend-bytes", values::quota)? {
             self.set("quota_bytes", &quota.to_string());
         }
@@ -409,7 +288,8 @@ impl Settings<'_> {
             Some("json") => self.set("log.format", "json"),
             Some("console") => self.set("log.format", "text"),
             Some(other) => {
-                warnings.push(format!("--log-format={other} has no effect; use json or console"));
+                self.warnings
+                    .push(format!("--log-format={other} has no effect; use json or console"));
             }
             None => {}
         }
@@ -433,7 +313,7 @@ impl Settings<'_> {
         }
         for (flag, key) in [("cors", "access.origins"), ("host-whitelist", "access.hosts")] {
             if let Some(list) = self.flags.get(flag) {
-                self.set(key, &serde_json::json!(values::allowed(list)).to_string());
+                self.set_list(key, &values::allowed(list));
             }
         }
         // `access.hosts` cannot express an explicit `*`, because that is also its default.
@@ -442,7 +322,7 @@ impl Settings<'_> {
             self.set("browser.hosts", r#"["*"]"#);
         }
         if let Some(other) = self.flags.get("auth-token").filter(|value| *value != "simple") {
-            warnings.push(format!(
+            self.warnings.push(format!(
                 "--auth-token={other} has no effect; tokens are always of the type simple"
             ));
         }

@@ -1,17 +1,13 @@
 //! Parsers for the values of etcd's flags.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ValueError {
     #[error("expected a URL such as http://127.0.0.1:2379")]
     Url,
-    #[error(
-        "this flag accepts only http:// URLs; for TLS, use the listen, tls, peer_tls and \
-         cluster.initial_peers settings instead"
-    )]
-    Https,
     #[error("the host must be an IP address or localhost")]
     HostName,
     #[error("expected a non-negative integer")]
@@ -22,12 +18,26 @@ pub(super) enum ValueError {
     Mode,
     #[error("expected a number of hours or a duration such as 30m or 72h")]
     Time,
+    #[error("expected a duration such as 500ms, 5s or 10m")]
+    Duration,
+    #[error("expected true or false")]
+    Boolean,
+    #[error("expected TLS1.2 or TLS1.3")]
+    TlsVersion,
+    #[error("unknown cipher suite {0}; use names such as TLS_ECDHE_RSA_WITH_AES_256_GCM_SHA384")]
+    CipherSuite(String),
 }
 
-#[derive(Debug, PartialEq, Eq)]
-pub(super) struct Listen {
-    pub(super) first: SocketAddr,
-    pub(super) others: Vec<String>,
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct ListenUrl {
+    pub(super) address: SocketAddr,
+    pub(super) is_tls: bool,
+}
+
+impl fmt::Display for ListenUrl {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}://{}", if self.is_tls { "https" } else { "http" }, self.address)
+    }
 }
 
 /// The retention of automatic compaction.
@@ -48,15 +58,8 @@ pub(super) fn urls(text: &str) -> Result<Vec<String>, ValueError> {
     text.split(',').map(|url| url_of(url.trim())).collect()
 }
 
-fn url_of(url: &str) -> Result<String, ValueError> {
-    if url.starts_with("https://") || url.starts_with("unixs://") {
-        return Err(ValueError::Https);
-    }
-    url_with_tls(url)
-}
-
 /// Checks an `http` or `https` URL and removes its trailing slash.
-fn url_with_tls(url: &str) -> Result<String, ValueError> {
+fn url_of(url: &str) -> Result<String, ValueError> {
     let url = url.trim_end_matches('/');
     let Some(("http" | "https", authority)) = url.split_once("://") else {
         return Err(ValueError::Url);
@@ -70,13 +73,17 @@ fn url_with_tls(url: &str) -> Result<String, ValueError> {
 
 /// Returns the host and port of a validated URL.
 pub(super) fn authority(url: &str) -> &str {
-    url.strip_prefix("http://").unwrap_or(url)
+    url.split_once("://").map_or(url, |(_, authority)| authority)
 }
 
-pub(super) fn listen(text: &str) -> Result<Listen, ValueError> {
-    let mut urls = urls(text)?.into_iter();
-    let first = urls.next().ok_or(ValueError::Url)?;
-    Ok(Listen { first: address(authority(&first))?, others: urls.collect() })
+pub(super) fn is_tls(url: &str) -> bool {
+    url.starts_with("https://")
+}
+
+pub(super) fn listen(text: &str) -> Result<Vec<ListenUrl>, ValueError> {
+    let parse =
+        |url: &String| Ok(ListenUrl { address: address(authority(url))?, is_tls: is_tls(url) });
+    urls(text)?.iter().map(parse).collect()
 }
 
 fn address(authority: &str) -> Result<SocketAddr, ValueError> {
@@ -91,16 +98,6 @@ fn address(authority: &str) -> Result<SocketAddr, ValueError> {
     }
 }
 
-/// Parses `--initial-cluster` into member names and peer URLs. Only a member's first URL is used.
-pub(super) fn peers(text: &str) -> Result<BTreeMap<String, String>, ValueError> {
-    parse_peers(text, url_of)
-}
-
-/// As [`peers`], but also accepts `https` URLs.
-pub(super) fn peers_with_tls(text: &str) -> Result<BTreeMap<String, String>, ValueError> {
-    parse_peers(text, url_with_tls)
-}
-
 /// Returns a warning for each URL in `--initial-cluster` that is not the first of its member.
 pub(super) fn unused_peer_urls(text: &str) -> Vec<String> {
     let mut names = BTreeSet::new();
@@ -113,26 +110,38 @@ pub(super) fn unused_peer_urls(text: &str) -> Vec<String> {
         .collect()
 }
 
-fn parse_peers(
-    text: &str,
-    parse_url: fn(&str) -> Result<String, ValueError>,
-) -> Result<BTreeMap<String, String>, ValueError> {
+/// Parses `--initial-cluster` into member names and peer URLs. Only a member's first URL is used.
+pub(super) fn peers(text: &str) -> Result<BTreeMap<String, String>, ValueError> {
     let mut peers = BTreeMap::new();
     for pair in text.split(',').map(str::trim).filter(|pair| !pair.is_empty()) {
         let (name, url) = pair.split_once('=').ok_or(ValueError::Peers)?;
         if name.is_empty() {
             return Err(ValueError::Peers);
         }
-        let url = parse_url(url)?;
+        let url = url_of(url)?;
         peers.entry(name.to_owned()).or_insert(url);
     }
     Ok(peers)
 }
 
+/// Splits a comma-separated list.
+pub(super) fn list(text: &str) -> Vec<String> {
+    text.split(',').map(str::trim).filter(|item| !item.is_empty()).map(str::to_owned).collect()
+}
+
 /// Parses an allowlist. As in etcd, an empty list allows everything.
-pub(super) fn allowed(text: &str) -> Vec<&str> {
-    let named: Vec<_> = text.split(',').map(str::trim).filter(|name| !name.is_empty()).collect();
-    if named.is_empty() { vec!["*"] } else { named }
+pub(super) fn allowed(text: &str) -> Vec<String> {
+    let named = list(text);
+    if named.is_empty() { vec!["*".to_owned()] } else { named }
+}
+
+/// Parses Go's spellings of a boolean.
+pub(super) fn boolean(text: &str) -> Result<bool, ValueError> {
+    match text {
+        "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
+        "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
+        _ => Err(ValueError::Boolean),
+    }
 }
 
 pub(super) fn number(text: &str) -> Result<u64, ValueError> {
@@ -168,7 +177,7 @@ pub(super) fn retention(mode: &str, text: &str) -> Result<Retention, ValueError>
         "periodic" | "0" | "" => {
             let seconds = match text.parse::<u64>() {
                 Ok(hours) => hours.saturating_mul(3600),
-                Err(_) => duration_seconds(text)?,
+                Err(_) => duration_ms(text).map_err(|_| ValueError::Time)?.div_ceil(1000),
             };
             Ok(if seconds == 0 { Retention::Off } else { Retention::Seconds(seconds) })
         }
@@ -176,23 +185,26 @@ pub(super) fn retention(mode: &str, text: &str) -> Result<Retention, ValueError>
     }
 }
 
-/// Parses a Go duration of whole hours, minutes and seconds, such as `1h30m`, into seconds.
-fn duration_seconds(text: &str) -> Result<u64, ValueError> {
-    let (mut seconds, mut rest) = (0_u64, text);
+/// Parses a Go duration, such as `1h30m` or `0.5s`, and rounds it up to milliseconds.
+pub(super) fn duration_ms(text: &str) -> Result<u64, ValueError> {
+    let is_numeric = |c: char| c.is_ascii_digit() || c == '.';
+    let (mut ms, mut rest) = (0.0, if text == "0" { "" } else { text });
     while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit()).ok_or(ValueError::Time)?;
-        let (number, tail) = rest.split_at(digits);
-        let number: u64 = number.parse().map_err(|_| ValueError::Time)?;
-        let unit = match tail.as_bytes()[0] {
-            b'h' => 3600,
-            b'm' => 60,
-            b's' => 1,
-            _ => return Err(ValueError::Time),
+        let (number, tail) = rest.split_at(rest.find(|c| !is_numeric(c)).unwrap_or(rest.len()));
+        let (unit, tail) = tail.split_at(tail.find(is_numeric).unwrap_or(tail.len()));
+        let unit_ms = match unit {
+            "h" => 3_600_000.0,
+            "m" => 60_000.0,
+            "s" => 1000.0,
+            "ms" => 1.0,
+            "us" | "µs" => 1e-3,
+            "ns" => 1e-6,
+            _ => return Err(ValueError::Duration),
         };
-        seconds = seconds.saturating_add(number.saturating_mul(unit));
-        rest = &tail[1..];
+        ms += number.parse::<f64>().map_err(|_| ValueError::Duration)? * unit_ms;
+        rest = tail;
     }
-    Ok(seconds)
+    Ok(ms.ceil() as u64)
 }
 
 #[cfg(test)]
@@ -201,8 +213,7 @@ mod tests {
 
     #[test]
     fn urls_are_validated_and_trimmed() {
-        assert_eq!(urls("http://a:1/, http://b:2").unwrap(), ["http://a:1", "http://b:2"]);
-        assert_eq!(urls("https://a:1"), Err(ValueError::Https));
+        assert_eq!(urls("http://a:1/, https://b:2").unwrap(), ["http://a:1", "https://b:2"]);
         for bad in ["", "a:1", "http://a", "http://:1", "http://a:x", "http://a:1/v2"] {
             assert_eq!(urls(bad), Err(ValueError::Url), "{bad}");
         }
@@ -210,10 +221,9 @@ mod tests {
 
     #[test]
     fn listen_requires_ip_address_or_localhost() {
-        let both = listen("http://localhost:2379,http://10.0.0.1:2379").unwrap();
-        assert_eq!(both.first, "127.0.0.1:2379".parse().unwrap());
-        assert_eq!(both.others, ["http://10.0.0.1:2379"]);
-        assert_eq!(listen("http://[::1]:2379").unwrap().first, "[::1]:2379".parse().unwrap());
+        let urls = listen("http://localhost:2379,https://[::1]:2379").unwrap();
+        let urls: Vec<_> = urls.iter().map(ToString::to_string).collect();
+        assert_eq!(urls, ["http://127.0.0.1:2379", "https://[::1]:2379"]);
         assert_eq!(listen("http://etcd-0:2379"), Err(ValueError::HostName));
     }
 
@@ -225,6 +235,16 @@ mod tests {
         assert_eq!(retention("periodic", "0"), Ok(Retention::Off));
         assert_eq!(retention("periodic", "1x"), Err(ValueError::Time));
         assert_eq!(retention("daily", "1"), Err(ValueError::Mode));
+    }
+
+    #[test]
+    fn duration_has_go_syntax() {
+        for (text, ms) in [("5s", 5000), ("1m0.5s", 60_500), ("250ms", 250), ("1ns", 1), ("0", 0)] {
+            assert_eq!(duration_ms(text), Ok(ms), "{text}");
+        }
+        for text in ["5", "s", "-1s", "1.2.3s", "5 s"] {
+            assert_eq!(duration_ms(text), Err(ValueError::Duration), "{text}");
+        }
     }
 
     #[test]

@@ -25,10 +25,9 @@ fn is_service_link(name: &str) -> bool {
 /// Names the values of supported flags that are not used.
 pub(super) fn unused_values(flags: &BTreeMap<String, String>) -> Vec<String> {
     let mut warnings = Vec::new();
-    for flag in ["advertise-client-urls", "initial-advertise-peer-urls"] {
-        for url in flags.get(flag).into_iter().flat_map(|urls| urls.split(',').skip(1)) {
-            warnings.push(format!("--{flag}: ignoring {url}; only the first URL is used"));
-        }
+    let flag = "initial-advertise-peer-urls";
+    for url in flags.get(flag).into_iter().flat_map(|urls| urls.split(',').skip(1)) {
+        warnings.push(format!("--{flag}: ignoring {url}; only the first URL is used"));
     }
     warnings
         .extend(flags.get("initial-cluster").into_iter().flat_map(|list| unused_peer_urls(list)));

@@ -6,6 +6,9 @@
 
 mod cluster_options;
 mod etcd;
+mod etcd_flag_names;
+mod etcd_tls;
+mod etcd_urls;
 mod etcd_values;
 mod etcd_warnings;
 mod etcdctl_options;

@@ -1,4 +1,4 @@
-//! Authenticates requests by their `Authorization` header, in the same way for both APIs.
+//! Authenticates requests by their token or client certificate, in the same way for all APIs.
 
 use std::convert::Infallible;
 use std::net::IpAddr;
@@ -12,7 +12,7 @@ use chassis::problem::Problem;
 use super::App;
 use super::permissions::granted;
 use crate::authn;
-use crate::store::{Actor, Caller, Denied};
+use crate::store::{Actor, Caller, Denied, Subject};
 
 /// Extractor that authenticates a native API request and yields the [`App`] acting for its client.
 ///
@@ -43,14 +43,27 @@ impl FromRequestParts<App> for Peer {
     }
 }
 
-/// Identifies the client: by a token of this node's tokens file, or else as a user of the store.
-/// A node with a tokens file never acts for an anonymous client.
-pub(super) fn actor(app: &App, parts: &Parts) -> Actor {
+/// Identifies the client: by a token of this node's tokens file, or else as a user of the store. A
+/// token takes precedence over the client certificate, also if it is invalid.
+pub(super) fn actor(app: &App, parts: &Parts) -> Subject {
     let bearer = chassis::Caller::of(&parts.extensions);
     if bearer.is_known() {
-        return Actor::Granted(Arc::new(granted(&bearer)));
+        return Subject::Actor(Actor::Granted(Arc::new(granted(&bearer))));
     }
     let caller = caller(&parts.headers);
+    // While the store has no authentication, a certificate must not bypass the tokens file.
+    if caller == Caller::Anonymous
+        && app.inner.has_certificate_users
+        && let Some(name) = chassis::client_common_name(parts)
+        && (!app.inner.has_tokens_file || app.coordinator().is_auth_enabled())
+    {
+        return Subject::Certificate(Arc::clone(name));
+    }
+    Subject::Actor(store_actor(app, caller))
+}
+
+/// A node with a tokens file never acts for an anonymous client.
+fn store_actor(app: &App, caller: Caller) -> Actor {
     if !app.inner.has_tokens_file {
         return Actor::Caller(caller);
     }

@@ -74,7 +74,7 @@ async fn scoped(app: &App, parts: &Parts, key: Bytes) -> Result<Bytes, Problem> 
     // Authentication has done a linearizable read, so the local state includes a token that was
     // just issued.
     let store = app.coordinator().recent().await;
-    let user = app.coordinator().acting_for(actor(app, parts)).user(&store)?;
+    let user = app.coordinator().with_subject(actor(app, parts)).user(&store)?;
     Ok(user.map(|name| Principal::User(name).scope(&key).into()).unwrap_or(key))
 }
 

@@ -31,6 +31,7 @@ mod watch;
 mod wire;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::coordinator::latest::Instance;
 use api::coordinator::{Candidate, Op, OpResult, WatchEvent};
@@ -51,12 +52,12 @@ use crate::authn::Authenticator;
 use crate::backup::Backups;
 use crate::cluster::member::Member;
 use crate::cluster::quorum::QuorumMonitor;
-use crate::config::Config;
+use crate::config::{Config, ConfigExtensions};
 use crate::coordinator::Coordinator;
 use crate::error::Failure;
 use crate::locks::wait_queue::WaitQueue;
 use crate::state_machine::GROUP;
-use crate::store::{Actor, Caller, KeyRange, Lease, Snapshot, Store};
+use crate::store::{Actor, Caller, KeyRange, Lease, Snapshot, Store, Subject};
 use crate::watch::cache::WatchCache;
 use caller::Authenticated;
 pub(crate) use etcd::{LIMIT_OVERRIDES, register_error_formats};
@@ -94,6 +95,10 @@ struct Inner {
     access: Option<Arc<Access>>,
     /// True if a tokens file is configured, so that every client needs credentials.
     has_tokens_file: bool,
+    /// True if the common name of a client certificate identifies a user.
+    has_certificate_users: bool,
+    /// Interval of progress notifications for idle etcd watches.
+    watch_progress_interval: Duration,
     watch_cache: Arc<WatchCache>,
     backups: Backups,
     /// Encoded events for `/v1/watch`.
@@ -113,6 +118,7 @@ impl App {
         quorum: QuorumMonitor,
         context: &Context<Config>,
     ) -> Self {
+        let extensions = ConfigExtensions::of(context.extensions());
         let inner = Inner {
             authenticator: Authenticator::new(
                 context.config.auth.token_ttl_seconds * 1000,
@@ -128,6 +134,8 @@ impl App {
             max_txn_ops: context.config.max_txn_ops,
             access: Access::from_config(&context.config.access).map(Arc::new),
             has_tokens_file: !context.config.auth.tokens_file.is_empty(),
+            has_certificate_users: extensions.auth.certificate_users,
+            watch_progress_interval: Duration::from_millis(extensions.watch_progress_interval_ms),
             watch_cache: Arc::default(),
             backups: Backups::default(),
             sse_events: Arc::default(),
@@ -142,9 +150,9 @@ impl App {
         }
     }
 
-    fn acting_for(&self, actor: Actor) -> Self {
+    fn acting_for(&self, subject: Subject) -> Self {
         Self {
-            coordinator: self.coordinator.acting_for(actor),
+            coordinator: self.coordinator.with_subject(subject),
             inner: Arc::clone(&self.inner),
             requires_leader: self.requires_leader,
             protocol: self.protocol,
@@ -265,6 +273,11 @@ pub(crate) fn public_routes(app: App) -> (Router, Option<FastPath>) {
         Some(access) => (router.layer(from_fn_with_state(access, host_cors::guard)), None),
         None => (router, Some(fast_path)),
     }
+}
+
+/// Returns the routes that the metrics listener has besides the chassis's.
+pub(crate) fn monitoring_routes(app: App) -> Router {
+    Router::new().route("/health", etcd::health_route()).with_state(app)
 }
 
 #[derive(utoipa::OpenApi)]

@@ -268,12 +268,12 @@ pub(crate) fn apply_entry(
     prepare: impl FnOnce(&Command, &Store),
 ) -> Outcome {
     // Skipping an undecodable entry would diverge from the members that can decode it.
-    let (stamp, caller, command) = Command::decode(&entry.payload)
+    let (stamp, author, command) = Command::decode_with_author(&entry.payload)
         .unwrap_or_else(|error| panic!("cannot apply log entry {}: {error}", entry.index.0));
     prepare(&command, store);
     store.enter_term(entry.term.0, stamp);
     let mut reads = RangeReads::deferring();
-    Outcome { reply: store.apply_with(caller, stamp, command, &mut reads), reads }
+    Outcome { reply: store.apply_with(author, stamp, command, &mut reads), reads }
 }
 
 impl StateMachine for StoreMachine {

@@ -11,6 +11,7 @@
 
 mod auth;
 mod command;
+mod command_author;
 mod compaction;
 mod footprint;
 mod gaps;
@@ -47,7 +48,7 @@ pub use auth::{
     Access, Actor, Auth, AuthCommand, AuthError, Caller, Denied, Granted, PasswordHash, Permission,
     PermissionKind, Rights, TokenDigest,
 };
-pub(crate) use auth::{BCRYPT_HASH_BYTES, BcryptError, User};
+pub(crate) use auth::{Author, BCRYPT_HASH_BYTES, BcryptError, Identity, Subject, User};
 pub use command::{AlarmKind, Command, DecodeError, Stamp};
 pub use compaction::Compacted;
 pub use hash::KeysHash;
@@ -198,19 +199,22 @@ impl Store {
 
     /// As [`apply_for`](Self::apply_for). `reads` decides which range reads are deferred, which
     /// does not affect the state.
-    pub(crate) fn apply_with(
+    pub(crate) fn apply_with<'a>(
         &mut self,
-        caller: Caller,
+        author: impl Into<Author<'a>>,
         stamp: Stamp,
         command: Command,
         reads: &mut RangeReads,
     ) -> Reply {
         let paused_ms = stamp.now_ms.saturating_sub(self.now_ms);
         self.now_ms = self.now_ms.max(stamp.now_ms);
-        if let Err(denied) = self.authorize(caller, &command) {
+        let author = author.into();
+        if let Err(denied) = self.authorize(author, &command) {
             return Reply::Denied(denied);
         }
-        self.auth.record_use(caller, self.now_ms);
+        if let Author::Caller(caller) = author {
+            self.auth.record_use(caller, self.now_ms);
+        }
         let execution = Execution { stamp, paused_ms, reads };
         let mut reply = match command {
             Command::Once { request, command } => self.execute_once(execution, request, *command),

@@ -23,7 +23,7 @@ async fn etcd_command_line_starts_coordinator() {
     let mut command = command(dir.path());
     command
         .args(["--name", "infra0", "--data-dir", "d", "--enable-v2=true", "--max-wals", "3"])
-        .arg(format!("--listen-client-urls=http://localhost:{client},http://10.9.9.9:{client}"))
+        .arg(format!("--listen-client-urls=http://localhost:{client},http://127.0.1.1:{client}"))
         .args(["--advertise-client-urls", &url])
         .arg(format!("-listen-peer-urls=http://127.0.0.1:{peer}"))
         .arg(format!("--initial-advertise-peer-urls=http://127.0.0.1:{peer}"))
@@ -34,7 +34,8 @@ async fn etcd_command_line_starts_coordinator() {
     let process = start(command).await;
     let log = process.log();
     assert!(log.contains("--max-wals=3 is accepted but has no effect"), "{log}");
-    assert!(log.contains("10.9.9.9") && !log.contains("--name"), "{log}");
+    assert!(!log.contains("--name"), "{log}");
+    assert_eq!(get(format!("http://127.0.1.1:{client}/version")).await["node"], "infra0");
     let members = post(format!("{url}/v3/cluster/member/list"), serde_json::json!({})).await;
     assert_eq!(members["members"][0]["name"], "infra0");
     assert_eq!(members["members"][0]["clientURLs"][0], url);
@@ -81,10 +82,11 @@ async fn max_request_bytes_flag_is_not_capped_by_other_limits() {
 #[test]
 fn unsupported_or_invalid_flags_fail_startup() {
     let dir = tempfile::tempdir().unwrap();
+    std::fs::create_dir_all(dir.path().join("etcd/member/snap")).unwrap();
+    std::fs::write(dir.path().join("etcd/member/snap/db"), "").unwrap();
     for (arguments, text) in [
-        (&["--cert-file", "c.pem", "--key-file", "k.pem"][..], "TLS"),
-        (&["--listen-client-urls", "https://127.0.0.1:1"], "TLS"),
-        (&["--peer-client-cert-auth"], "TLS"),
+        (&["--cert-file", "c.pem", "--key-file", "k.pem"][..], "cannot read `c.pem`"),
+        (&["--data-dir", "etcd"], "contains etcd's data"),
         (&["--config-file", "etcd.yaml"], "TOML"),
         (&["--name", "a", "--initial-cluster", "b=http://127.0.0.1:1"], "initial_peers"),
         (&["--name", "a", "--election-timeout", "100"], "cluster.election_ms"),
@@ -96,6 +98,78 @@ fn unsupported_or_invalid_flags_fail_startup() {
         assert!(!output.status.success(), "{arguments:?}");
         assert!(log.contains(text), "{arguments:?}: {log}");
     }
+}
+
+#[test]
+fn tls_flags_that_cannot_take_effect_are_rejected_with_reason() {
+    let dir = tempfile::tempdir().unwrap();
+    for (arguments, text) in [
+        ("--cert-file=c", "--cert-file requires --key-file"),
+        ("--trusted-ca-file=a", "--trusted-ca-file requires --cert-file"),
+        ("CLIENT --client-cert-auth=1", "--client-cert-auth requires --trusted-ca-file"),
+        ("CLIENT --client-cert-auth=yes", "expected true or false"),
+        ("CLIENT --client-crl-file=r", "--client-crl-file requires --trusted-ca-file"),
+        ("CLIENT --client-cert-allowed-hostname=a", "set tls.client_ca_file"),
+        ("CLIENT --listen-client-urls=http://127.0.0.1:1", "would bypass the TLS"),
+        ("CLIENT --advertise-client-urls=http://a:1", "would bypass the TLS"),
+        ("CLIENT --tls-min-version=TLS1.1", "expected TLS1.2 or TLS1.3"),
+        ("CLIENT --tls-min-version=TLS1.3 --tls-max-version=TLS1.2", "must not be above"),
+        ("CLIENT --cipher-suites=AES", "unknown cipher suite AES"),
+        ("--listen-client-urls=https://127.0.0.1:1", "TLS requires --cert-file"),
+        ("--listen-metrics-urls=https://127.0.0.1:1", "TLS requires --cert-file"),
+        ("--initial-cluster=default=https://a:1", "TLS requires --peer-cert-file"),
+        ("--peer-client-cert-auth", "requires --peer-trusted-ca-file"),
+        ("--peer-cert-file=c --peer-key-file=k", "requires --peer-trusted-ca-file"),
+        ("PEER --listen-peer-urls=https://127.0.0.1:1,http://127.0.0.1:2", "would bypass"),
+        ("PEER --initial-cluster=default=https://a:1,b=http://b:1", "would bypass"),
+        ("PEER --peer-client-cert-file=c", "one certificate for both directions"),
+        ("--auto-tls", "--auto-tls is not supported"),
+        ("--peer-auto-tls=true", "--peer-auto-tls is not supported"),
+    ] {
+        let arguments = arguments
+            .replace("CLIENT", "--cert-file=c --key-file=k")
+            .replace("PEER", "--peer-cert-file=c --peer-key-file=k --peer-trusted-ca-file=a");
+        let mut command = command(dir.path());
+        let output = command.arg("check-config").args(arguments.split(' ')).output().unwrap();
+        let log = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(2) && log.contains(text), "{arguments}: {log}");
+    }
+}
+
+#[test]
+fn tls_variables_and_urls_become_settings() {
+    let dir = tempfile::tempdir().unwrap();
+    let check = |listen: &str| {
+        let mut command = command(dir.path());
+        command.args(["check-config", "--other-host", "--auto-tls=false", "--peer-crl-file="]);
+        command.env("ETCD_LISTEN_CLIENT_URLS", listen).envs([
+            ("ETCD_CERT_FILE", "c"),
+            ("ETCD_KEY_FILE", "k"),
+            ("ETCD_TRUSTED_CA_FILE", "a"),
+            ("ETCD_CLIENT_CRL_FILE", "r"),
+            ("ETCD_CLIENT_CERT_ALLOWED_HOSTNAME", "a.example,b.example"),
+            ("ETCD_PEER_CERT_ALLOWED_CN", "peer"),
+            ("ETCD_CIPHER_SUITES", "TLS_RSA_WITH_AES_128_CBC_SHA"),
+        ]);
+        let output = command.output().unwrap();
+        String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+    };
+    let output = check("http://localhost:1,https://10.0.0.1:2,https://0.0.0.0:2");
+    for expected in [
+        "\nlisten = \"0.0.0.0:2\"",
+        r#"extra_listen = ["http://127.0.0.1:1"]"#,
+        "insecure = false",
+        r#"tls.client_ca_file = "a""#,
+        r#"tls.crl_file = "r""#,
+        r#"tls.allowed_sans = ["a.example", "b.example"]"#,
+        "\ntls.min_version = \"1.3\"",
+        "auth.certificate_users = false",
+        "http://127.0.0.1:1 serves plain HTTP and requires no client certificate",
+        "ignoring peer_tls.allowed_common_names",
+    ] {
+        assert!(output.contains(expected), "{expected} in {output}");
+    }
+    assert!(check("https://10.0.0.1:2,http://10.0.0.1:1").contains("insecure = true"));
 }
 
 #[test]

@@ -74,9 +74,8 @@ pub(crate) const LIMIT_OVERRIDES: &[(&str, LimitOverride)] = &[
 ];
 
 pub(crate) fn routes(app: &App) -> RouteTable<App> {
-    let health = get(health::health).options(preflight).fallback(health::only_get);
     let routes = RouteTable::new()
-        .route("/health", health)
+        .route("/health", health_route())
         .route(method::HEALTH_CHECK, post(GrpcMethod(grpc::health::check)))
         .route(method::HEALTH_WATCH, post(GrpcMethod(grpc::health::watch)));
     calls().fold(routes, |routes, call| call.register(routes, app))
@@ -173,6 +172,10 @@ fn auth_calls() -> Vec<Call> {
         unary("/auth/role/grant", method::ROLE_GRANT_PERMISSION, auth::role_grant).audited(),
         unary("/auth/role/revoke", method::ROLE_REVOKE_PERMISSION, auth::role_revoke).audited(),
     ]
+}
+
+pub(super) fn health_route() -> axum::routing::MethodRouter<App> {
+    get(health::health).options(preflight).fallback(health::only_get)
 }
 
 /// Responds to a CORS preflight request.

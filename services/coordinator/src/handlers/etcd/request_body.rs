@@ -114,7 +114,7 @@ async fn read_large_json(request: Request, app: &App) -> Result<Bytes, EtcdError
 }
 
 async fn authenticate(parts: &Parts, app: &App) -> Result<(), Failure> {
-    let coordinator = app.coordinator().acting_for(actor(app, parts));
+    let coordinator = app.coordinator().with_subject(actor(app, parts));
     if coordinator.requires_auth() {
         let store = coordinator.snapshot().await?;
         coordinator.user(&store)?;

@@ -9,7 +9,6 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound;
-use std::time::Duration;
 
 use api::etcd::{Int, WatchCreateRequest, WatchRequest, WatchResponse};
 use axum::extract::Request;
@@ -34,8 +33,6 @@ use crate::store::{Access, HistoryCompacted, Revision, Rights, Snapshot, Store};
 const MAX_WATCHES: usize = 10_000;
 /// Maximum total length of the keys that the watches of one stream name.
 const MAX_KEY_BYTES: usize = 4 << 20;
-/// Interval of progress notifications for an idle watch with `progress_notify`.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(600);
 
 /// Ends a gRPC stream within a message. The client resumes its watches and learns of the compaction.
 const INTERRUPTED: EtcdError =
@@ -106,7 +103,8 @@ fn denied() -> EtcdError {
 impl WatchStream {
     fn new(app: App, requests: RequestStream) -> Self {
         app.coordinator().metrics().watch_streams.inc();
-        let first = tokio::time::Instant::now() + PROGRESS_INTERVAL;
+        let interval = app.inner.watch_progress_interval;
+        let first = tokio::time::Instant::now() + interval;
         Self {
             user: None,
             rights: None,
@@ -119,7 +117,7 @@ impl WatchStream {
             progress_read: None,
             is_progress_queued: false,
             progress_requested: None,
-            progress: tokio::time::interval_at(first, PROGRESS_INTERVAL),
+            progress: tokio::time::interval_at(first, interval),
             last_read_id: -1,
             next_id: 0,
         }

@@ -36,6 +36,28 @@ pub enum Actor {
     Refused(Denied),
 }
 
+/// The client for which the node acts. The released [`Actor`] cannot gain a variant.
+#[derive(Clone, Debug)]
+pub(crate) enum Subject {
+    Actor(Actor),
+    /// The common name of a verified client certificate, which names a user of the store.
+    Certificate(Arc<str>),
+}
+
+/// The identity in a log entry. The released [`Caller`] cannot gain a variant.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Author<'a> {
+    Caller(Caller),
+    /// As [`Subject::Certificate`]. The proposing node has verified the certificate.
+    Certificate(&'a str),
+}
+
+impl From<Caller> for Author<'_> {
+    fn from(caller: Caller) -> Self {
+        Self::Caller(caller)
+    }
+}
+
 /// The permissions of a client that is not a user of the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Granted {
@@ -76,17 +98,46 @@ pub enum Denied {
     Corrupt,
 }
 
-/// An [`Actor`] after its token has been resolved.
+/// A client after its token has been resolved.
 #[derive(Clone, Copy, Debug)]
-enum Identity<'a> {
+pub(crate) enum Identity<'a> {
     /// Authentication is disabled, or the node itself is acting.
     Unlimited,
     Anonymous,
+    /// The user of a certificate may not exist, and then has no permissions.
     User(&'a str),
     Granted(&'a Granted),
 }
 
 impl Auth {
+    pub(crate) fn identify_subject<'a>(
+        &'a self,
+        subject: &'a Subject,
+        now_ms: u64,
+    ) -> Result<Identity<'a>, Denied> {
+        match subject {
+            Subject::Actor(actor) => self.identify_actor(actor, now_ms),
+            Subject::Certificate(_) if !self.enabled => Ok(Identity::Unlimited),
+            Subject::Certificate(name) => Ok(Identity::User(name)),
+        }
+    }
+
+    /// Like [`user_of`](Self::user_of). A certificate must name an existing user.
+    pub(crate) fn user_of_subject(
+        &self,
+        subject: &Subject,
+        now_ms: u64,
+    ) -> Result<Option<&str>, Denied> {
+        match subject {
+            Subject::Actor(actor) => self.user_of(actor, now_ms),
+            Subject::Certificate(_) if !self.enabled => Ok(None),
+            Subject::Certificate(name) => {
+                let (name, _) = self.users.get_key_value(&**name).ok_or(Denied::Forbidden)?;
+                Ok(Some(name))
+            }
+        }
+    }
+
     fn identify_actor<'a>(&'a self, actor: &'a Actor, now_ms: u64) -> Result<Identity<'a>, Denied> {
         match actor {
             Actor::Caller(caller) => self.identify(*caller, now_ms),
@@ -147,7 +198,7 @@ impl Auth {
         self.users.get(user).is_some_and(|user| user.roles.contains(ROOT))
     }
 
-    fn check(
+    pub(crate) fn check(
         &self,
         identity: Identity<'_>,
         access: Access,
@@ -161,7 +212,7 @@ impl Auth {
         }
     }
 
-    fn check_root(&self, identity: Identity<'_>) -> Result<(), Denied> {
+    pub(crate) fn check_root(&self, identity: Identity<'_>) -> Result<(), Denied> {
         match identity {
             Identity::Unlimited => Ok(()),
             Identity::Anonymous => Err(Denied::NoToken),
@@ -201,7 +252,11 @@ impl Store {
     /// Fails unless the actor may run both branches, so that the choice of branch reveals nothing
     /// that it could not read.
     pub fn check_txn(&self, actor: &Actor, now_ms: u64, txn: &Txn) -> Result<(), Denied> {
-        match self.auth.identify_actor(actor, now_ms)? {
+        self.check_txn_as(self.auth.identify_actor(actor, now_ms)?, txn)
+    }
+
+    pub(crate) fn check_txn_as(&self, identity: Identity<'_>, txn: &Txn) -> Result<(), Denied> {
+        match identity {
             Identity::Unlimited => Ok(()),
             identity => self.authorize_txn(identity, txn),
         }
@@ -210,29 +265,40 @@ impl Store {
     /// Authorizes a command while it is applied.
     pub(in crate::store) fn authorize(
         &self,
-        caller: Caller,
+        author: Author<'_>,
         command: &Command,
     ) -> Result<(), Denied> {
-        if caller != Caller::Node && self.is_blocked_by_alarm(command) {
+        let is_node = author == Author::Caller(Caller::Node);
+        if !is_node && self.is_blocked_by_alarm(command) {
             return Err(Denied::Corrupt);
         }
         // As in etcd, a keepalive needs no credentials: it only extends a lease.
-        if !self.auth.enabled
-            || caller == Caller::Node
-            || matches!(command, Command::KeepAlive { .. })
-        {
+        if !self.auth.enabled || is_node || matches!(command, Command::KeepAlive { .. }) {
             return Ok(());
         }
-        self.authorize_as(self.auth.identify(caller, self.now_ms)?, command)
+        let identity = match author {
+            Author::Caller(caller) => self.auth.identify(caller, self.now_ms)?,
+            Author::Certificate(name) => Identity::User(name),
+        };
+        self.authorize_as(identity, command)
     }
 
     /// Authorizes a command before it is proposed, for an actor that the log cannot represent. The
     /// node then proposes the command as [`Caller::Node`].
     pub fn check_command(&self, actor: &Actor, command: &Command) -> Result<(), Denied> {
+        self.check_command_as(self.auth.identify_actor(actor, self.now_ms)?, command)
+    }
+
+    /// Like [`check_command`](Self::check_command), for a client that is already identified.
+    pub(crate) fn check_command_as(
+        &self,
+        identity: Identity<'_>,
+        command: &Command,
+    ) -> Result<(), Denied> {
         if self.is_blocked_by_alarm(command) {
             return Err(Denied::Corrupt);
         }
-        self.authorize_as(self.auth.identify_actor(actor, self.now_ms)?, command)
+        self.authorize_as(identity, command)
     }
 
     fn authorize_as(&self, identity: Identity<'_>, command: &Command) -> Result<(), Denied> {

@@ -18,6 +18,7 @@ use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
 pub use authorize::{Actor, Caller, Denied, Granted};
+pub(crate) use authorize::{Author, Identity, Subject};
 pub use command::{AuthCommand, AuthError};
 pub use password::PasswordHash;
 pub(crate) use password::{BCRYPT_HASH_BYTES, BcryptError};

@@ -77,7 +77,9 @@ impl LeaseTask {
             return Ok(None);
         }
         let coordinator = context.config.lease_coordinator();
-        let Some(etcd) = chassis::coordinator(&coordinator)? else { return Ok(None) };
+        let Some(etcd) = chassis::coordinator_client(context, &coordinator)? else {
+            return Ok(None);
+        };
         let own = replication.members.iter().find(|member| member.name == context.node);
         let url = own.map(|member| member.url.clone()).unwrap_or_default();
         let key = LeaseKey {

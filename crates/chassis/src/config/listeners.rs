@@ -1,0 +1,202 @@
+//! The addresses on which a node listens, and the rule against exposing one without authentication.
+
+use std::net::SocketAddr;
+
+use super::{Base, Extensions, address};
+
+const EXTRA_LISTEN: &str = "extra_listen";
+const EXTRA_PEER_LISTEN: &str = "extra_peer_listen";
+
+/// An additional listener with its own routes, which a service declares in
+/// [`ServiceConfig::listeners`](super::ServiceConfig::listeners) and serves with
+/// [`Listeners::serve`](crate::Listeners::serve).
+///
+/// It shares the limits, TLS settings, authentication, drain, metrics and traces of the client
+/// listener, and also serves the probes and `/metrics`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Listener {
+    name: &'static str,
+    addresses: Vec<String>,
+}
+
+impl Listener {
+    /// The name of the listener for probes and metrics, which every service has.
+    pub const METRICS: &'static str = "metrics_listen";
+
+    /// Declares a listener. `name` is the key of the setting that holds its `addresses`.
+    ///
+    /// An address is `HOST:PORT`, which uses TLS if the client listener does, or starts with
+    /// `http://` or `https://`.
+    #[must_use]
+    pub fn new(name: &'static str, addresses: impl IntoIterator<Item = String>) -> Self {
+        Self { name, addresses: addresses.into_iter().collect() }
+    }
+}
+
+/// The routes that an address serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Clients,
+    Peers,
+    /// Those of the [`Listener`] with this name.
+    Named(&'static str),
+}
+
+/// One address on which the node listens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Endpoint {
+    /// The setting that names the address.
+    pub(crate) key: &'static str,
+    pub(crate) purpose: Purpose,
+    pub(crate) address: SocketAddr,
+    pub(crate) is_tls: bool,
+    /// Other machines can reach the address and change data without credentials.
+    pub(crate) is_exposed: bool,
+}
+
+impl Endpoint {
+    pub(crate) fn scheme(&self) -> &'static str {
+        if self.is_tls { "https" } else { "http" }
+    }
+}
+
+/// Resolves all addresses. The first is `listen` and the second is `peer_listen`.
+pub(super) fn endpoints(
+    base: &Base,
+    extensions: &Extensions,
+    has_tokens: bool,
+    listeners: &[Listener],
+) -> Result<Vec<Endpoint>, String> {
+    let endpoint = |key, purpose, address: SocketAddr, is_tls| {
+        let is_protected = match purpose {
+            Purpose::Peers => is_tls,
+            Purpose::Named(Listener::METRICS) => true,
+            _ => has_tokens || is_tls && extensions.tls.requires_client_certificate(),
+        };
+        let is_exposed = !is_protected && !address.ip().is_loopback();
+        Endpoint { key, purpose, address, is_tls, is_exposed }
+    };
+    let mut endpoints = vec![
+        endpoint("listen", Purpose::Clients, base.listen, base.tls.is_on()),
+        endpoint("peer_listen", Purpose::Peers, base.peer_listen, base.peer_tls.is_on()),
+    ];
+    let shared = [
+        (EXTRA_LISTEN, Purpose::Clients, &extensions.extra_listen),
+        (EXTRA_PEER_LISTEN, Purpose::Peers, &extensions.extra_peer_listen),
+        (Listener::METRICS, Purpose::Named(Listener::METRICS), &extensions.metrics_listen),
+    ];
+    let own = listeners.iter().map(|it| (it.name, Purpose::Named(it.name), &it.addresses));
+    for (key, purpose, addresses) in shared.into_iter().chain(own) {
+        for text in addresses {
+            let (address, is_tls) =
+                parse(text, purpose, base).map_err(|message| format!("{key}: {message}"))?;
+            endpoints.push(endpoint(key, purpose, address, is_tls));
+        }
+    }
+    Ok(endpoints)
+}
+
+/// Returns the address, and true if it uses TLS.
+fn parse(text: &str, purpose: Purpose, base: &Base) -> Result<(SocketAddr, bool), String> {
+    let text = text.trim();
+    let (table, has_tls) = match purpose {
+        Purpose::Peers => ("peer_tls", base.peer_tls.is_on()),
+        _ => ("tls", base.tls.is_on()),
+    };
+    let (address, is_tls) = match text.split_once("://") {
+        Some(("https", _)) if !has_tls => {
+            return Err(format!("`{text}` requires {table}.certificate_file"));
+        }
+        Some(("http", _)) if has_tls && purpose == Purpose::Peers => {
+            return Err(format!("`{text}` would bypass peer_tls; use https://"));
+        }
+        Some((scheme @ ("http" | "https"), rest)) => {
+            (rest.trim_end_matches('/'), scheme == "https")
+        }
+        _ => (text, has_tls),
+    };
+    Ok((address::resolve(address)?, is_tls))
+}
+
+pub(super) fn check(endpoints: &[Endpoint], is_insecure: bool) -> Result<(), String> {
+    if let Some(exposed) = endpoints.iter().find(|it| it.is_exposed && !is_insecure) {
+        let Endpoint { key, address, purpose, .. } = exposed;
+        let remedy = match purpose {
+            Purpose::Peers => "peer_tls",
+            _ => "auth.tokens_file or TLS with tls.client_ca_file",
+        };
+        return Err(format!(
+            "{key} = {address} is reachable from other machines but has no authentication; listen \
+             on 127.0.0.1:{}, configure {remedy}, or pass --insecure",
+            address.port()
+        ));
+    }
+    for (index, Endpoint { key, address, .. }) in endpoints.iter().enumerate() {
+        let is_same = |other: &&Endpoint| other.address == *address && address.port() != 0;
+        if let Some(other) = endpoints[..index].iter().find(is_same) {
+            return Err(format!("{} and {key} are both {address}; use different ports", other.key));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn check_with(has_client_ca: bool, listener: &str, metrics: &str) -> Result<(), String> {
+        let mut base = Base::new("trial", 1, 2);
+        base.tls.certificate_file = "node.pem".into();
+        let mut extensions = Extensions::default();
+        extensions.tls.client_ca_file = if has_client_ca { "ca.pem" } else { "" }.into();
+        extensions.metrics_listen = vec![metrics.to_owned()];
+        let own = [Listener::new("other_listen", [listener.to_owned()])];
+        check(&endpoints(&base, &extensions, false, &own)?, false)
+    }
+
+    #[test]
+    fn client_certificates_count_as_authentication_only_on_tls_addresses() {
+        for address in [":3", "https://10.0.0.1:3/", "http://localhost:3"] {
+            assert_eq!(check_with(true, address, "http://0.0.0.0:4"), Ok(()), "{address}");
+        }
+        for (has_client_ca, address) in [(true, "http://10.0.0.1:3"), (false, "10.0.0.1:3")] {
+            let error = check_with(has_client_ca, address, "4").unwrap_err();
+            assert!(error.starts_with("other_listen = 10.0.0.1:3 is reachable"), "{error}");
+        }
+    }
+
+    #[test]
+    fn only_unauthenticated_addresses_beyond_loopback_are_exposed() {
+        let exposed = |base: &Base, has_tokens| -> Vec<_> {
+            let endpoints = endpoints(base, &Extensions::default(), has_tokens, &[]).unwrap();
+            endpoints.iter().filter(|it| it.is_exposed).map(|it| it.key).collect()
+        };
+        let mut base = Base::new("broker", 7070, 7071);
+        assert!(exposed(&base, false).is_empty());
+        base.peer_listen = "0.0.0.0:7071".parse().unwrap();
+        assert_eq!(exposed(&base, false), ["peer_listen"]);
+        base.listen = "0.0.0.0:7070".parse().unwrap();
+        assert_eq!(exposed(&base, false), ["listen", "peer_listen"]);
+        assert_eq!(exposed(&base, true), ["peer_listen"]);
+        base.peer_tls.certificate_file = "node.pem".into();
+        assert!(exposed(&base, true).is_empty());
+    }
+
+    #[test]
+    fn duplicate_or_malformed_address_is_named() {
+        let error = check_with(true, "3", "http://localhost:3").unwrap_err();
+        assert!(error.starts_with("metrics_listen and other_listen are both"), "{error}");
+        let error = check_with(true, "https://localhost", "4").unwrap_err();
+        assert!(error.starts_with("other_listen: `localhost` has no port"), "{error}");
+    }
+
+    #[test]
+    fn scheme_must_agree_with_tls_settings() {
+        let mut base = Base::new("trial", 1, 2);
+        let error = parse("https://127.0.0.1:3", Purpose::Clients, &base).unwrap_err();
+        assert!(error.contains("tls.certificate_file"), "{error}");
+        base.peer_tls.certificate_file = "node.pem".into();
+        let error = parse("http://127.0.0.1:3", Purpose::Peers, &base).unwrap_err();
+        assert!(error.contains("would bypass peer_tls"), "{error}");
+    }
+}

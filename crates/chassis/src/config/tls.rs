@@ -1,0 +1,154 @@
+//! The keys of `[tls]`, `[peer_tls]` and `[coordinator]` for client certificates and TLS policy.
+
+use std::path::Path;
+
+use rustls::SupportedCipherSuite;
+use rustls::crypto::ring::DEFAULT_CIPHER_SUITES;
+use rustls::pki_types::ServerName;
+use serde::{Deserialize, Serialize};
+
+use super::Tls;
+
+/// The TLS versions that a listener supports, oldest first.
+const VERSIONS: [&str; 2] = ["1.2", "1.3"];
+
+/// The keys of `[tls]` that [`Tls`] has no field for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TlsExtensions {
+    /// PEM file with the CAs of client certificates. If set, every client must present one.
+    pub client_ca_file: String,
+    /// Further restrictions on connections.
+    #[serde(flatten)]
+    pub policy: TlsPolicy,
+}
+
+/// Restrictions on the connections of a TLS listener. `[tls]` and `[peer_tls]` both have them.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct TlsPolicy {
+    /// File with certificate revocation lists, in PEM or DER.
+    pub crl_file: String,
+    /// If not empty, a client certificate must have one of these common names.
+    pub allowed_common_names: Vec<String>,
+    /// If not empty, a client certificate must be valid for one of these host names or addresses.
+    pub allowed_sans: Vec<String>,
+    /// The oldest accepted TLS version: `1.2` or `1.3`.
+    pub min_version: String,
+    /// The newest accepted TLS version.
+    pub max_version: String,
+    /// The accepted TLS 1.2 cipher suites, by IANA name. If empty, all supported ones.
+    pub cipher_suites: Vec<String>,
+}
+
+/// The keys of `[coordinator]` that [`super::Coordinator`] has no field for.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct CoordinatorExtensions {
+    /// PEM file with the client certificate for a coordinator that requires one.
+    pub certificate_file: String,
+    /// PEM file with its private key.
+    pub key_file: String,
+}
+
+impl Default for TlsPolicy {
+    fn default() -> Self {
+        Self {
+            crl_file: String::new(),
+            allowed_common_names: Vec::new(),
+            allowed_sans: Vec::new(),
+            min_version: VERSIONS[0].to_owned(),
+            max_version: VERSIONS[1].to_owned(),
+            cipher_suites: Vec::new(),
+        }
+    }
+}
+
+impl TlsExtensions {
+    pub(crate) fn requires_client_certificate(&self) -> bool {
+        !self.client_ca_file.is_empty()
+    }
+
+    pub(super) fn check(&self, tls: &Tls) -> Result<(), String> {
+        if self.requires_client_certificate() && !tls.is_on() {
+            return Err("tls.client_ca_file requires tls.certificate_file and tls.key_file".into());
+        }
+        let TlsPolicy { crl_file, allowed_common_names, allowed_sans, .. } = &self.policy;
+        let restrictions = [
+            ("crl_file", crl_file.is_empty()),
+            ("allowed_common_names", allowed_common_names.is_empty()),
+            ("allowed_sans", allowed_sans.is_empty()),
+        ];
+        if tls.is_on()
+            && !self.requires_client_certificate()
+            && let Some((key, _)) = restrictions.iter().find(|(_, is_empty)| !is_empty)
+        {
+            return Err(format!("tls.{key} restricts client certificates; set tls.client_ca_file"));
+        }
+        self.policy.check("tls")
+    }
+}
+
+impl TlsPolicy {
+    /// Returns the names that `cipher_suites` may list.
+    #[must_use]
+    pub fn supported_cipher_suites() -> Vec<&'static str> {
+        DEFAULT_CIPHER_SUITES.iter().filter_map(|suite| tls12_name(*suite)).collect()
+    }
+
+    /// As in Go and OpenSSL, the list of cipher suites does not apply to TLS 1.3.
+    pub(crate) fn allows_suite(&self, suite: SupportedCipherSuite) -> bool {
+        let Some(name) = tls12_name(suite) else { return self.max_version == VERSIONS[1] };
+        self.min_version == VERSIONS[0]
+            && (self.cipher_suites.is_empty() || self.cipher_suites.iter().any(|it| it == name))
+    }
+
+    /// `table` is the name of the policy's table, for error messages.
+    pub(super) fn check(&self, table: &str) -> Result<(), String> {
+        let Self { min_version, max_version, .. } = self;
+        for (key, version) in [("min_version", min_version), ("max_version", max_version)] {
+            if !VERSIONS.contains(&version.as_str()) {
+                return Err(format!("{table}.{key} = {version:?} must be \"1.2\" or \"1.3\""));
+            }
+        }
+        if min_version > max_version {
+            return Err(format!("{table}.min_version must not be above {table}.max_version"));
+        }
+        let supported = Self::supported_cipher_suites();
+        if let Some(name) = self.cipher_suites.iter().find(|it| !supported.contains(&it.as_str())) {
+            return Err(format!(
+                "{table}.cipher_suites: `{name}` is not a supported TLS 1.2 cipher suite; choose \
+                 from {}",
+                supported.join(", ")
+            ));
+        }
+        match self.allowed_sans.iter().find(|host| ServerName::try_from(host.as_str()).is_err()) {
+            Some(host) => {
+                Err(format!("{table}.allowed_sans: `{host}` is not a host name or an IP address"))
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+fn tls12_name(suite: SupportedCipherSuite) -> Option<&'static str> {
+    suite.suite().as_str().filter(|_| suite.tls13().is_none())
+}
+
+impl CoordinatorExtensions {
+    /// Returns the certificate and key files, if they are set.
+    pub(crate) fn files(&self) -> Option<(&Path, &Path)> {
+        let files = (Path::new(&self.certificate_file), Path::new(&self.key_file));
+        (!self.certificate_file.is_empty()).then_some(files)
+    }
+
+    pub(super) fn check(&self) -> Result<(), String> {
+        if self.certificate_file.is_empty() == self.key_file.is_empty() {
+            return Ok(());
+        }
+        Err("coordinator.certificate_file and coordinator.key_file must be set together".into())
+    }
+}

@@ -1,0 +1,119 @@
+//! Loads a node's certificates and its tokens file, and reloads them when they change.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use client::TlsConfig;
+
+use super::{file_reload, registration};
+use crate::auth::Authenticator;
+use crate::config::ServiceInfo;
+use crate::context::Context;
+use crate::listen::ServerTls;
+use crate::start_error::StartError;
+
+/// The TLS settings of a node's outgoing connections.
+pub(crate) struct ClientTls {
+    /// For the client listener of another node of the service.
+    pub(super) nodes: Arc<TlsConfig>,
+    /// For its peer listener.
+    pub(super) peers: Arc<TlsConfig>,
+    pub(super) coordinator: Arc<TlsConfig>,
+}
+
+impl ClientTls {
+    pub(crate) fn load(info: &ServiceInfo) -> Result<Self, StartError> {
+        let peer_tls = &info.base.peer_tls;
+        let (mut nodes, mut peers) = <(TlsConfig, TlsConfig)>::default();
+        if peer_tls.is_on() {
+            let failed = |error| StartError::with_source("peer_tls", error);
+            nodes = TlsConfig::with_file(peer_tls.files().authorities).map_err(failed)?;
+            peers = TlsConfig::mutual(peer_tls.files()).map_err(failed)?;
+        }
+        // The other nodes require a client certificate if this one does.
+        if info.extensions.tls.requires_client_certificate() {
+            let (certificate, key) = server_files(info);
+            nodes = (nodes.with_certificate(certificate, key))
+                .map_err(|error| StartError::with_source("tls", error))?;
+        }
+        let mut coordinator = TlsConfig::default();
+        // Without endpoints, a service may still be given a coordinator in settings of its own.
+        if let Some((certificate, key)) = info.extensions.coordinator.files() {
+            coordinator = registration::trust(&info.base.coordinator)?
+                .with_certificate(certificate, key)
+                .map_err(|error| StartError::with_source("coordinator.certificate_file", error))?;
+        }
+        Ok(Self { nodes: nodes.into(), peers: peers.into(), coordinator: coordinator.into() })
+    }
+}
+
+fn server_files(info: &ServiceInfo) -> (&Path, &Path) {
+    (Path::new(&info.base.tls.certificate_file), Path::new(&info.base.tls.key_file))
+}
+
+/// Loads the TLS files of the client listener.
+pub(super) fn server_tls(
+    context: &Context<ServiceInfo>,
+) -> Result<Option<Arc<ServerTls>>, StartError> {
+    let tls = ServerTls::open(&context.config.base.tls, &context.config.extensions.tls);
+    let tls = tls.map_err(StartError::from_error)?;
+    if let Some(tls) = tls.clone() {
+        let (trust, config) = (Arc::clone(&context.trust), Arc::clone(&context.config));
+        file_reload::spawn(context, "TLS certificate", move || {
+            let has_changed = tls.reload().map_err(StartError::from_error)?;
+            if has_changed {
+                let (certificate, key) = server_files(&config);
+                trust.reload_certificate(certificate, key).map_err(StartError::from_error)?;
+            }
+            Ok(has_changed)
+        });
+    }
+    Ok(tls)
+}
+
+/// Loads the peer certificate, which serves both incoming and outgoing mTLS.
+pub(super) fn peer_tls(
+    context: &Context<ServiceInfo>,
+) -> Result<Option<Arc<ServerTls>>, StartError> {
+    let ServiceInfo { base, extensions, .. } = &*context.config;
+    let members = context.members.clone();
+    let tls = ServerTls::open_for_peers(&base.peer_tls, &extensions.peer_tls, members);
+    let tls = tls.map_err(StartError::from_error)?;
+    if let Some(tls) = tls.clone() {
+        let (trust, config) = (Arc::clone(&context.peer_trust), Arc::clone(&context.config));
+        file_reload::spawn(context, "peer TLS certificate", move || {
+            let has_changed = tls.reload().map_err(StartError::from_error)?;
+            if has_changed {
+                let reloaded = trust.renew(config.base.peer_tls.files());
+                reloaded.map_err(StartError::from_error)?;
+            }
+            Ok(has_changed)
+        });
+    }
+    Ok(tls)
+}
+
+/// Reloads the client certificate for the coordinator, if one is configured.
+pub(super) fn reload_coordinator_certificate(context: &Context<ServiceInfo>) {
+    let Some((certificate, key)) = context.config.extensions.coordinator.files() else { return };
+    let (certificate, key) = (certificate.to_owned(), key.to_owned());
+    let trust = Arc::clone(context.coordinator_trust());
+    file_reload::spawn(context, "coordinator client certificate", move || {
+        trust.reload_certificate(&certificate, &key).map_err(StartError::from_error)
+    });
+}
+
+/// Loads the tokens file, if one is configured.
+pub(super) fn authenticator(
+    context: &Context<ServiceInfo>,
+) -> Result<Option<Arc<Authenticator>>, StartError> {
+    let ServiceInfo { auth, rules, .. } = &*context.config;
+    let authenticator = Authenticator::open(&auth.tokens_file, rules, context.clock.clone());
+    let authenticator = authenticator.map_err(StartError::from_error)?;
+    if let Some(authenticator) = authenticator.clone() {
+        file_reload::spawn(context, "tokens file", move || {
+            authenticator.tokens.reload().map_err(StartError::from_error)
+        });
+    }
+    Ok(authenticator)
+}

@@ -1,0 +1,115 @@
+//! Translates etcd's listen and advertise URLs.
+//!
+//! In etcd the scheme of a URL selects TLS. Here the main listeners use TLS if they have a
+//! certificate, so URLs that contradict the certificate flags are rejected.
+
+use std::net::SocketAddr;
+
+use super::etcd::{FlagError, Settings};
+use super::etcd_tls::{CLIENT, PEER, TlsFlags};
+use super::etcd_values::{self as values, ListenUrl};
+
+const LISTEN_CLIENTS: &str = "listen-client-urls";
+const LISTEN_PEERS: &str = "listen-peer-urls";
+const LISTEN_METRICS: &str = "listen-metrics-urls";
+const ADVERTISE_CLIENTS: &str = "advertise-client-urls";
+
+impl Settings<'_> {
+    pub(super) fn listeners(&mut self) -> Result<(), FlagError> {
+        let clients = self.listen_urls(LISTEN_CLIENTS, &CLIENT)?;
+        let peers = self.listen_urls(LISTEN_PEERS, &PEER)?;
+        let metrics = self.listen_urls(LISTEN_METRICS, &CLIENT)?;
+        // One TLS address is enough for clients, but no peer address may bypass TLS.
+        for (flag, url, tls) in
+            [(LISTEN_CLIENTS, clients.first(), &CLIENT), (LISTEN_PEERS, peers.last(), &PEER)]
+        {
+            url.map_or(Ok(()), |url| self.check_scheme(flag, url.is_tls, tls))?;
+        }
+        let requires_certificate = self.has(CLIENT.ca);
+        for url in clients.iter().filter(|url| requires_certificate && !url.is_tls) {
+            self.warnings.push(format!(
+                "--{LISTEN_CLIENTS}: {url} serves plain HTTP and requires no client certificate"
+            ));
+        }
+        let open_clients = clients.iter().filter(|url| !(url.is_tls && requires_certificate));
+        let mut open = open_clients.chain(peers.iter().filter(|url| !url.is_tls));
+        if open.any(|url| !url.address.ip().is_loopback()) {
+            self.arguments.push("--insecure".to_owned());
+        }
+        self.listen("listen", "extra_listen", &clients);
+        self.listen("peer-listen", "extra_peer_listen", &peers);
+        if !metrics.is_empty() {
+            self.set_list("metrics_listen", &metrics);
+        }
+        self.advertise()
+    }
+
+    /// Fails unless a URL uses `https` exactly if the listener has a certificate.
+    pub(super) fn check_scheme(
+        &self,
+        flag: &'static str,
+        is_tls: bool,
+        tls: &TlsFlags,
+    ) -> Result<(), FlagError> {
+        let certificate = tls.certificate;
+        match (is_tls, self.has(certificate)) {
+            (true, false) => Err(FlagError::NoCertificate { flag, certificate }),
+            (false, true) => Err(FlagError::PlainUrl { flag, certificate }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the addresses to bind, those with TLS first.
+    fn listen_urls(&self, flag: &'static str, tls: &TlsFlags) -> Result<Vec<ListenUrl>, FlagError> {
+        let listed = self.read(flag, values::listen)?.unwrap_or_default();
+        let mut urls = Vec::<ListenUrl>::new();
+        for url in listed {
+            let includes = |wide: &ListenUrl, narrow: &ListenUrl| {
+                wide.is_tls == narrow.is_tls && covers(wide.address, narrow.address)
+            };
+            if !urls.iter().any(|other| includes(other, &url)) {
+                urls.retain(|other| !includes(&url, other));
+                urls.push(url);
+            }
+        }
+        urls.sort_by_key(|url| !url.is_tls);
+        if urls.first().is_some_and(|url| url.is_tls) {
+            self.check_scheme(flag, true, tls)?;
+        }
+        Ok(urls)
+    }
+
+    fn listen(&mut self, flag: &str, extra_key: &str, urls: &[ListenUrl]) {
+        let Some((first, others)) = urls.split_first() else { return };
+        self.flag(flag, first.address.to_string());
+        // An address without a scheme follows the main one, also if native settings give that TLS.
+        let text = |url: &ListenUrl| match url.is_tls == first.is_tls {
+            true => url.address.to_string(),
+            false => url.to_string(),
+        };
+        if !others.is_empty() {
+            self.set_list(extra_key, &others.iter().map(text).collect::<Vec<_>>());
+        }
+    }
+
+    /// Advertises the first URL that has the scheme of the main listener.
+    fn advertise(&mut self) -> Result<(), FlagError> {
+        let Some(mut urls) = self.read(ADVERTISE_CLIENTS, values::urls)? else { return Ok(()) };
+        let has_tls = self.has(CLIENT.certificate);
+        urls.sort_by_key(|url| values::is_tls(url) != has_tls);
+        self.check_scheme(ADVERTISE_CLIENTS, values::is_tls(&urls[0]), &CLIENT)?;
+        self.set("advertise", values::authority(&urls[0]));
+        for url in &urls[1..] {
+            self.warnings
+                .push(format!("--{ADVERTISE_CLIENTS}: ignoring {url}; only {} is used", urls[0]));
+        }
+        Ok(())
+    }
+}
+
+/// Returns true if a socket on `wide` also accepts connections to `narrow`, so that binding both
+/// would fail. The IPv6 wildcard includes IPv4.
+fn covers(wide: SocketAddr, narrow: SocketAddr) -> bool {
+    let is_wider = wide.ip().is_unspecified() && (wide.is_ipv6() || narrow.is_ipv4());
+    wide.port() == narrow.port() && (is_wider || wide.ip() == narrow.ip())
+}
