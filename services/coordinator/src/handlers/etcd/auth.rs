@@ -123,7 +123,12 @@ pub(super) async fn user_get(
     Message(request): Message<AuthRequest>,
 ) -> Result<Reply<RolesResponse>, EtcdError> {
     let store = app.coordinator().snapshot().await?;
-    if app.coordinator().user(&store)? != Some(&request.name) {
+    let caller = match app.coordinator().user(&store) {
+        // In etcd, a client without a token has the empty name, which no user has.
+        Err(Failure::Denied(Denied::NoToken)) if request.name.is_empty() => Some(""),
+        caller => caller?,
+    };
+    if caller != Some(&request.name) {
         app.coordinator().may_administer(&store)?;
     }
     let user = store.auth.user(&request.name).ok_or(error::USER_NOT_FOUND)?;

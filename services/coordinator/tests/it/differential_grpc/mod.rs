@@ -6,6 +6,7 @@ mod endpoint;
 mod pair;
 mod watches;
 
+use api::etcd::Blob;
 use serde_json::{Value, json};
 
 use crate::differential::generator::{Call, base64, enable_auth};
@@ -81,6 +82,21 @@ fn login(name: &str, password: &str) -> Call {
     ("auth/authenticate", json!({ "name": name, "password": password }))
 }
 
+/// Replaces each range that ends before its start by a single key. Whether etcd permits such a range
+/// depends on the shape of the tree that holds the user's permissions.
+fn replace_reversed_ranges(request: &mut Value) {
+    let bytes = |name| serde_json::from_value::<Blob>(request[name].clone()).unwrap().0;
+    let (key, end) = (bytes("key"), bytes("range_end"));
+    if !matches!(end[..], [] | [0]) && end <= key {
+        request["range_end"] = json!("");
+    }
+    match request {
+        Value::Object(fields) => fields.values_mut().for_each(replace_reversed_ranges),
+        Value::Array(items) => items.iter_mut().for_each(replace_reversed_ranges),
+        _ => {}
+    }
+}
+
 #[tokio::test]
 async fn random_calls_of_users_match_etcd() {
     for seed in seeds() {
@@ -94,12 +110,15 @@ async fn random_calls_of_users_match_etcd() {
             let generator = &mut pair.generator;
             let users = ["root", "root", "root", "u", "u", "u", "u", "v", ANONYMOUS, UNKNOWN];
             let user = generator.rng.one_of(&users);
-            let call = match generator.rng.range(0..12) {
+            let mut call = match generator.rng.range(0..12) {
                 0 => generator.inspection(),
                 1 => ("watch", json!({ "create_request": generator.watch() })),
                 2..=4 => generator.administration(),
                 _ => generator.data(),
             };
+            if user != "root" {
+                replace_reversed_ranges(&mut call.1);
+            }
             let sets_password = matches!(call.0, "auth/user/add" | "auth/user/changepw");
             let name = call.1["name"].as_str().map(str::to_owned);
             let response = pair.call_as(user, call).await;
