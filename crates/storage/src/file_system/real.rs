@@ -39,11 +39,18 @@ struct RealFile {
 }
 
 struct RealLock {
-    /// Closing the file releases the lock.
-    _file: fs::File,
+    file: fs::File,
 }
 
 impl Lock for RealLock {}
+
+impl Drop for RealLock {
+    fn drop(&mut self) {
+        // Closing the file is not enough: a child that another thread is spawning shares the
+        // descriptor, and with it the lock, until it calls `exec`.
+        let _ = rustix::fs::flock(&self.file, FlockOperation::Unlock);
+    }
+}
 
 impl FileSystem for RealFileSystem {
     fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
@@ -102,7 +109,7 @@ impl FileSystem for RealFileSystem {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Some(Box::new(RealLock { _file: file }))),
+            Ok(()) => Ok(Some(Box::new(RealLock { file }))),
             Err(Errno::WOULDBLOCK) => Ok(None),
             Err(error) => Err(error.into()),
         }
@@ -277,5 +284,17 @@ mod tests {
         RealFileSystem.create_dir_all(&nested).unwrap();
         RealFileSystem.create_dir_all(&nested).unwrap();
         assert!(RealFileSystem.list(&nested).unwrap().is_empty());
+    }
+
+    #[test]
+    fn lock_is_released_while_duplicate_descriptor_is_open() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("lock");
+        let file = fs::File::create(&path).unwrap();
+        rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).unwrap();
+        let _inherited = file.try_clone().unwrap();
+        assert!(RealFileSystem.lock(&path).unwrap().is_none());
+        drop(RealLock { file });
+        assert!(RealFileSystem.lock(&path).unwrap().is_some());
     }
 }
