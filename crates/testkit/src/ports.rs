@@ -9,7 +9,7 @@
 //! - One process hands out ports in sequence, so its tests do not get the same one.
 //! - The sequence starts at an offset derived from the process ID, which separates test processes.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 
 use tokio::net::TcpSocket;
@@ -28,11 +28,21 @@ pub fn free_ports<const N: usize>() -> [u16; N] {
         loop {
             *tried += 1;
             let port = FIRST_PORT + ((std::process::id() * 37 + *tried) % PORT_COUNT) as u16;
-            if !RESERVED.contains(&port) && TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
+            if !RESERVED.contains(&port) && is_free(port) {
                 return port;
             }
         }
     })
+}
+
+/// Probes a port without listening on it. A child process that another thread is spawning keeps a
+/// copy of the socket until it calls `exec`, and a listening copy would block the server's `bind`.
+fn is_free(port: u16) -> bool {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket
+        .set_reuseaddr(true)
+        .and_then(|()| socket.bind((Ipv4Addr::LOCALHOST, port).into()))
+        .is_ok()
 }
 
 /// Returns a loopback port that has no listener.
