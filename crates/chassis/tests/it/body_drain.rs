@@ -41,12 +41,16 @@ async fn pooled_client_never_reuses_closing_connection() {
 async fn small_unread_body_is_drained_and_connection_is_reused() {
     let server = running(|_| ()).await;
     let mut raw = Raw::connect(&server).await;
-    for framing in ["content-length: 60000\r\n\r\n", "transfer-encoding: chunked\r\n\r\nea60\r\n"] {
-        raw.send(format!("POST /nowhere HTTP/1.1\r\nhost: trial\r\n{framing}").as_bytes()).await;
-        raw.send(&[b'x'; 60_000]).await;
-        if framing.contains("chunked") {
-            raw.send(b"\r\n0\r\n\r\n").await;
-        }
+    for (framing, end) in [
+        ("content-length: 60000\r\n\r\n", ""),
+        ("transfer-encoding: chunked\r\n\r\nea60\r\n", "\r\n0\r\n\r\n"),
+    ] {
+        // A single write, because the server waits only briefly for the rest of the body.
+        let body = "x".repeat(60_000);
+        raw.send(
+            format!("POST /nowhere HTTP/1.1\r\nhost: trial\r\n{framing}{body}{end}").as_bytes(),
+        )
+        .await;
         let response = raw.response().await;
         assert_eq!((response.status(), response.header("connection")), (404, None), "{response:?}");
         raw.send(REQUEST).await;

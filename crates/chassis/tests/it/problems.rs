@@ -101,7 +101,12 @@ async fn overloaded_server_sheds_requests_but_stays_live() {
     slow.spawn(client.get(format!("{url}/slow")).send());
     // Poll until the slow request has arrived and holds the permit.
     let full = async {
-        while client.get(format!("{url}/items/1")).send().await.unwrap().status() != 503 {}
+        while client.get(format!("{url}/items/1")).send().await.unwrap().status() != 503 {
+            // It is itself rejected if it arrives while a poll holds the permit.
+            if slow.try_join_next().is_some() {
+                slow.spawn(client.get(format!("{url}/slow")).send());
+            }
+        }
     };
     let minute = std::time::Duration::from_secs(60);
     tokio::time::timeout(minute, full).await.expect("the slow request arrives");

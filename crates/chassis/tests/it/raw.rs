@@ -26,7 +26,9 @@ pub(crate) struct RawResponse {
 
 impl Raw {
     pub(crate) async fn connect(server: &Running<Config>) -> Self {
-        Self(TcpStream::connect(server.context.listen).await.unwrap())
+        let stream = TcpStream::connect(server.context.listen).await.unwrap();
+        stream.set_nodelay(true).unwrap();
+        Self(stream)
     }
 
     /// Sends bytes and ignores errors, because the server may close the connection early.

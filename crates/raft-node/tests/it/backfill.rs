@@ -11,7 +11,7 @@ use raft_node::{
     StateMachine,
 };
 
-use super::fixture::{NodeSlot, RunningNode, peer_urls};
+use super::fixture::{NodeSlot, RunningNode, make_leader, peer_urls};
 use super::until;
 
 const GROUP: GroupId = GroupId(9);
@@ -121,9 +121,9 @@ fn frequent_snapshots(config: Config) -> Config {
     Config { snapshot_entries: 20, ..config }
 }
 
-/// Throttles the backfill so that the test can interrupt it.
+/// Throttles the backfill so that each start fetches only its first chunk, which is not delayed.
 fn throttled(config: Config) -> Config {
-    Config { copy_bytes_per_second: 1 << 20, ..frequent_snapshots(config) }
+    Config { copy_bytes_per_second: 64 << 10, ..frequent_snapshots(config) }
 }
 
 struct Cluster {
@@ -149,6 +149,7 @@ impl Cluster {
             let initial = if at < 3 { bootstrap } else { InitialMembership::Member };
             groups.push(cluster.start(at, initial).await);
         }
+        make_leader(&groups, of[0]).await;
         (cluster, groups)
     }
 
@@ -380,11 +381,12 @@ pub(crate) async fn killed() {
             previous < present && state.filling || newest <= *third.applied().borrow()
         })
         .await;
+        let applied = *third.applied().borrow();
         let filling = groups.wal().group(GROUP).unwrap().filling;
         if filling {
             interrupted += 1;
             // An incomplete replica must not serve reads or report progress.
-            assert!(*third.applied().borrow() < newest, "restart {restart}");
+            assert!(applied < newest, "restart {restart}");
             let read = third.query(|machine| machine.indexes.len());
             let read = tokio::time::timeout(Duration::from_millis(100), read).await;
             let still = groups.wal().group(GROUP).unwrap().filling;

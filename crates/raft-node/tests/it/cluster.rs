@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -20,7 +21,7 @@ use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use super::fixture::serve;
+use super::fixture::{LONG_ELECTION_MS, make_leader, serve};
 use super::journal::{Gate, Journal};
 use super::{GROUP, Host, TIMEOUT, until};
 
@@ -41,7 +42,7 @@ pub(crate) struct NodeResources {
 
 impl NodeResources {
     pub(crate) async fn new() -> Self {
-        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpListener::bind(testkit::free_address()).await.unwrap();
         Self { dir: tempfile::tempdir().unwrap(), socket }
     }
 
@@ -122,7 +123,7 @@ impl Node {
     }
 }
 
-/// Bootstraps a cluster of 3 nodes.
+/// Bootstraps a cluster of 3 nodes, led by the first.
 pub(crate) async fn trio(configure: impl Fn(Config) -> Config) -> (Vec<Node>, Vec<TempDir>) {
     let (mut nodes, mut dirs, mut initial) = (Vec::new(), Vec::new(), Vec::new());
     for _ in 0..3 {
@@ -136,6 +137,8 @@ pub(crate) async fn trio(configure: impl Fn(Config) -> Config) -> (Vec<Node>, Ve
     for node in &mut nodes {
         node.start(Journal::default(), Membership::of(initial.clone())).await;
     }
+    let groups: Vec<_> = nodes.iter().filter_map(|node| node.group.clone()).collect();
+    make_leader(&groups, nodes[0].node()).await;
     (nodes, dirs)
 }
 
@@ -330,12 +333,15 @@ async fn leader_with_corrupt_log_steps_down() {
 fn corrupt(dir: &Path, needle: &[u8]) {
     for file in std::fs::read_dir(dir).unwrap() {
         let path = file.unwrap().path();
-        let mut bytes = std::fs::read(&path).unwrap();
-        let offsets: Vec<usize> =
-            (0..bytes.len()).filter(|at| bytes[*at..].starts_with(needle)).collect();
-        if !offsets.is_empty() {
-            offsets.iter().for_each(|at| bytes[*at] ^= 1);
-            std::fs::write(&path, bytes).unwrap();
+        if path.extension().is_none_or(|extension| extension != "wal") {
+            continue;
+        }
+        let bytes = std::fs::read(&path).unwrap();
+        // Write single bytes, because the node may be appending to the file.
+        let file = std::fs::File::options().write(true).open(&path).unwrap();
+        // The rest of the segment is preallocated space, which is slow to search.
+        for at in (0..1 << 20).filter(|at| bytes[*at..].starts_with(needle)) {
+            file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
         }
     }
 }
@@ -542,7 +548,9 @@ async fn traced_command_shows_quorum_and_followers_from_any_member() {
 #[tokio::test(flavor = "multi_thread")]
 async fn traced_command_without_quorum_names_missing_members() {
     let recorder = telemetry::testing::record();
-    let (mut nodes, _dirs) = trio(|config| config).await;
+    // The leader must persist the entry before it steps down for lack of a quorum.
+    let (mut nodes, _dirs) =
+        trio(|config| Config { election_ms: LONG_ELECTION_MS, ..config }).await;
     nodes[0].write("before").await;
     let leads = |node: &Node| node.group.as_ref().unwrap().leadership().borrow().is_here;
     until("a member leads", async || nodes.iter().any(leads)).await;

@@ -9,7 +9,7 @@ use consensus::NodeId;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use raft_node::{Config, Groups, PeerService};
+use raft_node::{Config, Group, Groups, PeerService, StateMachine};
 use telemetry::metrics::Format;
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -17,6 +17,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::Host;
+
+/// An election timeout that a stalled thread or disk does not reach.
+pub(crate) const LONG_ELECTION_MS: u64 = 4_000;
 
 /// The directory and address of a node, which survive a restart.
 pub(crate) struct NodeSlot {
@@ -36,7 +39,7 @@ impl NodeSlot {
     /// Creates the resources and starts a node on them.
     pub(crate) async fn new(configure: impl Fn(Config) -> Config) -> (Self, RunningNode) {
         let dir = tempfile::tempdir().unwrap();
-        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpListener::bind(testkit::free_address()).await.unwrap();
         let address = socket.local_addr().unwrap();
         let running = open(socket, configure(config(dir.path())));
         (Self { dir, address, node: running.groups().node() }, running)
@@ -50,7 +53,12 @@ impl NodeSlot {
 }
 
 fn config(dir: &Path) -> Config {
-    Config { cluster_id: 7, heartbeat_ms: 50, election_ms: 1000, ..Config::new(dir.to_owned()) }
+    Config {
+        cluster_id: 7,
+        heartbeat_ms: 50,
+        election_ms: LONG_ELECTION_MS,
+        ..Config::new(dir.to_owned())
+    }
 }
 
 fn open(socket: TcpListener, config: Config) -> RunningNode {
@@ -87,6 +95,20 @@ pub(crate) fn peer_urls<'a>(
     slots: impl IntoIterator<Item = &'a NodeSlot>,
 ) -> BTreeMap<NodeId, String> {
     slots.into_iter().map(|slot| (slot.node, format!("http://{}", slot.address))).collect()
+}
+
+/// Waits until `node` leads, so that stopping another member causes no election.
+pub(crate) async fn make_leader<M: StateMachine>(groups: &[Group<M>], node: NodeId) {
+    testkit::eventually("the chosen member leads", async || {
+        for group in groups.iter().filter(|group| group.leadership().borrow().is_here) {
+            if group.leadership().borrow().leader == Some(node) {
+                return group.leading().await.is_some();
+            }
+            let _may_be_refused = group.transfer(node).await.unwrap();
+        }
+        false
+    })
+    .await;
 }
 
 /// Serves peer requests until the returned token is cancelled.

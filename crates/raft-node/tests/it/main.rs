@@ -17,7 +17,6 @@ mod mutants;
 mod rebuild;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use consensus::{GroupId, Index};
@@ -34,22 +33,9 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use journal::{FAULT, Gate, Journal, LATE_FAULT};
+use testkit::{TIMEOUT, eventually as until};
 
 const GROUP: GroupId = GroupId(1);
-const TIMEOUT: Duration = Duration::from_secs(30);
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-
-async fn until(description: &str, mut condition: impl AsyncFnMut() -> bool) {
-    let poll = async {
-        while !condition().await {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-    };
-    assert!(
-        tokio::time::timeout(TIMEOUT, poll).await.is_ok(),
-        "timed out waiting until {description}"
-    );
-}
 
 /// An in-process node without a peer listener.
 struct Host {
@@ -98,6 +84,12 @@ impl Host {
         until("the snapshot has started", async || gate.is_waited_for()).await;
         (group, gate)
     }
+}
+
+/// Waits until the node in `dir` has written a snapshot of [`GROUP`].
+async fn until_snapshot_exists(dir: &TempDir) {
+    let file = dir.path().join(format!("snapshots/{:016x}.snapshot", GROUP.0));
+    until("a snapshot exists", async || file.exists()).await;
 }
 
 fn config(dir: &TempDir) -> Config {
@@ -259,6 +251,7 @@ async fn snapshot_compacts_log_and_retained_entries_stay_readable() {
     }
     let first = group.query(|journal| journal.first).await.unwrap().expect("it has lines");
     let expected = lines(&group).await;
+    until_snapshot_exists(&dir).await;
     drop(group);
     host.close().await;
 
@@ -308,6 +301,7 @@ async fn group_can_start_again_after_snapshot_is_rejected() {
     let host = Host::open(config.clone());
     let group = host.journal().await;
     propose(&group, "a").await;
+    until_snapshot_exists(&dir).await;
     drop(group);
     host.close().await;
 

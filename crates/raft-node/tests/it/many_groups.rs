@@ -116,7 +116,7 @@ async fn idle_group_does_not_pin_old_segments() {
         quiet.status().await.unwrap().base > Index::ZERO
     })
     .await;
-    assert!(host.groups.wal().stats().hot_segments <= 5);
+    until("old segments are released", async || host.groups.wal().stats().hot_segments <= 5).await;
     drop((quiet, busy));
     host.close().await;
 }

@@ -34,6 +34,7 @@ async fn rebuilt(subdir: &str) {
     let (late, dir) = (nodes.pop().unwrap(), dirs.pop().unwrap());
     let (expected, node) = (nodes[0].lines().await, late.node());
     until("the third member has caught up", async || late.lines().await == expected).await;
+    crate::until_snapshot_exists(&dir).await;
     let address = late.stop().await;
     let file = flip(&dir.path().join(subdir));
 

@@ -175,13 +175,16 @@ pub(crate) fn log_failure_notifies_all_waiters() {
     assert!(!failure.has_changed().unwrap(), "a batch must not wake failure receivers");
     // The next sync is the writer's or a background job's; either failure stops the log.
     disk.fail_sync(1);
-    let second = wal.submit(vec![append(2)]).unwrap();
+    let last = match wal.submit(vec![append(2)]) {
+        Err(SubmitError::Failed) => token,
+        submitted => submitted.unwrap(),
+    };
     let end = runtime
         .block_on(durable.wait_for(|durable| durable.failed.is_some()))
         .map(|durable| durable.clone())
         .unwrap();
     assert!(failure.has_changed().unwrap() && failure.borrow().is_some());
-    assert!(end.token <= second);
+    assert!(end.token <= last);
     assert!(end.failed.unwrap().to_string().contains("/data/"), "names the file");
     assert_eq!(wal.submit(vec![append(3)]), Err(SubmitError::Failed));
 }

@@ -142,7 +142,10 @@ async fn peer_that_starts_late_is_refused_then_connected() {
 
 #[tokio::test]
 async fn stream_failure_in_one_direction_leaves_other_working() {
-    let (mut one, mut two) = (Node::start(1).await, Node::start(2).await);
+    // Only the idle timeout detects a black hole.
+    let mut settings = config(1);
+    settings.idle_timeout = Duration::from_secs(4);
+    let (mut one, mut two) = (Node::start_with(settings, 64).await, Node::start(2).await);
     let proxy = Proxy::to(two.address).await;
     one.set_peers(&[(two.id, proxy.address)]);
     two.set_peers(&[(one.id, one.address)]);

@@ -62,7 +62,7 @@ impl Drop for Node {
 fn config(id: u64) -> TransportConfig {
     let mut config = TransportConfig::new(CLUSTER, NodeId(id), 100 + id);
     config.keepalive = Duration::from_millis(100);
-    config.idle_timeout = Duration::from_secs(2);
+    config.idle_timeout = TIMEOUT;
     config
 }
 
@@ -83,7 +83,7 @@ impl Node {
             stop: stop.clone(),
         };
         let transport = Transport::new(config, sender, &host);
-        let socket = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let socket = TcpListener::bind(testkit::free_address()).await.unwrap();
         let address = socket.local_addr().unwrap();
         let listener = serve(socket, transport.service());
         Self { id, transport, inbox, address, listener, stop, dir }
