@@ -296,21 +296,22 @@ mod tests {
         assert!(!authenticator.verify(&hash, &long).await.unwrap());
     }
 
-    #[tokio::test]
-    async fn cancelled_request_keeps_permit_until_hash_finishes() {
+    #[test]
+    fn cancelled_request_keeps_permit_until_hash_finishes() {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        let _context = runtime.enter();
+        // Occupy the only blocking thread, so that the hash cannot finish early.
+        let (resume, paused) = std::sync::mpsc::sync_channel::<()>(0);
+        runtime.spawn_blocking(move || paused.recv());
         let authenticator = Authenticator::new(1000, Clock::system());
         let permits = || authenticator.0.hashing.available_permits();
-        let mut hashing = Box::pin(authenticator.hash("secret".to_owned()));
-        assert!((&mut hashing).now_or_never().is_none(), "hashing must be in progress");
-        drop(hashing);
+        assert!(authenticator.hash("secret".to_owned()).now_or_never().is_none());
         assert_eq!(permits(), MAX_RUNNING_HASHES - 1);
-        for _ in 0..400 {
-            if permits() == MAX_RUNNING_HASHES {
-                return;
-            }
-            tokio::time::sleep(std::time::Duration::from_millis(25)).await;
-        }
-        panic!("the permit was never released");
+        drop(resume);
+        // Blocking tasks run in order.
+        runtime.block_on(runtime.spawn_blocking(|| ())).unwrap();
+        assert_eq!(permits(), MAX_RUNNING_HASHES);
     }
 
     /// The hashes are from crypt(3).

@@ -28,7 +28,7 @@ impl Node {
         config.base.listen.set_port(free_port());
         config.base.peer_listen.set_port(free_port());
         config.cluster.members.heartbeat_ms = 50;
-        config.cluster.members.election_ms = 500;
+
         Self { config, running: None, _dir: dir }
     }
 
@@ -68,7 +68,11 @@ impl Node {
     /// Grants a lease and returns its ID.
     pub(crate) async fn grant(&self, ttl_seconds: u64) -> String {
         let request = serde_json::json!({ "ttl_seconds": ttl_seconds });
-        let (_, lease) = send(self.post("/v1/leases", &request)).await;
+        let lease = eventually("the lease is granted", async || {
+            let (status, text) = send(self.post("/v1/leases", &request)).await;
+            if status == 201 { Ok(text) } else { Err(text) }
+        })
+        .await;
         serde_json::from_str::<Value>(&lease).unwrap()["id"].as_str().unwrap().to_owned()
     }
 }

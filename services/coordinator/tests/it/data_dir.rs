@@ -59,6 +59,22 @@ impl Node {
         .await;
     }
 
+    /// Writes until the log has been compacted. A snapshot starts only after the previous one is
+    /// complete, and the last write makes the compaction durable.
+    async fn write_until_compacted(&self) {
+        let snapshot =
+            || std::fs::read(self.dir().join("snapshots/0000000000000001.snapshot")).ok();
+        for _ in 0..2 {
+            let previous = snapshot();
+            eventually("there is a new snapshot", async || {
+                self.put("key").await;
+                snapshot() != previous
+            })
+            .await;
+        }
+        self.put("key").await;
+    }
+
     async fn until_has_key(&self, key: &str) {
         until_response_contains(
             &self.config,
@@ -112,16 +128,7 @@ async fn missing_part_is_rejected_with_and_without_records() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::new(&root, "n1");
     node.start().await;
-    // The log is compacted after the first snapshot.
-    let snapshot = node.dir().join("snapshots/0000000000000001.snapshot");
-    eventually("a snapshot exists", async || {
-        node.put("key").await;
-        snapshot.exists()
-    })
-    .await;
-    for key in 0..10 {
-        node.put(&key.to_string()).await;
-    }
+    node.write_until_compacted().await;
     node.stop().await;
     for (number, part) in
         ["wal", "wal/0000000000000001.wal", "node.json", "snapshots"].into_iter().enumerate()
@@ -142,9 +149,7 @@ async fn log_that_ends_before_snapshot_is_rejected() {
     node.stop().await;
     let older = node.copy("older");
     node.start().await;
-    for key in 0..40 {
-        node.put(&key.to_string()).await;
-    }
+    node.write_until_compacted().await;
     node.stop().await;
     remove(node.dir(), "wal");
     std::fs::rename(older.base.data_dir.join("wal"), node.dir().join("wal")).unwrap();

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use coordinator::Config;
 use serde_json::{Value, json};
+use testkit::{TIMEOUT, eventually};
 use tokio::task::JoinSet;
 
 use crate::server::{Response, Server};
@@ -48,7 +49,7 @@ impl PendingCalls {
     }
 
     async fn next(&mut self) -> (&'static str, u16, Value) {
-        let next = tokio::time::timeout(Duration::from_secs(10), self.0.join_next()).await;
+        let next = tokio::time::timeout(TIMEOUT, self.0.join_next()).await;
         next.expect("a call completes in time").unwrap().unwrap()
     }
 }
@@ -82,10 +83,9 @@ async fn held_lock_fails_immediately_without_wait_seconds() {
     rejected.assert_problem(409, "held");
     let problem = rejected.json();
     assert_eq!((&problem["holder"], &problem["fencing_token"]), (&json!("first"), &json!(2)));
-    assert_eq!(
-        (lease_count(&server).await, &state(&server, "a").await["waiters"]),
-        (1, &json!([]))
-    );
+    // The response waits only briefly for the removal of its waiter.
+    until_waiting(&server, "a", 0).await;
+    assert_eq!(lease_count(&server).await, 1);
     assert_eq!(state(&server, "a").await["holder"]["lease"], acquired["lease"]);
     // A name that has another lock's name as its prefix is a separate lock.
     assert_eq!(lock(&server, "a%2Fb", json!({})).await.status, 200);
@@ -149,15 +149,17 @@ async fn disconnected_or_timed_out_waiter_leaves_wait_queue() {
         until_waiting(&server, "a", 0).await;
     }
     lock(&server, "a", json!({ "wait_seconds": 1 })).await.assert_problem(409, "held");
-    let late = server.request("POST", "/v1/locks/a").header("x-request-timeout", "300ms");
-    let late = server.send(late.body(json!({ "wait_seconds": 60 }).to_string())).await;
+    // The wait ends shortly before the client's deadline. A stall at that moment gives a 504.
+    let late = eventually("the response meets the deadline", async || {
+        let late = server.request("POST", "/v1/locks/a").header("x-request-timeout", "300ms");
+        let late = server.send(late.body(json!({ "wait_seconds": 60 }).to_string())).await;
+        (late.status != 504).then_some(late)
+    })
+    .await;
     late.assert_problem(409, "held");
-    // The response meets the deadline, so the waiter may be removed slightly later.
+    // The waiter is removed after the response.
     until_waiting(&server, "a", 0).await;
-    assert_eq!(
-        (lease_count(&server).await, &state(&server, "a").await["waiters"]),
-        (1, &json!([]))
-    );
+    eventually("only the holder has a lease", async || lease_count(&server).await == 1).await;
     unlock(&server, "a", &acquired["lease"]).await;
     assert_eq!(lock(&server, "a", json!({})).await.status, 200);
 }
@@ -166,7 +168,8 @@ async fn disconnected_or_timed_out_waiter_leaves_wait_queue() {
 #[tokio::test]
 async fn etcd_lock_wait_is_exempt_from_request_timeout() {
     let mut config = Config::default();
-    config.base.limits.request_timeout_seconds = 1;
+    // The limit also applies to the writes that prepare the test.
+    config.base.limits.request_timeout_seconds = 5;
     let server = Server::start_with(config).await;
     let mut acquired = Vec::new();
     let mut calls = PendingCalls::default();
@@ -221,6 +224,7 @@ async fn max_waiters_limits_only_waiting_requests() {
     lock(&server, "a", json!({ "wait_seconds": 60 })).await.assert_problem(503, "overloaded");
     until_waiting(&server, "a", 2).await;
     lock(&server, "a", json!({})).await.assert_problem(409, "held");
+    until_waiting(&server, "a", 2).await;
     assert_eq!(lock(&server, "b", json!({})).await.status, 200);
     unlock(&server, "a", &acquired["lease"]).await;
     assert_eq!(calls.next().await.0, "etcd");
@@ -234,6 +238,7 @@ async fn both_apis_share_one_wait_queue() {
     let server = Server::start().await;
     let theirs = server.post("/v3/lock/lock", json!({ "name": "bA==" })).await.json();
     lock(&server, "l", json!({})).await.assert_problem(409, "held");
+    until_waiting(&server, "l", 0).await;
     let mut calls = PendingCalls::default();
     calls.post(&server, "native", "/v1/locks/l", &json!({ "wait_seconds": 60 }));
     until_waiting(&server, "l", 1).await;

@@ -24,7 +24,9 @@ fn typed_client(nodes: &[&Node]) -> Coordinator {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streams_and_waits_end_without_leader_unless_etcd_client_omits_hasleader() {
     let [mut a, mut b, mut c] = three_nodes().await;
-    assert_eq!(send(a.post("/v1/locks/l", &json!({ "ttl_seconds": 600 }))).await.0, 200);
+    let lock = json!({ "lease": a.grant(600).await });
+    eventually("the lock is held", async || send(a.post("/v1/locks/l", &lock)).await.0 == 200)
+        .await;
     let watch = json!({ "create_request": { "key": "aw==" } });
     let mut plain = StreamReader::open(a.post("/v3/watch", &watch)).await;
     assert_eq!(plain.message().await["created"], true);

@@ -1,15 +1,13 @@
 //! A single coordinator under test, on a free port, with a temporary data directory and a manual
 //! clock.
 
-use std::time::Duration;
-
 use chassis::clock::Clock;
 use chassis::testing::{Running, try_start};
 use coordinator::Config;
 use reqwest::{Client, Method, RequestBuilder};
 use serde_json::Value;
 use tempfile::TempDir;
-use testkit::eventually_within;
+use testkit::eventually;
 
 /// The initial time of the manual clock.
 const START_MS: u64 = 1_700_000_000_000;
@@ -118,9 +116,9 @@ impl Server {
         self.call("POST", path, body.to_string()).await
     }
 
-    /// Polls `GET path` for at most 10 seconds, and returns the first response that `matches`.
+    /// Polls `GET path`, and returns the first response that `matches`.
     pub(crate) async fn until(&self, path: &str, matches: impl Fn(&Response) -> bool) -> Response {
         let check = async || Some(self.get(path).await).filter(&matches);
-        eventually_within(Duration::from_secs(10), &format!("GET {path} matches"), check).await
+        eventually(&format!("GET {path} matches"), check).await
     }
 }

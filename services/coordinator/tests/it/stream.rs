@@ -1,13 +1,9 @@
 //! A reader for streaming responses: etcd's JSON lines and SSE.
 
-use std::time::Duration;
-
 use client::http::EventParser;
 use reqwest::{RequestBuilder, Response};
 use serde_json::Value;
-
-/// Timeout for the response head and for each chunk.
-const READ_TIMEOUT: Duration = Duration::from_secs(10);
+use testkit::TIMEOUT;
 
 pub(crate) struct StreamReader {
     response: Response,
@@ -16,7 +12,7 @@ pub(crate) struct StreamReader {
 
 impl StreamReader {
     pub(crate) async fn open(request: RequestBuilder) -> Self {
-        let response = tokio::time::timeout(READ_TIMEOUT, request.send()).await.unwrap().unwrap();
+        let response = tokio::time::timeout(TIMEOUT, request.send()).await.unwrap().unwrap();
         assert_eq!(response.status(), 200);
         Self { response, buffer: String::new() }
     }
@@ -28,7 +24,7 @@ impl StreamReader {
                 self.buffer = rest.to_owned();
                 return line;
             }
-            let chunk = tokio::time::timeout(READ_TIMEOUT, self.response.chunk()).await;
+            let chunk = tokio::time::timeout(TIMEOUT, self.response.chunk()).await;
             let chunk = chunk.expect("a chunk arrives in time").unwrap();
             let chunk = chunk.expect("the stream stays open");
             self.buffer.push_str(str::from_utf8(&chunk).unwrap());
