@@ -1,9 +1,8 @@
 //! Adding partitions to a topic that has active producers and readers.
 
-use std::time::Duration;
-
 use reqwest::Method;
 use serde_json::{Value, json};
+use testkit::TIMEOUT;
 
 use crate::cluster_fixture::Cluster;
 use crate::server::{Broker, read};
@@ -32,7 +31,7 @@ fn position(message: &Value) -> (u64, u64) {
 async fn positions(stream: &mut SseStream, count: usize) -> Vec<(u64, u64)> {
     let mut positions = Vec::new();
     for _ in 0..count {
-        let next = tokio::time::timeout(Duration::from_secs(20), stream.next()).await;
+        let next = tokio::time::timeout(TIMEOUT, stream.next()).await;
         let next = next.unwrap_or_else(|_| panic!("received only {positions:?}"));
         positions.push(position(&next.expect("the stream stays open")));
     }

@@ -1,20 +1,29 @@
 //! Multi-broker clusters: request routing, failover, rebalancing and leadership transfer.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
+use testkit::TIMEOUT;
 use tokio::time::Instant;
 
-use crate::cluster_fixture::{Cluster, all_up};
+use crate::cluster_fixture::{Cluster, SendWhenAvailable as _, all_up};
 use crate::server::{data, read};
 
-/// Receives and acks messages, rotating through `nodes`, until a receive comes back empty. Returns
-/// the payloads. `action` is `receive` or `pull`.
-async fn consume_all(cluster: &Cluster, nodes: &[usize], base: &str, action: &str) -> Vec<String> {
-    let mut all = Vec::new();
+/// Receives and acks messages, rotating through `nodes`, until `count` distinct payloads have
+/// arrived and a further receive comes back empty. Returns the sorted payloads without
+/// redeliveries. `action` is `receive` or `pull`.
+async fn consume_all(
+    cluster: &Cluster,
+    nodes: &[usize],
+    base: &str,
+    action: &str,
+    count: usize,
+) -> Vec<String> {
+    let (mut all, start) = (BTreeSet::new(), Instant::now());
     for turn in 0.. {
         let node = nodes[turn % nodes.len()];
         let mut received = cluster
@@ -22,7 +31,11 @@ async fn consume_all(cluster: &Cluster, nodes: &[usize], base: &str, action: &st
             .await;
         let messages: Vec<Value> = serde_json::from_value(received["messages"].take()).unwrap();
         if messages.is_empty() {
-            return all;
+            if all.len() >= count {
+                return all.into_iter().collect();
+            }
+            assert!(start.elapsed() < TIMEOUT, "received only {all:?}");
+            continue;
         }
         all.extend(data(&messages).into_iter().map(str::to_owned));
         let ids: Vec<_> = messages.iter().map(|message| message["ack_id"].clone()).collect();
@@ -60,20 +73,16 @@ async fn every_broker_serves_every_operation() {
         let stats = cluster.get(node, "/v1/topics/t/subscriptions/s").await;
         assert_eq!(stats["stats"]["lag"], 12, "{stats}");
     }
-    let mut jobs = consume_all(&cluster, &[0, 1, 2], "/v1/queues/q", "receive").await;
-    jobs.sort();
-    jobs.dedup();
+    let jobs = consume_all(&cluster, &[0, 1, 2], "/v1/queues/q", "receive", 12).await;
     assert_eq!(jobs.len(), 12);
-    let mut events =
-        consume_all(&cluster, &[0, 1, 2], "/v1/topics/t/subscriptions/s", "pull").await;
-    events.sort();
-    events.dedup();
+    let events =
+        consume_all(&cluster, &[0, 1, 2], "/v1/topics/t/subscriptions/s", "pull", 12).await;
     assert_eq!(events.len(), 12);
     let seek = json!({ "to": "earliest" });
     cluster.post(1, "/v1/topics/t/subscriptions/s/seek", seek).await;
     let stats = cluster.get(2, "/v1/topics/t/subscriptions/s").await;
     assert_eq!(stats["stats"]["lag"], 12, "{stats}");
-    let deleted = cluster.request(1, Method::DELETE, "/v1/queues/q").send().await.unwrap();
+    let deleted = cluster.request(1, Method::DELETE, "/v1/queues/q").send_when_available().await;
     assert!(deleted.status().is_success());
     cluster.until(2, "/v1/queues", |list| list["queues"].as_array().unwrap().is_empty()).await;
     cluster.until(2, "/v1/cluster", |view| view["leaving"] == 0).await;
@@ -93,7 +102,7 @@ async fn long_poll_receives_message_sent_through_other_broker() {
         let waits = (0..3).map(|node| {
             let body = json!({ "max": 1, "wait_seconds": 30 });
             let request = cluster.request(node, Method::POST, action).json(&body);
-            async move { read(request.send().await.unwrap()).await }
+            async move { read(request.send_when_available().await).await }
         });
         let sends = async {
             for number in 0..3 {
@@ -124,12 +133,7 @@ async fn leader_failure_loses_no_messages() {
     let survivors: Vec<usize> = (0..3).filter(|node| cluster.nodes[*node].is_running()).collect();
     cluster.send_retrying(survivors[0], "/v1/queues/q/messages", "m20").await;
     // The messages that were in flight at the old leader are redelivered after their ack deadline.
-    let mut jobs = Vec::new();
-    while jobs.len() < 21 {
-        jobs.extend(consume_all(&cluster, &survivors, "/v1/queues/q", "receive").await);
-        jobs.sort();
-        jobs.dedup();
-    }
+    let jobs = consume_all(&cluster, &survivors, "/v1/queues/q", "receive", 21).await;
     let all: Vec<_> = (0..21).map(|number| format!("m{number:02}")).collect();
     assert_eq!(jobs, all);
     cluster.nodes[leader].start().await;
@@ -146,7 +150,10 @@ async fn long_poll_is_served_by_next_leader() {
     let placement = cluster.get(0, "/v1/queues/q").await["placement"]["replicas"].clone();
     let names: Vec<String> = serde_json::from_value(placement).unwrap();
     let non_replica = cluster.nodes.iter().position(|node| !names.contains(&node.name)).unwrap();
-    assert_eq!(consume_all(&cluster, &[non_replica], "/v1/queues/q", "receive").await, ["first"]);
+    assert_eq!(
+        consume_all(&cluster, &[non_replica], "/v1/queues/q", "receive", 1).await,
+        ["first"]
+    );
     let leader = cluster.leader_of(0, "q").await;
     let wait = cluster.request(non_replica, Method::POST, "/v1/queues/q/receive");
     let wait = wait.json(&json!({ "max": 1, "wait_seconds": 30 })).send();
@@ -192,13 +199,11 @@ async fn joined_broker_gains_replicas_and_drained_broker_loses_all() {
         .await;
     for queue in 0..4 {
         let base = format!("/v1/queues/q{queue}");
-        let mut jobs = consume_all(&cluster, &[0, 1, 2, 3], &base, "receive").await;
-        jobs.sort();
-        jobs.dedup();
+        let jobs = consume_all(&cluster, &[0, 1, 2, 3], &base, "receive", 5).await;
         assert_eq!(jobs, ["m0", "m1", "m2", "m3", "m4"]);
     }
     let removed =
-        cluster.request(3, Method::DELETE, "/v1/cluster/members/b1").send().await.unwrap();
+        cluster.request(3, Method::DELETE, "/v1/cluster/members/b1").send_when_available().await;
     assert_eq!(removed.status(), 204);
     cluster.stop().await;
 }
@@ -303,13 +308,14 @@ async fn deleted_queue_disappears_from_other_brokers() {
         for node in sends {
             cluster.until(node, &queue, |queue| queue["placement"]["leader"].is_string()).await;
         }
-        let deleted = cluster.request(0, Method::DELETE, &queue).send().await.unwrap();
+        let deleted = cluster.request(0, Method::DELETE, &queue).send_when_available().await;
         assert_eq!(deleted.status(), 204);
         let path = format!("{queue}/messages");
         for node in sends {
-            // The other brokers may apply the deletion slightly later.
+            // The other brokers may apply the deletion slightly later, and it leaves the outcome of a
+            // concurrent send unknown.
             let mut status = 201;
-            while status == 201 {
+            while matches!(status, 201 | 504) {
                 status = cluster.send(node, &path, "x").await.status().as_u16();
             }
             assert_eq!(status, 404);
@@ -369,14 +375,14 @@ async fn every_broker_reports_placement() {
         names
     };
     for node in 0..3 {
-        cluster.until(node, "/v1/queues/q", |queue| queue["placement"]["leader"].is_string()).await;
+        let leader = cluster.nodes[cluster.leader_of(node, "q").await].name.as_str();
+        cluster.until(node, "/v1/queues/q", |queue| queue["placement"]["leader"] == leader).await;
         let queue = cluster.get(node, "/v1/queues/q").await;
         let placement = &queue["placement"];
         assert_eq!(names(placement), ["b1", "b2", "b3"]);
         assert!(placement["term"].as_u64().unwrap() > 0, "{placement}");
         assert!(placement.get("moving").is_none(), "{placement}");
-        let leader = &cluster.nodes[cluster.leader_of(node, "q").await].name;
-        assert_eq!(placement["leader"].as_str(), Some(leader.as_str()));
+
         let topic = cluster.get(node, "/v1/topics/t").await;
         let placements = topic["placement"].as_array().unwrap();
         let partitions: Vec<_> =
@@ -487,7 +493,7 @@ async fn invalid_leadership_transfer_is_rejected() {
         (json!({ "streams": 0, "to": "b1" }), 404, "not-found"),
     ] {
         let response =
-            cluster.request(1, Method::POST, TRANSFER).json(&request).send().await.unwrap();
+            cluster.request(1, Method::POST, TRANSFER).json(&request).send_when_available().await;
         assert_eq!(response.status(), status, "{request}");
         let problem: Value = response.json().await.unwrap();
         assert_eq!(problem["code"], code, "{request}: {problem}");
@@ -497,7 +503,7 @@ async fn invalid_leadership_transfer_is_rejected() {
     cluster.nodes[stopped].kill().await;
     let request = json!({ "queue": "q", "to": cluster.nodes[stopped].name });
     let response =
-        cluster.request(other, Method::POST, TRANSFER).json(&request).send().await.unwrap();
+        cluster.request(other, Method::POST, TRANSFER).json(&request).send_when_available().await;
     assert_eq!(response.status(), 409);
     assert_eq!(cluster.send(other, "/v1/queues/q/messages", "m").await.status(), 201);
     cluster.stop().await;
@@ -520,10 +526,10 @@ async fn leader_clock_skew_is_reported_and_expires_nothing() {
     cluster.until_ready(other, &notice).await;
     assert_eq!(cluster.send(leader, "/v1/queues/q/messages", "later").await.status(), 201);
     let delayed = cluster.request(leader, Method::POST, "/v1/queues/q/messages");
-    let delayed = delayed.header("x-delay-ms", "3600000").body("tomorrow").send().await.unwrap();
+    let delayed =
+        delayed.header("x-delay-ms", "3600000").body("tomorrow").send_when_available().await;
     assert_eq!(delayed.status(), 201);
-    let mut jobs = consume_all(&cluster, &[0, 1, 2], "/v1/queues/q", "receive").await;
-    jobs.sort();
+    let jobs = consume_all(&cluster, &[0, 1, 2], "/v1/queues/q", "receive", 3).await;
     assert_eq!(jobs, ["after", "before", "later"]);
     cluster.nodes[leader].clock.shift(0);
     cluster.until_ready(leader, "[+]clock ok").await;
@@ -542,7 +548,7 @@ async fn messages_sent_through_follower_expire_promptly() {
     let queue = cluster.leader_of(0, "q").await;
     let other = (queue + 1) % 3;
     let short = cluster.request(other, Method::POST, "/v1/queues/q/messages");
-    let short = short.header("x-ttl-ms", "50").body("short").send().await.unwrap();
+    let short = short.header("x-ttl-ms", "50").body("short").send_when_available().await;
     assert_eq!(short.status(), 201);
     let topic = cluster.leader_of_topic(0, "t").await;
     let other = (topic + 1) % 3;

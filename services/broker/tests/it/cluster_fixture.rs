@@ -14,6 +14,30 @@ use testkit::{Link, Relay, eventually, free_address};
 
 use crate::server::read;
 
+/// Long enough that a stalled thread or disk causes no election. The peers of a killed broker do not
+/// wait for it, because their connections are refused.
+const ELECTION_MS: u64 = 4_000;
+
+/// Sends requests as a client of a cluster must.
+pub(crate) trait SendWhenAvailable {
+    /// Sends the request, and retries after a 503. That status means that the request was not
+    /// applied, for example because an election has outlasted it.
+    async fn send_when_available(self) -> Response;
+}
+
+impl SendWhenAvailable for RequestBuilder {
+    async fn send_when_available(self) -> Response {
+        eventually("the response is not a 503", async || {
+            let response = self.try_clone().unwrap().send().await.unwrap();
+            match response.status() {
+                StatusCode::SERVICE_UNAVAILABLE => Err(response.text().await.unwrap()),
+                _ => Ok(response),
+            }
+        })
+        .await
+    }
+}
+
 /// A running cluster. Methods address a broker by its index in `nodes`.
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
@@ -76,6 +100,7 @@ impl Node {
         config.base.data_dir = self.dir.path().to_owned();
         config.cluster.members.initial_peers.clone_from(&self.peers);
         config.cluster.members.initial_state = self.state;
+        config.cluster.members.election_ms = ELECTION_MS;
         config.cluster.settle_seconds = 0;
         (self.configure)(&mut config);
         config
@@ -203,48 +228,27 @@ impl Cluster {
     }
 
     pub(crate) async fn put(&self, node: usize, path: &str, body: Value) -> Value {
-        read(self.request(node, Method::PUT, path).json(&body).send().await.unwrap()).await
-    }
-
-    /// Like [`put`](Self::put), for a cluster that may still be recovering from a restart.
-    pub(crate) async fn put_retrying(&self, node: usize, path: &str, body: Value) -> Value {
-        let put = async || self.request(node, Method::PUT, path).json(&body).send().await.unwrap();
-        let mut response = put().await;
-        for _ in 0..100 {
-            if response.status() != StatusCode::SERVICE_UNAVAILABLE {
-                break;
-            }
-            tokio::time::sleep(Duration::from_millis(100)).await;
-            response = put().await;
-        }
-        read(response).await
+        read(self.request(node, Method::PUT, path).json(&body).send_when_available().await).await
     }
 
     pub(crate) async fn post(&self, node: usize, path: &str, body: Value) -> Value {
-        read(self.request(node, Method::POST, path).json(&body).send().await.unwrap()).await
+        read(self.request(node, Method::POST, path).json(&body).send_when_available().await).await
     }
 
     pub(crate) async fn get(&self, node: usize, path: &str) -> Value {
-        read(self.request(node, Method::GET, path).send().await.unwrap()).await
+        read(self.request(node, Method::GET, path).send_when_available().await).await
     }
 
     pub(crate) async fn send(&self, node: usize, path: &str, body: &str) -> Response {
         let request = self.request(node, Method::POST, path).body(body.to_owned());
-        request.send().await.unwrap()
+        request.send_when_available().await
     }
 
     /// Sends a message during a failover. A 504 leaves the outcome unknown, so the send is retried
     /// with the same deduplication id.
     pub(crate) async fn send_retrying(&self, node: usize, path: &str, body: &str) {
-        let mut statuses = Vec::new();
-        while !statuses.last().is_some_and(StatusCode::is_success) {
-            assert!(
-                statuses.iter().all(|status| *status == StatusCode::GATEWAY_TIMEOUT),
-                "{statuses:?}"
-            );
-            let send = self.request(node, Method::POST, path).header("x-dedup-id", body);
-            statuses.push(send.body(body.to_owned()).send().await.unwrap().status());
-        }
+        let send = self.request(node, Method::POST, path).header("x-dedup-id", body);
+        send_idempotent(send.body(body.to_owned())).await;
     }
 
     /// Polls `GET path` until it succeeds with a body that `matches`.
@@ -270,7 +274,8 @@ impl Cluster {
         .await;
     }
 
-    /// Waits until `node` reports a leader of the queue, and returns the leader's index.
+    /// Waits until the broker that `node` reports as the queue's preferred leader leads, and returns
+    /// its index. Any other leader is about to transfer its leadership.
     pub(crate) async fn leader_of(&self, node: usize, queue: &str) -> usize {
         self.leader(node, "queue", queue).await
     }
@@ -281,14 +286,31 @@ impl Cluster {
     }
 
     async fn leader(&self, node: usize, kind: &str, name: &str) -> usize {
-        eventually(&format!("{kind} `{name}` has a leader"), async || {
-            let response = self.get(node, "/v1/cluster/groups").await;
-            let groups = response["groups"].as_array().unwrap();
-            let group = groups.iter().find(|group| group[kind] == name)?;
-            self.nodes.iter().position(|node| group["leader"] == node.name.as_str())
+        eventually(&format!("{kind} `{name}` has its preferred leader"), async || {
+            let view_at = async |node: usize| {
+                let response = self.get(node, "/v1/cluster/groups").await;
+                let groups = response["groups"].as_array().unwrap();
+                groups.iter().find(|group| group[kind] == name).cloned()
+            };
+            let preferred = view_at(node).await?["preferred"].take();
+            let leader = self.nodes.iter().position(|node| preferred == node.name.as_str())?;
+            // A broker without a replica has only a hint, which may be outdated.
+            (view_at(leader).await?["leader"] == preferred).then_some(leader)
         })
         .await
     }
+}
+
+/// Sends a request that is safe to apply twice, and also retries after an unknown outcome (504).
+/// Asserts that it succeeds.
+pub(crate) async fn send_idempotent(request: RequestBuilder) -> Response {
+    let response = eventually("the outcome is known", async || {
+        let response = request.try_clone().unwrap().send_when_available().await;
+        (response.status() != StatusCode::GATEWAY_TIMEOUT).then_some(response)
+    })
+    .await;
+    assert!(response.status().is_success(), "{}", response.text().await.unwrap());
+    response
 }
 
 /// Returns true if the cluster has `count` brokers and all are up.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use testkit::eventually;
 
 use crate::cluster_fixture::{Cluster, all_up};
 use crate::server::{Broker, data, problem, read};
@@ -34,7 +35,7 @@ fn latest_values(page: &Value) -> BTreeMap<String, Value> {
 
 #[tokio::test]
 async fn compaction_keeps_newest_message_per_key() {
-    let broker = Broker::start().await;
+    let broker = Broker::start_with_manual_clock().await;
     broker.put("/v1/topics/t", json!({ "compact_by_key": true })).await;
     broker.put("/v1/topics/t/subscriptions/slow", json!({ "start": "earliest" })).await;
     for (key, body) in [("a", "1"), ("b", "1"), ("a", "2"), ("b", "")] {
@@ -47,6 +48,7 @@ async fn compaction_keeps_newest_message_per_key() {
         "kept for a minute"
     );
     for batch in 0..70 {
+        broker.advance(Duration::from_millis(1));
         assert_eq!(
             broker.post_raw(MESSAGES, &[NDJSON], &hot_key_updates(batch)).await.status(),
             201
@@ -162,9 +164,7 @@ async fn new_replica_has_newest_message_of_every_key() {
             assert_eq!(request.body(body).send().await.unwrap().status(), 201);
         }
     }
-    let first = format!("{MESSAGES}?from=earliest&limit=100");
-    let before = cluster.get(0, &first).await;
-    let keys = latest_values(&before);
+
     // The last batch triggers the snapshot that omits the superseded messages.
     for node in 0..3 {
         until_log_is_compacted(&cluster, node).await;
@@ -179,8 +179,16 @@ async fn new_replica_has_newest_message_of_every_key() {
                 && !replicas.iter().any(|replica| replica == "b1")
         })
         .await;
-    let after = cluster.get(3, &first).await;
-    assert_eq!((latest_values(&after), &after), (keys, &before));
+    for batch in 0..14 {
+        let page = cluster.get(3, &format!("{MESSAGES}?from={}&limit=1", batch * 9_001)).await;
+        assert_eq!(latest_values(&page), BTreeMap::from([(format!("k{batch}"), json!(batch))]));
+    }
+    // Superseded messages expire after a minute, so compare with what an old replica has now.
+    let first = format!("{MESSAGES}?from=earliest&limit=100");
+    eventually("the new replica has the messages of an old one", async || {
+        cluster.get(3, &first).await == cluster.get(1, &first).await
+    })
+    .await;
     // The new replica was built from a snapshot, which omits the compacted messages.
     assert!(accepted_bytes(&cluster, 3).await + 5_000_000 < accepted_bytes(&cluster, 1).await);
     cluster.stop().await;

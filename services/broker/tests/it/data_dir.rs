@@ -78,7 +78,7 @@ async fn older_copy_of_only_replica_is_rejected_until_loss_is_accepted() {
     cluster.until(host, "/v1/queues/single", |queue| queue["stats"]["messages"] == 0).await;
     cluster.send_retrying(host, "/v1/queues/single/messages", "lost").await;
     for queue in ["a", "b"] {
-        cluster.put_retrying(host, &format!("/v1/queues/{queue}"), json!({})).await;
+        cluster.put(host, &format!("/v1/queues/{queue}"), json!({})).await;
     }
     cluster.nodes[host].kill().await;
     cluster.nodes[host].dir = older;

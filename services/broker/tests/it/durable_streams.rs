@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use reqwest::{Client, Method, Response};
 use serde_json::Value;
+use testkit::{TIMEOUT, eventually};
 
-use crate::cluster_fixture::Cluster;
+use crate::cluster_fixture::{Cluster, SendWhenAvailable as _, send_idempotent};
 use crate::server::Broker;
 
 const OFFSET: &str = "stream-next-offset";
@@ -200,7 +201,7 @@ async fn unsupported_or_invalid_request_returns_error_document() {
 
 #[tokio::test]
 async fn stream_expires_only_when_idle() {
-    let broker = Broker::start().await;
+    let broker = Broker::start_with_manual_clock().await;
     let idle = [TEXT[0], ("stream-ttl", "1")];
     for name in ["read", "left"] {
         assert_eq!(
@@ -211,6 +212,12 @@ async fn stream_expires_only_when_idle() {
     // A long poll keeps the stream alive beyond its TTL.
     let long_poll = send(&broker, Method::GET, "/streams/read?offset=now&live=long-poll", &[], "");
     let appends = async {
+        // The reader resets the TTL on a real timer, three times per second. The broker runs on
+        // this thread, so a stall delays the clock as well.
+        for _ in 0..15 {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            broker.advance(Duration::from_millis(80));
+        }
         broker.until_status(Method::HEAD, "/streams/left", 404).await;
         let body = send(&broker, Method::POST, "/streams/read", &TEXT, "y").await;
         assert_eq!(body.status(), 204);
@@ -220,7 +227,12 @@ async fn stream_expires_only_when_idle() {
     assert_eq!(polled.text().await.unwrap(), "y");
     // A restart resets the TTL, and the stream still expires.
     let broker = broker.restart().await;
-    broker.until_status(Method::HEAD, "/streams/read", 404).await;
+    assert_eq!(status(&broker, Method::HEAD, "/streams/read", &[], "").await, 200);
+    eventually("the stream has expired", async || {
+        broker.advance(Duration::from_secs(1));
+        status(&broker, Method::HEAD, "/streams/read", &[], "").await == 404
+    })
+    .await;
     assert_eq!(status(&broker, Method::PUT, "/streams/read", &TEXT, "").await, 201);
     broker.stop().await;
 }
@@ -234,7 +246,7 @@ async fn events_until(response: &mut Response, expected: &str) -> String {
             text.push_str(std::str::from_utf8(&chunk.expect("the stream stays open")).unwrap());
         }
     };
-    let read = tokio::time::timeout(Duration::from_secs(20), reading).await;
+    let read = tokio::time::timeout(TIMEOUT, reading).await;
     assert!(read.is_ok(), "`{expected}` was not received: {text}");
     text
 }
@@ -243,22 +255,22 @@ async fn events_until(response: &mut Response, expected: &str) -> String {
 async fn any_broker_serves_any_stream_request() {
     let cluster = Cluster::start().await;
     let put = |node: usize, path: &str| {
-        cluster.request(node, Method::PUT, path).header(TEXT[0].0, TEXT[0].1).send()
+        cluster.request(node, Method::PUT, path).header(TEXT[0].0, TEXT[0].1).send_when_available()
     };
     let post = |node: usize, path: &str, body: &str| {
         let request = cluster.request(node, Method::POST, path).header(TEXT[0].0, TEXT[0].1);
-        request.body(body.to_owned()).send()
+        request.body(body.to_owned()).send_when_available()
     };
     for number in 0..12 {
         let path = format!("/streams/chat/{number}");
-        assert_eq!(put(number % 3, &path).await.unwrap().status(), 201);
+        assert_eq!(put(number % 3, &path).await.status(), 201);
         // Creating the stream again through another broker finds the existing one.
-        assert_eq!(put((number + 1) % 3, &path).await.unwrap().status(), 200);
+        assert_eq!(put((number + 1) % 3, &path).await.status(), 200);
         for node in 0..3 {
-            assert_eq!(post(node, &path, &node.to_string()).await.unwrap().status(), 204);
+            assert_eq!(post(node, &path, &node.to_string()).await.status(), 204);
         }
         for node in 0..3 {
-            let read = cluster.request(node, Method::GET, &path).send().await.unwrap();
+            let read = cluster.request(node, Method::GET, &path).send_when_available().await;
             assert_eq!(read.text().await.unwrap(), "012");
         }
     }
@@ -266,21 +278,23 @@ async fn any_broker_serves_any_stream_request() {
     let path = "/streams/chat/0";
     let mut live = cluster
         .request(2, Method::GET, &format!("{path}?offset=-1&live=sse"))
-        .send()
-        .await
-        .unwrap();
+        .send_when_available()
+        .await;
     events_until(&mut live, "data:012\n").await;
-    assert_eq!(post(1, path, "next").await.unwrap().status(), 204);
+    assert_eq!(post(1, path, "next").await.status(), 204);
     events_until(&mut live, "data:next\n").await;
-    let closed =
-        cluster.request(0, Method::POST, path).header("stream-closed", "true").send().await;
-    assert_eq!(closed.unwrap().status(), 204);
+    let closed = cluster
+        .request(0, Method::POST, path)
+        .header("stream-closed", "true")
+        .send_when_available()
+        .await;
+    assert_eq!(closed.status(), 204);
     events_until(&mut live, "\"streamClosed\":true").await;
     assert_eq!(live.chunk().await.unwrap(), None, "the connection ends with the stream");
-    let deleted = cluster.request(1, Method::DELETE, path).send().await.unwrap();
+    let deleted = cluster.request(1, Method::DELETE, path).send_when_available().await;
     assert_eq!(deleted.status(), 204);
     for node in 0..3 {
-        let read = cluster.request(node, Method::GET, path).send().await.unwrap();
+        let read = cluster.request(node, Method::GET, path).send_when_available().await;
         assert_eq!(read.status(), 404);
     }
     cluster.stop().await;
@@ -291,8 +305,8 @@ async fn broker_failure_loses_no_acknowledged_append() {
     let mut cluster = Cluster::start().await;
     let streams: Vec<_> = (0..8).map(|number| format!("/streams/s{number}")).collect();
     for path in &streams {
-        let put = cluster.request(0, Method::PUT, path).header(TEXT[0].0, TEXT[0].1).send().await;
-        assert_eq!(put.unwrap().status(), 201);
+        let put = cluster.request(0, Method::PUT, path).header(TEXT[0].0, TEXT[0].1);
+        assert_eq!(put.send_when_available().await.status(), 201);
     }
     for turn in 0..10 {
         if turn == 5 {
@@ -301,32 +315,20 @@ async fn broker_failure_loses_no_acknowledged_append() {
         for path in &streams {
             let node = if turn % 2 == 0 { 0 } else { 2 };
             // The producer headers make it safe to retry after an unknown outcome.
-            let append = || {
-                cluster
-                    .request(node, Method::POST, path)
-                    .header(TEXT[0].0, TEXT[0].1)
-                    .header("producer-id", "p")
-                    .header("producer-epoch", "0")
-                    .header("producer-seq", turn)
-                    .body(turn.to_string())
-                    .send()
-            };
-            let mut last = 0;
-            for _ in 0..200 {
-                last = append().await.unwrap().status().as_u16();
-                if matches!(last, 200 | 204) {
-                    break;
-                }
-                assert!(matches!(last, 503 | 504), "{last}");
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-            assert!(matches!(last, 200 | 204), "{path}: {last}");
+            let append = cluster
+                .request(node, Method::POST, path)
+                .header(TEXT[0].0, TEXT[0].1)
+                .header("producer-id", "p")
+                .header("producer-epoch", "0")
+                .header("producer-seq", turn);
+            let status = send_idempotent(append.body(turn.to_string())).await.status().as_u16();
+            assert!(matches!(status, 200 | 204), "{path}: {status}");
         }
     }
     cluster.nodes[1].start().await;
     for path in &streams {
         for node in 0..3 {
-            let read = cluster.request(node, Method::GET, path).send().await.unwrap();
+            let read = cluster.request(node, Method::GET, path).send_when_available().await;
             assert_eq!(read.text().await.unwrap(), "0123456789", "{path} at {node}");
         }
     }

@@ -2,8 +2,9 @@
 
 use reqwest::Method;
 use serde_json::{Value, json};
+use testkit::eventually;
 
-use crate::cluster_fixture::{Cluster, all_up};
+use crate::cluster_fixture::{Cluster, SendWhenAvailable as _, all_up, send_idempotent};
 use crate::server::data;
 
 const STREAM: &str = "/streams/s";
@@ -45,15 +46,9 @@ async fn write_topic_and_stream(cluster: &Cluster, node: usize, body: &'static s
     cluster.send_retrying(node, "/v1/topics/t/messages", body).await;
     // The producer headers make the retries idempotent.
     let headers = [("producer-id", body), ("producer-epoch", "0"), ("producer-seq", "0")];
-    for _ in 0..100 {
-        let request =
-            cluster.request(node, Method::POST, STREAM).header("content-type", "text/plain");
-        let request = headers.iter().fold(request, |it, (name, value)| it.header(*name, *value));
-        if request.body(body).send().await.unwrap().status().is_success() {
-            return;
-        }
-    }
-    panic!("cannot append to {STREAM}");
+    let request = cluster.request(node, Method::POST, STREAM).header("content-type", "text/plain");
+    let request = headers.iter().fold(request, |it, (name, value)| it.header(*name, *value));
+    send_idempotent(request.body(body)).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]
@@ -67,12 +62,12 @@ async fn forced_broker_keeps_its_groups_names_lost_ones_and_fences_old_members()
     cluster.put(survivor, "/v1/topics/t", json!({})).await;
     let stream =
         cluster.request(survivor, Method::PUT, STREAM).header("content-type", "text/plain");
-    assert_eq!(stream.send().await.unwrap().status(), 201);
+    assert_eq!(stream.send_when_available().await.status(), 201);
     write_topic_and_stream(&cluster, survivor, "kept").await;
     cluster.nodes[survivor].kill().await;
     // Only the lost history has these messages.
     write_topic_and_stream(&cluster, lost_host, "lost").await;
-    let stream = cluster.request(lost_host, Method::GET, STREAM).send().await.unwrap();
+    let stream = cluster.request(lost_host, Method::GET, STREAM).send_when_available().await;
     let lost_offset = stream.headers()["stream-next-offset"].to_str().unwrap().to_owned();
     cluster.send_retrying(lost_host, "/v1/queues/kept/messages", "unreplicated").await;
     let stale_ack = receive(&cluster, lost_host, "kept").await[1]["ack_id"].clone();
@@ -88,13 +83,14 @@ async fn forced_broker_keeps_its_groups_names_lost_ones_and_fences_old_members()
     let page = cluster.get(survivor, "/v1/topics/t/messages?from=2").await;
     assert_eq!(data(page["messages"].as_array().unwrap()), ["new"]);
     let stream = cluster.request(survivor, Method::GET, &format!("{STREAM}?offset={lost_offset}"));
-    assert_eq!(stream.send().await.unwrap().text().await.unwrap(), "new");
+    assert_eq!(stream.send_when_available().await.text().await.unwrap(), "new");
     let acked =
         cluster.post(survivor, "/v1/queues/kept/ack", json!({ "ack_ids": [stale_ack] })).await;
     assert_eq!(acked["results"][0]["result"], "unknown");
 
     cluster.until_ready(survivor, "no replica survived of queue `lost`").await;
-    assert_eq!(cluster.send(survivor, "/v1/queues/lost/messages", "x").await.status(), 503);
+    let send = cluster.request(survivor, Method::POST, "/v1/queues/lost/messages").body("x");
+    assert_eq!(send.send().await.unwrap().status(), 503);
     let outcome = cluster.post(survivor, "/v1/cluster/recover", json!({ "recreate_empty": true }));
     assert_eq!(outcome.await["recreated"], json!(["queue `lost`"]));
     cluster.send_retrying(survivor, "/v1/queues/lost/messages", "again").await;
@@ -124,14 +120,13 @@ async fn group_without_majority_recovers_and_regrows_while_catalog_has_quorum() 
     for node in lost {
         cluster.nodes[*node].kill().await;
     }
-    let mut outcome = Value::Null;
     // The catalog may first have to elect a leader.
-    for _ in 0..100 {
-        outcome = request(&cluster).json(&recover).send().await.unwrap().json().await.unwrap();
-        if outcome["recovered"].is_array() {
-            break;
-        }
-    }
+    let outcome = eventually("the recovery is accepted", async || {
+        let response = request(&cluster).json(&recover).send().await.unwrap();
+        let outcome: Value = response.json().await.unwrap();
+        if outcome["recovered"].is_array() { Ok(outcome) } else { Err(outcome) }
+    })
+    .await;
     assert_eq!(outcome, json!({ "recovered": ["queue `q`"], "recreated": [], "lost": [] }));
     cluster.send_retrying(survivor, "/v1/queues/q/messages", "new").await;
     assert_skips_ids(&receive(&cluster, survivor, "q").await, &["q", "new"]);

@@ -4,7 +4,7 @@ use reqwest::{Method, RequestBuilder};
 use serde_json::json;
 use testkit::eventually;
 
-use crate::cluster_fixture::Cluster;
+use crate::cluster_fixture::{Cluster, SendWhenAvailable as _};
 use crate::server::Broker;
 
 const SUBSCRIPTION: &str = "/v1/topics/news/subscriptions/mail";
@@ -20,6 +20,15 @@ impl Scrape {
 
     async fn of(broker: &Broker) -> Self {
         Self::send(broker.request(Method::GET, "/metrics")).await
+    }
+
+    /// Returns the first scrape that `matches`.
+    async fn until(broker: &Broker, matches: impl Fn(&Self) -> bool) -> Self {
+        eventually("the metrics match", async || {
+            let scrape = Self::of(broker).await;
+            if matches(&scrape) { Ok(scrape) } else { Err(scrape.0) }
+        })
+        .await
     }
 
     /// The value of `messaging_quartet_{metric}` in the series that has `object` as a label value.
@@ -39,7 +48,7 @@ impl Scrape {
 }
 
 async fn delete(request: RequestBuilder) {
-    assert!(request.send().await.unwrap().status().is_success());
+    assert!(request.send_when_available().await.status().is_success());
 }
 
 #[tokio::test]
@@ -59,8 +68,7 @@ async fn queue_gauges_count_each_state_and_survive_restart() {
     assert_eq!(scrape.count("queue_dead_letters", "jobs"), None);
 
     let broker = broker.restart().await;
-    let scrape = Scrape::of(&broker).await;
-    assert_eq!(scrape.count("queue_messages", "jobs"), Some(6));
+    let scrape = Scrape::until(&broker, |it| it.count("queue_messages", "jobs") == Some(6)).await;
     assert!(scrape.value("queue_oldest_message_age_seconds", "jobs") > Some(0.0), "{scrape:?}");
     broker.stop().await;
 }
@@ -84,13 +92,12 @@ async fn subscription_gauges_follow_lag_and_dead_letters() {
     assert!(age >= stats["oldest_unacked_seconds"].as_f64().unwrap(), "{age} {stats}");
 
     broker.settle(&format!("{SUBSCRIPTION}/nack"), &pulled, json!({})).await;
-    eventually("the dead letter is counted", async || {
-        Scrape::of(&broker).await.count("dead_lettered_messages_total", "mail") == Some(1)
+    Scrape::until(&broker, |scrape| {
+        scrape.count("dead_lettered_messages_total", "mail") == Some(1)
+            && scrape.count("queue_dead_letters", "dead") == Some(1)
+            && scrape.count("subscription_lag_messages", "mail") == Some(4)
     })
     .await;
-    let scrape = Scrape::of(&broker).await;
-    assert_eq!(scrape.count("queue_dead_letters", "dead"), Some(1));
-    assert_eq!(scrape.count("subscription_lag_messages", "mail"), Some(4));
     broker.stop().await;
 }
 
@@ -107,12 +114,12 @@ async fn series_survive_updates_and_end_with_their_object() {
     assert!(Scrape::of(&broker).await.mentions("mail"));
 
     delete(broker.request(Method::DELETE, SUBSCRIPTION)).await;
-    assert!(!Scrape::of(&broker).await.mentions("mail"));
+    Scrape::until(&broker, |scrape| !scrape.mentions("mail")).await;
     // The queue shares its series with the topic of the same name.
     delete(broker.request(Method::DELETE, "/v1/topics/news")).await;
     assert_eq!(Scrape::of(&broker).await.count("settled_messages_total", "news"), Some(1));
     delete(broker.request(Method::DELETE, "/v1/queues/news")).await;
-    assert!(!Scrape::of(&broker).await.mentions("news"));
+    Scrape::until(&broker, |scrape| !scrape.mentions("news")).await;
     broker.stop().await;
 }
 

@@ -50,7 +50,7 @@ async fn webhook_at_max_in_flight_is_reported() {
     let broker = start_with_webhook(&endpoint, json!({ "max_in_flight": 1 })).await;
     publish(&broker, &NDJSON, "{\"data\":1}\n{\"data\":2}").await;
     endpoint.calls(1).await;
-    assert!(pause(&broker.get(SUBSCRIPTION).await, "max-in-flight").is_some());
+    broker.until(SUBSCRIPTION, |view| pause(view, "max-in-flight").is_some()).await;
     drop(endpoint);
     broker.stop().await;
 }

@@ -4,8 +4,6 @@ use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::{Value, json};
-use testkit::eventually;
-use tokio::time::Instant;
 
 use crate::server::{Broker, data, problem, read};
 
@@ -20,19 +18,10 @@ async fn start_with_queue(settings: Value) -> Broker {
     broker
 }
 
-/// Runs `steps`, which must finish before a timer of the broker fires, and returns their result.
-/// If a busy machine takes longer than `limit`, purges the queue and runs them again.
-async fn run_within<T>(broker: &Broker, limit: Duration, steps: impl AsyncFn() -> T) -> T {
-    eventually("the steps finish before the timer", async || {
-        let start = Instant::now();
-        let result = steps().await;
-        if start.elapsed() < limit {
-            return Some(result);
-        }
-        broker.post("/v1/queues/q/purge", json!({})).await;
-        None
-    })
-    .await
+async fn start_with_queue_and_manual_clock(settings: Value) -> Broker {
+    let broker = Broker::start_with_manual_clock().await;
+    broker.put("/v1/queues/q", settings).await;
+    broker
 }
 
 #[tokio::test]
@@ -199,16 +188,12 @@ async fn disconnected_consumer_leases_no_message() {
 
 #[tokio::test]
 async fn extend_prevents_redelivery_and_expired_ack_is_late() {
-    let broker = start_with_queue(json!({ "ack_deadline_seconds": 0.2 })).await;
-    let (received, extended) = run_within(&broker, Duration::from_millis(190), async || {
-        broker.send("q", &["short", "long"]).await;
-        let received = broker.receive(RECEIVE, 2, 0.0).await;
-        let longer = json!({ "ack_deadline_seconds": 60 });
-        let extended = broker.settle("/v1/queues/q/extend", &received[1..], longer).await;
-        (received, extended)
-    })
-    .await;
-    assert_eq!(extended, ["ok"]);
+    let broker = start_with_queue_and_manual_clock(json!({ "ack_deadline_seconds": 0.2 })).await;
+    broker.send("q", &["short", "long"]).await;
+    let received = broker.receive(RECEIVE, 2, 0.0).await;
+    let longer = json!({ "ack_deadline_seconds": 60 });
+    assert_eq!(broker.settle("/v1/queues/q/extend", &received[1..], longer).await, ["ok"]);
+    broker.advance(Duration::from_secs(1));
     let again = broker.receive(RECEIVE, 2, 20.0).await;
     assert_eq!(data(&again), ["short"]);
     assert_eq!(broker.settle(ACK, &received, json!({})).await, ["late", "ok"]);
@@ -282,15 +267,18 @@ async fn expired_message_is_not_delivered() {
 
 #[tokio::test]
 async fn delayed_message_is_delivered_after_delay() {
-    let broker = start_with_queue(json!({})).await;
-    let (early, view) = run_within(&broker, Duration::from_millis(290), async || {
-        broker.post_raw(SEND, &[("x-delay-ms", "300")], "later").await;
-        (broker.receive(RECEIVE, 1, 0.0).await, broker.get("/v1/queues/q").await)
-    })
-    .await;
-    assert!(early.is_empty());
-    assert_eq!(view["stats"]["delayed"], 1);
-    assert_eq!(data(&broker.receive(RECEIVE, 1, 30.0).await), ["later"]);
+    let broker = start_with_queue_and_manual_clock(json!({})).await;
+    broker.post_raw(SEND, &[("x-delay-ms", "300")], "later").await;
+    broker.advance(Duration::from_millis(299));
+    assert!(broker.receive(RECEIVE, 1, 0.0).await.is_empty());
+    assert_eq!(broker.get("/v1/queues/q").await["stats"]["delayed"], 1);
+    // The long poll starts first, so that the end of the delay has to wake it.
+    let elapse = async {
+        broker.get("/v1/queues/q").await;
+        broker.advance(Duration::from_millis(1));
+    };
+    let (received, ()) = tokio::join!(broker.receive(RECEIVE, 1, 30.0), elapse);
+    assert_eq!(data(&received), ["later"]);
     broker.stop().await;
 }
 

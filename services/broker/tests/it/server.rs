@@ -1,16 +1,15 @@
 //! A single broker under test, with HTTP helpers.
 
+use std::os::unix::fs::FileExt as _;
 use std::time::Duration;
 
 use broker::Config;
+use chassis::clock::Clock;
 use chassis::testing::Running;
 use reqwest::{Client, Method, RequestBuilder, Response};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use testkit::eventually_within;
-
-/// Timeout of the `until` methods.
-const WAIT_TIMEOUT: Duration = Duration::from_secs(20);
+use testkit::eventually;
 
 pub(crate) struct Broker {
     running: Running<Config>,
@@ -27,19 +26,34 @@ impl Broker {
         Self::start_in(tempfile::tempdir().unwrap(), config).await
     }
 
-    pub(crate) async fn start_in(dir: TempDir, mut config: Config) -> Self {
+    /// Starts a broker whose deadlines, delays and TTLs elapse only through [`Self::advance`].
+    pub(crate) async fn start_with_manual_clock() -> Self {
+        let clock = Clock::manual(Clock::system().unix_ms());
+        Self::start_on(tempfile::tempdir().unwrap(), Config::default(), clock).await
+    }
+
+    pub(crate) async fn start_in(dir: TempDir, config: Config) -> Self {
+        Self::start_on(dir, config, Clock::system()).await
+    }
+
+    async fn start_on(dir: TempDir, mut config: Config, clock: Clock) -> Self {
         config.base.data_dir = dir.path().to_owned();
         config.broker.max_message_bytes = 100_000;
         config.broker.max_batch_messages = 1_000;
-        let running = Box::pin(chassis::testing::start(config, broker::start)).await;
-        Self { running, dir, client: Client::new() }
+        let running = Box::pin(chassis::testing::try_start(config, clock, broker::start)).await;
+        Self { running: running.unwrap(), dir, client: Client::new() }
+    }
+
+    pub(crate) fn advance(&self, by: Duration) {
+        self.running.context.clock.advance(by);
     }
 
     /// Stops the broker and starts it on the same directory, with the default settings.
     pub(crate) async fn restart(self) -> Self {
         let Self { running, dir, .. } = self;
+        let clock = running.context.clock.clone();
         running.stop().await;
-        Self::start_in(dir, Config::default()).await
+        Self::start_on(dir, Config::default(), clock).await
     }
 
     pub(crate) async fn stop(self) {
@@ -50,12 +64,15 @@ impl Broker {
     pub(crate) fn corrupt_wal(&self, text: &str) {
         for file in std::fs::read_dir(self.dir.path().join("wal")).unwrap() {
             let path = file.unwrap().path();
-            let mut bytes = std::fs::read(&path).unwrap();
+            if path.extension().is_none_or(|extension| extension != "wal") {
+                continue;
+            }
+            let bytes = std::fs::read(&path).unwrap();
             let found = bytes.windows(text.len()).position(|window| window == text.as_bytes());
             if let Some(at) = found {
-                bytes[at] ^= 1;
-                // Overwrite in place, because the broker has the file open.
-                std::fs::write(path, bytes).unwrap();
+                // Write only this byte, because the broker may be appending to the file.
+                let file = std::fs::File::options().write(true).open(path).unwrap();
+                file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
                 return;
             }
         }
@@ -84,18 +101,18 @@ impl Broker {
         read(self.request(Method::GET, path).send().await.unwrap()).await
     }
 
-    /// Polls `GET path` until the body `matches`.
-    pub(crate) async fn until(&self, path: &str, matches: impl Fn(&Value) -> bool) {
-        eventually_within(WAIT_TIMEOUT, &format!("GET {path} matches"), async || {
+    /// Polls `GET path`, and returns the first body that `matches`.
+    pub(crate) async fn until(&self, path: &str, matches: impl Fn(&Value) -> bool) -> Value {
+        eventually(&format!("GET {path} matches"), async || {
             let body = self.get(path).await;
-            if matches(&body) { Ok(()) } else { Err(body) }
+            if matches(&body) { Ok(body) } else { Err(body) }
         })
-        .await;
+        .await
     }
 
     /// Sends a request until the response has this status.
     pub(crate) async fn until_status(&self, method: Method, path: &str, status: u16) {
-        eventually_within(WAIT_TIMEOUT, &format!("{method} {path} returns {status}"), async || {
+        eventually(&format!("{method} {path} returns {status}"), async || {
             self.request(method.clone(), path).send().await.unwrap().status() == status
         })
         .await;

@@ -1,14 +1,13 @@
 //! SSE streams: every subscriber receives every message in order, despite slow subscribers and
 //! broker failures.
 
-use std::time::Duration;
-
 use client::http::EventParser;
 use futures_util::future::join_all;
 use reqwest::{Method, RequestBuilder, Response};
 use serde_json::{Value, json};
+use testkit::TIMEOUT;
 
-use crate::cluster_fixture::Cluster;
+use crate::cluster_fixture::{Cluster, SendWhenAvailable as _, send_idempotent};
 use crate::server::Broker;
 
 /// An open SSE stream, read one message at a time.
@@ -20,7 +19,7 @@ pub(crate) struct SseStream {
 
 impl SseStream {
     pub(crate) async fn open(request: RequestBuilder) -> Self {
-        let response = request.header("accept", "text/event-stream").send().await.unwrap();
+        let response = request.header("accept", "text/event-stream").send_when_available().await;
         assert_eq!(response.status(), 200);
         Self { response, parser: EventParser::default(), last_id: None }
     }
@@ -209,9 +208,7 @@ async fn assert_readers_survive_failover(fail: impl AsyncFn(&mut Cluster, usize)
         assert_eq!((&received.0, &received.1), (&rest, &rest));
     };
     let both = async { tokio::join!(publishing, receiving) };
-    tokio::time::timeout(Duration::from_secs(20), both)
-        .await
-        .expect("every message arrives in time");
+    tokio::time::timeout(TIMEOUT, both).await.expect("every message arrives in time");
     cluster.stop().await;
 }
 
@@ -237,14 +234,14 @@ async fn durable_stream_readers_continue_when_broker_is_killed() {
         cluster.request(0, method, &path).header("content-type", "text/plain").body("0;")
     };
     for number in 0..STREAMS {
-        let created = text(Method::PUT, format!("/streams/s{number}")).send().await.unwrap();
+        let created = text(Method::PUT, format!("/streams/s{number}")).send_when_available().await;
         assert_eq!(created.status(), 201);
     }
     let mut readers = Vec::new();
     for node in 0..3 {
         for number in 0..STREAMS {
             let path = format!("/streams/s{number}?offset=-1&live=sse");
-            let response = cluster.request(node, Method::GET, &path).send().await.unwrap();
+            let response = cluster.request(node, Method::GET, &path).send_when_available().await;
             assert_eq!(response.status(), 200);
             readers.push(response);
         }
@@ -253,19 +250,10 @@ async fn durable_stream_readers_continue_when_broker_is_killed() {
     for number in 0..STREAMS {
         // The producer headers deduplicate the retry of an append whose response was lost with the
         // leader.
-        let appended = async {
-            loop {
-                let append = cluster.request(0, Method::POST, &format!("/streams/s{number}"));
-                let append = append.header("content-type", "text/plain").body("1;");
-                let append = append.header("producer-id", "p").header("producer-epoch", "0");
-                let response = append.header("producer-seq", "0").send().await.unwrap();
-                if response.status().is_success() {
-                    return;
-                }
-                tokio::task::yield_now().await;
-            }
-        };
-        tokio::time::timeout(Duration::from_secs(20), appended).await.expect("the append succeeds");
+        let append = cluster.request(0, Method::POST, &format!("/streams/s{number}"));
+        let append = append.header("content-type", "text/plain").body("1;");
+        let append = append.header("producer-id", "p").header("producer-epoch", "0");
+        send_idempotent(append.header("producer-seq", "0")).await;
     }
     let reading = readers.into_iter().map(async |mut reader| {
         let mut text = String::new();
@@ -276,26 +264,15 @@ async fn durable_stream_readers_continue_when_broker_is_killed() {
         assert_eq!(text.matches("data:0;").count(), 1, "{text}");
         assert_eq!(text.matches("data:1;").count(), 1, "{text}");
     });
-    tokio::time::timeout(Duration::from_secs(20), join_all(reading))
-        .await
-        .expect("every append arrives in time");
+    tokio::time::timeout(TIMEOUT, join_all(reading)).await.expect("every append arrives in time");
     cluster.stop().await;
 }
 
 /// Publishes with an idempotency key, and retries while the leader is missing or the outcome is
 /// unknown.
 async fn publish_once(cluster: &Cluster, node: usize, path: &str, body: &str) {
-    let publishing = async {
-        loop {
-            let request = cluster.request(node, Method::POST, path).header("idempotency-key", body);
-            match request.body(body.to_owned()).send().await.unwrap().status().as_u16() {
-                201 => return,
-                503 | 504 => tokio::task::yield_now().await,
-                status => panic!("{status}"),
-            }
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(60), publishing).await.expect("the publish succeeds");
+    let request = cluster.request(node, Method::POST, path).header("idempotency-key", body);
+    assert_eq!(send_idempotent(request.body(body.to_owned())).await.status(), 201);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 4)]

@@ -1,12 +1,11 @@
 //! Spans of a publish and its delivery.
 
-use std::time::Duration;
-
 use broker::Config;
 use chassis::config::Correlation;
 use serde_json::json;
 use telemetry::testing::{RecordedSpan, Recorder, record};
 use telemetry::trace::{TraceContext, TraceId};
+use testkit::eventually;
 
 use crate::cluster_fixture::Cluster;
 use crate::server::{Broker, read};
@@ -21,6 +20,19 @@ pub(crate) fn trace_of(response: &reqwest::Response) -> TraceId {
 pub(crate) fn span_named<'a>(spans: &'a [RecordedSpan], name: &str) -> &'a RecordedSpan {
     let found = spans.iter().find(|span| span.name == name);
     found.unwrap_or_else(|| panic!("no `{name}` among {spans:?}"))
+}
+
+/// Waits until the spans of a trace match. A span on another thread may end after the response.
+async fn until_spans(
+    recorder: &Recorder,
+    trace: TraceId,
+    matches: impl Fn(&[RecordedSpan]) -> bool,
+) -> Vec<RecordedSpan> {
+    eventually("the spans match", async || {
+        let spans = recorder.trace(trace);
+        if matches(&spans) { Ok(spans) } else { Err(format!("{spans:?}")) }
+    })
+    .await
 }
 
 async fn publish_and_pull(broker: &Broker, headers: &[(&str, &str)]) -> (TraceId, TraceId) {
@@ -126,17 +138,11 @@ async fn publish_and_push(recorder: &Recorder, config: Config) -> (TraceId, Reco
     let call = endpoint.calls(1).await.remove(0);
     let context = TraceContext::parse(call.header("traceparent").as_bytes()).unwrap();
     // The span ends after the request, when the message is settled.
-    let ended = async {
-        loop {
-            let spans = recorder.trace(context.trace_id);
-            match spans.into_iter().find(|span| span.context.span_id == context.span_id) {
-                Some(span) => return span,
-                None => tokio::task::yield_now().await,
-            }
-        }
-    };
-    let process =
-        tokio::time::timeout(Duration::from_secs(20), ended).await.expect("the span ends");
+    let process = eventually("the span has ended", async || {
+        let spans = recorder.trace(context.trace_id);
+        spans.into_iter().find(|span| span.context.span_id == context.span_id)
+    })
+    .await;
     broker.stop().await;
     (trace_of(&published), process)
 }
@@ -168,17 +174,23 @@ async fn forwarded_request_stays_in_same_trace() {
     let recorder = record();
     let cluster = Cluster::start().await;
     cluster.put(0, "/v1/queues/q", json!({ "replicas": 1 })).await;
+    // A broker that does not know the queue or its leader yet would make further calls.
+    for node in 0..3 {
+        cluster.until(node, "/v1/queues/q", |queue| queue["stats"]["messages"] == 0).await;
+    }
     let mut hops = 0;
     for node in 0..3 {
         let sent = cluster.send(node, "/v1/queues/q/messages", "x").await;
         assert_eq!(sent.status(), 201);
         let is_local = sent.headers()["x-quartet-node"] == cluster.nodes[node].name;
-        let spans = recorder.trace(trace_of(&sent));
-        let kinds = |kind: &str| spans.iter().filter(|span| span.kind == kind).count();
-        assert_eq!(span_named(&spans, "publish q").kind, "producer");
         // One server span, plus a client span and a second server span if the request is forwarded.
         let expected = if is_local { (1, 0) } else { (2, 1) };
-        assert_eq!((kinds("server"), kinds("client")), expected, "{spans:?}");
+        let spans = until_spans(&recorder, trace_of(&sent), |spans| {
+            let kinds = |kind: &str| spans.iter().filter(|span| span.kind == kind).count();
+            (kinds("server"), kinds("client")) == expected
+        })
+        .await;
+        assert_eq!(span_named(&spans, "publish q").kind, "producer");
         hops += usize::from(!is_local);
     }
     assert_eq!(hops, 2);
@@ -190,21 +202,16 @@ async fn forwarded_request_stays_in_same_trace() {
         let created = message["attributes"]["traceparent"].as_str().unwrap().parse().unwrap();
         let ack = cluster.request(node, reqwest::Method::POST, "/v1/queues/q/ack");
         let acked = ack.json(&json!({ "ack_ids": [message["ack_id"]] })).send().await.unwrap();
-        let spans = recorder.trace(trace_of(&acked));
-        assert!(spans.iter().any(|span| span.links == [created]), "{spans:?}");
+        let is_linked = |spans: &[RecordedSpan]| spans.iter().any(|span| span.links == [created]);
+        until_spans(&recorder, trace_of(&acked), is_linked).await;
     }
 
     cluster.put(0, "/v1/queues/replicated", json!({ "replicas": 3 })).await;
     let sent = cluster.send(0, "/v1/queues/replicated/messages", "x").await;
-    let ended = async {
-        // The leader's span may end after a follower has responded.
-        while !recorder.trace(trace_of(&sent)).iter().any(|span| span.name == "append") {
-            tokio::task::yield_now().await;
-        }
-    };
-    tokio::time::timeout(Duration::from_secs(20), ended).await.expect("the span ends");
-    let spans = recorder.trace(trace_of(&sent));
-    let members = &span_named(&spans, "append").attributes["quartet.replication.acknowledged"];
+    let is_appended = |span: &RecordedSpan| span.name == "append" && !span.failed;
+    let spans =
+        until_spans(&recorder, trace_of(&sent), |spans| spans.iter().any(is_appended)).await;
+    let members = &spans.iter().find(|span| is_appended(span)).unwrap().attributes["quartet.replication.acknowledged"];
     let is_member =
         |node: &&crate::cluster_fixture::Node| members.split(',').any(|name| name == node.name);
     assert!(cluster.nodes.iter().filter(is_member).count() >= 2, "{members}");

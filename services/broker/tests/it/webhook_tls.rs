@@ -46,7 +46,7 @@ async fn trusted_endpoint_is_called_and_redirects_are_not_followed() {
     let calls = endpoint.calls(2).await;
     assert!(calls.iter().all(|call| call.text() == "x" && call.is_signed(SECRET)), "{calls:?}");
     broker.until(SUBSCRIPTION, |view| view["stats"]["acked"] == 1).await;
-    assert!(broker.get(SUBSCRIPTION).await["push_failing"].is_null());
+    broker.until(SUBSCRIPTION, |view| view["push_failing"].is_null()).await;
     assert_eq!(other.count(), 0);
     broker.stop().await;
 }
@@ -56,12 +56,12 @@ async fn trusted_endpoint_is_called_and_redirects_are_not_followed() {
 async fn assert_handshake_fails(trusted: Option<&Certificate>, endpoint: &Endpoint, cause: &str) {
     let broker = start_with_webhook(trusted, &endpoint.url).await;
     publish(&broker, "x").await;
-    broker.until(SUBSCRIPTION, |view| !view["push_failing"].is_null()).await;
-    let view = broker.get(SUBSCRIPTION).await;
+    let view =
+        broker.until(SUBSCRIPTION, |view| view["push_failing"]["next_try"].is_string()).await;
     let failing = &view["push_failing"];
     let reason = failing["reason"].as_str().unwrap();
     assert!(reason.contains(cause) && reason.contains("broker.webhooks.ca_file"), "{reason}");
-    assert!(failing["since"].is_string() && failing["next_try"].is_string(), "{failing}");
+    assert!(failing["since"].is_string(), "{failing}");
     let path = PUSH_TEST.replace("{topic}", "t").replace("{name}", "s");
     let tested = broker.post(&path, json!({})).await;
     assert_eq!((&tested["delivered"], &tested["status"]), (&json!(false), &Value::Null));

@@ -68,6 +68,7 @@ async fn generated_secret_is_shown_once_and_can_be_rotated() {
     assert!(broker.get(SUBSCRIPTION).await["config"]["push"]["secret"].is_null());
     publish(&broker, &[], "x").await;
     assert!(endpoint.calls(1).await[0].is_signed(first));
+    until_done(&broker, 1).await;
     let second =
         broker.post(&format!("{SUBSCRIPTION}/rotate-secret"), json!({})).await["secret"].clone();
     let tested = broker.post(&format!("{SUBSCRIPTION}/test"), json!({})).await;
@@ -142,14 +143,15 @@ async fn rejecting_endpoint_gets_backoff_and_failure_is_reported() {
     }
     // The minimum jittered delays: half of 1 s plus half of 2 s.
     assert!(start.elapsed().as_millis() >= 1_500, "{:?}", start.elapsed());
-    let view = broker.get(SUBSCRIPTION).await;
+    let view =
+        broker.until(SUBSCRIPTION, |view| view["push_failing"]["next_try"].is_string()).await;
     let (stats, failing) = (&view["stats"], &view["push_failing"]);
     assert_eq!((&stats["lag"], &stats["dead_lettered"]), (&json!(20), &json!(0)), "{view}");
     assert_eq!(failing["reason"], "the endpoint returned 400");
     assert!(failing["since"].as_str().unwrap() < failing["next_try"].as_str().unwrap(), "{view}");
     endpoint.switch_to(OK);
     until_done(&broker, 20).await;
-    assert!(broker.get(SUBSCRIPTION).await["push_failing"].is_null());
+    broker.until(SUBSCRIPTION, |view| view["push_failing"].is_null()).await;
     broker.stop().await;
 }
 
@@ -181,14 +183,14 @@ async fn webhook_is_paused_after_configured_failure_period() {
     broker.put("/v1/topics/t", json!({})).await;
     broker.put(SUBSCRIPTION, json!({ "push": { "url": endpoint.url } })).await;
     publish(&broker, &[], "x").await;
-    broker.until(SUBSCRIPTION, |view| !view["push_paused"].is_null()).await;
-    let view = broker.get(SUBSCRIPTION).await;
+    let is_paused = |view: &Value| !view["push_paused"].is_null() && view["push_failing"].is_null();
+    let view = broker.until(SUBSCRIPTION, is_paused).await;
     let reason = view["push_paused"]["reason"].as_str().unwrap();
     assert_eq!(
         reason,
         "every webhook request has failed for 1 s; last error: the endpoint returned 400"
     );
-    assert_eq!((&view["stats"]["lag"], &view["push_failing"]), (&json!(1), &Value::Null));
+    assert_eq!(view["stats"]["lag"], 1);
     endpoint.switch_to(OK);
     broker.post(&format!("{SUBSCRIPTION}/resume"), json!({})).await;
     until_done(&broker, 1).await;
@@ -239,6 +241,7 @@ async fn message_is_pushed_as_cloudevent() {
     let event: Value = serde_json::from_slice(&call.body).unwrap();
     assert_eq!((&event["data"], &event["specversion"]), (&json!("hello"), &json!("1.0")));
     assert_eq!(event["source"], "/v1/topics/t");
+    until_done(&broker, 1).await;
     let binary = json!({ "push": { "url": endpoint.url, "format": "cloudevents-binary" } });
     broker.put(SUBSCRIPTION, binary).await;
     publish(&broker, &[("content-type", "text/plain")], "again").await;

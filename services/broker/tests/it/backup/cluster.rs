@@ -4,7 +4,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use super::{SNAPSHOT, payloads, restore, restore_into};
-use crate::cluster_fixture::Cluster;
+use crate::cluster_fixture::{Cluster, SendWhenAvailable as _};
 use crate::server::{Broker, problem};
 
 /// Queues with one replica each, so that every broker hosts one of them.
@@ -25,7 +25,7 @@ async fn start_populated() -> Cluster {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn backup_has_remote_groups_and_restored_broker_grows_to_three() {
     let old = start_populated().await;
-    let response = old.request(1, Method::GET, SNAPSHOT).send().await.unwrap();
+    let response = old.request(1, Method::GET, SNAPSHOT).send_when_available().await;
     assert_eq!(response.headers()["x-backup-stale"], "false");
     let backup = response.bytes().await.unwrap();
     old.stop().await;
@@ -38,7 +38,9 @@ async fn backup_has_remote_groups_and_restored_broker_grows_to_three() {
     new.join().await;
     let is_replicated =
         |queue: &Value| queue["placement"]["replicas"].as_array().unwrap().len() == 3;
-    new.until(0, "/v1/queues/shared", is_replicated).await;
+    for node in 0..3 {
+        new.until(node, "/v1/queues/shared", is_replicated).await;
+    }
     new.nodes[0].kill().await;
     new.until(1, "/v1/queues/shared/peek", |page| payloads(page) == ["shared"]).await;
     new.stop().await;
