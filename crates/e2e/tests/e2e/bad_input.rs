@@ -1,8 +1,6 @@
 //! Invalid input to every service gets a prompt 4xx with an explanation, never a 5xx, a hang or a
 //! crash.
 
-use std::time::Duration;
-
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -268,7 +266,7 @@ async fn check(
     // A server that rejects a body without reading it closes the connection, so do not reuse
     // connections.
     let request = request.header("connection", "close");
-    match request.timeout(Duration::from_secs(10)).send().await {
+    match request.timeout(REQUEST_TIMEOUT).send().await {
         Err(error) => failures.push(format!("{case}: {error:?}")),
         Ok(response) => {
             let status = response.status();

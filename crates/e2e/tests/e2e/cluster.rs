@@ -6,7 +6,7 @@ use serde_json::Value;
 use testkit::eventually;
 use tokio::task::JoinSet;
 
-use crate::node::{Node, REQUEST_TIMEOUT, leader_name, ok, trio};
+use crate::node::{Node, REQUEST_TIMEOUT, leader_name, ok, trio, trio_with};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_member_accepts_writes_and_reads_writes_of_others() {
@@ -31,8 +31,8 @@ async fn every_member_accepts_writes_and_reads_writes_of_others() {
 async fn cluster_survives_leader_crash_and_member_rejoins() {
     let mut nodes = trio().await;
     for round in 0..3 {
-        let leader = leader(&nodes).await;
         ok(nodes[0].put(&format!("/v1/kv/before-{round}")).body("kept")).await;
+        let leader = leader(&nodes).await;
         nodes[leader].kill().await;
         let other = (leader + 1) % 3;
         // Writes are rejected until a new leader is elected.
@@ -55,7 +55,8 @@ async fn cluster_survives_leader_crash_and_member_rejoins() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn minority_rejects_writes_and_linearizable_reads() {
-    let mut nodes = trio().await;
+    // The default election timeout, because a quorum counts as lost only after several of them.
+    let mut nodes = trio_with("").await;
     ok(nodes[0].put("/v1/kv/color").body("blue")).await;
     // An etcd lock request has no timeout, but must fail once its node has lost the quorum.
     ok(nodes[0].post("/v3/lock/lock").body(r#"{"name":"bA=="}"#)).await;

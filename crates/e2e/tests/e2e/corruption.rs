@@ -40,15 +40,7 @@ async fn corrupt_replica_log_is_reported() {
 async fn corrupt_last_acknowledged_write_is_not_mistaken_for_torn_write() {
     let mut coordinator = with_keys("coordinator").await;
     let file = largest_log_file(&coordinator.data_dir());
-    eventually("the last batch is followed by an empty one", || {
-        let bytes = fs::read(&file).unwrap();
-        let trailer = written(&bytes) - TRAILER;
-        let number = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap());
-        let empty =
-            number(trailer + 8) == SECTOR as u32 && number(trailer + 12) == number(trailer + 16);
-        async move { empty }
-    })
-    .await;
+    until_confirmed(&file).await;
     coordinator.kill().await;
     let mut bytes = fs::read(&file).unwrap();
     // The last byte before the empty batch ends the trailer of a write that was acknowledged.
@@ -82,6 +74,17 @@ async fn flipped_padding_is_logged_and_everything_served() {
         let value = ok(coordinator.get(&format!("/v1/kv/key-{number}"))).await;
         assert_eq!(value.text().await.unwrap(), VALUE);
     }
+}
+
+/// Waits until the last batch of a WAL segment is followed by an empty one.
+pub(crate) async fn until_confirmed(segment: &Path) {
+    eventually("the last batch is followed by an empty one", async || {
+        let bytes = fs::read(segment).unwrap();
+        let trailer = written(&bytes) - TRAILER;
+        let number = |at: usize| u32::from_le_bytes(bytes[at..at + 4].try_into().unwrap());
+        number(trailer + 8) == SECTOR as u32 && number(trailer + 12) == number(trailer + 16)
+    })
+    .await;
 }
 
 async fn with_keys(service: &'static str) -> Node {
@@ -157,5 +160,9 @@ fn collect(directory: &Path, files: &mut Vec<PathBuf>) {
 
 /// Returns the written length of a segment. Segments are preallocated with zeros.
 fn written(bytes: &[u8]) -> usize {
-    bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
+    // Skip whole blocks first: a bytewise search takes seconds in a debug build.
+    const ZEROS: [u8; 4096] = [0; 4096];
+    let unused = bytes.rchunks(ZEROS.len()).take_while(|block| *block == ZEROS).count();
+    let used = &bytes[..bytes.len() - unused * ZEROS.len()];
+    used.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1)
 }

@@ -45,7 +45,9 @@ async fn paused_primary_loses_no_acknowledged_write_with_etcd() {
 }
 
 async fn group(coordinator: &str) -> [Node; 3] {
-    replicas(&format!("failover = \"lease\"\ncoordinator = [{coordinator:?}]")).await
+    // With the default TTL, a stall causes a failover, which may lose asynchronous writes.
+    let lease = "failover = \"lease\"\nlease_ttl_seconds = 6";
+    replicas(&format!("{lease}\ncoordinator = [{coordinator:?}]")).await
 }
 
 /// Waits until a node is the primary and holds the lease, and returns its index.

@@ -72,7 +72,10 @@ async fn dead_node_is_replaced_under_load() {
     dead.kill().await;
     eventually("the leader reports the member as unreachable", || async {
         let cluster = cluster(&one).await;
-        let leader = if cluster["leader"] == json!(one.name()) { &one } else { &two };
+        let Some(leader) = [&one, &two].into_iter().find(|node| cluster["leader"] == node.name())
+        else {
+            return false;
+        };
         member(&cluster_of(leader).await, dead.name())["reachable"] == json!(false)
     })
     .await;
@@ -112,8 +115,10 @@ async fn removed_leader_transfers_leadership() {
         put.is_ok_and(|response| response.status().is_success())
     })
     .await;
-    let two = cluster(&remaining[1]).await;
-    assert_eq!(two["members"].as_array().unwrap().len(), 2, "{two}");
+    eventually("the follower lists two members", async || {
+        cluster(&remaining[1]).await["members"].as_array().unwrap().len() == 2
+    })
+    .await;
     for mut removed in removed {
         assert_exits(&mut removed, "was removed from the cluster").await;
     }
@@ -322,8 +327,18 @@ async fn add(via: &Node, new: &Node, name: &str) -> Value {
     ok(via.post("/v1/cluster/members").json(&request)).await.json().await.unwrap()
 }
 
+/// Promotes a learner. The leader rejects that until the learner has caught up.
 async fn promote(via: &Node, name: &str) {
-    ok(via.post(&format!("/v1/cluster/members/{name}/promote"))).await;
+    eventually("the learner is promoted", async || {
+        let response =
+            via.post(&format!("/v1/cluster/members/{name}/promote")).send().await.unwrap();
+        match response.status().as_u16() {
+            200 => Ok(()),
+            412 | 503 => Err(response.text().await.unwrap()),
+            status => panic!("{status}: {}", response.text().await.unwrap()),
+        }
+    })
+    .await;
 }
 
 async fn cluster(node: &Node) -> Value {

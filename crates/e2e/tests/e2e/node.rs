@@ -7,12 +7,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::Duration;
 
-use reqwest::{Client, RequestBuilder, Response};
+use reqwest::{Client, Method, RequestBuilder, Response};
 use tempfile::TempDir;
 use testkit::{Process, Signal, binary, eventually, free_ports};
 
 /// Timeout of a request or a shutdown. Generous, so that a slow machine fails no test.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A `[cluster]` setting under which a stalled thread or disk causes no election. The peers of a
+/// killed node do not wait for it, because their connections are refused.
+pub(crate) const LONG_ELECTION_TIMEOUT: &str = "election_ms = 4000\n";
 
 /// A service process that is killed on drop.
 pub(crate) struct Node {
@@ -324,10 +328,10 @@ pub(crate) fn groups() -> [Node; 2] {
 
 /// Bootstraps a cluster of three coordinators.
 pub(crate) async fn trio() -> [Node; 3] {
-    trio_with("").await
+    trio_with(LONG_ELECTION_TIMEOUT).await
 }
 
-/// Like [`trio`], with additional `[cluster]` settings.
+/// Like [`trio`], with other `[cluster]` settings.
 pub(crate) async fn trio_with(cluster: &str) -> [Node; 3] {
     trio_of("coordinator", cluster).await
 }
@@ -366,7 +370,9 @@ pub(crate) fn prepared_trio(service: &'static str, cluster: &str, peer_tls: &str
 pub(crate) fn joiner(name: &str, members: &[&Node]) -> Node {
     let mut node = Node::prepared("coordinator", "");
     node.name = name.to_owned();
-    node.settings = "[cluster]\ninitial_state = \"existing\"\n[cluster.initial_peers]\n".to_owned();
+    node.settings = format!(
+        "[cluster]\n{LONG_ELECTION_TIMEOUT}initial_state = \"existing\"\n[cluster.initial_peers]\n"
+    );
     let _ = writeln!(node.settings, "{name} = {:?}", node.peer_url());
     for member in members {
         let _ = writeln!(node.settings, "{} = {:?}", member.name, member.peer_url());
@@ -384,8 +390,23 @@ pub(crate) async fn leader_name(node: &Node) -> String {
 }
 
 /// Sends a request and returns the response. Panics with the body unless the status is 2xx.
+///
+/// An election or a slow disk can outlast a request. Like a real client, it therefore retries a 503
+/// (not applied), and a 504 (unknown outcome) if the request is idempotent.
 pub(crate) async fn ok(request: RequestBuilder) -> Response {
-    let response = request.send().await.expect("a response");
+    let (client, request) = request.build_split();
+    let request = request.expect("a valid request");
+    let is_idempotent = matches!(*request.method(), Method::GET | Method::PUT)
+        || request.headers().contains_key("idempotency-key");
+    let response = eventually(&format!("{} is available", request.url()), async || {
+        let attempt = request.try_clone().expect("the body is not a stream");
+        let response = client.execute(attempt).await.expect("a response");
+        if response.status() == 503 || response.status() == 504 && is_idempotent {
+            return Err(response.text().await.unwrap_or_default());
+        }
+        Ok(response)
+    })
+    .await;
     let status = response.status();
     if status.is_success() {
         return response;

@@ -2,21 +2,22 @@
 //! them, stops using the corrupt data and is rebuilt from its peers. The cluster then survives the
 //! loss of another node.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use e2e::{flip, segments, snapshots};
 use serde_json::{Value, json};
 use sim::{Rng, seeds};
-use testkit::eventually;
-use tokio::time::{sleep, timeout};
+use testkit::{TIMEOUT, eventually};
+use tokio::time::{Instant, sleep, timeout};
 
-use crate::node::{Node, leader_name, ok, trio, trio_of};
+use crate::corruption::until_confirmed;
+use crate::node::{LONG_ELECTION_TIMEOUT, Node, leader_name, ok, trio, trio_of};
 
 /// Generous, because a replica is re-created on the same broker only one minute after the corrupt
 /// one was removed.
 const REBUILD_TIMEOUT: Duration = Duration::from_secs(240);
-/// After this long without a write, no part of the WAL can be mistaken for a torn write.
-const IDLE_DELAY: Duration = Duration::from_millis(500);
+
 const MESSAGES: usize = 40;
 /// Enough large messages for a second segment and a snapshot.
 const LARGE: usize = 70;
@@ -34,9 +35,11 @@ async fn corrupt_coordinator_is_rebuilt_from_peers() {
         let leader =
             nodes.iter().position(|node| node.name() == leader).expect("the leader is a member");
         let victim = if rng.chance(1, 2) { leader } else { (leader + 1) % 3 };
-        sleep(IDLE_DELAY).await;
-        nodes[victim].kill().await;
+        // After a linearizable read, the node has every write.
+        ok(nodes[victim].get("/v1/kv/key-0")).await;
         let newest = segments(&nodes[victim].data_dir()).pop().expect("the node has a WAL segment");
+        until_confirmed(&newest).await;
+        nodes[victim].kill().await;
         let at = flip(&newest, |written| written / 4 + rng.index(written / 2));
         println!("seed {seed}: byte {at} on {}, {leader} led", nodes[victim].name());
         nodes[victim].restart().await;
@@ -50,7 +53,11 @@ async fn corrupt_coordinator_is_rebuilt_from_peers() {
             })
         };
         let name = nodes[victim].name().to_owned();
-        eventually("the node is a voter again", || is_voter(&nodes[victim], &name)).await;
+        for node in &nodes {
+            // Without the read, the member list might be older than the demotion.
+            ok(node.get("/v1/kv/key-0")).await;
+            eventually("the node is a voter again", || is_voter(node, &name)).await;
+        }
         nodes[(victim + 1) % 3].kill().await;
         for node in [victim, (victim + 2) % 3] {
             for number in 0..MESSAGES {
@@ -69,17 +76,26 @@ async fn corrupt_coordinator_is_rebuilt_from_peers() {
 async fn corrupt_broker_is_rebuilt_from_peers() {
     for seed in seeds(1) {
         let mut rng = Rng::new(seed);
-        let mut brokers = trio_of("broker", "settle_seconds = 0").await;
+        let mut brokers =
+            trio_of("broker", &format!("{LONG_ELECTION_TIMEOUT}settle_seconds = 0")).await;
         let large = fill(&brokers).await;
-        sleep(IDLE_DELAY).await;
 
         let (victim, gone) = (rng.index(3), rng.range(1..3) as usize);
         let (gone, third) = ((victim + gone) % 3, (victim + 3 - gone) % 3);
+        let dir = brokers[victim].data_dir();
+        eventually("the broker has two segments and a snapshot", async || {
+            segments(&dir).len() > 1 && !snapshots(&dir).is_empty()
+        })
+        .await;
+        until_confirmed(&segments(&dir).pop().expect("there are segments")).await;
         brokers[victim].kill().await;
         corrupt(&brokers[victim], &mut rng);
-        brokers[victim].restart_degraded().await;
+        // Poll from the start, because the report ends when the corrupt replicas are removed.
+        brokers[victim].spawn();
         eventually("the broker reports the corruption", || async {
-            let readiness = brokers[victim].get("/readyz?verbose").send().await.unwrap();
+            let Ok(readiness) = brokers[victim].get("/readyz?verbose").send().await else {
+                return false;
+            };
             readiness.status() == 503 && readiness.text().await.unwrap().contains("is corrupt")
         })
         .await;
@@ -99,10 +115,10 @@ async fn corrupt_broker_is_rebuilt_from_peers() {
         for broker in [victim, third] {
             check_topic(&brokers[broker]).await;
         }
-        let mut messages = receive_all(&brokers[victim], "jobs").await;
+        let mut messages = receive_all(&brokers[victim], "jobs", MESSAGES).await;
         messages.sort();
         assert_eq!(messages, (0..MESSAGES).map(|n| format!("job {n:02}")).collect::<Vec<_>>());
-        let mut bodies = receive_all(&brokers[third], "large").await;
+        let mut bodies = receive_all(&brokers[third], "large", LARGE).await;
         bodies.sort();
         assert!(bodies == large, "a large message is lost or changed");
     }
@@ -123,14 +139,16 @@ async fn fill(brokers: &[Node; 3]) -> Vec<String> {
     let mut large = Vec::new();
     for number in 0..LARGE {
         let body = format!("{number:02}").repeat(LARGE_BYTES / 2);
-        ok(brokers[number % 3].post("/v1/queues/large/messages").body(body.clone())).await;
+        let send = brokers[number % 3].post("/v1/queues/large/messages");
+        ok(send.header("idempotency-key", number).body(body.clone())).await;
         large.push(body);
     }
     for number in 0..MESSAGES {
         let broker = &brokers[number % 3];
-        ok(broker.post("/v1/queues/jobs/messages").body(format!("job {number:02}"))).await;
+        let job = broker.post("/v1/queues/jobs/messages").header("idempotency-key", number);
+        ok(job.body(format!("job {number:02}"))).await;
         let event = broker.post("/v1/topics/log/messages").header("x-key", number.to_string());
-        ok(event.body(format!("event {number:02}"))).await;
+        ok(event.header("idempotency-key", number).body(format!("event {number:02}"))).await;
     }
     large
 }
@@ -179,22 +197,33 @@ async fn check_topic(broker: &Node) {
     assert_eq!(all, expected, "{}", broker.name());
 }
 
-/// Receives and acks messages until the queue is empty.
-async fn receive_all(broker: &Node, queue: &str) -> Vec<String> {
-    let mut all = Vec::new();
+/// Receives and acks messages until `count` have arrived and the queue is empty. Ignores
+/// redeliveries, which a leader change can cause.
+async fn receive_all(broker: &Node, queue: &str, count: usize) -> Vec<String> {
+    let (mut all, mut progressed) = (BTreeMap::new(), Instant::now());
     loop {
         let receive = broker.post(&format!("/v1/queues/{queue}/receive"));
         let batch = ok(receive.json(&json!({ "max": 5, "wait_seconds": 1 }))).await;
         let batch: Value = batch.json().await.unwrap();
         let messages = batch["messages"].as_array().unwrap();
         if messages.is_empty() {
-            return all;
+            if all.len() >= count {
+                return all.into_values().collect();
+            }
+            assert!(progressed.elapsed() < TIMEOUT, "received {} of {count}", all.len());
+            continue;
         }
-        all.extend(messages.iter().map(|one| one["data"].as_str().unwrap().to_owned()));
+        progressed = Instant::now();
+        all.extend(
+            messages
+                .iter()
+                .map(|one| (one["id"].to_string(), one["data"].as_str().unwrap().to_owned())),
+        );
         let ids: Vec<_> = messages.iter().map(|one| &one["ack_id"]).collect();
         let ack = broker.post(&format!("/v1/queues/{queue}/ack"));
         let settled = ok(ack.json(&json!({ "ack_ids": ids }))).await;
         let settled: Value = settled.json().await.unwrap();
-        assert_eq!(settled["ok"], messages.len(), "{settled}");
+        let mut results = settled["results"].as_array().unwrap().iter();
+        assert!(results.all(|one| one["result"] == "ok" || one["result"] == "late"), "{settled}");
     }
 }

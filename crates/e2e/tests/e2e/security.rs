@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use testkit::{binary, eventually};
 use tokio::process::Command;
 
-use crate::node::{Node, ok, replicas_with_tls, trio_with_tls};
+use crate::node::{LONG_ELECTION_TIMEOUT, Node, ok, replicas_with_tls, trio_with_tls};
 
 /// Paths that expose no user data and need no token.
 const OPEN: [(&str, &str); 3] =
@@ -256,17 +256,19 @@ fn peer_tls(dir: &Path) -> String {
 async fn peers_replicate_over_mtls() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let peer_tls = peer_tls(dir.path());
-    let coordinators = trio_with_tls("coordinator", "", &peer_tls).await;
+    let coordinators = trio_with_tls("coordinator", LONG_ELECTION_TIMEOUT, &peer_tls).await;
     ok(coordinators[0].put("/v1/kv/color").body("blue")).await;
     let read = ok(coordinators[2].get("/v1/kv/color")).await;
     assert_eq!(read.text().await.unwrap(), "blue");
 
-    let brokers = trio_with_tls("broker", "", &peer_tls).await;
+    let brokers = trio_with_tls("broker", LONG_ELECTION_TIMEOUT, &peer_tls).await;
     let settings = r#"{"replicas":3}"#;
     let queue = brokers[0].put("/v1/queues/jobs").header("content-type", "application/json");
     ok(queue.body(settings)).await;
     ok(brokers[1].post("/v1/queues/jobs/messages").body("work")).await;
-    let batch = ok(brokers[2].post("/v1/queues/jobs/receive")).await.text().await.unwrap();
+    let receive =
+        brokers[2].post("/v1/queues/jobs/receive").json(&serde_json::json!({ "wait_seconds": 20 }));
+    let batch = ok(receive).await.text().await.unwrap();
     assert!(batch.contains("work"), "{batch}");
 
     let replicas = replicas_with_tls("failover = \"manual\"", &peer_tls).await;
