@@ -271,7 +271,10 @@ struct Counter {
     turn: usize,
     /// The version of the last acknowledged write.
     etag: Option<String>,
+    /// The session token of that write.
     session: String,
+    /// The session token of the last read since then.
+    read_session: Option<String>,
     value: u64,
 }
 
@@ -304,19 +307,25 @@ impl Counter {
         self.value = next;
         self.etag = Some(put.header("etag").to_owned());
         self.session = put.header("x-session").to_owned();
+        self.read_session = None;
     }
 
     async fn check(&mut self, query: &str) {
         let url = self.url() + query;
-        let read = self.http.get(&url).header("x-session", &self.session);
-        let read = send(read).await;
+        let get = |session: &String| send(self.http.get(&url).header("x-session", session));
+        let mut read = get(self.read_session.as_ref().unwrap_or(&self.session)).await;
+        // A read's token also covers the uncommitted writes of other clients, which are lost if a
+        // slow switchover turns into a failover. The token of a quorum write must stay valid.
+        if read.status == StatusCode::CONFLICT && read.code() == "history-lost" {
+            read = get(&self.session).await;
+        }
         if read.status.is_server_error() {
             return;
         }
         assert_eq!(read.status, StatusCode::OK, "{url} after {}: {read:?}", self.value);
         assert_eq!(read.text(), self.value.to_string(), "{url}: {read:?}");
         assert_eq!(Some(read.header("etag")), self.etag.as_deref(), "{url}");
-        self.session = read.header("x-session").to_owned();
+        self.read_session = Some(read.header("x-session").to_owned());
     }
 }
 
@@ -331,7 +340,8 @@ async fn slots_move_under_load_while_primaries_change() {
     let counter = |key: usize| {
         let (stop, rounds, urls) = (Arc::clone(&stop), Arc::clone(&rounds), Arc::clone(&urls));
         let (key, http, session) = (format!("counter/{key}"), http(), String::new());
-        let mut counter = Counter { http, key, urls, turn: 0, etag: None, session, value: 0 };
+        let mut counter =
+            Counter { http, key, urls, turn: 0, etag: None, session, read_session: None, value: 0 };
         tasks.spawn(async move {
             while !stop.load(Ordering::Relaxed) {
                 counter.count().await;
