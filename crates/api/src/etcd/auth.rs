@@ -34,7 +34,7 @@ pub struct PasswordRequest {
     /// Password in plain text.
     #[serde(deserialize_with = "nullable")]
     pub password: String,
-    /// Not supported: adding a user or changing a password with it is rejected.
+    /// A bcrypt hash in base64, which is used if `password` is empty.
     #[serde(
         rename = "hashedPassword",
         deserialize_with = "nullable",
