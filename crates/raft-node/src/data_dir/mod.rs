@@ -49,6 +49,8 @@ pub struct Owner {
     /// The lowest command version that a release of the service has announced. It tells the
     /// services apart in a directory that has no manifest.
     pub oldest_commands: u32,
+    /// Later versions that the service never announces, because they identify another service.
+    pub skipped_commands: &'static [u32],
 }
 
 /// A data directory that has passed the checks that need neither its log nor its peers.

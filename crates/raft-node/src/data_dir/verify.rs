@@ -88,9 +88,9 @@ impl DataDirGuard {
         let dir = &self.shared.dir;
         let info = info_of(membership, self.node());
         let newest = self.shared.groups.with_version(self.shared.own.clone()).commands;
-        let is_foreign =
-            info.commands != 0 && !(dir.owner.oldest_commands..=newest).contains(&info.commands);
-        if is_foreign && dir.manifest.is_none() {
+        let is_own = (dir.owner.oldest_commands..=newest).contains(&info.commands)
+            && !dir.owner.skipped_commands.contains(&info.commands);
+        if info.commands != 0 && !is_own && dir.manifest.is_none() {
             let service = dir.owner.service;
             return Err(DirectoryError::OtherService { dir: self.path(), service });
         }

@@ -5,8 +5,8 @@
 //! and old versions must stay readable, because a log outlives the release that wrote it.
 //!
 //! Each command is written with the oldest version that applies it correctly, and is proposed only
-//! if every member supports that version. Version 4 has the layout of version 2. No command has
-//! version 3: see `bootstrap::SALT_VERSION`.
+//! if every member supports that version. Version 5 has the layout of version 2. No command has
+//! version 3 or 4: see `bootstrap::SALT_VERSION` and `config::OWNER`.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,7 +20,7 @@ use super::txn::Txn;
 use super::validate::Overlaps;
 use super::wait_queue::Enqueue;
 
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 /// The newest version that every release can apply.
 const BASELINE_VERSION: u8 = 2;
 
@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_that_older_members_apply_differently_need_version_4() {
+    fn commands_that_older_members_apply_differently_need_version_5() {
         let put = Put { key: "k".into(), value: None, lease: None, previous: false };
         let txn = |from: &'static str| {
             let delete = Delete { range: KeyRange::From(from.into()), previous: false };
@@ -353,7 +353,7 @@ mod tests {
             Command::Txn(Txn { success, ..Txn::default() })
         };
         let compact = |revision| Command::Compact { revision: Revision(revision) };
-        for (command, needed) in [(txn("a"), 4), (txn("l"), 0), (compact(0), 4), (compact(1), 0)] {
+        for (command, needed) in [(txn("a"), 5), (txn("l"), 0), (compact(0), 5), (compact(1), 0)] {
             let encoded = command.encode(STAMP, Caller::Node);
             assert_eq!(Command::needed(&encoded), needed, "{command:?}");
             assert_eq!(Command::decode(&encoded).unwrap().2, command);

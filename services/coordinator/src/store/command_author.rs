@@ -1,6 +1,6 @@
 //! Log entries whose author is the user of a client certificate.
 //!
-//! [`Caller`] cannot express such an author. Since command version 4, the entry has the caller
+//! [`Caller`] cannot express such an author. Since command version 5, the entry has the caller
 //! [`Caller::Anonymous`], and the user name in UTF-8 fills the rest of it after the command.
 
 use bytes::Bytes;
@@ -57,7 +57,7 @@ mod tests {
         let (command, author) = (Command::Revoke { id: LeaseId(1) }, Author::Certificate("app"));
         let encoded = command.encode_with_author(STAMP, author);
         assert_eq!(&encoded[..], b"\x04\x05\x06\x00\x03\x02app");
-        assert_eq!(Command::needed(&encoded), 4);
+        assert_eq!(Command::needed(&encoded), 5);
         let restamped = Command::restamp(encoded, 300);
         let stamp = Stamp { now_ms: 300, ..STAMP };
         assert_eq!(Command::decode_with_author(&restamped).unwrap(), (stamp, author, command));

@@ -7,7 +7,7 @@
 //! 4. a list of [`Section`]s (since version 2).
 //!
 //! A store is written with the oldest version that reads it correctly. Version 4 has the layout of
-//! version 3, and is for state that only commands of version 4 create.
+//! version 3, and is for state that only commands of version 5 create.
 //!
 //! The revision index and the keys of each lease are rebuilt from the records. New state gets a new
 //! section, omitted while it is empty, so that the encoding of existing state never changes.

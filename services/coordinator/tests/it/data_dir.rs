@@ -124,6 +124,18 @@ fn remove(dir: &Path, part: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn directory_of_released_broker_is_rejected() {
+    const ARCHIVE: &str = "../../scripts/qa/compatibility/released/013e6e4/broker.tar.gz";
+    let root = tempfile::tempdir().unwrap();
+    let mut tar = tokio::process::Command::new("tar");
+    tar.args(["--no-same-owner", "-xzf", ARCHIVE, "-C"]).arg(root.path());
+    assert!(tar.status().await.unwrap().success());
+    let node = Node::new(&root, "broker-1");
+    assert_start_fails(node.config.clone(), "was written by another service").await;
+    assert!(!node.dir().join("manifest.json").exists());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn missing_part_is_rejected_with_and_without_records() {
     let root = tempfile::tempdir().unwrap();
     let mut node = Node::new(&root, "n1");

@@ -20,7 +20,7 @@ const BCRYPT_BASE64: GeneralPurpose =
 /// A password hash with its parameters.
 ///
 /// It is an Argon2id hash unless `memory_kib` is 0, which Argon2 does not allow. It is then a bcrypt
-/// hash whose cost is `passes`. Commands and snapshots that contain one have version 4.
+/// hash whose cost is `passes`. A command that contains one has version 5, and a snapshot version 4.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PasswordHash {
     pub memory_kib: u32,
@@ -114,20 +114,20 @@ mod tests {
     }
 
     #[test]
-    fn only_bcrypt_hashes_need_version_4() {
+    fn only_bcrypt_hashes_need_newer_formats() {
         let bcrypt = parse("$2a$10$", SALT_AND_HASH).unwrap();
         let argon2 = PasswordHash { memory_kib: 8, ..bcrypt };
         let name = || "alice".to_owned();
         let mut store = Store::default();
-        for (command, version) in [
-            (AuthCommand::AddUser { name: name(), password: Some(bcrypt.clone()) }, 4),
-            (AuthCommand::SetPassword { name: name(), password: Some(argon2) }, 2),
-            (AuthCommand::SetPassword { name: name(), password: Some(bcrypt) }, 4),
+        for (command, versions) in [
+            (AuthCommand::AddUser { name: name(), password: Some(bcrypt.clone()) }, (5, 4)),
+            (AuthCommand::SetPassword { name: name(), password: Some(argon2) }, (2, 2)),
+            (AuthCommand::SetPassword { name: name(), password: Some(bcrypt) }, (5, 4)),
         ] {
             let command = Command::Auth(command);
-            assert_eq!(command.encode(STAMP, Caller::Node)[0], version);
+            assert_eq!(command.encode(STAMP, Caller::Node)[0], versions.0);
             store.apply(STAMP, command);
-            assert_eq!(store.encode()[0], version);
+            assert_eq!(store.encode()[0], versions.1);
         }
     }
 }
