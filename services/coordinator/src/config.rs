@@ -14,8 +14,13 @@ use crate::state_machine::GROUP;
 
 /// Identifies a data directory as the coordinator's. The first brokers, whose directories have no
 /// manifest, announce command version 4.
-pub(crate) const OWNER: Owner =
-    Owner { service: Config::SERVICE, group: GROUP, has_data_groups: false, oldest_commands: 1, skipped_commands: &[4] };
+pub(crate) const OWNER: Owner = Owner {
+    service: Config::SERVICE,
+    group: GROUP,
+    has_data_groups: false,
+    oldest_commands: 1,
+    skipped_commands: &[4],
+};
 
 /// The coordinator's settings. Every field has a default, so an empty file gives a working single
 /// node.

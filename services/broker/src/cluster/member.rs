@@ -26,8 +26,13 @@ const STEP_DOWN_TIMEOUT: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The broker as the owner of a data directory.
-const OWNER: Owner =
-    Owner { service: Config::SERVICE, group: CATALOG, has_data_groups: true, oldest_commands: 4, skipped_commands: &[] };
+const OWNER: Owner = Owner {
+    service: Config::SERVICE,
+    group: CATALOG,
+    has_data_groups: true,
+    oldest_commands: 4,
+    skipped_commands: &[],
+};
 
 /// This broker as a member of the cluster, with its replica of the catalog.
 pub(crate) struct Member {

@@ -326,7 +326,8 @@ impl WatchStream {
         if self.watchers.len() >= MAX_WATCHES {
             return Err(error::TOO_MANY_REQUESTS);
         }
-        if request.start_revision.0 < 0 {
+        // On `/v3`, a negative revision means that only new changes are reported, like 0.
+        if self.app.protocol == Protocol::Grpc && request.start_revision.0 < 0 {
             return Err(error::COMPACTED);
         }
         let is_automatic = request.watch_id.0 == 0;
