@@ -186,7 +186,7 @@ fn failure(action: &'static str, url: &str, status: &GrpcStatus) -> MigrationErr
     MigrationError::Etcd { action, url: url.to_owned(), reason }
 }
 
-/// etcd's errors and those of TLS can be told apart only by their text.
+/// Only the text distinguishes etcd's errors from those of TLS.
 fn remedy(cause: &str, is_tls: bool) -> &'static str {
     let has = |texts: &[&str]| texts.iter().any(|text| cause.contains(text));
     if has(&["authentication failed"]) {

@@ -9,7 +9,7 @@ use super::auth::{Author, Caller};
 use super::command::{Command, DecodeError, Stamp};
 
 /// The first command version that may end with a user name.
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
 
 impl Command {
     /// Like [`encode`](Self::encode), for any author.
@@ -56,7 +56,7 @@ mod tests {
     fn certificate_user_has_stable_encoding_and_survives_restamp() {
         let (command, author) = (Command::Revoke { id: LeaseId(1) }, Author::Certificate("app"));
         let encoded = command.encode_with_author(STAMP, author);
-        assert_eq!(&encoded[..], b"\x04\x05\x06\x00\x03\x02app");
+        assert_eq!(&encoded[..], b"\x05\x05\x06\x00\x03\x02app");
         assert_eq!(Command::needed(&encoded), 5);
         let restamped = Command::restamp(encoded, 300);
         let stamp = Stamp { now_ms: 300, ..STAMP };

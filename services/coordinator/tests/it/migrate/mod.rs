@@ -13,7 +13,7 @@ use serde_json::Value;
 use crate::cluster_fixture::send;
 use crate::process;
 
-/// An etcd at revision 50 with 44 keys, one lease, and the user `alice`, who may write `key/`.
+/// An etcd at revision 50 with 44 keys, one lease, and the user `alice` with access to `key/`.
 const SNAPSHOT: &[u8] = include_bytes!("../../fixtures/etcd-3.7.3.snapshot");
 
 /// Returns a coordinator command with these space-separated arguments.
