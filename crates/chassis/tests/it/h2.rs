@@ -77,7 +77,8 @@ async fn rapid_reset_closes_connection() {
     const ENHANCE_YOUR_CALM: u32 = 11;
     let server = running(|_| ()).await;
     let mut raw = Raw::connect(&server).await;
-    let resets = (0..1000_u32).flat_map(|n| {
+    // More than the 4,096 pending resets that the server allows.
+    let resets = (0..4500_u32).flat_map(|n| {
         let stream = 2 * n + 1;
         [frame(HEADERS, END_REQUEST, stream, GET), frame(RST_STREAM, 0, stream, &[0, 0, 0, 8])]
             .concat()
