@@ -227,6 +227,10 @@ pub struct PeerGate {
     facilities: Arc<Facilities>,
 }
 
+// Released programs may rely on these auto traits. A panic cannot leave the gate half open.
+impl std::panic::UnwindSafe for PeerGate {}
+impl std::panic::RefUnwindSafe for PeerGate {}
+
 impl PeerGate {
     pub(crate) fn new(router: mpsc::Sender<Router>, facilities: Facilities) -> Self {
         Self { router, facilities: Arc::new(facilities) }
