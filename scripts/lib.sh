@@ -82,21 +82,26 @@ find_built_etcd() {
     etcd=$(build_etcd) && PATH="$(dirname "$etcd"):$PATH"
 }
 
-# Puts kube-apiserver and kubeadm first on PATH. Installs them from conda-forge on the first call.
-find_kubernetes() {
-    local version=1.34
-    local directory="$target/tools/kubernetes-$version"
+# find_conda_package NAME VERSION [PACKAGE]: puts the programs of a conda-forge package first on PATH. Installs them
+# into the target directory on the first call.
+find_conda_package() {
+    local directory="$target/tools/$1-$2"
     if [ ! -e "$directory/complete" ]; then
         command -v micromamba >/dev/null || { echo "micromamba is not on PATH" >&2; return 1; }
-        echo "installing Kubernetes $version, once" >&2
+        echo "installing $1 $2, once" >&2
         rm -rf "$directory"
         mkdir -p "$target/tools"
-        micromamba create --yes --quiet --prefix "$directory" --channel conda-forge "kubernetes-server=$version" >&2 ||
-            return 1
+        micromamba create --yes --quiet --prefix "$directory" --channel conda-forge "${3:-$1}=$2" >&2 || return 1
         touch "$directory/complete"
     fi
     PATH="$directory/bin:$PATH"
 }
+
+# Puts kube-apiserver and kubeadm first on PATH.
+find_kubernetes() { find_conda_package kubernetes 1.34 kubernetes-server; }
+
+# Puts consul, which is both the server and the command, first on PATH.
+find_consul() { find_conda_package consul 1.7.3; }
 
 # traced_services JAEGER TRACE: the services that a trace crosses, sorted; empty while Jaeger has none of it.
 traced_services() {
