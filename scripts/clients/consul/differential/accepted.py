@@ -1,0 +1,112 @@
+"""Every accepted difference between Consul 1.7.3 and the coordinator, with its reason.
+
+The workload does not contain these requests, whose results differ on purpose:
+
+- Unknown fields, and the verb `get-or-empty`: 1.7.3 rejects them, but current clients send them.
+- Transactions on nodes, services and checks, and the endpoints that the coordinator rejects with 501.
+- A transaction that writes a key's current value: Consul returns a `ModifyIndex` that it does not store.
+- `matches` on an absent map key, which Consul treats as a match.
+- Session IDs that are not UUIDs, for which Consul returns an internal error.
+- Keys with `//` or `..`, for which Consul's HTTP router returns a redirect.
+- `agent/self`, `agent/members`, `status` and `operator`, which describe the servers themselves.
+"""
+
+import json
+from typing import Any
+
+from .messages import AGENT_NODE, Request, Response
+
+LOCKED_AND_WRITTEN_KEY = "lock/shared"
+"""A plain write resets `LockIndex` in Consul and keeps it here, so it is not compared for this key."""
+
+RETAGGED_INSTANCES = ("web-2", "db-2", "renamed")
+"""Consul leaves old tags in the `ServiceTags` of checks, so they are not compared for instances whose tags change."""
+
+RENAMED_INSTANCE = "renamed"
+"""Has no checks, because Consul would keep listing them under the previous service name."""
+
+SIGNIFICANT_ERRORS = ("invalid session", "Invalid Session TTL", "No path to datacenter")
+"""Clients look for these texts with status 500. Other error texts are for people, and are not compared."""
+
+IGNORED_FIELDS = {
+    "CreateIndex": "index values differ; `indexes` checks how they move",
+    "ModifyIndex": "index values differ; `indexes` checks how they move",
+    "What": "error text of a transaction; its `OpIndex` is compared",
+    "ContentHash": "opaque",
+    **dict.fromkeys(["Proxy", "Connect", "ServiceProxy", "ServiceConnect", "ServiceKind"], "Connect is not supported"),
+}
+
+
+def accepted_statuses(request: Request, consul: Response, agent_ids: set[str]) -> set[int]:
+    """The statuses that the coordinator may return. `agent_ids` are the services and checks before the request."""
+    if consul.status == 500 and not significant_error(consul):
+        # A client's mistake is a 4xx, as in current versions of Consul.
+        return {400, 404}
+    if request.endpoint in ("agent/service/deregister", "agent/check/deregister") and request.subject not in agent_ids:
+        # Current versions of Consul return 404; 1.7.3 returns 200.
+        return {404}
+    return {consul.status}
+
+
+def significant_error(response: Response) -> str:
+    return next((text for text in SIGNIFICANT_ERRORS if str(response.body).startswith(text)), "")
+
+
+def is_accepted_value(consul: Any, candidate: Any) -> bool:
+    """An empty list or map is safe for every client where Consul returns `null`. The reverse is not."""
+    return consul is None and candidate in ([], {})
+
+
+def normalize(request: Request, response: Response) -> Any:
+    """Returns the body without the parts that may differ."""
+    if request.method == "DNS":
+        return normalize_dns(request, response.body)
+    # These endpoints report health in the status, and have a regular body.
+    is_health_report = request.endpoint.startswith("agent/health/") and response.status in (429, 503)
+    if response.status not in (200, 409) and not is_health_report:
+        return significant_error(response)
+    body = normalize_value(response.body)
+    if request.endpoint == "catalog/services":
+        # Consul returns the tags of a service in random order.
+        return {name: sorted(tags) for name, tags in body.items()}
+    return body
+
+
+def normalize_value(value: Any) -> Any:
+    if isinstance(value, list):
+        items = [normalize_value(item) for item in value]
+        # Only keys and the results of a transaction have a documented order.
+        return sorted(items, key=identity) if items and identity(items[0]) else items
+    if not isinstance(value, dict):
+        return value
+    ignored = [*IGNORED_FIELDS]
+    if str(value.get("Key")).endswith(LOCKED_AND_WRITTEN_KEY):
+        ignored.append("LockIndex")
+    if "CheckID" in value and value.get("ServiceID") in RETAGGED_INSTANCES:
+        ignored.append("ServiceTags")
+    if value.get("Node") == AGENT_NODE and "Address" in value:
+        # The identity of the agent's node.
+        ignored += ["ID", "Meta", "NodeMeta", "TaggedAddresses"]
+    if "Services" in value:
+        # The service `consul` describes the servers themselves.
+        value = value | {"Services": {name: entry for name, entry in value["Services"].items() if name != "consul"}}
+    return {name: normalize_value(field) for name, field in value.items() if name not in ignored}
+
+
+def identity(entry: Any) -> str:
+    """The fields that identify a node, an instance, a check or a session; empty for any other value."""
+    if not isinstance(entry, dict):
+        return ""
+    fields = [entry[name] for name in ("Node", "Service", "CheckID", "ServiceID", "ID") if name in entry]
+    return "".join(identity(field) if isinstance(field, dict) else json.dumps(field) for field in fields)
+
+
+def normalize_dns(request: Request, body: dict[str, Any]) -> dict[str, Any]:
+    # The serial number of the SOA record is the current time.
+    authority = [record.partition(" SOA ")[0] for record in body["authority"]]
+    if request.has("udp"):
+        # Without EDNS, the response has three random records.
+        return {"flags": body["flags"], "answer": len(body["answer"]), "authority": authority}
+    # Records are shuffled. Consul repeats additional records, and adds node metadata as TXT records.
+    additional = sorted({record for record in body["additional"] if " IN TXT " not in record})
+    return {"flags": body["flags"], "answer": sorted(body["answer"]), "authority": authority, "additional": additional}
