@@ -1,0 +1,1 @@
+"""Compares three coordinators with three Consul servers through Consul's HTTP API."""
