@@ -12,6 +12,7 @@ use resilience::{breaker, budget};
 use serde::{Deserialize, Serialize};
 
 use crate::access_log;
+use crate::failover_settings::{FailoverSettings, GatewayExtensions};
 use crate::message::trusted_proxies::TrustedProxies;
 use crate::routing::routes_file::{FileContents, RoutesFile};
 use crate::upstream::pool::PoolConfig;
@@ -213,7 +214,11 @@ impl ServiceConfig for Config {
         let mut extensions = chassis::config::Extensions::default();
         // A gateway runs with less memory than the services that store data.
         extensions.limits.max_buffered_bytes = 96 * 1024 * 1024;
-        extensions
+        extensions.with_service(&GatewayExtensions::default())
+    }
+
+    fn validate_extensions(&self, extensions: &chassis::config::Extensions) -> Result<(), String> {
+        FailoverSettings::of(extensions).map(drop)
     }
 
     fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {

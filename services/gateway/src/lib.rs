@@ -15,6 +15,7 @@
 //! - `gateway`: the state that all requests share.
 //! - `call`: the attempts of one upstream request, with retries, hedging and timeouts.
 //! - `config`: the settings.
+//! - `failover_settings`: the settings for failover to other datacenters.
 //! - `authz`: the role that each path requires.
 //! - `browser`: `Host` and `Origin` checks for browsers.
 //! - `access_log`: one line of JSON per request.
@@ -44,6 +45,7 @@ mod browser;
 mod call;
 mod config;
 mod discovery;
+mod failover_settings;
 #[cfg(test)]
 mod fuzz;
 mod gateway;

@@ -1,5 +1,5 @@
-//! The gateway's Prometheus metrics. Labels are service and route names, which have low
-//! cardinality.
+//! The gateway's Prometheus metrics. Labels are service, route and datacenter names, which have
+//! low cardinality.
 
 use std::time::Instant;
 
@@ -15,6 +15,7 @@ pub(crate) struct Metrics {
     failures: Family<Counter>,
     retries: Family<Counter>,
     hedges: Family<Counter>,
+    failovers: Family<Counter>,
     routes: Family<Histogram>,
     problems: Family<Counter>,
 }
@@ -67,6 +68,11 @@ impl Metrics {
                 "Hedged requests sent because the first attempt was slow",
                 &["service"],
             ),
+            failovers: registry.counters(
+                "gateway_failover_attempts",
+                "Upstream attempts sent to another datacenter because no local instance was healthy",
+                &["service", "datacenter"],
+            ),
             routes: registry.histograms(
                 "gateway_route_duration_seconds",
                 "Time from the arrival of a request to the response headers, including the wait for the route's limits",
@@ -91,6 +97,10 @@ impl Metrics {
 
     pub(crate) fn hedged(&self, service: &str, series: &RequestSeries) {
         series.owner.series(&self.hedges, &[service]).inc();
+    }
+
+    pub(crate) fn failed_over(&self, service: &str, series: &RequestSeries, datacenter: &str) {
+        series.owner.series(&self.failovers, &[service, datacenter]).inc();
     }
 
     /// Starts timing a call to a service.

@@ -21,6 +21,7 @@ use crate::availability::Availability;
 use crate::call::mirror::Mirrors;
 use crate::config::{Callbacks, Config, open_routes_file, trust};
 use crate::discovery::clusters::{ClusterFilter, Prober};
+use crate::discovery::datacenters::Datacenters;
 use crate::discovery::disk_cache;
 use crate::discovery::dns::DnsResolver;
 use crate::discovery::staleness;
@@ -82,6 +83,7 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
         zone: config.base.zone.clone(),
         shares: start_shared_limits(&gateway, etcd, &context),
         clusters,
+        datacenters: Datacenters::start(&context)?,
     };
     maintain_upstreams(&gateway, sources, prober, &context).await;
     let availability = Availability::open(&config.base.data_dir);

@@ -142,7 +142,7 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attem
     }
     let number = kind.number();
     let in_flight = pick.endpoint.value.start_attempt();
-    let span = AttemptSpan::start(call, &pick.endpoint.key.address, kind);
+    let span = AttemptSpan::start(call, &pick.endpoint, kind);
     let timer = pick.endpoint.value.peer.begin(&call.head.method);
     let sent = AtomicBool::new(false);
     let outcome = {

@@ -14,7 +14,8 @@ use crate::call::Call;
 use crate::call::attempt::AttemptError;
 use crate::spans::grpc;
 use crate::spans::operations::Operation;
-use crate::upstream::address::{Address, host_and_port};
+use crate::upstream::Endpoint;
+use crate::upstream::address::host_and_port;
 
 /// The reason for an attempt.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +49,7 @@ pub(crate) struct UrlTemplate(pub(crate) String);
 pub(crate) struct AttemptSpan(Option<ActiveSpan>);
 
 impl AttemptSpan {
-    pub(crate) fn start(call: &Call, endpoint: &Address, kind: AttemptKind) -> Self {
+    pub(crate) fn start(call: &Call, endpoint: &Endpoint, kind: AttemptKind) -> Self {
         let method = known_method(&call.head.method);
         let span = Span::client(method);
         let span = if span.is_recorded() { describe(call, endpoint, kind) } else { span };
@@ -83,7 +84,7 @@ impl Drop for AttemptSpan {
     }
 }
 
-fn describe(call: &Call, endpoint: &Address, kind: AttemptKind) -> Span {
+fn describe(call: &Call, endpoint: &Endpoint, kind: AttemptKind) -> Span {
     let (head, upstream) = (&*call.head, call.upstream.name());
     let (method, path) = (known_method(&head.method), head.uri.path());
     let operation = Operation::find(upstream, path, head);
@@ -101,13 +102,17 @@ fn describe(call: &Call, endpoint: &Address, kind: AttemptKind) -> Span {
         Some(template) if !trace::records_keys() => Cow::Borrowed(template),
         _ => trace::redact_path(path),
     };
-    let (host, port) = host_and_port(&endpoint.authority);
+    let address = &endpoint.key.address;
+    let (host, port) = host_and_port(&address.authority);
     span = span
         .attr("http.request.method", Value::constant(method))
         .attr("server.address", host.trim_matches(['[', ']']))
         .attr("server.port", port)
-        .attr("url.full", format!("{endpoint}{path}"))
+        .attr("url.full", format!("{address}{path}"))
         .attr("quartet.upstream", upstream);
+    if let Some(datacenter) = &endpoint.value.datacenter {
+        span = span.attr("quartet.failover.datacenter", &**datacenter);
+    }
     if let Some(template) = template {
         span = span.attr("url.template", template);
     }

@@ -185,7 +185,7 @@ pub(crate) async fn call(
     // Set once any attempt may have been executed.
     let mut outcome_unknown = false;
     loop {
-        let pick = match call.upstream.pick(&call.tried, call.plan.strategy) {
+        let pick = match pick_endpoint(&call, kind, metrics) {
             Ok(pick) => pick,
             Err(error) => {
                 not_attempted(call.upstream.name(), Skipped::from(&error));
@@ -226,6 +226,21 @@ pub(crate) async fn call(
     }
 }
 
+/// Chooses the endpoint of the next attempt, and counts a failover.
+fn pick_endpoint(call: &Call, kind: AttemptKind, metrics: &Metrics) -> Result<Pick, PickError> {
+    let (tried, strategy) = (&call.tried, call.plan.strategy);
+    let pick = match kind {
+        AttemptKind::First => call.upstream.pick(tried, strategy)?,
+        AttemptKind::Hedge | AttemptKind::Retry { .. } => {
+            call.upstream.pick_again(tried, strategy)?
+        }
+    };
+    if let Some(datacenter) = &pick.endpoint.value.datacenter {
+        metrics.failed_over(call.upstream.name(), &call.upstream.calls, datacenter);
+    }
+    Ok(pick)
+}
+
 /// Returns true if two attempts may be in flight concurrently.
 fn may_hedge(call: &Call) -> bool {
     call.plan.hedge && call.plan.repeat == Repeat::Safe && call.upgrade.is_none()
@@ -246,7 +261,7 @@ async fn hedged(call: &Call, pick: Pick, metrics: &Metrics) -> AttemptResult {
                 return Err(Box::new(Err(AttemptError::BodyGone)));
             }
             metrics.hedged(call.upstream.name(), &call.upstream.calls);
-            match call.upstream.pick(&call.tried, call.plan.strategy) {
+            match pick_endpoint(call, AttemptKind::Hedge, metrics) {
                 Ok(pick) => classify(attempt(call, pick, AttemptKind::Hedge).await),
                 Err(error) => {
                     not_attempted(call.upstream.name(), Skipped::from(&error));

@@ -1,16 +1,17 @@
 //! Service discovery: keeps the upstreams and the route table up to date.
 //!
 //! A single task merges the static endpoints, the [`dns`] results, the coordinator's registrations
-//! and the user routes, and swaps in the result. While the coordinator is unavailable, the last
-//! known state stays in use ([`disk_cache`], [`staleness`]).
+//! (also those of other [`datacenters`]) and the user routes, and swaps in the result. While the
+//! coordinator is unavailable, the last known state stays in use ([`disk_cache`], [`staleness`]).
 
 pub(crate) mod clusters;
+pub(crate) mod datacenters;
 pub(crate) mod disk_cache;
 pub(crate) mod dns;
 pub(crate) mod staleness;
 
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::clusters::ClusterFilter;
+use self::datacenters::Datacenters;
 use self::dns::DnsResolver;
 use crate::config::Config;
 use crate::gateway::Gateway;
@@ -49,6 +51,7 @@ pub(crate) struct Sources {
     pub zone: String,
     pub shares: SharedLimits,
     pub clusters: ClusterFilter,
+    pub datacenters: Datacenters,
 }
 
 /// Applies every change of the sources until `stop` is cancelled.
@@ -70,6 +73,7 @@ pub(crate) async fn run(gateway: Gateway, mut sources: Sources, stop: Cancellati
                 () = changed(Some(&mut sources.file)) => break,
                 () = changed(Some(&mut sources.dns.found)) => break,
                 () = sources.clusters.changed() => break,
+                () = sources.datacenters.changed() => break,
             }
         }
     }
@@ -106,6 +110,7 @@ impl Sources {
         let addresses = self.dns.found.borrow_and_update().clone();
         let mut specs = upstream_specs(statics(), services.as_deref(), &self.zone, &addresses);
         self.clusters.apply(&mut specs);
+        self.datacenters.apply(&mut specs, services.as_deref());
         gateway.upstreams().replace(&specs);
         let is_loaded = |services: &Arc<Services>| services.revision > 0 && stored.revision > 0;
         let mut table = RouteTable::new(&gateway.shared.table.load(), &routes);
@@ -151,16 +156,29 @@ fn upstream_specs<'a>(
         spec.breaker = statics.breaker;
     }
     for (service, instances) in services.into_iter().flat_map(|registry| &registry.services) {
-        let endpoints = &mut specs.entry(service.clone()).or_default().endpoints;
-        for (name, instance) in usable(instances) {
-            let Some((key, metadata)) = discovered(name, instance, zone) else { continue };
-            // An address that is both static and registered counts as one endpoint.
-            if !endpoints.keys().any(|other| other.address.authority == key.address.authority) {
-                endpoints.insert(key, metadata);
-            }
-        }
+        add_instances(&mut specs.entry(service.clone()).or_default().endpoints, instances, zone);
     }
     specs
+}
+
+/// Adds the usable instances of one service to its endpoints.
+fn add_instances(
+    endpoints: &mut BTreeMap<EndpointKey, EndpointMetadata>,
+    instances: &BTreeMap<String, Instance>,
+    zone: &str,
+) {
+    // An address that is both static and registered, or registered twice, counts as one endpoint.
+    let mut authorities: BTreeSet<_> =
+        endpoints.keys().map(|key| key.address.authority.clone()).collect();
+    let mut instances = usable(instances);
+    // Of two registrations of one address, the one that is not failing wins.
+    instances.sort_by_key(|(_, instance)| is_failing(instance));
+    for (name, instance) in instances {
+        let Some((key, metadata)) = discovered(name, instance, zone) else { continue };
+        if authorities.insert(key.address.authority.clone()) {
+            endpoints.insert(key, metadata);
+        }
+    }
 }
 
 /// Returns the names of the registered gateways.
@@ -172,12 +190,16 @@ fn gateways(services: Option<&Services>) -> Vec<&str> {
 
 /// Returns the instances whose registry check is not failing. Panic threshold: if more than half
 /// are failing, all are returned, because the check may be wrong and the rest could not carry the
-/// load.
+/// load. An instance without a port is not routable and counts as neither.
 fn usable(instances: &BTreeMap<String, Instance>) -> Vec<(&String, &Instance)> {
-    let is_healthy = |instance: &Instance| instance.value.status != Some(InstanceStatus::Failing);
-    let healthy = instances.values().filter(|instance| is_healthy(instance)).count();
-    let is_panic = healthy * 2 < instances.len();
-    instances.iter().filter(|(_, instance)| is_panic || is_healthy(instance)).collect()
+    let routable = || instances.iter().filter(|(_, instance)| instance.value.port != 0);
+    let failing = routable().filter(|(_, instance)| is_failing(instance)).count();
+    let is_panic = failing * 2 > routable().count();
+    routable().filter(|(_, instance)| is_panic || !is_failing(instance)).collect()
+}
+
+fn is_failing(instance: &Instance) -> bool {
+    instance.value.status == Some(InstanceStatus::Failing)
 }
 
 fn discovered(
@@ -188,7 +210,12 @@ fn discovered(
     let address = parse_url(instance.url.as_str()).ok()?;
     let is_http2 = instance.value.meta.get(PROTOCOL).is_some_and(|protocol| protocol == "http2");
     let protocol = if is_http2 { Protocol::Http2 } else { Protocol::Http1 };
-    let key = EndpointKey { address, protocol, incarnation: instance.revision };
+    let key = EndpointKey {
+        address,
+        protocol,
+        incarnation: instance.revision,
+        is_failing: is_failing(instance),
+    };
     let health_path = instance.value.meta.get(HEALTH_PATH).filter(|path| path.starts_with('/'));
     let metadata = EndpointMetadata {
         source: EndpointSource::Discovered,

@@ -21,7 +21,8 @@ pub(super) fn router() -> Router<super::State> {
 /// List upstreams
 ///
 /// Returns every endpoint with its health, circuit breaker state, latency and connection pool, as
-/// observed by this gateway.
+/// observed by this gateway. The endpoints to which a service can fail over are listed as
+/// `SERVICE@DATACENTER`.
 #[utoipa::path(
     get,
     path = "/v1/upstreams",

@@ -14,7 +14,8 @@ use super::reachability::{self, ProbedEndpoint, ProbedUpstream};
 pub(super) async fn page(context: PageContext, flash: Flash) -> Result<Response, Problem> {
     // The same rule as for `/v1/upstreams`.
     context.caller.may_all(Role::Read)?;
-    let mut upstreams = reachability::probe(&context, context.gateway.upstreams().all()).await;
+    let mut upstreams =
+        reachability::probe(&context, context.gateway.upstreams().all_with_remote()).await;
     upstreams.sort_by(|a, b| format::natural_order(&a.service, &b.service));
     let mut services = context.dashboard.data.availability.view();
     services.sort_by(|a, b| format::natural_order(&a.service, &b.service));

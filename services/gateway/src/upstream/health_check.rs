@@ -42,7 +42,7 @@ pub(crate) async fn run(upstreams: &Upstreams, stop: CancellationToken) {
 /// Spawns one task per check, so that a hanging endpoint delays no other.
 fn check_all(upstreams: &Upstreams) {
     let tasks = upstreams.tasks();
-    for upstream in upstreams.all() {
+    for upstream in upstreams.all_with_remote() {
         for (endpoint, path) in upstream.health_checked_endpoints() {
             let stop = tasks.stop.clone();
             tasks.tracker.spawn(async move {

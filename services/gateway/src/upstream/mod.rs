@@ -2,9 +2,11 @@
 //!
 //! An upstream (a cluster, in Envoy's terms) is a service, or a route that defines its own
 //! endpoints. Its endpoints are the union of the static and the registered ones. An update keeps
-//! the connection [`pool`], load statistics and breaker of every endpoint that remains.
+//! the connection [`pool`], load statistics and breaker of every endpoint that remains. A service
+//! can also have endpoints in other datacenters, for [`failover`].
 
 pub(crate) mod address;
+pub(crate) mod failover;
 pub(crate) mod health_check;
 pub(crate) mod pool;
 pub(crate) mod static_endpoints;
@@ -21,7 +23,7 @@ use api::gateway::{
 use arc_swap::ArcSwap;
 use client::TlsConfig;
 use client::etcd::ClusterIdentity;
-use resilience::balance::{self, EndpointSet, Member, PickError, Picked, Strategy, Tried, hash_of};
+use resilience::balance::{self, EndpointSet, Member, Picked, hash_of};
 use resilience::breaker::{self, State};
 use resilience::budget::BudgetHandle;
 use resilience::hedge::{self, HedgeHandle};
@@ -47,6 +49,8 @@ pub(crate) struct EndpointKey {
     pub protocol: Protocol,
     /// The revision of the registration; zero for a static endpoint.
     pub incarnation: i64,
+    /// The registry reports the instance as failing. It is in use because of the panic threshold.
+    pub is_failing: bool,
 }
 
 /// The pool and statistics of an endpoint. The load balancer holds its latency and breaker.
@@ -54,6 +58,8 @@ pub(crate) struct EndpointData {
     pub pool: Pool,
     /// Client metrics of the attempts.
     pub peer: Peer,
+    /// `None` for the local datacenter.
+    pub datacenter: Option<Arc<str>>,
     /// Number of attempts whose response has not ended.
     pub in_flight: Arc<AtomicU64>,
     requests: AtomicU64,
@@ -64,11 +70,12 @@ pub(crate) struct EndpointData {
 }
 
 impl EndpointData {
-    fn new(key: &EndpointKey, settings: &UpstreamSettings) -> Self {
+    fn new(key: &EndpointKey, datacenter: Option<Arc<str>>, settings: &UpstreamSettings) -> Self {
         let (host, port) = host_and_port(&key.address.authority);
         Self {
             pool: settings.pool(key),
             peer: Peer::new(host, port),
+            datacenter,
             in_flight: Arc::default(),
             requests: AtomicU64::new(0),
             failures: AtomicU64::new(0),
@@ -171,6 +178,10 @@ pub(crate) struct Upstream {
     /// Limits the requests that await response headers.
     concurrency: PermitCounter,
     pub(crate) calls: Arc<RequestSeries>,
+    /// `None` for the local datacenter.
+    datacenter: Option<Arc<str>>,
+    /// The same service in the datacenters that it fails over to, in order of preference.
+    remote: Vec<Arc<Self>>,
 }
 
 /// The settings that all upstreams share.
@@ -218,6 +229,8 @@ impl Upstream {
             concurrency: PermitCounter::new(settings.max_in_flight),
             calls,
             budget,
+            datacenter: None,
+            remote: Vec::new(),
         }
     }
 
@@ -240,22 +253,18 @@ impl Upstream {
 
     /// Returns true if an endpoint other than `key` has a breaker that is not open.
     pub(crate) fn has_other_than(&self, key: &EndpointKey) -> bool {
-        let set = self.endpoints.snapshot();
+        let set = self.active().endpoints.snapshot();
         set.iter().any(|one| one.key != *key && one.state() != State::Open)
-    }
-
-    /// Chooses an endpoint for the next attempt.
-    pub(crate) fn pick(&self, tried: &Tried, strategy: Strategy) -> Result<Pick, PickError> {
-        self.endpoints.pick_by(strategy, tried)
     }
 
     /// Returns true if any endpoint can take traffic, or `None` if there are no endpoints.
     pub(crate) fn is_available(&self) -> Option<bool> {
-        let endpoints = self.endpoints.snapshot();
+        let set = &self.active().endpoints;
+        let endpoints = set.snapshot();
         let is_up = |endpoint: &Arc<Endpoint>| {
             matches!(endpoint.state(), State::Closed | State::Ramping)
                 && endpoint.is_healthy()
-                && self.endpoints.ejected_for(endpoint).is_none()
+                && set.ejected_for(endpoint).is_none()
         };
         endpoints.iter().next().map(|_| endpoints.iter().any(is_up))
     }
@@ -276,7 +285,7 @@ impl Upstream {
         settings: &UpstreamSettings,
     ) {
         self.metadata_by_key.store(Arc::new(endpoints.clone()));
-        let data = |key: &EndpointKey| EndpointData::new(key, settings);
+        let data = |key: &EndpointKey| EndpointData::new(key, self.datacenter.clone(), settings);
         // Hash only the address, so that a restarted endpoint keeps its consistent hashing keys.
         let seed = |key: &EndpointKey| hash_of(&key.address.authority);
         let member = |(key, metadata): (&EndpointKey, &EndpointMetadata)| {
@@ -290,7 +299,11 @@ impl Upstream {
         let now = SystemClock.now();
         for endpoint in self.endpoints.snapshot().iter() {
             endpoint.value.pool.sweep(now);
-            if endpoint.state() == State::Closed && endpoint.is_healthy() {
+            // Another datacenter is rarely used, so it gets no connections in advance.
+            if self.datacenter.is_none()
+                && endpoint.state() == State::Closed
+                && endpoint.is_healthy()
+            {
                 endpoint.value.pool.warm();
             }
         }
@@ -375,6 +388,8 @@ pub(crate) struct UpstreamSpec {
     pub endpoints: BTreeMap<EndpointKey, EndpointMetadata>,
     pub excluded: Vec<ExcludedEndpoint>,
     pub breaker: BreakerSpec,
+    /// Every update lists the same datacenters for a service, in the same order.
+    pub remote: Vec<failover::RemoteSpec>,
 }
 
 /// The desired state of all upstreams, by name.
@@ -403,9 +418,22 @@ impl Upstreams {
         self.by_name.load().values().cloned().collect()
     }
 
+    /// Like [`Self::all`], with each upstream followed by its non-empty remote upstreams.
+    pub(crate) fn all_with_remote(&self) -> Vec<Arc<Upstream>> {
+        let mut all = Vec::new();
+        for upstream in self.by_name.load().values() {
+            all.push(Arc::clone(upstream));
+            let has_endpoints = |remote: &&Arc<Upstream>| !remote.metadata_by_key.load().is_empty();
+            all.extend(upstream.remote.iter().filter(has_endpoints).cloned());
+        }
+        all
+    }
+
     /// Returns the response of `GET /v1/upstreams`.
     pub(crate) fn view(&self) -> UpstreamList {
-        UpstreamList { upstreams: self.all().iter().map(|upstream| upstream.view()).collect() }
+        UpstreamList {
+            upstreams: self.all_with_remote().iter().map(|upstream| upstream.view()).collect(),
+        }
     }
 
     /// Replaces the upstreams. Requests in flight finish on the endpoints that they hold.
@@ -414,16 +442,20 @@ impl Upstreams {
     pub(crate) fn replace(&self, specs: &UpstreamSpecs) {
         let existing = self.by_name.load_full();
         let mut next = BTreeMap::new();
-        for (name, UpstreamSpec { endpoints, excluded, breaker }) in specs {
+        for (name, UpstreamSpec { endpoints, excluded, breaker, remote }) in specs {
             let upstream = match existing.get(name) {
                 Some(existing) if existing.breaker == *breaker => Arc::clone(existing),
                 // New breaker settings reset everything but the metrics.
                 existing => {
                     let calls =
                         existing.map(|existing| Arc::clone(&existing.calls)).unwrap_or_default();
-                    Arc::new(Upstream::new(name.clone(), *breaker, calls, &self.settings))
+                    let upstream = Upstream::new(name.clone(), *breaker, calls, &self.settings);
+                    Arc::new(upstream.with_remote(remote, &self.settings))
                 }
             };
+            for (upstream, spec) in upstream.remote.iter().zip(remote) {
+                upstream.replace(&spec.endpoints, &self.settings);
+            }
             upstream.replace(endpoints, &self.settings);
             upstream.excluded.store(Arc::new(excluded.clone()));
             next.insert(name.clone(), upstream);
@@ -436,12 +468,12 @@ impl Upstreams {
 
     /// Closes idle connections, and preconnects to healthy endpoints.
     pub(crate) fn sweep(&self) {
-        self.by_name.load().values().for_each(|upstream| upstream.sweep());
+        self.all_with_remote().iter().for_each(|upstream| upstream.sweep());
     }
 
     /// Closes every connection that is not in use.
     pub(crate) fn clear(&self) {
-        self.by_name.load().values().for_each(|upstream| upstream.clear());
+        self.all_with_remote().iter().for_each(|upstream| upstream.clear());
     }
 }
 

@@ -68,7 +68,8 @@ impl StaticEndpoints {
         });
         let endpoints = self.addresses.iter().cloned().chain(from_dns).enumerate();
         let endpoints = endpoints.map(|(position, address)| {
-            let key = EndpointKey { address, protocol: self.protocol, incarnation: 0 };
+            let key =
+                EndpointKey { address, protocol: self.protocol, incarnation: 0, is_failing: false };
             let health_path = self.health_path.clone();
             let metadata = EndpointMetadata {
                 source: EndpointSource::Static,

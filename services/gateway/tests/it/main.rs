@@ -18,6 +18,7 @@ mod clusters;
 mod control_api;
 mod discovery;
 mod error_causes;
+mod failover;
 mod framing;
 mod grpc;
 mod headers;

@@ -1,0 +1,128 @@
+//! Discovers the instances in other datacenters to which services can fail over.
+//!
+//! Each datacenter has its own watch, and nothing waits for it. While its coordinators are
+//! unreachable, its last known instances stay in use.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use chassis::config::Coordinator;
+use chassis::{Context, StartError};
+use client::etcd::{Discovery, Services};
+use futures_util::future::select_all;
+use tokio::sync::watch;
+
+use super::{add_instances, changed};
+use crate::config::Config;
+use crate::failover_settings::{Datacenter, FailoverSettings};
+use crate::upstream::UpstreamSpecs;
+use crate::upstream::failover::RemoteSpec;
+
+type Registries = BTreeMap<String, watch::Receiver<Arc<Services>>>;
+
+/// The service registries of the other datacenters.
+pub(crate) struct Datacenters {
+    settings: FailoverSettings,
+    registries: Registries,
+}
+
+impl Datacenters {
+    /// Starts watching every datacenter that a service fails over to.
+    pub(crate) fn start(context: &Context<Config>) -> Result<Self, StartError> {
+        let settings = FailoverSettings::of(context.extensions()).map_err(StartError::new)?;
+        let mut registries = Registries::new();
+        for (name, datacenter) in settings.used_datacenters() {
+            let connection = connection(datacenter, &context.config.base.coordinator);
+            let etcd = chassis::coordinator_client(context, &connection).map_err(|error| {
+                StartError::with_source(format!("failover.datacenters.{name}"), error)
+            })?;
+            let Some(etcd) = etcd else { continue };
+            let discovery = Discovery::start(etcd, &context.tasks, context.stop.clone());
+            registries.insert(name.clone(), discovery.watch());
+        }
+        if !registries.is_empty() {
+            report_connections(&registries, context);
+        }
+        Ok(Self { settings, registries })
+    }
+
+    /// Waits until a registry changes.
+    pub(crate) async fn changed(&mut self) {
+        if self.registries.is_empty() {
+            return std::future::pending().await;
+        }
+        let mut changes = Vec::new();
+        for registry in self.registries.values_mut() {
+            changes.push(Box::pin(changed(Some(registry))));
+        }
+        select_all(changes).await;
+    }
+
+    /// Adds the remote endpoints to `specs`, including services that have no local instance.
+    ///
+    /// `local` is the local registry, if there is a coordinator. Until it is loaded, a service may
+    /// have healthy local instances that are not known yet, so no remote endpoint is added.
+    pub(crate) fn apply(&mut self, specs: &mut UpstreamSpecs, local: Option<&Services>) {
+        let is_loaded = local.is_none_or(|local| local.revision > 0);
+        let registries = self.registries.iter_mut();
+        let current: BTreeMap<&String, Arc<Services>> = registries
+            .map(|(name, registry)| (name, registry.borrow_and_update().clone()))
+            .filter(|_| is_loaded)
+            .collect();
+        for (datacenter, registry) in &current {
+            for service in registry.services.keys() {
+                if self.settings.datacenters_of(service).contains(datacenter) {
+                    specs.entry(service.clone()).or_default();
+                }
+            }
+        }
+        for (service, spec) in specs {
+            for datacenter in self.settings.datacenters_of(service) {
+                let mut endpoints = BTreeMap::new();
+                if let Some(instances) =
+                    current.get(datacenter).and_then(|it| it.services.get(service))
+                {
+                    // Zone names have no meaning across datacenters.
+                    add_instances(&mut endpoints, instances, "");
+                }
+                spec.remote.push(RemoteSpec { datacenter: datacenter.clone(), endpoints });
+            }
+        }
+    }
+}
+
+/// Returns the settings of `[coordinator]` with the endpoints and the token of `datacenter`.
+fn connection(datacenter: &Datacenter, local: &Coordinator) -> Coordinator {
+    let endpoints = datacenter.endpoints.0.clone();
+    if datacenter.token_file.is_empty() {
+        return Coordinator { endpoints, ..local.clone() };
+    }
+    let (token_file, ca_file) = (datacenter.token_file.clone(), local.ca_file.clone());
+    Coordinator { endpoints, token_file, ca_file, ..Coordinator::default() }
+}
+
+/// Adds a metric and a notice, which does not affect readiness, for the state of the watches.
+fn report_connections(registries: &Registries, context: &Context<Config>) {
+    let help =
+        "1 while the gateway watches the service registry of another datacenter, otherwise 0";
+    let gauges = context.metrics.gauges("gateway_datacenter_connected", help, &["datacenter"]);
+    let watched = registries.clone();
+    context.metrics.before_encoding(move || {
+        for (name, registry) in &watched {
+            gauges.with(&[name]).set_count(registry.borrow().connected.into());
+        }
+    });
+    let watched = registries.clone();
+    context.health.notice("datacenters", move || {
+        let lost = watched.iter().filter(|(_, registry)| !registry.borrow().connected);
+        let names: Vec<&str> = lost.map(|(name, _)| name.as_str()).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "cannot watch the service registry of {}; failover uses the last known instances; \
+             check the endpoints and tokens in failover.datacenters",
+            names.join(", ")
+        ))
+    });
+}
