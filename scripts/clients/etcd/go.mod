@@ -45,6 +45,9 @@ require (
 	google.golang.org/genproto/googleapis/api v0.0.0-20260803160001-6ac0973c030d // indirect
 	google.golang.org/genproto/googleapis/rpc v0.0.0-20260803160001-6ac0973c030d // indirect
 	google.golang.org/protobuf v1.36.11 // indirect
+	quartet/testkit v0.0.0
 )
 
 tool go.etcd.io/etcd/etcdctl/v3
+
+replace quartet/testkit => ../testkit

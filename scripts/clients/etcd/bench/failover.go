@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"quartet/etcdclients/harness"
+	"quartet/testkit"
 )
 
 const (
@@ -62,7 +63,7 @@ func measureFailover(cluster *harness.Cluster, directory string, record recorder
 // measure the timeout of a request that was forwarded to the dead leader.
 func awaitWrite(server *harness.APIServer, prefix string) error {
 	succeeded := errors.New("a write succeeded")
-	limited, stop := context.WithTimeout(context.Background(), harness.Timeout)
+	limited, stop := context.WithTimeout(context.Background(), testkit.Timeout)
 	defer stop()
 	ctx, cancel := context.WithCancelCause(limited)
 	defer cancel(nil)
@@ -83,7 +84,7 @@ func awaitWrite(server *harness.APIServer, prefix string) error {
 	}
 	writes.Wait()
 	if context.Cause(ctx) != succeeded {
-		return fmt.Errorf("no write succeeded within %v\n%s", harness.Timeout, server.LogTail())
+		return fmt.Errorf("no write succeeded within %v\n%s", testkit.Timeout, server.LogTail())
 	}
 	return nil
 }

@@ -8,6 +8,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"quartet/etcdclients/harness"
+	"quartet/testkit"
 )
 
 const (
@@ -35,7 +36,7 @@ func measureListing(cluster *harness.Cluster, _ string, record recorder) error {
 	}
 	time.Sleep(settleTime)
 	// A later write makes the listed revision a past one, as it is in a live cluster.
-	ctx, cancel := context.WithTimeout(context.Background(), 3*harness.Timeout)
+	ctx, cancel := context.WithTimeout(context.Background(), 3*testkit.Timeout)
 	defer cancel()
 	revision := space.revisions[len(space.revisions)-1]
 	if _, err := client.Put(ctx, space.keys[0], space.value); err != nil {

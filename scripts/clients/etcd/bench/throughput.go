@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"quartet/etcdclients/harness"
+	"quartet/testkit"
 )
 
 const (
@@ -75,7 +76,7 @@ func populate(kv clientv3.KV, prefix string, count, valueBytes int) (*keySpace, 
 			key := fmt.Sprintf("%s%08d", prefix, len(space.keys))
 			space.keys, puts = append(space.keys, key), append(puts, clientv3.OpPut(key, randomValue(valueBytes)))
 		}
-		ctx, cancel := context.WithTimeout(context.Background(), harness.Timeout)
+		ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout)
 		response, err := kv.Txn(ctx).Then(puts...).Commit()
 		cancel()
 		if err != nil {
@@ -179,7 +180,7 @@ func (l load) run(length time.Duration) ([]time.Duration, error) {
 	var group sync.WaitGroup
 	for client := range l.clients {
 		group.Go(func() {
-			ctx, cancel := context.WithTimeout(context.Background(), length+harness.Timeout)
+			ctx, cancel := context.WithTimeout(context.Background(), length+testkit.Timeout)
 			defer cancel()
 			kv, own := l.pool[client%len(l.pool)], make([]time.Duration, 0, 4096)
 			// The number of clients divides the number of keys, so no two clients share a key.

@@ -8,7 +8,8 @@ import (
 	"strings"
 	"testing"
 
-	"quartet/etcdclients/harness"
+	"quartet/testkit"
+	. "quartet/testkit/expect"
 )
 
 // A clientCheck uses an empty, single-member store through the given endpoint.
@@ -58,19 +59,19 @@ func TestGatewayProxiesGRPC(t *testing.T) {
 
 // startGateway starts a gateway that routes etcd's services to upstream, and returns its URL.
 func startGateway(t *testing.T, upstream string) string {
-	directory, host := t.TempDir(), harness.NewHost()
+	directory, host := t.TempDir(), testkit.NewHost()
 	var routes strings.Builder
 	for _, service := range []string{"KV", "Watch", "Lease"} {
 		fmt.Fprintf(&routes, "[routes.%s]\nmatch = { path_prefix = %q }\nendpoints = [%q]\nprotocol = \"http2\"\n",
 			strings.ToLower(service), "/etcdserverpb."+service, upstream)
 	}
 	routesPath := filepath.Join(directory, "routes.toml")
-	check(t, os.WriteFile(routesPath, []byte(routes.String()), 0o600))
-	gateway := must(harness.Start(filepath.Join(directory, "gateway.log"), "quartet-gateway",
+	Check(t, os.WriteFile(routesPath, []byte(routes.String()), 0o600))
+	gateway := Must(testkit.Start(filepath.Join(directory, "gateway.log"), "quartet-gateway",
 		"--listen", host+":28080", "--peer-listen", host+":28081",
 		"--data-dir", filepath.Join(directory, "data"), "--set", "routes_file="+routesPath))(t)
-	killAtEnd(t, gateway)
+	KillAtEnd(t, gateway)
 	url := "http://" + host + ":28080"
-	check(t, gateway.Await(func() error { return harness.Probe(url + "/readyz") }))
+	Check(t, gateway.Await(func() error { return testkit.Probe(url + "/readyz") }))
 	return url
 }

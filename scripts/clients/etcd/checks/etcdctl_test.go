@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"quartet/etcdclients/harness"
+	"quartet/testkit"
+	. "quartet/testkit/expect"
 )
 
 // etcdctl runs the program with a fixed set of global flags.
@@ -20,7 +22,7 @@ type etcdctl struct {
 }
 
 func newEtcdctl(t *testing.T, endpoints ...string) etcdctl {
-	timeout := harness.Timeout.String()
+	timeout := testkit.Timeout.String()
 	return etcdctl{t: t}.with("--endpoints="+strings.Join(endpoints, ","),
 		"--dial-timeout="+timeout, "--command-timeout="+timeout, "--keepalive-timeout="+timeout)
 }
@@ -37,7 +39,7 @@ func (e etcdctl) arguments(command string) []string {
 // try returns the standard output. An error includes both outputs.
 func (e etcdctl) try(command string) (string, error) {
 	var stderr strings.Builder
-	process := harness.Command(e.arguments(command)...)
+	process := testkit.Command(e.arguments(command)...)
 	process.Stdin, process.Stderr = strings.NewReader(e.stdin), &stderr
 	stdout, err := process.Output()
 	if err != nil {
@@ -48,13 +50,13 @@ func (e etcdctl) try(command string) (string, error) {
 
 func (e etcdctl) run(command string) string {
 	e.t.Helper()
-	return must(e.try(command))(e.t)
+	return Must(e.try(command))(e.t)
 }
 
 // retry runs a command until it succeeds.
 func (e etcdctl) retry(command string) (output string) {
 	e.t.Helper()
-	eventually(e.t, func() (err error) {
+	Eventually(e.t, func() (err error) {
 		output, err = e.try(command)
 		return err
 	})
@@ -64,18 +66,18 @@ func (e etcdctl) retry(command string) (output string) {
 // expect compares the output word by word.
 func (e etcdctl) expect(command, want string) {
 	e.t.Helper()
-	equal(e.t, command, strings.Fields(e.run(command)), strings.Fields(want))
+	Equal(e.t, command, strings.Fields(e.run(command)), strings.Fields(want))
 }
 
 func (e etcdctl) expectError(command, message string) {
 	e.t.Helper()
-	contains(e.t, fmt.Sprint(errorOf(e.try(command))), message)
+	Contains(e.t, fmt.Sprint(ErrorOf(e.try(command))), message)
 }
 
 // await runs a command until its output has the given number of words.
 func (e etcdctl) await(command string, words int) {
 	e.t.Helper()
-	eventually(e.t, func() error {
+	Eventually(e.t, func() error {
 		if output := e.run(command); len(strings.Fields(output)) != words {
 			return fmt.Errorf("etcdctl %s printed %q", command, output)
 		}
@@ -83,16 +85,16 @@ func (e etcdctl) await(command string, words int) {
 	})
 }
 
-func (e etcdctl) start(command string) *harness.Process {
+func (e etcdctl) start(command string) *testkit.Process {
 	e.t.Helper()
-	process := must(harness.Start(filepath.Join(e.t.TempDir(), "etcdctl.log"), e.arguments(command)...))(e.t)
-	killAtEnd(e.t, process)
+	process := Must(testkit.Start(filepath.Join(e.t.TempDir(), "etcdctl.log"), e.arguments(command)...))(e.t)
+	KillAtEnd(e.t, process)
 	return process
 }
 
-func awaitOutput(t *testing.T, process *harness.Process, text string) {
+func awaitOutput(t *testing.T, process *testkit.Process, text string) {
 	t.Helper()
-	check(t, process.Await(func() error {
+	Check(t, process.Await(func() error {
 		if !strings.Contains(process.Output(), text) {
 			return fmt.Errorf("the output lacks %q", text)
 		}
@@ -111,7 +113,7 @@ func TestEtcdctlKeysTransactionsAndCompaction(t *testing.T) {
 	ctl.expect("get k/a k/c --print-value-only", "4 1")
 	ctl.expect("get k/ --prefix --sort-by=VALUE --order=DESCEND --limit=2", "k/a 4 k/c 2")
 	ctl.expect("get k/b --from-key --keys-only", "k/b k/c")
-	contains(t, ctl.run("get k/ --prefix --count-only --write-out=fields"), `"Count" : 3`, `"Revision" : 5`)
+	Contains(t, ctl.run("get k/ --prefix --count-only --write-out=fields"), `"Count" : 3`, `"Revision" : 5`)
 
 	ctl.stdin = "value(\"k/a\") = \"4\"\n\nput k/d 5\n\nget k/a\n\n"
 	ctl.expect("txn", "SUCCESS OK")
@@ -139,7 +141,7 @@ func TestEtcdctlLeaseLifecycle(t *testing.T) {
 	id := strings.Fields(ctl.run("lease grant 3600"))[1]
 	ctl.run("put leased 1 --lease=" + id)
 	ctl.expect("lease list", "found 1 leases "+id)
-	contains(t, ctl.run("lease timetolive --keys "+id), "granted with TTL(3600s)", "attached keys([leased])")
+	Contains(t, ctl.run("lease timetolive --keys "+id), "granted with TTL(3600s)", "attached keys([leased])")
 	renewed := "lease " + id + " keepalived with TTL(3600)"
 	ctl.expect("lease keep-alive --once "+id, renewed)
 	awaitOutput(t, ctl.start("lease keep-alive "+id), renewed)
@@ -155,10 +157,10 @@ func TestEtcdctlLockPassesToWaiter(t *testing.T) {
 	awaitOutput(t, holder, "job/")
 	waiter := ctl.start("lock --ttl=3600 job echo acquired")
 	ctl.await("get job/ --prefix --keys-only", 2)
-	equal(t, "waiter ran while the lock was held", strings.Contains(waiter.Output(), "acquired"), false)
-	must(holder.Terminate())(t)
-	equal(t, "exit status of the waiter", must(waiter.Wait())(t).ExitCode(), 0)
-	contains(t, waiter.Output(), "acquired")
+	Equal(t, "waiter ran while the lock was held", strings.Contains(waiter.Output(), "acquired"), false)
+	Must(holder.Terminate())(t)
+	Equal(t, "exit status of the waiter", Must(waiter.Wait())(t).ExitCode(), 0)
+	Contains(t, waiter.Output(), "acquired")
 	ctl.expect("get job/ --prefix", "")
 }
 
@@ -170,7 +172,7 @@ func TestEtcdctlElectionPassesToNextCandidate(t *testing.T) {
 	awaitOutput(t, observer, "\nfirst\n")
 	second := ctl.start("elect scheduler second")
 	ctl.await("get scheduler/ --prefix --keys-only", 2)
-	must(first.Terminate())(t)
+	Must(first.Terminate())(t)
 	awaitOutput(t, second, "\nsecond\n")
 	awaitOutput(t, observer, "\nsecond\n")
 }
@@ -187,10 +189,10 @@ func TestEtcdctlUsersRolesAndAuthentication(t *testing.T) {
 	root, alice := ctl.with("--user=root:secret"), ctl.with("--user=alice:old")
 	root.expect("user list", "alice robot root")
 	ctl.expect("auth enable", "Authentication Enabled")
-	contains(t, root.run("auth status"), "Authentication Status: true")
+	Contains(t, root.run("auth status"), "Authentication Status: true")
 	root.expect("role list", "app root")
 	root.expect("user get alice", "User: alice Roles: app")
-	contains(t, root.run("role get app"), "[app/, app0) (prefix app/)", "shared")
+	Contains(t, root.run("role get app"), "[app/, app0) (prefix app/)", "shared")
 
 	alice.expect("put app/a 1", "OK")
 	awaitOutput(t, alice.start("watch app/a --rev=1"), "PUT\napp/a\n1\n")
@@ -216,7 +218,7 @@ func TestEtcdctlMaintenance(t *testing.T) {
 	ctl := newEtcdctl(t, startServer(t))
 	ctl.expect("alarm list", "")
 	ctl.expect("alarm disarm", "")
-	contains(t, ctl.run("defrag"), "Finished defragmenting")
+	Contains(t, ctl.run("defrag"), "Finished defragmenting")
 	ctl.expectError("downgrade validate 3.0", "etcdserver: ")
 }
 
@@ -236,37 +238,37 @@ func TestEtcdctlEndpointCommandsReachEveryMember(t *testing.T) {
 	ctl := newEtcdctl(t, cluster.Members[0].ClientURL)
 	ctl.retry("put key value")
 	// A member publishes its client URL after it starts.
-	eventually(t, func() error {
+	Eventually(t, func() error {
 		if list := ctl.retry("member list"); strings.Count(list, ":22379") != 3 {
 			return fmt.Errorf("client URLs are missing from:\n%s", list)
 		}
 		return nil
 	})
-	contains(t, ctl.retry("endpoint health --cluster"), cluster.Endpoints()...)
-	contains(t, ctl.retry("endpoint status --cluster --write-out=table"), cluster.Endpoints()...)
+	Contains(t, ctl.retry("endpoint health --cluster"), cluster.Endpoints()...)
+	Contains(t, ctl.retry("endpoint status --cluster --write-out=table"), cluster.Endpoints()...)
 
 	var hashes []struct{ HashKV struct{ Hash uint32 } }
-	check(t, json.Unmarshal([]byte(ctl.retry("endpoint hashkv --cluster --rev=2 --write-out=json")), &hashes))
-	equal(t, "number of hashes", len(hashes), 3)
-	equal(t, "hashes", hashes, slices.Repeat(hashes[:1], 3))
-	equal(t, "hash is set", hashes[0].HashKV.Hash != 0, true)
+	Check(t, json.Unmarshal([]byte(ctl.retry("endpoint hashkv --cluster --rev=2 --write-out=json")), &hashes))
+	Equal(t, "number of hashes", len(hashes), 3)
+	Equal(t, "hashes", hashes, slices.Repeat(hashes[:1], 3))
+	Equal(t, "hash is set", hashes[0].HashKV.Hash != 0, true)
 }
 
 func TestEtcdctlMoveLeaderElectsTarget(t *testing.T) {
 	cluster := startCluster(t, 3, stableLeader)
 	ctl := newEtcdctl(t, cluster.Endpoints()...)
 	// An election can interfere with one attempt.
-	eventually(t, func() error {
+	Eventually(t, func() error {
 		target := cluster.Members[0]
-		if target == must(cluster.Leader())(t) {
+		if target == Must(cluster.Leader())(t) {
 			target = cluster.Members[1]
 		}
-		output, err := ctl.try(fmt.Sprintf("move-leader %x", must(target.Status())(t).Header.MemberId))
+		output, err := ctl.try(fmt.Sprintf("move-leader %x", Must(target.Status())(t).Header.MemberId))
 		if err != nil {
 			return err
 		}
-		contains(t, output, "Leadership transferred")
-		if must(cluster.Leader())(t) != target {
+		Contains(t, output, "Leadership transferred")
+		if Must(cluster.Leader())(t) != target {
 			return errors.New("the target is not the leader")
 		}
 		return nil
@@ -279,16 +281,16 @@ func TestEtcdctlMemberAddPromoteUpdateRemove(t *testing.T) {
 	ctl.run("put key value")
 	member := cluster.AddMember()
 	added := ctl.retry("member add " + member.Name + " --learner --peer-urls=" + member.PeerURL)
-	contains(t, added, `ETCD_INITIAL_CLUSTER_STATE="existing"`, member.Name+"="+member.PeerURL)
+	Contains(t, added, `ETCD_INITIAL_CLUSTER_STATE="existing"`, member.Name+"="+member.PeerURL)
 	id := strings.Fields(added)[1]
-	check(t, member.Start("--initial-cluster="+cluster.InitialCluster(), "--initial-cluster-state=existing"))
+	Check(t, member.Start("--initial-cluster="+cluster.InitialCluster(), "--initial-cluster-state=existing"))
 
-	contains(t, ctl.retry("member promote "+id), "promoted")
-	equal(t, "value on the new member", newEtcdctl(t, member.ClientURL).retry("get key"), "key\nvalue\n")
-	contains(t, ctl.retry("member update "+id+" --peer-urls="+member.PeerURL), "updated")
-	contains(t, ctl.retry("member list"), id+", started, "+member.Name+", "+member.PeerURL)
-	contains(t, ctl.retry("member remove "+id), "removed")
-	equal(t, "number of members", strings.Count(ctl.retry("member list"), "\n"), 1)
+	Contains(t, ctl.retry("member promote "+id), "promoted")
+	Equal(t, "value on the new member", newEtcdctl(t, member.ClientURL).retry("get key"), "key\nvalue\n")
+	Contains(t, ctl.retry("member update "+id+" --peer-urls="+member.PeerURL), "updated")
+	Contains(t, ctl.retry("member list"), id+", started, "+member.Name+", "+member.PeerURL)
+	Contains(t, ctl.retry("member remove "+id), "removed")
+	Equal(t, "number of members", strings.Count(ctl.retry("member list"), "\n"), 1)
 }
 
 func TestEtcdctlSnapshotIsRestored(t *testing.T) {
@@ -300,17 +302,17 @@ func TestEtcdctlSnapshotIsRestored(t *testing.T) {
 	id := strings.Fields(ctl.run("lease grant 3600"))[1]
 	ctl.run("put leased 1 --lease=" + id)
 	snapshot := filepath.Join(t.TempDir(), "snapshot.db")
-	contains(t, ctl.run("snapshot save "+snapshot), "Snapshot saved")
+	Contains(t, ctl.run("snapshot save "+snapshot), "Snapshot saved")
 	if *againstEtcd {
 		t.Skip("only etcdutl restores etcd's snapshots")
 	}
 
 	cluster := newCluster(t, harness.Options{Size: 1})
 	member := cluster.Members[0]
-	runProgram(t, string(harness.Coordinator), "restore", "--from", snapshot, "--data-dir", member.DataDir,
+	RunProgram(t, string(harness.Coordinator), "restore", "--from", snapshot, "--data-dir", member.DataDir,
 		"--name", member.Name, "--initial-cluster", cluster.InitialCluster())
-	check(t, cluster.Start())
+	Check(t, cluster.Start())
 	restored := newEtcdctl(t, member.ClientURL)
-	equal(t, "large value is intact", restored.run("get large --print-value-only") == value+"\n", true)
-	contains(t, restored.run("lease timetolive --keys "+id), "attached keys([leased])")
+	Equal(t, "large value is intact", restored.run("get large --print-value-only") == value+"\n", true)
+	Contains(t, restored.run("lease timetolive --keys "+id), "attached keys([leased])")
 }

@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+
+	. "quartet/testkit/expect"
 )
 
 // A change is the creation, update or deletion of a Kubernetes object.
@@ -63,9 +65,9 @@ func (h history) finalState() map[string]int64 {
 func TestKubernetesHistoryCheckerRejectsBadHistories(t *testing.T) {
 	added, modified, deleted := change{"ADDED", "a", 2}, change{"MODIFIED", "a", 3}, change{"DELETED", "a", 5}
 	stored := history{added, modified, deleted}
-	check(t, stored.verifyWrites([]change{added, {"DELETED", "a", 0}}))
-	check(t, stored.verifyEvents(stored, nil))
-	check(t, stored.verifyEvents([]change{added, deleted}, []gap{{2, 4}}))
+	Check(t, stored.verifyWrites([]change{added, {"DELETED", "a", 0}}))
+	Check(t, stored.verifyEvents(stored, nil))
+	Check(t, stored.verifyEvents([]change{added, deleted}, []gap{{2, 4}}))
 	for name, err := range map[string]error{
 		"lost update":          stored.verifyWrites([]change{{"MODIFIED", "a", 4}}),
 		"lost deletion":        stored[:2].verifyWrites([]change{{"DELETED", "a", 0}}),

@@ -14,6 +14,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"quartet/etcdclients/harness"
+	"quartet/testkit"
+	. "quartet/testkit/expect"
 )
 
 // kubeadmConfig takes the node's address, the certificate directory, the data directory and the
@@ -39,11 +41,11 @@ func hasPrivateNetwork() bool {
 
 // addNodeAddress assigns harness.NodeAddress to the loopback interface.
 func addNodeAddress(t *testing.T) {
-	socket := must(unix.Socket(unix.AF_INET, unix.SOCK_DGRAM, 0))(t)
+	socket := Must(unix.Socket(unix.AF_INET, unix.SOCK_DGRAM, 0))(t)
 	defer unix.Close(socket)
-	request := must(unix.NewIfreq("lo:1"))(t)
-	check(t, request.SetInet4Addr(net.ParseIP(harness.NodeAddress).To4()))
-	check(t, unix.IoctlIfreq(socket, unix.SIOCSIFADDR, request))
+	request := Must(unix.NewIfreq("lo:1"))(t)
+	Check(t, request.SetInet4Addr(net.ParseIP(harness.NodeAddress).To4()))
+	Check(t, unix.IoctlIfreq(socket, unix.SIOCSIFADDR, request))
 }
 
 var manifestArgument = regexp.MustCompile(`(?m)^    - (--\S+)$`)
@@ -53,8 +55,8 @@ func manifestFlags(t *testing.T, configPath, manifest string, phase ...string) (
 	// A dry run writes into this directory instead of /etc/kubernetes.
 	directory := t.TempDir()
 	command := []string{"env", "KUBEADM_INIT_DRYRUN_DIR=" + directory, "kubeadm", "init", "phase"}
-	runProgram(t, append(append(command, phase...), "--config", configPath, "--dry-run")...)
-	for _, match := range manifestArgument.FindAllSubmatch(must(os.ReadFile(filepath.Join(directory, manifest)))(t), -1) {
+	RunProgram(t, append(append(command, phase...), "--config", configPath, "--dry-run")...)
+	for _, match := range manifestArgument.FindAllSubmatch(Must(os.ReadFile(filepath.Join(directory, manifest)))(t), -1) {
 		flags = append(flags, string(match[1]))
 	}
 	return flags
@@ -67,18 +69,18 @@ func TestKubernetesStartsAsKubeadmDeploysIt(t *testing.T) {
 	addNodeAddress(t)
 	directory := t.TempDir()
 	pki, configPath := filepath.Join(directory, "pki"), filepath.Join(directory, "kubeadm.yaml")
-	version := strings.TrimSpace(runProgram(t, "kubeadm", "version", "--output=short"))
+	version := strings.TrimSpace(RunProgram(t, "kubeadm", "version", "--output=short"))
 	config := fmt.Sprintf(kubeadmConfig, harness.NodeAddress, pki, filepath.Join(directory, "data"), version)
-	check(t, os.WriteFile(configPath, []byte(config), 0o600))
-	runProgram(t, "kubeadm", "init", "phase", "certs", "all", "--config", configPath)
+	Check(t, os.WriteFile(configPath, []byte(config), 0o600))
+	RunProgram(t, "kubeadm", "init", "phase", "certs", "all", "--config", configPath)
 
 	storeFlags := manifestFlags(t, configPath, "etcd.yaml", "etcd", "local")
-	contains(t, strings.Join(storeFlags, " "), "--client-cert-auth=true", "--peer-client-cert-auth=true")
-	store := must(harness.Start(filepath.Join(directory, "store.log"), append([]string{string(system())}, storeFlags...)...))(t)
-	killAtEnd(t, store)
+	Contains(t, strings.Join(storeFlags, " "), "--client-cert-auth=true", "--peer-client-cert-auth=true")
+	store := Must(testkit.Start(filepath.Join(directory, "store.log"), append([]string{string(system())}, storeFlags...)...))(t)
+	KillAtEnd(t, store)
 	// The kubelet sends these probes to --listen-metrics-urls, without a certificate.
 	for _, probe := range []string{"/readyz", "/livez"} {
-		check(t, store.Await(func() error { return harness.Probe("http://127.0.0.1:2381" + probe) }))
+		Check(t, store.Await(func() error { return testkit.Probe("http://127.0.0.1:2381" + probe) }))
 	}
 
 	endpoints := []string{"https://127.0.0.1:2379", "https://" + harness.NodeAddress + ":2379"}
@@ -88,14 +90,14 @@ func TestKubernetesStartsAsKubeadmDeploysIt(t *testing.T) {
 		KeyFile:       filepath.Join(pki, "etcd/healthcheck-client.key"),
 	}
 	ctl := newEtcdctl(t, endpoints...).with("--cacert=" + identity.TrustedCAFile)
-	contains(t, ctl.with("--cert="+identity.CertFile, "--key="+identity.KeyFile).retry("endpoint health"), endpoints...)
+	Contains(t, ctl.with("--cert="+identity.CertFile, "--key="+identity.KeyFile).retry("endpoint health"), endpoints...)
 	ctl.with("--command-timeout=2s", "--dial-timeout=2s").expectError("put anonymous 1", "Error: ")
 
 	serverFlags := manifestFlags(t, configPath, "kube-apiserver.yaml", "control-plane", "apiserver")
-	server := must(harness.StartAPIServerCommand(directory, harness.NodeAddress+":6443", filepath.Join(pki, "ca.crt"),
+	server := Must(harness.StartAPIServerCommand(directory, harness.NodeAddress+":6443", filepath.Join(pki, "ca.crt"),
 		append([]string{"kube-apiserver", uncachedSecrets}, serverFlags...)))(t)
-	killAtEnd(t, server.Process)
-	client := connectWith(t, clientv3.Config{Endpoints: endpoints, TLS: must(identity.ClientConfig())(t)})
-	equal(t, "keys written without a certificate", must(client.Get(testContext(t), "anonymous"))(t).Count, 0)
+	KillAtEnd(t, server.Process)
+	client := connectWith(t, clientv3.Config{Endpoints: endpoints, TLS: Must(identity.ClientConfig())(t)})
+	Equal(t, "keys written without a certificate", Must(client.Get(TestContext(t), "anonymous"))(t).Count, 0)
 	kubernetes{server, client}.runChecks(t)
 }

@@ -14,6 +14,8 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"quartet/etcdclients/harness"
+	"quartet/testkit"
+	. "quartet/testkit/expect"
 )
 
 const (
@@ -27,7 +29,7 @@ const (
 
 func TestKubernetesLosesNothingWhenLeaderIsKilledOrPartitioned(t *testing.T) {
 	cluster := newCluster(t, harness.Options{Size: 3, Partitionable: true})
-	check(t, cluster.Start())
+	Check(t, cluster.Start())
 	// The checker reads the whole history from the store, so nothing may be compacted.
 	server := startKubernetes(t, cluster, "--etcd-compaction-interval=0")
 	var workloads []*workload
@@ -50,21 +52,21 @@ func TestKubernetesLosesNothingWhenLeaderIsKilledOrPartitioned(t *testing.T) {
 	}
 	awaitProgress("no fault")
 	for range rounds {
-		leader := must(cluster.Leader())(t)
+		leader := Must(cluster.Leader())(t)
 		leader.Process().Kill()
 		awaitProgress("leader killed")
-		check(t, leader.Start())
-		check(t, cluster.AwaitHealthy())
+		Check(t, leader.Start())
+		Check(t, cluster.AwaitHealthy())
 		awaitProgress("member restarted")
 
 		// kube-apiserver still reaches the isolated member, and must move its watches away from it.
-		leader = must(cluster.Leader())(t)
+		leader = Must(cluster.Leader())(t)
 		leader.SetIsolated(true)
 		// This waits until the other members have elected one of themselves.
-		must(cluster.Leader())(t)
+		Must(cluster.Leader())(t)
 		awaitProgress("leader partitioned")
 		leader.SetIsolated(false)
-		check(t, cluster.AwaitHealthy())
+		Check(t, cluster.AwaitHealthy())
 		awaitProgress("partition healed")
 	}
 	for _, workload := range workloads {
@@ -99,7 +101,7 @@ type watchLog struct {
 
 func startWorkload(t *testing.T, server kubernetes, collection string) *workload {
 	w := &workload{server: server, collection: collection}
-	w.start = server.get(testContext(t), t, collection).Metadata.ResourceVersion
+	w.start = server.get(TestContext(t), t, collection).Metadata.ResourceVersion
 	var writers, watchers sync.WaitGroup
 	for range watchersPerCollection {
 		log := &watchLog{revision: w.start}
@@ -186,7 +188,7 @@ func (w *workload) awaitProgress() error {
 	want := len(w.acknowledged) + writesPerPhase
 	w.mutex.Unlock()
 	var revision int64
-	if err := harness.Eventually(func() error {
+	if err := testkit.Eventually(func() error {
 		w.mutex.Lock()
 		defer w.mutex.Unlock()
 		if revision = w.lastRevision; len(w.acknowledged) < want {
@@ -200,7 +202,7 @@ func (w *workload) awaitProgress() error {
 }
 
 func (w *workload) awaitWatchers(revision int64) error {
-	return harness.Eventually(func() error {
+	return testkit.Eventually(func() error {
 		w.mutex.Lock()
 		defer w.mutex.Unlock()
 		for _, log := range w.watchers {
@@ -215,31 +217,31 @@ func (w *workload) awaitWatchers(revision int64) error {
 
 // verify compares the acknowledged writes, the events and a final list with the store's history.
 func (w *workload) verify(t *testing.T) {
-	ctx := testContext(t)
+	ctx := TestContext(t)
 	// An abandoned write can still be applied, so the comparison ends at one more acknowledged write.
 	var end int64
 	attempt := 0
-	eventually(t, func() error {
+	Eventually(t, func() error {
 		attempt++
 		object, err := w.server.Do(ctx, http.MethodPost, w.collection, harness.Named(fmt.Sprint("last-", attempt)))
 		end = object.Metadata.ResourceVersion
 		return err
 	})
-	check(t, w.awaitWatchers(end))
+	Check(t, w.awaitWatchers(end))
 	stored := w.readHistory(ctx, t, end)
 	listed := map[string]int64{}
 	for _, item := range w.server.get(ctx, t, fmt.Sprintf("%s?resourceVersionMatch=Exact&resourceVersion=%d", w.collection, end)).Items {
 		listed[item.Metadata.Name] = item.Metadata.ResourceVersion
 	}
-	equal(t, "objects in "+w.collection, listed, stored.finalState())
+	Equal(t, "objects in "+w.collection, listed, stored.finalState())
 
 	w.mutex.Lock()
 	defer w.mutex.Unlock()
-	check(t, stored.verifyWrites(w.acknowledged))
+	Check(t, stored.verifyWrites(w.acknowledged))
 	relists := 0
 	for _, log := range w.watchers {
 		events := slices.DeleteFunc(slices.Clone(log.events), func(event change) bool { return event.revision > end })
-		check(t, stored.verifyEvents(events, log.gaps))
+		Check(t, stored.verifyEvents(events, log.gaps))
 		relists += len(log.gaps)
 	}
 	t.Logf("%s: %d acknowledged writes, %d events for each of %d watchers, %d relists",
@@ -251,8 +253,8 @@ func (w *workload) readHistory(ctx context.Context, t *testing.T, end int64) (st
 	prefix := "/registry/" + path.Base(w.collection) + "/default/"
 	watch := w.server.store.Watch(ctx, prefix, clientv3.WithPrefix(), clientv3.WithRev(w.start+1))
 	for {
-		response := receive(t, watch)
-		check(t, response.Err())
+		response := Receive(t, watch)
+		Check(t, response.Err())
 		for _, event := range response.Events {
 			kind := "MODIFIED"
 			if event.IsCreate() {

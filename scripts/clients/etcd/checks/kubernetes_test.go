@@ -12,6 +12,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 
 	"quartet/etcdclients/harness"
+	. "quartet/testkit/expect"
 )
 
 // uncachedSecrets makes kube-apiserver serve lists and watches of secrets from the store, and those
@@ -36,15 +37,15 @@ type kubernetes struct {
 
 func startKubernetes(t *testing.T, cluster *harness.Cluster, flags ...string) kubernetes {
 	t.Helper()
-	server := must(harness.StartAPIServer(t.TempDir(), cluster.Endpoints(), append(flags, uncachedSecrets)...))(t)
-	killAtEnd(t, server.Process)
+	server := Must(harness.StartAPIServer(t.TempDir(), cluster.Endpoints(), append(flags, uncachedSecrets)...))(t)
+	KillAtEnd(t, server.Process)
 	return kubernetes{server, connect(t, cluster.Endpoints()...)}
 }
 
 func TestKubernetesServesItsAPI(t *testing.T) {
 	// The short form runs the same checks in TestKubernetesStartsAsKubeadmDeploysIt, where it can.
 	if hasPrivateNetwork() {
-		skipIfShort(t)
+		SkipIfShort(t)
 	}
 	startKubernetes(t, startCluster(t, 3, stableLeader)).runChecks(t)
 }
@@ -60,13 +61,13 @@ func (k kubernetes) runChecks(t *testing.T) {
 
 func (k kubernetes) create(ctx context.Context, t *testing.T, collection string, object any) harness.Object {
 	t.Helper()
-	return must(k.Do(ctx, http.MethodPost, collection, object))(t)
+	return Must(k.Do(ctx, http.MethodPost, collection, object))(t)
 }
 
 // get retries, because kube-apiserver rejects reads while a cache is starting or lagging.
 func (k kubernetes) get(ctx context.Context, t *testing.T, path string) (object harness.Object) {
 	t.Helper()
-	eventually(t, func() (err error) {
+	Eventually(t, func() (err error) {
 		object, err = k.Do(ctx, http.MethodGet, path, nil)
 		return err
 	})
@@ -74,7 +75,7 @@ func (k kubernetes) get(ctx context.Context, t *testing.T, path string) (object 
 }
 
 func (k kubernetes) checkPagedLists(t *testing.T) {
-	ctx := testContext(t)
+	ctx := TestContext(t)
 	for _, collection := range collections {
 		for index := range 25 {
 			k.create(ctx, t, collection, harness.Named(fmt.Sprintf("page-%02d", index)))
@@ -84,41 +85,41 @@ func (k kubernetes) checkPagedLists(t *testing.T) {
 		for token := ""; ; {
 			page := k.get(ctx, t, collection+"?limit=10&continue="+url.QueryEscape(token))
 			got = append(got, page.Items...)
-			equal(t, "remaining items", page.Metadata.RemainingItemCount, len(want)-len(got))
+			Equal(t, "remaining items", page.Metadata.RemainingItemCount, len(want)-len(got))
 			if token = page.Metadata.Continue; token == "" {
 				break
 			}
 			// Later pages are read at the revision of the first one, so they do not contain this object.
 			k.create(ctx, t, collection, harness.Named(fmt.Sprint("page-later-", len(got))))
 		}
-		equal(t, "number of items", len(got), 25)
-		equal(t, "items", got, want)
+		Equal(t, "number of items", len(got), 25)
+		Equal(t, "items", got, want)
 	}
 }
 
 func (k kubernetes) checkConflictsAndWatches(t *testing.T) {
-	ctx := testContext(t)
+	ctx := TestContext(t)
 	for _, collection := range collections {
 		start, path := k.get(ctx, t, collection).Metadata.ResourceVersion, collection+"/contended"
 		created := k.create(ctx, t, collection, harness.Named("contended"))
-		err := errorOf(k.Do(ctx, http.MethodPost, collection, harness.Named("contended")))
-		equal(t, "status of a second create", harness.StatusCode(err), http.StatusConflict)
+		err := ErrorOf(k.Do(ctx, http.MethodPost, collection, harness.Named("contended")))
+		Equal(t, "status of a second create", harness.StatusCode(err), http.StatusConflict)
 		created.Metadata.Labels = map[string]string{"step": "update"}
-		updated := must(k.Do(ctx, http.MethodPut, path, created))(t)
+		updated := Must(k.Do(ctx, http.MethodPut, path, created))(t)
 		created.Metadata.Labels = map[string]string{"step": "stale"}
-		err = errorOf(k.Do(ctx, http.MethodPut, path, created))
-		equal(t, "status of a stale update", harness.StatusCode(err), http.StatusConflict)
-		must(k.Do(ctx, http.MethodDelete, path, nil))(t)
+		err = ErrorOf(k.Do(ctx, http.MethodPut, path, created))
+		Equal(t, "status of a stale update", harness.StatusCode(err), http.StatusConflict)
+		Must(k.Do(ctx, http.MethodDelete, path, nil))(t)
 
 		var types []string
 		for event, err := range k.Watch(ctx, collection, start) {
-			check(t, err)
+			Check(t, err)
 			if types = append(types, event.Type); event.Type == "DELETED" {
-				equal(t, "labels of the deleted object", event.Object.Metadata.Labels, updated.Metadata.Labels)
+				Equal(t, "labels of the deleted object", event.Object.Metadata.Labels, updated.Metadata.Labels)
 				break
 			}
 		}
-		equal(t, "events", types, []string{"ADDED", "MODIFIED", "DELETED"})
+		Equal(t, "events", types, []string{"ADDED", "MODIFIED", "DELETED"})
 	}
 }
 
@@ -142,14 +143,14 @@ func (k kubernetes) createWidget(ctx context.Context, t *testing.T) {
 }
 
 func (k kubernetes) checkCustomResources(t *testing.T) {
-	ctx := testContext(t)
+	ctx := TestContext(t)
 	k.createWidget(ctx, t)
 	items := k.get(ctx, t, widgets).Items
-	equal(t, "number of widgets", len(items), 1)
-	equal(t, "spec", fmt.Sprint(items[0].Spec), "map[color:blue]")
-	must(k.Do(ctx, http.MethodDelete, definitions+"/widgets.example.com", nil))(t)
-	eventually(t, func() error {
-		if must(k.store.Get(ctx, "/registry/example.com/", clientv3.WithPrefix()))(t).Count > 0 {
+	Equal(t, "number of widgets", len(items), 1)
+	Equal(t, "spec", fmt.Sprint(items[0].Spec), "map[color:blue]")
+	Must(k.Do(ctx, http.MethodDelete, definitions+"/widgets.example.com", nil))(t)
+	Eventually(t, func() error {
+		if Must(k.store.Get(ctx, "/registry/example.com/", clientv3.WithPrefix()))(t).Count > 0 {
 			return errors.New("the widget outlives its definition")
 		}
 		return nil
@@ -162,11 +163,11 @@ var cachedReads = regexp.MustCompile(
 // checkConsistentList needs progress requests: no event tells the cache of config maps that it is
 // current after another resource has changed.
 func (k kubernetes) checkConsistentList(t *testing.T) {
-	ctx := testContext(t)
-	counter := func() string { return cachedReads.FindString(must(k.Text(ctx, "/metrics"))(t)) }
+	ctx := TestContext(t)
+	counter := func() string { return cachedReads.FindString(Must(k.Text(ctx, "/metrics"))(t)) }
 	before, attempt := counter(), 0
 	// kube-apiserver falls back to the store if its cache needs more than 3 seconds.
-	eventually(t, func() error {
+	Eventually(t, func() error {
 		attempt++
 		written := k.create(ctx, t, harness.Secrets, harness.Named(fmt.Sprint("unrelated-", attempt))).Metadata.ResourceVersion
 		if listed := k.get(ctx, t, harness.ConfigMaps).Metadata.ResourceVersion; listed < written {
@@ -180,21 +181,21 @@ func (k kubernetes) checkConsistentList(t *testing.T) {
 }
 
 func (k kubernetes) checkEventLease(t *testing.T) {
-	ctx := testContext(t)
+	ctx := TestContext(t)
 	k.create(ctx, t, events, map[string]any{
 		"metadata": harness.Metadata{Name: "started"}, "involvedObject": map[string]string{"namespace": "default"},
 	})
-	lease := must(k.store.Get(ctx, eventKey))(t).Kvs[0].Lease
+	lease := Must(k.store.Get(ctx, eventKey))(t).Kvs[0].Lease
 	// kube-apiserver keeps events for an hour, and adds a minute so that they can share a lease.
-	equal(t, "granted TTL", must(k.store.TimeToLive(ctx, clientv3.LeaseID(lease)))(t).GrantedTTL, 3660)
+	Equal(t, "granted TTL", Must(k.store.TimeToLive(ctx, clientv3.LeaseID(lease)))(t).GrantedTTL, 3660)
 }
 
 func (k kubernetes) checkCompaction(t *testing.T) {
-	ctx := testContext(t)
+	ctx := TestContext(t)
 	k.create(ctx, t, harness.Secrets, harness.Named("compacted-1"))
 	k.create(ctx, t, harness.Secrets, harness.Named("compacted-2"))
 	token := k.get(ctx, t, harness.Secrets+"?limit=1").Metadata.Continue
-	must(k.store.Compact(ctx, k.create(ctx, t, harness.Secrets, harness.Named("compacted-3")).Metadata.ResourceVersion))(t)
-	err := errorOf(k.Do(ctx, http.MethodGet, harness.Secrets+"?limit=1&continue="+url.QueryEscape(token), nil))
-	equal(t, "status of the next page", harness.StatusCode(err), http.StatusGone)
+	Must(k.store.Compact(ctx, k.create(ctx, t, harness.Secrets, harness.Named("compacted-3")).Metadata.ResourceVersion))(t)
+	err := ErrorOf(k.Do(ctx, http.MethodGet, harness.Secrets+"?limit=1&continue="+url.QueryEscape(token), nil))
+	Equal(t, "status of the next page", harness.StatusCode(err), http.StatusGone)
 }

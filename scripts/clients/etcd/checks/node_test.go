@@ -3,10 +3,12 @@ package checks
 import (
 	"flag"
 	"testing"
+
+	. "quartet/testkit/expect"
 )
 
 var nodeScript = flag.String("node-script", "", "path of etcd3.mjs, next to a node_modules directory with etcd3")
 
 func TestNodeEtcd3(t *testing.T) {
-	contains(t, runProgram(t, "node", *nodeScript, startServer(t)), "all checks passed")
+	Contains(t, RunProgram(t, "node", *nodeScript, startServer(t)), "all checks passed")
 }

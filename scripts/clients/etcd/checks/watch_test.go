@@ -15,7 +15,8 @@ import (
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 
-	"quartet/etcdclients/harness"
+	"quartet/testkit"
+	. "quartet/testkit/expect"
 )
 
 const manyStreams = 2000
@@ -24,11 +25,11 @@ const manyStreams = 2000
 func receiveEvents(t *testing.T, watch clientv3.WatchChan, count int) (events []*clientv3.Event) {
 	t.Helper()
 	for len(events) < count {
-		response := receive(t, watch)
-		check(t, response.Err())
+		response := Receive(t, watch)
+		Check(t, response.Err())
 		events = append(events, response.Events...)
 	}
-	equal(t, "number of events", len(events), count)
+	Equal(t, "number of events", len(events), count)
 	return events
 }
 
@@ -52,14 +53,14 @@ func openWatchStream(ctx context.Context, client *clientv3.Client, key string) (
 
 func expectEvent(t *testing.T, stream pb.Watch_WatchClient, want string) {
 	t.Helper()
-	events := must(stream.Recv())(t).Events
-	equal(t, "number of events", len(events), 1)
-	equal(t, "event", pairs(events[0].Kv), want)
+	events := Must(stream.Recv())(t).Events
+	Equal(t, "number of events", len(events), 1)
+	Equal(t, "event", pairs(events[0].Kv), want)
 }
 
 func checkWatchesShareStream(t *testing.T, endpoint string) {
 	const count = 200
-	client, ctx := connect(t, endpoint), testContext(t)
+	client, ctx := connect(t, endpoint), TestContext(t)
 	deletions := client.Watch(ctx, "w/", clientv3.WithPrefix(), clientv3.WithFilterPut(), clientv3.WithPrevKV())
 	var remaining []clientv3.WatchChan
 	for index := range count {
@@ -73,16 +74,16 @@ func checkWatchesShareStream(t *testing.T, endpoint string) {
 		}
 	}
 	for index := range count {
-		must(client.Put(ctx, fmt.Sprint("w/", index), "1"))(t)
+		Must(client.Put(ctx, fmt.Sprint("w/", index), "1"))(t)
 	}
 	for index, watch := range remaining {
-		equal(t, "event", pairs(receiveEvents(t, watch, 1)[0].Kv), fmt.Sprintf("w/%d=1", 2*index))
+		Equal(t, "event", pairs(receiveEvents(t, watch, 1)[0].Kv), fmt.Sprintf("w/%d=1", 2*index))
 	}
-	revision := must(client.Delete(ctx, "w/0"))(t).Header.Revision
+	revision := Must(client.Delete(ctx, "w/0"))(t).Header.Revision
 	event := receiveEvents(t, deletions, 1)[0]
-	equal(t, "type", event.Type, clientv3.EventTypeDelete)
-	equal(t, "revision", event.Kv.ModRevision, revision)
-	equal(t, "previous value", pairs(event.PrevKv), "w/0=1")
+	Equal(t, "type", event.Type, clientv3.EventTypeDelete)
+	Equal(t, "revision", event.Kv.ModRevision, revision)
+	Equal(t, "previous value", pairs(event.PrevKv), "w/0=1")
 }
 
 // checkProgressFollowsEvents requests progress during writes. A client resumes after the reported
@@ -90,7 +91,7 @@ func checkWatchesShareStream(t *testing.T, endpoint string) {
 func checkProgressFollowsEvents(t *testing.T, endpoint string) {
 	const writes = 200
 	client := connect(t, endpoint)
-	ctx, cancel := context.WithCancel(testContext(t))
+	ctx, cancel := context.WithCancel(TestContext(t))
 	var background sync.WaitGroup
 	defer background.Wait()
 	defer cancel()
@@ -113,10 +114,10 @@ func checkProgressFollowsEvents(t *testing.T, endpoint string) {
 	})
 	nextEvent := int64(2)
 	for reported := int64(0); reported < 1+writes; {
-		response := receive(t, watch)
-		check(t, response.Err())
+		response := Receive(t, watch)
+		Check(t, response.Err())
 		for _, event := range response.Events {
-			equal(t, "revision of the next event", event.Kv.ModRevision, nextEvent)
+			Equal(t, "revision of the next event", event.Kv.ModRevision, nextEvent)
 			nextEvent += 2
 		}
 		if response.IsProgressNotify() {
@@ -128,22 +129,22 @@ func checkProgressFollowsEvents(t *testing.T, endpoint string) {
 }
 
 func checkCompactedWatch(t *testing.T, endpoint string) {
-	client, ctx := connect(t, endpoint), testContext(t)
+	client, ctx := connect(t, endpoint), TestContext(t)
 	for range 3 {
-		must(client.Put(ctx, "a", "1"))(t)
+		Must(client.Put(ctx, "a", "1"))(t)
 	}
-	must(client.Compact(ctx, 4))(t)
-	response := receive(t, client.Watch(ctx, "a", clientv3.WithRev(2)))
-	isError(t, response.Err(), rpctypes.ErrCompacted)
-	equal(t, "compact revision", response.CompactRevision, 4)
-	equal(t, "first remaining event", receiveEvents(t, client.Watch(ctx, "a", clientv3.WithRev(4)), 1)[0].Kv.Version, 3)
+	Must(client.Compact(ctx, 4))(t)
+	response := Receive(t, client.Watch(ctx, "a", clientv3.WithRev(2)))
+	IsError(t, response.Err(), rpctypes.ErrCompacted)
+	Equal(t, "compact revision", response.CompactRevision, 4)
+	Equal(t, "first remaining event", receiveEvents(t, client.Watch(ctx, "a", clientv3.WithRev(4)), 1)[0].Kv.Version, 3)
 }
 
 func checkHalfClosedWatch(t *testing.T, endpoint string) {
-	client, ctx := connect(t, endpoint), testContext(t)
-	stream := must(openWatchStream(ctx, client, "a"))(t)
-	check(t, stream.CloseSend())
-	must(client.Put(ctx, "a", "1"))(t)
+	client, ctx := connect(t, endpoint), TestContext(t)
+	stream := Must(openWatchStream(ctx, client, "a"))(t)
+	Check(t, stream.CloseSend())
+	Must(client.Put(ctx, "a", "1"))(t)
 	expectEvent(t, stream, "a=1")
 }
 
@@ -154,22 +155,22 @@ func openManyStreams(ctx context.Context, t *testing.T, client *clientv3.Client,
 	for index := range manyStreams {
 		group.Go(func() {
 			// The server may still count streams that the client has canceled.
-			failures[index] = harness.Eventually(func() (err error) {
+			failures[index] = testkit.Eventually(func() (err error) {
 				streams[index], err = openWatchStream(ctx, client, key)
 				return err
 			})
 		})
 	}
 	group.Wait()
-	check(t, cmp.Or(failures...))
+	Check(t, cmp.Or(failures...))
 	return streams
 }
 
 // checkManyStreams would hang at a stream limit, where gRPC queues calls without an error.
 func checkManyStreams(t *testing.T, endpoint string) {
-	client, ctx := connect(t, endpoint), testContext(t)
+	client, ctx := connect(t, endpoint), TestContext(t)
 	streams := openManyStreams(ctx, t, client, "a")
-	must(client.Put(ctx, "a", "1"))(t)
+	Must(client.Put(ctx, "a", "1"))(t)
 	for _, stream := range streams {
 		expectEvent(t, stream, "a=1")
 	}
@@ -178,8 +179,8 @@ func checkManyStreams(t *testing.T, endpoint string) {
 // checkMassCancellation requires that canceled calls release their share of the server's limits, and
 // that the server does not mistake the resets for an attack and close the connection.
 func checkMassCancellation(t *testing.T, endpoint string) {
-	client, ctx := connect(t, endpoint), testContext(t)
-	bystander := must(openWatchStream(ctx, client, "a"))(t)
+	client, ctx := connect(t, endpoint), TestContext(t)
+	bystander := Must(openWatchStream(ctx, client, "a"))(t)
 	for range 3 {
 		doomed, cancel := context.WithCancel(ctx)
 		openManyStreams(doomed, t, client, "b")
@@ -190,61 +191,61 @@ func checkMassCancellation(t *testing.T, endpoint string) {
 	for range 10 {
 		doomed, cancel := context.WithCancel(ctx)
 		for range 200 {
-			must(watches.Watch(doomed))(t)
+			Must(watches.Watch(doomed))(t)
 		}
 		cancel()
 	}
-	eventually(t, func() error { return errorOf(client.Put(ctx, "a", "1")) })
+	Eventually(t, func() error { return ErrorOf(client.Put(ctx, "a", "1")) })
 	expectEvent(t, bystander, "a=1")
 }
 
 func TestClientv3PeriodicProgressReportsRevision(t *testing.T) {
-	client, ctx := connect(t, startServer(t, "--watch-progress-notify-interval=1s")), testContext(t)
-	revision := must(client.Put(ctx, "other", "1"))(t).Header.Revision
-	response := receive(t, client.Watch(ctx, "idle", clientv3.WithProgressNotify()))
-	equal(t, "is a progress notification", response.IsProgressNotify(), true)
-	equal(t, "revision", response.Header.Revision, revision)
+	client, ctx := connect(t, startServer(t, "--watch-progress-notify-interval=1s")), TestContext(t)
+	revision := Must(client.Put(ctx, "other", "1"))(t).Header.Revision
+	response := Receive(t, client.Watch(ctx, "idle", clientv3.WithProgressNotify()))
+	Equal(t, "is a progress notification", response.IsProgressNotify(), true)
+	Equal(t, "revision", response.Header.Revision, revision)
 }
 
 func TestClientv3RequireLeaderFailsWithoutQuorum(t *testing.T) {
 	cluster := startCluster(t, 3)
-	client, ctx := connect(t, cluster.Members[0].ClientURL), testContext(t)
+	client, ctx := connect(t, cluster.Members[0].ClientURL), TestContext(t)
 	requireLeader := clientv3.WithRequireLeader(ctx)
 	var watch clientv3.WatchChan
-	eventually(t, func() error {
+	Eventually(t, func() error {
 		watch = client.Watch(requireLeader, "a", clientv3.WithCreatedNotify())
-		response := receive(t, watch)
+		response := Receive(t, watch)
 		return response.Err()
 	})
 	cluster.Members[1].Process().Kill()
 	cluster.Members[2].Process().Kill()
 
-	response := receive(t, watch)
-	isError(t, response.Err(), rpctypes.ErrNoLeader)
+	response := Receive(t, watch)
+	IsError(t, response.Err(), rpctypes.ErrNoLeader)
 	// An earlier election can also have ended the watch, so the member may not have noticed the kills yet.
-	eventually(t, func() error {
+	Eventually(t, func() error {
 		if _, err := client.Put(requireLeader, "a", "1"); !errors.Is(err, rpctypes.ErrNoLeader) {
 			return fmt.Errorf("got error %v, want %v", err, rpctypes.ErrNoLeader)
 		}
 		return nil
 	})
-	must(client.Get(ctx, "a", clientv3.WithSerializable()))(t)
+	Must(client.Get(ctx, "a", clientv3.WithSerializable()))(t)
 }
 
 func TestClientv3WatchResumesAfterDrain(t *testing.T) {
 	cluster := startCluster(t, 3, stableLeader)
-	ctx := testContext(t)
+	ctx := TestContext(t)
 	drained, writer := cluster.Members[0], connect(t, cluster.Members[1].ClientURL)
 	// The client learns of the other members only after its watch is on the one to be drained.
 	client := connect(t, drained.ClientURL)
 	watch := client.Watch(ctx, "a", clientv3.WithCreatedNotify())
-	drainedID := receive(t, watch).Header.MemberId
+	drainedID := Receive(t, watch).Header.MemberId
 	client.SetEndpoints(cluster.Endpoints()...)
-	stream := must(openWatchStream(ctx, connect(t, drained.ClientURL), "idle"))(t)
+	stream := Must(openWatchStream(ctx, connect(t, drained.ClientURL), "idle"))(t)
 
 	exited := make(chan error, 1)
 	write := func() (revision int64) {
-		eventually(t, func() error {
+		Eventually(t, func() error {
 			response, err := writer.Put(ctx, "a", "1")
 			if err == nil {
 				revision = response.Header.Revision
@@ -254,24 +255,24 @@ func TestClientv3WatchResumesAfterDrain(t *testing.T) {
 		return revision
 	}
 	write()
-	first := receive(t, watch)
-	equal(t, "member before the drain", first.Header.MemberId, drainedID)
-	go func() { exited <- errorOf(drained.Process().Terminate()) }()
+	first := Receive(t, watch)
+	Equal(t, "member before the drain", first.Header.MemberId, drainedID)
+	go func() { exited <- ErrorOf(drained.Process().Terminate()) }()
 	for len(exited) == 0 {
 		write()
 		time.Sleep(10 * time.Millisecond)
 	}
-	check(t, <-exited)
+	Check(t, <-exited)
 	last := write()
 
-	err := errorOf(stream.Recv())
-	equal(t, fmt.Sprintf("code of %q", err), status.Code(err), codes.Unavailable)
+	err := ErrorOf(stream.Recv())
+	Equal(t, fmt.Sprintf("code of %q", err), status.Code(err), codes.Unavailable)
 	// Every revision changes the key, including those of writes whose outcome was unknown.
 	for next := 2 + int64(len(first.Events)); next <= last; {
-		response := receive(t, watch)
-		check(t, response.Err())
+		response := Receive(t, watch)
+		Check(t, response.Err())
 		for _, event := range response.Events {
-			equal(t, "revision of the next event", event.Kv.ModRevision, next)
+			Equal(t, "revision of the next event", event.Kv.ModRevision, next)
 			next++
 		}
 	}

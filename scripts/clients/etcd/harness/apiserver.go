@@ -13,6 +13,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"quartet/testkit"
 )
 
 // NodeAddress is the address that kube-apiserver advertises, because it rejects loopback addresses.
@@ -21,7 +23,7 @@ const NodeAddress = "192.0.2.10"
 
 // APIServer is a kube-apiserver process and a client with administrator rights.
 type APIServer struct {
-	*Process
+	*testkit.Process
 	url    string
 	token  string
 	client *http.Client
@@ -33,7 +35,7 @@ func StartAPIServer(directory string, endpoints []string, flags ...string) (*API
 	if err := writeSigningKey(keyPath); err != nil {
 		return nil, err
 	}
-	host := NewHost()
+	host := testkit.NewHost()
 	arguments := append([]string{
 		"kube-apiserver",
 		"--etcd-servers=" + strings.Join(endpoints, ","),
@@ -58,7 +60,7 @@ func StartAPIServerCommand(directory, address, caPath string, arguments []string
 		return nil, err
 	}
 	var err error
-	server.Process, err = Start(filepath.Join(directory, "kube-apiserver.log"),
+	server.Process, err = testkit.Start(filepath.Join(directory, "kube-apiserver.log"),
 		append(arguments, "--token-auth-file="+tokenPath)...)
 	if err != nil {
 		return nil, err
@@ -87,7 +89,7 @@ func (s *APIServer) checkReady(caPath string) error {
 		TLSClientConfig:   &tls.Config{RootCAs: roots, ServerName: "kubernetes"},
 		ForceAttemptHTTP2: true,
 	}}
-	ctx, cancel := context.WithTimeout(context.Background(), Timeout/4)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout/4)
 	defer cancel()
 	if _, err := s.Text(ctx, "/readyz"); err != nil {
 		return err

@@ -1,18 +1,18 @@
+// Package harness starts the servers that the client checks and the benchmark run against:
+// clusters of coordinators or of etcd, and kube-apiserver. It finds the programs on PATH.
 package harness
 
 import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
-	"net/http"
 	"path/filepath"
 	"strings"
-	"sync/atomic"
-	"time"
 
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
+
+	"quartet/testkit"
 )
 
 // System is the name of a server program. Both programs take the same command line.
@@ -39,17 +39,15 @@ type Options struct {
 type Cluster struct {
 	Members []*Member
 	options Options
-	proxies []*peerProxy
+	proxies []*testkit.PeerProxy
 }
 
 // Member is one server of a cluster.
 type Member struct {
+	*testkit.Server
 	Name, ClientURL, PeerURL, DataDir string
 
 	listenPeer string
-	arguments  []string
-	process    atomic.Pointer[Process]
-	isolated   atomic.Bool
 }
 
 // NewCluster assigns addresses and directories to the members, but does not start them.
@@ -63,7 +61,7 @@ func NewCluster(options Options) *Cluster {
 
 // AddMember assigns addresses and a directory to one more member.
 func (c *Cluster) AddMember() *Member {
-	host, name := NewHost(), fmt.Sprintf("m%d", len(c.Members)+1)
+	host, name := testkit.NewHost(), fmt.Sprintf("m%d", len(c.Members)+1)
 	member := &Member{
 		Name:       name,
 		ClientURL:  "http://" + host + ":22379",
@@ -74,7 +72,7 @@ func (c *Cluster) AddMember() *Member {
 	if c.options.Partitionable {
 		member.listenPeer = host + ":22381"
 	}
-	member.arguments = append([]string{
+	member.Server = testkit.NewServer(member.DataDir+".log", append([]string{
 		string(c.options.System),
 		"--name=" + name,
 		"--data-dir=" + member.DataDir,
@@ -82,7 +80,7 @@ func (c *Cluster) AddMember() *Member {
 		"--advertise-client-urls=" + member.ClientURL,
 		"--listen-peer-urls=http://" + member.listenPeer,
 		"--initial-advertise-peer-urls=" + member.PeerURL,
-	}, c.options.Flags...)
+	}, c.options.Flags...)...)
 	c.Members = append(c.Members, member)
 	return member
 }
@@ -98,9 +96,14 @@ func (c *Cluster) InitialCluster() string {
 
 // Start starts all members and waits until they are healthy. Call Stop even if it fails.
 func (c *Cluster) Start() error {
+	var servers []*testkit.Server
+	for _, member := range c.Members {
+		servers = append(servers, member.Server)
+	}
 	for _, member := range c.Members {
 		if c.options.Partitionable {
-			proxy, err := startPeerProxy(member, c.Members)
+			advertised := strings.TrimPrefix(member.PeerURL, "http://")
+			proxy, err := testkit.StartPeerProxy(advertised, member.listenPeer, member.Server, servers)
 			if err != nil {
 				return err
 			}
@@ -131,7 +134,7 @@ func (c *Cluster) Stop() {
 		}
 	}
 	for _, proxy := range c.proxies {
-		proxy.close()
+		proxy.Close()
 	}
 }
 
@@ -147,10 +150,10 @@ func (c *Cluster) Endpoints() []string {
 // Leader waits until all running, connected members report the same one of them as the leader.
 func (c *Cluster) Leader() (*Member, error) {
 	var leader *Member
-	err := Eventually(func() error {
+	err := testkit.Eventually(func() error {
 		byID, reported := map[uint64]*Member{}, map[uint64]bool{}
 		for _, member := range c.Members {
-			if member.Process().Exited() || member.isolated.Load() {
+			if member.Process().Exited() || member.IsIsolated() {
 				continue
 			}
 			status, err := member.Status()
@@ -170,25 +173,9 @@ func (c *Cluster) Leader() (*Member, error) {
 	return leader, err
 }
 
-// Start starts or restarts the member. The flags also apply to later restarts.
-func (m *Member) Start(flags ...string) error {
-	m.arguments = append(m.arguments, flags...)
-	process, err := Start(m.DataDir+".log", m.arguments...)
-	if err == nil {
-		m.process.Store(process)
-	}
-	return err
-}
-
-// Process returns the member's latest process, or nil before the first start.
-func (m *Member) Process() *Process { return m.process.Load() }
-
-// SetIsolated stops or resumes all peer traffic from and to the member. Clients still reach it.
-func (m *Member) SetIsolated(isolated bool) { m.isolated.Store(isolated) }
-
 // AwaitHealthy waits until the member serves linearizable reads.
 func (m *Member) AwaitHealthy() error {
-	return m.Process().Await(func() error { return Probe(m.ClientURL + "/health") })
+	return m.Process().Await(func() error { return testkit.Probe(m.ClientURL + "/health") })
 }
 
 // Status calls Maintenance.Status on the member.
@@ -198,7 +185,7 @@ func (m *Member) Status() (*clientv3.StatusResponse, error) {
 		return nil, err
 	}
 	defer client.Close()
-	ctx, cancel := context.WithTimeout(context.Background(), Timeout/4)
+	ctx, cancel := context.WithTimeout(context.Background(), testkit.Timeout/4)
 	defer cancel()
 	return client.Status(ctx, m.ClientURL)
 }
@@ -207,19 +194,4 @@ func (m *Member) Status() (*clientv3.StatusResponse, error) {
 func Connect(config clientv3.Config) (*clientv3.Client, error) {
 	config.Logger = zap.NewNop()
 	return clientv3.New(config)
-}
-
-// Probe requires status 200 from an HTTP GET.
-func Probe(url string) error {
-	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
-	response, err := client.Get(url)
-	if err != nil {
-		return err
-	}
-	defer response.Body.Close()
-	if response.StatusCode != http.StatusOK {
-		body, _ := io.ReadAll(response.Body)
-		return fmt.Errorf("GET %s returned %d: %s", url, response.StatusCode, body)
-	}
-	return nil
 }

@@ -1,4 +1,4 @@
-package harness
+package testkit
 
 import (
 	"context"
@@ -11,21 +11,23 @@ import (
 	"time"
 )
 
-// peerProxy listens on a member's peer URL and forwards to the member. While either end of a
-// connection is isolated, it delays all data and closes nothing, as TCP does during a partition.
-type peerProxy struct {
-	target  *Member
-	members []*Member
+// PeerProxy listens on a server's advertised peer address and forwards to the server. While either end
+// of a connection is isolated, it delays all data and closes nothing, as TCP does during a partition.
+type PeerProxy struct {
+	target  *Server
+	address string
+	members []*Server
 	ctx     context.Context
 	close   context.CancelFunc
 }
 
-func startPeerProxy(target *Member, members []*Member) (*peerProxy, error) {
-	listener, err := net.Listen("tcp4", strings.TrimPrefix(target.PeerURL, "http://"))
+// StartPeerProxy forwards the connections of the members from advertised to address, on which target listens.
+func StartPeerProxy(advertised, address string, target *Server, members []*Server) (*PeerProxy, error) {
+	listener, err := net.Listen("tcp4", advertised)
 	if err != nil {
 		return nil, err
 	}
-	proxy := &peerProxy{target: target, members: members}
+	proxy := &PeerProxy{target: target, address: address, members: members}
 	proxy.ctx, proxy.close = context.WithCancel(context.Background())
 	context.AfterFunc(proxy.ctx, func() { listener.Close() })
 	go func() {
@@ -40,14 +42,17 @@ func startPeerProxy(target *Member, members []*Member) (*peerProxy, error) {
 	return proxy, nil
 }
 
-func (p *peerProxy) serve(inbound net.Conn) {
+// Close stops accepting connections.
+func (p *PeerProxy) Close() { p.close() }
+
+func (p *PeerProxy) serve(inbound net.Conn) {
 	defer inbound.Close()
 	source := p.sourceOf(inbound)
 	if source == nil {
 		// Forwarding would bypass a partition. A member that is still running reconnects.
 		return
 	}
-	outbound, err := net.Dial("tcp4", p.target.listenPeer)
+	outbound, err := net.Dial("tcp4", p.address)
 	if err != nil {
 		return
 	}
@@ -73,7 +78,7 @@ func (p *peerProxy) serve(inbound net.Conn) {
 
 // sourceOf finds the member that opened a connection. All loopback connections have the same
 // source address, so it looks for the process that owns the socket.
-func (p *peerProxy) sourceOf(connection net.Conn) *Member {
+func (p *PeerProxy) sourceOf(connection net.Conn) *Server {
 	socket := "socket:[" + socketInode(connection.RemoteAddr(), connection.LocalAddr()) + "]"
 	for _, member := range p.members {
 		process := member.Process()

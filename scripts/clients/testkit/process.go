@@ -1,6 +1,5 @@
-// Package harness starts the servers that the client checks and the benchmark run against:
-// clusters of coordinators or of etcd, and kube-apiserver. It finds the programs on PATH.
-package harness
+// Package testkit starts, awaits and partitions the processes of the etcd and Consul client checks.
+package testkit
 
 import (
 	"errors"
@@ -25,7 +24,7 @@ type Process struct {
 	exited  chan struct{}
 }
 
-// Command prepares a program to run without the caller's QUARTET_* and ETCD* settings.
+// Command prepares a program to run without the caller's QUARTET_*, ETCD* and CONSUL_* settings.
 // The kernel kills the program if this process dies.
 func Command(arguments ...string) *exec.Cmd {
 	command := exec.Command(arguments[0], arguments[1:]...)
@@ -55,6 +54,9 @@ func Start(logPath string, arguments ...string) (*Process, error) {
 
 // PID returns the process ID.
 func (p *Process) PID() int { return p.command.Process.Pid }
+
+// Signal sends a signal, such as SIGSTOP.
+func (p *Process) Signal(signal os.Signal) error { return p.command.Process.Signal(signal) }
 
 // Kill sends SIGKILL and waits for the process to exit.
 func (p *Process) Kill() {

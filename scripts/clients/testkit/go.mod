@@ -1,0 +1,3 @@
+module quartet/testkit
+
+go 1.26.0
