@@ -1,0 +1,78 @@
+package harness
+
+import (
+	"encoding/json"
+	"slices"
+
+	"quartet/testkit"
+)
+
+func (c *Cluster) startCoordinators() error {
+	settings, err := c.coordinatorSettings()
+	if err != nil {
+		return err
+	}
+	var servers []*testkit.Server
+	for _, member := range c.Members {
+		servers = append(servers, member.Server)
+	}
+	for _, member := range c.Members {
+		listenPeer := member.address(peerPort)
+		if c.options.Partitionable {
+			listenPeer = member.address(proxiedPeerPort)
+			proxy, err := testkit.StartPeerProxy(member.address(peerPort), listenPeer, member.Server, servers)
+			if err != nil {
+				return err
+			}
+			c.proxies = append(c.proxies, proxy)
+		}
+		flags := []string{
+			"--node=" + member.Name,
+			"--data-dir=" + c.path(member.Name),
+			"--listen=" + member.address(nativePort),
+			"--peer-listen=" + listenPeer,
+			"--set=consul.listen=" + member.HTTPAddress(),
+			"--set=consul.dns_listen=" + member.DNSAddress(),
+		}
+		for _, setting := range settings {
+			flags = append(flags, "--set="+setting)
+		}
+		if err := member.Start(flags...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// coordinatorSettings returns the settings that all members have in common.
+func (c *Cluster) coordinatorSettings() ([]string, error) {
+	peers, datacenters := map[string]string{}, map[string][]string{}
+	for _, member := range c.Members {
+		peers[member.Name] = "http://" + member.address(peerPort)
+	}
+	for _, remote := range c.remotes {
+		name := remote.options.Datacenter
+		for _, member := range remote.Members {
+			datacenters[name] = append(datacenters[name], "http://"+member.HTTPAddress())
+		}
+	}
+	settings := []string{
+		"cluster.initial_peers=" + toJSON(peers),
+		"consul.datacenter=" + c.options.Datacenter,
+		"consul.datacenters=" + toJSON(datacenters),
+	}
+	if c.options.Authenticated {
+		path := c.path("tokens.toml")
+		if err := c.createCoordinatorTokens(path); err != nil {
+			return nil, err
+		}
+		settings = append(settings, "auth.tokens_file="+path)
+	}
+	return slices.Concat(settings, c.options.Settings), nil
+}
+
+// toJSON encodes maps and slices of plain values, which cannot fail.
+func toJSON(value any) string {
+	encoded, _ := json.Marshal(value)
+	return string(encoded)
+}
