@@ -116,6 +116,15 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         slots::slots,
         slots::move_slots
     ),
-    components(schemas(AckLevel, ChangeEvent, Consistency, Item, Page, ProblemDetails, Written))
+    components(schemas(
+        AckLevel,
+        ChangeEvent,
+        Consistency,
+        Item,
+        openapi::Deleted,
+        Page,
+        ProblemDetails,
+        Written
+    ))
 )]
 struct Document;

@@ -2,7 +2,7 @@
 #![expect(dead_code, reason = "these types are described but never constructed")]
 
 use api::problem::ProblemDetails;
-use api::replica::{Page, Written};
+use api::replica::{Page, PrefixDeleted, Written};
 use utoipa::openapi::{OpenApi, RefOr, Required, Schema};
 
 /// Adds what the derive macros cannot express.
@@ -74,6 +74,28 @@ pub(super) struct ReadHeaders {
     ("x-role" = String, description = "Always `primary`.")
 ))]
 pub(super) struct WrittenResponse(Written);
+
+/// Result of a delete: `PrefixDeleted` with `prefix=true`, otherwise `Written`.
+#[derive(serde::Serialize, utoipa::ToSchema)]
+#[serde(untagged)]
+pub(super) enum Deleted {
+    /// One key was deleted.
+    Key(Written),
+    /// The keys with a prefix were deleted.
+    Prefix(PrefixDeleted),
+}
+
+/// The delete reached the requested acknowledgement level.
+#[derive(utoipa::IntoResponses)]
+#[response(status = 200, headers(
+    ("etag" = String, description = "The version of the delete. Omitted with `prefix=true`."),
+    ("x-session" = String,
+        description = "Session token. Send it with reads that must see this write."),
+    ("x-acked-by" = u32, description = "Number of members that acknowledged the write."),
+    ("x-served-by" = String, description = "Name of the primary."),
+    ("x-role" = String, description = "Always `primary`.")
+))]
+pub(super) struct DeletedResponse(Deleted);
 
 /// Error responses common to all writes.
 #[derive(utoipa::IntoResponses)]

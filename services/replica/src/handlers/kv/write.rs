@@ -17,7 +17,7 @@ use super::{delete_prefix, spans};
 use crate::encoding::to_wire;
 use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
 use crate::handlers::input::{self, Call, DeleteQuery, Key, OwnedParts, WriteQuery};
-use crate::handlers::openapi::{WriteHeaders, WriteProblems, WrittenResponse};
+use crate::handlers::openapi::{DeletedResponse, WriteHeaders, WriteProblems, WrittenResponse};
 use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
 use crate::write::{IdempotentRequest, Write, WriteReceipt};
@@ -82,7 +82,7 @@ pub(crate) async fn put(
         WriteHeaders
     ),
     responses(
-        WrittenResponse, WriteProblems,
+        DeletedResponse, WriteProblems,
         (status = 412, body = ProblemDetails,
             description = "The `If-Match` or `If-None-Match` condition failed. `version` is the \
                            key's current version.")
