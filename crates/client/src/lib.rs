@@ -35,8 +35,8 @@
 //!   circuit breakers.
 //! - [`webhook`]: signed requests to user-supplied URLs.
 //! - [`peer`]: raw HTTP/1.1 connections between the nodes of a cluster.
-//! - Private: `transport` (connection pools), `tls`, `ssrf` (address filter), `span` (tracing),
-//!   `error` and `compat` (deprecated names).
+//! - Private: `transport` (connection pools), `tls`, `any_certificate`, `ssrf` (address filter),
+//!   `span` (tracing), `error` and `compat` (deprecated names).
 //!
 //! # Contract
 //!
@@ -50,8 +50,10 @@
 //!
 //! **Invariant:** other crates refer to a service only by its URL.
 //!
-//! **Invariant:** nothing is sent over `https` before the server's certificate has been verified.
+//! **Invariant:** nothing is sent over `https` before the server's certificate has been verified,
+//! unless the caller has chosen [`TlsConfig::unverified`].
 
+mod any_certificate;
 mod compat;
 mod error;
 mod span;

@@ -15,6 +15,7 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::Error;
+use crate::any_certificate::AnyCertificate;
 
 /// TLS settings of a client. By default it trusts the system's CAs, and [`TlsConfig::with_file`]
 /// adds more. With [`TlsConfig::mutual`], it trusts only the given CAs and presents a client
@@ -49,6 +50,15 @@ impl TlsConfig {
     /// Fails if the file cannot be read, contains no certificate, or contains an invalid one.
     pub fn with_file(path: &Path) -> Result<Self, Error> {
         Ok(Self { ca_certificates: read_ca_certificates(path)?, ..Self::default() })
+    }
+
+    /// Accepts any server certificate. The connection is encrypted but the server is not
+    /// authenticated, so this suits only requests without secrets, such as health checks.
+    #[must_use]
+    pub fn unverified() -> Self {
+        let mut config = without_roots();
+        config.dangerous().set_certificate_verifier(Arc::new(AnyCertificate::new()));
+        Self { config: OnceCell::from(Arc::new(config)), ..Self::default() }
     }
 
     /// Configures mTLS: presents the given certificate and trusts only the given CAs.

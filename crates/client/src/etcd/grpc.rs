@@ -39,6 +39,18 @@ impl GrpcClient {
     /// # Errors
     /// Fails if `url` has another scheme or no host.
     pub fn new(url: &str, tls: Arc<TlsConfig>) -> Result<Self, GrpcStatus> {
+        Self::with_server_name(url, tls, None)
+    }
+
+    /// Like [`new`](Self::new). A `server_name` replaces the URL's host in the TLS handshake.
+    ///
+    /// # Errors
+    /// Fails like [`new`](Self::new).
+    pub fn with_server_name(
+        url: &str,
+        tls: Arc<TlsConfig>,
+        server_name: Option<&str>,
+    ) -> Result<Self, GrpcStatus> {
         let invalid =
             || GrpcStatus::invalid_argument(format!("{url:?} is not an http or https URL"));
         let uri: Uri = url.parse().map_err(|_invalid| invalid())?;
@@ -50,6 +62,7 @@ impl GrpcClient {
         let host = uri.host().ok_or_else(invalid)?.to_owned();
         let port = uri.port_u16().unwrap_or(if is_secure { 443 } else { 80 });
         let address = format!("{host}:{port}");
+        let host = server_name.map_or(host, str::to_owned);
         // tonic gets an `http` URL, because the connector performs the TLS handshake.
         let endpoint = Endpoint::from_shared(format!("http://{address}"))
             .map_err(|_invalid| invalid())?

@@ -13,6 +13,7 @@ mod attempt;
 mod call;
 mod config;
 mod failure;
+mod forward;
 #[cfg(test)]
 mod fuzz;
 mod ndjson;
@@ -42,6 +43,7 @@ pub use node_state::{NODE_STATE, is_from_running_node};
 
 pub use call::Call;
 pub use config::Config;
+pub use forward::{ForwardRequest, Forwarder};
 pub use ndjson::Lines;
 pub use path::{Path, Query, encode_key};
 pub use reply::{Reply, Streaming};
