@@ -20,6 +20,8 @@ pub const ATTEMPT: &str = "x-attempt";
 pub const MIRRORED: &str = "x-mirrored";
 /// Marks a request that a peer has forwarded. It is never forwarded again.
 pub const FORWARDED_BY: &str = "x-quartet-forwarded-by";
+/// Marks the request of a health check. Peer listeners reject it, because clients choose its URL.
+pub const HEALTH_CHECK: &str = "x-quartet-health-check";
 /// The W3C trace context of the caller.
 pub const TRACEPARENT: &str = "traceparent";
 /// Vendor state that travels with [`TRACEPARENT`].

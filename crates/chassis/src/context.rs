@@ -15,6 +15,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use utoipa::openapi::OpenApi;
 
+use crate::api_conventions::{ApiConventions, ConventionsSlot};
 use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::{Base, Endpoint, Extensions, Purpose, ServiceConfig};
@@ -185,11 +186,22 @@ pub struct Listeners {
     /// Every bound address of the node.
     pub(crate) endpoints: Vec<Endpoint>,
     routers: Mutex<BTreeMap<&'static str, Router>>,
+    conventions: Mutex<BTreeMap<&'static str, ConventionsSlot>>,
 }
 
 impl Listeners {
     pub(crate) fn new(endpoints: Vec<Endpoint>) -> Self {
-        Self { endpoints, routers: Mutex::default() }
+        Self { endpoints, routers: Mutex::default(), conventions: Mutex::default() }
+    }
+
+    /// Makes the listener `name` follow the conventions of a compatible API. Call it first in the
+    /// start function; only the first call has an effect.
+    pub fn set_conventions(&self, name: &'static str, conventions: ApiConventions) {
+        let _ = self.conventions(name).set(conventions);
+    }
+
+    pub(crate) fn conventions(&self, name: &'static str) -> ConventionsSlot {
+        Arc::clone(lock(&self.conventions).entry(name).or_default())
     }
 
     /// Sets the routes of the listener `name`. Call it in the start function: like the client

@@ -9,9 +9,9 @@
 //! | --- | --- |
 //! | Process | `process` (`main`, flags, signals), [`config`], `text_file` |
 //! | Lifecycle | `server` (startup, registration, drain), `context`, `start_error`, [`health`] |
-//! | Connections | `listen` (accept loop, TLS, timeouts), `per_ip_limit`, `write_batching` |
+//! | Connections | `listen` (accept loop, TLS, timeouts), [`per_ip_limit`], `write_batching` |
 //! | Routing | [`fast_path`], `system_routes` (probes, metrics, API reference) |
-//! | Middleware | `layers`, [`budget`] (body memory), [`deadline`], [`limit_overrides`] |
+//! | Middleware | `layers`, [`budget`] (body memory), [`deadline`], [`limit_overrides`], [`api_conventions`] |
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
 //! | Requests | [`extract`], `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
 //! | Responses | [`problem`], [`error_formats`], [`grpc`], [`sse`], [`long_poll`] |
@@ -31,6 +31,7 @@
 //! drain. A service lists the paths on which it enforces a limit itself ([`limit_overrides`]).
 
 pub mod access_log;
+pub mod api_conventions;
 pub mod auth;
 pub mod browser;
 pub mod budget;
@@ -56,7 +57,7 @@ mod listen;
 pub mod long_poll;
 mod mutex;
 pub mod operation_span;
-mod per_ip_limit;
+pub mod per_ip_limit;
 pub mod problem;
 mod process;
 mod request_info;

@@ -19,7 +19,7 @@ pub(crate) fn network(address: IpAddr) -> IpAddr {
 
 /// Counts the permits that each client address holds.
 #[derive(Debug)]
-pub(crate) struct PerIpLimit {
+pub struct PerIpLimit {
     /// Maximum permits per address.
     max: usize,
     counts: Mutex<HashMap<IpAddr, usize>>,
@@ -27,18 +27,21 @@ pub(crate) struct PerIpLimit {
 
 /// One permit of an address, released on drop.
 #[derive(Debug)]
-pub(crate) struct IpPermit {
+pub struct IpPermit {
     limit: Arc<PerIpLimit>,
     address: IpAddr,
 }
 
 impl PerIpLimit {
-    pub(crate) fn new(max: usize) -> Arc<Self> {
+    /// Creates a limit of `max` permits per address.
+    #[must_use]
+    pub fn new(max: usize) -> Arc<Self> {
         Arc::new(Self { max, counts: Mutex::default() })
     }
 
     /// Takes a permit, or returns `None` if the address is at its limit.
-    pub(crate) fn admit(self: &Arc<Self>, address: IpAddr) -> Option<IpPermit> {
+    #[must_use]
+    pub fn admit(self: &Arc<Self>, address: IpAddr) -> Option<IpPermit> {
         let address = network(address);
         let mut counts = lock(&self.counts);
         let count = counts.entry(address).or_default();

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use api::headers::HEALTH_CHECK;
 use api::problem::Code;
 use http::{HeaderName, Method, Request};
 
@@ -23,7 +24,7 @@ const MAX_QUOTED_CHARS: usize = 300;
 /// The browser checks of one listener.
 #[derive(Debug)]
 pub(crate) enum Guard {
-    /// Rejects every browser. The peer listener has no pages and no API for them.
+    /// Rejects every browser and health check, both of which send requests on behalf of others.
     Closed,
     /// Applies the settings of the client listener.
     Configured(Box<Access>),
@@ -58,6 +59,11 @@ impl Guard {
             && access.is_exempt(request)
         {
             return Ok(Client::Exempt);
+        }
+        if matches!(self, Self::Closed) && request.headers().contains_key(HEALTH_CHECK) {
+            let detail =
+                "the peer listener does not serve health checks; check the address in `listen`";
+            return Err(Problem::new(Code::Forbidden, detail));
         }
         if !is_from_browser(request.headers()) {
             let is_read = matches!(*request.method(), Method::GET | Method::HEAD);

@@ -7,7 +7,7 @@ const FORMAT: &str = "use HOST:PORT, such as 127.0.0.1:7070, localhost:7070, [::
 /// Parses a listen address and resolves its host name.
 ///
 /// As in Go, an empty host means all interfaces. A bare port means loopback, the safe default.
-pub(super) fn resolve(text: &str) -> Result<SocketAddr, String> {
+pub fn resolve(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
     let address = match text.split_once("://") {
         None => text,

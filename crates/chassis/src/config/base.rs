@@ -300,7 +300,8 @@ impl Default for Limits {
 
 impl Limits {
     /// Returns the part of `total` that one IP address may use.
-    pub(crate) fn share_of(&self, total: usize) -> usize {
+    #[must_use]
+    pub fn share_of(&self, total: usize) -> usize {
         (total as f64 * self.address_share).ceil() as usize
     }
 

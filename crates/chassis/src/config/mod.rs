@@ -30,6 +30,7 @@ mod tls;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+pub use address::resolve as resolve_address;
 pub use base::{
     Auth, Base, Coordinator, Correlation, Drain, Limits, Log, LogFormat, Messaging, PeerTls,
     Secret, Telemetry, Tls,

@@ -44,6 +44,7 @@ use resilience::deadline::for_caller;
 use telemetry::{Lookup, Observer, ServerLayer, Undelivered};
 use tower::{Service, layer::layer_fn, service_fn};
 
+use crate::api_conventions::ConventionsSlot;
 use crate::auth::{Authenticator, PostAuth};
 use crate::browser;
 use crate::clock::Clock;
@@ -97,6 +98,8 @@ pub(crate) struct Middleware {
     closing: Arc<AtomicBool>,
     pub(crate) error_formats: ErrorFormats,
     limit_overrides: LimitOverrides,
+    /// Replaces `error_formats` and `limit_overrides` on the listener of a compatible API.
+    conventions: ConventionsSlot,
     /// `None` if authentication is disabled.
     authenticator: Option<Arc<Authenticator>>,
     browser: Arc<browser::Guard>,
@@ -122,6 +125,7 @@ impl Middleware {
             closing,
             error_formats: context.faces.clone(),
             limit_overrides: context.bounds.clone(),
+            conventions: ConventionsSlot::default(),
             authenticator,
             browser: Arc::new(guard),
             access_log: AccessLogSlot::default(),
@@ -142,6 +146,10 @@ impl Middleware {
         let long_polls = LongPollLimit::new(&limits);
         let browser = Arc::new(browser::Guard::Closed);
         Self { long_polls, bodies, limits, browser, authenticator: None, ..self.clone() }
+    }
+
+    pub(crate) fn with_conventions(&self, conventions: ConventionsSlot) -> Self {
+        Self { conventions, ..self.clone() }
     }
 
     /// Derives a middleware without authentication that shares the limit on requests in flight.
@@ -387,15 +395,23 @@ impl Middleware {
             // A compatible API's error format could drop the setting's name, or add CORS headers.
             Err(problem) => return (context, Err(problem)),
         }
+        let conventions = self.conventions.get();
+        if let Some(conventions) = conventions {
+            (conventions.normalize_token)(request);
+        }
         let authorized = self.authenticator.as_ref().map_or(Ok(None), |it| it.authorize(request));
         let authorized = authorized.map(|post_auth| context.post_auth = post_auth);
         let path = request.uri().path();
-        let limit_override = match responder {
-            Responder::Local => {
+        let limit_override = match (responder, conventions) {
+            (Responder::Local, Some(conventions)) => {
+                context.error_format = Some(conventions.render_error);
+                (conventions.has_own_timeout)(request).then_some(LimitOverride::Time)
+            }
+            (Responder::Local, None) => {
                 context.error_format = self.error_formats.for_request(path, request.headers());
                 self.limit_overrides.for_path(path)
             }
-            Responder::Upstream => Some(LimitOverride::Time),
+            (Responder::Upstream, _) => Some(LimitOverride::Time),
         };
         context.prefix = self.prefix(request, responder);
         (context, authorized.and_then(|()| self.admit(request, responder, limit_override)))

@@ -79,7 +79,9 @@ where
     let (public, mut named) = (builder.app(), BTreeMap::new());
     for Socket { endpoint, listener } in sockets.public {
         let app = match endpoint.purpose {
-            Purpose::Named(name) => named.entry(name).or_insert_with(|| builder.named_app()),
+            Purpose::Named(name) => named
+                .entry(name)
+                .or_insert_with(|| builder.for_listener(context.listeners(), name).named_app()),
             _ => &public,
         };
         let settings = builder.listen_settings(tls.clone().filter(|_| endpoint.is_tls));
@@ -113,7 +115,8 @@ where
     };
     let _ = public.ready.set(builder.ready(service.public, service.front, &service.openapi));
     for (name, app) in named {
-        let routes = builder.named_routes(context.listeners().take_router(name));
+        let router = context.listeners().take_router(name);
+        let routes = builder.for_listener(context.listeners(), name).named_routes(router);
         let _ = app.ready.set(Ready { routes, fast_path: None });
     }
     // The service may have opened the peer gate and finished starting in the same poll.
@@ -217,6 +220,16 @@ impl AppBuilder {
 
     fn for_peers(self) -> Self {
         Self { middleware: Arc::new(self.middleware.for_peers()), ..self }
+    }
+
+    /// Derives the builder of the additional listener `name`, which shares all limits.
+    fn for_listener(&self, listeners: &Listeners, name: &'static str) -> Self {
+        let conventions = listeners.conventions(name);
+        Self {
+            system_routes: self.system_routes.clone(),
+            middleware: Arc::new(self.middleware.with_conventions(conventions)),
+            layer: self.layer.clone(),
+        }
     }
 
     /// Builds the app for the startup phase, which serves the system routes and 503 for all others.
