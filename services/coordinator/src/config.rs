@@ -3,12 +3,14 @@
 use std::path::Path;
 
 use chassis::auth::{Need, Rule, rule};
-use chassis::config::Extensions;
+use chassis::config::{Extensions, Listener};
 use chassis::{Base, ServiceConfig, StartError, browser};
+use client::TlsConfig;
 use raft_node::{DataDir, Owner, Startup};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 
+use crate::consul::{self, ConsulSettings};
 use crate::limits::{DEFAULT_MAX_REQUEST_BYTES, DEFAULT_QUOTA_BYTES};
 use crate::state_machine::GROUP;
 
@@ -50,7 +52,7 @@ pub struct Config {
     pub auth: Auth,
     /// The equivalents of etcd's `--host-whitelist` and `--cors`.
     pub access: Access,
-    /// HTTP health checks that run concurrently. A check counts only for its first 100 ms.
+    /// Health checks that run concurrently. A check counts only for its first 100 ms.
     pub max_concurrent_checks: usize,
     /// Raft cluster membership and log retention.
     pub cluster: Cluster,
@@ -82,7 +84,10 @@ pub(crate) struct ConfigExtensions {
     pub(crate) force_bump_revision: u64,
     /// Interval of the progress notifications for idle etcd watches that request them.
     pub(crate) watch_progress_interval_ms: u64,
+    /// PEM file with the CA certificates that health checks trust in addition to the system's.
+    pub(crate) check_ca_file: String,
     pub(crate) auth: AuthExtensions,
+    pub(crate) consul: ConsulSettings,
 }
 
 /// The keys of `[auth]` that [`Auth`] has no field for.
@@ -97,7 +102,9 @@ impl Default for ConfigExtensions {
         Self {
             force_bump_revision: 1_000_000_000,
             watch_progress_interval_ms: 600_000,
+            check_ca_file: String::new(),
             auth: AuthExtensions { certificate_users: true },
+            consul: ConsulSettings::default(),
         }
     }
 }
@@ -105,6 +112,15 @@ impl Default for ConfigExtensions {
 impl ConfigExtensions {
     pub(crate) fn of(extensions: &Extensions) -> Self {
         extensions.service().expect("the settings were validated before startup")
+    }
+
+    /// Loads the TLS settings of health checks.
+    pub(crate) fn check_trust(&self) -> Result<TlsConfig, String> {
+        match self.check_ca_file.as_str() {
+            "" => Ok(TlsConfig::default()),
+            path => TlsConfig::with_file(Path::new(path))
+                .map_err(|error| format!("check_ca_file: {}", chassis::problem::chain(&error))),
+        }
     }
 }
 
@@ -239,6 +255,12 @@ impl ServiceConfig for Config {
         chassis::config::Auth { tokens_file: self.auth.tokens_file.clone() }
     }
 
+    fn listeners(&self, extensions: &Extensions) -> Vec<Listener> {
+        // Invalid extensions are reported by `validate_extensions`.
+        let extensions: ConfigExtensions = extensions.service().unwrap_or_default();
+        vec![Listener::new(consul::LISTENER, extensions.consul.listen)]
+    }
+
     fn browser_rules(&self) -> browser::Rules {
         let Access { hosts, origins } = self.access.clone();
         let mut rules = browser::Rules::default();
@@ -263,7 +285,8 @@ impl ServiceConfig for Config {
         if extensions.force_bump_revision > 1_000_000_000_000 {
             return Err("force_bump_revision must be at most 1000000000000".into());
         }
-        Ok(())
+        extensions.check_trust()?;
+        extensions.consul.validate(self.base.insecure || !self.auth.tokens_file.is_empty())
     }
 
     fn check_files(&self) -> Result<(), StartError> {

@@ -1,6 +1,6 @@
 //! The coordinator service: a linearizable key-value store with transactions, watches, leases,
 //! locks, elections and service discovery, replicated with Raft and compatible with etcd's gRPC
-//! and JSON APIs.
+//! and JSON APIs and with Consul's HTTP API and DNS.
 //!
 //! ```text
 //! handlers ─▶ Coordinator ─▶ raft_node::Group ─▶ log ─▶ state_machine ─▶ store
@@ -16,13 +16,15 @@
 //! - `error`, `limits`, `metrics`, `trace`: its errors, size limits, metrics and spans.
 //! - `watch`: notifies watchers and caches their encoded events.
 //! - `locks`: wait queues and observers for locks and elections.
-//! - `registry`, `health_checks`: service instances and their HTTP health checks.
+//! - `registry`, `health_checks`: service instances and their HTTP, TCP and gRPC health checks.
+//! - `consul`: blocking queries, filters, DNS and other datacenters for the Consul-compatible API.
 //! - `authn`: password verification and login tokens.
 //! - [`backup`]: the backup file format, its streaming and its restore.
 //! - `migration`: copies the state of an etcd cluster.
 //! - `maintenance`: the leader's lease expiry and automatic compaction.
 //! - `cluster`: startup, bootstrap, disaster recovery and readiness of this member.
-//! - `handlers`: the native API under `/v1` and the etcd-compatible API, over gRPC and under `/v3`.
+//! - `handlers`: the native API under `/v1`, the etcd-compatible API over gRPC and under `/v3`, and
+//!   the Consul-compatible API on its own listener.
 //! - `config`, `command_line`: the settings, etcd's flags and the subcommands.
 //! - `compat`: deprecated names.
 //!
@@ -49,6 +51,7 @@ mod cluster;
 mod command_line;
 mod compat;
 mod config;
+mod consul;
 mod coordinator;
 mod error;
 mod handlers;
@@ -72,6 +75,9 @@ use tokio::sync::Notify;
 
 use cluster::member::Member;
 pub use config::Config;
+use config::ConfigExtensions;
+use consul::Consul;
+use consul::dns::{DnsServer, DnsSockets};
 pub use coordinator::Coordinator;
 pub use error::{CommandError, Failure};
 use limits::Capacity;
@@ -92,6 +98,10 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     // These come first, because the listener already rejects requests during startup.
     handlers::register_error_formats(&context.faces, config);
     context.bounds.set(handlers::LIMIT_OVERRIDES);
+    context.listeners().set_conventions(consul::LISTENER, handlers::consul::CONVENTIONS);
+    let extensions = ConfigExtensions::of(context.extensions());
+    let dns =
+        DnsSockets::bind(&extensions.consul.dns_addresses().map_err(StartError::new)?).await?;
 
     let clock = StoreClock::new(context.clock.clone());
     let serve_peers = |raft| context.peers.open(handlers::peers::router(raft));
@@ -127,14 +137,16 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
         leader_init,
     };
     context.tasks.spawn(maintenance.run(stop()));
-    let max_checks = config.max_concurrent_checks;
-    context.tasks.spawn(health_checks::run(coordinator.clone(), max_checks, stop()));
+    let (max_checks, trust) =
+        (config.max_concurrent_checks, extensions.check_trust().map_err(StartError::new)?);
+    context.tasks.spawn(health_checks::run(coordinator.clone(), max_checks, trust, stop()));
     context.tasks.spawn(member.clone().step_down_on_drain(context.draining.clone()));
 
     let removed = member.maintain(&context);
     let fenced = local.startup.fenced(&local.groups);
     let (failed, ended) = (local.groups.failed(), member.group.ended());
-    let app = handlers::App::new(coordinator, &member, member.monitor(&context), &context);
+    let app = handlers::App::new(coordinator.clone(), &member, member.monitor(&context), &context);
+    start_consul(&context, &extensions, coordinator, &app, dns)?;
     context.listeners().serve(Listener::METRICS, handlers::monitoring_routes(app.clone()));
     let (public, fast_path) = handlers::public_routes(app);
     Ok(Service {
@@ -157,4 +169,27 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
             }
         }),
     })
+}
+
+/// Serves Consul's HTTP API and DNS on the addresses that are configured for them.
+fn start_consul(
+    context: &Context<Config>,
+    extensions: &ConfigExtensions,
+    coordinator: Coordinator,
+    app: &handlers::App,
+    dns: DnsSockets,
+) -> Result<(), StartError> {
+    let settings = &extensions.consul;
+    if !settings.is_enabled() {
+        return Ok(());
+    }
+    let consul = Consul::start(context, settings, &coordinator)?;
+    let routes = handlers::consul::routes(app.clone(), Arc::clone(&consul));
+    context.listeners().serve(consul::LISTENER, routes);
+    let requires_auth = !context.config.auth.tokens_file.is_empty();
+    dns.serve(
+        DnsServer::new(consul, coordinator, settings, requires_auth, &context.metrics),
+        context,
+    );
+    Ok(())
 }

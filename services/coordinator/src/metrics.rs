@@ -87,6 +87,7 @@ impl Metrics {
             "Same as etcd_mvcc_db_total_size_in_bytes, because the store does not fragment.",
         );
         let leases = gauge("coordinator_leases", "Number of leases.");
+        let sessions = gauge("coordinator_consul_sessions", "Number of Consul sessions.");
         let requests =
             gauge("coordinator_requests_remembered", "Responses cached by Idempotency-Key.");
         let request_bytes = gauge(
@@ -112,6 +113,7 @@ impl Metrics {
             bytes.set_count(store.charged_bytes());
             in_use.set_count(store.charged_bytes());
             leases.set_count(store.leases.len() as u64);
+            sessions.set_count(store.mvcc.catalog().sessions().len() as u64);
             requests.set_count(store.requests.len() as u64);
             request_bytes.set_count(store.requests.bytes());
         });

@@ -4,7 +4,8 @@ use chassis::operation_span::{KEY, OperationSpan};
 use chassis::problem::Problem;
 use telemetry::trace::{self, Span, Value};
 
-use crate::error::{Failure, reply_problem};
+use crate::error::{Failure, ToProblem as _, reply_problem};
+use crate::store::consul::{ConsulCommand, ConsulError, ConsulReply};
 use crate::store::{Command, KeyRange, Op, Reply, Txn};
 
 const SYSTEM: &str = "quartet.coordinator";
@@ -75,6 +76,31 @@ pub(crate) fn finish(mut span: OperationSpan, outcome: Result<&Reply, Failure>) 
         Some(problem) => span.fail(problem.code(), &problem.details().detail),
         None => span.succeed(),
     }
+}
+
+/// Starts the span of a Consul command.
+pub(crate) fn consul_command(command: &ConsulCommand) -> OperationSpan {
+    OperationSpan::child(|| match command {
+        ConsulCommand::Kv(ops) if ops.len() == 1 => {
+            with_key(operation(command.name()), &ops[0].key)
+        }
+        _ => operation(command.name()),
+    })
+}
+
+/// Ends the span of a Consul command. The client's own mistakes appear on the server span only,
+/// because their texts name its keys.
+pub(crate) fn finish_consul(
+    span: OperationSpan,
+    outcome: Result<&Result<ConsulReply, ConsulError>, Failure>,
+) {
+    let problem = match outcome {
+        Err(failure) => Problem::from(failure),
+        Ok(Err(ConsulError::Denied(denied))) => Failure::Denied(*denied).into(),
+        Ok(Err(ConsulError::NoSpace(error))) => error.problem(),
+        Ok(_) => return span.succeed(),
+    };
+    span.fail(problem.code(), &problem.details().detail);
 }
 
 fn operation(name: &'static str) -> Span {

@@ -16,6 +16,7 @@ mod json_bytes;
 mod kv;
 mod lease;
 mod lock;
+mod registration;
 mod service;
 mod txn;
 mod watch;
@@ -41,8 +42,9 @@ pub use txn::{
 };
 pub use watch::{BookmarkEvent, CompactedEvent, WatchEvent};
 
-/// The responses that gained fields after their release, with all of their fields.
+/// The types that gained fields after their release, with all of their fields.
 pub mod latest {
+    pub use super::registration::{CheckRequest, Probe, RegisterRequest};
     pub use super::service::latest::*;
 }
 

@@ -42,27 +42,27 @@ pub struct Check {
     /// 86,400.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_seconds: Option<u64>,
-    /// HTTP check: a path on the instance, such as `/health`, or an `http://` URL that the
+    /// HTTP check: a path on the instance, such as `/health`, or a URL that the
     /// coordinator polls. A 2xx response passes; two consecutive failures mark the instance
     /// `failing`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub http: Option<String>,
-    /// Seconds between HTTP checks, 1 to 3,600. Default: 10.
+    /// Seconds between two probes, 1 to 3,600. Default: 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub interval_seconds: Option<u64>,
 }
 
-/// Health of an instance: `failing` if its HTTP check fails, `unknown` until that check has a
-/// result, otherwise `passing`.
+/// Health of an instance: `failing` if its HTTP, TCP or gRPC check fails or one of its Consul checks
+/// is critical, `unknown` until a check has its first result, otherwise `passing`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "snake_case")]
 pub enum InstanceStatus {
-    /// The instance sends heartbeats, passes its HTTP check, or has no check.
+    /// The instance sends heartbeats, passes its check, or has no check.
     #[default]
     Passing,
-    /// The HTTP check fails.
+    /// The check fails.
     Failing,
-    /// The HTTP check has no result yet.
+    /// The check has no result yet.
     Unknown,
 }
 
@@ -78,7 +78,7 @@ pub struct InstanceValue {
     pub meta: BTreeMap<String, String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub check: Option<Check>,
-    /// Written by the coordinator for instances with an HTTP check.
+    /// Written by the coordinator for instances whose health it checks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub status: Option<InstanceStatus>,
 }
@@ -126,10 +126,13 @@ crate::extensible::extensible! {
         /// Revision of the last change to the registration or its health.
         pub revision: u64,
     } added {
-        /// Reason for the failed HTTP check, such as `HTTP status 500`. Present only with the status
+        /// Reason for the failed check, such as `HTTP status 500`. Present only with the status
         /// `failing`.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         pub reason: Option<String>,
+        /// The TCP, gRPC and TLS settings of the health check, if it has any.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub probe: Option<crate::coordinator::latest::Probe>,
     }
 
     /// The instances of one service.

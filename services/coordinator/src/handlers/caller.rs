@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, header};
 use chassis::problem::Problem;
 
 use super::App;
-use super::permissions::granted;
+use super::permissions::{granted, granted_for_consul};
 use crate::authn;
 use crate::store::{Actor, Caller, Denied, Subject};
 
@@ -60,6 +60,19 @@ pub(super) fn actor(app: &App, parts: &Parts) -> Subject {
         return Subject::Certificate(Arc::clone(name));
     }
     Subject::Actor(store_actor(app, caller))
+}
+
+/// Like [`actor`], for the Consul-compatible API.
+pub(super) fn consul_actor(app: &App, parts: &Parts) -> Subject {
+    let bearer = chassis::Caller::of(&parts.extensions);
+    if bearer.is_known() {
+        return Subject::Actor(Actor::Granted(Arc::new(granted_for_consul(&bearer))));
+    }
+    // The certificate of a forwarded request is that of the other datacenter, not of its client.
+    if parts.headers.contains_key(api::headers::FORWARDED_BY) {
+        return Subject::Actor(store_actor(app, caller(&parts.headers)));
+    }
+    actor(app, parts)
 }
 
 /// A node with a tokens file never acts for an anonymous client.

@@ -1,10 +1,12 @@
-//! HTTP handlers: the native API under `/v1`, and the etcd-compatible API ([`etcd`]).
+//! HTTP handlers: the native API under `/v1`, the etcd-compatible API ([`etcd`]), and the
+//! Consul-compatible API ([`consul`]).
 
 mod audit;
 mod caller;
 mod chunked_body;
 mod cluster;
 mod condition;
+pub(crate) mod consul;
 mod elections;
 mod etcd;
 mod event_cache;

@@ -4,6 +4,7 @@ use api::auth::Role;
 use bytes::Bytes;
 use chassis::auth::is_internal_prefix;
 
+use crate::store::consul::keys;
 use crate::store::{Granted, KeyRange, Permission, PermissionKind};
 
 /// The key ranges that control Quartet's own services, in order, each with its exclusive end.
@@ -56,6 +57,17 @@ pub(super) fn granted(bearer: &chassis::Caller) -> Granted {
     }
     let name = bearer.name().unwrap_or_default().to_owned();
     Granted { name, is_root: is_admin && prefixes.is_empty(), permissions }
+}
+
+/// Like [`granted`]. The token's prefixes also apply to Consul's keys, by their names in Consul.
+pub(super) fn granted_for_consul(bearer: &chassis::Caller) -> Granted {
+    let mut granted = granted(bearer);
+    for (role, kind) in [(Role::Read, PermissionKind::Read), (Role::Write, PermissionKind::Write)] {
+        let prefixes = bearer.prefixes().iter().filter(|_| bearer.has(role));
+        let ranges = prefixes.map(|prefix| KeyRange::prefix(keys::join(keys::KV, prefix)));
+        granted.permissions.extend(ranges.map(|range| Permission { kind, range }));
+    }
+    granted
 }
 
 #[cfg(test)]

@@ -1,9 +1,9 @@
 //! `/v1/services`: service registration and discovery.
 
-use api::coordinator::latest::{Instance, ServiceInstances};
+use api::coordinator::latest::{CheckRequest, Instance, RegisterRequest, ServiceInstances};
 use api::coordinator::{
-    Check, DeleteReply, InstanceStatus, InstanceValue, MAX_NAME_BYTES, RegisterRequest, Registered,
-    ServiceList, ServiceSummary, TargetGroup,
+    DeleteReply, InstanceStatus, MAX_NAME_BYTES, Registered, ServiceList, ServiceSummary,
+    TargetGroup,
 };
 use api::problem::Code;
 use axum::Router;
@@ -25,7 +25,6 @@ use super::params::{Params, invalid};
 use super::watch::{self, SseWatch};
 use super::{App, Authenticated, wire};
 use crate::error::ToProblem as _;
-use crate::health_checks;
 use crate::registry::{self, InstanceName, RegistryError, has_tags};
 use crate::store::{self, KeyRange, Record, WatchFilter};
 use crate::watch::cache::{Encoding, WatchSpec};
@@ -179,7 +178,7 @@ pub(super) async fn one(
 /// Register an instance
 ///
 /// Creates the registration or replaces it completely. Use `PATCH` to change individual fields.
-/// The instance keeps its health if its address, port and `check.http` stay the same.
+/// The instance keeps its health if its address, port and the target of its check stay the same.
 #[utoipa::path(put, path = "/v1/services/{service}/{instance}", tag = "services",
     request_body = RegisterRequest,
     params(ServicePath, InstancePath, IdempotencyKey),
@@ -196,11 +195,9 @@ pub(super) async fn register(
     Idempotent(idempotency, Json(body)): Idempotent<Json<RegisterRequest>>,
 ) -> Result<Json<Registered>, Problem> {
     let name = instance_name(service, instance)?;
-    let value = instance_value(body)?;
-    check_size(&app, &value)?;
-    let entry = registry::register(app.coordinator().once(idempotency), &name, &value).await?;
-    let ttl_seconds = value.check.and_then(|check| check.ttl_seconds);
-    Ok(Json(registered(name, entry, ttl_seconds)))
+    validate(&app, &body)?;
+    let entry = registry::register(app.coordinator().once(idempotency), &name, &body).await?;
+    Ok(Json(registered(name, entry, registry::ttl_seconds(&body))))
 }
 
 /// Update an instance
@@ -208,8 +205,8 @@ pub(super) async fn register(
 /// Applies a JSON merge patch (RFC 7396) to the registration atomically. Omitted fields keep their
 /// values, `null` removes a field or a `meta` entry, and `tags` is replaced as a whole.
 ///
-/// The instance keeps its lease unless `check.ttl_seconds` changes, and its health unless an HTTP
-/// check is added or removed. An update does not count as a heartbeat.
+/// The instance keeps its lease unless `check.ttl_seconds` changes, and its health unless an HTTP,
+/// TCP or gRPC check is added or removed. An update does not count as a heartbeat.
 #[utoipa::path(patch, path = "/v1/services/{service}/{instance}", tag = "services",
     request_body(content = Object, content_type = "application/merge-patch+json",
         description = "The fields of `RegisterRequest` to change.",
@@ -236,13 +233,10 @@ pub(super) async fn update(
         // The store copies what it changes for as long as a snapshot is held.
         drop(store);
         let current = registry::instance(&record).ok_or_else(|| name.not_found())?;
-        let Instance { address, port, tags, meta, check, .. } = current.clone();
-        let value =
-            instance_value(patch.apply(&RegisterRequest { address, port, tags, meta, check })?)?;
-        check_size(&app, &value)?;
-        if let Some(entry) = registry::try_update(coordinator, &record, &current, &value).await? {
-            let ttl_seconds = value.check.and_then(|check| check.ttl_seconds);
-            return Ok(Json(registered(name, entry, ttl_seconds)));
+        let new = patch.apply(&registry::request_of(current.clone()))?;
+        validate(&app, &new)?;
+        if let Some(entry) = registry::try_update(coordinator, &record, &current, &new).await? {
+            return Ok(Json(registered(name, entry, registry::ttl_seconds(&new))));
         }
     }
     let InstanceName { service, instance } = name;
@@ -263,11 +257,6 @@ impl From<RegistryError> for Problem {
             RegistryError::Failed(failure) => (*failure).into(),
         }
     }
-}
-
-fn check_size(app: &App, value: &InstanceValue) -> Result<(), Problem> {
-    let texts = value.tags.iter().chain(value.meta.keys()).chain(value.meta.values());
-    app.check_len(texts.map(String::len).sum())
 }
 
 /// Send a heartbeat
@@ -400,38 +389,42 @@ fn name(kind: &str, name: String) -> Result<String, Problem> {
     Err(invalid(detail))
 }
 
-fn instance_value(request: RegisterRequest) -> Result<InstanceValue, Problem> {
+fn validate(app: &App, request: &RegisterRequest) -> Result<(), Problem> {
     let RegisterRequest { address, port, tags, meta, check } = request;
     let usable = |c: char| !c.is_control() && !c.is_whitespace() && c != '/';
     if !(1..=255).contains(&address.len()) || !address.chars().all(usable) {
         return Err(invalid("address must be a host name or an IP address"));
     }
-    if port == 0 {
+    if *port == 0 {
         return Err(invalid("port must be between 1 and 65535"));
     }
-    if let Some(check) = &check {
-        validate_check(check, &address, port)?;
+    if let Some(check) = check {
+        validate_check(check).map_err(invalid)?;
+        registry::probe_definition(request).map_err(invalid)?;
     }
-    let has_http = check.as_ref().is_some_and(|check| check.http.is_some());
-    let status = has_http.then_some(InstanceStatus::Unknown);
-    Ok(InstanceValue { address, port, tags, meta, check, status })
+    app.check_len(tags.iter().chain(meta.keys()).chain(meta.values()).map(String::len).sum())
 }
 
-fn validate_check(check: &Check, address: &str, port: u16) -> Result<(), Problem> {
-    match (check.ttl_seconds, &check.http) {
-        (Some(1..=86_400), None) if check.interval_seconds.is_none() => Ok(()),
-        (Some(1..=86_400), None) => Err(invalid(
-            "check.interval_seconds applies only to an HTTP check; remove it or use check.http",
-        )),
-        (Some(_), None) => Err(invalid("check.ttl_seconds must be between 1 and 86400")),
-        (None, Some(http)) => {
-            health_checks::url(address, port, http)
-                .map_err(|reason| invalid(format!("check.http: {reason}")))?;
-            match check.interval_seconds {
-                None | Some(1..=3600) => Ok(()),
-                Some(_) => Err(invalid("check.interval_seconds must be between 1 and 3600")),
-            }
-        }
-        _ => Err(invalid("check must have exactly one of `ttl_seconds` and `http`")),
+fn validate_check(check: &CheckRequest) -> Result<(), &'static str> {
+    let targets = [&check.http, &check.tcp, &check.grpc].into_iter().flatten();
+    if targets.count() + usize::from(check.ttl_seconds.is_some()) != 1 {
+        return Err("check must have exactly one of `ttl_seconds`, `http`, `tcp` and `grpc`");
+    }
+    if check.grpc_tls && check.grpc.is_none() {
+        return Err("check.grpc_tls applies only to a gRPC check; remove it or use check.grpc");
+    }
+    if check.tls_skip_verify && check.http.is_none() && !check.grpc_tls {
+        return Err(
+            "check.tls_skip_verify applies only to check.http and check.grpc_tls; remove it",
+        );
+    }
+    match (check.ttl_seconds, check.interval_seconds) {
+        (Some(1..=86_400), None) | (None, None | Some(1..=3600)) => Ok(()),
+        (Some(1..=86_400), Some(_)) => Err(
+            "check.interval_seconds applies only to an HTTP, TCP or gRPC check; remove it or use \
+             check.http",
+        ),
+        (Some(_), _) => Err("check.ttl_seconds must be between 1 and 86400"),
+        (None, Some(_)) => Err("check.interval_seconds must be between 1 and 3600"),
     }
 }

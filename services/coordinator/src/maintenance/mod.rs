@@ -1,5 +1,6 @@
-//! The leader's maintenance task: lease expiry, clock ticks and automatic compaction.
+//! The leader's maintenance task: expiry of leases and Consul timers, clock ticks and automatic compaction.
 
+mod consul_expiry;
 pub(crate) mod leader_init;
 
 use std::collections::VecDeque;
@@ -13,6 +14,7 @@ use crate::config::Config;
 use crate::coordinator::Coordinator;
 use crate::error::{CommandError, Failure};
 use crate::store::{Command, Revision, Store};
+use consul_expiry::ConsulExpiry;
 use leader_init::LeaderInit;
 
 /// Maximum leases that one command expires.
@@ -23,6 +25,8 @@ const MIN_INTERVAL: Duration = Duration::from_millis(10);
 /// Limits of the interval at which an idle leader logs the time: see [`tick_interval_ms`].
 const MIN_TICK_MS: u64 = 100;
 const MAX_TICK_MS: u64 = 10_000;
+/// The least time that a timer counts as having left, so that ticks do not speed up before it fires.
+const MIN_TIMER_TTL_MS: u64 = 10_000;
 /// Revisions retained above 80% and above 95% of the quota.
 const RETAINED_NEAR_QUOTA: u64 = 1000;
 const RETAINED_AT_QUOTA: u64 = 10;
@@ -78,14 +82,14 @@ pub(crate) struct Maintenance {
 impl Maintenance {
     pub(crate) async fn run(mut self, stop: CancellationToken) {
         let (mut failing, mut samples, mut warned) = (None, RevisionSamples::default(), false);
-        let mut leadership = self.coordinator.leadership();
+        let (mut leadership, mut expiry) = (self.coordinator.leadership(), ConsulExpiry::default());
         loop {
             let quota = self.coordinator.quota_bytes();
             let store = self.coordinator.recent().await;
             warned = warn_of_quota(&store, quota, warned);
             drop(store);
             self.update_role_metric().await;
-            let outcome = self.run_once(&mut samples).await.err();
+            let outcome = self.run_once(&mut samples, &mut expiry).await.err();
             if failing != outcome {
                 self.report(outcome);
             }
@@ -113,10 +117,15 @@ impl Maintenance {
     }
 
     /// Runs one pass, if this node is the leader.
-    async fn run_once(&mut self, samples: &mut RevisionSamples) -> Result<(), Failure> {
+    async fn run_once(
+        &mut self,
+        samples: &mut RevisionSamples,
+        expiry: &mut ConsulExpiry,
+    ) -> Result<(), Failure> {
         if !self.leader_init.ensure_initialized().await? {
             return Ok(());
         }
+        expiry.run_once(&self.coordinator).await?;
         maintain_leases(&self.coordinator, self.leader_init.term_start_ms()).await?;
         compact(&self.coordinator, self.retention, samples).await
     }
@@ -130,19 +139,23 @@ impl Maintenance {
     }
 }
 
-/// Returns the time until the next lease expires or the next tick is due, at most [`MAX_INTERVAL`].
+/// Returns the time until the next lease or timer expires or the next tick is due, at most [`MAX_INTERVAL`].
 /// `term_start_ms` is `None` on a follower, which does neither.
 fn delay(store: &Store, now_ms: u64, term_start_ms: Option<u64>) -> Duration {
-    let next = store.leases.first_deadline_ms().zip(next_tick_ms(store, term_start_ms));
+    let deadlines = [store.leases.first_deadline_ms(), store.timers.first_deadline_ms()];
+    let next = deadlines.into_iter().flatten().min().zip(next_tick_ms(store, term_start_ms));
     let Some((expiry_ms, tick_ms)) = next else { return MAX_INTERVAL };
     // A tick that is still overdue was slow, or was rejected by a full disk.
     let next_ms = expiry_ms.min(if tick_ms > now_ms { tick_ms } else { now_ms + MIN_TICK_MS });
     Duration::from_millis(next_ms.saturating_sub(now_ms)).clamp(MIN_INTERVAL, MAX_INTERVAL)
 }
 
-/// Returns when the leader must log the time unless another command does, or `None` without leases.
+/// Returns when the leader must log the time unless another command does, or `None` without leases
+/// and timers.
 fn next_tick_ms(store: &Store, term_start_ms: Option<u64>) -> Option<u64> {
-    let ttl_ms = store.leases.by_deadline().next()?.ttl_seconds.saturating_mul(1000);
+    let lease_ms = store.leases.by_deadline().next().map(|it| it.ttl_seconds.saturating_mul(1000));
+    let timer_ms = store.timers.first_deadline_ms().map(|at| at.saturating_sub(store.now_ms()));
+    let ttl_ms = lease_ms.into_iter().chain(timer_ms.map(|ms| ms.max(MIN_TIMER_TTL_MS))).min()?;
     let term_age_ms = store.now_ms().saturating_sub(term_start_ms?);
     Some(store.now_ms() + tick_interval_ms(ttl_ms, term_age_ms))
 }

@@ -3,15 +3,17 @@
 //! Writing such a key through either API registers an instance. This module manages the leases of
 //! instances that send heartbeats, and decodes the keys.
 
+mod probe;
 mod update;
 
+pub(crate) use probe::probe_definition;
 pub(crate) use update::try_update;
 
-use api::coordinator::latest::Instance;
-use api::coordinator::{Check, InstanceValue, SERVICE_PREFIX};
+use api::coordinator::latest::{CheckRequest, Instance, Probe, RegisterRequest};
+use api::coordinator::{InstanceStatus, InstanceValue, SERVICE_PREFIX};
 use bytes::Bytes;
 use chassis::extract::strip_bom;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::coordinator::{Change, Coordinator};
 use crate::error::{CommandError, Failure};
@@ -70,6 +72,7 @@ pub(crate) fn instance(record: &Record) -> Option<Instance> {
     let (service, instance) = key.strip_prefix(SERVICE_PREFIX)?.split_once('/')?;
     let value: InstanceValue = serde_json::from_slice(strip_bom(&record.value)).ok()?;
     let reason = value.failure_reason(strip_bom(&record.value));
+    let probe = value.check.as_ref().and_then(|_| stored_probe(strip_bom(&record.value)));
     Some(Instance {
         service: service.to_owned(),
         instance: instance.to_owned(),
@@ -80,9 +83,34 @@ pub(crate) fn instance(record: &Record) -> Option<Instance> {
         check: value.check,
         status: value.status.unwrap_or_default(),
         reason,
+        probe,
         lease: (record.lease != LeaseId::NONE).then_some(api::coordinator::LeaseId(record.lease.0)),
         revision: record.mod_revision.0,
     })
+}
+
+/// Released versions ignore this field, so an invalid one must not hide the instance.
+fn stored_probe(json: &[u8]) -> Option<Probe> {
+    #[derive(Deserialize)]
+    struct Stored {
+        probe: Option<Probe>,
+    }
+    serde_json::from_slice::<Stored>(json).ok()?.probe
+}
+
+/// Returns the request that registers `instance` as it is.
+pub(crate) fn request_of(instance: Instance) -> RegisterRequest {
+    let Instance { address, port, tags, meta, check, probe, .. } = instance;
+    let check = check.map(|check| CheckRequest::from_parts(check, probe));
+    RegisterRequest { address, port, tags, meta, check }
+}
+
+fn is_probed(request: &RegisterRequest) -> bool {
+    request.check.as_ref().is_some_and(CheckRequest::is_probed)
+}
+
+pub(crate) fn ttl_seconds(request: &RegisterRequest) -> Option<u64> {
+    request.check.as_ref()?.ttl_seconds
 }
 
 /// Returns the instances of one service, or of all, that have all of `tags`, in key order.
@@ -106,19 +134,26 @@ struct StoredInstance {
     value: InstanceValue,
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    probe: Option<Probe>,
 }
 
-/// Encodes a registration. It keeps the health of `current` if both have the same HTTP check.
-fn encode(value: &InstanceValue, current: Option<Instance>) -> Vec<u8> {
-    let mut stored = StoredInstance { value: value.clone(), reason: None };
-    let http = |check: Option<&Check>| check?.http.clone();
+/// Encodes a registration. It keeps the health of `current` if both probe the same endpoint.
+fn encode(request: &RegisterRequest, current: Option<Instance>) -> Vec<u8> {
+    let (mut status, mut reason) = (is_probed(request).then_some(InstanceStatus::Unknown), None);
+    let target = |request: &RegisterRequest| {
+        let definition = probe_definition(request).ok().flatten()?;
+        Some((request.address.clone(), request.port, definition.endpoint))
+    };
     if let Some(current) = current
-        && let Some(path) = http(value.check.as_ref())
-        && (&current.address, current.port) == (&value.address, value.port)
-        && http(current.check.as_ref()) == Some(path)
+        && target(request).is_some_and(|new| target(&request_of(current.clone())) == Some(new))
     {
-        (stored.value.status, stored.reason) = (Some(current.status), current.reason);
+        (status, reason) = (Some(current.status), current.reason);
     }
+    let RegisterRequest { address, port, tags, meta, check } = request.clone();
+    let (check, probe) = check.map(CheckRequest::into_parts).unzip();
+    let value = InstanceValue { address, port, tags, meta, check, status };
+    let stored = StoredInstance { value, reason, probe: probe.flatten() };
     serde_json::to_vec(&stored).expect("serializing an instance cannot fail")
 }
 
@@ -126,15 +161,15 @@ fn encode(value: &InstanceValue, current: Option<Instance>) -> Vec<u8> {
 pub(crate) async fn register(
     change: Change<'_>,
     name: &InstanceName,
-    value: &InstanceValue,
+    request: &RegisterRequest,
 ) -> Result<Registered, RegistryError> {
     let current = current_instance(change.coordinator(), name).await?;
     let own = own_lease(current.as_ref());
-    let encoded = encode(value, current);
+    let encoded = encode(request, current);
     let registration = Registration {
         key: name.key(),
         value: encoded.into(),
-        ttl_seconds: value.check.as_ref().and_then(|check| check.ttl_seconds),
+        ttl_seconds: ttl_seconds(request),
         own,
     };
     change.register(registration).await.map_err(|error| match error {
@@ -213,8 +248,6 @@ fn own_lease(instance: Option<&Instance>) -> LeaseId {
 
 #[cfg(test)]
 mod tests {
-    use api::coordinator::InstanceStatus;
-
     use super::*;
 
     fn record(key: &'static str, value: &'static str) -> Record {

@@ -1,15 +1,15 @@
 //! Updates a registration in place with compare-and-swap.
 //!
 //! **Invariant:** the instance keeps its lease unless its TTL changes, and its health status unless
-//! its HTTP check is added or removed. An update is not a heartbeat.
+//! its HTTP, TCP or gRPC check is added or removed. An update is not a heartbeat.
 
-use api::coordinator::latest::Instance;
-use api::coordinator::{Check, InstanceStatus, InstanceValue};
+use api::coordinator::InstanceStatus;
+use api::coordinator::latest::{CheckRequest, Instance, RegisterRequest};
 use bytes::Bytes;
 use chassis::extract::decode_json;
 use serde_json::{Map, Value, json};
 
-use super::{RegistryError, put_if};
+use super::{RegistryError, is_probed, put_if, request_of, ttl_seconds};
 use crate::coordinator::Coordinator;
 use crate::error::{CommandError, Failure};
 use crate::store::{
@@ -22,14 +22,15 @@ pub(crate) async fn try_update(
     coordinator: &Coordinator,
     record: &Record,
     current: &Instance,
-    new: &InstanceValue,
+    new: &RegisterRequest,
 ) -> Result<Option<Registered>, RegistryError> {
     let key = record.key.to_bytes();
     let writer = writer_for(coordinator, &key).await?;
-    let Some(value) = updated_value(record, current, new) else {
+    let old = request_of(current.clone());
+    let Some(value) = updated_value(record, current.status, &old, new) else {
         return Ok(Some(Registered { revision: record.mod_revision, lease: record.lease }));
     };
-    let (old_ttl, new_ttl) = (ttl(current.check.as_ref()), ttl(new.check.as_ref()));
+    let (old_ttl, new_ttl) = (ttl_seconds(&old), ttl_seconds(new));
     // The TTL of a lease is fixed, so another TTL needs another lease.
     let new_lease = match new_ttl {
         _ if new_ttl == old_ttl => None,
@@ -71,13 +72,17 @@ async fn writer_for(coordinator: &Coordinator, key: &Bytes) -> Result<Coordinato
 
 /// The value to store, or `None` if no setting changes. Keeps unknown fields, which a client that
 /// wrote the key directly may have added.
-fn updated_value(record: &Record, current: &Instance, new: &InstanceValue) -> Option<Bytes> {
-    let InstanceValue { address, port, tags, meta, check, .. } = new;
-    if (address, port, tags, meta, check)
-        == (&current.address, &current.port, &current.tags, &current.meta, &current.check)
-    {
+fn updated_value(
+    record: &Record,
+    status: InstanceStatus,
+    old: &RegisterRequest,
+    new: &RegisterRequest,
+) -> Option<Bytes> {
+    if new == old {
         return None;
     }
+    let RegisterRequest { address, port, tags, meta, check } = new;
+    let (check, probe) = check.clone().map(CheckRequest::into_parts).unzip();
     let mut fields: Map<String, Value> = decode_json(&record.value).unwrap_or_default();
     let mut set = |name: &str, value: Value| match value {
         Value::Null => fields.remove(name),
@@ -88,24 +93,19 @@ fn updated_value(record: &Record, current: &Instance, new: &InstanceValue) -> Op
     set("tags", json!(tags));
     set("meta", json!(meta));
     set("check", json!(check));
-    match (has_http(current.check.as_ref()), has_http(check.as_ref())) {
+    if is_probed(old) || is_probed(new) {
+        set("probe", json!(probe));
+    }
+    match (is_probed(old), is_probed(new)) {
         (false, true) => set("status", json!(InstanceStatus::Unknown)),
         (true, false) => set("status", Value::Null),
-        (true, true) => set("status", json!(current.status)),
+        (true, true) => set("status", json!(status)),
         (false, false) => None,
     };
-    if !has_http(check.as_ref()) && has_http(current.check.as_ref()) {
+    if is_probed(old) && !is_probed(new) {
         fields.remove("reason");
     }
     Some(Value::Object(fields).to_string().into())
-}
-
-fn ttl(check: Option<&Check>) -> Option<u64> {
-    check?.ttl_seconds
-}
-
-fn has_http(check: Option<&Check>) -> bool {
-    check.is_some_and(|check| check.http.is_some())
 }
 
 async fn grant(coordinator: &Coordinator, ttl_seconds: u64) -> Result<LeaseId, RegistryError> {

@@ -17,7 +17,8 @@ use raft_node::{Encode, Entry, Group, RestoreError, SnapshotData, StateMachine};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::store::{Command, RangeReads, Reply, Snapshot, SnapshotError, Store};
+use crate::store::consul::{ConsulCommand, ConsulError, ConsulReply};
+use crate::store::{Command, DecodeError, RangeReads, Reply, Snapshot, SnapshotError, Store};
 use freed::FreedMemory;
 use pins::Pins;
 
@@ -259,21 +260,33 @@ impl StoreMachine {
 pub(crate) struct Outcome {
     pub(crate) reply: Reply,
     pub(crate) reads: RangeReads,
+    /// Set for a Consul command, whose `reply` is [`Reply::Done`].
+    pub(crate) consul: Option<Result<ConsulReply, ConsulError>>,
 }
 
-/// Applies the command in a log entry. `prepare` sees the command and the store before that.
+/// Applies the command in a log entry. `prepare` sees a [`Command`] and the store before that.
 pub(crate) fn apply_entry(
     store: &mut Store,
     entry: &Entry,
     prepare: impl FnOnce(&Command, &Store),
 ) -> Outcome {
-    // Skipping an undecodable entry would diverge from the members that can decode it.
-    let (stamp, author, command) = Command::decode_with_author(&entry.payload)
-        .unwrap_or_else(|error| panic!("cannot apply log entry {}: {error}", entry.index.0));
+    let mut reads = RangeReads::deferring();
+    if let Some(decoded) = ConsulCommand::decode(&entry.payload) {
+        let (stamp, author, command) = expect_decoded(decoded, entry);
+        store.enter_term(entry.term.0, stamp);
+        let consul = Some(store.apply_consul(author, stamp, command));
+        return Outcome { reply: Reply::Done, reads, consul };
+    }
+    let (stamp, author, command) =
+        expect_decoded(Command::decode_with_author(&entry.payload), entry);
     prepare(&command, store);
     store.enter_term(entry.term.0, stamp);
-    let mut reads = RangeReads::deferring();
-    Outcome { reply: store.apply_with(author, stamp, command, &mut reads), reads }
+    Outcome { reply: store.apply_with(author, stamp, command, &mut reads), reads, consul: None }
+}
+
+/// Skipping an undecodable entry would diverge from the members that can decode it.
+fn expect_decoded<T>(decoded: Result<T, DecodeError>, entry: &Entry) -> T {
+    decoded.unwrap_or_else(|error| panic!("cannot apply log entry {}: {error}", entry.index.0))
 }
 
 impl StateMachine for StoreMachine {

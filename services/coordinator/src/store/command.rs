@@ -6,7 +6,8 @@
 //!
 //! Each command is written with the oldest version that applies it correctly, and is proposed only
 //! if every member supports that version. Version 5 has the layout of version 2. No command has
-//! version 3 or 4: see `bootstrap::SALT_VERSION` and `config::OWNER`.
+//! version 3 or 4: see `bootstrap::SALT_VERSION` and `config::OWNER`. Version 6 is that of
+//! [`ConsulCommand`](super::consul::ConsulCommand), which has a layout of its own.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,7 @@ use super::txn::Txn;
 use super::validate::Overlaps;
 use super::wait_queue::Enqueue;
 
+/// The newest version of a [`Command`].
 const VERSION: u8 = 5;
 /// The newest version that every release can apply.
 const BASELINE_VERSION: u8 = 2;
@@ -103,8 +105,9 @@ pub struct Stamp {
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
     #[error(
-        "the command has version {0}, but this release supports only up to {VERSION}; run the \
-         release that wrote it"
+        "the command has version {0}, but this release supports only up to {newest}; run the \
+         release that wrote it",
+        newest = Command::VERSION
     )]
     Version(u8),
     #[error("the command is empty")]
@@ -115,7 +118,7 @@ pub enum DecodeError {
 
 impl Command {
     /// The newest version that this code writes and applies.
-    pub const VERSION: u8 = VERSION;
+    pub const VERSION: u8 = super::consul::VERSION;
 
     /// Returns the operation name for spans and metrics.
     #[must_use]
@@ -244,6 +247,9 @@ impl Command {
                 .map(|(stamp, caller, command)| (stamp, caller, Self::upgraded(command)))
                 .map_err(DecodeError::Malformed),
             Some((&VERSION, body)) => postcard::from_bytes(body).map_err(DecodeError::Malformed),
+            Some((&Self::VERSION, _)) => {
+                Err(DecodeError::Malformed(postcard::Error::DeserializeBadEnum))
+            }
             Some((version, _)) => Err(DecodeError::Version(*version)),
             None => Err(DecodeError::Empty),
         }

@@ -38,6 +38,7 @@ impl Mvcc {
         drop(log);
         self.log.drop_before(at);
         self.log.gaps.drop_before(at, self.revision);
+        self.catalog.compact(at);
         self.compacted = at;
         Ok(())
     }

@@ -34,6 +34,7 @@ impl Store {
     #[must_use]
     pub fn charged_bytes(&self) -> u64 {
         let heap = self.mvcc.heap_bytes + self.mvcc.log.heap_bytes() + self.leases.heap_bytes();
+        let heap = heap + self.mvcc.catalog.heap_bytes();
         self.used_bytes().max((heap / 8 * 7).saturating_sub(UNCHARGED_BYTES))
     }
 

@@ -1,4 +1,5 @@
-//! The deterministic MVCC store: keys with their history, leases, users and alarms.
+//! The deterministic MVCC store: keys with their history, leases, users and alarms, and the
+//! sessions and checks of the Consul-compatible API.
 //!
 //! [`Store::apply`] executes one [`Command`] at a time, and the same sequence of commands always
 //! produces the same state. Cloning a store is O(1) and shares all data, so reads, watches and
@@ -13,6 +14,7 @@ mod auth;
 mod command;
 mod command_author;
 mod compaction;
+pub(crate) mod consul;
 mod footprint;
 mod gaps;
 mod hash;
@@ -40,6 +42,7 @@ mod watch;
 
 use std::sync::Arc;
 
+use consul::Timers;
 use idempotency::AppliedAt;
 use imbl::OrdSet;
 use serde::{Deserialize, Serialize};
@@ -80,6 +83,7 @@ pub struct Store {
     /// Cached replies, by idempotency key.
     pub requests: Requests,
     pub auth: Auth,
+    pub(crate) timers: Timers,
     alarms: OrdSet<(u64, AlarmKind)>,
     /// Size of the last write that exceeded the quota, for as long as it still would.
     rejected_bytes: Option<u64>,
@@ -182,9 +186,14 @@ impl Store {
         // The term may also decrease, because a restored backup can come from a later term.
         if self.term != term {
             self.term = term;
-            self.leases.shift(stamp.now_ms.saturating_sub(self.now_ms));
+            self.shift_deadlines(stamp.now_ms.saturating_sub(self.now_ms));
             self.now_ms = self.now_ms.max(stamp.now_ms);
         }
+    }
+
+    fn shift_deadlines(&mut self, pause_ms: u64) {
+        self.leases.shift(pause_ms);
+        self.timers.shift(pause_ms);
     }
 
     /// Applies a command on behalf of the node itself.
@@ -220,7 +229,8 @@ impl Store {
             Command::Once { request, command } => self.execute_once(execution, request, *command),
             command => self.execute(execution, command),
         };
-        self.update_space_state(&mut reply, stamp.quota_bytes);
+        let rejected = reply.no_space_mut().map(|rejected| rejected.wanted);
+        self.update_space_state(rejected, stamp.quota_bytes);
         reply
     }
 
@@ -252,7 +262,7 @@ impl Store {
             Command::KeepAlive { id } => Reply::KeepAlive(self.keep_alive(id)),
             Command::Expire { leases } => Reply::Expire(self.expire(&leases)),
             Command::Resume => {
-                self.leases.shift(paused_ms);
+                self.shift_deadlines(paused_ms);
                 Reply::Done
             }
             Command::Tick => Reply::Done,

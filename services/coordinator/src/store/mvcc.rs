@@ -16,6 +16,7 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use serde::{Deserialize, Serialize};
 
+use super::consul::Catalog;
 use super::footprint;
 use super::gaps::Gaps;
 use super::ids::{KeyRange, LeaseId, Revision};
@@ -82,6 +83,7 @@ pub struct Mvcc {
     pub(super) keys: KeyMap,
     pub(super) counts: KeyCounts,
     pub(super) log: Log,
+    pub(super) catalog: Catalog,
     pub(super) bytes: u64,
     /// The estimated memory of `keys` and its records.
     pub(super) heap_bytes: u64,
@@ -95,6 +97,7 @@ impl Default for Mvcc {
             keys: OrdMap::new(),
             counts: KeyCounts::default(),
             log: Log::new(),
+            catalog: Catalog::default(),
             bytes: 0,
             heap_bytes: 0,
         }
@@ -164,9 +167,25 @@ impl Mvcc {
             .filter_map(move |(_, history)| visible(history, revision))
     }
 
+    /// Returns the decoded instances, nodes and sessions.
+    pub(crate) const fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    /// Returns the revision of the last retained write or delete in `range`, or 0.
+    pub(crate) fn last_change(&self, range: &KeyRange) -> Revision {
+        let histories = self.keys.range::<_, [u8]>(range.bounds());
+        let changes = histories.filter_map(|(_, history)| history.last());
+        changes.map(|record| record.mod_revision).max().unwrap_or_default()
+    }
+
+    pub(super) fn next_revision(&self) -> Revision {
+        self.log.gaps.next(self.revision)
+    }
+
     /// Starts writing the next revision.
     pub(super) fn write(&mut self) -> Writer<'_> {
-        let revision = self.log.gaps.next(self.revision);
+        let revision = self.next_revision();
         Writer { mvcc: self, revision, changes: Records::default() }
     }
 
@@ -195,18 +214,24 @@ impl Mvcc {
         let history = self.keys.entry(record.key.clone()).or_default();
         let was_live = history.last().map(|last| !last.is_delete());
         self.heap_bytes += append(history, &record);
-        self.count(&record, was_live);
+        self.index(&record, was_live);
     }
 
     pub(super) fn records(&self) -> impl Iterator<Item = &Record> {
         self.keys.iter().flat_map(|(_, history)| history.iter().map(Arc::as_ref))
     }
 
-    /// Counts a record that was appended to `keys`. `was_live` is `None` for a key without history.
-    fn count(&mut self, record: &Record, was_live: Option<bool>) {
+    /// Counts and indexes a record that was appended to `keys`. `was_live` is `None` for a key
+    /// without history.
+    fn index(&mut self, record: &Record, was_live: Option<bool>) {
         let change = KeyChange::written(record.mod_revision, was_live, !record.is_delete());
         self.counts.update(&self.keys, &record.key, change);
         self.bytes += record.cost();
+        if Catalog::indexes(&record.key) {
+            let history = self.keys.get(&*record.key);
+            let previous = history.and_then(|history| history.get(history.len().checked_sub(2)?));
+            self.catalog.update(previous.map(Arc::as_ref), record);
+        }
     }
 }
 
@@ -320,7 +345,7 @@ impl Writer<'_> {
     }
 
     fn record_change(&mut self, record: &Arc<Record>, was_live: Option<bool>) {
-        self.mvcc.count(record, was_live);
+        self.mvcc.index(record, was_live);
         self.changes.push(Arc::clone(record));
     }
 }

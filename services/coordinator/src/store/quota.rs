@@ -27,7 +27,7 @@ impl Store {
     /// Returns the replicated count of quota usage, in bytes.
     #[must_use]
     pub fn used_bytes(&self) -> u64 {
-        self.mvcc.bytes + self.leases.cost()
+        self.mvcc.bytes + self.leases.cost() + self.timers.cost()
     }
 
     pub(super) fn check_space(&self, more: u64, quota: u64) -> Result<(), NoSpace> {
@@ -45,12 +45,11 @@ impl Store {
         self.rejected_bytes.is_some() || self.has_alarm(AlarmKind::NoSpace)
     }
 
-    /// Updates the out-of-space state after a command that was rejected or may have reclaimed
-    /// space.
-    pub(super) fn update_space_state(&mut self, reply: &mut Reply, quota: u64) {
-        let rejected = reply.no_space_mut();
+    /// Updates the out-of-space state after a command that may have reclaimed space, or whose write
+    /// of `rejected` bytes did not fit.
+    pub(super) fn update_space_state(&mut self, rejected: Option<u64>, quota: u64) {
         let fits = |bytes: &u64| self.used_bytes().saturating_add(*bytes) <= quota;
-        let bytes = rejected.map(|rejected| rejected.wanted).or(self.rejected_bytes);
+        let bytes = rejected.or(self.rejected_bytes);
         self.rejected_bytes = bytes.filter(|bytes| !fits(bytes));
     }
 }

@@ -7,7 +7,8 @@
 //! 4. a list of [`Section`]s (since version 2).
 //!
 //! A store is written with the oldest version that reads it correctly. Version 4 has the layout of
-//! version 3, and is for state that only commands of version 5 create.
+//! version 3, and is for state that only commands of version 5 create. Version 5 adds the section
+//! of the Consul timers.
 //!
 //! The revision index and the keys of each lease are rebuilt from the records. New state gets a new
 //! section, omitted while it is empty, so that the encoding of existing state never changes.
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::Store;
 use super::auth::Auth;
 use super::command::AlarmKind;
+use super::consul::Timers;
 use super::gaps::Gaps;
 use super::idempotency::Requests;
 use super::ids::{LeaseId, Revision};
@@ -30,7 +32,9 @@ use super::lease::{Lease, Leases};
 use super::mvcc::{Mvcc, Record};
 use super::snapshot_input::SnapshotInput;
 
-const VERSION: u8 = 4;
+const VERSION: u8 = 5;
+/// The first version for state that commands of version 5 create.
+const WITH_ETCD_STATE: u8 = 4;
 /// The first version with revision gaps.
 const WITH_GAPS: u8 = 3;
 /// The version of a store without revision gaps. Every release reads it.
@@ -58,6 +62,8 @@ const SCOPED_LEASES: u8 = 4;
 const TERM: u8 = 5;
 /// Present, with an empty body, if the only compaction was at revision 0.
 const COMPACTED_AT_ZERO: u8 = 6;
+/// The deadlines of Consul sessions, checks and lock delays.
+const TIMERS: u8 = 7;
 
 #[derive(Serialize, Deserialize)]
 struct Head {
@@ -138,11 +144,13 @@ impl Store {
 
     /// Returns the oldest version that reads this store correctly.
     fn snapshot_version(&self) -> u8 {
-        if self.last_compaction() == Some(Revision(0))
+        if !self.timers.is_empty() {
+            VERSION
+        } else if self.last_compaction() == Some(Revision(0))
             || self.auth.has_bcrypt_hash()
             || self.changes_key_twice_in_revision()
         {
-            VERSION
+            WITH_ETCD_STATE
         } else if self.mvcc.log.gaps.is_empty() {
             WITHOUT_GAPS
         } else {
@@ -200,6 +208,10 @@ impl Store {
         if self.last_compaction() == Some(Revision(0)) {
             sections.push(section(COMPACTED_AT_ZERO, Vec::new()));
         }
+        if !self.timers.is_empty() {
+            let timers: Vec<_> = self.timers.iter().collect();
+            sections.push(section(TIMERS, write(&timers, Vec::new())));
+        }
         sections
     }
 
@@ -211,6 +223,7 @@ impl Store {
             SCOPED_LEASES => self.leases.set_scoped(read(&section.body)?),
             TERM => self.term = read(&section.body)?,
             COMPACTED_AT_ZERO => self.was_compacted_at_zero = true,
+            TIMERS => self.timers = Timers::from_image(read(&section.body)?),
             tag => return Err(SnapshotError::Section(tag)),
         }
         Ok(())
@@ -395,7 +408,7 @@ mod tests {
             store.apply(STAMP, compact(revision));
             store.encode()[0]
         });
-        assert_eq!(versions, [VERSION, WITHOUT_GAPS]);
+        assert_eq!(versions, [WITH_ETCD_STATE, WITHOUT_GAPS]);
     }
 
     #[test]

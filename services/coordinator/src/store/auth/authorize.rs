@@ -138,6 +138,18 @@ impl Auth {
         }
     }
 
+    pub(in crate::store) fn identify_author<'a>(
+        &'a self,
+        author: Author<'a>,
+        now_ms: u64,
+    ) -> Result<Identity<'a>, Denied> {
+        match author {
+            Author::Caller(caller) => self.identify(caller, now_ms),
+            Author::Certificate(_) if !self.enabled => Ok(Identity::Unlimited),
+            Author::Certificate(name) => Ok(Identity::User(name)),
+        }
+    }
+
     fn identify_actor<'a>(&'a self, actor: &'a Actor, now_ms: u64) -> Result<Identity<'a>, Denied> {
         match actor {
             Actor::Caller(caller) => self.identify(*caller, now_ms),
@@ -212,6 +224,20 @@ impl Auth {
         }
     }
 
+    /// Fails unless the client may write at least one key.
+    pub(in crate::store) fn check_any_write(&self, identity: Identity<'_>) -> Result<(), Denied> {
+        let allows_write = |permission: &Permission| permission.grants(Access::Write);
+        let is_writer = match identity {
+            Identity::Unlimited | Identity::Anonymous => false,
+            Identity::User(name) => (self.users.get(name).into_iter())
+                .flat_map(|user| user.roles.iter().filter_map(|role| self.roles.get(role)))
+                .flatten()
+                .any(allows_write),
+            Identity::Granted(granted) => granted.permissions.iter().any(allows_write),
+        };
+        if is_writer { Ok(()) } else { self.check_root(identity) }
+    }
+
     pub(crate) fn check_root(&self, identity: Identity<'_>) -> Result<(), Denied> {
         match identity {
             Identity::Unlimited => Ok(()),
@@ -276,11 +302,7 @@ impl Store {
         if !self.auth.enabled || is_node || matches!(command, Command::KeepAlive { .. }) {
             return Ok(());
         }
-        let identity = match author {
-            Author::Caller(caller) => self.auth.identify(caller, self.now_ms)?,
-            Author::Certificate(name) => Identity::User(name),
-        };
-        self.authorize_as(identity, command)
+        self.authorize_as(self.auth.identify_author(author, self.now_ms)?, command)
     }
 
     /// Authorizes a command before it is proposed, for an actor that the log cannot represent. The

@@ -1,4 +1,6 @@
-//! The [`Coordinator`] handle, through which both APIs propose commands and read snapshots.
+//! The [`Coordinator`] handle, through which all APIs propose commands and read snapshots.
+
+mod consul;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -406,31 +408,21 @@ impl Coordinator {
     /// Proposes a command and waits until it has been applied.
     async fn submit(&self, command: &Command, author: Author<'_>) -> Result<Outcome, Failure> {
         // A compaction makes the surcharge obsolete, and it would keep the NOSPACE alarm raised.
-        let surcharge =
-            if command.is_compaction() { 0 } else { self.inner.shared_store.surcharge_bytes() };
-        let surcharge = surcharge.min(self.quota_bytes());
-        let stamp = Stamp { now_ms: self.now_ms(), quota_bytes: self.quota_bytes() - surcharge };
-        let (encoded, group) = (command.encode_with_author(stamp, author), &self.inner.group);
-        let proposed = async {
-            match command.is_freeing() {
-                true => group.propose_freeing(encoded).await,
-                false if command.is_txn() && !self.has_disk_space() => Err(ProposeError::DiskFull),
-                false => group.propose(encoded).await,
-            }
+        let surcharge = if command.is_compaction() { 0 } else { self.surcharge_bytes() };
+        let stamp = self.stamp(surcharge);
+        let space = match command.is_freeing() {
+            true => SpaceUse::Frees,
+            false if command.is_txn() => SpaceUse::Grows,
+            false => SpaceUse::Little,
         };
         let span = trace::command(command);
-        let outcome = match tokio::time::timeout(COMMAND_TIMEOUT, span.instrument(proposed)).await {
-            Ok(outcome) => outcome.map_err(Failure::from),
-            Err(_elapsed) => Err(Failure::Indeterminate),
-        };
-        if outcome.is_err() {
-            self.inner.metrics.proposals_failed.inc();
-        }
+        let outcome =
+            span.instrument(self.replicate(command.encode_with_author(stamp, author), space)).await;
         trace::finish(
             span,
-            outcome.as_ref().map(|applied| &applied.reply.reply).map_err(|failure| *failure),
+            outcome.as_ref().map(|outcome| &outcome.reply).map_err(|failure| *failure),
         );
-        let mut outcome = outcome?.reply;
+        let mut outcome = outcome?;
         if let Some(full) = outcome.reply.no_space_mut() {
             full.used += surcharge;
             full.quota += surcharge;
@@ -440,6 +432,44 @@ impl Coordinator {
             _ => Ok(outcome),
         }
     }
+
+    fn surcharge_bytes(&self) -> u64 {
+        self.inner.shared_store.surcharge_bytes().min(self.quota_bytes())
+    }
+
+    fn stamp(&self, surcharge_bytes: u64) -> Stamp {
+        Stamp { now_ms: self.now_ms(), quota_bytes: self.quota_bytes() - surcharge_bytes }
+    }
+
+    /// Appends an encoded command to the log and waits until it has been applied.
+    async fn replicate(&self, encoded: Bytes, space: SpaceUse) -> Result<Outcome, Failure> {
+        let group = &self.inner.group;
+        let proposed = async {
+            match space {
+                SpaceUse::Frees => group.propose_freeing(encoded).await,
+                SpaceUse::Grows if !self.has_disk_space() => Err(ProposeError::DiskFull),
+                SpaceUse::Grows | SpaceUse::Little => group.propose(encoded).await,
+            }
+        };
+        let outcome = match tokio::time::timeout(COMMAND_TIMEOUT, proposed).await {
+            Ok(applied) => applied.map(|applied| applied.reply).map_err(Failure::from),
+            Err(_elapsed) => Err(Failure::Indeterminate),
+        };
+        if outcome.is_err() {
+            self.inner.metrics.proposals_failed.inc();
+        }
+        outcome
+    }
+}
+
+/// The effect of a command on the disk, which decides whether a full disk rejects it.
+#[derive(Clone, Copy, Debug)]
+enum SpaceUse {
+    Frees,
+    /// It needs space in the log only.
+    Little,
+    /// It also needs space in the next snapshot.
+    Grows,
 }
 
 /// One change with an optional idempotency key. Each method consumes it, because a second change
@@ -480,7 +510,7 @@ impl<'a> Change<'a> {
             let result = snapshot.read_with(&txn, &mut reads).map_err(CommandError::Refused)?;
             return Ok((result, reads));
         }
-        let Outcome { reply, reads } = self.execute(Command::Txn(txn)).await?;
+        let Outcome { reply, reads, .. } = self.execute(Command::Txn(txn)).await?;
         match reply {
             Reply::Txn(result) => Ok((result.map_err(CommandError::Refused)?, reads)),
             reply => unexpected(&reply),

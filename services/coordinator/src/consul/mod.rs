@@ -1,0 +1,52 @@
+//! The parts of the Consul-compatible API that do not depend on HTTP, and its DNS server.
+//!
+//! Consul runs an agent on every host. Here, all members together act as one [`Agent`] with one
+//! node, so that any member accepts any heartbeat. The replicated state is in
+//! [`store::consul`](crate::store::consul), and the HTTP handlers are in `handlers::consul`.
+
+mod agent;
+mod datacenters;
+pub(crate) mod dns;
+pub(crate) mod duration;
+pub(crate) mod filter;
+mod scope;
+mod settings;
+pub(crate) mod view;
+mod wakeups;
+pub(crate) mod wire;
+
+use std::sync::Arc;
+
+use chassis::{Context, ServiceConfig, StartError};
+
+pub(crate) use agent::{Agent, SERVER_SERVICE, Server, servers};
+pub(crate) use datacenters::Datacenters;
+pub(crate) use scope::Scope;
+pub(crate) use settings::{ConsulSettings, LISTENER};
+pub(crate) use wakeups::Wakeups;
+
+use crate::coordinator::Coordinator;
+
+/// The state that the HTTP API and the DNS server share.
+pub(crate) struct Consul {
+    pub(crate) agent: Agent,
+    pub(crate) datacenters: Datacenters,
+    pub(crate) wakeups: Wakeups,
+}
+
+impl Consul {
+    /// Creates the state and starts the task that wakes blocking queries.
+    pub(crate) fn start(
+        context: &Context<impl ServiceConfig>,
+        settings: &ConsulSettings,
+        coordinator: &Coordinator,
+    ) -> Result<Arc<Self>, StartError> {
+        let wakeups = Wakeups::new(&context.metrics);
+        context.tasks.spawn(wakeups.clone().run(coordinator.clone(), context.stop.clone()));
+        Ok(Arc::new(Self {
+            agent: Agent::new(settings, [context.url(), context.peer_url()]),
+            datacenters: Datacenters::new(settings, &context.trust).map_err(StartError::new)?,
+            wakeups,
+        }))
+    }
+}

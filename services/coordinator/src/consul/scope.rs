@@ -1,0 +1,108 @@
+//! The data that a query reads, which determines its index, its permissions and its wakeups.
+//!
+//! **Invariant:** the index of a scope rises with every change in it, deletes included, and never
+//! falls. It is the same on all members at the same revision.
+
+use api::coordinator::SERVICE_PREFIX;
+use bytes::Bytes;
+
+use super::wakeups::Topic;
+use crate::coordinator::Coordinator;
+use crate::error::Failure;
+use crate::store::consul::keys;
+use crate::store::{KeyRange, Revision, Store};
+
+#[derive(Clone, Debug)]
+pub(crate) enum Scope {
+    /// One key of the store.
+    Key(Bytes),
+    /// The keys of the store with this prefix.
+    Prefix(Bytes),
+    /// One session. Its ID is a secret, so any authenticated client may read it.
+    Session(String),
+    /// The instances of one service with their checks and nodes.
+    Health(String),
+    /// The instances of one service with their nodes, without checks.
+    Definitions(String),
+    /// The instances of all services with their nodes, without checks.
+    AllDefinitions,
+    /// All instances, checks and nodes.
+    Everything,
+}
+
+impl Scope {
+    /// A compaction discards the revisions of deletes, so the compacted revision stands in for them.
+    pub(crate) fn index(&self, store: &Store) -> Revision {
+        let (mvcc, catalog) = (&store.mvcc, store.mvcc.catalog());
+        let of_key = |key: &Bytes| mvcc.last_change(&KeyRange::One(key.clone()));
+        let nodes_of = |service| {
+            let mut nodes: Vec<_> = catalog.service(service).map(|it| it.node.as_str()).collect();
+            nodes.dedup();
+            nodes.into_iter()
+        };
+        let last_change = match self {
+            Self::Key(key) => match mvcc.get(key) {
+                Some(record) => return record.mod_revision,
+                None => of_key(key),
+            },
+            Self::Prefix(prefix) => mvcc.last_change(&KeyRange::prefix(prefix.clone())),
+            Self::Session(id) => return Self::Key(keys::join(keys::SESSIONS, id)).index(store),
+            Self::Health(service) => nodes_of(service)
+                .map(|node| of_key(&keys::join(keys::NODES, node)))
+                .fold(catalog.last_changes(Some(service)).any, Revision::max),
+            Self::Definitions(service) => nodes_of(service)
+                .filter_map(|node| Some(catalog.node(node)?.modify_index.min(mvcc.revision())))
+                .fold(catalog.last_changes(Some(service)).definition, Revision::max),
+            // The removal of a node leaves a definition change only if it had instances.
+            Self::AllDefinitions => (catalog.nodes())
+                .filter(|(name, _)| catalog.instances_on(name, None).next().is_some())
+                .map(|(_, node)| node.modify_index.min(mvcc.revision()))
+                .fold(catalog.last_changes(None).definition, Revision::max),
+            Self::Everything => {
+                let nodes = mvcc.last_change(&KeyRange::prefix(keys::NODES.into()));
+                nodes.max(catalog.last_changes(None).any)
+            }
+        };
+        last_change.max(mvcc.compacted()).max(Revision::FIRST)
+    }
+
+    /// Returns the topics whose changes can move the index.
+    pub(crate) fn topics(&self) -> Vec<Topic> {
+        let nodes = || Topic::Prefix(keys::NODES.into());
+        match self {
+            Self::Key(key) => vec![Topic::Key(key.clone())],
+            Self::Prefix(prefix) => vec![Topic::Prefix(prefix.clone())],
+            Self::Session(id) => vec![Topic::Key(keys::join(keys::SESSIONS, id))],
+            Self::Health(service) | Self::Definitions(service) => {
+                vec![Topic::Service(service.to_lowercase()), nodes()]
+            }
+            Self::AllDefinitions | Self::Everything => {
+                vec![Topic::Prefix(SERVICE_PREFIX.into()), nodes()]
+            }
+        }
+    }
+
+    /// Fails unless the client may read all of the scope. A result is never silently incomplete.
+    pub(crate) fn authorize(
+        &self,
+        coordinator: &Coordinator,
+        store: &Store,
+    ) -> Result<(), Failure> {
+        let may_read = |range: KeyRange| coordinator.may_read(store, &range);
+        match self {
+            Self::Key(key) => may_read(KeyRange::One(key.clone())),
+            Self::Prefix(prefix) => may_read(KeyRange::prefix(prefix.clone())),
+            Self::Session(_) => coordinator.user(store).map(drop),
+            Self::Health(service) | Self::Definitions(service) => {
+                may_read(KeyRange::prefix(format!("{SERVICE_PREFIX}{service}/").into()))?;
+                // Instances whose service name differs in case have other keys.
+                (store.mvcc.catalog().service(service))
+                    .filter(|instance| instance.service.name != *service)
+                    .try_for_each(|instance| may_read(KeyRange::One(instance.key.clone())))
+            }
+            Self::AllDefinitions | Self::Everything => {
+                may_read(KeyRange::prefix(SERVICE_PREFIX.into()))
+            }
+        }
+    }
+}

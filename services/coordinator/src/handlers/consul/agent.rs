@@ -1,0 +1,239 @@
+//! The services and checks of `/v1/agent`, which are those of the agent's node.
+
+use api::problem::Code;
+use axum::extract::Request;
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse as _, Response};
+use chassis::problem::Problem;
+use serde::Serialize;
+use serde_json::{Value, json};
+
+use super::blocking::QueryResult;
+use super::call::Call;
+use super::catalog::by_id;
+use super::check_request::{parse_status, truncate_output};
+use super::error::{bad_request, rejected};
+use super::fields::{Fields, read_json};
+use super::list::{Document, filtered};
+use crate::consul::Scope;
+use crate::consul::view::{CheckEntry, ServiceEntry};
+use crate::consul::wire::Element as _;
+use crate::error::CommandError;
+use crate::store::Store;
+use crate::store::consul::{
+    AGENT, CatalogRegistration, Check, CheckKind, CheckRegistration, CheckUpdate, ConsulCommand,
+    ConsulError, ConsulReply, Health, Removal, SERF_HEALTH, UpdateSource,
+};
+
+const NODE_MAINTENANCE: &str = "_node_maintenance";
+const SERVICE_MAINTENANCE: &str = "_service_maintenance:";
+
+pub(super) async fn services(call: Call) -> Result<Response, Problem> {
+    let filter = call.params.filter(ServiceEntry::SHAPE)?;
+    let result = call.read(Scope::AllDefinitions).await?;
+    let instances = call.view(&result.store, &[]).instances_on(AGENT, None);
+    let document = Document::new(&call).object(by_id(filtered(instances, filter).collect()));
+    Ok(result.respond(document.into_response(&call, result.store.revision())))
+}
+
+pub(super) async fn checks(call: Call) -> Result<Response, Problem> {
+    let filter = call.params.filter(CheckEntry::SHAPE)?;
+    let result = call.read(Scope::Everything).await?;
+    let mut checks = call.view(&result.store, &[]).checks_on(AGENT);
+    checks.retain(|entry| entry.check().id != SERF_HEALTH);
+    checks.sort_by(|a, b| a.check().id.cmp(&b.check().id));
+    checks.dedup_by(|a, b| a.check().id == b.check().id);
+    let by_id = filtered(checks, filter).map(|entry| (entry.check().id.clone(), entry));
+    Ok(result
+        .respond(Document::new(&call).object(by_id).into_response(&call, result.store.revision())))
+}
+
+/// Responds with one instance. With `?hash`, it waits until the instance's content hash differs.
+pub(super) async fn service(call: Call) -> Result<Response, Problem> {
+    #[derive(Serialize)]
+    struct WithHash<'a> {
+        #[serde(flatten)]
+        service: &'a ServiceEntry,
+        #[serde(rename = "ContentHash")]
+        hash: &'a str,
+    }
+    let id = call.name("service ID")?;
+    let hash = |entry: &ServiceEntry| format!("{:016x}", entry.instance.modify_index.0);
+    let scope =
+        Scope::Definitions(service_name(&call, &id).await?.ok_or_else(|| unknown_service(&id))?);
+    let has_changed = |result: &QueryResult| {
+        find(&call, &result.store, &id).is_none_or(|it| call.params.get("hash") != Some(&hash(&it)))
+    };
+    let result = call.query_until(scope, has_changed).await?;
+    let entry = find(&call, &result.store, &id).ok_or_else(|| unknown_service(&id))?;
+    // The instance may have moved to another service meanwhile.
+    call.read(Scope::Definitions(entry.instance.service.name.clone())).await?;
+    let hash = hash(&entry);
+    let body = call.json(&WithHash { service: &entry, hash: &hash });
+    Ok(result.respond(([("x-consul-contenthash", hash)], body)))
+}
+
+fn find(call: &Call, store: &Store, id: &str) -> Option<ServiceEntry> {
+    let entries = call.view(store, &[]).instances_on(AGENT, Some(id));
+    entries.into_iter().min_by_key(|entry| entry.instance.is_native)
+}
+
+/// Returns the service of an instance, whose name decides who may read it.
+async fn service_name(call: &Call, id: &str) -> Result<Option<String>, Problem> {
+    call.authenticate().await?;
+    Ok(find(call, &*call.snapshot().await?, id).map(|entry| entry.instance.service.name.clone()))
+}
+
+fn unknown_service(id: &str) -> Problem {
+    rejected(CommandError::Refused(ConsulError::UnknownService(id.to_owned())))
+}
+
+pub(super) async fn health_by_name(call: Call, headers: HeaderMap) -> Result<Response, Problem> {
+    let name = call.name("service name")?;
+    let result = call.read(Scope::Health(name.clone())).await?;
+    let mut entries = call.view(&result.store, &[]).service(&name);
+    entries.retain(|entry| entry.instance.node == AGENT);
+    let body = Value::from_iter(entries.iter().map(health_json));
+    Ok(health_response(&call, &headers, &entries, &body))
+}
+
+pub(super) async fn health_by_id(call: Call, headers: HeaderMap) -> Result<Response, Problem> {
+    let (id, mut entry) = (call.name("service ID")?, None);
+    if let Some(name) = service_name(&call, &id).await? {
+        let result = call.read(Scope::Health(name.clone())).await?;
+        entry = find(&call, &result.store, &id).filter(|entry| entry.instance.service.name == name);
+    }
+    let absent = || json!({"AggregatedStatus": "critical", "Service": null, "Checks": null});
+    let body = entry.as_ref().map_or_else(absent, health_json);
+    Ok(health_response(&call, &headers, entry.as_slice(), &body))
+}
+
+/// Returns the status that load balancers check for, and the aggregated status as text.
+fn aggregate(entries: &[ServiceEntry]) -> (StatusCode, &'static str) {
+    let checks = || entries.iter().flat_map(|it| it.node_checks().chain(&it.instance.checks));
+    match entries.iter().map(ServiceEntry::health).max() {
+        None => (StatusCode::NOT_FOUND, "critical"),
+        Some(Health::Passing) => (StatusCode::OK, "passing"),
+        Some(Health::Warning) => (StatusCode::TOO_MANY_REQUESTS, "warning"),
+        Some(Health::Critical) if checks().any(|check| check.kind == CheckKind::Maintenance) => {
+            (StatusCode::SERVICE_UNAVAILABLE, "maintenance")
+        }
+        Some(Health::Critical) => (StatusCode::SERVICE_UNAVAILABLE, "critical"),
+    }
+}
+
+fn health_json(entry: &ServiceEntry) -> Value {
+    let (_, status) = aggregate(std::slice::from_ref(entry));
+    json!({"AggregatedStatus": status, "Service": entry, "Checks": entry.own_checks().collect::<Vec<_>>()})
+}
+
+fn health_response(
+    call: &Call,
+    headers: &HeaderMap,
+    entries: &[ServiceEntry],
+    body: &Value,
+) -> Response {
+    let (status, text) = aggregate(entries);
+    let accepts_text =
+        headers.get(header::ACCEPT).is_some_and(|it| it.as_bytes().starts_with(b"text/plain"));
+    match call.params.get("format").map_or(accepts_text, |format| format == "text") {
+        true => (status, text).into_response(),
+        false => (status, call.json(body)).into_response(),
+    }
+}
+
+pub(super) async fn deregister_service(call: Call) -> Result<(), Problem> {
+    let id = call.name("service ID")?;
+    if remove(&call, Removal::Service(id.clone())).await? {
+        Ok(())
+    } else {
+        Err(unknown_service(&id))
+    }
+}
+
+pub(super) async fn deregister_check(call: Call) -> Result<(), Problem> {
+    let id = call.name("check ID")?;
+    match remove(&call, Removal::Check(id.clone())).await? {
+        true => Ok(()),
+        false => Err(Problem::new(Code::NotFound, ConsulError::UnknownCheck(id))),
+    }
+}
+
+/// Returns false if there was nothing to remove.
+async fn remove(call: &Call, removal: Removal) -> Result<bool, Problem> {
+    let reply = call.apply(ConsulCommand::Deregister { node: AGENT.to_owned(), removal }).await?;
+    Ok(reply == ConsulReply::Removed(true))
+}
+
+pub(super) async fn pass(call: Call) -> Result<(), Problem> {
+    heartbeat(&call, Health::Passing, call.params.get("note").unwrap_or_default()).await
+}
+
+pub(super) async fn warn(call: Call) -> Result<(), Problem> {
+    heartbeat(&call, Health::Warning, call.params.get("note").unwrap_or_default()).await
+}
+
+pub(super) async fn fail(call: Call) -> Result<(), Problem> {
+    heartbeat(&call, Health::Critical, call.params.get("note").unwrap_or_default()).await
+}
+
+pub(super) async fn update_check(call: Call, request: Request) -> Result<(), Problem> {
+    let body = read_json(request).await?;
+    let fields = Fields::of(&body)?;
+    heartbeat(&call, parse_status(&fields.text("Status")?)?, &fields.text("Output")?).await
+}
+
+async fn heartbeat(call: &Call, status: Health, output: &str) -> Result<(), Problem> {
+    let (id, output) = (call.name("check ID")?, truncate_output(output));
+    let update = CheckUpdate { id, status, output, source: UpdateSource::Heartbeat };
+    call.apply(ConsulCommand::UpdateCheck(update)).await.map(drop)
+}
+
+pub(super) async fn service_maintenance(call: Call) -> Result<(), Problem> {
+    let id = call.name("service ID")?;
+    let check_id = format!("{SERVICE_MAINTENANCE}{id}");
+    if enables_maintenance(&call)? {
+        return start_maintenance(&call, id, check_id).await;
+    }
+    let exists =
+        remove(&call, Removal::Check(check_id)).await? || service_name(&call, &id).await?.is_some();
+    if exists { Ok(()) } else { Err(unknown_service(&id)) }
+}
+
+pub(super) async fn node_maintenance(call: Call) -> Result<(), Problem> {
+    match enables_maintenance(&call)? {
+        true => start_maintenance(&call, String::new(), NODE_MAINTENANCE.to_owned()).await,
+        false => remove(&call, Removal::Check(NODE_MAINTENANCE.to_owned())).await.map(drop),
+    }
+}
+
+fn enables_maintenance(call: &Call) -> Result<bool, Problem> {
+    let enable = call.params.boolean("enable")?.filter(|_| call.params.get("enable") != Some(""));
+    enable.ok_or_else(|| bad_request("Missing value for enable"))
+}
+
+/// Registers the critical check that stands for maintenance. `service_id` is empty for the node.
+async fn start_maintenance(
+    call: &Call,
+    service_id: String,
+    check_id: String,
+) -> Result<(), Problem> {
+    let (subject, name) = match service_id.is_empty() {
+        true => ("node", "Node Maintenance Mode"),
+        false => ("service", "Service Maintenance Mode"),
+    };
+    let notes = match call.params.get("reason").unwrap_or_default() {
+        "" => format!(
+            "Maintenance mode is enabled for this {subject}, but no reason was provided. This is a \
+             default message."
+        ),
+        reason => truncate_output(reason),
+    };
+    let check = Check {
+        notes,
+        ..Check::new(check_id, name.to_owned(), Health::Critical, CheckKind::Maintenance)
+    };
+    let checks = vec![CheckRegistration { service_id, check }];
+    let registration = CatalogRegistration { checks, ..CatalogRegistration::default() };
+    call.apply(ConsulCommand::Register(Box::new(registration))).await.map(drop)
+}

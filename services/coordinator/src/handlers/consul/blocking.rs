@@ -1,0 +1,131 @@
+//! Blocking queries: `?index=N` delays the response until the index of the result exceeds N.
+
+use std::time::Duration;
+
+use axum::extract::Request;
+use axum::http::{HeaderName, HeaderValue, Method};
+use axum::response::{IntoResponse, Response};
+use chassis::long_poll;
+use chassis::problem::Problem;
+use tokio::time::Instant;
+
+use super::call::Call;
+use super::error::failed;
+use super::params::Params;
+use crate::consul::Scope;
+use crate::error::Failure;
+use crate::store::{Revision, Snapshot};
+
+const DEFAULT_WAIT: Duration = Duration::from_secs(300);
+const MAX_WAIT: Duration = Duration::from_secs(600);
+/// Up to this fraction is added to the wait, so that queries do not all return together.
+const JITTER: f64 = 1.0 / 16.0;
+/// Subtracted from the client's deadline, so that the response still arrives in time.
+const DEADLINE_MARGIN: Duration = Duration::from_millis(50);
+
+const INDEX: HeaderName = HeaderName::from_static("x-consul-index");
+const KNOWN_LEADER: HeaderName = HeaderName::from_static("x-consul-knownleader");
+const LAST_CONTACT: HeaderName = HeaderName::from_static("x-consul-lastcontact");
+
+/// Returns true for a request that may wait longer than the request timeout.
+pub(super) fn may_block(request: &Request) -> bool {
+    let query = request.uri().query().unwrap_or_default();
+    request.method() == Method::GET
+        && query.split('&').any(|pair| pair.starts_with("index=") || pair.starts_with("hash="))
+}
+
+/// Returns the longest time for which a query with these parameters blocks.
+pub(super) fn longest_wait(params: &Params) -> Result<Duration, Problem> {
+    Ok(wait(params)?.mul_f64(1.0 + JITTER))
+}
+
+fn wait(params: &Params) -> Result<Duration, Problem> {
+    Ok(params.wait()?.filter(|wait| !wait.is_zero()).unwrap_or(DEFAULT_WAIT).min(MAX_WAIT))
+}
+
+/// The state that a query responds with.
+pub(super) struct QueryResult {
+    pub(super) store: Snapshot,
+    pub(super) index: Revision,
+    has_leader: bool,
+}
+
+impl QueryResult {
+    /// Adds the headers without which clients cannot parse the response, even a 404.
+    pub(super) fn respond(&self, response: impl IntoResponse) -> Response {
+        let mut response = response.into_response();
+        let headers = response.headers_mut();
+        headers.insert(INDEX, self.index.0.into());
+        let has_leader = if self.has_leader { "true" } else { "false" };
+        headers.insert(KNOWN_LEADER, HeaderValue::from_static(has_leader));
+        headers.insert(LAST_CONTACT, HeaderValue::from_static("0"));
+        response
+    }
+}
+
+impl Call {
+    /// Authorizes a read of `scope`, and waits as `?index` and `?wait` demand.
+    pub(super) async fn query(&self, scope: Scope) -> Result<QueryResult, Problem> {
+        let known = Revision(self.params.index()?);
+        self.query_until(scope, |result| result.index > known).await
+    }
+
+    /// Reads `scope` without waiting.
+    pub(super) async fn read(&self, scope: Scope) -> Result<QueryResult, Problem> {
+        self.evaluate(&scope, self.snapshot().await?)
+    }
+
+    /// Like [`query`](Self::query), but waits until `has_changed` holds, whatever the index.
+    pub(super) async fn query_until(
+        &self,
+        scope: Scope,
+        has_changed: impl Fn(&QueryResult) -> bool,
+    ) -> Result<QueryResult, Problem> {
+        let wait = wait(&self.params)?;
+        let result = self.evaluate(&scope, self.snapshot().await?)?;
+        if has_changed(&result) {
+            return Ok(result);
+        }
+        // The store copies what it changes for as long as a snapshot is held.
+        drop(result);
+        Box::pin(self.block(&scope, wait, has_changed)).await
+    }
+
+    /// A local read after a wakeup is still linearizable, because it is at least as new as the
+    /// read at the start of the request. "No change" is confirmed with the leader.
+    async fn block(
+        &self,
+        scope: &Scope,
+        wait: Duration,
+        has_changed: impl Fn(&QueryResult) -> bool,
+    ) -> Result<QueryResult, Problem> {
+        let mut end = Instant::now() + wait.mul_f64(1.0 + JITTER * rand::random::<f64>());
+        if let Some(deadline) = self.deadline.and_then(|it| it.0.checked_sub(DEADLINE_MARGIN)) {
+            end = end.min(deadline.into());
+        }
+        let (coordinator, is_stale) = (self.app.coordinator(), self.params.is_stale()?);
+        let waiter = self.consul.wakeups.register(scope.topics());
+        loop {
+            let result = self.evaluate(scope, coordinator.recent().await)?;
+            if has_changed(&result) {
+                return Ok(result);
+            }
+            drop(result);
+            tokio::select! {
+                () = long_poll::mark(waiter.woken()) => {}
+                () = tokio::time::sleep_until(end) => break,
+                () = self.app.draining().cancelled() => break,
+                // A lock holder must learn that this member can no longer see changes.
+                () = self.app.quorum().lost(), if !is_stale => return Err(failed(Failure::NoLeader)),
+            }
+        }
+        self.evaluate(scope, self.snapshot().await?)
+    }
+
+    fn evaluate(&self, scope: &Scope, store: Snapshot) -> Result<QueryResult, Problem> {
+        let coordinator = self.app.coordinator();
+        scope.authorize(coordinator, &store).map_err(failed)?;
+        let has_leader = !self.params.has("stale") || coordinator.leader() != 0;
+        Ok(QueryResult { index: scope.index(&store), store, has_leader })
+    }
+}

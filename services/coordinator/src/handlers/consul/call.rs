@@ -1,0 +1,95 @@
+//! The extractor that every handler starts with.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use api::coordinator::MAX_KEY_BYTES;
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use bytes::Bytes;
+use chassis::deadline::Deadline;
+use chassis::problem::Problem;
+use percent_encoding::percent_decode_str;
+
+use super::Api;
+use super::error::{bad_request, failed, rejected};
+use super::params::Params;
+use crate::consul::view::CatalogView;
+use crate::consul::{Agent, Consul, Server};
+use crate::handlers::{App, caller};
+use crate::store::consul::{ConsulCommand, ConsulReply};
+use crate::store::{Snapshot, Store};
+
+/// A request without its body.
+pub(super) struct Call {
+    /// Acts for the request's client.
+    pub(super) app: App,
+    pub(super) consul: Arc<Consul>,
+    pub(super) params: Params,
+    /// The decoded end of the path, such as a key or a service name.
+    pub(super) name: Bytes,
+    pub(super) client: Option<IpAddr>,
+    pub(super) deadline: Option<Deadline>,
+}
+
+impl FromRequestParts<Api> for Call {
+    type Rejection = Problem;
+
+    async fn from_request_parts(parts: &mut Parts, api: &Api) -> Result<Self, Problem> {
+        let params = Params::parse(parts.uri.query());
+        params.reject_unsupported()?;
+        let start = chassis::route(&parts.extensions).and_then(|route| route.find('{'));
+        let name = start.and_then(|start| parts.uri.path().get(start..)).unwrap_or_default();
+        let name: Vec<u8> = percent_decode_str(name).collect();
+        if name.len() > MAX_KEY_BYTES {
+            return Err(bad_request(format!(
+                "the key or name is longer than {MAX_KEY_BYTES} bytes"
+            )));
+        }
+        Ok(Self {
+            app: api.app.acting_for(caller::consul_actor(&api.app, parts)),
+            consul: Arc::clone(&api.consul),
+            params,
+            name: name.into(),
+            client: chassis::peer_address(&parts.extensions).map(|peer| peer.ip().to_canonical()),
+            deadline: parts.extensions.get().copied(),
+        })
+    }
+}
+
+impl Call {
+    pub(super) fn agent(&self) -> &Agent {
+        &self.consul.agent
+    }
+
+    /// Returns the name in the path. `kind` names it in the error if it is missing.
+    pub(super) fn name(&self, kind: &str) -> Result<String, Problem> {
+        match String::from_utf8_lossy(&self.name) {
+            name if name.is_empty() => Err(bad_request(format!("Missing {kind}"))),
+            name => Ok(name.into_owned()),
+        }
+    }
+
+    pub(super) fn view<'a>(&'a self, store: &'a Store, servers: &[Server]) -> CatalogView<'a> {
+        CatalogView::new(self.agent(), store, servers)
+    }
+
+    pub(super) async fn servers(&self) -> Result<Vec<Server>, Problem> {
+        crate::consul::servers(self.app.coordinator()).await.map_err(failed)
+    }
+
+    /// Returns a linearizable snapshot, or with `?stale` this member's.
+    pub(super) async fn snapshot(&self) -> Result<Snapshot, Problem> {
+        self.app.read(self.params.is_stale()?).await.map_err(failed)
+    }
+
+    /// Fails unless the client has valid credentials or needs none.
+    pub(super) async fn authenticate(&self) -> Result<(), Problem> {
+        let coordinator = self.app.coordinator();
+        coordinator.user(&*coordinator.recent().await).map(drop).map_err(failed)
+    }
+
+    pub(super) async fn apply(&self, command: ConsulCommand) -> Result<ConsulReply, Problem> {
+        self.app.coordinator().consul(command).await.map_err(rejected)
+    }
+}

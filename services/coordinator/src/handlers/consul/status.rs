@@ -1,0 +1,113 @@
+//! The endpoints that describe the agent and the servers.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use axum::response::Response;
+use chassis::problem::Problem;
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+
+use super::call::Call;
+use crate::consul::{Agent, Server};
+
+/// The Consul release whose behavior this API is tested against.
+const CONSUL_VERSION: &str = "1.7.3";
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The states of a member in Consul's gossip protocol.
+const ALIVE: u8 = 1;
+const FAILED: u8 = 4;
+
+/// Needs no credentials, as in Consul.
+pub(super) async fn leader(call: Call) -> Result<Response, Problem> {
+    let leader = call.servers().await?.iter().find(|server| server.is_leader).map(Server::address);
+    Ok(call.json(&leader.unwrap_or_default()))
+}
+
+/// Needs no credentials, as in Consul.
+pub(super) async fn peers(call: Call) -> Result<Response, Problem> {
+    let servers = call.servers().await?;
+    Ok(call.json(&servers.iter().filter(|it| it.is_voter).map(Server::address).collect::<Vec<_>>()))
+}
+
+pub(super) async fn raft_configuration(call: Call) -> Result<Response, Problem> {
+    call.authenticate().await?;
+    let describe = |server: &Server| {
+        json!({
+            "ID": server.id,
+            "Node": server.name,
+            "Address": server.address(),
+            "Leader": server.is_leader,
+            "ProtocolVersion": "3",
+            "Voter": server.is_voter,
+        })
+    };
+    let servers: Vec<_> = call.servers().await?.iter().map(describe).collect();
+    Ok(call.json(&json!({"Servers": servers, "Index": call.app.coordinator().applied_index()})))
+}
+
+pub(super) async fn members(call: Call) -> Result<Response, Problem> {
+    call.params.reject_filter()?;
+    call.authenticate().await?;
+    let servers = call.servers().await?;
+    Ok(call.json(&join_all(servers.iter().map(|server| member(call.agent(), server))).await))
+}
+
+pub(super) async fn agent_self(call: Call) -> Result<Response, Problem> {
+    call.authenticate().await?;
+    let (agent, servers) = (call.agent(), call.servers().await?);
+    let local = servers.iter().find(|server| server.member_id == call.app.member_id());
+    let mut own = match local {
+        Some(server) => member(agent, server).await,
+        None => json!({"Addr": agent.address, "Status": ALIVE, "Tags": {}}),
+    };
+    // Clients take the name of the agent's node from either field.
+    own["Name"] = json!(agent.node_name);
+    let leader = servers.iter().find(|server| server.is_leader).map(Server::address);
+    let config = json!({
+        "Datacenter": &*agent.datacenter,
+        "PrimaryDatacenter": &*agent.datacenter,
+        "NodeName": agent.node_name,
+        "NodeID": Agent::node_id(call.app.coordinator().cluster_id()),
+        "Revision": format!("quartet-{}", chassis::VERSION),
+        "Server": true,
+        "Version": CONSUL_VERSION,
+    });
+    let stats = json!({
+        "server": "true",
+        "leader": local.is_some_and(|server| server.is_leader).to_string(),
+        "leader_addr": leader.unwrap_or_default(),
+        "known_datacenters": (1 + call.consul.datacenters.names().count()).to_string(),
+    });
+    Ok(call.json(&json!({
+        "Config": config,
+        "DebugConfig": {"AdvertiseAddrLAN": agent.address, "DNSDomain": "consul."},
+        "Member": own,
+        "Stats": {"consul": stats},
+        "Meta": {},
+    })))
+}
+
+async fn member(agent: &Agent, server: &Server) -> Value {
+    json!({
+        "Name": server.name,
+        "Addr": resolve(&server.host).await.map_or_else(|| server.host.clone(), |it| it.to_string()),
+        "Port": server.port,
+        "Status": if server.is_reachable { ALIVE } else { FAILED },
+        "Tags": {
+            "role": "consul",
+            "dc": &*agent.datacenter,
+            "id": server.id,
+            "port": server.port.to_string(),
+            "build": format!("{CONSUL_VERSION}:quartet"),
+            "segment": "",
+            "vsn": "2",
+        },
+    })
+}
+
+/// Clients parse the address of a member as an IP address.
+async fn resolve(host: &str) -> Option<IpAddr> {
+    let addresses = tokio::time::timeout(RESOLVE_TIMEOUT, tokio::net::lookup_host((host, 0))).await;
+    addresses.ok()?.ok()?.map(|address| address.ip()).min_by_key(IpAddr::is_ipv6)
+}

@@ -1,0 +1,194 @@
+//! The commands of the Consul-compatible API, and their encoding in the Raft log.
+//!
+//! They are separate from [`Command`](crate::store::Command), which is released and cannot gain
+//! variants. Layout: the version byte 6, then the postcard encoding of the stamp, the author and the
+//! command. Fields and variants may only be appended.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::draft::Draft;
+use super::error::ConsulError;
+use super::health::CheckUpdate;
+use super::kv::{KvEntry, KvOp};
+use super::registration::{CatalogRegistration, Removal};
+use super::session::Session;
+use crate::store::Store;
+use crate::store::auth::{Author, Caller, Denied, Granted, Identity, Permission};
+use crate::store::command::{AlarmKind, DecodeError, Stamp};
+
+/// The command version of every [`ConsulCommand`].
+pub(crate) const VERSION: u8 = 6;
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ConsulCommand {
+    /// Runs the operations in order. A single write is a transaction with one operation.
+    Kv(Vec<KvOp>),
+    CreateSession(Box<Session>),
+    RenewSession {
+        id: String,
+    },
+    DestroySession {
+        id: String,
+    },
+    Register(Box<CatalogRegistration>),
+    Deregister {
+        node: String,
+        removal: Removal,
+    },
+    UpdateCheck(CheckUpdate),
+    /// Fires the timers that are due, and ends the sessions whose checks have failed.
+    Expire,
+}
+
+/// The identity against which a command is authorized when it is applied.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum ConsulAuthor {
+    Caller(Caller),
+    /// The user of a client certificate.
+    Certificate(String),
+    /// The permissions of a token from the proposer's tokens file. They are logged because the keys
+    /// that an ID refers to are known only when the command is applied.
+    Granted(Vec<Permission>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum ConsulReply {
+    Entries(Vec<KvEntry>),
+    Session(Arc<Session>),
+    /// True if there was something to remove.
+    Removed(bool),
+    Done,
+}
+
+impl ConsulCommand {
+    /// Returns the operation name for spans.
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Kv(ops) => match &ops[..] {
+                [op] => op.verb.name(),
+                _ => "txn",
+            },
+            Self::CreateSession(_) => "session create",
+            Self::RenewSession { .. } => "session renew",
+            Self::DestroySession { .. } => "session destroy",
+            Self::Register(_) => "catalog register",
+            Self::Deregister { .. } => "catalog deregister",
+            Self::UpdateCheck(_) => "check update",
+            Self::Expire => "timer expire",
+        }
+    }
+
+    /// Returns true if the command stores new data, which the quota and a full disk prevent. Health
+    /// and locks stay correct even then.
+    pub(crate) fn adds_data(&self) -> bool {
+        match self {
+            Self::Kv(ops) => ops.iter().any(|op| op.verb.writes_value()),
+            Self::CreateSession(_) | Self::Register(_) => true,
+            Self::RenewSession { .. }
+            | Self::DestroySession { .. }
+            | Self::Deregister { .. }
+            | Self::UpdateCheck(_)
+            | Self::Expire => false,
+        }
+    }
+
+    /// Returns true if the command may use the space that is reserved on a full disk.
+    pub(crate) fn is_freeing(&self) -> bool {
+        !self.adds_data() && !matches!(self, Self::RenewSession { .. } | Self::UpdateCheck(_))
+    }
+
+    pub(crate) fn encode(&self, stamp: Stamp, author: &ConsulAuthor) -> Bytes {
+        let encoded = postcard::to_extend(&(stamp, author, self), vec![VERSION]);
+        encoded.expect("serializing a command cannot fail").into()
+    }
+
+    /// Returns `None` for a log entry of another version.
+    pub(crate) fn decode(bytes: &[u8]) -> Option<Result<(Stamp, ConsulAuthor, Self), DecodeError>> {
+        let body = bytes.strip_prefix(&[VERSION])?;
+        Some(postcard::from_bytes(body).map_err(DecodeError::Malformed))
+    }
+
+    fn run(self, draft: &mut Draft<'_>) -> Result<ConsulReply, ConsulError> {
+        let done = |()| ConsulReply::Done;
+        match self {
+            Self::Kv(ops) => draft.run_txn(ops).map(ConsulReply::Entries),
+            Self::CreateSession(session) => draft.create_session(*session).map(done),
+            Self::RenewSession { id } => draft.renew_session(id).map(ConsulReply::Session),
+            Self::DestroySession { id } => draft.destroy_session(&id).map(done),
+            Self::Register(registration) => draft.register(*registration).map(done),
+            Self::Deregister { node, removal } => {
+                draft.deregister(&node, &removal).map(ConsulReply::Removed)
+            }
+            Self::UpdateCheck(update) => draft.update_check(update).map(done),
+            Self::Expire => draft.expire().map(done),
+        }
+    }
+}
+
+impl Store {
+    /// Authorizes a Consul command for `author` and applies it.
+    pub(crate) fn apply_consul(
+        &mut self,
+        author: ConsulAuthor,
+        stamp: Stamp,
+        command: ConsulCommand,
+    ) -> Result<ConsulReply, ConsulError> {
+        self.now_ms = self.now_ms.max(stamp.now_ms);
+        let result = self.execute_consul(author, stamp, command);
+        let rejected = match &result {
+            Err(ConsulError::NoSpace(rejected)) => Some(rejected.wanted),
+            _ => None,
+        };
+        self.update_space_state(rejected, stamp.quota_bytes);
+        result
+    }
+
+    fn execute_consul(
+        &mut self,
+        author: ConsulAuthor,
+        stamp: Stamp,
+        command: ConsulCommand,
+    ) -> Result<ConsulReply, ConsulError> {
+        if author != ConsulAuthor::Caller(Caller::Node) && self.has_alarm(AlarmKind::Corrupt) {
+            return Err(Denied::Corrupt.into());
+        }
+        let (granted, user);
+        let identity = match author {
+            ConsulAuthor::Caller(caller) => {
+                // An expired token must be rejected before a use can extend it.
+                self.auth.identify_author(Author::Caller(caller), self.now_ms)?;
+                self.auth.record_use(caller, self.now_ms);
+                self.auth.identify_author(Author::Caller(caller), self.now_ms)?
+            }
+            ConsulAuthor::Certificate(name) => {
+                user = name;
+                self.auth.identify_author(Author::Certificate(&user), self.now_ms)?
+            }
+            ConsulAuthor::Granted(permissions) => {
+                granted = Granted { name: String::new(), is_root: false, permissions };
+                Identity::Granted(&granted)
+            }
+        };
+        let (mut draft, adds_data) = (Draft::new(self, identity)?, command.adds_data());
+        let reply = command.run(&mut draft)?;
+        let changes = draft.finish();
+        if adds_data {
+            self.check_space(changes.cost(), stamp.quota_bytes)?;
+        }
+        self.commit(changes);
+        Ok(reply)
+    }
+
+    /// Runs a transaction that only reads.
+    pub(crate) fn read_consul(
+        &self,
+        identity: Identity<'_>,
+        ops: Vec<KvOp>,
+    ) -> Result<Vec<KvEntry>, ConsulError> {
+        debug_assert!(ops.iter().all(|op| op.verb.is_read()), "a write needs a command");
+        Draft::new(self, identity)?.run_txn(ops)
+    }
+}

@@ -1,0 +1,209 @@
+//! Status changes of checks, expiry of timers, and the consequences of both.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::check::{Check, CheckKind, Health, ProbeDefinition};
+use super::draft::{Draft, Owner};
+use super::error::ConsulError;
+use super::node::{AGENT, Node};
+use super::timers::Timer;
+
+/// Maximum timers, and maximum invalid sessions, that one command processes.
+const MAX_EXPIRED: usize = 500;
+const TTL_EXPIRED: &str = "TTL expired";
+
+/// A new result of a check on the agent's node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct CheckUpdate {
+    pub(crate) id: String,
+    pub(crate) status: Health,
+    pub(crate) output: String,
+    pub(crate) source: UpdateSource,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum UpdateSource {
+    /// The client of a TTL check.
+    Heartbeat,
+    /// The leader. The result is discarded if the check has another definition by now.
+    Probe(Box<ProbeDefinition>),
+}
+
+impl Draft<'_> {
+    pub(super) fn update_check(&mut self, update: CheckUpdate) -> Result<(), ConsulError> {
+        let CheckUpdate { id, status, output, source } = update;
+        let Some((owner, check)) = self.find_check(AGENT, &id) else {
+            return Err(ConsulError::UnknownCheck(id));
+        };
+        self.may_change(&owner)?;
+        self.reject_native(&owner)?;
+        let has_changed = (check.status, &check.output) != (status, &output);
+        match (source, &check.kind) {
+            (UpdateSource::Heartbeat, CheckKind::Ttl { ttl_ms }) => {
+                self.start_timer(Timer::CheckTtl(id.clone()), *ttl_ms);
+            }
+            (UpdateSource::Heartbeat, _) => return Err(ConsulError::NoTtl(id)),
+            (UpdateSource::Probe(probed), CheckKind::Probe(current)) if probed == *current => {}
+            (UpdateSource::Probe(_), _) => return Ok(()),
+        }
+        if has_changed {
+            self.set_status(&owner, &id, status, output);
+        }
+        Ok(())
+    }
+
+    fn set_status(&mut self, owner: &Owner, id: &str, status: Health, output: String) {
+        let revision = self.revision;
+        if let Some(check) = self.checks_mut(owner).iter_mut().find(|check| check.id == id) {
+            (check.status, check.output, check.modify_index) = (status, output, revision);
+        }
+    }
+
+    pub(super) fn expire(&mut self) -> Result<(), ConsulError> {
+        let store = self.store;
+        store.auth.check_root(self.identity)?;
+        let due = store.timers.iter().take_while(|(at_ms, _)| *at_ms <= store.now_ms());
+        let due: Vec<_> = due.take(MAX_EXPIRED).map(|(_, timer)| timer).collect();
+        // All are canceled first, because one that fires can restart another.
+        due.iter().for_each(|timer| self.cancel_timer(Timer::clone(timer)));
+        for timer in due {
+            match timer {
+                Timer::Session(id) => self.end_session(id),
+                Timer::CheckTtl(id) => self.expire_ttl(id),
+                Timer::Deregistration(id) => self.remove_critical_instance(id),
+                Timer::LockDelay(_) => {}
+            }
+        }
+        for id in self.catalog().invalid_sessions().take(MAX_EXPIRED) {
+            self.end_session(id);
+        }
+        Ok(())
+    }
+
+    fn expire_ttl(&mut self, id: &str) {
+        let Some((owner, check)) = self.find_check(AGENT, id) else { return };
+        let has_expired = check.is_critical() && check.output.starts_with(TTL_EXPIRED);
+        if has_expired || !matches!(check.kind, CheckKind::Ttl { .. }) {
+            return;
+        }
+        let output = match check.output.as_str() {
+            "" => TTL_EXPIRED.to_owned(),
+            last => format!("{TTL_EXPIRED} (last output before timeout follows): {last}"),
+        };
+        self.set_status(&owner, id, Health::Critical, output);
+    }
+
+    fn remove_critical_instance(&mut self, id: &str) {
+        if let Some((Owner::Instance(key), check)) = self.find_check(AGENT, id)
+            && is_due_for_deregistration(check)
+        {
+            self.instances.insert(key, None);
+        }
+    }
+
+    /// Adds everything that follows from the pending nodes and instances.
+    pub(super) fn derive_health(&mut self) {
+        for (node, id) in self.affected_checks() {
+            self.follow_check(&node, id);
+        }
+        self.include_instances_of_changed_nodes();
+        let (catalog, mut instances) = (self.catalog(), std::mem::take(&mut self.instances));
+        for instance in instances.values_mut().flatten().filter(|instance| !instance.is_native) {
+            let node = self.node(&instance.node);
+            let critical = instance.checks.iter().find(|check| check.is_critical());
+            let critical = critical.or_else(|| node.and_then(Node::critical_check));
+            instance.failure = critical.map(|check| format!("check `{}` is critical", check.id));
+            let service = &mut instance.service;
+            if let Some(node) =
+                node.filter(|_| service.is_address_implied && instance.node != AGENT)
+            {
+                service.address.clone_from(&node.definition.address);
+            }
+            let old = catalog.instance(&instance.key).filter(|old| !old.is_native);
+            if old.is_none_or(|old| old.service != *service) {
+                instance.modify_index = self.revision;
+            }
+        }
+        self.instances = instances;
+    }
+
+    /// Returns the node and ID of each check that the pending changes add, change or remove.
+    fn affected_checks(&self) -> BTreeSet<(String, String)> {
+        let (catalog, mut affected) = (self.catalog(), BTreeSet::new());
+        let mut compare = |node: &str, old: Option<&Vec<Check>>, new: Option<&Vec<Check>>| {
+            for (one, other) in [(old, new), (new, old)] {
+                let is_changed = |check: &&Check| other.is_none_or(|other| !other.contains(check));
+                let changed = one.into_iter().flatten().filter(is_changed);
+                affected.extend(changed.map(|check| (node.to_owned(), check.id.clone())));
+            }
+        };
+        for (name, new) in &self.nodes {
+            compare(
+                name,
+                catalog.node(name).map(|it| &it.checks),
+                new.as_ref().map(|it| &it.checks),
+            );
+        }
+        for (key, new) in &self.instances {
+            let (old, new) = (catalog.instance(key).map(AsRef::as_ref), new.as_ref());
+            if let Some(instance) = new.or(old) {
+                compare(&instance.node, old.map(|it| &it.checks), new.map(|it| &it.checks));
+            }
+        }
+        affected
+    }
+
+    /// Brings the sessions and timers of a check in line with its new state.
+    fn follow_check(&mut self, node: &str, id: String) {
+        let found = self.find_check(node, &id);
+        let check = found.as_ref().map(|(_, check)| *check);
+        let has_failed = check.is_none_or(Check::is_critical);
+        let has_ttl = check.is_some_and(|check| matches!(check.kind, CheckKind::Ttl { .. }));
+        let deregister_after_ms = match found {
+            Some((Owner::Instance(_), check)) if is_due_for_deregistration(check) => {
+                Some(check.deregister_after_ms)
+            }
+            _ => None,
+        };
+        if has_failed {
+            for session in self.catalog().sessions_of_check(node, &id) {
+                self.end_session(session);
+            }
+        }
+        if node != AGENT {
+            return;
+        }
+        if !has_ttl {
+            self.cancel_timer(Timer::CheckTtl(id.clone()));
+        }
+        let timer = Timer::Deregistration(id);
+        match deregister_after_ms {
+            Some(_) if self.deadline_ms(&timer).is_some() => {}
+            Some(after_ms) => self.start_timer(timer, after_ms),
+            None => self.cancel_timer(timer),
+        }
+    }
+
+    /// An instance stores its node's address and failure, because gateways read only instances.
+    fn include_instances_of_changed_nodes(&mut self) {
+        let catalog = self.catalog();
+        let inherited = |node: Option<&Node>| {
+            let address = node.map(|node| node.definition.address.clone()).unwrap_or_default();
+            (address, node.and_then(Node::critical_check).map(|check| check.id.clone()))
+        };
+        let changed = self.nodes.iter().filter(|(name, new)| {
+            inherited(new.as_ref()) != inherited(catalog.node(name).map(AsRef::as_ref))
+        });
+        for node in changed.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
+            for instance in catalog.instances_on(&node, None).filter(|it| !it.is_native) {
+                self.instance_mut(&instance.key);
+            }
+        }
+    }
+}
+
+fn is_due_for_deregistration(check: &Check) -> bool {
+    check.is_critical() && check.deregister_after_ms > 0
+}

@@ -1,0 +1,91 @@
+//! The deadlines of sessions, checks and lock delays, on the store's clock.
+//!
+//! Like leases, timers are replicated, and time without a leader does not count against them.
+
+use bytes::Bytes;
+use imbl::{OrdMap, OrdSet};
+use serde::{Deserialize, Serialize};
+
+/// The quota charge for a timer besides its name.
+const TIMER_COST_BYTES: u64 = 256;
+
+/// A timer. Only the checks of the agent's node have timers.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(in crate::store) enum Timer {
+    /// Ends the session with this ID.
+    Session(String),
+    /// Turns the TTL check with this ID critical.
+    CheckTtl(String),
+    /// Deregisters the instance of the critical check with this ID.
+    Deregistration(String),
+    /// Allows sessions to lock this Consul key again.
+    LockDelay(Bytes),
+}
+
+impl Timer {
+    fn cost(&self) -> u64 {
+        let len = match self {
+            Self::Session(id) | Self::CheckTtl(id) | Self::Deregistration(id) => id.len(),
+            Self::LockDelay(key) => key.len(),
+        };
+        TIMER_COST_BYTES + len as u64
+    }
+}
+
+/// The running timers. Their deadlines are stored without `paused_ms`, so a pause costs O(1).
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Timers {
+    deadlines: OrdMap<Timer, u64>,
+    by_deadline: OrdSet<(u64, Timer)>,
+    paused_ms: u64,
+    cost: u64,
+}
+
+impl Timers {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.deadlines.is_empty()
+    }
+
+    pub(crate) fn first_deadline_ms(&self) -> Option<u64> {
+        self.iter().next().map(|(deadline_ms, _)| deadline_ms)
+    }
+
+    pub(super) fn deadline_ms(&self, timer: &Timer) -> Option<u64> {
+        self.deadlines.get(timer).map(|stored| stored.saturating_add(self.paused_ms))
+    }
+
+    /// Returns the timers with their deadlines, earliest first.
+    pub(in crate::store) fn iter(&self) -> impl Iterator<Item = (u64, &Timer)> {
+        self.by_deadline
+            .iter()
+            .map(|(stored, timer)| (stored.saturating_add(self.paused_ms), timer))
+    }
+
+    /// Starts, restarts or, with `None`, cancels a timer.
+    pub(in crate::store) fn set(&mut self, timer: Timer, deadline_ms: Option<u64>) {
+        if let Some(old) = self.deadlines.remove(&timer) {
+            self.cost -= timer.cost();
+            self.by_deadline.remove(&(old, timer.clone()));
+        }
+        if let Some(stored) = deadline_ms.map(|at_ms| at_ms.saturating_sub(self.paused_ms)) {
+            self.cost += timer.cost();
+            self.deadlines.insert(timer.clone(), stored);
+            self.by_deadline.insert((stored, timer));
+        }
+    }
+
+    /// Extends every deadline by a pause during which clients could not renew.
+    pub(in crate::store) const fn shift(&mut self, pause_ms: u64) {
+        self.paused_ms = self.paused_ms.saturating_add(pause_ms);
+    }
+
+    pub(in crate::store) const fn cost(&self) -> u64 {
+        self.cost
+    }
+
+    pub(in crate::store) fn from_image(image: Vec<(u64, Timer)>) -> Self {
+        let mut timers = Self::default();
+        image.into_iter().for_each(|(deadline_ms, timer)| timers.set(timer, Some(deadline_ms)));
+        timers
+    }
+}
