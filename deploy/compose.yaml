@@ -33,6 +33,8 @@ x-coordinator-environment: &coordinator-environment
   <<: *environment
   QUARTET_LISTEN: 0.0.0.0:2379
   QUARTET_PEER_LISTEN: 0.0.0.0:2380
+  QUARTET_CONSUL__LISTEN: 0.0.0.0:8500
+  QUARTET_CONSUL__DNS_LISTEN: 0.0.0.0:8600
   QUARTET_CLUSTER__INITIAL_PEERS: '{"coordinator-1": "http://coordinator-1:2380", "coordinator-2": "http://coordinator-2:2380", "coordinator-3": "http://coordinator-3:2380"}'
 
 x-registered: &registered
@@ -67,19 +69,19 @@ services:
   coordinator-1:
     <<: *coordinator
     environment: { <<: *coordinator-environment, QUARTET_NODE: coordinator-1, QUARTET_ADVERTISE: "coordinator-1:2379" }
-    ports: ["127.0.0.1:2379:2379"]
+    ports: ["127.0.0.1:2379:2379", "127.0.0.1:8500:8500", "127.0.0.1:8600:8600", "127.0.0.1:8600:8600/udp"]
     volumes: ["coordinator-1:/data"]
 
   coordinator-2:
     <<: *coordinator
     environment: { <<: *coordinator-environment, QUARTET_NODE: coordinator-2, QUARTET_ADVERTISE: "coordinator-2:2379" }
-    ports: ["127.0.0.1:22379:2379"]
+    ports: ["127.0.0.1:22379:2379", "127.0.0.1:18500:8500", "127.0.0.1:18600:8600", "127.0.0.1:18600:8600/udp"]
     volumes: ["coordinator-2:/data"]
 
   coordinator-3:
     <<: *coordinator
     environment: { <<: *coordinator-environment, QUARTET_NODE: coordinator-3, QUARTET_ADVERTISE: "coordinator-3:2379" }
-    ports: ["127.0.0.1:32379:2379"]
+    ports: ["127.0.0.1:32379:2379", "127.0.0.1:28500:8500", "127.0.0.1:28600:8600", "127.0.0.1:28600:8600/udp"]
     volumes: ["coordinator-3:/data"]
 
   broker-1:

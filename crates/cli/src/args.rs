@@ -86,6 +86,9 @@ pub(crate) enum Command {
     ///
     /// Runs until Ctrl-C unless --detach is given. Processes that are already running are left
     /// alone. The service programs are looked up next to `quartet`, then on PATH.
+    ///
+    /// The first coordinator also serves Consul's HTTP API on port 8500 and DNS on port 8600. If one
+    /// of these ports is in use, the cluster starts without that listener.
     Up(UpArgs),
     /// Stop the local cluster.
     Down {

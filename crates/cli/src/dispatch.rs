@@ -7,7 +7,7 @@ use anyhow::Context;
 use clap::CommandFactory;
 
 use crate::args::{Args, Command, GlobalArgs, UpArgs};
-use crate::cluster::{Cluster, down, status, up};
+use crate::cluster::{Cluster, consul, down, status, up};
 use crate::commands::{
     Session, bench, broker, coordinator, doctor, election, gateway, kv, lease, lock, queue,
     raw_request, replica, rpc, service, sub, token, top, topic, trace,
@@ -106,7 +106,9 @@ fn ineffective_flags(Args { global, certificate, command }: &Args) -> Vec<&'stat
 async fn up(args: UpArgs, port_offset: u16, output: Output) -> anyhow::Result<()> {
     let mut plan = up::Plan::new(args.nodes, args.replicas, &args.only)?;
     plan.otlp = args.otlp.endpoint;
-    up::run(&Cluster::new(&args.data.data, port_offset)?, &plan, args.detach, output).await
+    let cluster = Cluster::new(&args.data.data, port_offset)?;
+    plan.consul = consul::select(&cluster, &plan.nodes);
+    up::run(&cluster, &plan, args.detach, output).await
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 
 use serde_json::json;
 
+use super::consul::Api;
 use super::plan::Plan;
 use super::{Cluster, Node, Service, process};
 use crate::output::{Output, say};
@@ -18,20 +19,36 @@ pub(crate) fn print(
     output: Output,
 ) -> anyhow::Result<()> {
     if output == Output::Json {
-        let processes: Vec<_> = plan.nodes.iter().map(|&node| describe(cluster, node)).collect();
+        let processes: Vec<_> =
+            plan.nodes.iter().map(|&node| describe(cluster, plan, node)).collect();
         return output.json(&json!({ "data": cluster.data, "processes": processes }));
     }
     say!("{}", text(cluster, plan, detached));
     Ok(())
 }
 
-fn describe(cluster: &Cluster, node: Node) -> serde_json::Value {
-    json!({
+fn describe(cluster: &Cluster, plan: &Plan, node: Node) -> serde_json::Value {
+    let mut process = json!({
         "name": node.name(),
         "url": cluster.url(node),
         "pid": process::running(cluster, node).map(|pid| pid.as_raw_nonzero().get()),
         "log": cluster.log_file(node),
-    })
+    });
+    if let Some(address) = plan.consul_address(node, Api::Http) {
+        process["consul_url"] = format!("http://{address}").into();
+    }
+    if let Some(address) = plan.consul_address(node, Api::Dns) {
+        process["consul_dns"] = address.into();
+    }
+    process
+}
+
+/// Returns the line with a node's Consul addresses, if it has any.
+fn consul_line(plan: &Plan, node: Node) -> Option<String> {
+    let (http, dns) = (plan.consul_address(node, Api::Http), plan.consul_address(node, Api::Dns));
+    http.or(dns)?;
+    let url = http.map_or_else(|| "HTTP: off".to_owned(), |address| format!("http://{address}"));
+    Some(format!("    {:<12} {url:<24} DNS:  {}", "Consul API", dns.unwrap_or("off")))
 }
 
 fn text(cluster: &Cluster, plan: &Plan, detached: bool) -> String {
@@ -39,6 +56,7 @@ fn text(cluster: &Cluster, plan: &Plan, detached: bool) -> String {
     for &node in &plan.nodes {
         let url = cluster.url(node);
         lines.push(format!("  {:<14} {url:<24} docs: {url}/docs", node.name()));
+        lines.extend(consul_line(plan, node));
     }
     lines.push(String::new());
     lines.push(match &plan.otlp {

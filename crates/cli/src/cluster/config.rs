@@ -2,6 +2,7 @@
 
 use std::fmt::Write;
 
+use super::consul::Api;
 use super::plan::Plan;
 use super::process::write;
 use super::{Cluster, Node, Service};
@@ -35,6 +36,7 @@ fn text(cluster: &Cluster, node: Node, plan: &Plan) -> String {
         Service::Gateway => String::new(),
     };
     text.push_str(&members);
+    text.push_str(&consul(node, plan));
     if node.service != Service::Coordinator {
         let endpoints: Vec<String> = plan
             .nodes
@@ -64,6 +66,15 @@ fn initial_peers(cluster: &Cluster, service: Service, nodes: &[Node]) -> String 
         let _ = writeln!(text, "{} = {url}", node.name());
     }
     text
+}
+
+/// Returns the `[consul]` section, if the node has such a listener.
+fn consul(node: Node, plan: &Plan) -> String {
+    let setting = |api: Api| {
+        Some(format!("{} = [{}]\n", api.setting(), quoted(plan.consul_address(node, api)?)))
+    };
+    let settings: String = Api::ALL.into_iter().filter_map(setting).collect();
+    if settings.is_empty() { settings } else { format!("\n[consul]\n{settings}") }
 }
 
 /// Returns the `[replication]` section, which a single node does not need.

@@ -8,6 +8,7 @@
 
 pub(crate) mod banner;
 pub mod config;
+pub(crate) mod consul;
 pub(crate) mod down;
 pub(crate) mod plan;
 pub mod ports;

@@ -2,6 +2,7 @@
 
 use anyhow::bail;
 
+use super::consul::{Api, Listener};
 use super::{Node, Service};
 
 /// The validated set of processes to run.
@@ -11,6 +12,8 @@ pub struct Plan {
     /// The OTLP endpoint. It is written to the configuration files, so that a process that is
     /// started manually also exports traces.
     pub(crate) otlp: Option<String>,
+    /// The Consul listeners of the coordinators.
+    pub(crate) consul: Vec<Listener>,
 }
 
 impl Plan {
@@ -29,7 +32,13 @@ impl Plan {
                 Service::Gateway => node.number == 1,
             })
             .collect();
-        Ok(Self { nodes, otlp: None })
+        Ok(Self { nodes, otlp: None, consul: Vec::new() })
+    }
+
+    /// Returns the `host:port` of a node's Consul listener, if that is enabled.
+    pub(crate) fn consul_address(&self, node: Node, api: Api) -> Option<&str> {
+        let listener = self.consul.iter().find(|it| it.node == node && it.api == api)?;
+        Some(&listener.address)
     }
 }
 

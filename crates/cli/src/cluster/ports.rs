@@ -1,22 +1,36 @@
 //! Detects port conflicts and identifies the process that holds a port.
 
 use std::ffi::OsStr;
-use std::fs;
-use std::net::{Ipv4Addr, TcpListener};
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
+use std::{fmt, fs};
 
 use anyhow::bail;
 
 use super::{Cluster, Node};
+
+/// The transport protocol of a port.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Transport {
+    Tcp,
+    Udp,
+}
+
+impl fmt::Display for Transport {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Tcp => "TCP",
+            Self::Udp => "UDP",
+        })
+    }
+}
 
 /// Fails if a port of `nodes` is in use. The error names the process that holds it.
 pub fn check_free(cluster: &Cluster, nodes: &[Node]) -> anyhow::Result<()> {
     let mut taken = Vec::new();
     for &node in nodes {
         for port in [cluster.port(node), cluster.peer_port(node)] {
-            if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_err() {
-                let holder =
-                    holder(port).map_or_else(String::new, |process| format!(" by {process}"));
-                taken.push(format!("port {port}, needed for {}, is in use{holder}", node.name()));
+            if let Some(state) = conflict(Transport::Tcp, port) {
+                taken.push(format!("port {port}, needed for {}, {state}", node.name()));
             }
         }
     }
@@ -29,12 +43,27 @@ pub fn check_free(cluster: &Cluster, nodes: &[Node]) -> anyhow::Result<()> {
     )
 }
 
+/// Returns `is in use`, followed by the process if it is known, or `None` if the port is free.
+pub(crate) fn conflict(transport: Transport, port: u16) -> Option<String> {
+    let address = (Ipv4Addr::LOCALHOST, port);
+    match transport {
+        Transport::Tcp => TcpListener::bind(address).err()?,
+        Transport::Udp => UdpSocket::bind(address).err()?,
+    };
+    let holder = holder(transport, port).map(|process| format!(" by {process}"));
+    Some(format!("is in use{}", holder.unwrap_or_default()))
+}
+
 /// Describes the process that listens on `port`, if this user may inspect it. Linux only.
-fn holder(port: u16) -> Option<String> {
-    let inode = ["/proc/net/tcp", "/proc/net/tcp6"]
+fn holder(transport: Transport, port: u16) -> Option<String> {
+    let tables = match transport {
+        Transport::Tcp => ["/proc/net/tcp", "/proc/net/tcp6"],
+        Transport::Udp => ["/proc/net/udp", "/proc/net/udp6"],
+    };
+    let inode = tables
         .iter()
         .filter_map(|table| fs::read_to_string(table).ok())
-        .find_map(|table| listening_inode(&table, port).map(str::to_owned))?;
+        .find_map(|table| listening_inode(&table, transport, port).map(str::to_owned))?;
     let socket = format!("socket:[{inode}]");
     // Skips `/proc/self` and similar aliases of numbered entries.
     let numbered = |name: &OsStr| name.as_encoded_bytes().iter().all(u8::is_ascii_digit);
@@ -53,13 +82,18 @@ fn holder(port: u16) -> Option<String> {
 }
 
 /// Returns the inode of the socket that listens on `port`. `table` has the format of
-/// `/proc/net/tcp`: ports are hexadecimal, and state `0A` is LISTEN.
-fn listening_inode(table: &str, port: u16) -> Option<&str> {
+/// `/proc/net/tcp`: ports are hexadecimal, state `0A` is LISTEN, and `07` is an unconnected UDP
+/// socket.
+fn listening_inode(table: &str, transport: Transport, port: u16) -> Option<&str> {
+    let listening = match transport {
+        Transport::Tcp => "0A",
+        Transport::Udp => "07",
+    };
     table.lines().skip(1).find_map(|line| {
         let mut fields = line.split_whitespace();
         let (local, state) = (fields.nth(1)?, fields.nth(1)?);
         let (_, hex) = local.rsplit_once(':')?;
-        let listens = state == "0A" && u16::from_str_radix(hex, 16) == Ok(port);
+        let listens = state == listening && u16::from_str_radix(hex, 16) == Ok(port);
         if listens { fields.nth(5) } else { None }
     })
 }
@@ -89,7 +123,7 @@ mod tests {
     fn listening_inode_is_parsed_from_proc_net_tcp() {
         let table = "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n\
              0: 0100007F:1F90 00000000:0000 0A 00000000:00000000 00:00000000 00000000     0        0 4242 1\n";
-        assert_eq!(listening_inode(table, 8080), Some("4242"));
-        assert_eq!(listening_inode(table, 8081), None);
+        assert_eq!(listening_inode(table, Transport::Tcp, 8080), Some("4242"));
+        assert_eq!(listening_inode(table, Transport::Tcp, 8081), None);
     }
 }

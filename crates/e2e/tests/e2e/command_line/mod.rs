@@ -1,18 +1,19 @@
 //! The `quartet` CLI against real services.
 
+mod consul;
 mod demo;
 mod literal;
 mod lock;
 mod responses;
 mod settings;
 
-use std::net::TcpListener;
+use std::net::UdpSocket;
 use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
 use serde_json::Value;
-use testkit::{binary, eventually_blocking, free_ports};
+use testkit::{binary, eventually_blocking, free_port};
 
 use crate::node::{self, Node};
 
@@ -20,11 +21,14 @@ use crate::node::{self, Node};
 struct Cluster {
     directory: tempfile::TempDir,
     offset: String,
+    /// Keeps other tests from using the offset.
+    _reservation: UdpSocket,
 }
 
 impl Cluster {
     fn new() -> Self {
-        Self { directory: tempfile::tempdir().unwrap(), offset: free_offset().to_string() }
+        let (offset, _reservation) = reserve_offset();
+        Self { directory: tempfile::tempdir().unwrap(), offset: offset.to_string(), _reservation }
     }
 
     /// A running cluster, started with these flags of `quartet up`.
@@ -85,21 +89,44 @@ impl Cluster {
 /// Timeout of a wait for a cluster of several processes.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// Finds a port offset at which all ports of a cluster are free: far from the default ports, and
-/// below the ephemeral range (from 32768).
-fn free_offset() -> u16 {
-    /// The default client ports of the five nodes. Each peer port is one higher.
-    const PORTS: [u16; 5] = [2379, 6300, 7070, 8080, 16_300];
-    for _ in 0..100 {
-        let [random_port, _] = free_ports();
-        let offset = 9_000 + random_port % 7_400;
-        let all = || PORTS.iter().flat_map(|port| [port + offset, port + offset + 1]);
-        assert!(all().all(|port| port < 32_768));
-        if all().all(|port| TcpListener::bind(("127.0.0.1", port)).is_ok()) {
-            return offset;
+/// The default client and peer ports of the five nodes that these tests start.
+const NODE_PORTS: [u16; 10] = [2379, 2380, 6300, 6301, 7070, 7071, 8080, 8081, 16_300, 16_301];
+const CONSUL_PORTS: [u16; 2] = [8500, 8600];
+
+/// The offsets of test clusters. No two of them share a port.
+fn offsets() -> impl Iterator<Item = u16> + Clone {
+    (11_508..16_400).step_by(27)
+}
+
+/// Reserves an offset at which all ports of a cluster are free. The reservation is the UDP port with
+/// the number of the coordinator's TCP port, so it also holds between test processes.
+fn reserve_offset() -> (u16, UdpSocket) {
+    // A listening probe could be inherited by a process that another test is spawning.
+    let is_free = |port: u16| {
+        let socket = tokio::net::TcpSocket::new_v4().unwrap();
+        socket.set_reuseaddr(true).unwrap();
+        socket.bind(([127, 0, 0, 1], port).into()).is_ok()
+    };
+    let reserve = |offset: u16| {
+        let reservation = UdpSocket::bind(("127.0.0.1", NODE_PORTS[0] + offset)).ok()?;
+        let mut ports = NODE_PORTS.iter().chain(&CONSUL_PORTS);
+        ports.all(|port| is_free(port + offset)).then_some((offset, reservation))
+    };
+    let count = offsets().count();
+    let candidates = offsets().cycle().skip(usize::from(free_port()) % count);
+    candidates.take(count).find_map(reserve).expect("an offset is free")
+}
+
+#[test]
+fn test_clusters_share_no_port() {
+    let mut used = std::collections::BTreeSet::new();
+    for offset in offsets() {
+        for port in NODE_PORTS.iter().chain(&CONSUL_PORTS).map(|port| port + offset) {
+            assert!(used.insert(port), "port {port} at offset {offset}");
+            assert!(port < 32_768, "port {port} is in the ephemeral range");
         }
+        assert!(CONSUL_PORTS[0] + offset >= 20_000, "`free_ports` may return a Consul port");
     }
-    panic!("no offset is free");
 }
 
 impl Drop for Cluster {

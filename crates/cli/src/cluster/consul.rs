@@ -1,0 +1,153 @@
+//! The Consul-compatible listeners of a local cluster's coordinators.
+//!
+//! They are optional: a real Consul often runs on the same machine, so a listener whose port is in
+//! use is left out.
+
+use std::fs;
+
+use super::ports::{self, Transport};
+use super::{Cluster, Node, Service, process};
+use crate::output::note;
+
+/// The API that a listener serves.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Api {
+    Http,
+    Dns,
+}
+
+impl Api {
+    pub(crate) const ALL: [Self; 2] = [Self::Http, Self::Dns];
+
+    /// The key in the coordinator's `[consul]` table.
+    pub(crate) const fn setting(self) -> &'static str {
+        match self {
+            Self::Http => "listen",
+            Self::Dns => "dns_listen",
+        }
+    }
+
+    const fn name(self) -> &'static str {
+        match self {
+            Self::Http => "HTTP",
+            Self::Dns => "DNS",
+        }
+    }
+
+    const fn transports(self) -> &'static [Transport] {
+        match self {
+            Self::Http => &[Transport::Tcp],
+            Self::Dns => &[Transport::Tcp, Transport::Udp],
+        }
+    }
+
+    fn port(self, cluster: &Cluster, node: Node) -> u16 {
+        let ports: [u16; Node::MAX_PER_SERVICE as usize] = match self {
+            Self::Http => [8500, 18500, 28500],
+            Self::Dns => [8600, 18600, 28600],
+        };
+        ports[usize::from(node.number) - 1] + cluster.port_offset
+    }
+}
+
+/// An enabled listener of one coordinator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Listener {
+    pub node: Node,
+    pub api: Api,
+    /// `host:port`.
+    pub address: String,
+}
+
+/// Selects the listeners of the coordinators among `nodes`, and reports each one that is left out.
+/// A coordinator that is already running keeps the listeners that it was started with.
+pub(crate) fn select(cluster: &Cluster, nodes: &[Node]) -> Vec<Listener> {
+    let mut listeners = Vec::new();
+    for &node in nodes.iter().filter(|node| node.service == Service::Coordinator) {
+        let is_running = process::running(cluster, node).is_some();
+        for api in Api::ALL {
+            let address = match is_running {
+                true => configured_address(cluster, node, api).ok_or_else(|| {
+                    "the node is already running without it; restart it with `quartet down` and \
+                     `quartet up`"
+                        .to_owned()
+                }),
+                false => free_address(api.port(cluster, node), api),
+            };
+            match address {
+                Ok(address) => listeners.push(Listener { node, api, address }),
+                Err(reason) => {
+                    note!(
+                        "warning: the Consul {} listener of {} is off: {reason}",
+                        api.name(),
+                        node.name()
+                    );
+                }
+            }
+        }
+    }
+    listeners
+}
+
+/// Returns the loopback address with `port`, or the reason why `api` cannot listen there.
+fn free_address(port: u16, api: Api) -> Result<String, String> {
+    let conflict = |&transport| {
+        let state = ports::conflict(transport, port)?;
+        Some(format!("{transport} port {port} {state}"))
+    };
+    api.transports().iter().find_map(conflict).map_or_else(|| Ok(format!("127.0.0.1:{port}")), Err)
+}
+
+/// Returns the address of the listener in the node's existing configuration file.
+fn configured_address(cluster: &Cluster, node: Node, api: Api) -> Option<String> {
+    let file: toml::Table = fs::read_to_string(cluster.config_file(node)).ok()?.parse().ok()?;
+    Some(file.get("consul")?.get(api.setting())?.get(0)?.as_str()?.to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::net::{TcpListener, UdpSocket};
+    use std::path::Path;
+
+    use super::*;
+
+    /// Returns the ports that the nodes of a cluster need, and its Consul ports.
+    fn all_ports(offset: u16) -> (BTreeSet<u16>, BTreeSet<u16>) {
+        let cluster = Cluster::new(Path::new("data"), offset).unwrap();
+        let needed = Node::all().flat_map(|node| [cluster.port(node), cluster.peer_port(node)]);
+        let coordinators = Node::all().filter(|node| node.service == Service::Coordinator);
+        let consul = coordinators.flat_map(|node| Api::ALL.map(|api| api.port(&cluster, node)));
+        (needed.collect(), consul.collect())
+    }
+
+    #[test]
+    fn ports_follow_offset_and_stay_in_range() {
+        assert_eq!(all_ports(0).1, [8500, 8600, 18_500, 18_600, 28_500, 28_600].into());
+        assert_eq!(all_ports(Cluster::MAX_PORT_OFFSET).1.last(), Some(&61_600));
+    }
+
+    #[test]
+    fn clusters_at_documented_offsets_share_no_port() {
+        let mut used = BTreeSet::new();
+        for offset in (0..=9_000).step_by(1_000) {
+            let (needed, consul) = all_ports(offset);
+            for port in needed.into_iter().chain(consul) {
+                assert!(used.insert(port), "port {port} at offset {offset}");
+            }
+        }
+    }
+
+    #[test]
+    fn dns_listener_needs_tcp_and_udp_port() {
+        let tcp = TcpListener::bind("127.0.0.1:0").unwrap();
+        let port = tcp.local_addr().unwrap().port();
+        for api in Api::ALL {
+            let reason = free_address(port, api).unwrap_err();
+            assert!(reason.starts_with(&format!("TCP port {port} is in use")), "{reason}");
+        }
+        // Another test may use the TCP port of the same number, so only the failure is checked.
+        let udp = UdpSocket::bind("127.0.0.1:0").unwrap();
+        assert!(free_address(udp.local_addr().unwrap().port(), Api::Dns).is_err());
+    }
+}
