@@ -34,6 +34,10 @@ IGNORED_FIELDS = {
     "What": "error text of a transaction; its `OpIndex` is compared",
     "ContentHash": "opaque",
     **dict.fromkeys(["Proxy", "Connect", "ServiceProxy", "ServiceConnect", "ServiceKind"], "Connect is not supported"),
+    **dict.fromkeys(
+        ["Index", "LastContact", "KnownLeader", "ConsistencyLevel"],
+        "undocumented fields of a read-only transaction; clients read the headers",
+    ),
 }
 
 
@@ -89,7 +93,23 @@ def normalize_value(value: Any) -> Any:
         ignored += ["ID", "Meta", "NodeMeta", "TaggedAddresses"]
     if "Services" in value:
         # The service `consul` describes the servers themselves.
-        value = value | {"Services": {name: entry for name, entry in value["Services"].items() if name != "consul"}}
+        services = {name: entry for name, entry in value["Services"].items() if entry["Service"] != "consul"}
+        value = value | {"Services": services}
+    if "NodeChecks" in value and value.get("Checks"):
+        # The coordinator also lists a session's `Checks` in `NodeChecks`.
+        ignored.append("NodeChecks")
+    if delayed := [error for error in value.get("Errors") or [] if "lock delay" in error["What"]]:
+        # Consul checks lock delays first, and then reports no other errors of the transaction.
+        value = value | {"Errors": delayed}
+    if "AggregatedStatus" in value:
+        # Unlike the other endpoints, `agent/health` has an empty `Type` and a `Definition` of zero values in Consul.
+        value = value | {"Checks": [check | {"Type": "", "Definition": {}} for check in value["Checks"] or []]}
+    for name in value.keys() & {"TaggedAddresses", "ServiceTaggedAddresses"}:
+        # Consul's agent adds copies of a service's own address under these tags.
+        addresses = {tag: entry for tag, entry in (value[name] or {}).items() if not tag.endswith(("_ipv4", "_ipv6"))}
+        value = value | {name: addresses}
+        if not addresses:
+            ignored.append(name)
     return {name: normalize_value(field) for name, field in value.items() if name not in ignored}
 
 
@@ -104,6 +124,9 @@ def identity(entry: Any) -> str:
 def normalize_dns(request: Request, body: dict[str, Any]) -> dict[str, Any]:
     # The serial number of the SOA record is the current time.
     authority = [record.partition(" SOA ")[0] for record in body["authority"]]
+    if ".node." in str(request.subject):
+        # Consul omits the SOA record that RFC 2308 recommends if a node has no address of the requested type.
+        authority = []
     if request.has("udp"):
         # Without EDNS, the response has three random records.
         return {"flags": body["flags"], "answer": len(body["answer"]), "authority": authority}

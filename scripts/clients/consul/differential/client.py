@@ -118,10 +118,10 @@ class Client:
 
     def catalog_matches_agent(self) -> bool:
         def summary(entries: Any, fields: str) -> set[str]:
-            values = ([entry[field] or None for field in fields.split()] for entry in entries)
+            values = ([entry.get(field) or None for field in fields.split()] for entry in entries)
             return {json.dumps(value, sort_keys=True) for value in values if value[0] not in ("consul", "serfHealth")}
 
-        service = "ID Service Tags Address Port Meta Weights EnableTagOverride"
+        service = "ID Service Tags Address TaggedAddresses Port Meta Weights"
         check = "CheckID Name Status Output Notes ServiceID"
         services = self.get("catalog/node", AGENT_NODE)["Services"].values()
         if summary(services, service) != summary(self.get("agent/services").values(), service):

@@ -16,12 +16,17 @@ class Watch:
     def __init__(self, client: Client, query: Request) -> None:
         self.client = client
         self.query = query
+        self.subject = client.resolve(query.subject or "")
         self.previous: Response | None = None
         self.waiter: HTTPConnection = client.connect()
         self.waits_after: int | None = None
 
     def observe(self, current: Response, write: Request | None) -> Iterator[Difference]:
         """Checks the query's response after `write`."""
+        if (subject := self.client.resolve(self.query.subject or "")) != self.subject:
+            # The session has just been created, so the query has a new path.
+            self.waiter.close()
+            self.subject, self.previous, self.waits_after = subject, None, None
         previous, self.previous = self.previous, current
         if current.index is None:
             return

@@ -40,10 +40,12 @@ class RegistryRequests:
             8000 + 100 * [AGENT_NODE, *CATALOG_NODES].index(node) + 10 * [*INSTANCES, RENAMED_INSTANCE].index(instance)
         )
         tags = self.random_tags() if instance in RETAGGED_INSTANCES else self.tags[instance]
-        return {
-            "Port": port + choices.randrange(2),
-            "Tags": tags if tags or choices.chance(0.5) else None,
-        } | choices.some_fields(
+        fields: dict[str, Any] = {"Port": port + choices.randrange(2)}
+        fields["Tags"] = tags if tags or choices.chance(0.5) else None
+        fields |= choices.some_fields(0.2, TaggedAddresses={"wan": {"Address": "127.0.8.1", "Port": 80}})
+        if node != AGENT_NODE:
+            fields |= choices.some_fields(0.2, EnableTagOverride=True)
+        return fields | choices.some_fields(
             0.6,
             Address=choices.choice(["127.0.1.1", "127.0.1.2", "127.0.1.3", "127.0.1.4", "::1", ""]),
             Meta=choices.some_fields(0.6, version=choices.choice(["1", "12", ""]), **{"a-b": "é"}),
@@ -121,7 +123,10 @@ class RegistryRequests:
     def node_fields(self, node: str) -> dict[str, Any]:
         address = f"127.0.{2 + CATALOG_NODES.index(node)}.{self.choices.choice([1, 1, 2])}"
         meta = {"rack": self.choices.choice(["r1", "r2"])} | self.choices.some_fields(0.5, os="linux")
-        return {"Node": node, "Address": address} | self.choices.some_fields(0.7, NodeMeta=meta)
+        fields: dict[str, Any] = {"Node": node, "Address": address}
+        if node == CATALOG_NODES[0]:
+            fields["ID"] = "40e4a748-2192-161a-0510-9bf59fe950b5"
+        return fields | self.choices.some_fields(0.7, NodeMeta=meta, TaggedAddresses={"wan": "127.0.8.2"})
 
     def catalog_check(self, **fields: str) -> dict[str, Any]:
         return fields | self.choices.some_fields(0.8, Status=self.choices.choice(STATUSES), Output="out", Notes="note")

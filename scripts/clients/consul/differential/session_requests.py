@@ -15,9 +15,13 @@ class SessionRequests:
         self.choices = choices
         self.registry = registry
         self.count = 0
+        self.durable: list[SessionId] = []
+        """The sessions that depend on no check that can fail, and have not been destroyed."""
 
     def pick(self) -> SessionId:
         """A recent session, which may have ended or may have been rejected."""
+        if self.durable and self.choices.chance(0.55):
+            return self.choices.choice(self.durable[-2:])
         return SessionId(f"session-{self.count - self.choices.choice([0, 0, 0, 1, 1, 2, 3])}")
 
     def request(self, fields: dict[str, Any]) -> Request:
@@ -45,7 +49,12 @@ class SessionRequests:
             {"Node": node, "NodeChecks": []},
             {"Node": node, "NodeChecks": [check]},
         ]
-        return [self.request(self.choices.choice(variants) if self.choices.chance(0.5) else {})]
+        if self.choices.chance(0.5):
+            return [self.request(self.choices.choice(variants))]
+        request = self.request({})
+        assert request.creates is not None
+        self.durable.append(request.creates)
+        return [request]
 
     def create_with_check(self) -> list[Request]:
         """Makes a check pass, and creates a session that depends on it."""
@@ -56,7 +65,9 @@ class SessionRequests:
         return [*setup, self.request({"Node": node, **self.choices.choice(variants)})]
 
     def destroy(self) -> list[Request]:
-        return [Request("PUT", "session/destroy", self.pick())]
+        session = self.pick()
+        self.durable = [other for other in self.durable if other != session]
+        return [Request("PUT", "session/destroy", session)]
 
     def renew(self) -> list[Request]:
         return [Request("PUT", "session/renew", self.pick(), is_no_op=True)]

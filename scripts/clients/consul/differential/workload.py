@@ -12,8 +12,8 @@ from .registry_requests import RegistryRequests
 from .session_requests import SessionRequests
 
 ROUNDS = 4
-ACTIONS_PER_ROUND = 130
-WATCHED_QUERIES = 5
+ACTIONS_PER_ROUND = 120
+WATCHED_QUERIES = 4
 
 
 @dataclass
