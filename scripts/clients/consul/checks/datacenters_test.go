@@ -145,7 +145,8 @@ func awaitSharedTrace(t *testing.T, local, remote *collector) (traceID string) {
 	Eventually(t, func() error {
 		parents, children := local.received(), remote.received()
 		for _, child := range children {
-			if slices.ContainsFunc(parents, func(s span) bool { return s.TraceID == child.TraceID && s.SpanID == child.ParentSpanID }) {
+			isParent := func(s span) bool { return s.TraceID == child.TraceID && s.SpanID == child.ParentSpanID }
+			if slices.ContainsFunc(parents, isParent) {
 				traceID = child.TraceID
 				return nil
 			}

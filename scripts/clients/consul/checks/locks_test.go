@@ -100,7 +100,7 @@ func deposeHolder(t *testing.T, workload *lockWorkload, fault fault) {
 	}
 	var pending sync.WaitGroup
 	withFault(t, workload, fault, leader, func() {
-		survivors := slices.DeleteFunc(slices.Clone(workload.cluster.Members), func(m *harness.Member) bool { return m == leader })
+		survivors := workload.cluster.Others(leader)
 		becomes(t, "holder after the failover", holder.hold.session, func() (string, error) {
 			pair, _, err := impatientClient(survivors[0]).KV().Get(lockKey, &api.QueryOptions{RequireConsistent: true})
 			return cmp.Or(pair, &api.KVPair{}).Session, err
@@ -121,7 +121,7 @@ func TestLocksAbandonedSessionExpiresAfterFailover(t *testing.T) {
 	SkipIfShort(t)
 	cluster := startCluster(t, harness.Options{Size: 3})
 	leader := Must(cluster.Leader())(t)
-	client := cluster.Members[(slices.Index(cluster.Members, leader)+1)%3].Client("")
+	client := cluster.Others(leader)[0].Client("")
 	started := time.Now()
 	abandoned := value(client.Session().CreateNoChecks(&api.SessionEntry{TTL: "10s", LockDelay: time.Second}, nil))(t)
 	successor := value(client.Session().CreateNoChecks(nil, nil))(t)

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/http"
 	"net/http/httptest"
-	"slices"
 	"sync/atomic"
 	"testing"
 
@@ -50,7 +49,7 @@ func TestGoChecksContinueAfterFailoverAndRestart(t *testing.T) {
 	}))
 	defer server.Close()
 	leader := Must(cluster.Leader())(t)
-	client := cluster.Members[(slices.Index(cluster.Members, leader)+1)%3].Client("")
+	client := cluster.Others(leader)[0].Client("")
 	registerProbed(t, client, "probed", api.AgentServiceCheck{HTTP: server.URL})
 	awaitCheck(t, client, "probed", api.HealthPassing, "200")
 	silent := instance("silent", "silent", 80)

@@ -3,7 +3,6 @@ package checks
 import (
 	"fmt"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -88,7 +87,7 @@ func TestPatroniFailsOver(t *testing.T) {
 	cluster := startCluster(t, harness.Options{Size: 3})
 	leader := Must(cluster.Leader())(t)
 	// Patroni takes one address, so each database uses a member that is not going to be killed.
-	followers := slices.DeleteFunc(slices.Clone(cluster.Members), func(m *harness.Member) bool { return m == leader })
+	followers := cluster.Others(leader)
 	const primaryName = "primary.orders.service.consul."
 
 	first := startDatabase(t, "pg1", followers[0])

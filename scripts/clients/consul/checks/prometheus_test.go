@@ -45,7 +45,9 @@ func TestPrometheusDiscoversAndDropsTargets(t *testing.T) {
 		targets, err := getJSON[struct {
 			Data struct{ ActiveTargets []target }
 		}]("http://" + address + "/api/v1/targets")
-		return sortedNames(targets.Data.ActiveTargets, func(t target) string { return t.Labels["instance"] + "=" + t.Health }), err
+		return sortedNames(targets.Data.ActiveTargets, func(t target) string {
+			return t.Labels["instance"] + "=" + t.Health
+		}), err
 	}
 	becomes(t, "targets", "dc1/web/a/eu=up dc1/web/b/eu=up", scrapedTargets)
 

@@ -17,7 +17,9 @@ import (
 )
 
 // startPlan runs a watch plan, and returns a function that waits until describe returns want for an update.
-func startPlan[T any](t *testing.T, member *harness.Member, parameters map[string]any, describe func(T) string) func(want string) {
+func startPlan[T any](
+	t *testing.T, member *harness.Member, parameters map[string]any, describe func(T) string,
+) func(want string) {
 	plan := Must(watch.Parse(parameters))(t)
 	var latest atomic.Value
 	plan.Handler = func(_ uint64, update any) {

@@ -8,6 +8,7 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
+	"slices"
 
 	"github.com/hashicorp/consul/api"
 
@@ -145,6 +146,11 @@ func (c *Cluster) Leader() (*Member, error) {
 		return errors.New("the members do not agree on a leader")
 	})
 	return leader, err
+}
+
+// Others returns all members but one.
+func (c *Cluster) Others(member *Member) []*Member {
+	return slices.DeleteFunc(slices.Clone(c.Members), func(other *Member) bool { return other == member })
 }
 
 func (c *Cluster) path(name string) string { return filepath.Join(c.options.Directory, name) }
