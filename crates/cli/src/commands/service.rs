@@ -83,13 +83,25 @@ pub(crate) struct RegisterArgs {
     meta: Vec<(String, String)>,
     /// Use a TTL check: deregister the instance after this many seconds without a
     /// `quartet service heartbeat`.
-    #[arg(long, value_name = "SECONDS", conflicts_with_all = ["http", "interval_seconds"])]
+    #[arg(long, value_name = "SECONDS", group = "check", conflicts_with = "interval_seconds")]
     ttl_seconds: Option<u64>,
     /// Use an HTTP check: a path on the instance, such as /health, or a URL that the coordinator
     /// polls.
-    #[arg(long, value_name = "PATH")]
+    #[arg(long, value_name = "PATH", group = "check")]
     http: Option<String>,
-    /// Seconds between HTTP checks. Default for a new check: 10.
+    /// Use a TCP check: the address that must accept connections. Without a host, the instance's.
+    #[arg(long, value_name = "[HOST]:PORT", group = "check")]
+    tcp: Option<String>,
+    /// Use a gRPC check: the address of a gRPC health service. Without a host, the instance's.
+    #[arg(long, value_name = "[HOST]:PORT[/SERVICE]", group = "check")]
+    grpc: Option<String>,
+    /// Use TLS for the gRPC check.
+    #[arg(long, requires = "grpc")]
+    grpc_tls: bool,
+    /// Accept any certificate in the HTTPS or gRPC check.
+    #[arg(long, requires = "check")]
+    tls_skip_verify: bool,
+    /// Seconds between HTTP, TCP or gRPC checks. Default for a new check: 10.
     #[arg(long, value_name = "SECONDS")]
     interval_seconds: Option<u64>,
     /// Reset settings to their defaults, by flag name (comma-separated), as in --unset tag.
@@ -106,6 +118,10 @@ const FLAGS: Flags = &[
     ("check", "/check"),
     ("ttl-seconds", "/check/ttl_seconds"),
     ("http", "/check/http"),
+    ("tcp", "/check/tcp"),
+    ("grpc", "/check/grpc"),
+    ("grpc-tls", "/check/grpc_tls"),
+    ("tls-skip-verify", "/check/tls_skip_verify"),
     ("interval-seconds", "/check/interval_seconds"),
 ];
 
@@ -119,9 +135,14 @@ fn instance(text: &str) -> Result<Segment, &'static str> {
 
 async fn register(session: &Session, args: RegisterArgs) -> anyhow::Result<()> {
     let mut patch = Patch::new(FLAGS);
-    if args.ttl_seconds.is_some() || args.http.is_some() {
+    if args.ttl_seconds.is_some()
+        || args.http.is_some()
+        || args.tcp.is_some()
+        || args.grpc.is_some()
+    {
         // An instance has at most one kind of check.
-        patch.clear(&["/check/ttl_seconds", "/check/http"]);
+        patch.clear(&["/check/ttl_seconds", "/check/http", "/check/tcp", "/check/grpc"]);
+        patch.clear(&["/check/grpc_tls", "/check/tls_skip_verify"]);
     }
     if args.ttl_seconds.is_some() {
         patch.clear(&["/check/interval_seconds"]);
@@ -132,6 +153,10 @@ async fn register(session: &Session, args: RegisterArgs) -> anyhow::Result<()> {
     patch.insert("meta", args.meta);
     patch.set("ttl-seconds", args.ttl_seconds);
     patch.set("http", args.http);
+    patch.set("tcp", args.tcp);
+    patch.set("grpc", args.grpc);
+    patch.set("grpc-tls", args.grpc_tls.then_some(true));
+    patch.set("tls-skip-verify", args.tls_skip_verify.then_some(true));
     patch.set("interval-seconds", args.interval_seconds);
     patch.unset(&args.unset)?;
     let resource = Resource {

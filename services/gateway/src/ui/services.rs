@@ -83,7 +83,8 @@ fn render(row: &Row<'_>, upstreams: &[ProbedUpstream], stored: Option<&Snapshot>
                 @match &value.check {
                     Some(Check { http: Some(path), .. }) => { "HTTP " code.data { (redact::url(path)) } }
                     Some(Check { ttl_seconds: Some(ttl), .. }) => { "TTL " (ttl) " s" }
-                    _ => "–",
+                    Some(_) => "TCP or gRPC",
+                    None => "–",
                 }
             }
             td.wide {
