@@ -41,7 +41,7 @@ fn banner(server: &Server, tracing: &str) -> String {
             Purpose::Clients => "listen",
             Purpose::Peers => "peers",
             Purpose::Named(Listener::METRICS) => "metrics",
-            Purpose::Named(name) => name,
+            Purpose::Named(name) => name.strip_suffix(".listen").unwrap_or(name),
         };
         line(name, &format!("{}://{}", endpoint.scheme(), endpoint.address));
     }

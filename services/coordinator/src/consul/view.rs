@@ -106,12 +106,8 @@ impl<'a> CatalogView<'a> {
     /// Returns the checks of a node and of its instances.
     pub(crate) fn checks_on(&self, node: &str) -> Vec<CheckEntry> {
         let Some(on) = self.node(node) else { return Vec::new() };
-        let own = (0..on.node.checks.len()).map(|position| CheckEntry {
-            on: on.clone(),
-            instance: None,
-            position,
-        });
-        own.chain(self.instances_on(node, None).iter().flat_map(ServiceEntry::own_checks)).collect()
+        let instances = self.instances_on(node, None);
+        on.own_checks().chain(instances.iter().flat_map(ServiceEntry::own_checks)).collect()
     }
 
     fn entries<'i>(&self, instances: impl Iterator<Item = &'i Arc<Instance>>) -> Vec<ServiceEntry> {
@@ -123,6 +119,11 @@ impl<'a> CatalogView<'a> {
 }
 
 impl NodeEntry {
+    fn own_checks(&self) -> impl Iterator<Item = CheckEntry> {
+        let entry = |position| CheckEntry { on: self.clone(), instance: None, position };
+        (0..self.node.checks.len()).map(entry)
+    }
+
     /// Returns true if the node has all of these metadata pairs.
     pub(crate) fn has_meta(&self, pairs: &[(String, String)]) -> bool {
         pairs.iter().all(|(key, value)| self.node.definition.meta.get(key) == Some(value))
@@ -156,6 +157,15 @@ impl ServiceEntry {
             instance: Some(Arc::clone(&instance)),
             position,
         })
+    }
+
+    /// Returns the checks that count for the instance, without `serfHealth`.
+    pub(crate) fn registered_checks(&self) -> impl Iterator<Item = CheckEntry> {
+        let of_node = self
+            .on
+            .own_checks()
+            .filter(|it| !self.instance.is_native && it.check().id != SERF_HEALTH);
+        of_node.chain(self.own_checks())
     }
 
     /// Returns the worst status of the checks of the instance and its node.

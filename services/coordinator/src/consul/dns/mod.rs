@@ -187,7 +187,6 @@ mod tests {
     }
 
     proptest! {
-        /// Fuzz target: a damaged query is ignored, accepted, or rejected with its own ID.
         #[test]
         fn damaged_query_gets_small_error_or_no_response(
             changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 0..4),
@@ -198,13 +197,24 @@ mod tests {
                 *at.get_mut(&mut message) = byte;
             }
             message.truncate(len);
-            match parse(&message) {
-                None => prop_assert!(message.len() < HEADER_BYTES || message[2] & 0x80 != 0),
-                Some(Ok(request)) => drop(Question::parse(&request.queries[0].name)),
-                Some(Err(response)) => {
-                    let encoded = response.to_vec().unwrap();
-                    prop_assert!(encoded[..2] == message[..2] && encoded.len() <= PLAIN_UDP_BYTES);
-                }
+            is_ignored_accepted_or_rejected(&message);
+        }
+    }
+
+    const FRAGMENTS: &[&str] =
+        &["\0\x07\x01\0\0\x01\0\0\0\0\0\0", "\x03web", "\x07service", "\x06consul", "\0", "\0\x01"];
+
+    sim::given_anything! {
+        arbitrary_message_gets_small_error_or_no_response: is_ignored_accepted_or_rejected, FRAGMENTS;
+    }
+
+    fn is_ignored_accepted_or_rejected(message: &[u8]) {
+        match parse(message) {
+            None => assert!(message.len() < HEADER_BYTES || message[2] & 0x80 != 0),
+            Some(Ok(request)) => drop(Question::parse(&request.queries[0].name)),
+            Some(Err(response)) => {
+                let encoded = response.to_vec().unwrap();
+                assert!(encoded[..2] == message[..2] && encoded.len() <= PLAIN_UDP_BYTES);
             }
         }
     }

@@ -21,6 +21,8 @@ pub(super) enum Operator {
 pub(super) struct Comparison {
     path: Vec<Step>,
     test: Test,
+    /// Applies to each element of a list, so `Checks.Status != "x"` means that some status differs.
+    is_negated: bool,
 }
 
 #[derive(Debug)]
@@ -49,6 +51,7 @@ impl Comparison {
         root: Shape,
         selector: Vec<String>,
         operator: Operator,
+        is_negated: bool,
     ) -> Result<Self, String> {
         let name = selector.join(".");
         let (path, shape) =
@@ -76,11 +79,25 @@ impl Comparison {
             (Operator::IsEmpty, Shape::Text | Shape::List(_) | Shape::Map(_)) => Test::IsEmpty,
             _ => return Err(format!("Invalid match operator for selector {name:?}")),
         };
-        Ok(Self { path, test })
+        Ok(Self { path, test, is_negated })
     }
 
     pub(super) fn holds(&self, element: &Value) -> bool {
-        self.test.holds_at(&self.path, element)
+        self.holds_at(&self.path, element)
+    }
+
+    fn holds_at(&self, path: &[Step], value: &Value) -> bool {
+        match path {
+            [] => self.test.holds_for(value) != self.is_negated,
+            [Step::Field(name), rest @ ..] => self.holds_at(rest, &value[name]),
+            [Step::Key(key), rest @ ..] => match value.get(key) {
+                Some(value) => self.holds_at(rest, value),
+                None => matches!(self.test, Test::IsEmpty) != self.is_negated,
+            },
+            [Step::AnyElement, rest @ ..] => {
+                value.as_array().into_iter().flatten().any(|element| self.holds_at(rest, element))
+            }
+        }
     }
 }
 
@@ -107,20 +124,6 @@ fn resolve(mut shape: Shape, selector: Vec<String>) -> Option<(Vec<Step>, Shape)
 }
 
 impl Test {
-    fn holds_at(&self, path: &[Step], value: &Value) -> bool {
-        match path {
-            [] => self.holds_for(value),
-            [Step::Field(name), rest @ ..] => self.holds_at(rest, &value[name]),
-            [Step::Key(key), rest @ ..] => match value.get(key) {
-                Some(value) => self.holds_at(rest, value),
-                None => matches!(self, Self::IsEmpty),
-            },
-            [Step::AnyElement, rest @ ..] => {
-                value.as_array().into_iter().flatten().any(|element| self.holds_at(rest, element))
-            }
-        }
-    }
-
     fn holds_for(&self, value: &Value) -> bool {
         let text = value.as_str().unwrap_or_default();
         match (self, value) {

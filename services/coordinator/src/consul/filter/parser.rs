@@ -70,8 +70,7 @@ impl Parser<'_> {
                 (selector, operator, is_negated)
             }
         };
-        let comparison = Expression::Comparison(Comparison::new(self.shape, selector, operator)?);
-        Ok(if is_negated { Expression::Not(Box::new(comparison)) } else { comparison })
+        Comparison::new(self.shape, selector, operator, is_negated).map(Expression::Comparison)
     }
 
     /// Returns the operator that follows a selector, and true if it is negated.

@@ -46,7 +46,8 @@ fn each_operator_selects_expected_elements() {
         ("Meta is not empty", "a"),
         (r#"ID matches "^[b-z]$""#, "b"),
         ("Checks.Status == critical", "a"),
-        ("Checks.Status != critical", "b"),
+        ("Checks.Status != passing", "a"),
+        ("not Checks.Status == critical", "b"),
         ("ID == a or ID == b and Port == 1", "a"),
         ("not (ID == a or ID == b) or not ID == a", "b"),
     ] {
@@ -93,37 +94,6 @@ fn expression() -> impl Strategy<Value = (String, [bool; 2])> {
     })
 }
 
-const FRAGMENTS: &[&str] = &[
-    "ID",
-    "Port",
-    "Tags",
-    "Meta",
-    "Checks.Status",
-    ".v",
-    "[",
-    "]",
-    "(",
-    ")",
-    "==",
-    "!=",
-    "in",
-    "not",
-    "is",
-    "empty",
-    "and",
-    "or",
-    "matches",
-    "contains",
-    "\"",
-    "`",
-    "\"a\"",
-    "\"/",
-    "\\",
-    "1",
-    "é",
-    ".",
-];
-
 proptest! {
     #[test]
     fn generated_filter_agrees_with_model((text, expected) in expression()) {
@@ -131,24 +101,57 @@ proptest! {
         prop_assert_eq!(elements().map(|element| filter.matches(&element)), expected);
     }
 
-    /// Fuzz target: a filter is either rejected, or selects the complement of its negation.
     #[test]
-    fn arbitrary_filter_is_rejected_or_consistent(
-        text in prop_oneof![
-            ".{0,40}",
-            prop::collection::vec((prop::sample::select(FRAGMENTS), " ?"), 0..12)
-                .prop_map(|parts| parts.into_iter().map(|(part, space)| part.to_owned() + &space).collect()),
-            (expression(), any::<prop::sample::Index>(), prop::sample::select(FRAGMENTS)).prop_map(
-                |((mut text, _), at, fragment)| {
-                    text.insert_str(at.index(text.len()), fragment);
-                    text
-                }
-            ),
-        ]
+    fn damaged_filter_is_rejected_or_consistent(
+        (mut text, _) in expression(),
+        at in any::<prop::sample::Index>(),
+        fragment in prop::sample::select(FRAGMENTS),
     ) {
-        if let Ok(selected) = select(&text) {
-            let others = select(&format!("not ({text})")).unwrap();
-            prop_assert_eq!(selected.len() + others.len(), 2, "{}", text);
+        text.insert_str(at.index(text.len()), fragment);
+        complements_its_negation(&text);
+    }
+}
+
+const FRAGMENTS: &[&str] = &[
+    "ID ",
+    "Port ",
+    "Tags ",
+    "Meta",
+    "Checks.Status ",
+    ".v ",
+    "[",
+    "]",
+    "(",
+    ")",
+    "== ",
+    "!= ",
+    "in ",
+    "not ",
+    "is empty ",
+    "and ",
+    "or ",
+    "matches ",
+    "contains ",
+    "\"",
+    "`",
+    "\"a\" ",
+    "\"/",
+    "\\",
+    "1 ",
+    "ID == a ",
+    "x in Tags ",
+];
+
+sim::given_anything! {
+    arbitrary_filter_is_rejected_or_consistent: complements_its_negation, FRAGMENTS;
+}
+
+fn complements_its_negation(text: &str) {
+    let Ok(selected) = select(text) else { return };
+    match select(&format!("not ({text})")) {
+        Ok(others) => assert_eq!(selected.len() + others.len(), 2, "{text}"),
+        Err(error) => {
+            assert!(error.contains("deeper") || error.contains("longer"), "{text}: {error}")
         }
     }
 }

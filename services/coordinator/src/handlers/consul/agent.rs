@@ -124,7 +124,8 @@ fn aggregate(entries: &[ServiceEntry]) -> (StatusCode, &'static str) {
 
 fn health_json(entry: &ServiceEntry) -> Value {
     let (_, status) = aggregate(std::slice::from_ref(entry));
-    json!({"AggregatedStatus": status, "Service": entry, "Checks": entry.own_checks().collect::<Vec<_>>()})
+    let checks: Vec<_> = entry.registered_checks().collect();
+    json!({"AggregatedStatus": status, "Service": entry, "Checks": checks})
 }
 
 fn health_response(

@@ -78,7 +78,8 @@ fn list(call: &Call, result: &QueryResult, stored_prefix: Bytes) -> Response {
     let (mvcc, prefix_len) = (result.store.mvcc.clone(), stored_prefix.len());
     let mut records =
         RangeScan::new(&mvcc, RangeQuery::of(KeyRange::prefix(stored_prefix))).peekable();
-    if records.peek().is_none() {
+    // As in Consul, listing the keys of an empty store succeeds.
+    if records.peek().is_none() && !(call.name.is_empty() && call.params.has("keys")) {
         return result.respond(StatusCode::NOT_FOUND);
     }
     let document = if call.params.has("keys") {

@@ -97,6 +97,8 @@ fn agent_routes() -> Router<Api> {
         .route("/v1/agent/checks", get(agent::checks))
         .route("/v1/agent/maintenance", put(agent::node_maintenance))
         .route("/v1/agent/service/register", put(registration::register_service))
+        // The route of a service ID would take this path, so the chassis leaves its slash alone.
+        .route("/v1/agent/service/register/", put(registration::register_service))
         .route("/v1/agent/check/register", put(registration::register_check))
         .merge(named("/v1/agent/service", get(agent::service)))
         .merge(named("/v1/agent/service/deregister", put(agent::deregister_service)))

@@ -28,6 +28,8 @@ pub(super) async fn register_service(call: Call, request: Request) -> Result<(),
     let body = read_json(request).await?;
     let (fields, client) = (Fields::of(&body)?, remote_client(&call));
     let mut service = parse_service(fields, fields.text("Name")?)?;
+    // Only the catalog API takes zero weights for the default, because the Go client sends them.
+    fields.object("Weights")?.map(parse_weights).transpose()?;
     if service.is_address_implied {
         service.address = client.map_or_else(|| call.agent().address.clone(), |it| it.to_string());
     }

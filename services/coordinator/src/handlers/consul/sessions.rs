@@ -39,14 +39,10 @@ pub(super) async fn create(call: Call, request: Request) -> Result<Response, Pro
             )));
         }
     };
-    let node_checks = match (fields.texts("NodeChecks")?, fields.texts("Checks")?) {
-        (None, None) => vec![SERF_HEALTH.to_owned()],
-        (one, other) => {
-            let mut all: Vec<_> = one.into_iter().chain(other).flatten().collect();
-            all.dedup();
-            all
-        }
-    };
+    let checks = fields.texts("Checks")?;
+    // An empty `Checks` is how older clients ask for a session without checks.
+    let default = || Vec::from_iter((checks != Some(Vec::new())).then(|| SERF_HEALTH.to_owned()));
+    let node_checks = fields.texts("NodeChecks")?.unwrap_or_else(default);
     let service_checks = fields.objects("ServiceChecks")?.into_iter().map(|check| check.text("ID"));
     let (node, ttl) = (fields.text("Node")?, fields.text("TTL")?);
     let session = Session {
@@ -57,11 +53,13 @@ pub(super) async fn create(call: Call, request: Request) -> Result<Response, Pro
         lock_delay_ns: u64::try_from(lock_delay(fields)?.as_nanos()).unwrap_or(u64::MAX),
         ttl_ms: ttl_ms(&ttl)?,
         ttl,
+        checks: checks.unwrap_or_default(),
         node_checks,
         service_checks: service_checks.collect::<Result<_, _>>()?,
         ..Session::default()
     };
-    if session.node_checks.len() + session.service_checks.len() > MAX_CHECKS {
+    if session.checks.len() + session.node_checks.len() + session.service_checks.len() > MAX_CHECKS
+    {
         return Err(bad_request(format!("a session can depend on at most {MAX_CHECKS} checks")));
     }
     let response = call.json(&json!({"ID": session.id}));
@@ -148,6 +146,7 @@ fn to_json(consul: &Consul, session: &Session) -> impl Serialize + use<> {
         "LockDelay": session.lock_delay_ns,
         "Behavior": session.behavior,
         "TTL": session.ttl,
+        "Checks": (!session.checks.is_empty()).then_some(&session.checks),
         "NodeChecks": session.node_checks,
         "ServiceChecks": (!service_checks.is_empty()).then_some(service_checks),
         "CreateIndex": session.create_index,

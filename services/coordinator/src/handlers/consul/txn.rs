@@ -23,7 +23,7 @@ use crate::store::consul::{ConsulCommand, ConsulError, ConsulReply, KvOp, KvVerb
 
 const MAX_OPS: usize = 64;
 /// Allows for one value of the largest size in base64.
-const MAX_TXN_BYTES: usize = 2 * MAX_BODY_BYTES;
+const MAX_TXN_BYTES: usize = 1 << 20;
 
 #[derive(Serialize)]
 struct OpResult {

@@ -39,6 +39,8 @@ pub(crate) struct Session {
     pub(crate) ttl: String,
     /// 0: the session does not expire.
     pub(crate) ttl_ms: u64,
+    /// The IDs of the checks, in the three lists that a client can give them in.
+    pub(crate) checks: Vec<String>,
     pub(crate) node_checks: Vec<String>,
     pub(crate) service_checks: Vec<String>,
     pub(crate) create_index: Revision,
@@ -47,7 +49,7 @@ pub(crate) struct Session {
 impl Session {
     /// Returns the IDs of the checks that can end the session.
     pub(super) fn stored_checks(&self) -> impl Iterator<Item = &String> {
-        let all = self.node_checks.iter().chain(&self.service_checks);
+        let all = self.checks.iter().chain(&self.node_checks).chain(&self.service_checks);
         all.filter(|id| self.node != AGENT || *id != SERF_HEALTH)
     }
 }
