@@ -1,4 +1,4 @@
-//! HTTP health checks, against fake service instances.
+//! Native health checks, against fake service instances.
 
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -8,7 +8,7 @@ use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 use crate::server::Server;
 
 /// Starts an instance that sends `response` to every request and keeps the connection open.
-async fn instance(response: &'static str) -> (u16, AbortOnDropHandle<()>) {
+pub(crate) async fn instance(response: &'static str) -> (u16, AbortOnDropHandle<()>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let port = listener.local_addr().unwrap().port();
     let serve = async move {
@@ -68,4 +68,44 @@ async fn registering_again_keeps_health_unless_checked_endpoint_changes() {
     let (hanging, _task) = instance("").await;
     server.put(path, &registration(hanging, 3600).to_string()).await;
     assert_eq!(server.get(path).await.json()["status"], "unknown");
+}
+
+#[tokio::test]
+async fn tcp_and_grpc_checks_report_health_in_form_that_released_clients_parse() {
+    let server = Server::start().await;
+    // The coordinator serves the gRPC health service itself.
+    let open = server.url("").replace("http://", "");
+    let closed = testkit::reserved_address().to_string();
+    for (name, check, status, reason) in [
+        ("a", json!({ "tcp": open }), "passing", Value::Null),
+        ("b", json!({ "tcp": closed }), "failing", json!("connection refused")),
+        ("c", json!({ "grpc": open }), "passing", Value::Null),
+        ("d", json!({ "grpc": format!("{open}/other") }), "failing", json!("gRPC status NotFound")),
+    ] {
+        let (path, mut sent) = (format!("/v1/services/web/{name}"), check.clone());
+        sent["interval_seconds"] = json!(1);
+        server
+            .put(&path, &json!({ "address": "127.0.0.1", "port": 1, "check": sent }).to_string())
+            .await;
+        let is_settled = |view: &Value| view["status"] == status && view["reason"] == reason;
+        server.until(&path, |view| is_settled(&view.json())).await;
+        assert_eq!(server.call("PATCH", &path, r#"{"tags": ["v2"]}"#).await.status, 200);
+        let view = server.get(&path).await.json();
+        assert_eq!((&view["probe"], &view["check"]), (&check, &json!({ "interval_seconds": 1 })));
+        serde_json::from_value::<api::coordinator::Instance>(view).unwrap();
+    }
+}
+
+#[tokio::test]
+async fn check_with_several_kinds_or_unused_options_is_rejected() {
+    let server = Server::start().await;
+    for check in [
+        json!({ "tcp": ":1", "http": "/" }),
+        json!({ "tcp": "host" }),
+        json!({ "tcp": ":1", "grpc_tls": true }),
+        json!({ "ttl_seconds": 5, "tls_skip_verify": true }),
+    ] {
+        let body = json!({ "address": "127.0.0.1", "port": 1, "check": check }).to_string();
+        server.put("/v1/services/web/a", &body).await.assert_problem(400, "invalid-request");
+    }
 }

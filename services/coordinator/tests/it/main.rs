@@ -1,5 +1,5 @@
-//! Integration tests of the coordinator's native and etcd-compatible APIs. Each test starts its own
-//! servers.
+//! Integration tests of the coordinator's native, etcd-compatible and Consul-compatible APIs. Each
+//! test starts its own servers.
 #![expect(clippy::unwrap_used, reason = "test helpers panic on failure, like tests")]
 
 mod auth;
@@ -8,6 +8,7 @@ mod bad_input;
 mod captures;
 mod certificate_users;
 mod cluster_fixture;
+mod consul;
 mod data_dir;
 mod differential;
 mod differential_grpc;

@@ -2,7 +2,7 @@
 //! clock.
 
 use chassis::clock::Clock;
-use chassis::testing::{Running, try_start};
+use chassis::testing::{Options, Running, start_with};
 use coordinator::Config;
 use reqwest::{Client, Method, RequestBuilder};
 use serde_json::Value;
@@ -16,6 +16,7 @@ pub(crate) struct Server {
     running: Option<Running<Config>>,
     pub(crate) clock: Clock,
     config: Config,
+    options: Options,
     dir: TempDir,
     http: Client,
 }
@@ -55,12 +56,25 @@ impl Server {
         Self::start_with(Config::default()).await
     }
 
-    pub(crate) async fn start_with(mut config: Config) -> Self {
+    pub(crate) async fn start_with(config: Config) -> Self {
+        Self::start_with_options(config, Options::of::<Config>()).await
+    }
+
+    /// Also takes the settings that `Config` has no field for.
+    pub(crate) async fn start_with_extensions(config: Config, settings: &Value) -> Self {
+        let mut options = Options::of::<Config>();
+        options.extensions = options.extensions.with_service(settings);
+        Self::start_with_options(config, options).await
+    }
+
+    async fn start_with_options(mut config: Config, mut options: Options) -> Self {
         let dir = tempfile::tempdir().unwrap();
         config.base.data_dir = dir.path().to_owned();
         let clock = Clock::manual(START_MS);
-        let running = try_start(config.clone(), clock.clone(), coordinator::start).await.unwrap();
-        Self { running: Some(running), clock, config, dir, http: Client::new() }
+        options.clock = clock.clone();
+        let running =
+            start_with(config.clone(), options.clone(), coordinator::start).await.unwrap();
+        Self { running: Some(running), clock, config, options, dir, http: Client::new() }
     }
 
     /// Stops the server without a drain and starts it again on the same directory.
@@ -68,7 +82,7 @@ impl Server {
         if let Some(running) = self.running.take() {
             running.abort().await;
         }
-        let start = try_start(self.config.clone(), self.clock.clone(), coordinator::start);
+        let start = start_with(self.config.clone(), self.options.clone(), coordinator::start);
         self.running = Some(start.await.unwrap());
     }
 
@@ -85,6 +99,12 @@ impl Server {
 
     pub(crate) fn url(&self, path: &str) -> String {
         format!("{}{path}", self.running.as_ref().unwrap().url)
+    }
+
+    /// Returns the URL of a path on the additional listener `name`.
+    pub(crate) fn listener_url(&self, name: &'static str, path: &str) -> String {
+        let listeners = self.running.as_ref().unwrap().context.listeners();
+        format!("http://{}{path}", listeners.addresses(name)[0])
     }
 
     pub(crate) fn request(&self, method: &str, path: &str) -> RequestBuilder {

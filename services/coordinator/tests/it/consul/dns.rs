@@ -1,0 +1,119 @@
+//! The DNS server.
+
+use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
+use hickory_proto::rr::{Name, Record, RecordType};
+use serde_json::json;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpStream, UdpSocket};
+
+use super::Consul;
+
+fn query(name: &str, kind: RecordType, edns_bytes: Option<u16>) -> Vec<u8> {
+    let mut message = Message::new(7, MessageType::Query, OpCode::Query);
+    message.add_query(Query::query(Name::from_ascii(name).unwrap(), kind));
+    if let Some(bytes) = edns_bytes {
+        let mut edns = Edns::new();
+        edns.set_max_payload(bytes);
+        message.set_edns(edns);
+    }
+    message.to_vec().unwrap()
+}
+
+impl Consul {
+    pub(super) async fn udp(
+        &self,
+        name: &str,
+        kind: RecordType,
+        edns_bytes: Option<u16>,
+    ) -> Message {
+        let socket = UdpSocket::bind("127.0.0.1:0").await.unwrap();
+        socket.send_to(&query(name, kind, edns_bytes), self.dns).await.unwrap();
+        let mut buffer = vec![0; usize::from(edns_bytes.unwrap_or(512))];
+        let len = socket.recv(&mut buffer).await.unwrap();
+        Message::from_vec(&buffer[..len]).unwrap()
+    }
+
+    async fn tcp(&self, name: &str, kind: RecordType) -> Message {
+        let (mut stream, query) =
+            (TcpStream::connect(self.dns).await.unwrap(), query(name, kind, None));
+        stream.write_u16(query.len().try_into().unwrap()).await.unwrap();
+        stream.write_all(&query).await.unwrap();
+        let mut response = vec![0; stream.read_u16().await.unwrap().into()];
+        stream.read_exact(&mut response).await.unwrap();
+        Message::from_vec(&response).unwrap()
+    }
+}
+
+/// Returns the data of the records as sorted text.
+pub(super) fn data(records: &[Record]) -> Vec<String> {
+    let mut data: Vec<_> = records.iter().map(|record| record.data.to_string()).collect();
+    data.sort();
+    data
+}
+
+#[tokio::test]
+async fn names_resolve_to_instances_that_are_not_critical() {
+    let consul = Consul::start().await;
+    let weights = json!({"Passing": 5, "Warning": 2});
+    for (id, address, status) in [
+        ("a", "127.0.1.1", "passing"),
+        ("b", "::1", "warning"),
+        ("c", "127.0.1.3", "critical"),
+        ("d", "", "passing"),
+    ] {
+        let check = json!({"TTL": "1h", "Status": status});
+        consul.register(json!({"Name": "web", "ID": id, "Address": address, "Port": 80, "Tags": [id], "Weights": weights, "Check": check})).await;
+    }
+    consul
+        .server
+        .put("/v1/services/db/1", r#"{"address": "quartet.node.consul", "port": 1}"#)
+        .await;
+    let (found, absent) = (ResponseCode::NoError, ResponseCode::NXDomain);
+    for (name, kind, code, expected) in [
+        ("WEB.service.consul.", RecordType::A, found, &["127.0.0.1", "127.0.1.1"][..]),
+        ("web.service.dc1.consul.", RecordType::AAAA, found, &["::1"]),
+        ("_web._a.service.consul.", RecordType::SRV, found, &["1 5 80 7f000101.addr.dc1.consul."]),
+        ("d.web.service.consul.", RecordType::SRV, found, &["1 5 80 quartet.node.dc1.consul."]),
+        ("7f000101.addr.dc1.consul.", RecordType::A, found, &["127.0.1.1"]),
+        ("db.service.consul.", RecordType::A, found, &["127.0.0.1", "quartet.node.consul."]),
+        ("b.web.service.consul.", RecordType::A, found, &[]),
+        ("c.web.service.consul.", RecordType::A, absent, &[]),
+        ("none.node.consul.", RecordType::A, absent, &[]),
+        ("example.test.", RecordType::A, ResponseCode::ServFail, &[]),
+    ] {
+        let response = consul.udp(name, kind, None).await;
+        assert_eq!(
+            (response.metadata.response_code, data(&response.answers)),
+            (code, expected.iter().map(|it| (*it).to_owned()).collect()),
+            "{name}"
+        );
+        let is_negative = expected.is_empty() && code != ResponseCode::ServFail;
+        assert_eq!(response.authorities.len(), usize::from(is_negative), "{name}");
+        assert!(!response.metadata.recursion_available);
+    }
+    let warning = consul.udp("b.web.service.consul.", RecordType::SRV, None).await;
+    assert!(
+        data(&warning.answers)[0].starts_with("1 2 80 ") && data(&warning.additionals) == ["::1"]
+    );
+}
+
+#[tokio::test]
+async fn response_fits_its_transport() {
+    let (consul, name) = (Consul::start().await, "web.service.consul.");
+    for at in 1..=30 {
+        consul
+            .register(
+                json!({"Name": "web", "ID": at.to_string(), "Address": format!("127.0.1.{at}")}),
+            )
+            .await;
+    }
+    let size = |message: Message| {
+        (message.answers.len(), message.additionals.len(), message.metadata.truncation)
+    };
+    assert_eq!(size(consul.udp(name, RecordType::SRV, None).await), (3, 3, false));
+    assert_eq!(size(consul.udp(name, RecordType::SRV, Some(4096)).await), (30, 30, false));
+    assert_eq!(size(consul.tcp(name, RecordType::SRV).await), (30, 30, false));
+    let (answers, additionals, is_truncated) =
+        size(consul.udp(name, RecordType::SRV, Some(600)).await);
+    assert!((1..30).contains(&answers) && additionals == answers && is_truncated);
+}
