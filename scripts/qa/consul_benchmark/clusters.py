@@ -49,8 +49,6 @@ def start_consul(name: str, ports: dict[str, int], directory: Path) -> subproces
         "retry_join": [f"127.0.0.1:{peer + 2}" for peer in ports.values()],
         "retry_interval": "1s",
         "disable_update_check": True,
-        # The value that Consul's documentation recommends for production.
-        "performance": {"raft_multiplier": 1},
         # All clients of the benchmark have one address.
         "limits": {"http_max_conns_per_client": 10000},
     }

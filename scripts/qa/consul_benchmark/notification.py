@@ -99,6 +99,8 @@ class Waiters:
             for waiter in range(self.count):
                 index = indexes[waiter % self.shape.services]
                 tasks.append(group.create_task(self.wait(waiter, await Connection.open(self.server.port), index)))
+                # A burst of queries could starve the leader of CPU time, and cause an election.
+                await asyncio.sleep(0.002)
             await self.wait_until_idle()
             results = [await self.run(connection, number, seconds) for number in range(runs)]
             for task in tasks:
