@@ -5,8 +5,11 @@ The workload does not contain these requests, whose results differ on purpose:
 - Unknown fields, and the verb `get-or-empty`: 1.7.3 rejects them, but current clients send them.
 - Transactions on nodes, services and checks, and the endpoints that the coordinator rejects with 501.
 - A transaction that writes a key's current value: Consul returns a `ModifyIndex` that it does not store.
+- A rejected registration that would have ended a session: Consul keeps the session, but starts its lock delay.
 - `matches` on an absent map key, which Consul treats as a match.
 - Session IDs that are not UUIDs, for which Consul returns an internal error.
+- Service names with `/`, and keys above 4,096 bytes, which the coordinator's store cannot hold.
+- `Definition` in a catalog check, which the coordinator does not store, and PTR queries, which it does not serve.
 - Keys with `//` or `..`, for which Consul's HTTP router returns a redirect.
 - `agent/self`, `agent/members`, `status` and `operator`, which describe the servers themselves.
 """
@@ -95,9 +98,9 @@ def normalize_value(value: Any) -> Any:
         # The service `consul` describes the servers themselves.
         services = {name: entry for name, entry in value["Services"].items() if entry["Service"] != "consul"}
         value = value | {"Services": services}
-    if "NodeChecks" in value and value.get("Checks"):
-        # The coordinator also lists a session's `Checks` in `NodeChecks`.
-        ignored.append("NodeChecks")
+    if "NodeChecks" in value and value.get("Checks") is None:
+        # Consul omits a session's `Checks` where the coordinator returns `null`.
+        ignored.append("Checks")
     if delayed := [error for error in value.get("Errors") or [] if "lock delay" in error["What"]]:
         # Consul checks lock delays first, and then reports no other errors of the transaction.
         value = value | {"Errors": delayed}

@@ -30,7 +30,14 @@ SERVICE_TERMS = [
     "Weights.Warning == 1",
     "EnableTagOverride == false",
 ]
-CHECK_TERMS = ["Status == passing", "Status != critical", 'ServiceID == ""', '"service:" in CheckID', "Name == disk"]
+CHECK_TERMS = [
+    "Status == passing",
+    "Name not matches `^d`",
+    "Status != critical",
+    'ServiceID == ""',
+    '"service:" in CheckID',
+    "Name == disk",
+]
 NODE_TERMS = ["Node == n1", "Node != quartet", "Meta.rack == r1", "os not in Meta", 'Address matches "\\\\.2$"']
 
 

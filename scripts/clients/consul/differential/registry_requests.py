@@ -141,6 +141,9 @@ class RegistryRequests:
             Check=self.catalog_check(CheckID=f"service:{instance}", Name="alive", ServiceID=instance),
             Checks=[self.catalog_check(Name=choices.choice(NODE_CHECKS))],
         )
+        if "Check" in body and "Service" not in body:
+            # This registration may be rejected, so it must not also end a session; see `accepted`.
+            body.pop("Checks", None)
         body |= choices.some_fields(0.15, SkipNodeUpdate=True, Datacenter="dc1")
         return [Request("PUT", "catalog/register", body=choices.vary_case(body))]
 
