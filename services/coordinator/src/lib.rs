@@ -95,13 +95,10 @@ pub fn run() -> ExitCode {
 /// Opens and replays the log, starts the background tasks, and returns the HTTP service.
 pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
     let config = &context.config;
-    // These come first, because the listener already rejects requests during startup.
-    handlers::register_error_formats(&context.faces, config);
-    context.bounds.set(handlers::LIMIT_OVERRIDES);
-    context.listeners().set_conventions(consul::LISTENER, handlers::consul::CONVENTIONS);
+    // This comes first, because the listeners already reject requests during startup.
+    handlers::register_conventions(&context);
     let extensions = ConfigExtensions::of(context.extensions());
-    let dns =
-        DnsSockets::bind(&extensions.consul.dns_addresses().map_err(StartError::new)?).await?;
+    let dns = DnsSockets::bind(&extensions.consul).await?;
 
     let clock = StoreClock::new(context.clock.clone());
     let serve_peers = |raft| context.peers.open(handlers::peers::router(raft));
@@ -137,8 +134,8 @@ pub async fn start(context: Context<Config>) -> Result<Service, StartError> {
         leader_init,
     };
     context.tasks.spawn(maintenance.run(stop()));
-    let (max_checks, trust) =
-        (config.max_concurrent_checks, extensions.check_trust().map_err(StartError::new)?);
+    let max_checks = config.max_concurrent_checks;
+    let trust = extensions.check_trust().map_err(StartError::new)?;
     context.tasks.spawn(health_checks::run(coordinator.clone(), max_checks, trust, stop()));
     context.tasks.spawn(member.clone().step_down_on_drain(context.draining.clone()));
 

@@ -114,11 +114,7 @@ where
         }
     };
     let _ = public.ready.set(builder.ready(service.public, service.front, &service.openapi));
-    for (name, app) in named {
-        let router = context.listeners().take_router(name);
-        let routes = builder.for_listener(context.listeners(), name).named_routes(router);
-        let _ = app.ready.set(Ready { routes, fast_path: None });
-    }
+    builder.finish_named_apps(context.listeners(), named);
     // The service may have opened the peer gate and finished starting in the same poll.
     if let Some(router) = opened.try_recv().ok().or(service.peer)
         && let Some(socket) = peer_socket.take()
@@ -241,6 +237,15 @@ impl AppBuilder {
     /// Like [`Self::app`], for an additional listener.
     fn named_app(&self) -> Arc<App> {
         Arc::new(App { starting: self.named_routes(unavailable()), ready: OnceLock::new() })
+    }
+
+    /// Gives the additional listeners the routes that the service has set for them.
+    fn finish_named_apps(&self, listeners: &Listeners, apps: BTreeMap<&'static str, Arc<App>>) {
+        for (name, app) in apps {
+            let routes =
+                self.for_listener(listeners, name).named_routes(listeners.take_router(name));
+            let _ = app.ready.set(Ready { routes, fast_path: None });
+        }
     }
 
     /// Adds the probes, the metrics and the middleware to the router of an additional listener.

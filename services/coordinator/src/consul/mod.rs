@@ -26,6 +26,16 @@ pub(crate) use settings::{ConsulSettings, LISTENER};
 pub(crate) use wakeups::Wakeups;
 
 use crate::coordinator::Coordinator;
+use crate::error::Failure;
+use crate::store::{Revision, Snapshot};
+
+/// Returns this member's state for a stale read. It fails on a member that has not received any
+/// state yet, because clients would take an empty catalog for the loss of all instances.
+pub(crate) async fn stale_snapshot(coordinator: &Coordinator) -> Result<Snapshot, Failure> {
+    let store = coordinator.recent().await;
+    let is_blank = store.cluster_id() == 0 && store.revision() == Revision::FIRST;
+    if is_blank { Err(Failure::NoLeader) } else { Ok(store) }
+}
 
 /// The state that the HTTP API and the DNS server share.
 pub(crate) struct Consul {

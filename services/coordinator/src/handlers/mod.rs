@@ -62,7 +62,6 @@ use crate::state_machine::GROUP;
 use crate::store::{Actor, Caller, KeyRange, Lease, Snapshot, Store, Subject};
 use crate::watch::cache::WatchCache;
 use caller::Authenticated;
-pub(crate) use etcd::{LIMIT_OVERRIDES, register_error_formats};
 use event_cache::EventCache;
 use host_cors::Access;
 
@@ -251,6 +250,13 @@ impl App {
             false => self.coordinator().snapshot().await,
         }
     }
+}
+
+/// Makes the middleware use the error formats and the limits of the compatible APIs.
+pub(crate) fn register_conventions(context: &Context<Config>) {
+    etcd::register_error_formats(&context.faces, &context.config);
+    context.bounds.set(etcd::LIMIT_OVERRIDES);
+    context.listeners().set_conventions(crate::consul::LISTENER, consul::CONVENTIONS);
 }
 
 /// Returns the router and the fast path of the public listener. If `[access]` lists names, there is

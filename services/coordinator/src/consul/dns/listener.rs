@@ -16,6 +16,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::{DnsServer, Transport};
+use crate::consul::ConsulSettings;
 
 /// A query is much shorter, even with EDNS options.
 const MAX_QUERY_BYTES: usize = 4096;
@@ -41,11 +42,11 @@ struct Shared {
 }
 
 impl DnsSockets {
-    pub(crate) async fn bind(addresses: &[SocketAddr]) -> Result<Self, StartError> {
+    pub(crate) async fn bind(settings: &ConsulSettings) -> Result<Self, StartError> {
         let mut sockets = Vec::new();
-        for address in addresses {
+        for address in settings.dns_addresses().map_err(StartError::new)? {
             let message = format!("cannot listen on {address}; choose another `consul.dns_listen`");
-            sockets.push(bind(*address).await.map_err(|it| StartError::with_source(message, it))?);
+            sockets.push(bind(address).await.map_err(|it| StartError::with_source(message, it))?);
         }
         Ok(Self(sockets))
     }

@@ -14,7 +14,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use crate::consul::view::{CatalogView, ServiceEntry};
-use crate::consul::{Agent, Consul, ConsulSettings, SERVER_SERVICE, servers};
+use crate::consul::{Agent, Consul, ConsulSettings, SERVER_SERVICE, servers, stale_snapshot};
 use crate::coordinator::Coordinator;
 use crate::store::consul::{Health, Weights};
 
@@ -100,7 +100,7 @@ impl Lookup {
             }
             _ => Vec::new(),
         };
-        let store = self.coordinator.recent().await;
+        let store = stale_snapshot(&self.coordinator).await.map_err(|_| ResponseCode::ServFail)?;
         let entries = CatalogView::new(self.agent(), &store, &servers).service(name);
         let tagged = entries.iter().filter(|entry| tag.is_none_or(|tag| entry.has_tag(tag)));
         Ok(tagged.filter_map(local_target).collect())
@@ -119,7 +119,7 @@ impl Lookup {
             let found: Option<RemoteNodeServices> = self.fetch(datacenter, &path).await?;
             return Ok(found.map(|found| found.node.address));
         }
-        let store = self.coordinator.recent().await;
+        let store = stale_snapshot(&self.coordinator).await.map_err(|_| ResponseCode::ServFail)?;
         let found =
             CatalogView::new(self.agent(), &store, &[]).node(&self.agent().stored_name(name));
         Ok(found.map(|entry| entry.node.definition.address.clone()))

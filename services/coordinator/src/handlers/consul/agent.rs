@@ -78,7 +78,7 @@ fn find(call: &Call, store: &Store, id: &str) -> Option<ServiceEntry> {
     entries.into_iter().min_by_key(|entry| entry.instance.is_native)
 }
 
-/// Returns the service of an instance, whose name decides who may read it.
+/// Returns the service of an instance, whose name the read permission depends on.
 async fn service_name(call: &Call, id: &str) -> Result<Option<String>, Problem> {
     call.authenticate().await?;
     Ok(find(call, &*call.snapshot().await?, id).map(|entry| entry.instance.service.name.clone()))

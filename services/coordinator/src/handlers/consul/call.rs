@@ -80,7 +80,11 @@ impl Call {
 
     /// Returns a linearizable snapshot, or with `?stale` this member's.
     pub(super) async fn snapshot(&self) -> Result<Snapshot, Problem> {
-        self.app.read(self.params.is_stale()?).await.map_err(failed)
+        let coordinator = self.app.coordinator();
+        match self.params.is_stale()? {
+            true => crate::consul::stale_snapshot(coordinator).await.map_err(failed),
+            false => coordinator.snapshot().await.map_err(failed),
+        }
     }
 
     /// Fails unless the client has valid credentials or needs none.

@@ -185,7 +185,7 @@ fn address(text: &str, remote_client: Option<IpAddr>) -> Result<String, Problem>
     let (host, port) = parts.ok_or_else(|| invalid(&format!("{text:?} must be HOST:PORT")))?;
     Ok(match remote_client.filter(|_| is_localhost(host)) {
         Some(client) => std::net::SocketAddr::new(client, port).to_string(),
-        None => full.clone(),
+        None => full,
     })
 }
 

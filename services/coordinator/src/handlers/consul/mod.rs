@@ -32,7 +32,7 @@ use chassis::api_conventions::ApiConventions;
 use super::{App, host_cors};
 use crate::consul::Consul;
 
-pub(crate) const CONVENTIONS: ApiConventions = ApiConventions {
+pub(super) const CONVENTIONS: ApiConventions = ApiConventions {
     render_error: error::render,
     normalize_token: token::normalize,
     has_own_timeout: blocking::may_block,

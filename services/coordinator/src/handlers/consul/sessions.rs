@@ -139,17 +139,20 @@ fn respond<'a>(
 fn to_json(consul: &Consul, session: &Session) -> impl Serialize + use<> {
     let service_checks: Vec<_> =
         session.service_checks.iter().map(|id| json!({"ID": id, "Namespace": ""})).collect();
-    json!({
+    let mut json = json!({
         "ID": session.id,
         "Name": session.name,
         "Node": if session.node == AGENT { &consul.agent.node_name } else { &session.node },
         "LockDelay": session.lock_delay_ns,
         "Behavior": session.behavior,
         "TTL": session.ttl,
-        "Checks": (!session.checks.is_empty()).then_some(&session.checks),
         "NodeChecks": session.node_checks,
         "ServiceChecks": (!service_checks.is_empty()).then_some(service_checks),
         "CreateIndex": session.create_index,
         "ModifyIndex": session.create_index,
-    })
+    });
+    if !session.checks.is_empty() {
+        json["Checks"] = json!(session.checks);
+    }
+    json
 }
