@@ -27,14 +27,16 @@ pub(crate) use wakeups::Wakeups;
 
 use crate::coordinator::Coordinator;
 use crate::error::Failure;
-use crate::store::{Revision, Snapshot};
+use crate::store::{Revision, Snapshot, Store};
 
 /// Returns this member's state for a stale read. It fails on a member that has not received any
 /// state yet, because clients would take an empty catalog for the loss of all instances.
 pub(crate) async fn stale_snapshot(coordinator: &Coordinator) -> Result<Snapshot, Failure> {
-    let store = coordinator.recent().await;
-    let is_blank = store.cluster_id() == 0 && store.revision() == Revision::FIRST;
-    if is_blank { Err(Failure::NoLeader) } else { Ok(store) }
+    Some(coordinator.recent().await).filter(|store| has_state(store)).ok_or(Failure::NoLeader)
+}
+
+fn has_state(store: &Store) -> bool {
+    store.cluster_id() != 0 || store.revision() > Revision::FIRST
 }
 
 /// The state that the HTTP API and the DNS server share.
@@ -58,5 +60,19 @@ impl Consul {
             datacenters: Datacenters::new(settings, &context.trust).map_err(StartError::new)?,
             wakeups,
         }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{Command, Stamp};
+
+    #[test]
+    fn empty_store_has_state_once_it_belongs_to_cluster() {
+        let mut store = Store::default();
+        assert!(!has_state(&store));
+        store.apply(Stamp { now_ms: 0, quota_bytes: u64::MAX }, Command::Found { cluster_id: 1 });
+        assert!(has_state(&store));
     }
 }
