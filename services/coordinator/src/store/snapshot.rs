@@ -419,7 +419,7 @@ mod tests {
             assert!(matches!(truncated, Err(SnapshotError::Malformed(_))), "{len}");
         }
         assert!(matches!(Store::decode(&[]), Err(SnapshotError::Empty)));
-        assert!(matches!(Store::decode(&[5]), Err(SnapshotError::Version(5))));
+        assert!(matches!(Store::decode(&[6]), Err(SnapshotError::Version(6))));
         let head = Head { revision: Revision(u64::MAX), ..Store::default().head() };
         let implausible = write(&(head, 0u64), vec![WITHOUT_GAPS]);
         assert!(matches!(Store::decode(&implausible), Err(SnapshotError::Inconsistent(_))));
