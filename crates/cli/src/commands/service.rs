@@ -31,7 +31,7 @@ pub(crate) enum ServiceCommand {
     /// Register an instance or change its registration.
     ///
     /// Only the settings that you pass are changed; all others keep their values.
-    Register(RegisterArgs),
+    Register(Box<RegisterArgs>),
     /// Send a heartbeat for an instance that has a TTL check.
     Heartbeat {
         /// Service name.
@@ -193,7 +193,7 @@ pub(crate) async fn run(session: &Session, command: ServiceCommand) -> anyhow::R
                 .column("TAGS", |entry| entry.tags.join(", "))
                 .print();
         }
-        ServiceCommand::Register(args) => register(session, args).await?,
+        ServiceCommand::Register(args) => register(session, *args).await?,
         ServiceCommand::Heartbeat { service, instance } => {
             let done = format!("sent a heartbeat for instance {instance} of service {service}");
             session.execute(coordinator.heartbeat(&service, &instance), &done).await?;
