@@ -7,7 +7,7 @@ import json
 import os
 import subprocess
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -87,12 +87,13 @@ def running(nodes: list[Node], directory: Path) -> Iterator[None]:
             process.wait()
 
 
-def start(node: Node, directory: Path) -> subprocess.Popen[bytes]:
+def start(node: Node, directory: Path, launcher: Sequence[str] = ()) -> subprocess.Popen[bytes]:
+    """`launcher` is a command that executes the service in its own process, such as `valgrind`."""
     (directory / f"{node.name}.toml").write_text(
         f'node = "{node.name}"\ndata_dir = "{node.name}"\nlisten = "127.0.0.1:{node.port}"\n'
         f'peer_listen = "127.0.0.1:{node.port + 1}"\n{node.settings}'
     )
-    command = [f"quartet-{node.service}", "--config", f"{node.name}.toml"]
+    command = [*launcher, f"quartet-{node.service}", "--config", f"{node.name}.toml"]
     with (directory / f"{node.name}.log").open("ab") as log:
         return subprocess.Popen(command, cwd=directory, env=environment(), stdout=log, stderr=log)
 
