@@ -39,6 +39,7 @@ def per_request(count: int) -> int:
 def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="scripts/instructions",
+        allow_abbrev=False,
         description=__doc__,
         epilog="`scripts/instructions SERVICE PART ROUTE [arguments]` profiles any part of `quartet bench` instead.",
     )
@@ -54,6 +55,7 @@ def parse_arguments() -> argparse.Namespace:
         default=COMMITTED_FILE,
         help="the budget file (default: scripts/qa/instructions/budgets.toml)",
     )
+    parser.add_argument("--list-programs", action="store_true", help=argparse.SUPPRESS)
     arguments = parser.parse_intermixed_args()
     for name in arguments.paths:
         if name not in PATHS:
@@ -66,7 +68,7 @@ def toolchain_of(names: list[str]) -> Toolchain:
     """Reads the compiler from the `.comment` section of the programs, which `strip` keeps."""
     compilers = set()
     for name in names:
-        program = f"quartet-{PATHS[name].service}"
+        program = PATHS[name].program
         file = shutil.which(program)
         if file is None:
             raise ValueError(f"cannot find {program}; build it, or correct QUARTET_BIN")
@@ -153,8 +155,12 @@ def check(arguments: argparse.Namespace) -> int:
 
 
 def main() -> int:
+    arguments = parse_arguments()
+    if arguments.list_programs:
+        print(*(PATHS[name].program for name in arguments.paths), sep="\n")
+        return 0
     try:
-        return check(parse_arguments())
+        return check(arguments)
     except (OSError, RuntimeError, ValueError) as error:
         print(f"error: {error}", file=sys.stderr)
         return 2

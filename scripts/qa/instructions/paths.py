@@ -27,6 +27,10 @@ class HotPath:
     proxied: bool = False
     """The service forwards the requests to an upstream, which responds with `VALUE`."""
 
+    @property
+    def program(self) -> str:
+        return f"quartet-{self.service}"
+
 
 def random_key(random: Random) -> str:
     return f"key-{random.getrandbits(48):012x}"
