@@ -9,11 +9,11 @@ ARG RUNTIME_BASE=gcr.io/distroless/cc-debian12:nonroot
 FROM ${BUILD_BASE} AS build
 WORKDIR /source
 COPY . .
-RUN cargo build --locked --profile dist --bins && mkdir /data
+RUN cargo build --locked --release --bins && mkdir /data
 
 FROM ${RUNTIME_BASE}
 ARG BIN
-COPY --from=build /source/target/dist/${BIN} /app
+COPY --from=build /source/target/release/${BIN} /app
 # A new named volume inherits the owner of this directory.
 COPY --from=build --chown=65532:65532 /data /data
 ENV QUARTET_DATA_DIR=/data
