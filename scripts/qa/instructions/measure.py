@@ -14,8 +14,8 @@ from .callgrind import Callgrind
 from .lockstep import CONNECTIONS, Client, Upstream
 from .paths import VALUE, HotPath
 
-WARM_UP_WAVES = 16
-COUNTED_WAVES = 100
+WARM_UP_WAVES = 8
+COUNTED_WAVES = 64
 COUNTED_REQUESTS = COUNTED_WAVES * CONNECTIONS
 
 
