@@ -24,13 +24,16 @@ pub(crate) struct CommonArgs<P: ValueEnum + Send + Sync + 'static> {
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: Option<u64>,
     /// Number of runs, each with new server processes. Tables show medians. Some parts, such as
-    /// failover, always run once [default: 3, or 1 with --short].
+    /// failover, always run once, and Kafka keeps its warmed-up processes [default: 3, or 1 with --short].
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=99))]
     runs: Option<u8>,
     /// Directory for the servers' data and logs. It must be on a disk, because fsync does nothing
     /// on an in-memory file system.
     #[arg(long, default_value = "data/bench", value_name = "DIR")]
     pub(crate) data: PathBuf,
+    /// Also write the report to this file, in the format of `--output json`.
+    #[arg(long, value_name = "FILE")]
+    pub(crate) save: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]

@@ -22,6 +22,14 @@ pub(crate) fn cpu_time(pid: u32) -> Option<Duration> {
     cpu_ticks(&stat).map(|ticks| Duration::from_millis(ticks * 1_000 / TICKS_PER_SECOND))
 }
 
+/// Returns the user plus system time of those threads of a process whose name contains `name`.
+pub(crate) fn thread_cpu_time(pid: u32, name: &str) -> Option<Duration> {
+    let threads = fs::read_dir(format!("/proc/{pid}/task")).ok()?.flatten();
+    let stats = threads.filter_map(|thread| fs::read_to_string(thread.path().join("stat")).ok());
+    let ticks: u64 = stats.filter(|it| it.contains(name)).filter_map(|it| cpu_ticks(&it)).sum();
+    Some(Duration::from_millis(ticks * 1_000 / TICKS_PER_SECOND))
+}
+
 fn cpu_ticks(stat: &str) -> Option<u64> {
     // The command name, in parentheses, may contain any character.
     let (_, fields) = stat.rsplit_once(") ")?;
@@ -51,6 +59,8 @@ pub(crate) struct Memory {
     pub(crate) resident_bytes: u64,
     /// The part of the resident set that no file backs: heap and stacks.
     pub(crate) anonymous_bytes: u64,
+    /// The largest resident set size since the process started.
+    pub(crate) peak_resident_bytes: u64,
 }
 
 pub(crate) fn memory(pid: u32) -> Option<Memory> {
@@ -62,7 +72,11 @@ fn parse_memory(status: &str) -> Option<Memory> {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;
         line.trim().strip_suffix(" kB")?.parse::<u64>().ok().map(|kib| kib * 1024)
     };
-    Some(Memory { resident_bytes: bytes("VmRSS:")?, anonymous_bytes: bytes("RssAnon:")? })
+    Some(Memory {
+        resident_bytes: bytes("VmRSS:")?,
+        anonymous_bytes: bytes("RssAnon:")?,
+        peak_resident_bytes: bytes("VmHWM:")?,
+    })
 }
 
 /// Pins all threads of a process to one core. New threads and child processes inherit the affinity.
@@ -180,8 +194,12 @@ mod tests {
 
     #[test]
     fn memory_is_parsed_from_kibibytes() {
-        let status = "Name:\tx\nVmRSS:\t    12 kB\nRssAnon:\t     4 kB\n";
-        let memory = Memory { resident_bytes: 12 << 10, anonymous_bytes: 4 << 10 };
+        let status = "Name:\tx\nVmHWM:\t    20 kB\nVmRSS:\t    12 kB\nRssAnon:\t     4 kB\n";
+        let memory = Memory {
+            resident_bytes: 12 << 10,
+            anonymous_bytes: 4 << 10,
+            peak_resident_bytes: 20 << 10,
+        };
         assert_eq!(parse_memory(status), Some(memory));
     }
 

@@ -25,8 +25,8 @@
 //! | `host` | Process and machine statistics from `/proc` |
 //! | `poll` | Polling with a timeout |
 //!
-//! **Invariant:** both sides of a comparison acknowledge a write with the same durability, which
-//! the report states.
+//! **Invariant:** both sides of a target acknowledge a write with the same durability. The report
+//! states each system's durability, and also shows the systems whose defaults are weaker.
 //!
 //! **Invariant:** no child process outlives the benchmark, whether it succeeds, fails or is
 //! interrupted.
@@ -74,12 +74,13 @@ struct Args {
 enum BenchCommand {
     /// Compare three coordinators with three etcd servers under the same load.
     Coordinator(coordinator::args::CoordinatorArgs),
-    /// Compare the broker with RabbitMQ, NATS JetStream and Redis Streams.
+    /// Compare the broker with Kafka, RabbitMQ, NATS JetStream and Redis Streams.
     ///
     /// Each of the other systems is loaded through its usual client, and is skipped unless both
-    /// its server and its client are given.
+    /// its server and its client are given. Kafka, NATS and Redis are measured twice: with an fsync
+    /// before each acknowledgement, as in Quartet, and with their defaults, which do not sync.
     Broker(broker::args::BrokerArgs),
-    /// Compare a primary and two replicas with Redis behind Webdis (writes) and nginx (reads).
+    /// Compare the replica service with Redis (writes) and nginx (reads).
     Replica(replica::args::ReplicaArgs),
     /// Compare the gateway with nginx and HAProxy, each pinned to one CPU core.
     Gateway(gateway::args::GatewayArgs),

@@ -22,9 +22,22 @@ pub(crate) struct Sample {
     pub(crate) errors: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) first_error: Option<String>,
+    /// Present if the generator retries after overload responses. The latencies above are then
+    /// those of the accepted attempts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) admission: Option<Admission>,
     pub(crate) cpu_us_per_request: CpuPerRequest,
     /// Number of cores that other processes kept busy. A high value makes the run unreliable.
     pub(crate) other_cores: Option<f64>,
+}
+
+/// The effect of the server's admission control on a generator that retries.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(crate) struct Admission {
+    /// Share of the attempts that received an overload response, from 0 to 1.
+    pub(crate) rejected_share: f64,
+    /// Time from a request's first attempt to its success.
+    pub(crate) p99_with_retries_ms: f64,
 }
 
 /// User plus system time per request, in microseconds. `None` if it cannot be read.
@@ -65,6 +78,7 @@ impl Sample {
         let work = async {
             let mut stats = load.run().await?;
             stats.completed *= u64::from(batch);
+            stats.rejected *= u64::from(batch);
             Ok(stats)
         };
         Self::measure(work, window, cluster, leader).await
@@ -93,7 +107,12 @@ impl Sample {
             max_ms: stats.max_ms(),
         };
         let sample = Self::from_summary(&summary, &spent);
-        Ok(Self { errors: stats.errors, first_error: stats.first_error, ..sample })
+        let admission = stats.quantile_with_retries_ms(0.99).map(|p99_with_retries_ms| Admission {
+            rejected_share: stats.rejected as f64
+                / (stats.rejected + stats.completed).max(1) as f64,
+            p99_with_retries_ms,
+        });
+        Ok(Self { errors: stats.errors, first_error: stats.first_error, admission, ..sample })
     }
 
     /// Returns a sample without errors. Third-party generators exit on their first error.
@@ -108,6 +127,7 @@ impl Sample {
             max_ms: summary.max_ms,
             errors: 0,
             first_error: None,
+            admission: None,
             cpu_us_per_request: CpuPerRequest {
                 servers: servers.map(|all| all.iter().copied().map(per_request).collect()),
                 generator: spent.generator.filter(|_| has_requests).map(per_request),
@@ -125,6 +145,7 @@ impl Sample {
             })
         };
         let servers: Option<Vec<f64>> = (0..server_count).map(server).collect();
+        let admissions: Option<Vec<Admission>> = runs.iter().map(|run| run.admission).collect();
         Self {
             requests_per_second: median_by(runs, |run| run.requests_per_second),
             p50_ms: median_by(runs, |run| run.p50_ms),
@@ -132,6 +153,10 @@ impl Sample {
             max_ms: maximum(runs.iter().map(|run| run.max_ms)),
             errors: runs.iter().map(|run| run.errors).sum(),
             first_error: runs.iter().find_map(|run| run.first_error.clone()),
+            admission: admissions.map(|runs| Admission {
+                rejected_share: median_by(&runs, |run| run.rejected_share),
+                p99_with_retries_ms: median_by(&runs, |run| run.p99_with_retries_ms),
+            }),
             cpu_us_per_request: CpuPerRequest {
                 servers: servers.filter(|servers| !servers.is_empty()),
                 generator: optional_median(runs, |run| run.cpu_us_per_request.generator),
@@ -210,10 +235,10 @@ impl<O: Ord> Samples<O> {
 }
 
 /// Sets the ratio of each Quartet row that has a baseline. Of several baselines, the one with the
-/// least CPU time per request is used.
+/// least CPU time per request is used. A system that does not sync its writes is no baseline.
 pub(crate) fn compare(rows: &mut [Row]) {
-    let baselines: Vec<Row> =
-        rows.iter().filter(|row| row.system != System::Quartet).cloned().collect();
+    let is_baseline = |row: &&Row| row.system != System::Quartet && !row.system.skips_sync();
+    let baselines: Vec<Row> = rows.iter().filter(is_baseline).cloned().collect();
     for row in rows.iter_mut().filter(|row| row.system == System::Quartet) {
         let same = |baseline: &&Row| {
             baseline.operation == row.operation && baseline.connections == row.connections
@@ -263,6 +288,9 @@ pub(crate) fn print(title: &str, rows: &[Row]) {
     say!(
         "RATIO: Quartet divided by the other system (of several, the one with the least CPU time)."
     );
+    if rows.iter().any(|row| row.system.skips_sync()) {
+        say!("A system named *-default acknowledges without fsync, and is not used for RATIO.");
+    }
     say!("CPU US: microseconds per request. OTHER CORES: cores used by other processes.");
     for Row { operation, connections, system, api, median, .. } in rows {
         let prefix = format!("{} {api}, {operation}, {connections} connections: ", system.name());
@@ -324,6 +352,7 @@ mod tests {
                 max_ms: 1.0,
                 errors: 0,
                 first_error: None,
+                admission: None,
                 cpu_us_per_request: CpuPerRequest { servers: Some(vec![cpu_us]), generator: None },
                 other_cores: None,
             }
@@ -357,6 +386,17 @@ mod tests {
         compare(&mut rows);
         assert!(rows[0].ratio.is_none() && rows[2].ratio.is_none());
         assert_eq!(rows[1].ratio.as_ref().map(|ratio| ratio.requests_per_second), Some(3.0));
+    }
+
+    #[test]
+    fn ratio_ignores_system_that_does_not_sync() {
+        let mut rows = [
+            row(System::Quartet, 64, &[90.0]),
+            row(System::RedisDefault, 64, &[10.0]),
+            row(System::Redis, 64, &[30.0]),
+        ];
+        compare(&mut rows);
+        assert_eq!(rows[0].ratio.as_ref().map(|ratio| ratio.to), Some(System::Redis));
     }
 
     #[test]

@@ -1,14 +1,17 @@
 //! The benchmark runner: sets up a suite, runs it until it finishes or is interrupted, cleans up
 //! and prints the report.
 
+use std::fs;
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
+use clap::ValueEnum;
 use cli::GlobalArgs;
 use cli::output::{Output, note, say};
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::args::CommonArgs;
 use crate::host::Machine;
 use crate::systems::{Launcher, SystemInfo};
 use crate::target::{self, Target};
@@ -17,8 +20,13 @@ use crate::target::{self, Target};
 pub(crate) trait Suite {
     /// The suite's fields of the JSON report.
     type Results: Serialize;
+    /// The scenarios that `--only` selects.
+    type Part: ValueEnum + Send + Sync + 'static;
 
-    fn data_dir(&self) -> &Path;
+    /// The service's name in the JSON report.
+    const SERVICE: &str;
+
+    fn common(&self) -> &CommonArgs<Self::Part>;
 
     /// Checks the machine and the ports, and configures the systems to compare with.
     fn prepare(&self, launcher: &mut Launcher, machine: &Machine) -> anyhow::Result<()>;
@@ -36,21 +44,31 @@ pub(crate) trait Suite {
 /// The document that `--output json` prints.
 #[derive(Serialize)]
 struct Report<R> {
+    service: &'static str,
     machine: Machine,
     systems: Vec<SystemInfo>,
     #[serde(flatten)]
     results: R,
     #[serde(rename = "bars")]
     targets: Vec<Target>,
+    /// Measurements of other systems that failed, and are missing from the results.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    failures: Vec<String>,
 }
 
 /// Runs a suite and prints its report. Fails on SIGINT or SIGTERM.
 pub(crate) async fn run<S: Suite>(suite: S, global: &GlobalArgs) -> anyhow::Result<()> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot handle SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot handle SIGTERM")?;
+    let CommonArgs { data, save, .. } = suite.common();
+    if let Some(file) = save {
+        // Fail before the measurements, and keep an earlier report until there is a new one.
+        let opened = fs::File::options().create(true).append(true).open(file);
+        opened.with_context(|| format!("cannot write --save {}", file.display()))?;
+    }
     // Absolute, because the servers have their own working directories.
-    let directory = std::path::absolute(suite.data_dir())
-        .with_context(|| format!("cannot resolve --data {}", suite.data_dir().display()))?;
+    let directory = std::path::absolute(data)
+        .with_context(|| format!("cannot resolve --data {}", data.display()))?;
     let machine = Machine::inspect(&directory);
     let mut launcher = Launcher::new(directory, global.port_offset);
     suite.prepare(&mut launcher, &machine)?;
@@ -69,15 +87,31 @@ pub(crate) async fn run<S: Suite>(suite: S, global: &GlobalArgs) -> anyhow::Resu
     }
     let results = outcome.context("interrupted")??;
     let targets = S::targets(&results);
+    let failures = launcher.failures.take();
     let systems = launcher.into_measured_systems();
-    if global.output == Output::Json {
-        return global.output.json(&Report { machine, systems, results, targets });
+    let report = Report { service: S::SERVICE, machine, systems, results, targets, failures };
+    // Printing exits the process if stdout is closed, so the file comes first.
+    let saved = save.as_deref().map_or(Ok(()), |file| write_json(file, &report));
+    print::<S>(&report, global.output)?;
+    saved?;
+    ensure!(report.failures.is_empty(), "the report is incomplete: {}", report.failures.join("; "));
+    Ok(())
+}
+
+fn write_json(file: &Path, report: &impl Serialize) -> anyhow::Result<()> {
+    let json = serde_json::to_string_pretty(report)? + "\n";
+    fs::write(file, json).with_context(|| format!("cannot write --save {}", file.display()))
+}
+
+fn print<S: Suite>(report: &Report<S::Results>, output: Output) -> anyhow::Result<()> {
+    if output == Output::Json {
+        return output.json(report);
     }
-    machine.print();
-    for info in &systems {
+    report.machine.print();
+    for info in &report.systems {
         say!("{} {}: {}", info.system.name(), info.version, info.durability);
     }
-    S::print(&results);
-    target::print(&targets);
+    S::print(&report.results);
+    target::print(&report.targets);
     Ok(())
 }

@@ -51,7 +51,7 @@ pub(super) async fn measure(args: &BrokerArgs, launcher: &Launcher) -> anyhow::R
                 };
                 samples.entry((case, system)).or_default().push(sample);
             }
-            cluster.stop().await?;
+            launcher.discard(cluster).await?;
         }
     }
     let rows =

@@ -1,6 +1,7 @@
-//! `quartet bench broker`: compares the broker with RabbitMQ, NATS JetStream and Redis Streams.
+//! `quartet bench broker`: compares the broker with Kafka, RabbitMQ, NATS JetStream and Redis
+//! Streams.
 //!
-//! Each baseline is loaded through its usual benchmark tool, and the broker over HTTP.
+//! Each baseline is loaded through its usual client, and the broker over HTTP.
 
 mod api;
 pub(crate) mod args;
@@ -15,12 +16,11 @@ mod targets;
 mod tools;
 mod topics;
 
-use std::path::Path;
-
 use anyhow::bail;
 use cli::cluster::Service;
 use serde::Serialize;
 
+use crate::args::CommonArgs;
 use crate::host::Machine;
 use crate::runner::Suite;
 use crate::systems::Launcher;
@@ -29,7 +29,7 @@ use args::{BrokerArgs, Part};
 
 #[derive(Serialize)]
 pub(crate) struct Results {
-    publish: Vec<table::Row>,
+    publish: Vec<publish::Row>,
     cycle: Vec<table::Row>,
     topics: Vec<topics::Topics>,
     backlog: Option<backlog::Backlog>,
@@ -39,16 +39,19 @@ pub(crate) struct Results {
 
 impl Suite for BrokerArgs {
     type Results = Results;
+    type Part = Part;
 
-    fn data_dir(&self) -> &Path {
-        &self.common.data
+    const SERVICE: &str = "broker";
+
+    fn common(&self) -> &CommonArgs<Part> {
+        &self.common
     }
 
     fn prepare(&self, launcher: &mut Launcher, machine: &Machine) -> anyhow::Result<()> {
         machine.require_disk(&launcher.directory)?;
-        for baseline in self.baselines() {
+        for baseline in self.baselines()? {
             launcher.baselines.push(baseline.system);
-            launcher.programs.insert(baseline.system, baseline.server);
+            launcher.programs.insert(baseline.system.product(), baseline.server);
         }
         // All systems use the brokers' ports. RabbitMQ's epmd uses the first coordinator's.
         launcher.check_ports(|node| {
@@ -83,8 +86,8 @@ impl Suite for BrokerArgs {
     }
 
     fn print(results: &Results) {
-        table::print(publish::TITLE, &results.publish);
-        table::print(cycle::TITLE, &results.cycle);
+        table::print(publish::TITLE, results.publish.iter().map(|row| &row.result));
+        table::print(cycle::TITLE, results.cycle.iter());
         topics::print(&results.topics);
         results.backlog.iter().for_each(backlog::print);
         results.fanout.iter().for_each(fanout::print);

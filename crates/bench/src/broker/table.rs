@@ -15,6 +15,10 @@ pub(super) struct Row {
     pub(super) nodes: u16,
     pub(super) system: System,
     pub(super) client: &'static str,
+    /// The event that precedes an acknowledgement.
+    acknowledges_after: &'static str,
+    /// True if an acknowledged message is at least as durable as in Quartet.
+    pub(super) equal_durability: bool,
     /// Each message counts as a request, including those in a batch.
     pub(super) median: Sample,
     /// Quartet's message rate divided by this system's.
@@ -34,11 +38,27 @@ impl Row {
             nodes,
             system,
             client: tools::name(system),
+            acknowledges_after: acknowledges_after(system, nodes),
+            // Redis replicates asynchronously.
+            equal_durability: !system.skips_sync() && (system != System::Redis || nodes == 1),
             median: Sample::combine(&runs),
             quartet_rate: None,
             quartet_per_core: None,
             runs,
         }
+    }
+}
+
+const fn acknowledges_after(system: System, nodes: u16) -> &'static str {
+    match (system, nodes) {
+        (System::RedisDefault, _) => "memory write, no fsync",
+        (System::KafkaDefault | System::NatsDefault, 1) => "write, no fsync",
+        (System::KafkaDefault, _) => "write on all nodes, no fsync",
+        (System::NatsDefault, _) => "write on a majority, no fsync",
+        (_, 1) => "fsync",
+        (System::Kafka, _) => "fsync on all nodes",
+        (System::Redis, _) => "fsync on the primary only",
+        _ => "fsync on a majority",
     }
 }
 
@@ -58,19 +78,23 @@ pub(super) fn with_ratios(mut rows: Vec<Row>) -> Vec<Row> {
     rows
 }
 
-pub(super) fn print(title: &str, rows: &[Row]) {
-    if rows.is_empty() {
+pub(super) fn print<'a>(title: &str, rows: impl Iterator<Item = &'a Row> + Clone) {
+    if rows.clone().next().is_none() {
         return;
     }
     let cells = |row: &Row| {
+        let admission = row.median.admission;
         [
             ("OPERATION", row.operation.clone()),
             ("NODES", row.nodes.to_string()),
             ("SYSTEM", format!("{}, {}", row.system.name(), row.client)),
+            ("ACKNOWLEDGES AFTER", row.acknowledges_after.to_owned()),
             ("MESSAGES/S", format!("{:.0}", row.median.requests_per_second)),
             ("RATIO", report::format_ratio(row.quartet_rate)),
             ("P50 MS", format!("{:.2}", row.median.p50_ms)),
             ("P99 MS", format!("{:.2}", row.median.p99_ms)),
+            ("REJECTED %", optional(admission.map(|it| it.rejected_share * 100.0), 1)),
+            ("P99 WITH RETRIES", optional(admission.map(|it| it.p99_with_retries_ms), 2)),
             ("ERRORS", row.median.errors.to_string()),
             ("SERVER CPU US", report::servers(&row.median.cpu_us_per_request)),
             ("RATIO PER CORE", report::format_ratio(row.quartet_per_core)),
@@ -78,10 +102,14 @@ pub(super) fn print(title: &str, rows: &[Row]) {
             ("OTHER CORES", optional(row.median.other_cores, 2)),
         ]
     };
-    table::print(title, &[0, 2], rows.iter().map(cells));
+    table::print(title, &[0, 2, 3], rows.clone().map(cells));
     say!(
         "RATIO: Quartet's rate divided by this system's. PER CORE: per second of server CPU time."
     );
+    if rows.clone().any(|row| row.median.admission.is_some()) {
+        say!("REJECTED: attempts that got an overload response and were retried.");
+        say!("P50, P99: accepted attempts. P99 WITH RETRIES: ms from first attempt to success.");
+    }
     say!("CPU US: microseconds per message. OTHER CORES: cores used by other processes.");
     for Row { operation, nodes, system, median, .. } in rows {
         let prefix = format!("{}, {operation}, {nodes}-node cluster: ", system.name());

@@ -3,12 +3,18 @@
 use super::backlog::Backlog;
 use super::failover::Failover;
 use super::fanout::Fanout;
+use super::publish;
 use super::table::Row;
 use super::topics::Topics;
+use crate::report::Sample;
 use crate::systems::System;
 use crate::target::{Target, at_least, zero};
 
 const ONE_NODE_RATE: f64 = 30_000.0;
+/// Rate of single publishes on one node, relative to Redis.
+const REDIS_RATIO: f64 = 1.2;
+/// Latency of accepted batches of 100 messages of 1 KiB.
+const LARGE_BATCH_P99_MS: f64 = 250.0;
 const CYCLE_RATIO: f64 = 3.0;
 /// Publish rate with many topics, relative to one topic.
 const TOPICS_RATIO: f64 = 0.7;
@@ -25,18 +31,37 @@ fn below(id: &str, limit: f64, value: f64, unit: &str) -> Target {
     Target::new(id, format!("below {limit:.2} {unit}"), format!("{value:.2} {unit}"), value < limit)
 }
 
-pub(super) fn publish(row: &Row) -> Option<Target> {
+pub(super) fn publish(case: &publish::Row) -> Option<Target> {
+    let row = &case.result;
     let id = format!("{}, {} node(s)", row.operation, row.nodes);
-    if row.system == System::Quartet {
-        let rate = row.median.requests_per_second;
-        let limit = format!("at least {ONE_NODE_RATE:.0}/s");
-        let applies = row.nodes == 1 && row.operation == "publish 256 B, 64 connections";
-        return applies
-            .then(|| Target::new(&id, limit, format!("{rate:.0}/s"), rate >= ONE_NODE_RATE));
+    if row.system != System::Quartet {
+        let ratio = row.quartet_rate.filter(|_| row.equal_durability)?;
+        let limit = if row.system == System::Redis && case.batch == 1 { REDIS_RATIO } else { 1.0 };
+        let unit = format!("x {}", row.system.name());
+        return Some(at_least(&format!("{id}: messages/s"), limit, ratio, &unit));
     }
-    // Redis replicates asynchronously, so its durability on several nodes is not comparable.
-    let ratio = row.quartet_rate.filter(|_| row.system != System::Redis || row.nodes == 1)?;
-    Some(at_least(&format!("{id}: messages/s"), 1.0, ratio, &format!("x {}", row.system.name())))
+    match (case.batch, case.message_bytes) {
+        (1, 256) if row.nodes == 1 && case.connections == 64 => {
+            let rate = row.median.requests_per_second;
+            let limit = format!("at least {ONE_NODE_RATE:.0}/s");
+            Some(Target::new(&id, limit, format!("{rate:.0}/s"), rate >= ONE_NODE_RATE))
+        }
+        (100, 1_024) => Some(large_batch(&format!("{id}: p99"), &row.median)),
+        _ => None,
+    }
+}
+
+fn large_batch(id: &str, median: &Sample) -> Target {
+    let Some(admission) = median.admission else {
+        let target = below(id, LARGE_BATCH_P99_MS, f64::INFINITY, "ms");
+        return target.measured_as("no request succeeded".to_owned());
+    };
+    below(id, LARGE_BATCH_P99_MS, median.p99_ms, "ms").measured_as(format!(
+        "{:.0} ms ({:.0}% rejected, {:.0} ms with retries)",
+        median.p99_ms,
+        admission.rejected_share * 100.0,
+        admission.p99_with_retries_ms
+    ))
 }
 
 pub(super) fn cycle(row: &Row) -> Option<Target> {
@@ -90,32 +115,78 @@ pub(super) fn failover(result: &Failover) -> [Target; 3] {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::broker::cases::PublishCase;
     use crate::broker::table::with_ratios;
-    use crate::report::Sample;
+    use crate::report::Admission;
 
-    fn row(system: System, rate: f64, cpu: f64) -> Row {
-        let sample = Sample::stub(rate, 1.0, cpu);
-        Row::new("publish 256 B, 64 connections".to_owned(), 1, system, vec![sample])
+    const SINGLE: PublishCase = PublishCase { nodes: 1, batch: 1, size: 256, connections: 64 };
+
+    /// Returns the verdicts in the order of [`System`].
+    fn verdicts(case: PublishCase, samples: Vec<(System, Sample)>) -> Vec<bool> {
+        let samples = samples.into_iter().map(|(system, sample)| ((case, system), vec![sample]));
+        let rows = publish::rows(samples.collect());
+        rows.iter().filter_map(publish).map(|target| target.met).collect()
     }
 
-    fn verdicts(rows: Vec<Row>, evaluate: fn(&Row) -> Option<Target>) -> Vec<bool> {
-        with_ratios(rows).iter().filter_map(evaluate).map(|target| target.met).collect()
+    fn with_rates(case: PublishCase, rates: &[(System, f64)]) -> Vec<bool> {
+        let sample = |&(system, rate)| (system, Sample::stub(rate, 1.0, 1.0));
+        verdicts(case, rates.iter().map(sample).collect())
     }
 
     #[test]
     fn publish_target_requires_beating_every_baseline() {
-        let rows = vec![
-            row(System::Quartet, 30_000.0, 1.0),
-            row(System::Redis, 29_000.0, 1.0),
-            row(System::Nats, 31_000.0, 1.0),
-        ];
-        assert_eq!(verdicts(rows, publish), [true, true, false]);
+        let rates =
+            [(System::Quartet, 30_000.0), (System::Kafka, 29_000.0), (System::Nats, 31_000.0)];
+        assert_eq!(with_rates(SINGLE, &rates), [true, true, false]);
+    }
+
+    #[test]
+    fn redis_target_is_higher_only_for_single_messages() {
+        let rates = |quartet| [(System::Quartet, quartet), (System::Redis, 100.0)];
+        let single = PublishCase { size: 1_024, ..SINGLE };
+        assert_eq!(with_rates(single, &rates(120.0)), [true]);
+        assert_eq!(with_rates(single, &rates(119.0)), [false]);
+        assert_eq!(with_rates(PublishCase { batch: 100, ..SINGLE }, &rates(100.0)), [true]);
+    }
+
+    #[test]
+    fn baseline_with_weaker_durability_has_no_target() {
+        let weaker =
+            [System::Redis, System::KafkaDefault, System::NatsDefault, System::RedisDefault];
+        for system in weaker {
+            let rates = [(System::Quartet, 1.0), (system, 2.0)];
+            assert!(
+                with_rates(PublishCase { nodes: 3, ..SINGLE }, &rates).is_empty(),
+                "{system:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn large_batch_target_limits_p99_of_accepted_requests() {
+        let admission = Some(Admission { rejected_share: 0.5, p99_with_retries_ms: 900.0 });
+        for nodes in [1, 3] {
+            let with_p99 = |p99_ms| {
+                let sample = Sample { admission, ..Sample::stub(1.0, p99_ms, 1.0) };
+                let case = PublishCase { nodes, batch: 100, size: 1_024, ..SINGLE };
+                verdicts(case, vec![(System::Quartet, sample)])
+            };
+            assert_eq!((with_p99(249.0), with_p99(250.0)), (vec![true], vec![false]));
+        }
+    }
+
+    #[test]
+    fn large_batch_target_is_missed_without_successful_request() {
+        assert!(!large_batch("p99", &Sample::stub(0.0, 0.0, 1.0)).met);
     }
 
     #[test]
     fn cycle_target_requires_third_of_baseline_cpu_time() {
+        let row =
+            |system, cpu| Row::new(String::new(), 1, system, vec![Sample::stub(1.0, 1.0, cpu)]);
         let with_baseline_cpu = |cpu| {
-            verdicts(vec![row(System::Quartet, 1.0, 1.0), row(System::RabbitMq, 9.0, cpu)], cycle)
+            let rows = with_ratios(vec![row(System::Quartet, 1.0), row(System::RabbitMq, cpu)]);
+            rows.iter().filter_map(cycle).map(|target| target.met).collect::<Vec<_>>()
         };
         assert_eq!((with_baseline_cpu(3.0), with_baseline_cpu(2.9)), (vec![true], vec![false]));
     }

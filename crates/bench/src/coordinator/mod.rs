@@ -9,11 +9,10 @@ mod targets;
 mod throughput;
 mod watchers;
 
-use std::path::Path;
-
 use cli::cluster::Service;
 use serde::Serialize;
 
+use crate::args::CommonArgs;
 use crate::host::Machine;
 use crate::report::Row;
 use crate::runner::Suite;
@@ -31,9 +30,12 @@ pub(crate) struct Results {
 
 impl Suite for CoordinatorArgs {
     type Results = Results;
+    type Part = Part;
 
-    fn data_dir(&self) -> &Path {
-        &self.common.data
+    const SERVICE: &str = "coordinator";
+
+    fn common(&self) -> &CommonArgs<Part> {
+        &self.common
     }
 
     fn prepare(&self, launcher: &mut Launcher, machine: &Machine) -> anyhow::Result<()> {

@@ -13,12 +13,11 @@ mod proxies;
 mod targets;
 mod throughput;
 
-use std::path::Path;
-
 use anyhow::ensure;
 use cli::cluster::Service;
 use serde::Serialize;
 
+use crate::args::CommonArgs;
 use crate::host::{self, Machine};
 use crate::report::{self, Row};
 use crate::runner::Suite;
@@ -37,9 +36,12 @@ pub(crate) struct Results {
 
 impl Suite for GatewayArgs {
     type Results = Results;
+    type Part = Part;
 
-    fn data_dir(&self) -> &Path {
-        &self.common.data
+    const SERVICE: &str = "gateway";
+
+    fn common(&self) -> &CommonArgs<Part> {
+        &self.common
     }
 
     fn prepare(&self, launcher: &mut Launcher, machine: &Machine) -> anyhow::Result<()> {

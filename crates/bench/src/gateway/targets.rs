@@ -4,11 +4,13 @@ use super::changes::Changes;
 use super::idle::Idle;
 use super::latency::Latency;
 use super::throughput::{ALL_POLICIES_API, DEFAULTS_API, LARGE, SMALL};
-use crate::report::Row;
+use crate::report::{Ratio, Row};
 use crate::systems::System;
 use crate::table::mib;
 use crate::target::{Target, at_least, at_most, zero};
 
+/// CPU time per small request, relative to each of the other proxies.
+const CPU_RATIO: f64 = 1.0;
 /// Rate of large responses, relative to nginx.
 const LARGE_RATIO: f64 = 0.9;
 /// CPU time with all policies, relative to the defaults.
@@ -27,11 +29,16 @@ pub(super) fn throughput(rows: &[Row]) -> Vec<Target> {
     let id = |row: &Row, metric| format!("{} connections: {metric}", row.connections);
     let mut targets = Vec::new();
     for row in with_api(DEFAULTS_API) {
+        // A row's ratio is to the proxy with the least CPU time.
+        if let Some(Ratio { to, server_cpu: Some(cpu), .. }) = row.ratio {
+            let id = id(row, "CPU against the better proxy");
+            targets.push(at_most(&id, CPU_RATIO, cpu, &format!("x {}", to.name())));
+        }
         let same_case = small().filter(|other| other.connections == row.connections);
         for baseline in same_case.filter(|other| other.system != System::Quartet) {
             let unit = format!("x {}", baseline.system.name());
             let cpu = cpu_ratio(row, baseline);
-            targets.extend(cpu.map(|cpu| at_most(&id(row, "CPU"), 1.0, cpu, &unit)));
+            targets.extend(cpu.map(|cpu| at_most(&id(row, "CPU"), CPU_RATIO, cpu, &unit)));
             let p99 = row.median.p99_ms / baseline.median.p99_ms;
             targets.push(at_most(&id(row, "p99"), 1.0, p99, &unit));
         }
@@ -77,4 +84,26 @@ pub(super) fn changes(result: &Changes) -> [Target; 2] {
         zero("failed requests while routes change", result.errors),
         at_most("p99 while routes change", CHANGES_P99_RATIO, p99_ratio, "x steady state"),
     ]
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::{Sample, compare};
+
+    #[test]
+    fn cpu_target_is_relative_to_proxy_with_least_cpu_time() {
+        let row =
+            |system, api, cpu| Row::new(SMALL, 64, system, api, vec![Sample::stub(1.0, 1.0, cpu)]);
+        let with_cpu = |cpu| {
+            let mut rows = [
+                row(System::Quartet, DEFAULTS_API, cpu),
+                row(System::Nginx, "proxy", 30.0),
+                row(System::HaProxy, "proxy", 20.0),
+            ];
+            compare(&mut rows);
+            throughput(&rows)[0].met
+        };
+        assert_eq!((with_cpu(20.0), with_cpu(21.0)), (true, false));
+    }
 }

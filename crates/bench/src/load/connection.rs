@@ -10,6 +10,7 @@ use http::{HeaderValue, Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use memchr::memmem;
 use serde::de::DeserializeOwned;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
@@ -137,6 +138,13 @@ pub(crate) struct RetryPolicy {
 }
 
 impl Response {
+    /// Returns true for backpressure: 429, or 503 with the problem code `overloaded`.
+    pub(super) fn is_overload(&self) -> bool {
+        self.status == StatusCode::TOO_MANY_REQUESTS
+            || self.status == StatusCode::SERVICE_UNAVAILABLE
+                && memmem::find(&self.body, b"\"overloaded\"").is_some()
+    }
+
     /// Returns the body of a 2xx response, or else an error that names `subject`.
     pub(crate) fn success(self, subject: impl fmt::Display) -> anyhow::Result<Bytes> {
         ensure!(self.status.is_success(), "{subject} returned {self}");

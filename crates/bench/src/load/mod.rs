@@ -52,6 +52,8 @@ pub(crate) struct Load {
     threads: u8,
     /// Interval between the requests of one connection. Zero means no pacing.
     interval: Duration,
+    /// Mean pause before a retry after an overload response. `None` makes such a response an error.
+    retry_pause: Option<Duration>,
 }
 
 impl Load {
@@ -64,12 +66,19 @@ impl Load {
         threads: u8,
     ) -> Self {
         let window = Window::after(WARM_UP, length);
-        Self { endpoints, connections, requests, window, threads, interval: Duration::ZERO }
+        let (interval, retry_pause) = (Duration::ZERO, None);
+        Self { endpoints, connections, requests, window, threads, interval, retry_pause }
     }
 
     /// Limits each connection to one request per `interval`.
     pub(crate) fn paced(self, interval: Duration) -> Self {
         Self { interval, ..self }
+    }
+
+    /// Retries a request after an overload response, with a random pause of 0.5 to 1.5 times
+    /// `pause`. It ignores `Retry-After`, whose whole seconds would leave the server idle.
+    pub(crate) fn retrying(self, pause: Duration) -> Self {
+        Self { retry_pause: Some(pause), ..self }
     }
 
     /// Sends requests from dedicated threads until the window ends.
@@ -131,6 +140,8 @@ async fn run_connection(load: Arc<Load>, number: usize, stats: Rc<RefCell<Stats>
     let endpoint = &load.endpoints[number % load.endpoints.len()];
     let mut random = StdRng::seed_from_u64(SEED + number as u64);
     let mut open = None;
+    // A rejected request, and the time of its first attempt.
+    let mut retry = None;
     // Stagger the first requests of paced connections.
     let mut due = Instant::now() + load.interval.mul_f64(random.random());
     loop {
@@ -153,21 +164,34 @@ async fn run_connection(load: Arc<Load>, number: usize, stats: Rc<RefCell<Stats>
             },
         };
         let sent = Instant::now();
-        if sent >= load.window.end {
-            return;
-        }
-        let response = connection.send(load.requests.pick(&mut random)).await;
+        // Retries continue after the window, or the latencies would omit the longest waits.
+        let (request, first_sent) = match retry.take() {
+            Some(retry) => retry,
+            None if sent >= load.window.end => return,
+            None => (load.requests.pick(&mut random), sent),
+        };
+        let response = connection.send(request).await;
         let now = Instant::now();
-        let mut stats = stats.borrow_mut();
-        match response {
-            Ok(response) if load.requests.accepts(&response) => {
-                stats.record(load.window, sent, now)
+        if response.is_err() || connection.is_closing {
+            open = None;
+        }
+        match (response, load.retry_pause) {
+            (Ok(response), pause) if load.requests.accepts(&response) => {
+                let mut stats = stats.borrow_mut();
+                stats.record(load.window, sent, now);
+                if pause.is_some() {
+                    stats.record_with_retries(load.window, first_sent, now);
+                }
             }
-            Ok(response) => stats.fail(1, || format!("{endpoint} returned {response}")),
-            Err(error) => {
-                stats.fail(1, || format!("{endpoint}: {error:#}"));
-                open = None;
+            (Ok(response), Some(pause)) if response.is_overload() => {
+                stats.borrow_mut().record_rejection(load.window, now);
+                retry = Some((request, first_sent));
+                sleep(pause.mul_f64(random.random_range(0.5..1.5))).await;
             }
+            (Ok(response), _) => {
+                stats.borrow_mut().fail(1, || format!("{endpoint} returned {response}"));
+            }
+            (Err(error), _) => stats.borrow_mut().fail(1, || format!("{endpoint}: {error:#}")),
         }
     }
 }
@@ -220,5 +244,58 @@ mod tests {
             let stats = run(bad).await;
             assert!(stats.completed == 0 && stats.errors > 0, "{bad:?}: {stats:?}");
         }
+    }
+
+    /// Runs one retrying connection against a server that sends `responses` in order. Returns once
+    /// the client has processed them all, which its next request shows.
+    async fn run_with_retries(responses: &[&str], pause: Duration) -> Stats {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let requests = Arc::new(Requests::new([get("/")], 0));
+        let length = Duration::from_secs(3_600);
+        let mut load = Load::new(vec![Endpoint::parse(&url).unwrap()], 1, requests, length, 1);
+        load.window = Window::after(Duration::ZERO, length);
+        let server = async {
+            let mut stream = listener.accept().await.unwrap().0;
+            let mut request = [0; 4096];
+            for response in responses {
+                assert_ne!(stream.read(&mut request).await.unwrap(), 0);
+                stream.write_all(response.as_bytes()).await.unwrap();
+                if response.contains("connection: close") {
+                    stream = listener.accept().await.unwrap().0;
+                }
+            }
+            assert_ne!(stream.read(&mut request).await.unwrap(), 0);
+        };
+        let stats = Rc::new(RefCell::new(Stats::new()));
+        tokio::select! {
+            () = server => stats.replace(Stats::new()),
+            () = run_connection(Arc::new(load.retrying(pause)), 0, stats.clone()) => {
+                unreachable!("the window stays open")
+            }
+        }
+    }
+
+    const SUCCESS: &str = "HTTP/1.1 204 No Content\r\n\r\n";
+
+    #[tokio::test]
+    async fn overload_response_is_retried_and_counts_as_neither_success_nor_error() {
+        let responses = [
+            "HTTP/1.1 503 No\r\ncontent-length: 21\r\n\r\n{\"code\":\"overloaded\"}",
+            "HTTP/1.1 429 No\r\nconnection: close\r\ncontent-length: 0\r\n\r\n",
+            SUCCESS,
+        ];
+        let stats = run_with_retries(&responses, Duration::from_millis(2)).await;
+        assert_eq!((stats.completed, stats.rejected, stats.errors), (1, 2, 0), "{stats:?}");
+        assert!(stats.quantile_with_retries_ms(1.0).unwrap() >= stats.quantile_ms(1.0));
+        // The two pauses last at least 1 ms each.
+        assert!(stats.quantile_with_retries_ms(1.0).unwrap() >= 2.0);
+    }
+
+    #[tokio::test]
+    async fn other_503_response_is_error_despite_retries() {
+        let no_leader = "HTTP/1.1 503 No\r\ncontent-length: 20\r\n\r\n{\"code\":\"no_leader\"}";
+        let stats = run_with_retries(&[no_leader, SUCCESS], Duration::ZERO).await;
+        assert_eq!((stats.completed, stats.rejected, stats.errors), (1, 0, 1), "{stats:?}");
     }
 }

@@ -57,13 +57,21 @@ pub(crate) struct RawConnection {
     host: String,
     output: Vec<u8>,
     input: BytesMut,
+    /// Set by a response with `Connection: close`.
+    pub(super) is_closing: bool,
 }
 
 impl RawConnection {
     pub(crate) async fn open(endpoint: &Endpoint) -> anyhow::Result<Self> {
         let input = BytesMut::with_capacity(READ_BUFFER_BYTES);
         let stream = endpoint.connect().await?;
-        Ok(Self { stream, host: host_header(endpoint), output: Vec::new(), input })
+        Ok(Self {
+            stream,
+            host: host_header(endpoint),
+            output: Vec::new(),
+            input,
+            is_closing: false,
+        })
     }
 
     /// Sends one request and reads the complete response.
@@ -81,6 +89,7 @@ impl RawConnection {
                     frame.end == self.input.len(),
                     "the server sent extra bytes after the response"
                 );
+                self.is_closing = frame.closes;
                 let mut body = self.input.split();
                 body.advance(frame.body);
                 return Ok(Response { status: frame.status, body: body.freeze() });
@@ -96,6 +105,7 @@ struct ResponseFrame {
     /// Index of the body. A chunked body keeps its framing.
     body: usize,
     end: usize,
+    closes: bool,
 }
 
 /// Returns `None` if the response is incomplete.
@@ -125,7 +135,8 @@ fn parse(input: &[u8]) -> anyhow::Result<Option<ResponseFrame>> {
         None => bail!("the response has neither Content-Length nor chunked encoding"),
     };
     let end = length.map(|length: usize| body + length).filter(|end| *end <= input.len());
-    Ok(end.map(|end| ResponseFrame { status, body, end }))
+    let closes = header("connection").is_some_and(|value| value.eq_ignore_ascii_case(b"close"));
+    Ok(end.map(|end| ResponseFrame { status, body, end, closes }))
 }
 
 /// Returns the length of a chunked body including its framing. Trailers are not supported.

@@ -28,17 +28,29 @@ impl Window {
 pub(crate) struct Stats {
     /// Number of successful responses received within the window.
     pub(crate) completed: u64,
+    /// Number of overload responses received within the window, each of which caused a retry.
+    pub(crate) rejected: u64,
     pub(crate) errors: u64,
     pub(crate) first_error: Option<String>,
     /// Latency of every successful request that was in flight during the window.
     latency_us: Histogram<u64>,
+    /// The same, but from the first attempt. Empty unless the load retries.
+    with_retries_us: Histogram<u64>,
 }
 
 impl Stats {
     pub(crate) fn new() -> Self {
         let latency_us = Histogram::new_with_bounds(1, MAX_LATENCY_US, SIGNIFICANT_DIGITS)
             .expect("the histogram bounds are valid constants");
-        Self { completed: 0, errors: 0, first_error: None, latency_us }
+        let with_retries_us = latency_us.clone();
+        Self {
+            completed: 0,
+            rejected: 0,
+            errors: 0,
+            first_error: None,
+            latency_us,
+            with_retries_us,
+        }
     }
 
     /// Records a successful response.
@@ -54,8 +66,24 @@ impl Stats {
 
     /// Records a latency without counting a request.
     pub(crate) fn record_latency(&mut self, time: Duration) {
-        let micros = u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
-        self.latency_us.saturating_record(micros);
+        self.latency_us.saturating_record(micros(time));
+    }
+
+    /// Records an overload response.
+    pub(super) fn record_rejection(&mut self, window: Window, received: Instant) {
+        self.rejected += u64::from((window.start..=window.end).contains(&received));
+    }
+
+    /// Records the time from a request's first attempt to its successful response.
+    pub(super) fn record_with_retries(
+        &mut self,
+        window: Window,
+        first: Instant,
+        received: Instant,
+    ) {
+        if received >= window.start {
+            self.with_retries_us.saturating_record(micros(received - first));
+        }
     }
 
     /// Records errors. Unlike successes, they also count during warm-up.
@@ -68,16 +96,26 @@ impl Stats {
 
     pub(crate) fn add(&mut self, other: &Self) {
         self.completed += other.completed;
+        self.rejected += other.rejected;
         self.errors += other.errors;
         if self.first_error.is_none() {
             self.first_error.clone_from(&other.first_error);
         }
         self.latency_us.add(&other.latency_us).expect("both histograms have the same bounds");
+        self.with_retries_us
+            .add(&other.with_retries_us)
+            .expect("both histograms have the same bounds");
     }
 
     /// Returns the latency at `quantile` (0 to 1), in milliseconds.
     pub(crate) fn quantile_ms(&self, quantile: f64) -> f64 {
         self.latency_us.value_at_quantile(quantile) as f64 / 1e3
+    }
+
+    /// Like [`Self::quantile_ms`], but from the first attempt. `None` unless the load retries.
+    pub(crate) fn quantile_with_retries_ms(&self, quantile: f64) -> Option<f64> {
+        let histogram = &self.with_retries_us;
+        (!histogram.is_empty()).then(|| histogram.value_at_quantile(quantile) as f64 / 1e3)
     }
 
     /// Returns the successful responses per second in a window of this length.
@@ -88,6 +126,10 @@ impl Stats {
     pub(crate) fn max_ms(&self) -> f64 {
         self.latency_us.max() as f64 / 1e3
     }
+}
+
+fn micros(time: Duration) -> u64 {
+    u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use clap::{Args, ValueEnum};
+use clap::{ArgGroup, Args, ValueEnum};
 
 use crate::args::{CommonArgs, GeneratorArgs};
 
@@ -13,17 +13,20 @@ pub(crate) enum Part {
     Reads,
     /// Throughput of `async` writes, `quorum` writes and batches of 100 keys.
     Writes,
+    /// Throughput of durable puts on one node, against Redis `SET` on its own protocol.
+    OneNode,
     /// Replication lag at 80% of the maximum write rate.
     Lag,
     /// Speed of a full resync of 1 GiB, and its effect on the write rate.
     Copy,
     /// Write pauses and lost writes during switchovers and after the primary is killed.
     Failover,
-    /// Memory, disk usage and restart time with 10 million keys.
+    /// Rate of random overwrites, memory, disk usage and restart time with 10 million keys.
     Capacity,
 }
 
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("redis_client").multiple(true))]
 pub(crate) struct ReplicaArgs {
     #[command(flatten)]
     pub(super) common: CommonArgs<Part>,
@@ -34,11 +37,15 @@ pub(crate) struct ReplicaArgs {
     /// Measure only Quartet, without comparing it with other systems.
     #[arg(long)]
     pub(crate) alone: bool,
-    /// Path to redis-server, the baseline for writes. Requires --webdis. Skipped if not given.
-    #[arg(long, env = "REDIS_SERVER", requires = "webdis", value_name = "FILE")]
+    /// Path to redis-server, the baseline for writes. It is measured with `appendfsync always` and
+    /// with its defaults. Requires --webdis or --redis-benchmark. Skipped if not given.
+    #[arg(long, env = "REDIS_SERVER", requires = "redis_client", value_name = "FILE")]
     pub(crate) redis_server: Option<PathBuf>,
-    /// Path to Webdis, the HTTP front end for Redis.
-    #[arg(long, env = "WEBDIS", value_name = "FILE")]
+    /// Path to redis-benchmark, which generates the load for Redis in the one-node part.
+    #[arg(long, env = "REDIS_BENCHMARK", group = "redis_client", value_name = "FILE")]
+    pub(crate) redis_benchmark: Option<PathBuf>,
+    /// Path to Webdis, the HTTP front end for Redis in the writes part.
+    #[arg(long, env = "WEBDIS", group = "redis_client", value_name = "FILE")]
     pub(crate) webdis: Option<PathBuf>,
     /// Path to nginx, the baseline for reads. Skipped if it is not installed.
     #[arg(long, env = "NGINX", default_value = "nginx", value_name = "FILE")]

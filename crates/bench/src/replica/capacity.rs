@@ -93,6 +93,7 @@ pub(super) fn print(result: &Capacity) {
             ("KEYS", format!("{} {phase}", result.keys)),
             ("KEYS/S", format!("{rate:.0}")),
             ("RESIDENT MIB", mib(footprint.memory.resident_bytes)),
+            ("PEAK MIB", mib(footprint.memory.peak_resident_bytes)),
             ("HEAP MIB", mib(footprint.memory.anonymous_bytes)),
             ("DISK MIB", mib(footprint.disk_bytes)),
             ("RESTART S", format!("{:.2}", footprint.restart_seconds)),

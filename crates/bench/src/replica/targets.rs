@@ -7,6 +7,7 @@ use super::resync::Resync;
 use super::throughput::Operation;
 use crate::report::{Row, maximum, median};
 use crate::systems::System;
+use crate::table::mib;
 use crate::target::{Target, at_least, below, zero};
 
 /// Reads per second of CPU time, relative to nginx.
@@ -15,6 +16,8 @@ const STRONG_RATIO: f64 = 0.25;
 /// Writes per second, relative to Redis behind Webdis.
 const ASYNC_RATIO: f64 = 1.0;
 const QUORUM_RATIO: f64 = 0.5;
+/// Puts per second on one node, relative to Redis on its own protocol.
+const ONE_NODE_RATIO: f64 = 1.0;
 const BATCHED_KEYS_PER_SECOND: f64 = 100_000.0;
 const LAG_P99_MS: f64 = 50.0;
 const RESYNC_MIB_PER_SECOND: f64 = 100.0;
@@ -23,6 +26,8 @@ const PAUSE_MS: f64 = 500.0;
 const OUTAGE_MEDIAN_MS: f64 = 3_000.0;
 const OUTAGE_MAX_MS: f64 = 10_000.0;
 const RESTART_SECONDS: f64 = 10.0;
+const OVERWRITES_PER_SECOND: f64 = 20_000.0;
+const OVERWRITE_PEAK_MIB: f64 = 512.0;
 
 pub(super) fn throughput(row: &Row) -> Option<Target> {
     let id = format!("{}, {}, {} connections", row.operation, row.api, row.connections);
@@ -44,6 +49,11 @@ pub(super) fn throughput(row: &Row) -> Option<Target> {
         }
         _ => at_least(&id, limit, ratio.requests_per_second, "x Redis over HTTP"),
     })
+}
+
+pub(super) fn one_node(row: &Row) -> Option<Target> {
+    let id = format!("{}, {} connections", row.operation, row.connections);
+    Some(at_least(&id, ONE_NODE_RATIO, row.ratio.as_ref()?.requests_per_second, "x Redis"))
 }
 
 pub(super) fn lag(result: &Lag) -> Target {
@@ -84,9 +94,20 @@ pub(super) fn capacity(result: &Capacity) -> [Target; 2] {
     })
 }
 
+pub(super) fn overwrites(result: &Capacity) -> [Target; 2] {
+    let id = |name| format!("{} keys overwritten: {name}", result.keys);
+    let peak = mib(result.overwritten.memory.peak_resident_bytes);
+    [
+        at_least(&id("rate"), OVERWRITES_PER_SECOND, result.overwrites_per_second, "keys/s"),
+        below(&id("peak memory"), OVERWRITE_PEAK_MIB, peak, "MiB", 0),
+    ]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::host::Memory;
+    use crate::replica::capacity::Footprint;
     use crate::report::{Sample, compare};
 
     fn row(operation: Operation, system: System, api: &'static str, rate: f64) -> Row {
@@ -102,6 +123,43 @@ mod tests {
         let mut rows = [row(operation, System::Quartet, api, rate), baseline];
         compare(&mut rows);
         throughput(&rows[0]).unwrap().met
+    }
+
+    #[test]
+    fn one_node_target_compares_only_with_redis_that_syncs() {
+        let with_rate = |rate| {
+            let mut rows = [
+                row(Operation::Put, System::Quartet, "quorum", rate),
+                row(Operation::Put, System::Redis, "SET", 100.0),
+                row(Operation::Put, System::RedisDefault, "SET", 300.0),
+            ];
+            compare(&mut rows);
+            rows.iter().filter_map(one_node).map(|target| target.met).collect::<Vec<_>>()
+        };
+        assert_eq!((with_rate(100.0), with_rate(99.0)), (vec![true], vec![false]));
+    }
+
+    #[test]
+    fn overwrite_targets_check_rate_and_peak_memory() {
+        let verdicts = |overwrites_per_second, peak_mib: u64| {
+            let memory = Memory {
+                resident_bytes: 1,
+                anonymous_bytes: 1,
+                peak_resident_bytes: peak_mib << 20,
+            };
+            let overwritten = Footprint {
+                memory,
+                disk_bytes: 1,
+                restart_seconds: 1.0,
+                memory_after_restart: memory,
+            };
+            let loaded = overwritten.clone();
+            let result =
+                Capacity { keys: 1, fill_seconds: 1.0, loaded, overwrites_per_second, overwritten };
+            overwrites(&result).map(|target| target.met)
+        };
+        assert_eq!(verdicts(20_000.0, 512), [true, false]);
+        assert_eq!(verdicts(19_999.0, 511), [false, true]);
     }
 
     #[test]

@@ -69,13 +69,13 @@ pub(super) async fn measure(args: &ReplicaArgs, launcher: &Launcher) -> anyhow::
     for run in args.common.runs() {
         for system in launcher.systems(run) {
             let mut cases =
-                cases.iter().filter(|(case_system, ..)| *case_system == system).peekable();
+                cases.iter().filter(|(product, ..)| *product == system.product()).peekable();
             if cases.peek().is_none() {
                 continue;
             }
             args.common.announce(run, system.name());
-            let cluster = match system {
-                System::Webdis => launcher.start_webdis().await?,
+            let cluster = match system.product() {
+                System::Webdis => launcher.start_webdis(system).await?,
                 System::Nginx => launcher.start_nginx(&value(0)).await?,
                 _ => launcher.start_replicas(NODES, Vec::new()).await?,
             };
@@ -92,7 +92,7 @@ pub(super) async fn measure(args: &ReplicaArgs, launcher: &Launcher) -> anyhow::
                 let sample = Sample::of_load(load, &cluster, entry_node, keys).await?;
                 samples.add(*operation, args.connections, system, level, sample);
             }
-            cluster.stop().await?;
+            launcher.discard(cluster).await?;
         }
     }
     Ok(samples.into_rows(Operation::name))

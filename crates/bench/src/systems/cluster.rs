@@ -113,11 +113,14 @@ impl Cluster {
 
     /// Stops all processes and waits for them to exit.
     pub(crate) async fn stop(self) -> anyhow::Result<()> {
-        let processes = self.members.into_iter().filter_map(|member| member.process);
-        for process in processes.chain(self.sidecar) {
+        for process in self.into_processes() {
             process.stop().await?;
         }
         Ok(())
+    }
+
+    pub(super) fn into_processes(self) -> impl Iterator<Item = Server> {
+        self.members.into_iter().filter_map(|member| member.process).chain(self.sidecar)
     }
 }
 

@@ -14,7 +14,7 @@ use super::cluster::{Cluster, Member};
 use super::readiness::Probe;
 use super::server::{ClusterDir, Environment};
 use super::system::System;
-use super::{etcd, haproxy, nats, nginx, quartet, rabbitmq, redis, webdis};
+use super::{etcd, haproxy, kafka, nats, nginx, quartet, rabbitmq, redis, webdis};
 use crate::etcd_api;
 use crate::load::Endpoint;
 use crate::poll::poll;
@@ -36,6 +36,8 @@ pub(crate) struct Launcher {
     pub(crate) baselines: Vec<System>,
     /// A running coordinator cluster to use instead of starting one (`--endpoints`).
     pub(crate) external_urls: Vec<String>,
+    /// Failed measurements of baselines. The benchmark continues, and fails after its report.
+    pub(crate) failures: RefCell<Vec<String>>,
     measured: RefCell<Vec<SystemInfo>>,
 }
 
@@ -49,8 +51,8 @@ pub(crate) struct SystemInfo {
 
 impl Launcher {
     pub(crate) fn new(directory: PathBuf, port_offset: u16) -> Self {
-        let (programs, baselines, external_urls, measured) = Default::default();
-        Self { directory, port_offset, programs, baselines, external_urls, measured }
+        let (programs, baselines, external_urls, failures, measured) = Default::default();
+        Self { directory, port_offset, programs, baselines, external_urls, failures, measured }
     }
 
     /// Fails if a port of one of the selected nodes is in use.
@@ -96,13 +98,14 @@ impl Launcher {
         nodes: u16,
     ) -> anyhow::Result<Cluster> {
         let dir = self.prepare(system)?;
-        let cluster = match system {
+        let cluster = match system.product() {
             System::Quartet => quartet::start_cluster(&dir, Service::Broker, nodes, &[]).await?,
+            System::Kafka => kafka::start(&dir, system, nodes).await?,
             System::RabbitMq => rabbitmq::start(&dir, nodes).await?,
-            System::Nats => Cluster::ready(system, nats::start(&dir, nodes)?, Probe::Nats).await?,
-            System::Redis => {
-                Cluster::ready(system, redis::start(&dir, nodes)?, Probe::Redis).await?
+            System::Nats => {
+                Cluster::ready(system, nats::start(&dir, system, nodes)?, Probe::Nats).await?
             }
+            System::Redis => return self.start_redis(system, nodes).await,
             _ => bail!("the broker benchmark does not support {}", system.name()),
         };
         Ok(self.record(cluster, system.durability()))
@@ -118,10 +121,16 @@ impl Launcher {
         Ok(self.record(cluster, REPLICA_DURABILITY))
     }
 
+    /// Starts a Redis primary, as the first member, and its replicas.
+    pub(crate) async fn start_redis(&self, system: System, nodes: u16) -> anyhow::Result<Cluster> {
+        let members = redis::start(&self.prepare(system)?, system, nodes)?;
+        Ok(self.record(Cluster::ready(system, members, Probe::Redis).await?, system.durability()))
+    }
+
     /// Starts Webdis, as the first member, in front of a Redis primary with two replicas.
-    pub(crate) async fn start_webdis(&self) -> anyhow::Result<Cluster> {
-        let cluster = webdis::start(&self.prepare(System::Webdis)?).await?;
-        Ok(self.record(cluster, System::Webdis.durability()))
+    pub(crate) async fn start_webdis(&self, system: System) -> anyhow::Result<Cluster> {
+        let cluster = webdis::start(&self.prepare(system)?, system).await?;
+        Ok(self.record(cluster, system.durability()))
     }
 
     /// Starts an nginx that serves `content` at [`nginx::PATH`].
@@ -159,6 +168,16 @@ impl Launcher {
         Ok(self.record(cluster, setup))
     }
 
+    /// Kills a cluster and deletes its data. This is faster than a clean shutdown, and the kernel
+    /// does not write the cluster's unsynced data to disk during the next measurement.
+    pub(crate) async fn discard(&self, cluster: Cluster) -> anyhow::Result<()> {
+        let name = cluster.system.name();
+        for process in cluster.into_processes() {
+            process.discard().await?;
+        }
+        self.remove_all(&[name]).await
+    }
+
     /// Returns the directory for PID files and other files that belong to no cluster.
     pub(crate) fn run_dir(&self) -> PathBuf {
         self.directory.join("run")
@@ -166,16 +185,21 @@ impl Launcher {
 
     /// Removes every directory that the launcher created.
     pub(crate) async fn clean_up(&self) -> anyhow::Result<()> {
-        let names = System::ALL.map(System::name).into_iter().chain(["run"]);
-        let mut result = Ok(());
-        // Retry, because a process that was just killed may still be writing.
-        let remove_all = async || {
-            result = names.clone().try_for_each(|name| remove(&self.directory.join(name)));
-            Ok(result.is_ok().then_some(()))
-        };
-        poll(CLEAN_UP_INTERVAL, CLEAN_UP_TIMEOUT, remove_all).await?;
+        let result =
+            self.remove_all(&[&System::ALL.map(System::name)[..], &["run"]].concat()).await;
         // This fails, as intended, if the directory contains other files.
         let _ = fs::remove_dir(&self.directory);
+        result
+    }
+
+    async fn remove_all(&self, names: &[&str]) -> anyhow::Result<()> {
+        let mut result = Ok(());
+        // Retry, because a process that was just killed may still be writing.
+        let attempt = async || {
+            result = names.iter().try_for_each(|name| remove(&self.directory.join(name)));
+            Ok(result.is_ok().then_some(()))
+        };
+        poll(CLEAN_UP_INTERVAL, CLEAN_UP_TIMEOUT, attempt).await?;
         result
     }
 
@@ -195,13 +219,22 @@ impl Launcher {
         Ok(ClusterDir { layout, run_dir: self.run_dir(), programs: &self.programs })
     }
 
+    /// Lists `system` in the report. It is served by a cluster that was started for another system.
+    pub(crate) fn record_shared(&self, system: System, cluster: &Cluster) {
+        let version = cluster.version.clone();
+        self.record_info(SystemInfo { system, version, durability: system.durability() });
+    }
+
     fn record(&self, cluster: Cluster, durability: &'static str) -> Cluster {
-        let info =
-            SystemInfo { system: cluster.system, version: cluster.version.clone(), durability };
+        let version = cluster.version.clone();
+        self.record_info(SystemInfo { system: cluster.system, version, durability });
+        cluster
+    }
+
+    fn record_info(&self, info: SystemInfo) {
         if !self.measured.borrow().contains(&info) {
             self.measured.borrow_mut().push(info);
         }
-        cluster
     }
 }
 

@@ -7,6 +7,7 @@
 mod cluster;
 mod etcd;
 mod haproxy;
+pub(crate) mod kafka;
 mod launcher;
 mod nats;
 pub(crate) mod nginx;

@@ -1,4 +1,4 @@
-//! Launches NATS JetStream with an fsync per message, on the brokers' ports.
+//! Launches NATS JetStream on the brokers' ports, with `sync_interval: always` or with its defaults.
 
 use cli::cluster::Service::Broker;
 
@@ -6,7 +6,16 @@ use super::cluster::Member;
 use super::server::ClusterDir;
 use super::system::System;
 
-pub(super) fn start(dir: &ClusterDir<'_>, nodes: u16) -> anyhow::Result<Vec<Member>> {
+/// By default, a stream allows only 50 atomic batches in flight, fewer than the load has clients.
+const SYNC_SETTINGS: &str = ", sync_interval: always, \
+    limits { batch { max_inflight_per_stream: 10000, max_inflight_total: 10000 } }";
+
+pub(super) fn start(
+    dir: &ClusterDir<'_>,
+    system: System,
+    nodes: u16,
+) -> anyhow::Result<Vec<Member>> {
+    let sync = if system.skips_sync() { "" } else { SYNC_SETTINGS };
     let route = |number| format!("\"nats://127.0.0.1:{}\"", dir.peer_port(Broker, number));
     let routes = (1..=nodes).map(route).collect::<Vec<_>>().join(", ");
     let member = |number| {
@@ -14,7 +23,7 @@ pub(super) fn start(dir: &ClusterDir<'_>, nodes: u16) -> anyhow::Result<Vec<Memb
         let port = dir.port(Broker, number);
         let mut config = format!(
             "server_name: {name}\nlisten: \"127.0.0.1:{port}\"\n\
-             jetstream {{ store_dir: \"{}\", sync_interval: always }}\n",
+             jetstream {{ store_dir: \"{}\"{sync} }}\n",
             dir.path(&name)
         );
         if nodes > 1 {

@@ -24,6 +24,9 @@ pub(super) enum Probe {
     Quartet,
     /// The server starts the AMQP handshake, which it does once it has joined its cluster.
     Amqp,
+    /// The broker responds to `ApiVersions`, which it does once it has joined its cluster. This
+    /// probe returns an empty version.
+    Kafka,
     /// The server sends the NATS `INFO` line.
     Nats,
     /// The server responds to `INFO`. A replica must also have synchronized with its primary.
@@ -55,6 +58,12 @@ impl Probe {
             Self::Amqp => {
                 // The list of authentication mechanisms follows the server properties.
                 amqp_version(&exchange(endpoint, b"AMQP\0\0\x09\x01", b"PLAIN").await?)
+            }
+            Self::Kafka => {
+                // Length, API key 18, API version 0, a correlation ID and no client ID. The
+                // response repeats the correlation ID.
+                exchange(endpoint, b"\0\0\0\x0a\0\x12\0\0ping\xff\xff", b"ping").await?;
+                Ok(String::new())
             }
             Self::Nats => {
                 between(&exchange(endpoint, b"", b"\r\n").await?, b"\"version\":\"", b'"')

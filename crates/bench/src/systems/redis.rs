@@ -1,5 +1,5 @@
-//! Launches Redis with `appendfsync always`, on the brokers' ports. The first node is the primary;
-//! the others replicate asynchronously.
+//! Launches Redis on the brokers' ports, with `appendfsync always` or with its defaults. The first
+//! node is the primary; the others replicate asynchronously.
 
 use anyhow::Context;
 use cli::cluster::Service::Broker;
@@ -8,7 +8,11 @@ use super::cluster::Member;
 use super::server::ClusterDir;
 use super::system::System;
 
-pub(super) fn start(dir: &ClusterDir<'_>, nodes: u16) -> anyhow::Result<Vec<Member>> {
+pub(super) fn start(
+    dir: &ClusterDir<'_>,
+    system: System,
+    nodes: u16,
+) -> anyhow::Result<Vec<Member>> {
     let member = |number| {
         let name = format!("redis-{number}");
         let data_dir = dir.path(&name);
@@ -16,7 +20,11 @@ pub(super) fn start(dir: &ClusterDir<'_>, nodes: u16) -> anyhow::Result<Vec<Memb
         let port = dir.port(Broker, number);
         let arguments = ["--port", &port.to_string(), "--bind", "127.0.0.1", "--dir", &data_dir];
         let mut spec = dir.spec(&name, dir.program(System::Redis)?, &arguments);
-        spec.command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
+        // The primary would otherwise wait 5 s before it synchronizes a new replica.
+        spec.command.args(["--repl-diskless-sync-delay", "0"]);
+        if !system.skips_sync() {
+            spec.command.args(["--appendonly", "yes", "--appendfsync", "always", "--save", ""]);
+        }
         if number != 1 {
             spec.command.args(["--replicaof", "127.0.0.1", &dir.port(Broker, 1).to_string()]);
         }

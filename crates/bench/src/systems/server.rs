@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context, bail};
 use cli::cluster::{Cluster as Layout, Node, Service};
+use rustix::process::{Pid, kill_process_group};
 use testkit::{Process, Signal};
 
 use super::system::System;
@@ -138,6 +139,20 @@ impl Server {
         let Some(status) = self.process.exit_status() else { return Ok(()) };
         let tail = self.process.log_tail(LOG_TAIL_LINES);
         bail!("{} exited ({status}); last lines of its log:\n{tail}", self.spec.name)
+    }
+
+    /// Sends SIGKILL to the process and its children, such as a Redis that is writing a snapshot,
+    /// and waits for the process to exit.
+    pub(super) async fn discard(mut self) -> anyhow::Result<()> {
+        // The ID of a process that has been reaped may belong to another process.
+        if self.process.exit_status().is_none()
+            && let Some(group) = self.pid().try_into().ok().and_then(Pid::from_raw)
+        {
+            let _ = kill_process_group(group, Signal::KILL);
+        }
+        self.kill().await?;
+        let _ = fs::remove_file(&self.spec.pid_file);
+        Ok(())
     }
 
     /// Sends SIGTERM, then SIGKILL if necessary, and waits for the process to exit.

@@ -14,9 +14,9 @@ const REDIS_NODES: u16 = 3;
 /// Webdis gets one thread per core, up to this limit; more do not make it faster.
 const MAX_THREADS: usize = 4;
 
-pub(super) async fn start(dir: &ClusterDir<'_>) -> anyhow::Result<Cluster> {
+pub(super) async fn start(dir: &ClusterDir<'_>, system: System) -> anyhow::Result<Cluster> {
     let redis =
-        Cluster::ready(System::Webdis, redis::start(dir, REDIS_NODES)?, Probe::Redis).await?;
+        Cluster::ready(system, redis::start(dir, system, REDIS_NODES)?, Probe::Redis).await?;
     let port = dir.port(Service::Replica, 1);
     let config = json!({
         "redis_host": "127.0.0.1",
@@ -33,7 +33,7 @@ pub(super) async fn start(dir: &ClusterDir<'_>) -> anyhow::Result<Cluster> {
     let mut spec = dir.spec("webdis", dir.program(System::Webdis)?, &[file]);
     spec.log_file = dir.path("webdis.out").into();
     let webdis = vec![Member::start(spec, port)?];
-    let mut cluster = Cluster::ready(System::Webdis, webdis, Probe::Http("/PING")).await?;
+    let mut cluster = Cluster::ready(system, webdis, Probe::Http("/PING")).await?;
     cluster.version = format!("with Redis {}", redis.version);
     cluster.members.extend(redis.members);
     Ok(cluster)

@@ -1,19 +1,21 @@
-//! Drivers for the baselines' own benchmark tools, which generate the load and report the results.
+//! Drivers for the baselines' own clients, which generate the load and report the results.
 
-mod calibrate;
+pub(super) mod kafka;
 mod nats;
 pub(super) mod perf_test;
-mod redis;
 
 use anyhow::bail;
 
-use super::cases::{PublishCase, Tool};
+use super::cases::PublishCase;
+use crate::load_tool::{Tool, redis};
+use crate::payload;
 use crate::report::Sample;
 use crate::systems::System;
 
 /// Returns the name of the client that loads `system`.
 pub(super) const fn name(system: System) -> &'static str {
-    match system {
+    match system.product() {
+        System::Kafka => "Java producer",
         System::RabbitMq => "perf-test",
         System::Nats => "nats bench",
         System::Redis => "redis-benchmark",
@@ -21,11 +23,15 @@ pub(super) const fn name(system: System) -> &'static str {
     }
 }
 
+/// Measures one case with a client that starts for each case.
 pub(super) async fn publish(tool: &Tool<'_>, case: PublishCase) -> anyhow::Result<Sample> {
-    match tool.cluster.system {
+    match tool.cluster.system.product() {
         System::RabbitMq => perf_test::publish(tool, case).await,
         System::Nats => nats::publish(tool, case).await,
-        System::Redis => redis::publish(tool, case).await,
-        system => bail!("{} has no external benchmark client", system.name()),
+        System::Redis => {
+            let command = ["XADD", "bench", "*", "data", &payload::text(0, case.size)];
+            redis::measure(tool, case.connections, case.batch, &command).await
+        }
+        system => bail!("{} has no benchmark client for a single case", system.name()),
     }
 }

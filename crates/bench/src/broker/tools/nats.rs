@@ -1,7 +1,7 @@
-//! Driver for `nats bench js pub`, in `sync` mode for single messages and `fast` mode for batches.
+//! Driver for `nats bench js pub`, in `sync` mode for single messages.
 //!
-//! Its `async` mode is slower when every message is synced, and `atomic` fails with this many
-//! clients on three nodes.
+//! Batches use `atomic` mode if the server syncs, because it then syncs once per batch, whereas a
+//! single node syncs every message of a `fast` batch. Otherwise they use `fast` mode.
 
 use std::time::Duration;
 
@@ -9,20 +9,20 @@ use anyhow::{Context, ensure};
 use tokio::process::Command;
 use tokio::time::{Instant, sleep};
 
-use super::calibrate;
-use crate::broker::cases::{PublishCase, Tool};
-use crate::load_tool;
+use crate::broker::cases::PublishCase;
+use crate::load_tool::{self, Tool, calibrate};
 use crate::report::{LoadSummary, Sample};
 
 /// A NATS cluster accepts connections before it can create streams.
 const CREATE_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// The default of 5 s is too short for a batch that is synced message by message.
+/// The default of 5 s is too short for a batch that waits behind those of all other clients.
 const PUBLISH_TIMEOUT: &str = "60s";
 
 pub(super) async fn publish(tool: &Tool<'_>, case: PublishCase) -> anyhow::Result<Sample> {
     create_stream(tool, case).await?;
-    calibrate::measure(tool, case, |messages| command(tool, case, messages), parse).await
+    let step = u64::from(case.connections) * u64::from(case.batch);
+    calibrate::measure(tool, step, |messages| command(tool, case, messages), parse).await
 }
 
 /// Creates the stream by publishing one request with `--create`.
@@ -54,7 +54,8 @@ fn command(tool: &Tool<'_>, case: PublishCase, messages: u64) -> Command {
     if case.batch == 1 {
         command.arg("sync");
     } else {
-        command.args(["fast", "--batch", &case.batch.to_string()]);
+        let mode = if tool.cluster.system.skips_sync() { "fast" } else { "atomic" };
+        command.args([mode, "--batch", &case.batch.to_string()]);
     }
     command.args([stream, "--stream", stream]);
     command.args(["--no-progress", "--msgs", &messages.to_string()]);

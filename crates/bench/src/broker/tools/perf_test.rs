@@ -1,16 +1,17 @@
 //! Driver for RabbitMQ PerfTest. It reports once per interval: the first interval is the warm-up,
 //! and the second is the measurement.
 
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::process::Command;
 use tokio::time::timeout;
 
-use crate::broker::cases::{CycleCase, PublishCase, Tool, WORKERS};
+use crate::broker::cases::{CycleCase, PublishCase, WORKERS};
 use crate::cpu::CpuSnapshot;
-use crate::load_tool::{TOOL_TIMEOUT, spawn};
+use crate::load_tool::{TOOL_TIMEOUT, Tool, first_error_line, spawn};
 use crate::report::{LoadSummary, Sample};
 use crate::systems::Cluster;
 
@@ -66,7 +67,7 @@ fn command(tool: &Tool<'_>, queue: &str) -> Command {
 }
 
 async fn run(command: Command, cluster: &Cluster, labels: ReportLabels) -> anyhow::Result<Sample> {
-    let (mut child, pid) = spawn(command)?;
+    let (mut child, pid) = spawn(command, Stdio::null())?;
     let output = child.stdout.take().context("cannot capture the output of PerfTest")?;
     let mut lines = BufReader::new(output).lines();
     let measured = async {
@@ -92,14 +93,7 @@ async fn run(command: Command, cluster: &Cluster, labels: ReportLabels) -> anyho
     if let Some(sample) = sample {
         return Ok(sample);
     }
-    let mut errors = String::new();
-    if let Some(mut stderr) = child.stderr.take() {
-        stderr
-            .read_to_string(&mut errors)
-            .await
-            .context("cannot read the error output of PerfTest")?;
-    }
-    bail!("PerfTest exited early: {}", errors.lines().next().unwrap_or_default())
+    bail!("PerfTest exited early: {}", first_error_line(&mut child).await?)
 }
 
 /// Parses a report such as `id: …, time 6.003 s, sent: 2812 msg/s, confirmed: 2813 msg/s, …,

@@ -1,9 +1,14 @@
 //! Runs third-party load generators, such as `h2load`, and measures CPU time while they run.
 
+pub(crate) mod calibrate;
+pub(crate) mod redis;
+
+use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
+use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use tokio::time::{Instant, sleep};
 
@@ -15,10 +20,17 @@ pub(crate) const TOOL_TIMEOUT: Duration = Duration::from_secs(180);
 /// Interval between CPU time readings. It bounds the error of the final reading.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
+/// A third-party load generator, the cluster that it loads, and the length of a measurement.
+pub(crate) struct Tool<'a> {
+    pub(crate) path: PathBuf,
+    pub(crate) cluster: &'a Cluster,
+    pub(crate) window: Duration,
+}
+
 /// Starts a tool that is killed on drop. Returns the child and its process ID.
-pub(crate) fn spawn(mut command: Command) -> anyhow::Result<(Child, u32)> {
+pub(crate) fn spawn(mut command: Command, stdin: Stdio) -> anyhow::Result<(Child, u32)> {
     let child = command
-        .stdin(Stdio::null())
+        .stdin(stdin)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         // Ctrl-C then reaches only the benchmark, which kills its children.
@@ -30,6 +42,15 @@ pub(crate) fn spawn(mut command: Command) -> anyhow::Result<(Child, u32)> {
     Ok((child, pid))
 }
 
+/// Returns the first line that a tool wrote to stderr. The tool must have exited.
+pub(crate) async fn first_error_line(child: &mut Child) -> anyhow::Result<String> {
+    let mut errors = String::new();
+    if let Some(mut stderr) = child.stderr.take() {
+        stderr.read_to_string(&mut errors).await.context("cannot read the tool's error output")?;
+    }
+    Ok(errors.lines().next().unwrap_or_default().to_owned())
+}
+
 /// The output of a tool that has exited, and the CPU time spent while it ran.
 pub(crate) struct ToolOutput {
     pub(crate) output: String,
@@ -39,7 +60,7 @@ pub(crate) struct ToolOutput {
 /// Runs a tool to completion. The first member of `cluster` is taken to be the leader.
 pub(crate) async fn run(command: Command, cluster: &Cluster) -> anyhow::Result<ToolOutput> {
     let program = command.as_std().get_program().to_string_lossy().into_owned();
-    let (child, pid) = spawn(command)?;
+    let (child, pid) = spawn(command, Stdio::null())?;
     let start = Instant::now();
     let before = CpuSnapshot::read(cluster, 0, pid);
     // The CPU time of an exited process cannot be read, so keep the latest reading.
