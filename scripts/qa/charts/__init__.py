@@ -1,0 +1,1 @@
+"""Draws one bar chart per service from saved benchmark reports."""
