@@ -8,13 +8,14 @@ use messaging::config::QueueConfig;
 use messaging::frame::{self, Record, Records};
 use messaging::ids::{Name, stable_hash};
 use messaging::queue::{Outgoing, QueueCommand, QueueReply, SendRejection, SendReply};
+use tokio::time::Instant;
 
 use super::Queues;
 use crate::directory::QueueHandle;
 use crate::encoding::message::{Creator, NewJob};
 use crate::error::{LogError, MessageError};
 use crate::route::served_by::RequestScope;
-use crate::route::{Deduplication, Router};
+use crate::route::{Deduplication, ROUTE_TIMEOUT, Router};
 use crate::trace;
 
 /// A batch for one queue.
@@ -133,7 +134,19 @@ async fn propose(
     payload: Bytes,
     deduplication: Deduplication,
 ) -> Result<Vec<SendReply>, MessageError> {
-    match router.propose_messages(queue, payload, deduplication, RequestScope).await? {
+    let attempt = || router.propose_messages(queue, payload.clone(), deduplication, RequestScope);
+    let mut reply = attempt().await?;
+    // A new queue is visible shortly before its leader has logged its configuration.
+    let mut deadline = None;
+    while matches!(reply, QueueReply::Refused(SendRejection::Unconfigured)) {
+        let now = Instant::now();
+        if now >= *deadline.get_or_insert(now + ROUTE_TIMEOUT) {
+            return Err(LogError::NoLeader { hint: None }.into());
+        }
+        Box::pin(queue.route.wait_for_leader_change()).await;
+        reply = attempt().await?;
+    }
+    match reply {
         QueueReply::Sent(replies) => Ok(replies),
         QueueReply::Refused(
             rejection @ (SendRejection::TooMany { .. } | SendRejection::TooBig { .. }),
@@ -142,10 +155,6 @@ async fn propose(
             Err(MessageError::Priority(rejection))
         }
         QueueReply::OtherMessages => Err(MessageError::IdempotencyMismatch),
-        // The leader is about to configure the queue. Its creation is acknowledged only after that.
-        QueueReply::Refused(SendRejection::Unconfigured) => {
-            Err(LogError::NoLeader { hint: None }.into())
-        }
         _ => Err(LogError::UnexpectedReply.into()),
     }
 }

@@ -46,7 +46,7 @@ pub(crate) use peer::{PeerRequest, Peers};
 pub(crate) use propose::{Deduplication, OnFullDisk, Propose, propose_leading};
 
 /// Maximum time to find a broker that can execute an operation.
-const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const ROUTE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay between the rounds of [`Router::run_until_available`].
 const UNAVAILABLE_RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The ways to continue with a lost group.

@@ -510,3 +510,22 @@ async fn large_dead_letters_are_moved_in_several_commands() {
     broker.until("/v1/queues/q/redrives/1", |task| task["moved"] == 30).await;
     broker.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn send_during_queue_creation_succeeds_once_queue_is_visible() {
+    let broker = Broker::start().await;
+    for number in 0..20 {
+        let queue = format!("/v1/queues/q{number}");
+        let path = format!("{queue}/messages");
+        let send = async || loop {
+            let response = broker.post_raw(&path, &[], "x").await;
+            if response.status() != 404 {
+                break read(response).await;
+            }
+        };
+        let sends = futures_util::future::join_all((0..8).map(|_| send()));
+        tokio::join!(broker.put(&queue, json!({})), sends);
+        assert_eq!(broker.get(&queue).await["stats"]["messages"], 8);
+    }
+    broker.stop().await;
+}
