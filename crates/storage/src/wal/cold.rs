@@ -17,6 +17,8 @@ use crate::file_system::File;
 
 /// Size of the write buffer.
 const BUFFER: usize = 1 << 20;
+/// Bytes between two syncs. The log's own fsync can wait for one of them, so they must be short.
+const SYNC_BYTES: u64 = 4 << 20;
 
 /// Runs by group, as a footer lists them.
 pub(crate) type Contents = Vec<(GroupId, Vec<Run>)>;
@@ -56,7 +58,11 @@ impl<'a> ColdWriter<'a> {
 
     fn record(&mut self, header: RecordHeader, payload: &[u8]) -> io::Result<u64> {
         if self.buffer.len() >= BUFFER {
+            let before = self.at;
             self.write_out()?;
+            if self.at / SYNC_BYTES > before / SYNC_BYTES {
+                self.file.sync_data()?;
+            }
         }
         let at = self.at + self.buffer.len() as u64;
         let mut header = header.of(payload).encode();

@@ -1,7 +1,8 @@
 //! Background jobs, off the write path: preallocating, recycling and rewriting segments.
 //!
 //! The log issues one job at a time. Its owner runs the job, on any thread, and returns the result.
-//! A job never touches the active segment.
+//! A job never touches the active segment. A rewrite can take seconds, so during one the owner
+//! preallocates spares itself ([`Log::replenish_spares`]).
 //!
 //! **Invariant:** a segment is released only after the write that dropped its last entry is
 //! durable.
@@ -40,6 +41,8 @@ pub(crate) struct Housekeeping {
     spares: Vec<Spare>,
     next_number: u64,
     running: bool,
+    /// True if the running job is a rewrite.
+    is_rewriting: bool,
     /// True if the last allocation failed for lack of space.
     full: bool,
     /// True if an allocation may be attempted although the disk is full.
@@ -162,6 +165,12 @@ enum Outcome {
 }
 
 impl Job {
+    /// Returns true if the job copies live entries, which takes much longer than other jobs.
+    #[must_use]
+    pub fn is_rewrite(&self) -> bool {
+        matches!(self.work, Work::Rewrite(_))
+    }
+
     /// Runs the job. Blocks on the disk, and returns soon after `control` cancels it.
     #[must_use]
     pub fn run(self, control: &JobControl) -> JobDone {
@@ -271,9 +280,31 @@ impl Log {
         }
         let work = self.discard_work().or_else(|| self.surplus_work());
         let work = work.or_else(|| self.prepare_work()).or_else(|| self.rewrite_work())?;
-        self.housekeeping.running = true;
-        let (file_system, dir) = (Arc::clone(&self.file_system), self.dir.clone());
-        Some(Job { file_system, dir, work })
+        let job = self.job(work);
+        (self.housekeeping.running, self.housekeeping.is_rewriting) = (true, job.is_rewrite());
+        Some(job)
+    }
+
+    /// Preallocates a spare on the calling thread, if appends would otherwise wait for a running
+    /// rewrite. Beyond twice `hot_segments` they do wait, which bounds the time of a recovery.
+    pub fn replenish_spares(&mut self, control: &JobControl) -> Result<(), Arc<WriteError>> {
+        if !self.housekeeping.is_rewriting || self.failed.is_some() || !self.needs_spare_urgently()
+        {
+            return Ok(());
+        }
+        let hot = self.view.state().segments.values().filter(|segment| !segment.cold).count();
+        if hot > 2 * self.config.hot_segments {
+            return Ok(());
+        }
+        let Some(work) = self.prepare_work() else { return Ok(()) };
+        // There is no time to fill the spare with zeros.
+        control.hurry.store(true, Ordering::Relaxed);
+        let done = self.job(work).run(control);
+        self.apply_outcome(done)
+    }
+
+    fn job(&self, work: Work) -> Job {
+        Job { file_system: Arc::clone(&self.file_system), dir: self.dir.clone(), work }
     }
 
     fn prepare_work(&mut self) -> Option<Work> {
@@ -345,7 +376,11 @@ impl Log {
 
     /// Applies the result of a job. Its changes become durable with the next flush.
     pub fn finish_job(&mut self, done: JobDone) -> Result<(), Arc<WriteError>> {
-        self.housekeeping.running = false;
+        (self.housekeeping.running, self.housekeeping.is_rewriting) = (false, false);
+        self.apply_outcome(done)
+    }
+
+    fn apply_outcome(&mut self, done: JobDone) -> Result<(), Arc<WriteError>> {
         match done.result {
             Ok(Outcome::Cancelled) => (),
             Ok(Outcome::Spares { spares, freed }) => {

@@ -5,6 +5,7 @@
 //! 1. [`Log::stage`] for each submit, which encodes it into the batch buffer without I/O;
 //! 2. [`Log::flush`], which makes the batch durable with one write and one fsync, and then visible;
 //! 3. [`Log::next_job`], runs the job on any thread, and passes the result to [`Log::finish_job`];
+//!    while a job runs, [`Log::replenish_spares`] after each flush;
 //! 4. [`Log::confirm`] when the log is idle, and before shutdown.
 //!
 //! The owner is the writer thread of [`Wal`](super::Wal), or a simulation.

@@ -329,19 +329,18 @@ impl Writer {
             let start = now();
             let token = self.log.flush()?;
             self.log.stats.last_fsync = start.elapsed();
-            self.publish(token, input.bytes);
+            self.publish(token, input.bytes)
         } else {
             if input.is_idle {
                 self.log.confirm()?;
             }
             // An empty submit is durable immediately.
             let token = self.log.flush()?;
-            self.publish(token, input.bytes);
+            self.publish(token, input.bytes)
         }
-        Ok(())
     }
 
-    fn publish(&mut self, token: IoToken, written: usize) {
+    fn publish(&mut self, token: IoToken, written: usize) -> Result<(), Arc<WriteError>> {
         self.newest.update(&self.log);
         self.shared.lsn.0.store(self.log.active.position.lsn, Ordering::Release);
         self.shared.durable.send_if_modified(|durable| {
@@ -349,6 +348,7 @@ impl Writer {
             durable.token = token;
             newer
         });
+        self.log.replenish_spares(&self.shared.control)?;
         self.shared.control.hurry.store(self.log.needs_spare_urgently(), Ordering::Relaxed);
         let space = SpaceCheck::of(&self.log);
         let stats = self.log.stats();
@@ -356,6 +356,7 @@ impl Writer {
         queue.bytes -= written;
         queue.space = space;
         queue.stats = stats;
+        Ok(())
     }
 
     fn retry_allocation(&mut self) -> Result<(), Arc<WriteError>> {

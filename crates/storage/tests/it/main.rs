@@ -18,6 +18,8 @@ mod oracle;
 #[cfg(test)]
 mod panics;
 #[cfg(test)]
+mod rewrite;
+#[cfg(test)]
 mod snapshots;
 #[cfg(test)]
 mod wal;
