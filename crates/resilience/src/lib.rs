@@ -30,6 +30,7 @@
 //! - [`rate`]: rate limiting (GCRA). [`share`] divides one limit among several instances.
 //! - [`throttle`]: client-side throttling of calls that an overloaded service would reject.
 //! - [`limit`], [`adaptive`]: fixed and latency-based concurrency limits.
+//! - [`queue_delay`]: a limit on bytes in flight that sheds load by queueing delay.
 //! - [`retry`], [`hedge`]: retries with backoff and hedged requests, both limited by a [`budget`].
 //! - [`balance`]: load balancing and outlier detection.
 //! - [`breaker`]: per-endpoint circuit breakers.
@@ -60,6 +61,7 @@ pub mod deadline;
 pub mod adaptive;
 pub mod bandwidth;
 pub mod limit;
+pub mod queue_delay;
 pub mod rate;
 pub mod share;
 pub mod throttle;

@@ -28,6 +28,7 @@
 //! - `route`: executes an operation on the local replica or on a peer.
 //! - `node`: the local Raft groups, directory, clocks and task tracker.
 //! - `directory`: an immutable view of the catalog, with a handle per group.
+//! - `admission`: backpressure for large publishes and sends.
 //! - `storage`: the state machines, and reads of messages from the WAL.
 //! - `sqs`: the I/O-free rules of the SQS protocol.
 //! - `trace`: messaging spans.
@@ -43,6 +44,7 @@
 //! **Invariant:** if a consumer disconnects before its response, its messages go to the next
 //! consumer.
 
+mod admission;
 mod backlog;
 mod backup;
 mod broker;

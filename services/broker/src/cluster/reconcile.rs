@@ -20,6 +20,7 @@ use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
 
 use super::catalog_startup::START_BYTES;
+use crate::admission::BatchAdmission;
 use crate::backup::Sessions;
 use crate::directory::{
     AnyGroup, Directory, GroupRoute, LocalReplica, PartitionHandle, QueueHandle, ReplicaFault,
@@ -292,7 +293,9 @@ impl Reconciler {
             }
         };
         let (name, group) = (name.clone(), entry.group);
-        let queue = Arc::new(QueueHandle { name, entry, route, returned, wait_queue, metrics });
+        let admission = BatchAdmission::default();
+        let queue =
+            Arc::new(QueueHandle { name, entry, route, returned, wait_queue, metrics, admission });
         directory.groups.insert(group, AnyGroup::Queue(queue.clone()));
         directory.queues.insert(queue.name.clone(), queue);
     }

@@ -16,6 +16,7 @@ use messaging::dispatch::LeasedMessage;
 use messaging::ids::{Epoch, Name, SubscriptionId};
 use tokio::sync::Semaphore;
 
+use crate::admission::BatchAdmission;
 use crate::error::{MessageError, NotFound};
 use crate::metrics::Destination;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine, StreamsMachine};
@@ -74,6 +75,7 @@ pub(crate) struct TopicHandle {
     pub(crate) partitions: Vec<Arc<PartitionHandle>>,
     pub(crate) subscriptions: BTreeMap<Name, Arc<SubscriptionHandle>>,
     pub(crate) metrics: Destination,
+    pub(crate) admission: BatchAdmission,
     /// Round-robin counter for batches without a key.
     round_robin: AtomicU32,
     caught_up: CaughtUp,
@@ -110,6 +112,7 @@ pub(crate) struct QueueHandle {
     pub(crate) returned: Arc<ReturnedDeliveries<Epoch>>,
     pub(crate) wait_queue: Arc<WaitQueue>,
     pub(crate) metrics: Destination,
+    pub(crate) admission: BatchAdmission,
 }
 
 /// A Raft group that hosts a shard of the Durable Streams.
@@ -279,7 +282,8 @@ impl TopicHandle {
         metrics: Destination,
     ) -> Self {
         let round_robin = AtomicU32::new(0);
-        Self { name, entry, partitions, subscriptions, metrics, round_robin, caught_up }
+        let admission = BatchAdmission::default();
+        Self { name, entry, partitions, subscriptions, metrics, admission, round_robin, caught_up }
     }
 
     pub(crate) fn subscription(&self, name: &Name) -> Result<Arc<SubscriptionHandle>, NotFound> {

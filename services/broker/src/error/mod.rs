@@ -71,6 +71,12 @@ pub(crate) enum LogError {
          GET /v1/cluster, upgrade it and retry"
     )]
     Outdated { member: NodeId },
+    /// Not applied: a large request waited too long for admission.
+    #[error(
+        "large requests arrive faster than the broker can store them; nothing was stored, send \
+         fewer at a time and retry"
+    )]
+    Saturated,
 }
 
 impl LogError {

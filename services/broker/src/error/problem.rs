@@ -30,7 +30,7 @@ impl From<NotFound> for Problem {
 
 const fn log_code(error: &LogError) -> Code {
     match error {
-        LogError::Overloaded => Code::Overloaded,
+        LogError::Overloaded | LogError::Saturated => Code::Overloaded,
         LogError::TooLarge { .. } => Code::TooLarge,
         LogError::DiskFull => Code::DiskFull,
         LogError::NoLeader { .. } => Code::NoLeader,

@@ -134,6 +134,7 @@ async fn propose(
     payload: Bytes,
     deduplication: Deduplication,
 ) -> Result<Vec<SendReply>, MessageError> {
+    let _permit = queue.admission.admit(payload.len()).await?;
     let attempt = || router.propose_messages(queue, payload.clone(), deduplication, RequestScope);
     let mut reply = attempt().await?;
     // A new queue is visible shortly before its leader has logged its configuration.

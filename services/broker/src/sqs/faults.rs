@@ -25,6 +25,7 @@ impl Fault {
     fn from_log(error: &LogError, prefix: impl std::fmt::Display) -> Self {
         let code = match error {
             LogError::Overloaded
+            | LogError::Saturated
             | LogError::DiskFull
             | LogError::NoLeader { .. }
             | LogError::NoLocalReplica

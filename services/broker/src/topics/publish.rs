@@ -98,6 +98,8 @@ impl Topics {
         if producer.is_some() && parts.len() != 1 {
             return Err(MessageError::SeveralPartitions);
         }
+        let bytes = parts.iter().map(|part| part.records.len()).sum();
+        let _permit = topic.admission.admit(bytes).await?;
         let is_single_partition = parts.len() == 1;
         let deduplication =
             if dedup_key.is_some() { Deduplication::Keyed } else { Deduplication::None };
@@ -125,7 +127,20 @@ impl Topics {
             let has_result = appended.count > 0;
             return Ok((if has_result { vec![appended] } else { Vec::new() }, repeated));
         }
-        let appends = payloads.map(|(partition, payload)| async move {
+        // Boxed, to keep the future of a publish to one partition small.
+        let appends = self.append_to_each(topic, payloads.collect(), deduplication, served_by);
+        Ok((Box::pin(appends).await?, None))
+    }
+
+    /// Appends to several partitions concurrently.
+    async fn append_to_each(
+        &self,
+        topic: &TopicHandle,
+        payloads: Vec<(u32, bytes::Bytes)>,
+        deduplication: Deduplication,
+        served_by: &mut ServedBy,
+    ) -> Result<Vec<Appended>, MessageError> {
+        let appends = payloads.into_iter().map(|(partition, payload)| async move {
             let mut served_by = ServedBy::None;
             let result =
                 self.append_to(topic, partition, payload, deduplication, &mut served_by).await;
@@ -143,9 +158,7 @@ impl Topics {
         let appended: Result<Vec<_>, _> =
             results.into_iter().map(|result| result.map(|(appended, _)| appended)).collect();
         // A partially stored batch has an indeterminate outcome.
-        let appended = appended
-            .map_err(|error| if any_stored { LogError::Indeterminate.into() } else { error })?;
-        Ok((appended, None))
+        appended.map_err(|error| if any_stored { LogError::Indeterminate.into() } else { error })
     }
 
     /// Appends to one partition. For a duplicate, also returns the producer's highest sequence number.
@@ -235,12 +248,17 @@ fn split(
     creator: &Creator,
 ) -> Vec<Part> {
     let partitions = topic.partition_count();
-    let partition_for_key = |key: &str| partition_for_key(key, partitions);
+    let partition_of = |message: &NewMessage| {
+        message.key.as_deref().map_or(keyless, |key| partition_for_key(key, partitions))
+    };
     let part = |partition| Part { partition, records: Records::default(), keys: Vec::new() };
     let mut parts: Vec<_> = (0..partitions).map(part).collect();
+    // Keys spread the messages over the partitions. Messages without one all go to the same.
+    let bytes: usize = messages.iter().map(NewMessage::size_hint).sum();
+    let is_keyed = messages.iter().any(|message| message.key.is_some());
+    let capacity = if is_keyed { bytes / messages.len().min(parts.len()) } else { bytes };
     for message in messages {
-        let partition = message.key.as_deref().map_or(keyless, partition_for_key);
-        let capacity = message.size_hint();
+        let partition = partition_of(&message);
         let (envelope, body) = message.envelope(creator);
         let Part { records, keys, .. } = &mut parts[partition as usize];
         if topic.entry.compacted {
