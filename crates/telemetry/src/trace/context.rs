@@ -1,7 +1,6 @@
 //! Trace and span IDs as plain values, so that other crates need not name OpenTelemetry types.
 
 use std::fmt;
-use std::io::Write as _;
 use std::str::FromStr;
 
 use opentelemetry::trace::{SpanContext, TraceFlags, TraceState};
@@ -52,10 +51,9 @@ impl TraceContext {
     /// The `traceparent` value. Of the flags, it has only `sampled`; see [`super::traceparent`].
     #[must_use]
     pub fn text(&self) -> String {
-        let mut text = String::with_capacity(55);
-        fmt::Write::write_fmt(&mut text, format_args!("{self}"))
-            .expect("a String accepts any text");
-        text
+        let (trace_id, span_id) = (hex(&self.trace_id.0), hex(&self.span_id.0));
+        let flags = if self.sampled { "-01" } else { "-00" };
+        ["00-", trace_id.as_str(), "-", span_id.as_str(), flags].concat()
     }
 
     pub(crate) fn of(context: &SpanContext) -> Self {
@@ -73,6 +71,11 @@ impl TraceContext {
     }
 }
 
+/// Formats an ID without `fmt`, which would cost more than the rest of an unsampled span.
+fn hex<const N: usize>(id: &[u8; N]) -> const_hex::Buffer<N> {
+    const_hex::Buffer::new().const_format(id)
+}
+
 impl FromStr for TraceContext {
     type Err = InvalidTraceparent;
 
@@ -83,7 +86,7 @@ impl FromStr for TraceContext {
 
 impl fmt::Display for TraceContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "00-{}-{}-0{}", self.trace_id, self.span_id, u8::from(self.sampled))
+        f.write_str(&self.text())
     }
 }
 
@@ -97,9 +100,7 @@ impl TraceId {
     /// The 32 hex digits, without an allocation.
     #[must_use]
     pub fn hex(&self) -> [u8; 32] {
-        let mut text = [0; 32];
-        write!(&mut text[..], "{self}").expect("an ID has 32 digits");
-        text
+        *hex(&self.0).as_byte_array()
     }
 
     pub(crate) fn to_sdk(self) -> opentelemetry::TraceId {

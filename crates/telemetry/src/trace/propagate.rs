@@ -99,6 +99,10 @@ pub(super) fn parse(traceparent: &str) -> Option<SpanContext> {
 
 /// Formats the `traceparent` of a scope.
 pub(super) fn format(scope: &Scope) -> Option<String> {
+    if scope.flags() == TraceFlags::default() {
+        // Most requests have no other flags, and this costs less than the SDK's propagator.
+        return scope.context.map(|context| context.text());
+    }
     let context = scope.context?.to_sdk(scope.flags(), TraceState::NONE, scope.remote);
     let flags = context.trace_flags();
     let mut fields = Fields::<String>::default();
@@ -186,14 +190,9 @@ pub fn inject(headers: &mut HeaderMap) {
 /// Writes only the `traceparent` of the current span, with all trace flags. A proxy uses it, because
 /// the request already has its `tracestate` and `baggage`.
 pub fn inject_traceparent(headers: &mut HeaderMap) {
-    let scope = scope();
-    let Some(context) = scope.context.filter(|_| Propagators::installed().trace_context) else {
-        return;
-    };
-    if scope.extras.is_none() {
-        // Most requests have no other flags, and this costs less than the SDK's propagator.
-        insert_traceparent(headers, context);
-    } else if let Some(traceparent) = format(&scope) {
+    if Propagators::installed().trace_context
+        && let Some(traceparent) = traceparent()
+    {
         headers.insert(TRACEPARENT, traceparent.try_into().expect("hex and dashes are valid"));
     }
 }
