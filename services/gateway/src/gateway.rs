@@ -1,6 +1,5 @@
 //! The state that all requests share, and the entry point for sending a request upstream.
 
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -78,6 +77,13 @@ pub(crate) struct OutboundRequest {
     pub mirror: Option<String>,
 }
 
+/// A call that is ready to run. Its parts are boxed, because every enclosing future would otherwise
+/// reserve space for the whole request.
+pub(crate) enum PreparedCall {
+    Ready { call: Box<Call>, mirrored: Option<Box<MirroredRequest>> },
+    UnknownUpstream(String),
+}
+
 impl OutboundRequest {
     /// Wraps a request that the gateway originates, with its body in memory.
     pub(crate) fn own(service: &str, request: Request<Bytes>) -> Self {
@@ -105,56 +111,61 @@ impl Gateway {
     }
 
     /// Sends a request to its upstream.
-    ///
-    /// This is not an `async fn`, and the prepared call is boxed, because every enclosing future
-    /// would otherwise reserve space for the whole request.
     pub(crate) fn send(
         &self,
         outbound: OutboundRequest,
     ) -> impl Future<Output = Result<Response<BoxBody>, CallError>> + use<'_> {
-        let start = SystemClock.now();
-        let prepared = self.prepare(outbound, start);
-        async move {
-            let (prepared, mirrored) = prepared?;
-            let (service, is_long_poll) =
-                (Arc::clone(&prepared.upstream), prepared.plan.is_long_poll);
-            let timer = self.shared.metrics.time_call(service.name(), &service.calls, start);
-            let future = pin!(call(prepared, &self.shared.metrics));
-            let result = match is_long_poll {
-                false => future.await,
-                true => tokio::select! {
-                    result = mark(future) => result,
-                    // A long poll could delay the shutdown by a minute. Its client should use
-                    // another gateway.
-                    () = self.shared.draining.cancelled() => {
-                        Err(CallError::Draining { service: service.name().to_owned() })
-                    }
-                },
-            };
-            timer.ended(result.as_ref().ok().map(Response::status));
-            if let Some(mirrored) = mirrored {
-                self.shared.mirrors.send(*mirrored, self.upstreams(), &self.shared.metrics);
-            }
-            result
-        }
+        self.execute(self.prepare(outbound))
     }
 
-    /// Builds the call, and the mirrored request if the route has a mirror.
-    fn prepare(
-        &self,
-        outbound: OutboundRequest,
-        now: std::time::Instant,
-    ) -> Result<(Box<Call>, Option<Box<MirroredRequest>>), CallError> {
+    /// Looks up the upstream and builds the call, whose timeout starts now.
+    pub(crate) fn prepare(&self, outbound: OutboundRequest) -> PreparedCall {
         let Some(upstream) = self.shared.upstreams.get(&outbound.upstream) else {
             not_attempted(&outbound.upstream, Skipped::NoEndpoint);
-            return Err(CallError::NoEndpoint { service: outbound.upstream });
+            return PreparedCall::UnknownUpstream(outbound.upstream);
         };
-        let plan = self.plan(&outbound, now);
+        let plan = self.plan(&outbound, SystemClock.now());
         let call = Call::new(upstream, outbound.head, outbound.body, plan);
         let call = Box::new(Call { upgrade: outbound.upgrade, ..call });
         let mirrored =
             outbound.mirror.map(|service| Box::new(MirroredRequest::new(service, &call)));
-        Ok((call, mirrored))
+        PreparedCall::Ready { call, mirrored }
+    }
+
+    /// Runs a call, and then sends its mirrored request.
+    pub(crate) async fn execute(
+        &self,
+        prepared: PreparedCall,
+    ) -> Result<Response<BoxBody>, CallError> {
+        let (prepared, mirrored) = match prepared {
+            PreparedCall::Ready { call, mirrored } => (call, mirrored),
+            PreparedCall::UnknownUpstream(service) => {
+                return Err(CallError::NoEndpoint { service });
+            }
+        };
+        let Shared { metrics, mirrors, upstreams, .. } = &*self.shared;
+        let Call { upstream, plan, .. } = &*prepared;
+        let timer = metrics.time_call(upstream.name(), &upstream.calls, plan.timeouts.start);
+        let result = match plan.is_long_poll {
+            false => call(&prepared, metrics).await,
+            true => Box::pin(self.long_poll(&prepared)).await,
+        };
+        timer.ended(result.as_ref().ok().map(Response::status));
+        if let Some(mirrored) = mirrored {
+            mirrors.send(*mirrored, upstreams, metrics);
+        }
+        result
+    }
+
+    /// Runs a long poll until the gateway drains. It could otherwise delay the shutdown by a minute,
+    /// and its client should use another gateway.
+    async fn long_poll(&self, prepared: &Call) -> Result<Response<BoxBody>, CallError> {
+        tokio::select! {
+            result = mark(call(prepared, &self.shared.metrics)) => result,
+            () = self.shared.draining.cancelled() => {
+                Err(CallError::Draining { service: prepared.upstream.name().to_owned() })
+            }
+        }
     }
 
     fn timeouts(&self, outbound: &OutboundRequest, now: std::time::Instant) -> Timeouts {

@@ -168,12 +168,13 @@ impl<K, V, C: Clock> Picked<K, V, C> {
         endpoint: &Arc<Endpoint<K, V, C>>,
         permit: Option<Guard<C>>,
         clock: &C,
+        now: Instant,
     ) -> Self {
         Self {
             endpoint: Arc::clone(endpoint),
             in_flight: endpoint.load.begin(),
             permit,
-            started_at: clock.now(),
+            started_at: now,
             clock: clock.clone(),
         }
     }
@@ -192,7 +193,7 @@ impl<K, V, C: Clock> Picked<K, V, C> {
         self.in_flight.finish(sample, now);
         self.endpoint.outlier_stats.count(matches!(report, Report::Erred | Report::Failed { .. }));
         if let Some(permit) = self.permit {
-            permit.record(outcome);
+            permit.record_at(outcome, now);
         }
     }
 

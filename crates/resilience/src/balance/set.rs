@@ -182,18 +182,20 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
         for _ in 0..=endpoints.all.len() {
             let picker = Picker::new(self, &endpoints, &tried);
             let Some(index) = picker.choose(strategy, (self.random)()) else { break };
+            let now = picker.now;
             let endpoint = &endpoints.all[index].endpoint;
-            if let Ok(permit) = endpoint.breaker.try_admit() {
+            if let Ok(permit) = endpoint.breaker.try_admit_at(now) {
                 tried.push(endpoint);
-                return Ok(Picked::new(endpoint, Some(permit), &self.clock));
+                return Ok(Picked::new(endpoint, Some(permit), &self.clock, now));
             }
         }
         let picker = Picker::new(self, &endpoints, &tried);
         let ramping = picker.choose_ramping(strategy, (self.random)());
+        let now = picker.now;
         let Some(index) = ramping else { return Err(all_rejected(&endpoints)) };
         let endpoint = &endpoints.all[index].endpoint;
         tried.push(endpoint);
-        Ok(Picked::new(endpoint, None, &self.clock))
+        Ok(Picked::new(endpoint, None, &self.clock, now))
     }
 }
 

@@ -52,7 +52,12 @@ impl<C: Clock> BreakerHandle<C> {
     ///
     /// See [`CircuitBreaker::try_admit`].
     pub fn try_admit(&self) -> Result<Guard<C>, Rejected> {
-        let permit = self.breaker.try_admit(self.clock.now())?;
+        self.try_admit_at(self.clock.now())
+    }
+
+    /// Like [`Self::try_admit`], without reading the clock again.
+    pub(crate) fn try_admit_at(&self, now: Instant) -> Result<Guard<C>, Rejected> {
+        let permit = self.breaker.try_admit(now)?;
         Ok(Guard { handle: self.clone(), permit: Some(permit) })
     }
 
@@ -78,22 +83,30 @@ pub struct Guard<C: Clock = SystemClock> {
 
 impl<C: Clock> Guard<C> {
     /// Records the outcome of the call.
-    pub fn record(mut self, outcome: Outcome) {
-        self.report(outcome);
+    pub fn record(self, outcome: Outcome) {
+        let now = self.handle.clock.now();
+        self.record_at(outcome, now);
     }
 
-    fn report(&mut self, outcome: Outcome) {
+    /// Like [`Self::record`], without reading the clock again.
+    pub(crate) fn record_at(mut self, outcome: Outcome, now: Instant) {
+        self.report(outcome, now);
+    }
+
+    fn report(&mut self, outcome: Outcome, now: Instant) {
         if let Some(permit) = self.permit.take() {
             let handle = &self.handle;
             let random = (handle.random)();
-            handle.breaker.record(permit, outcome, handle.clock.now(), random);
+            handle.breaker.record(permit, outcome, now, random);
         }
     }
 }
 
 impl<C: Clock> Drop for Guard<C> {
     fn drop(&mut self) {
-        self.report(Outcome::Cancelled);
+        if self.permit.is_some() {
+            self.report(Outcome::Cancelled, self.handle.clock.now());
+        }
     }
 }
 

@@ -40,6 +40,7 @@ use crate::upstream::address::Address;
 use crate::upstream::pool::{CheckoutError, Connection, Freshness, http2};
 
 const ATTEMPT_HEADER: HeaderName = HeaderName::from_static(ATTEMPT);
+const FIRST_ATTEMPT: HeaderValue = HeaderValue::from_static("1");
 const DEADLINE_HEADER: HeaderName = HeaderName::from_static(DEADLINE_MS);
 
 /// Quartet's services are sent a long deadline this much earlier. Their own 504 then arrives before
@@ -146,7 +147,7 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attem
     let timer = pick.endpoint.value.peer.begin(&call.head.method);
     let sent = AtomicBool::new(false);
     let outcome = {
-        let mut sending = pin!(span.enter(send(call, &pick, number, &sent)));
+        let mut sending = pin!(span.enter(send(call, &pick, number, start, &sent)));
         loop {
             let until = deadline();
             match tokio::time::timeout_at(until.at().into(), sending.as_mut()).await {
@@ -200,13 +201,14 @@ async fn send(
     call: &Call,
     pick: &Pick,
     number: u32,
+    mut now: Instant,
     sent: &AtomicBool,
 ) -> Result<(Response<Incoming>, Connection), AttemptError> {
     let address = &pick.endpoint.key.address;
     let endpoint = &address.authority;
     let mut freshness = Freshness::Any;
     loop {
-        let checkout = pick.endpoint.value.pool.checkout(freshness, SystemClock.now()).await;
+        let checkout = pick.endpoint.value.pool.checkout(freshness, now).await;
         let mut connection = checkout
             .map_err(|source| AttemptError::Checkout { endpoint: endpoint.clone(), source })?;
         if call.plan.timeouts.restarts
@@ -220,9 +222,9 @@ async fn send(
             || call.body.client_error().map_or(AttemptError::BodyGone, AttemptError::Client);
         let body = call.body.attempt().ok_or_else(body_error)?;
         let is_http2 = connection.is_http2();
-        let request = request(call, address, is_http2, number, body);
         sent.store(true, Relaxed);
-        let mut failed = match connection.send(request).await {
+        let response = connection.send(request(call, address, is_http2, number, body));
+        let mut failed = match response.await {
             Ok(response) => return Ok((response, connection)),
             Err(failed) => failed,
         };
@@ -241,7 +243,7 @@ async fn send(
         let needs_new_connection =
             hit_header_limit || connection.reused && !cause.is_some_and(h2::Error::is_reset);
         if needs_new_connection && may_resend(call, unsent, freshness) {
-            freshness = connection.replacement();
+            (freshness, now) = (connection.replacement(), SystemClock.now());
             continue;
         }
         let (endpoint, source) = (endpoint.clone(), failed.into_error());
@@ -293,7 +295,8 @@ fn request(
         headers.insert(HOST, text(&address.authority));
     }
     set_framing(&mut headers, &request, is_http2);
-    headers.insert(ATTEMPT_HEADER, HeaderValue::from(number + 1));
+    let attempt = if number == 0 { FIRST_ATTEMPT } else { HeaderValue::from(number + 1) };
+    headers.insert(ATTEMPT_HEADER, attempt);
     if call.plan.send_deadline
         && let Some(deadline) = call.plan.timeouts.announced(&call.body.upload())
     {

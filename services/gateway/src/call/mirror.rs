@@ -81,7 +81,7 @@ impl Mirrors {
         let span = Span::internal("mirror").subject(mirrored.upstream.name()).start();
         tasks.tracker.spawn(async move {
             let exchange = async {
-                let Ok(mut response) = Box::pin(call(mirrored, &metrics)).await else { return };
+                let Ok(mut response) = Box::pin(call(&mirrored, &metrics)).await else { return };
                 // Drain the body so that the connection can be reused.
                 while let Some(Ok(_)) = response.body_mut().frame().await {}
             };

@@ -165,10 +165,7 @@ impl CallError {
 pub(crate) type AttemptResult = Result<Response<BoxBody>, AttemptError>;
 
 /// Makes attempts until one yields a response for the client or no retry is allowed.
-pub(crate) async fn call(
-    call: Box<Call>,
-    metrics: &Metrics,
-) -> Result<Response<BoxBody>, CallError> {
+pub(crate) async fn call(call: &Call, metrics: &Metrics) -> Result<Response<BoxBody>, CallError> {
     // Bulkhead: a hanging upstream must not use up the capacity of the others. Long polls are
     // exempt, because they are slow by design.
     let _permit = match call.plan.is_long_poll {
@@ -181,47 +178,48 @@ pub(crate) async fn call(
     };
     call.upstream.budget().record_request();
     let mut kind = AttemptKind::First;
-    let mut last: Option<AttemptResult> = None;
+    // Boxed, like the other state of retries and hedging, so that it costs the first attempt nothing.
+    let mut last: Option<Box<AttemptResult>> = None;
     // Set once any attempt may have been executed.
     let mut outcome_unknown = false;
     loop {
-        let pick = match pick_endpoint(&call, kind, metrics) {
+        let pick = match pick_endpoint(call, kind, metrics) {
             Ok(pick) => pick,
             Err(error) => {
                 not_attempted(call.upstream.name(), Skipped::from(&error));
-                return finish(&call, last.unwrap_or(Err(error.into())), outcome_unknown);
+                let result = last.map_or_else(|| Err(error.into()), |last| *last);
+                return finish(call, result, outcome_unknown);
             }
         };
         let endpoint = Arc::clone(&pick.endpoint);
         drop(last.take());
         let retries = kind.number();
         let result = match retries {
-            0 if may_hedge(&call) => hedged(&call, pick, metrics).await,
-            _ => attempt(&call, pick, kind).await,
+            0 if may_hedge(call) => Box::pin(hedged(call, pick, metrics)).await,
+            _ => attempt(call, pick, kind).await,
         };
         let Some(failure) = failure_of(&result) else {
-            return finish(&call, result, outcome_unknown);
+            return finish(call, result, outcome_unknown);
         };
         outcome_unknown |= may_have_executed(failure);
         metrics.attempt_failed(call.upstream.name(), &call.upstream.calls);
         let latency = endpoint.latency(SystemClock.now());
         // A request that was never sent adds no load when it goes to another endpoint.
         let is_free = failure == Failure::NotSent && call.upstream.has_other_than(&endpoint.key);
-        match decide(&call, failure, retries, &endpoint.key, latency) {
-            Decision::RetryAfter(wait) if is_free || call.upstream.budget().try_take() => {
-                metrics.retried(call.upstream.name(), &call.upstream.calls);
-                last = Some(result);
-                tokio::time::sleep(wait).await;
-            }
+        let wait = match decide(call, failure, retries, &endpoint.key, latency) {
+            Decision::RetryAfter(wait) if is_free || call.upstream.budget().try_take() => wait,
             Decision::RetryAfter(_) => {
                 not_retried(call.upstream.name(), Stop::Budget);
-                return finish(&call, result, outcome_unknown);
+                return finish(call, result, outcome_unknown);
             }
             Decision::Stop(reason) => {
                 not_retried(call.upstream.name(), reason);
-                return finish(&call, result, outcome_unknown);
+                return finish(call, result, outcome_unknown);
             }
-        }
+        };
+        metrics.retried(call.upstream.name(), &call.upstream.calls);
+        last = Some(Box::new(result));
+        tokio::time::sleep(wait).await;
         kind = AttemptKind::Retry { number: retries + 1, cause: failure };
     }
 }

@@ -38,7 +38,7 @@ const PRIORITY: HeaderName = HeaderName::from_static("priority");
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ClientCaused;
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct RouteLimits {
     rate: Option<RateLimit>,
     throttle: Option<ThrottleHandle>,
@@ -64,7 +64,7 @@ enum BucketKey {
 }
 
 /// The permits of an admitted request, held until its response headers arrive.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Admission {
     /// The `RateLimit` and `RateLimit-Policy` headers for the response.
     rate: Option<[HeaderValue; 2]>,
@@ -94,7 +94,8 @@ impl Drop for ThrottleTicket {
 }
 
 impl RouteLimits {
-    pub(crate) fn new(policy: &RoutePolicy) -> Self {
+    /// Returns `None` if the policy has no limit.
+    pub(crate) fn new(policy: &RoutePolicy) -> Option<Self> {
         let concurrency = policy.max_in_flight.map(|max| {
             let max_in_flight = max as usize;
             LimitHandle::new(limit::Config {
@@ -105,12 +106,12 @@ impl RouteLimits {
         });
         let adaptive = || AdaptiveHandle::new(adaptive::Config::default(), SystemClock);
         let throttle = || ThrottleHandle::new(throttle::Config::default());
-        Self {
-            rate: policy.rate_limit.as_ref().map(RateLimit::new),
-            throttle: policy.throttle.then(throttle),
-            concurrency,
-            adaptive: policy.adaptive_limit.then(adaptive),
-        }
+        let rate = policy.rate_limit.as_ref().map(RateLimit::new);
+        let (throttle, adaptive) =
+            (policy.throttle.then(throttle), policy.adaptive_limit.then(adaptive));
+        let has_limit =
+            rate.is_some() || throttle.is_some() || concurrency.is_some() || adaptive.is_some();
+        has_limit.then_some(Self { rate, throttle, concurrency, adaptive })
     }
 
     /// Returns this gateway's share, if the route has a global rate limit.
@@ -243,7 +244,13 @@ mod tests {
     use super::*;
 
     fn limits(policy: &str) -> RouteLimits {
-        RouteLimits::new(&serde_json::from_str(policy).unwrap())
+        RouteLimits::new(&serde_json::from_str(policy).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn policy_without_limit_has_no_admission_stage() {
+        let policy = serde_json::from_str(r#"{"retries":1,"hedge":true}"#).unwrap();
+        assert!(RouteLimits::new(&policy).is_none());
     }
 
     fn from(user: &'static str) -> HeaderMap {

@@ -5,6 +5,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use api::gateway::Redirect;
@@ -18,10 +19,11 @@ use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use tower::Service;
 
 use super::errors::{ProxyResult, call_problem, invalid_target, reject_loop, route_not_found};
-use super::forward::{Forwarding, send};
+use super::forward::{Forwarding, prepare};
+use super::user_route::RoutedRequest;
 use super::{prefix, underscores, user_route};
 use crate::access_log::record_route;
-use crate::gateway::Gateway;
+use crate::gateway::{Gateway, PreparedCall};
 use crate::message::body::{BoxBody, SendBody, full};
 use crate::message::headers::text;
 use crate::message::request_body::RequestBody;
@@ -55,23 +57,44 @@ impl Edge {
             true => RequestBody::new(body),
             false => RequestBody::uploading(body),
         };
-        let parts = Box::new(parts);
         let is_grpc_call = is_grpc(&parts.headers);
-        let future = async move {
-            if is_grpc_call {
-                spans::grpc::record_request(&parts);
+        if is_grpc_call {
+            spans::grpc::record_request(&parts);
+        }
+        let finish = move |result: ProxyResult| {
+            if !is_grpc_call {
+                return convert(result);
             }
-            let result = route_request(&gateway, parts, body).await;
-            if is_grpc_call {
-                spans::grpc::record_response(&result);
-            }
-            convert(match result {
-                Err(problem) if is_grpc_call => Ok(grpc::local_reply(&problem)),
-                result => result,
-            })
+            spans::grpc::record_response(&result);
+            convert(result.or_else(|problem| Ok(grpc::local_reply(&problem))))
         };
-        Box::pin(future)
+        match route_request(&gateway, Box::new(parts), body) {
+            Ok(Dispatch::Route(route, request)) => {
+                Box::pin(async move { finish(user_route::serve(&gateway, route, request).await) })
+            }
+            Ok(Dispatch::Service { call, prefix }) => Box::pin(async move {
+                let mut result = gateway.execute(call).await;
+                if let Ok(response) = &mut result {
+                    prefix::rewrite_location(response, &prefix);
+                }
+                finish(result.map_err(|error| call_problem(&gateway, error)))
+            }),
+            Ok(Dispatch::Reply(response)) => Box::pin(async move { finish(Ok(*response)) }),
+            Err(problem) => Box::pin(async move { finish(Err(problem)) }),
+        }
     }
+}
+
+/// The next step for a valid request.
+enum Dispatch {
+    /// A local reply.
+    Reply(Box<Response<BoxBody>>),
+    /// A call to one of Quartet's services, which was reached under `prefix`.
+    Service {
+        call: PreparedCall,
+        prefix: HeaderValue,
+    },
+    Route(Arc<Route>, Box<RoutedRequest>),
 }
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
@@ -90,11 +113,16 @@ impl<B: SendBody> Service<Request<B>> for Edge {
     }
 }
 
-async fn route_request(gateway: &Gateway, mut head: Box<Parts>, body: RequestBody) -> ProxyResult {
+/// Validates a request and matches it against the route table.
+fn route_request(
+    gateway: &Gateway,
+    mut head: Box<Parts>,
+    body: RequestBody,
+) -> Result<Dispatch, Problem> {
     let target = target::validate(&head).map_err(invalid_target)?;
     normalize(gateway, &target, &mut head.uri)?;
     if let Some(response) = preflight(gateway, &target, &head) {
-        return Ok(response);
+        return Ok(Dispatch::Reply(Box::new(response)));
     }
     let destination = find(gateway, &target, &head, head.method.as_str(), "");
     let destination = destination.ok_or_else(|| route_not_found(gateway, head.uri.path()))?;
@@ -104,7 +132,7 @@ async fn route_request(gateway: &Gateway, mut head: Box<Parts>, body: RequestBod
         Destination::Service(service, upstream_target) => {
             let prefix = prefix::forwarded(gateway, &head, &prefix::of_service(service));
             if let Some(redirect) = index_redirect(service, &prefix, &head) {
-                return Ok(redirect);
+                return Ok(Dispatch::Reply(Box::new(redirect)));
             }
             spans::name_request(service, upstream_target.path(), &head);
 
@@ -113,17 +141,15 @@ async fn route_request(gateway: &Gateway, mut head: Box<Parts>, body: RequestBod
                 prefix: Some(prefix.clone()),
                 ..Forwarding::to(service, upstream_target, SERVICE_POLICY)
             };
-            let response = send(gateway, head, body, target, forwarding).await;
-            let mut response = response.map_err(|error| call_problem(gateway, error))?;
-            prefix::rewrite_location(&mut response, &prefix);
-            Ok(response)
+            Ok(Dispatch::Service { call: prepare(gateway, head, body, target, forwarding), prefix })
         }
         Destination::Route(route, upstream_target) => {
             record_route(&head, &route);
             telemetry::found_route(&head.method, || format!("{}/{{*path}}", route.prefix()));
             telemetry::trace::annotate_request("quartet.route", route.name());
             check_path(gateway, &target, &head, &route).map_err(invalid_target)?;
-            user_route::serve(gateway, &route, head, body, target, upstream_target).await
+            let request = RoutedRequest { head, body, target, upstream_target };
+            Ok(Dispatch::Route(route, Box::new(request)))
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Converts a routed downstream request into an upstream request and sends it.
+//! Converts a routed downstream request into an upstream call.
 
 use std::sync::Mutex;
 
@@ -7,14 +7,13 @@ use chassis::limit_overrides::is_grpc;
 use http::header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING};
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Response, Uri, Version};
+use http::{HeaderValue, Uri, Version};
 use hyper::upgrade::OnUpgrade;
 use resilience::retry::Repeat;
 
 use super::prefix::X_FORWARDED_PREFIX;
-use crate::call::{CallError, Upgrade};
-use crate::gateway::{Gateway, OutboundRequest};
-use crate::message::body::BoxBody;
+use crate::call::Upgrade;
+use crate::gateway::{Gateway, OutboundRequest, PreparedCall};
 use crate::message::headers::{Downstream, to_upstream, upgrade_of};
 use crate::message::request_body::RequestBody;
 use crate::message::rewrite::HeaderMutations;
@@ -55,14 +54,14 @@ impl<'a> Forwarding<'a> {
     }
 }
 
-/// Sanitizes the request headers and sends the request upstream.
-pub(super) fn send<'a>(
-    gateway: &'a Gateway,
+/// Sanitizes the request headers and prepares the upstream call.
+pub(super) fn prepare(
+    gateway: &Gateway,
     mut head: Box<Parts>,
     body: RequestBody,
     target: Target,
     forwarding: Forwarding<'_>,
-) -> impl Future<Output = Result<Response<BoxBody>, CallError>> + use<'a> {
+) -> PreparedCall {
     let deadline = head.extensions.get::<Deadline>().map(|deadline| deadline.0);
     let upgrade = take_upgrade(&mut head);
     let client = Downstream {
@@ -105,7 +104,7 @@ pub(super) fn send<'a>(
         is_untimed_grpc,
         mirror: forwarding.mirror,
     };
-    gateway.send(outbound)
+    gateway.prepare(outbound)
 }
 
 /// Takes the upgrade of an HTTP/1.1 request. HTTP/2's extended CONNECT is not supported.

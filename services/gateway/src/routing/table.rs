@@ -13,7 +13,8 @@ use api::gateway::{
 };
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use resilience::balance::Strategy;
+use resilience::balance::{Strategy, hash_of};
+use resilience::system_random;
 
 use crate::limits::route_limits::RouteLimits;
 use crate::limits::shared_limits::{Demand, QuotaShare, ROUND_INTERVAL};
@@ -21,7 +22,7 @@ use crate::message::rewrite::{HeaderMutations, replace_prefix};
 use crate::message::target::{normalize_path, strip_trailing_dot};
 use crate::metrics::RequestSeries;
 
-/// Path prefixes that belong to the gateway or its services. A route may claim one, or a path below
+/// First path segments that belong to the gateway or its services. A route may claim one, or a path below
 /// it, only on an exact host.
 pub(crate) const RESERVED: &[&str] = &[
     "/v1",
@@ -65,9 +66,8 @@ pub(crate) const SERVICE_POLICY: Policy = Policy {
 };
 
 impl Policy {
-    /// Applies the defaults to a route's policy. `client` returns the hash key for consistent
-    /// hashing.
-    fn of(policy: &RoutePolicy, client: impl FnOnce() -> u64) -> Self {
+    /// Applies the defaults to a route's policy. [`Route::plan`] sets the key of an affinity.
+    fn of(policy: &RoutePolicy) -> Self {
         let timeout_ms = policy.timeout_ms.unwrap_or(api::gateway::default_timeout_ms());
         Self {
             timeout: Duration::from_millis(timeout_ms),
@@ -76,14 +76,15 @@ impl Policy {
             strategy: match policy.balance.unwrap_or_default() {
                 Balance::RoundRobin => Strategy::RoundRobin,
                 Balance::LeastLatency => Strategy::LeastLatency,
-                Balance::ConsistentHash => Strategy::Affinity(client()),
+                Balance::ConsistentHash => Strategy::Affinity(0),
             },
             hedge: policy.hedge,
         }
     }
 }
 
-/// A compiled user route.
+/// A compiled user route. Its policies are resolved here, when the configuration changes, and one
+/// that is off is `None`.
 #[derive(Debug)]
 pub(crate) struct Route {
     name: String,
@@ -94,9 +95,14 @@ pub(crate) struct Route {
     /// Required headers. `None` matches any value.
     headers: Vec<(HeaderName, Option<HeaderValue>)>,
     upstream: String,
+    policy: Policy,
+    /// The header whose value is the key for consistent hashing, in place of the client's address.
+    hash_header: Option<HeaderName>,
+    /// The `Host` to send upstream, in place of the client's.
+    pub(crate) upstream_host: Option<HeaderValue>,
     /// The part of `prefix` that is removed from the forwarded path.
     pub(crate) stripped: Option<HeaderValue>,
-    pub(crate) limits: RouteLimits,
+    pub(crate) limits: Option<RouteLimits>,
     pub(crate) calls: Arc<RequestSeries>,
     pub(crate) cors: Option<chassis::cors::Policy>,
     pub(crate) request_headers: HeaderMutations,
@@ -137,6 +143,9 @@ impl Route {
             methods,
             headers: spec.matches.headers.iter().filter_map(header).collect(),
             upstream,
+            policy: Policy::of(&spec.policy),
+            hash_header: spec.policy.hash_header.as_deref().and_then(|name| name.parse().ok()),
+            upstream_host: rewrite.host.as_deref().and_then(|host| host.parse().ok()),
             stripped: stripped_prefix(spec, prefix.trim_end_matches('/')),
             limits: RouteLimits::new(&spec.policy),
             calls: Arc::default(),
@@ -161,14 +170,26 @@ impl Route {
     }
 
     /// Returns the policy and the upstream for a request, after applying the traffic split.
-    pub(crate) fn plan(&self, client: impl Fn() -> u64, random: u64) -> (Policy, &str) {
-        let policy = Policy::of(&self.spec.policy, &client);
-        // With consistent hashing, a client also sticks to one side of the split.
-        let draw = match policy.strategy {
-            Strategy::Affinity(client) => client,
-            _ => random,
+    pub(crate) fn plan(
+        &self,
+        headers: &HeaderMap,
+        client: impl FnOnce() -> Option<IpAddr>,
+    ) -> (Policy, &str) {
+        let mut policy = self.policy;
+        let mut affinity = None;
+        if let Strategy::Affinity(key) = &mut policy.strategy {
+            *key = match self.hash_header.as_ref().and_then(|name| headers.get(name)) {
+                Some(value) => hash_of(value.as_bytes()),
+                None => hash_of(&client()),
+            };
+            affinity = Some(*key);
+        }
+        let service = match &self.spec.policy.split[..] {
+            [] => None,
+            // With consistent hashing, a client also sticks to one side of the split.
+            shares => split(shares, affinity.unwrap_or_else(system_random)),
         };
-        (policy, split(&self.spec.policy.split, draw).unwrap_or(&self.upstream))
+        (policy, service.unwrap_or(&self.upstream))
     }
 
     /// Returns the request headers that this route sets, removes, balances by or limits by.
@@ -249,9 +270,6 @@ const OWN_WEIGHT: u64 = 100;
 /// Selects a weighted service with the uniform value `draw`. `None` selects the route's own
 /// service.
 fn split(shares: &[Share], draw: u64) -> Option<&str> {
-    if shares.is_empty() {
-        return None;
-    }
     let total = OWN_WEIGHT + shares.iter().map(|share| u64::from(share.weight)).sum::<u64>();
     let mut point = ((u128::from(draw) * u128::from(total)) >> 64) as u64;
     let mut is_match = |share: &&Share| {
@@ -393,7 +411,7 @@ impl RouteTable {
 
     /// Returns this gateway's share of each global rate limit, by route.
     pub(crate) fn quota_shares(&self) -> impl Iterator<Item = (&str, &QuotaShare)> {
-        self.routes.iter().filter_map(|route| Some((route.name(), route.limits.share()?)))
+        self.routes.iter().filter_map(|route| Some((route.name(), route.limits.as_ref()?.share()?)))
     }
 
     /// Returns the demand for each global rate limit in the last round, and resets the counts.
@@ -419,7 +437,8 @@ impl RouteTable {
 
 /// Returns true if `path` is below one of the [`RESERVED`] prefixes.
 pub(crate) fn is_reserved(path: &str) -> bool {
-    RESERVED.iter().any(|prefix| is_below(path, prefix))
+    let end = path.bytes().skip(1).position(|byte| byte == b'/').map_or(path.len(), |at| at + 1);
+    RESERVED.contains(&&path[..end])
 }
 
 /// Returns the service that the first segment names, byte for byte: `/%62roker` is not the broker.
@@ -458,7 +477,9 @@ mod tests {
             RouteQuery { host, target, method, headers, preflight_headers, is_at_destination };
         let (upstream_name, target) = match table.find(&request)? {
             Destination::Service(service, target) => (service.to_owned(), target),
-            Destination::Route(route, target) => (route.plan(|| 0, 0).1.to_owned(), target),
+            Destination::Route(route, target) => {
+                (route.plan(&HeaderMap::new(), || None).1.to_owned(), target)
+            }
         };
         Some((upstream_name, target.to_string()))
     }

@@ -6,7 +6,7 @@
 //! checkout.
 
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
 use chassis::{join_burst, without_self_wake};
@@ -17,6 +17,7 @@ use hyper::client::conn::TrySendError;
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
+use pin_project_lite::pin_project;
 use tokio::task::coop::unconstrained;
 
 use crate::message::request_body::OutboundBody;
@@ -41,6 +42,9 @@ type ConnectionFuture = Pin<Box<dyn Future<Output = hyper::Result<()>> + Send>>;
 
 pub(crate) type NextFrame = Poll<Option<hyper::Result<Frame<Bytes>>>>;
 
+/// The response headers, or an error with the request if it was never written.
+pub(crate) type SendResult = Result<Response<Incoming>, TrySendError<Request<OutboundBody>>>;
+
 impl Http1Connection {
     /// Performs the handshake. `many_headers` raises hyper's limit of 100 response headers to
     /// [`MAX_HEADERS`], which costs memory for every response.
@@ -57,20 +61,15 @@ impl Http1Connection {
 
     /// Sends a request and waits for the response headers. A request that was never written is
     /// returned with the error.
-    pub(crate) async fn send(
+    pub(crate) fn send(
         &mut self,
         request: Request<OutboundBody>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<OutboundBody>>> {
-        // Only polling the connection can complete the response, so it needs no waker. It is
-        // checked after every such poll, regardless of the task's cooperative budget.
-        let mut response = pin!(unconstrained(self.sender.try_send_request(request)));
-        join_burst().await;
-        let connection = &mut self.connection;
-        std::future::poll_fn(move |cx| {
-            drive(connection, cx);
-            response.as_mut().poll(&mut Context::from_waker(Waker::noop()))
-        })
-        .await
+    ) -> impl Future<Output = SendResult> {
+        ResponseFuture {
+            burst: Some(join_burst()),
+            connection: &mut self.connection,
+            response: unconstrained(self.sender.try_send_request(request)),
+        }
     }
 
     /// Polls the next frame of a response body.
@@ -101,6 +100,34 @@ impl Http1Connection {
     pub(crate) fn is_ready(&mut self) -> bool {
         drive(&mut self.connection, &mut Context::from_waker(Waker::noop()));
         self.connection.is_some() && self.sender.is_ready()
+    }
+}
+
+pin_project! {
+    /// Drives a connection until the response headers have arrived.
+    struct ResponseFuture<'a, B, R> {
+        // `None` once the request may be written.
+        #[pin]
+        burst: Option<B>,
+        connection: &'a mut Option<ConnectionFuture>,
+        #[pin]
+        response: R,
+    }
+}
+
+impl<B: Future<Output = ()>, R: Future> Future for ResponseFuture<'_, B, R> {
+    type Output = R::Output;
+
+    fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<R::Output> {
+        let mut this = self.project();
+        if let Some(burst) = this.burst.as_mut().as_pin_mut() {
+            ready!(burst.poll(cx));
+            this.burst.set(None);
+        }
+        drive(this.connection, cx);
+        // Only polling the connection can complete the response, so it needs no waker. It is
+        // checked after every such poll, regardless of the task's cooperative budget.
+        this.response.poll(&mut Context::from_waker(Waker::noop()))
     }
 }
 

@@ -16,10 +16,10 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 
 use api::gateway::Protocol;
-use http::{Request, Response};
+use futures_util::future::Either;
+use http::Request;
 use http_body::Body as _;
 use hyper::body::Incoming;
-use hyper::client::conn::TrySendError;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use resilience::{Clock as _, SystemClock, system_random};
@@ -28,7 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use self::dial::{Dialer, Socket};
-use self::http1::{Http1Connection, NextFrame};
+use self::http1::{Http1Connection, NextFrame, SendResult};
 use self::http2::{Http2Pool, Stream};
 use crate::message::request_body::OutboundBody;
 
@@ -347,13 +347,15 @@ impl Pool {
 
 impl Connection {
     /// Sends a request. A request that was never written is returned with the error.
-    pub(crate) async fn send(
+    ///
+    /// This is not an `async fn`, whose future would hold another copy of the request.
+    pub(crate) fn send(
         &mut self,
         request: Request<OutboundBody>,
-    ) -> Result<Response<Incoming>, TrySendError<Request<OutboundBody>>> {
+    ) -> impl Future<Output = SendResult> {
         match &mut self.transport {
-            Transport::Http1(open) => open.connection.send(request).await,
-            Transport::Http2(stream) => stream.sender.try_send_request(request).await,
+            Transport::Http1(open) => Either::Left(open.connection.send(request)),
+            Transport::Http2(stream) => Either::Right(stream.sender.try_send_request(request)),
         }
     }
 
