@@ -164,16 +164,22 @@ impl FastRoute {
 /// Matches a path against a pattern in axum's syntax, where `{name}` captures a segment and
 /// `{*rest}` the remainder. Passes each captured value to `capture`.
 pub(crate) fn match_path<'a>(
-    pattern: &str,
+    pattern: &'a str,
     path: &'a str,
     mut capture: impl FnMut(&'a str),
 ) -> bool {
+    // On text this short, a plain scan costs a fraction of `str::find`.
+    let split = |text: &'a str, at: u8| {
+        text.split_at(text.bytes().position(|byte| byte == at).unwrap_or(text.len()))
+    };
     let (mut pattern, mut path) = (pattern, path);
-    while let Some((literal, rest)) = pattern.split_once('{') {
-        let Some((name, after)) = rest.split_once('}') else { return false };
+    while let (literal, parameter) = split(pattern, b'{')
+        && !parameter.is_empty()
+    {
         let Some(remainder) = path.strip_prefix(literal) else { return false };
-        let end = if name.starts_with('*') { None } else { remainder.find('/') };
-        let (value, unmatched) = remainder.split_at(end.unwrap_or(remainder.len()));
+        let Some(after) = split(parameter, b'}').1.strip_prefix('}') else { return false };
+        let (value, unmatched) =
+            if parameter.starts_with("{*") { (remainder, "") } else { split(remainder, b'/') };
         if value.is_empty() {
             return false;
         }

@@ -41,9 +41,13 @@ where
     });
     let service = CatchPanic::custom(service, panic_response);
     let service = SetSensitiveResponseHeaders::from_shared(service, SENSITIVE_IN_RESPONSES.clone());
-    SetSensitiveRequestHeaders::from_shared(service, SENSITIVE_IN_REQUESTS.clone())
-        .call(request)
-        .map(|Ok(response)| response.map(Body::new))
+    // The layer hashes each name of its list, so it runs only if the request has one of them.
+    let response = match request.headers().keys().any(|name| SENSITIVE_IN_REQUESTS.contains(name)) {
+        true => SetSensitiveRequestHeaders::from_shared(service, SENSITIVE_IN_REQUESTS.clone())
+            .call(request),
+        false => { service }.call(request),
+    };
+    response.map(|Ok(response)| response.map(Body::new))
 }
 
 #[derive(Debug, thiserror::Error)]

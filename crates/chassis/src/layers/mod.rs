@@ -241,8 +241,7 @@ impl FastPathService {
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
         let responder = if route.is_proxy() { Responder::Upstream } else { Responder::Local };
         let mut handler = |request| route.call(request).map(Ok);
-        // Boxed, or every idle connection would reserve memory for the future.
-        Box::pin(self.middleware.serve(observer, request, responder, &mut handler))
+        self.middleware.serve(observer, request, responder, &mut handler)
     }
 }
 
@@ -368,14 +367,16 @@ impl Middleware {
             (handler::call(&mut metered, request, body_limit), admission)
         });
         let middleware = Arc::clone(self);
-        async move {
+        // Boxed here, or each enclosing layer would copy the future, and every idle connection would
+        // reserve memory for it.
+        Box::pin(async move {
             let response = match admitted {
                 Ok((handler, Some(admission))) => run(handler, admission, &middleware).await,
                 Ok((probe, None)) => probe.await,
                 Err(problem) => problem.into_response(),
             };
             Ok(middleware.finish(response, &context))
-        }
+        })
     }
 
     fn authorize_and_admit(
