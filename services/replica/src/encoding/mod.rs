@@ -9,6 +9,9 @@ use replication::Index;
 
 /// Percent-decodes `text`. Returns `None` if a `%` is not followed by two hex digits.
 pub(crate) fn percent_decode(text: &str) -> Option<Vec<u8>> {
+    if !text.contains('%') {
+        return Some(text.into());
+    }
     // `percent_decode_str` would keep a malformed escape as literal text.
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let is_valid = text.split('%').skip(1).all(is_escape);

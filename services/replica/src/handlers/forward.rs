@@ -35,7 +35,7 @@ const RESPONSE_HEADERS: [&str; 10] = [
 ];
 
 pub(super) fn is_replica(replica: &ReplicaHandle) -> bool {
-    replica.view().role == Role::Replica
+    replica.shared.view.borrow().role == Role::Replica
 }
 
 /// Delay between attempts while there is no primary.
@@ -51,7 +51,8 @@ pub(super) async fn with_retries<T, F: Future<Output = Result<T>>>(
         if !should_retry(call, &result) {
             return result;
         }
-        wait_before_retry(call.replica).await;
+        // Boxed: a large future that is rarely needed.
+        Box::pin(wait_before_retry(call.replica)).await;
     }
 }
 
@@ -71,8 +72,7 @@ pub(super) fn should_retry<T>(call: Call<'_>, result: &Result<T>) -> bool {
 
 pub(super) async fn wait_before_retry(replica: &ReplicaHandle) {
     if let Some(groups) = &replica.shared.groups {
-        // Boxed: a large future that is rarely needed.
-        Box::pin(groups.refresh()).await;
+        groups.refresh().await;
     }
     tokio::time::sleep(RETRY_DELAY).await;
 }

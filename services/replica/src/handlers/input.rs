@@ -128,8 +128,9 @@ impl<S: Send + Sync> FromRequestParts<S> for WriteQuery {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self> {
-        // Fast path: most queries contain only `ack`.
-        let level = parts.uri.query().and_then(|query| query.strip_prefix("ack="));
+        // Fast path: most writes have no query, or only `ack`.
+        let Some(query) = parts.uri.query() else { return Ok(Self::default()) };
+        let level = query.strip_prefix("ack=");
         let levels = [WireAck::Async, WireAck::Semi, WireAck::Quorum, WireAck::All];
         match levels.into_iter().find(|ack| Some(ack.as_str()) == level) {
             Some(ack) => Ok(Self { ack, ttl_seconds: None }),

@@ -52,6 +52,8 @@ pub(crate) struct ReplicaHandle {
 pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
     pub(crate) node: String,
+    /// `node` as a header value, if it is a valid one.
+    pub(crate) node_header: Option<http::HeaderValue>,
     pub(crate) clock: Clock,
     pub(crate) time: GroupTime,
     pub(crate) pins: LogPins,

@@ -128,7 +128,7 @@ fn value(replica: &ReplicaHandle, record: &Record) -> Response {
     set(
         response.headers_mut(),
         header::CONTENT_TYPE,
-        content_type.unwrap_or("application/octet-stream"),
+        content_type.unwrap_or("application/octet-stream").to_owned(),
     );
     with_etag(replica, response, record)
 }

@@ -3,6 +3,7 @@
 use api::headers;
 use api::replica::Consistency;
 use axum::response::Response;
+use bytes::Bytes;
 use http::{HeaderMap, HeaderName, HeaderValue};
 
 use crate::handlers::{Result, sharding};
@@ -29,14 +30,20 @@ pub(super) fn new_response(body: impl Into<axum::body::Body>) -> Response {
 }
 
 /// Formats a version as an entity tag.
-pub(super) fn quoted(version: &str) -> String {
-    ["\"", version, "\""].concat()
+pub(super) fn quoted(version: &str) -> Bytes {
+    ["\"", version, "\""].concat().into()
 }
 
-pub(super) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl TryInto<HeaderValue>) {
-    // Only a node name can be an invalid header value, and is then omitted.
-    if let Ok(value) = value.try_into() {
+/// Sets a header without copying its value. A value that is not valid in a header is omitted.
+pub(super) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Into<Bytes>) {
+    if let Ok(value) = HeaderValue::from_maybe_shared(value.into()) {
         headers.insert(name, value);
+    }
+}
+
+pub(super) fn set_served_by(headers: &mut HeaderMap, replica: &ReplicaHandle) {
+    if let Some(node) = &replica.shared.node_header {
+        headers.insert(SERVED_BY, node.clone());
     }
 }
 
@@ -48,7 +55,7 @@ pub(super) fn set_read_headers<T>(
     headers: &mut HeaderMap,
 ) {
     set(headers, SESSION, sharding::session(replica, request, found.position));
-    set(headers, SERVED_BY, replica.shared.node.as_str());
+    set_served_by(headers, replica);
     headers.insert(ROLE, HeaderValue::from_static(role(found.role).as_str()));
     if !found.committed {
         headers.insert(COMMITTED, HeaderValue::from_static("false"));

@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderValue, header};
 use replication::command::{Change, Space};
 use replication::history::fingerprint;
 
-use super::response::{ACKED_BY, ROLE, SERVED_BY, SESSION, new_response, quoted, set};
+use super::response::{ACKED_BY, ROLE, SESSION, new_response, quoted, set, set_served_by};
 use super::{delete_prefix, spans};
 use crate::encoding::to_wire;
 use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
@@ -58,10 +58,11 @@ pub(crate) async fn put(
     let call = Call::new(&replica, &parts);
     let full = Space::User.key(&key.0);
     let ttl = query.ttl_seconds.unwrap_or_default().to_be_bytes();
-    let type_text = content_type.clone().unwrap_or_default();
-    let content = [&b"put"[..], &key.0, &value, type_text.as_bytes(), &ttl];
+    let type_text = content_type.as_deref().unwrap_or_default();
+    let request =
+        idempotent_request(&parts, &[b"put", &key.0, &value, type_text.as_bytes(), &ttl])?;
     let change = Change::Put { key: full, value: value.clone(), content_type, expires_at_ms };
-    let write = single_key_write(&parts, query, &key, change, &content)?;
+    let write = single_key_write(&parts, query, &key, change, request)?;
     execute(call, write, query, &|| value.clone()).await
 }
 
@@ -105,24 +106,25 @@ pub(crate) async fn delete(
     let query = WriteQuery { ack: query.ack, ttl_seconds: None };
     let call = Call::new(&replica, &parts);
     let change = Change::Delete { key: Space::User.key(&key.0) };
-    let write = single_key_write(&parts, query, &key, change, &[b"delete", &key.0])?;
+    let request = idempotent_request(&parts, &[b"delete", &key.0])?;
+    let write = single_key_write(&parts, query, &key, change, request)?;
     execute(call, write, query, &Bytes::new).await
 }
 
-/// A write of one key, with the conditions and the idempotency key of its headers.
+/// A write of one key, with the conditions of its headers.
 fn single_key_write(
     parts: &Parts,
     query: WriteQuery,
     key: &Key,
     change: Change,
-    content: &[&[u8]],
+    request: Option<IdempotentRequest>,
 ) -> Result<Write> {
     let conditions = input::conditions(&parts.headers)?;
     let compare = |condition| (Space::User.key(&key.0), condition);
     Ok(Write {
         compares: conditions.into_iter().map(compare).collect(),
         changes: vec![change],
-        request: idempotent_request(parts, content)?,
+        request,
         ack: input::level(query.ack),
         slot: None,
     })
@@ -153,22 +155,27 @@ pub(super) async fn execute(
     body: &(dyn Fn() -> Bytes + Sync),
 ) -> Result<Response> {
     let write = sharding::prepare(call.replica, write)?;
+    // The forwarding futures are boxed, to keep this one small for local writes.
     let attempt = || async {
-        match sharding::forward_to_owner(call, write.slot, body).await {
-            Some(result) => result,
-            // Boxed, to keep this future small for local writes.
-            None if is_replica(call.replica) => Box::pin(forward_to_primary(call, body())).await,
-            None => write_local(call, write.clone(), query).await,
+        if write.slot.is_some()
+            && let Some(result) = Box::pin(sharding::forward_to_owner(call, write.slot, body)).await
+        {
+            return result;
         }
+        if is_replica(call.replica) {
+            return Box::pin(forward_to_primary(call, body())).await;
+        }
+        write_local(call, &write, query).await
     };
     with_retries(call, attempt).await
 }
 
-async fn write_local(call: Call<'_>, write: Write, query: WriteQuery) -> Result<Response> {
+async fn write_local(call: Call<'_>, write: &Write, query: WriteQuery) -> Result<Response> {
     let Call { replica, parts, deadline } = call;
     let started = replica.shared.clock.now();
-    let mut span = spans::write(replica, &parts.method, &write, query.ack);
-    let written = span.instrument(replica.write(write, deadline)).await.map_err(Problem::from);
+    let mut span = spans::write(replica, &parts.method, write, query.ack);
+    let written = span.instrument(replica.write(write.clone(), deadline)).await;
+    let written = written.map_err(Problem::from);
     let metrics = &replica.shared.metrics.writes;
     let error = written.as_ref().err().map(|problem| problem.code().as_str());
     metrics.count(query.ack, error);
@@ -196,17 +203,17 @@ fn write_response(
     };
     let mut response =
         new_response(serde_json::to_vec(&body).expect("a write result is always serializable"));
-    let version = version.text();
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    set(headers, header::ETAG, quoted(&version));
+    let etag = quoted(&version.text());
     let session = match replica.tag() {
-        None => version,
-        Some(_) => sharding::session(replica, request, written.position),
+        None => etag.slice(1..etag.len() - 1),
+        Some(_) => sharding::session(replica, request, written.position).into(),
     };
+    set(headers, header::ETAG, etag);
     set(headers, SESSION, session);
     headers.insert(ACKED_BY, written.acked_by.into());
-    set(headers, SERVED_BY, replica.shared.node.as_str());
+    set_served_by(headers, replica);
     headers.insert(ROLE, HeaderValue::from_static("primary"));
     response
 }

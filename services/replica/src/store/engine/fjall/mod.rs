@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use fjall::config::PartitioningPolicy;
 use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Readable};
 use replication::Position;
 use replication::command::{Record, Space};
@@ -88,15 +89,13 @@ impl FootprintCache {
     fn update(&mut self, batch: &Batch<'_>) {
         for (key, net) in &batch.changes {
             let footprint = net.new.map(|(_, footprint)| footprint);
-            if let Some(cached) = self.keys.get_mut(*key) {
-                *cached = footprint;
-                continue;
+            if self.keys.insert((*key).clone(), footprint).is_none() {
+                self.bytes += key.len() + size_of::<(Bytes, Option<Footprint>)>();
             }
-            self.keys.insert((*key).clone(), footprint);
-            self.bytes += key.len() + size_of::<(Bytes, Option<Footprint>)>();
         }
         if self.bytes > FOOTPRINT_CACHE_BYTES {
-            *self = Self::default();
+            self.keys.clear();
+            self.bytes = 0;
         }
     }
 }
@@ -106,6 +105,20 @@ impl FootprintCache {
 struct Metadata {
     applied: Applied,
     digest: Digest,
+}
+
+/// Returns the options of a new keyspace. fjall stores them, so an existing one keeps its own.
+///
+/// Every write reads the previous record of its key. The filter and the index of a whole table are
+/// about 1 MiB, so those of a large store would evict each other from the cache, and a read would
+/// load both. Below level 0, where they are pinned, they are therefore partitioned into blocks of
+/// 4 KiB.
+fn keyspace_options() -> KeyspaceCreateOptions {
+    let below_level_0 = || PartitioningPolicy::new([false, true]);
+    KeyspaceCreateOptions::default()
+        .max_memtable_size(memtables::BYTES)
+        .filter_block_partitioning_policy(below_level_0())
+        .index_block_partitioning_policy(below_level_0())
 }
 
 impl OpenDatabase {
@@ -131,8 +144,7 @@ impl OpenDatabase {
             }
             opened => opened?,
         };
-        let options = || KeyspaceCreateOptions::default().max_memtable_size(memtables::BYTES);
-        let keyspace = database.keyspace("state", options)?;
+        let keyspace = database.keyspace("state", keyspace_options)?;
         let metadata = read_meta(&database.snapshot(), &keyspace)?;
         let empty = || Metadata { applied: Applied::empty(group), digest: Digest::default() };
         Ok((Self { database, keyspace, compaction }, metadata.unwrap_or_else(empty)))
