@@ -68,9 +68,10 @@ pub fn field<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a HeaderValue> 
     crate::find_header(headers, name)
 }
 
-#[deprecated(note = "use `without_self_wake`")]
+/// Runs `action`. Wakeups of the current task are not suppressed.
+#[deprecated(note = "call the action directly")]
 pub fn quietly<T>(action: impl FnOnce() -> T) -> T {
-    crate::without_self_wake(action)
+    action()
 }
 
 impl crate::health::Finding {

@@ -77,7 +77,7 @@ pub use config::{Base, ServiceConfig, milliseconds, seconds};
 pub use context::{Context, Listeners, Members, PeerGate, Service};
 pub use fast_path::{FastPath, RouteTable};
 pub use header_lookup::find_header;
-pub use listen::{client_common_name, without_self_wake};
+pub use listen::client_common_name;
 pub use process::{ProcessArgs, run, run_with_args};
 pub use request_info::{is_body_received, is_secure, peer_address, route};
 pub use server::registration::{bearer, coordinator, coordinator_client, is_registration_rejected};

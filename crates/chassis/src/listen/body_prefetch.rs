@@ -12,8 +12,6 @@ use http::{Request, Version, header};
 use http_body::Body as _;
 use hyper::body::Incoming;
 
-use super::wake_filter::without_self_wake;
-
 /// Maximum prefetch per connection. It is small because the request is not yet authenticated.
 const MAX_PREFETCH_BYTES: u64 = 16 * 1024;
 
@@ -40,18 +38,14 @@ pub(super) async fn read(request: &mut Request<Incoming>) -> Prefetched {
     }
     let body = request.body_mut();
     poll_fn(|cx| {
-        let Poll::Ready(frame) = without_self_wake(|| Pin::new(&mut *body).poll_frame(cx)) else {
+        let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) else {
             return Poll::Ready(Prefetched::Partial(None));
         };
         let data = frame.map(|frame| frame.map(|frame| frame.into_data().unwrap_or_default()));
         Poll::Ready(match data {
             Some(Ok(data)) if body.is_end_stream() => Prefetched::Complete(data),
             None => Prefetched::Complete(Bytes::new()),
-            part => {
-                // Wake hyper so that it reads the rest.
-                cx.waker().wake_by_ref();
-                Prefetched::Partial(part)
-            }
+            part => Prefetched::Partial(part),
         })
     })
     .await

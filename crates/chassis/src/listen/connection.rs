@@ -1,7 +1,6 @@
 //! Serves one connection: TLS handshake, HTTP, timeouts and shutdown.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::io::{Read as _, Write as _};
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -30,7 +29,6 @@ use super::rejection::Rejections;
 use super::response_body::{Framing, ResponseBody};
 use super::socket::HttpSocket;
 use super::tls::{ServerTls, Transport};
-use super::wake_filter::WakeFilter;
 use super::{App, Settings, Shutdown};
 use crate::config::Limits;
 use crate::limit_overrides::is_grpc;
@@ -111,11 +109,10 @@ impl Server {
             let (tick, mut timeouts) = self.timeouts();
             let mut timer = Box::pin(sleep(tick));
             let mut closing = false;
-            let mut wakeups = WakeFilter::default();
             loop {
                 tokio::select! {
                     biased;
-                    result = poll_fn(|cx| wakeups.poll(connection.as_mut(), cx)) => {
+                    result = connection.as_mut() => {
                         if let Err(error) = result {
                             tracing::debug!(peer = %address, error, "connection closed with an error");
                         }

@@ -14,7 +14,6 @@ mod response_body;
 pub(crate) mod routes;
 mod socket;
 mod tls;
-mod wake_filter;
 
 use std::convert::Infallible;
 use std::io;
@@ -40,7 +39,6 @@ use crate::request_info::RequestInfo;
 pub use certificate::client_common_name;
 use routes::Routes;
 pub(crate) use tls::ServerTls;
-pub use wake_filter::without_self_wake;
 
 /// Delay after `accept` fails for lack of file descriptors or memory, which is usually temporary.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);

@@ -9,7 +9,7 @@ use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::Bytes;
-use chassis::{join_burst, without_self_wake};
+use chassis::join_burst;
 use http::{Request, Response};
 use http_body::{Body as _, Frame};
 use hyper::body::Incoming;
@@ -75,11 +75,11 @@ impl Http1Connection {
     /// Polls the next frame of a response body.
     pub(crate) fn poll_frame(&mut self, body: &mut Incoming, cx: &mut Context<'_>) -> NextFrame {
         // The caller polls again after each frame, and the connection is driven then.
-        if let Poll::Ready(frame) = without_self_wake(|| Pin::new(&mut *body).poll_frame(cx)) {
+        if let Poll::Ready(frame) = Pin::new(&mut *body).poll_frame(cx) {
             return Poll::Ready(frame);
         }
         drive(&mut self.connection, cx);
-        without_self_wake(|| Pin::new(body).poll_frame(cx))
+        Pin::new(body).poll_frame(cx)
     }
 
     /// Drives the connection until hyper releases the socket after a protocol upgrade.
