@@ -37,7 +37,9 @@ use crate::log::discarded::Discarded;
 use crate::log::pins::{LogPin, LogPins};
 use crate::log::tail_cache::TailCache;
 use crate::log::{self, GROUP, Log};
-use crate::store::apply::{ApplyResult, ApplyTask, ApplyThread, BATCH_MAX, DigestHistory};
+use crate::store::apply::{
+    ApplyResult, ApplyTask, ApplyThread, BATCH_MAX, DigestHistory, limit_changes,
+};
 use crate::store::disk_space::DiskSpace;
 use crate::store::engine::generations::Generations;
 use crate::store::engine::{DecodedEntry, Engine, EngineError};
@@ -153,11 +155,6 @@ impl Driver {
                 received = self.writes.recv_many(&mut proposals, BURST_MAX), if is_accepting => {
                     if received == 0 {
                         return Ok(());
-                    }
-                    // Let requests that are already runnable join this batch.
-                    tokio::task::yield_now().await;
-                    while proposals.len() < BURST_MAX && let Ok(next) = self.writes.try_recv() {
-                        proposals.push(next);
                     }
                 }
                 received = self.inbox.recv_many(&mut burst, BURST_MAX) => {
@@ -375,7 +372,8 @@ impl Driver {
         if self.is_batch_delayed {
             return;
         }
-        let batch = self.tail.between(self.sent, through, BATCH_MAX);
+        let mut batch = self.tail.between(self.sent, through, BATCH_MAX);
+        limit_changes(&mut batch);
         let Some(last) = batch.last().map(|decoded| decoded.head.index()) else { return };
         // If the queue is full, the next result triggers another attempt.
         if self.apply.try_send(ApplyTask::Apply(batch)).is_ok() {

@@ -20,8 +20,20 @@ use super::verify::matches_digest;
 const QUEUE_MAX: usize = 64;
 /// Maximum number of entries in a batch.
 pub(crate) const BATCH_MAX: usize = 512;
+/// Number of changes at which a batch ends. The engine holds several copies of a batch in memory.
+const BATCH_CHANGES: usize = 16_384;
 /// Number of recent digests kept for `GET /v1/digest?at=`.
 const DIGESTS_MAX: usize = 16_384;
+
+/// Shortens a batch to the entry with which it reaches [`BATCH_CHANGES`].
+pub(crate) fn limit_changes(batch: &mut Vec<Arc<DecodedEntry>>) {
+    let mut changes = 0;
+    batch.retain(|entry| {
+        let fits = changes < BATCH_CHANGES;
+        changes += entry.mutations.len();
+        fits
+    });
+}
 
 pub(crate) enum ApplyTask {
     /// Consecutive, committed entries.
@@ -382,5 +394,21 @@ mod tests {
         let expected = other.apply(&entries(Sum(0))[..1]).unwrap()[0];
         assert_eq!(applied(expected), None);
         assert_eq!(applied(expected.plus(Sum(1))), Some(Index(1)));
+    }
+
+    #[test]
+    fn batch_ends_with_entry_that_reaches_change_limit() {
+        let len_after_limit = |changes: &[usize]| {
+            let entry = |count: &usize| {
+                let mutations = vec![(Bytes::new(), None); *count];
+                Arc::new(DecodedEntry { head: Head::genesis("test"), mutations, check: None })
+            };
+            let mut batch = changes.iter().map(entry).collect();
+            limit_changes(&mut batch);
+            batch.len()
+        };
+        assert_eq!(len_after_limit(&[1, 0, BATCH_CHANGES - 2, 1]), 4);
+        assert_eq!(len_after_limit(&[1, BATCH_CHANGES - 1, 0, 1]), 2);
+        assert_eq!(len_after_limit(&[2 * BATCH_CHANGES, 1]), 1);
     }
 }

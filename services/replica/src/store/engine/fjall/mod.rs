@@ -10,9 +10,9 @@
 //! Batches are journaled without an fsync, because the log has them. Only [`Engine::persist`]
 //! syncs, and the log is not compacted beyond that point.
 
+mod footprints;
 mod reclaim;
 
-use std::collections::HashMap;
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -25,18 +25,17 @@ use replication::Position;
 use replication::command::{Record, Space};
 use replication::digest::{Digest, Sum};
 
+use self::footprints::FootprintCache;
 use self::reclaim::Compaction;
 use super::{
-    Applied, Batch, DecodedEntry, Engine, EngineError, Footprint, NetChange, Records, Result,
-    Snapshot, io_error, journal, memtables,
+    Applied, Batch, DecodedEntry, Engine, EngineError, NetChange, Records, Result, Snapshot,
+    io_error, journal, memtables,
 };
 
 const META: &[u8] = b"m";
 const DIGEST_PART: u8 = b'd';
 const EXPIRY: u8 = b'x';
 
-/// Capacity of the [`FootprintCache`].
-const FOOTPRINT_CACHE_BYTES: usize = 4 * 1024 * 1024;
 /// Maximum size of fjall's journal on disk.
 const JOURNAL_BYTES: u64 = 128 * 1024 * 1024;
 
@@ -70,34 +69,6 @@ struct OpenDatabase {
     database: Database,
     keyspace: Keyspace,
     compaction: Compaction,
-}
-
-/// Footprints of recently written keys; `None` if deleted. An overwrite needs the old footprint,
-/// and reading it costs more than the write.
-#[derive(Default)]
-struct FootprintCache {
-    keys: HashMap<Bytes, Option<Footprint>>,
-    bytes: usize,
-}
-
-impl FootprintCache {
-    fn get(&self, key: &[u8]) -> Option<Option<Footprint>> {
-        self.keys.get(key).copied()
-    }
-
-    /// Adds the keys of a batch, and clears the cache when it is full.
-    fn update(&mut self, batch: &Batch<'_>) {
-        for (key, net) in &batch.changes {
-            let footprint = net.new.map(|(_, footprint)| footprint);
-            if self.keys.insert((*key).clone(), footprint).is_none() {
-                self.bytes += key.len() + size_of::<(Bytes, Option<Footprint>)>();
-            }
-        }
-        if self.bytes > FOOTPRINT_CACHE_BYTES {
-            self.keys.clear();
-            self.bytes = 0;
-        }
-    }
 }
 
 /// The value of the [`META`] key.
@@ -277,10 +248,7 @@ impl Engine for Store {
         let mut next = self.metadata().clone();
         let opened = self.writer()?;
         let mut footprints = self.footprints.lock().unwrap_or_else(PoisonError::into_inner);
-        let batch = Batch::new(entries, &mut next.digest, |key| match footprints.get(key) {
-            Some(cached) => Ok(cached),
-            None => Ok(opened.get(key)?.map(|record| Footprint::of(key, &record))),
-        })?;
+        let batch = footprints.batch(entries, &mut next.digest, |key| opened.get(key))?;
         entries.iter().for_each(|entry| next.applied.advance(entry.head));
         self.write(&batch, &next)?;
         *self.metadata() = next;
