@@ -124,8 +124,12 @@ impl Visitor<'_> for BlobVisitor {
             GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent);
         const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
         const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
-        let engine = if text.contains(['-', '_']) { URL_SAFE } else { STANDARD };
-        match engine.decode(text) {
+        // Scanning for the alphabet takes longer than decoding, so it happens only after an error.
+        let decoded = match STANDARD.decode(text) {
+            Err(_) if text.contains(['-', '_']) => URL_SAFE.decode(text),
+            decoded => decoded,
+        };
+        match decoded {
             Ok(bytes) => Ok(Blob(bytes.into())),
             Err(error) => Err(E::custom(format_args!("illegal base64 data: {error}"))),
         }

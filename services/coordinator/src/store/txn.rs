@@ -159,11 +159,16 @@ enum Step<'a> {
 }
 
 impl<'a> Plan<'a> {
-    fn ops(&self) -> Box<dyn Iterator<Item = &'a Op> + '_> {
-        Box::new(self.steps.iter().flat_map(|step| match step {
-            Step::Op(op) => Box::new(std::iter::once(*op)) as Box<dyn Iterator<Item = &'a Op>>,
-            Step::Txn(plan) => plan.ops(),
-        }))
+    /// Returns the operations in execution order, including those of nested transactions.
+    fn ops(&self) -> Vec<&'a Op> {
+        let mut ops = Vec::with_capacity(self.steps.len());
+        for step in &self.steps {
+            match step {
+                Step::Op(op) => ops.push(*op),
+                Step::Txn(plan) => ops.extend(plan.ops()),
+            }
+        }
+        ops
     }
 }
 
@@ -226,11 +231,12 @@ impl Store {
     }
 
     fn check(&self, plan: &Plan<'_>, quota: u64) -> Result<(), TxnError> {
-        if let Some(cost) = put_cost(plan.ops()) {
+        let ops = plan.ops();
+        if let Some(cost) = put_cost(ops.iter().copied()) {
             self.check_space(cost, quota)?;
         }
         let mut deleted = RangeSet::default();
-        for op in plan.ops() {
+        for op in ops {
             match op {
                 Op::Range(query) => self.mvcc.check_revision(query.revision)?,
                 Op::Put(put) => self.check_put(put, &deleted)?,
