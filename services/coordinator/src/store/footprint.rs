@@ -21,6 +21,8 @@ const ENTRY_BYTES: u64 = 88;
 const COUNT_BYTES: u64 = 2;
 /// A B-tree leaf or a vector chunk.
 const NODE_BYTES: u64 = 640;
+/// The reference-counted vector of a list with several records, without its chunks.
+const VECTOR_BYTES: u64 = 80;
 /// One revision in the log.
 pub(super) const REVISION_BYTES: u64 = 20;
 /// A lease in its indexes.
@@ -67,9 +69,9 @@ pub(super) fn record(record: &Record) -> u64 {
 pub(super) fn list(records: &Records) -> u64 {
     match records.len() as u64 {
         0 | 1 => 0,
-        2..=6 => 64,
-        7..=64 => 64 + NODE_BYTES,
-        len => 64 + 5 * NODE_BYTES + 10 * len,
+        2..=6 => VECTOR_BYTES,
+        7..=64 => VECTOR_BYTES + NODE_BYTES,
+        len => VECTOR_BYTES + 5 * NODE_BYTES + 10 * len,
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! A store has millions of these lists, and most have one element, which is stored inline as a
 //! pointer. Longer lists use a persistent vector, whose clones share their data.
+//!
+//! Cloning a list allocates nothing. While a reader holds a clone of the store, a write copies a
+//! whole node of the key index, and with it the lists of all neighboring keys.
 
 use std::cmp::Ordering::Less;
 use std::sync::Arc;
@@ -16,7 +19,7 @@ pub(super) enum Records {
     #[default]
     None,
     One(Arc<Record>),
-    Many(Box<Vector<Arc<Record>>>),
+    Many(Arc<Vector<Arc<Record>>>),
 }
 
 impl Records {
@@ -65,9 +68,9 @@ impl Records {
     pub(super) fn push(&mut self, record: Arc<Record>) {
         *self = match std::mem::take(self) {
             Self::None => Self::One(record),
-            Self::One(first) => Self::Many(Box::new(Vector::from_iter([first, record]))),
+            Self::One(first) => Self::Many(Arc::new(Vector::from_iter([first, record]))),
             Self::Many(mut records) => {
-                records.push_back(record);
+                Arc::make_mut(&mut records).push_back(record);
                 Self::Many(records)
             }
         };
@@ -76,7 +79,9 @@ impl Records {
     /// Inserts a change of one revision, sorted by [`Record::order`]. A revision may have millions.
     pub(super) fn insert_in_order(&mut self, record: Arc<Record>) {
         match self {
-            Self::Many(records) => records.insert_ord_by_key(record, |other| other.order),
+            Self::Many(records) => {
+                Arc::make_mut(records).insert_ord_by_key(record, |other| other.order);
+            }
             Self::One(first) if record.order < first.order => {
                 let last = std::mem::replace(first, record);
                 self.push(last);
@@ -89,11 +94,12 @@ impl Records {
         let (first, rest) = match std::mem::take(self) {
             Self::None => (None, Self::None),
             Self::One(record) => (Some(record), Self::None),
-            Self::Many(mut records) => {
+            Self::Many(mut shared) => {
+                let records = Arc::make_mut(&mut shared);
                 let first = records.pop_front();
                 let rest = match records.len() {
                     1 => records.pop_front().map_or(Self::None, Self::One),
-                    _ => Self::Many(records),
+                    _ => Self::Many(shared),
                 };
                 (first, rest)
             }
@@ -180,6 +186,23 @@ mod tests {
             }
             let all: Vec<u32> = records.iter().map(|record| record.order).collect();
             assert_eq!(all, [1, 2, 3, 4]);
+        }
+    }
+
+    #[test]
+    fn clone_is_unaffected_by_changes_of_original() {
+        let changes: [fn(&mut Records); 3] = [
+            |records| records.push(record(4)),
+            |records| records.insert_in_order(record(4)),
+            |records| drop(records.pop_first()),
+        ];
+        for change in changes {
+            let mut records = Records::default();
+            (1..=3).for_each(|revision| records.push(record(revision)));
+            let clone = records.clone();
+            change(&mut records);
+            assert_ne!(records.len(), 3);
+            assert!(clone.iter().map(|record| record.mod_revision.0).eq(1..=3));
         }
     }
 
