@@ -40,6 +40,9 @@ pub(crate) struct CoordinatorArgs {
     /// System to compare with.
     #[arg(long, value_enum, default_value = "etcd", value_name = "SYSTEM")]
     pub(crate) against: Against,
+    /// Measure only Quartet, like `--against none`.
+    #[arg(long, conflicts_with = "against")]
+    pub(crate) alone: bool,
     /// Path to the etcd server.
     #[arg(long, env = "ETCD", default_value = "etcd", value_name = "FILE")]
     pub(crate) etcd: PathBuf,

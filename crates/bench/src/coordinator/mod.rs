@@ -46,7 +46,8 @@ impl Suite for CoordinatorArgs {
         machine.require_disk(&launcher.directory)?;
         launcher.programs =
             [(System::Etcd, self.etcd.clone()), (System::Nginx, self.nginx.clone())].into();
-        launcher.baselines.extend((self.against == Against::Etcd).then_some(System::Etcd));
+        let is_compared = !self.alone && self.against == Against::Etcd;
+        launcher.baselines.extend(is_compared.then_some(System::Etcd));
         launcher.check_ports(|node| node.service == Service::Coordinator)
     }
 

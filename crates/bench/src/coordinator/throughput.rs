@@ -37,20 +37,22 @@ pub(super) async fn measure(
     let mut samples = Samples::new();
     for run in args.common.runs() {
         for system in launcher.systems(run) {
-            args.common.announce(run, system.name());
-            let cluster = launcher.start_coordinators(system).await?;
-            dataset::load(&cluster.endpoint(0), 0..dataset::KEYS).await?;
             let applies =
                 |case: &&Case| system == System::Quartet || case.operation != Operation::OneNodeGet;
-            for &case in cases.iter().filter(applies) {
-                for &api in Api::of(system) {
+            // Each API gets a new cluster. Otherwise the second one would start with the history of
+            // the first, and pay for its snapshot and its next WAL segment.
+            for &api in Api::of(system) {
+                args.common.announce(run, &format!("{} {}", system.name(), api.name()));
+                let cluster = launcher.start_coordinators(system).await?;
+                dataset::load(&cluster.endpoint(0), 0..dataset::KEYS).await?;
+                for &case in cases.iter().filter(applies) {
                     let requests = prepared[&(case.operation, api)].clone();
                     let leader = cluster.leader().await?;
                     let sample = sample(args, &cluster, leader, case, requests).await?;
                     samples.add(case.operation, case.connections, system, api.name(), sample);
                 }
+                cluster.stop().await?;
             }
-            cluster.stop().await?;
         }
         if !args.common.includes(Part::Gets) || !args.endpoints.is_empty() {
             continue;
