@@ -30,6 +30,8 @@ pub(crate) struct Location {
     pub(crate) namespace: Option<String>,
     /// The URL that its peers dial.
     pub(crate) peer_url: String,
+    /// Leads from other members to `port`, over links that can be cut.
+    pub(crate) forwarding_port: u16,
 }
 
 /// The configuration of one start of a member.

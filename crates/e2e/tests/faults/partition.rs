@@ -9,7 +9,7 @@ use serde_json::Value;
 use testkit::eventually;
 
 use crate::cluster::{Cluster, Endpoint};
-use crate::member::WAIT_TIMEOUT;
+use crate::member::{Location, WAIT_TIMEOUT};
 use crate::network::{Kind, MEMBERS, around};
 use crate::replica;
 
@@ -17,7 +17,7 @@ use crate::replica;
 async fn partitioned_node_rejects_or_serves_stale_reads_as_requested() {
     let mut coordinators = Cluster::prepared(Kind::Cuttable).await;
     let services = ["replica"; MEMBERS];
-    let mut replicas = Cluster::with_settings(Kind::Cuttable, &services, replica::settings).await;
+    let mut replicas = Cluster::with_settings(Kind::Cuttable, &services, replica_settings).await;
     coordinators.start().await;
     replicas.start().await;
 
@@ -50,6 +50,13 @@ async fn partitioned_node_rejects_or_serves_stale_reads_as_requested() {
         verified.json::<Value>().await.is_ok_and(|verified| verified["equal"] == true)
     })
     .await;
+}
+
+/// A replica forwards a strong read to the client port of the primary, so a cut must include it.
+fn replica_settings(locations: &[Location], number: usize) -> String {
+    let mut locations = locations.to_vec();
+    locations.iter_mut().for_each(|location| location.port = location.forwarding_port);
+    replica::settings(&locations, number)
 }
 
 /// Isolates a member that has the old value of `color`, and then changes the value on the majority.

@@ -6,7 +6,6 @@
 mod namespaces;
 mod proxies;
 
-use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use crate::member::Location;
@@ -120,10 +119,4 @@ pub(crate) fn all() -> Vec<Link> {
 pub(crate) fn links(members: usize) -> impl Iterator<Item = Link> {
     let all = (0..members).flat_map(move |from| (0..members).map(move |to| Link { from, to }));
     all.filter(|link| link.from != link.to)
-}
-
-/// Returns the addresses of a member on the host's loopback interface.
-fn on_loopback(port: u16, peer_port: u16, dialled: u16) -> Location {
-    let peer_url = format!("http://127.0.0.1:{dialled}");
-    Location { address: Ipv4Addr::LOCALHOST, port, peer_port, namespace: None, peer_url }
 }

@@ -83,6 +83,7 @@ impl Namespaces {
             Location {
                 address,
                 port: PORT,
+                forwarding_port: PORT,
                 peer_port: PEER_PORT,
                 namespace: Some(self.namespace(number)),
                 peer_url: format!("http://{address}:{PEER_PORT}"),

@@ -1,4 +1,4 @@
-//! A proxy in front of each member's peer port, which identifies the dialling member.
+//! A proxy in front of each port of a member, which identifies the dialling member.
 //!
 //! A cut link buffers the traffic in its direction, both requests on connections that the sender
 //! opened and responses on those that it accepted. After healing, the buffered bytes arrive late,
@@ -16,7 +16,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use super::{Link, on_loopback};
+use super::Link;
 use crate::member::Location;
 
 /// The proxies of one run, which stop on drop.
@@ -42,11 +42,23 @@ impl Proxies {
         let mut locations = Vec::new();
         for member in 0..members {
             let [port, peer_port] = free_ports();
-            let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a port");
-            let dialled = listener.local_addr().expect("its port").port();
-            locations.push(on_loopback(port, peer_port, dialled));
-            let shared = Arc::clone(&shared);
-            tasks.spawn(async move { shared.serve(listener, member, peer_port).await });
+            let address = Ipv4Addr::LOCALHOST;
+            let mut proxy = async |target| {
+                let listener = TcpListener::bind((address, 0)).await.expect("a port");
+                let dialled = listener.local_addr().expect("its port").port();
+                tasks.spawn(Arc::clone(&shared).serve(listener, member, target));
+                dialled
+            };
+            let peer_url = format!("http://{address}:{}", proxy(peer_port).await);
+            let forwarding_port = proxy(port).await;
+            locations.push(Location {
+                address,
+                port,
+                peer_port,
+                namespace: None,
+                peer_url,
+                forwarding_port,
+            });
         }
         Self { locations, shared, _tasks: tasks }
     }
@@ -79,12 +91,12 @@ impl Proxies {
 }
 
 impl Shared {
-    async fn serve(self: Arc<Self>, listener: TcpListener, member: usize, peer_port: u16) {
+    async fn serve(self: Arc<Self>, listener: TcpListener, member: usize, port: u16) {
         let mut connections = JoinSet::new();
         while let Ok((inbound, from)) = listener.accept().await {
             while connections.try_join_next().is_some() {}
             let Some(dialler) = self.owner_of(from.port()) else { continue };
-            let target = (Ipv4Addr::LOCALHOST, peer_port).into();
+            let target = (Ipv4Addr::LOCALHOST, port).into();
             let requests = self.flows[dialler][member].subscribe();
             let responses = self.flows[member][dialler].subscribe();
             connections.spawn(relay_connection(inbound, target, requests, responses));
