@@ -16,19 +16,20 @@ use testkit::{eventually, eventually_within};
 use tokio::net::TcpListener;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use crate::node::Node;
 
 const ENDPOINTS: usize = 5;
 /// Number of endpoints that fail.
 const FAILING: usize = 3;
-/// Each endpoint serves one request at a time: 50 per second, 250 in total.
-const SERVICE_DELAY: Duration = Duration::from_millis(20);
+/// Each endpoint serves one request at a time: 20 per second, 100 in total.
+const SERVICE_DELAY: Duration = Duration::from_millis(50);
 /// An endpoint rejects a request that has waited this long.
-const QUEUE_TIMEOUT: Duration = Duration::from_millis(100);
-/// 150 requests per second, which is more than two endpoints can serve.
-const REQUEST_INTERVAL: Duration = Duration::from_micros(6_667);
+const QUEUE_TIMEOUT: Duration = Duration::from_millis(250);
+/// 60 requests per second: more than two endpoints can serve, but few enough for an unoptimized
+/// gateway on a busy machine.
+const REQUEST_INTERVAL: Duration = Duration::from_micros(16_667);
 /// Duration of the outage.
 const OUTAGE: Duration = Duration::from_secs(10);
 /// Longest acceptable time from the return of the endpoints to full goodput.
@@ -85,6 +86,8 @@ struct Callers {
 impl Callers {
     async fn run(self: Arc<Self>, client: reqwest::Client, url: String) {
         let mut ticks = interval(REQUEST_INTERVAL);
+        // After a stall of this process, a burst of the missed requests would be a second overload.
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         let mut requests = JoinSet::new();
         loop {
             ticks.tick().await;
@@ -101,11 +104,11 @@ impl Callers {
         }
     }
 
-    /// Measures the percentage of successful requests over half a second.
+    /// Measures the percentage of successful requests over one second.
     async fn goodput(&self) -> u64 {
         let now = || (self.completed.load(Relaxed), self.served.load(Relaxed));
         let before = now();
-        sleep(Duration::from_millis(500)).await;
+        sleep(Duration::from_secs(1)).await;
         let after = now();
         (after.1 - before.1) * 100 / (after.0 - before.0).max(1)
     }
