@@ -2,7 +2,7 @@
 #   docker compose -f deploy/compose.yaml up --build
 # Each three-node cluster tolerates the loss of one container. To use images from scripts/images, without a registry:
 #   docker compose -f deploy/compose.yaml up -d --no-build gateway broker-1 broker-2 broker-3 replica-1 replica-2 replica-3
-# This file is compatible with Compose 1.29. Building needs BuildKit: before Docker 23, set DOCKER_BUILDKIT=1.
+# This file is compatible with Compose 1.29.
 # Authentication is off, so ports are published on loopback only.
 # See docs/operations/containers.md and docs/operations/security.md.
 

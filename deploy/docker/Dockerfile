@@ -1,30 +1,32 @@
 # Builds the image of one service:
 #   docker build -f deploy/docker/Dockerfile --build-arg BIN=quartet-broker -t quartet-broker .
-# It compiles only BIN. The cache mounts need BuildKit, and share the compiled crates between images and builds.
+# It compiles no other service. All images share one layer with the compiled dependencies.
 # Without a registry, `scripts/images --compile` runs this file on locally built base images.
 
 ARG BUILD_BASE=rust:1.95-slim-bookworm
 ARG RUNTIME_BASE=gcr.io/distroless/cc-debian12:nonroot
 
-FROM ${BUILD_BASE} AS build
+# The workspace with empty source files, which an edit of the code does not change.
+FROM ${BUILD_BASE} AS skeleton
 WORKDIR /source
 COPY . .
-RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
-    mkdir /data && sh deploy/notices/generate >THIRD-PARTY-NOTICES
+RUN find crates services deploy -type f ! -name Cargo.toml ! -name '*.rs' -delete && \
+    find . -name '*.rs' -exec sh -c 'for file; do echo "#[allow(dead_code)] fn main() {}" >"$file"; done' sh {} +
 
-ARG BIN
+FROM ${BUILD_BASE} AS build
+WORKDIR /source
 # The Cargo profile: `release`, or `dist`, which keeps the symbols.
 ARG PROFILE=release
-ARG BUILD_BASE
-ARG TARGETPLATFORM
-# Cargo detects changes by modification time, so it would take the cached output of newer sources for that of an older
-# checkout. The sources therefore get the time at which their checksum last changed.
+COPY --from=skeleton /source .
 # With --bin, unlike --package, all programs use the same features of a dependency, which is then compiled once.
-RUN --mount=type=cache,target=/usr/local/cargo/registry,sharing=locked \
-    --mount=type=cache,target=/source/target,sharing=locked,id=quartet-${TARGETPLATFORM}-${BUILD_BASE} \
-    find crates services -type f -exec sha256sum {} + | sort >checksums && \
-    { cmp -s checksums target/checksums || cp checksums target/; } && \
-    find crates services -type f -exec touch -r target/checksums {} + && \
+RUN cargo build --locked --profile "$PROFILE" \
+    --bin quartet-coordinator --bin quartet-broker --bin quartet-replica --bin quartet-gateway
+
+COPY . .
+RUN mkdir /data && sh deploy/notices/generate >THIRD-PARTY-NOTICES
+ARG BIN
+# Cargo detects changes by modification time, and the sources are older than the build of the skeleton.
+RUN find crates services -name '*.rs' -exec touch {} + && \
     cargo build --locked --profile "$PROFILE" --bin "${BIN:?pass --build-arg BIN=quartet-SERVICE}" && \
     cp "target/$PROFILE/$BIN" app
 
