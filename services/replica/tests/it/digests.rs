@@ -303,22 +303,26 @@ async fn standalone_node_with_compacted_log_serves_readable_keys() {
     let node = chassis::testing::start(config.clone(), replica::start).await;
     write_blocks(&node.url).await;
     until_compacted(&node.url).await;
+    until_applied(&node.url).await;
     node.abort().await;
     corrupt_table(dir.path(), TARGET_VALUE);
+    // A compaction in the engine can find the corruption before the first write arrives.
+    let mut is_acknowledged = false;
     for _ in 0..2 {
         let node = chassis::testing::start(config.clone(), replica::start).await;
         let url = |key: &str| format!("{}/v1/kv/{key}", node.url);
         eventually("the write is rejected", async || {
             let put = send(http().put(url("damaged")).body("new")).await;
             assert!(put.status == 200 || put.code() == "unavailable", "{put:?}");
+            is_acknowledged |= put.status == 200;
             put.status != 200
         })
         .await;
-        assert_eq!(
-            send(http().get(url("damaged"))).await.text(),
-            "new",
-            "the write was acknowledged"
-        );
+        let read = send(http().get(url("damaged"))).await;
+        match is_acknowledged {
+            true => assert_eq!(read.text(), "new", "the write was acknowledged"),
+            false => assert_eq!(read.code(), "unavailable", "{read:?}"),
+        }
         assert_eq!(send(http().get(url("a"))).await.status, StatusCode::OK);
         let ready = send(http().get(format!("{}/readyz?verbose", node.url))).await;
         assert!(ready.text().contains("restore a backup"), "{}", ready.text());
