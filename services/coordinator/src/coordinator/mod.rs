@@ -290,6 +290,22 @@ impl Coordinator {
         self.once(None).compact(revision).await
     }
 
+    /// Compacts all but the last step of the history before `revision`. Other commands can run
+    /// between the steps.
+    pub(crate) async fn compact_in_steps(
+        &self,
+        revision: Revision,
+        after_step: impl Fn(),
+    ) -> Result<(), Failure> {
+        let steps = self.recent().await.mvcc.compaction_steps(revision, COMPACTION_STEP);
+        for revision in steps {
+            // A concurrent compaction may have passed this step, so a rejection is ignored.
+            self.command(Command::Compact { revision }).await?;
+            after_step();
+        }
+        Ok(())
+    }
+
     /// Returns the error for a compaction below the lowest revision that an API accepts.
     pub(crate) async fn reject_compaction(&self) -> CommandError<RevisionError> {
         let checked = self.snapshot().await.and_then(|store| {
@@ -525,26 +541,11 @@ impl<'a> Change<'a> {
         self,
         revision: Revision,
     ) -> Result<Compacted, CommandError<RevisionError>> {
-        self.compact_in_steps(revision).await?;
+        self.coordinator.compact_in_steps(revision, || ()).await?;
         match self.propose(Command::Compact { revision }).await? {
             Reply::Compact(result) => result.map_err(CommandError::Refused),
             reply => unexpected(&reply),
         }
-    }
-
-    /// Compacts most of a long history in steps, so that other commands can run in between.
-    async fn compact_in_steps(&self, revision: Revision) -> Result<(), Failure> {
-        let store = self.coordinator.recent().await;
-        let (oldest, current) = (store.mvcc.compacted(), store.revision());
-        // The clone would keep the compacted history in memory.
-        drop(store);
-        // A compaction at a future revision is rejected, so no part of it may run.
-        let end = if revision <= current { revision.0 } else { 0 };
-        for step in (oldest.0..end).step_by(COMPACTION_STEP).skip(1) {
-            // A concurrent compaction may have passed this step, so a rejection is ignored.
-            self.coordinator.propose(Command::Compact { revision: Revision(step) }).await?;
-        }
-        Ok(())
     }
 
     /// Grants a lease. With [`LeaseId::NONE`], the store chooses the ID.

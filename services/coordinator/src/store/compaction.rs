@@ -89,6 +89,17 @@ impl Mvcc {
         self.log.gaps.revision(self.log.gaps.ordinal(self.revision).saturating_sub(count))
     }
 
+    /// Returns the revisions that divide a compaction at `at` into steps of `step` writes, without
+    /// `at` itself. A compaction at a future revision is rejected, so it has no steps.
+    pub(crate) fn compaction_steps(&self, at: Revision, step: usize) -> Vec<Revision> {
+        if at > self.revision {
+            return Vec::new();
+        }
+        let gaps = &self.log.gaps;
+        let ordinals = gaps.ordinal(self.compacted)..gaps.ordinal(at);
+        ordinals.step_by(step).skip(1).map(|ordinal| gaps.revision(ordinal)).collect()
+    }
+
     /// Returns the number of retained changes, including tombstones.
     #[must_use]
     pub fn record_count(&self) -> usize {

@@ -161,6 +161,25 @@ mod tests {
     }
 
     #[test]
+    fn compaction_steps_count_writes_and_skip_gaps() {
+        const SECOND: u64 = RESUME + 1_000_000;
+        let mut store = with_gap();
+        (0..3).for_each(|_| drop(store.apply(STAMP, put("a"))));
+        store.open_revision_gap();
+        store.extend_revision_gap(SECOND / 1000);
+        (0..3).for_each(|_| drop(store.apply(STAMP, put("a"))));
+        let steps = |store: &Store, at| store.mvcc.compaction_steps(Revision(at), 2);
+        assert_eq!(steps(&store, SECOND + 2), [2, RESUME, RESUME + 2, SECOND + 1].map(Revision));
+        assert_eq!(steps(&store, RESUME - 5), [Revision(2)]);
+        assert_eq!(steps(&store, SECOND + 3), []);
+        // Version 0.1.0 leaves the compacted revision inside the gap.
+        store.mvcc.compact(Revision(5_000_000)).unwrap();
+        let store = Store::decode(&store.encode()).unwrap();
+        assert_eq!(steps(&store, SECOND + 2), [RESUME + 2, SECOND + 1].map(Revision));
+        assert_eq!(steps(&store, 3), []);
+    }
+
+    #[test]
     fn open_gap_survives_snapshot_compaction_and_second_restore() {
         for (bump_revision, mark_compacted) in [(0, false), (0, true), (1000, false)] {
             let store =
