@@ -15,7 +15,7 @@
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
 //! | Requests | [`extract`], `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
 //! | Responses | [`problem`], [`error_formats`], [`grpc`], [`sse`], [`long_poll`] |
-//! | Observability | [`access_log`], [`operation_span`], [`wal_metrics`] |
+//! | Observability | [`access_log`], [`operation_span`], [`wal_metrics`], [`jobs`] (background jobs) |
 //! | Time | [`clock`], [`clock_file`] (service time across restarts) |
 //! | Support | [`testing`], `mutex`, `compat` (deprecated names) |
 //!
@@ -51,6 +51,7 @@ mod fuzz;
 pub mod grpc;
 mod header_lookup;
 pub mod health;
+pub mod jobs;
 mod layers;
 pub mod limit_overrides;
 mod listen;
