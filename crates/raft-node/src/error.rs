@@ -68,7 +68,8 @@ pub enum StartError {
     /// been acknowledged.
     #[error(
         "the Raft log is corrupt: {detail}; it is rebuilt from another replica if one exists, \
-         otherwise keep the data directory and restore a backup into a new one"
+         otherwise keep the data directory and restore a backup into a new one, or run this \
+         program's `salvage` command"
     )]
     Damaged {
         group: GroupId,
@@ -219,6 +220,17 @@ pub enum RemoveError {
     /// The group's snapshot file cannot be deleted.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
+}
+
+impl RemoveError {
+    /// Converts a failure to discard the replica of `group` during startup.
+    pub(crate) fn at_start(self, group: GroupId) -> StartError {
+        match self {
+            Self::Overloaded => StartError::Overloaded,
+            Self::Stopped => StartError::Stopped,
+            Self::Snapshot(source) => StartError::Snapshot { group, source },
+        }
+    }
 }
 
 impl From<ProposeRefused> for ProposeError {

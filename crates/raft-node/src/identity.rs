@@ -68,7 +68,7 @@ impl NodeDescriptor {
 }
 
 /// The identity of a data directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Identity {
     pub(crate) node: NodeId,
     /// The index of the entry that admitted this node, if it joined an existing cluster.
@@ -112,7 +112,7 @@ pub(crate) fn store(data_dir: &Path, Identity { node, joined }: Identity) -> Res
     written.map_err(|source| OpenError::Identity { path, source })
 }
 
-fn parse(bytes: &[u8]) -> Option<Identity> {
+pub(crate) fn parse(bytes: &[u8]) -> Option<Identity> {
     let IdentityFile { node, joined } = serde_json::from_slice(bytes).ok()?;
     Some(Identity { node: parse_id(&node)?, joined })
 }

@@ -47,11 +47,11 @@ pub enum OpenError {
         /// The newest version that this release supports.
         supported: u32,
     },
-    /// The log is too corrupt to recover the list of groups.
+    /// The log is too corrupt to recover the list of groups, or has lost synced writes.
     #[error(
-        "the write-ahead log {} is corrupt at byte {offset} and has no intact checkpoint; keep \
-         this directory, and use a new data_dir to rebuild the node from healthy peers or to \
-         restore a backup",
+        "the write-ahead log {} is corrupt at byte {offset} or missing, so acknowledged writes \
+         may be lost; keep this directory, and restore a backup into a new one, or recover what is \
+         left with this program's `salvage --data-dir DIR --to NEW_DIR`",
         file.display()
     )]
     Corrupt {

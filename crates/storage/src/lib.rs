@@ -7,6 +7,7 @@
 //! - [`snapshot`]: checksummed snapshot files, one per group.
 //! - [`data_dir`]: the manifest and the restore staging area of a data directory.
 //! - `file_system`: the file operations, behind a trait that the simulator also implements.
+//! - `scrub`: the interface of periodic verification.
 //! - `space`: free disk space and the reserve file.
 //! - `types`: the writes, tokens and group state of the log's interface.
 //! - `config`: sizes and limits.
@@ -16,7 +17,8 @@
 //! # Contract
 //!
 //! 1. [`Wal::open`] locks the directory, recovers, and reports a truncated torn tail, corruption,
-//!    and the groups that lost data to it.
+//!    and the groups that lost data to it. A log that has [lost writes](Wal::lost_writes) from its
+//!    end opens only with [`Wal::open_for_repair`].
 //! 2. [`Wal::submit`] atomically queues writes of any groups and returns a token immediately.
 //! 3. [`Wal::durable`] reports the newest durable token. Tokens become durable in order. Only then
 //!    may the caller acknowledge a write, and only then do readers see it.
@@ -52,6 +54,7 @@ mod file_system;
 pub mod mutants;
 #[cfg(not(feature = "mutants"))]
 mod mutants;
+mod scrub;
 pub mod snapshot;
 mod space;
 
@@ -59,9 +62,11 @@ pub use config::Config;
 pub use consensus::{Entry, EntryKind};
 pub use error::{Fault, OpenError, ReadError, SubmitError, WriteError};
 pub use file_system::{File, FileSystem, Lock, RealFileSystem};
+pub use scrub::Scrub;
 pub use space::{SpaceReserve, free_bytes};
 pub use types::{Durable, GroupState, IoToken, Write};
 pub use wal::{DurableLsn, Job, JobControl, JobDone, Log, LogView, Recovery, Stats, Wal, WalFiles};
+pub use wal::{OfflineGroup, OfflineLog, RepairSession};
 
 #[allow(deprecated, reason = "keeps the old paths")]
 pub use compat::Told;

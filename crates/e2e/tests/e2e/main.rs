@@ -32,6 +32,8 @@ mod failover;
 #[cfg(test)]
 mod gateway_spans;
 #[cfg(test)]
+mod lost_writes;
+#[cfg(test)]
 mod members;
 #[cfg(test)]
 mod rebuild;

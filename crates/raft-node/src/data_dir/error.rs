@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use storage::data_dir::DataDirError;
 
-use super::rollback::ACCEPT_DATA_LOSS;
+use super::damage::ACCEPT_DATA_LOSS;
 use crate::error::StartError;
 
 /// A data directory contradicts the configuration or the cluster. Each message includes the remedy.
@@ -145,5 +145,19 @@ pub enum DirectoryError {
         dir: PathBuf,
         /// Peer URL of the learner.
         url: String,
+    },
+    /// The log has lost writes, and no peer has a replica of some of its groups.
+    #[error(
+        "data directory {path} has lost acknowledged writes: {cause}. This node held the only \
+         replica of some data, which no other member can supply. To continue with what is left, \
+         copy the directory, create the file {path}/{ACCEPT_DATA_LOSS} and restart the node",
+        path = dir.display()
+    )]
+    #[non_exhaustive]
+    OnlyReplicaLostWrites {
+        /// The data directory.
+        dir: PathBuf,
+        /// The file and offset.
+        cause: String,
     },
 }

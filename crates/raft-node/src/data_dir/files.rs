@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use storage::{FileSystem as _, RealFileSystem};
 
 use super::DirectoryError;
+use crate::identity::Identity;
 use crate::membership::info_of;
 use crate::transport::history::RecordedMember;
 use crate::transport::{Conflict, Watermark};
@@ -25,6 +26,8 @@ const VERSION: u32 = 1;
 pub(super) struct MembershipRecord {
     /// Hash of `cluster.token`, recorded once the node has had a leader with it.
     pub(super) token: Option<String>,
+    /// A copy of `node.json`.
+    pub(super) identity: Option<Identity>,
     pub(super) members: Vec<RecordedMember>,
     /// Names that `cluster.initial_peers` may list: current and former members.
     pub(super) known_names: BTreeSet<String>,
@@ -63,6 +66,20 @@ impl MembershipRecord {
             Ok(Versioned { version: VERSION, contents }) => Ok(Some(contents)),
             _ => Err(DirectoryError::UnreadableRecord { path }),
         }
+    }
+
+    /// True if the file has the format of a newer release.
+    pub(super) fn is_newer(dir: &Path) -> bool {
+        let bytes = std::fs::read(dir.join(MEMBERSHIP)).unwrap_or_default();
+        let file: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
+        file["version"].as_u64() > Some(VERSION.into())
+    }
+
+    /// The recorded identity, if the member list confirms it for `name` and has other members.
+    pub(super) fn identity_of(&self, name: &str) -> Option<Identity> {
+        let identity = self.identity.filter(|_| self.members.len() > 1)?;
+        let mut members = self.members.iter();
+        members.any(|it| it.node == identity.node && it.name == name).then_some(identity)
     }
 
     /// Replaces the file atomically and durably.

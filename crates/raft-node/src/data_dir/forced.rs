@@ -14,11 +14,12 @@ impl DataDirGuard {
     /// Makes `membership` the recorded one and gives the cluster a new identity, so that the former
     /// members count as another cluster. The configuration may continue to list them.
     ///
-    /// A rollback that they reported is void, because this directory defines the new history.
+    /// A rollback or a loss of writes is void, because this directory defines the new history.
     pub(crate) async fn begin_new_history(
         &self,
         membership: &Membership,
     ) -> Result<(), DirectoryError> {
+        self.clear_damage().await?;
         let configured = self.shared.dir.configured_peers();
         self.update(|state| {
             state.record.set_members(membership);

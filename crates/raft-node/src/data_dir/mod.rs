@@ -8,14 +8,19 @@
 //! | While the node runs | [`DataDirGuard::monitor`] | the same, once the peers that know are reachable |
 //!
 //! A rollback is a directory that was replaced by an older copy of itself. The peers detect it by
-//! their watermarks, and the node recovers as [`rollback`] describes.
+//! their watermarks, and the node recovers as [`rollback`] describes. So does a node whose own log
+//! shows that it has lost writes ([`damage`]).
 //!
-//! **Invariant:** no check deletes data, and no error advises it.
+//! **Invariant:** no check deletes data, and no error advises it. A recovery discards an unusable
+//! replica only if another member has an intact one.
 
+mod damage;
 mod error;
 mod files;
 mod forced;
+mod metadata;
 mod monitor;
+pub(crate) mod offline;
 mod preflight;
 mod report;
 mod rollback;
@@ -30,9 +35,12 @@ use storage::data_dir::Manifest;
 
 use crate::config::cluster::Cluster;
 use crate::groups::Groups;
+use crate::identity::Identity;
 use crate::membership::MemberInfo;
 use crate::transport::Watermark;
 use crate::transport::history::Summary;
+pub(crate) use damage::ACCEPT_DATA_LOSS;
+use damage::Damage;
 pub use error::DirectoryError;
 use files::MembershipRecord;
 pub use monitor::ClusterIdSource;
@@ -65,6 +73,8 @@ pub struct DataDir {
     token: String,
     manifest: Option<Manifest>,
     record: Option<MembershipRecord>,
+    /// The contents of a node ID file that must be written again.
+    lost_identity: Option<Identity>,
     is_new: bool,
 }
 
@@ -90,6 +100,7 @@ struct State {
     start: Watermark,
     leader: Option<NodeId>,
     is_verified: bool,
+    damage: Damage,
 }
 
 impl DataDir {
@@ -111,12 +122,13 @@ impl DataDir {
             name: cluster.name_or(node).to_owned(),
             initial_peers: cluster.initial_peers.clone(),
             token: format!("{:016x}", cluster.id()),
-            manifest: Manifest::load(path)?,
+            manifest: None,
+            lost_identity: None,
             record: None,
             is_new: false,
         };
+        dir.load_metadata()?;
         dir.is_new = dir.check_files()?;
-        dir.record = MembershipRecord::load(path)?;
         dir.check_record()?;
         Ok(dir)
     }
@@ -132,7 +144,7 @@ impl DataDir {
             files::create_dir(&self.path)?;
             Manifest::new(self.owner.service, &self.name).store(&self.path)?;
         }
-        Ok(())
+        self.restore_identity()
     }
 
     /// Connects the directory to its open log, and adopts it if it has no records. Call it before
@@ -147,7 +159,9 @@ impl DataDir {
         own: &MemberInfo,
         on_cluster_id: impl Fn(&str) + Send + Sync + 'static,
     ) -> Result<DataDirGuard, DirectoryError> {
-        let record = self.record.clone().unwrap_or_default();
+        let mut record = self.record.clone().unwrap_or_default();
+        record.identity = Some(groups.identity());
+        let damage = Damage::assess(&self, groups).await?;
         let start = Watermark { generation: record.generation, ..groups.start_watermark() };
         let watermarks = groups.transport().watermarks();
         watermarks.announce(start, groups.wal().durable_lsn());
@@ -158,13 +172,13 @@ impl DataDir {
             groups: groups.clone(),
             own: own.clone(),
             on_cluster_id: Box::new(on_cluster_id),
-            state: Mutex::new(State { record, start, ..State::default() }),
+            state: Mutex::new(State { record, start, damage, ..State::default() }),
         };
         let guard = DataDirGuard { shared: Arc::new(shared) };
         if let Some(id) = cluster_id {
             guard.set_cluster_id(&id);
         }
-        if guard.shared.dir.record.is_none() {
+        if guard.shared.dir.record.is_none() || guard.shared.dir.manifest.is_none() {
             guard.adopt().await?;
         }
         guard.check_references()?;
@@ -203,6 +217,7 @@ impl DataDirGuard {
             members: state.record.members.clone(),
             has_leader: state.leader.is_some(),
             is_verified: state.is_verified,
+            corrupt: state.damage.corrupt.clone(),
         });
     }
 

@@ -232,7 +232,7 @@ fn derive_cluster_id(membership: &Membership) -> String {
     crate::config::cluster::fnv1a(bytes).to_string()
 }
 
-async fn blocking(
+pub(super) async fn blocking(
     write: impl FnOnce() -> Result<(), DirectoryError> + Send + 'static,
 ) -> Result<(), DirectoryError> {
     tokio::task::spawn_blocking(write).await.unwrap_or(Err(StartError::Stopped.into()))

@@ -28,7 +28,12 @@ impl DataDir {
             None if !wal.has_segments => self.check_other_services()?,
             None => {}
         }
+        let has_node_id = self.lost_identity.is_some() || self.path.join(NODE_ID).exists();
         if let Some(segment) = wal.missing_newest {
+            // The log records the loss when it opens, and the peers repair it.
+            if self.has_peers() && has_node_id {
+                return Ok(false);
+            }
             return Err(self.missing(&format!("{WAL}/{segment}")));
         }
         // A staged restore has a node ID, but gets its log only after the bootstrap.
@@ -40,7 +45,6 @@ impl DataDir {
             }
             return Ok(false);
         }
-        let has_node_id = self.path.join(NODE_ID).exists();
         let had_log = match &self.manifest {
             Some(manifest) => !manifest.parts.is_empty(),
             None => has_node_id,

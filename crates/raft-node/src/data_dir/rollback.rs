@@ -1,4 +1,4 @@
-//! Recovery of a node whose data directory was replaced by an older copy.
+//! Recovery of a node whose data directory was replaced by an older copy, or whose log lost writes.
 //!
 //! The node has forgotten votes and acknowledgements. If it voted by its outdated log, it could
 //! elect a leader that lacks a committed entry. Before it starts any group, it therefore collects
@@ -9,6 +9,9 @@
 //!
 //! Rebuilding each replica as a learner would be as safe, but it needs a working majority without
 //! this node and copies all data again. Fences also work when several members were rolled back.
+//!
+//! If a majority of a group is damaged, no node can tell whether the remaining logs have every
+//! committed entry. The damaged nodes then wait until the operator accepts the possible loss.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,17 +19,15 @@ use std::time::Duration;
 use consensus::{GroupId, HardState, Index, NodeId, Term, majority};
 use storage::{SubmitError, Write};
 
-use super::files::io_error;
+use super::damage::{ACCEPT_DATA_LOSS, Damage};
 use super::report::Survey;
 use super::{DataDirGuard, DirectoryError};
 use crate::error::StartError;
 use crate::transport::history::{GroupPosition, Report};
 
-/// File by which the operator accepts the loss of data that had no other replica.
-pub(super) const ACCEPT_DATA_LOSS: &str = "accept-data-loss";
 /// Pause between two rounds of queries, or two attempts to write.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// Hard states per submission to the log.
+/// Groups per submission to the log.
 const WRITES_MAX: usize = 256;
 
 /// The highest term and log position that the peers report for one group.
@@ -40,12 +41,19 @@ struct Fence {
     membership: Option<GroupPosition>,
     /// Some peer lists this node as a member.
     is_member: bool,
+    /// The highest position that a peer once had, but cannot supply.
+    forgotten: (Term, Index),
+    /// The peers whose replica is corrupt.
+    corrupt: BTreeSet<NodeId>,
 }
 
 impl Fence {
     /// True if every quorum of the group includes one of the `trusted` nodes.
     fn is_covered(&self, node: NodeId, trusted: &BTreeSet<NodeId>) -> bool {
-        let Some(membership) = &self.membership else { return self.last.1 == Index::ZERO };
+        let Some(membership) = &self.membership else {
+            return self.last.1 == Index::ZERO && self.corrupt.is_empty();
+        };
+        let trusted = trusted - &self.corrupt;
         membership.voter_sets.iter().all(|voters| {
             let unknown = voters.iter().filter(|voter| !trusted.contains(voter)).count();
             unknown < majority(voters.len()) || *voters == [node]
@@ -58,7 +66,7 @@ impl Fence {
 
     /// The node also counts as having voted in the fence's term, since it may have.
     fn apply(&self, stored: HardState, node: NodeId) -> HardState {
-        let forgotten = stored.forgotten.max(self.last);
+        let forgotten = stored.forgotten.max(self.last).max(self.forgotten);
         if stored.term > self.term {
             return HardState { forgotten, ..stored };
         }
@@ -73,6 +81,12 @@ fn fences(node: NodeId, reports: &BTreeMap<String, Report>) -> BTreeMap<GroupId,
         for position in &report.groups {
             let fence = fences.entry(position.group).or_default();
             fence.term = fence.term.max(position.term);
+            fence.forgotten = fence.forgotten.max(position.forgotten);
+            if position.is_corrupt {
+                fence.corrupt.insert(report.node);
+                fence.forgotten = fence.forgotten.max(position.last);
+                continue;
+            }
             if position.last > fence.last {
                 fence.last = position.last;
                 fence.url.clone_from(url);
@@ -98,14 +112,21 @@ impl DataDirGuard {
         &self,
         mut on_wait: impl FnMut(&str),
     ) -> Result<(), DirectoryError> {
+        let damage = self.state().damage.clone();
+        let cause = damage.cause.as_deref().unwrap_or(match damage.corrupt.is_empty() {
+            true => "the data directory is an older copy",
+            false => "a replica is corrupt",
+        });
         tracing::error!(
             data_dir = %self.path().display(),
-            "the data directory is an older copy; this node catches up before it votes again"
+            cause,
+            "this node may have lost data; it catches up before it votes again"
         );
         let stored = self.load_log().await?.unwrap_or_default();
         self.update(|state| {
             state.record.is_rolled_back = true;
-            if let Some((_, membership)) = stored.memberships.last() {
+            // The record is newer than a log that has lost its end.
+            if let (Some((_, membership)), None) = (stored.memberships.last(), &damage.cause) {
                 state.record.set_members(membership);
             }
         });
@@ -116,21 +137,19 @@ impl DataDirGuard {
             let fences = fences(self.node(), &survey.reports);
             self.check_sole_voter(&survey, &fences)?;
             self.follow_newest_members(&survey, &fences);
-            let missing = self.missing_members(&survey, &fences).join(", ");
-            if missing.is_empty() {
+            let Some(awaited) = self.awaited(&survey, &fences, cause) else {
                 break (survey, fences);
-            }
-            if missing != reported {
-                on_wait(&format!(
-                    "members [{missing}] to run this release and respond: the data directory is \
-                     an older copy, and only they can tell what this node has acknowledged"
-                ));
-                reported = missing;
+            };
+            if awaited != reported {
+                on_wait(&awaited);
+                reported = awaited;
             }
             tokio::time::sleep(RETRY_INTERVAL).await;
         };
-        self.store_fences(&fences).await?;
-        self.start_generation(&survey).await
+        self.check_lost_writes(&survey, &fences, &damage)?;
+        self.store_fences(&survey, &fences, &damage).await?;
+        self.start_generation(&survey).await?;
+        self.clear_damage().await
     }
 
     /// Fails if the lost writes include some that no other voter has.
@@ -151,6 +170,7 @@ impl DataDirGuard {
         let start = self.state().start;
         let mut marks = survey.reports.values().filter_map(|report| report.watermark);
         if marks.any(|mark| mark.is_sole_voter && mark.is_ahead_of(&start))
+            && wal.lost_writes().is_none()
             && !self.path().join(ACCEPT_DATA_LOSS).exists()
         {
             return Err(DirectoryError::OnlyReplicaRolledBack { dir: self.path() });
@@ -158,11 +178,41 @@ impl DataDirGuard {
         Ok(())
     }
 
+    /// Fails if the log has lost writes while this node was the only voter of some group.
+    fn check_lost_writes(
+        &self,
+        survey: &Survey,
+        fences: &BTreeMap<GroupId, Fence>,
+        damage: &Damage,
+    ) -> Result<(), DirectoryError> {
+        if damage.is_accepted || self.shared.groups.wal().lost_writes().is_none() {
+            return Ok(());
+        }
+        let is_superseded =
+            |group: &GroupId| fences.get(group).is_some_and(|it| self.is_superseded(*group, it));
+        let marks = survey.reports.values().filter_map(|report| report.watermark);
+        let newest = marks.max_by_key(|mark| (mark.generation, mark.lsn));
+        if newest.is_some_and(|mark| mark.is_sole_voter)
+            || !damage.sole_voter.iter().all(is_superseded)
+        {
+            let cause = damage.cause.clone().unwrap_or_default();
+            return Err(DirectoryError::OnlyReplicaLostWrites { dir: self.path(), cause });
+        }
+        Ok(())
+    }
+
+    /// True if `group` has gained other voters after the end of the local log.
+    fn is_superseded(&self, group: GroupId, fence: &Fence) -> bool {
+        let local = GroupPosition::of_stored(group, self.shared.groups.wal()).unwrap_or_default();
+        fence.last > local.last && !fence.is_sole_voter(self.node())
+    }
+
     /// Takes the member list from the peer with the longest log, if that is ahead of this node.
     fn follow_newest_members(&self, survey: &Survey, fences: &BTreeMap<GroupId, Fence>) {
         let main = self.shared.dir.owner.group;
         let local = GroupPosition::of_stored(main, self.shared.groups.wal()).unwrap_or_default();
-        let newest = fences.get(&main).filter(|fence| fence.last > local.last);
+        let has_none = self.state().record.members.is_empty();
+        let newest = fences.get(&main).filter(|fence| has_none || fence.last > local.last);
         if let Some(report) = newest.and_then(|fence| survey.reports.get(&fence.url))
             && !report.summary.members.is_empty()
         {
@@ -170,13 +220,25 @@ impl DataDirGuard {
         }
     }
 
-    /// The names of the members that have not responded, or none if the responses suffice.
-    fn missing_members(&self, survey: &Survey, fences: &BTreeMap<GroupId, Fence>) -> Vec<String> {
+    /// The names of the members that have not responded.
+    fn missing_members(&self, survey: &Survey) -> Vec<String> {
         let responded: BTreeSet<NodeId> = survey.reports.values().map(|it| it.node).collect();
         let members = self.state().record.members.clone();
+        if members.is_empty() {
+            return self.shared.dir.expected_peers();
+        }
         let others = members.into_iter().filter(|it| it.node != self.node() && !it.is_awaited);
-        let missing: Vec<String> =
-            others.filter(|it| !responded.contains(&it.node)).map(|it| it.name).collect();
+        others.filter(|it| !responded.contains(&it.node)).map(|it| it.name).collect()
+    }
+
+    /// Describes what the recovery is waiting for. `None` if the responses suffice.
+    fn awaited(
+        &self,
+        survey: &Survey,
+        fences: &BTreeMap<GroupId, Fence>,
+        cause: &str,
+    ) -> Option<String> {
+        let missing = self.missing_members(survey);
         // A peer that has not passed its own checks may have been rolled back too.
         let verified = survey.reports.values().filter(|report| report.summary.is_verified);
         let trusted: BTreeSet<NodeId> = verified.map(|report| report.node).collect();
@@ -185,23 +247,70 @@ impl DataDirGuard {
         let are_groups_known =
             fences.contains_key(&owner.group) && (!owner.has_data_groups || missing.len() < 2);
         let is_covered = |fence: &Fence| fence.is_covered(self.node(), &trusted);
-        if are_groups_known && fences.values().all(is_covered) { Vec::new() } else { missing }
+        if are_groups_known && fences.values().all(is_covered) {
+            return None;
+        }
+        if !missing.is_empty() {
+            return Some(format!(
+                "members [{}] to run this release and respond: {cause}, and only they can tell \
+                 what this node has acknowledged",
+                missing.join(", ")
+            ));
+        }
+        let lacks_quorum = |it: &Fence| it.is_member && !it.corrupt.is_empty() && !is_covered(it);
+        let is_in_doubt = survey.reports.values().any(|report| !report.summary.is_verified)
+            || fences.values().any(lacks_quorum);
+        let damage = self.state().damage.clone();
+        (is_in_doubt && damage.cause.is_some() && !damage.is_accepted).then(|| {
+            format!(
+                "a majority with intact data: {cause}, and another member is starting or is \
+                 corrupt too. To continue from the longest intact log, which may lack \
+                 acknowledged writes, create the file {} and restart this node",
+                self.path().join(ACCEPT_DATA_LOSS).display()
+            )
+        })
     }
 
-    /// Corrupt groups are skipped: they cannot vote until they are rebuilt.
-    async fn store_fences(&self, fences: &BTreeMap<GroupId, Fence>) -> Result<(), StartError> {
-        let wal = self.shared.groups.wal();
-        let write = |(group, fence): (&GroupId, &Fence)| {
-            let stored = match wal.group(*group) {
-                Some(state) if state.faulty.is_some() => return None,
-                state => state.map(|state| state.hard_state).unwrap_or_default(),
-            };
-            Some(Write::HardState { group: *group, hard_state: fence.apply(stored, self.node()) })
-        };
-        let writes: Vec<Write> = fences.iter().filter_map(write).collect();
+    /// True if the local replica is unusable and a peer can replace it. Without the operator's
+    /// consent, the peer must prove that by running the group.
+    fn is_replaced(&self, group: GroupId, fence: &Fence, damage: &Damage) -> bool {
+        if damage.corrupt.contains(&group) {
+            return fence.last.1 > Index::ZERO && (fence.is_member || damage.is_accepted);
+        }
+        // The service would take this node for a standalone one, and expect it to elect itself.
+        damage.sole_voter.contains(&group) && self.is_superseded(group, fence)
+    }
+
+    /// Stores the fences, and empties the replicas that a peer replaces. Other corrupt groups are
+    /// skipped: they cannot vote until they are rebuilt.
+    async fn store_fences(
+        &self,
+        survey: &Survey,
+        fences: &BTreeMap<GroupId, Fence>,
+        damage: &Damage,
+    ) -> Result<(), StartError> {
+        let (groups, wal) = (&self.shared.groups, self.shared.groups.wal());
+        let abandons_lost = damage.is_accepted && self.missing_members(survey).is_empty();
+        let mut writes = Vec::new();
+        for (&group, fence) in fences {
+            let state = wal.group(group);
+            let stored = state.as_ref().map(|state| state.hard_state).unwrap_or_default();
+            let mut hard_state = fence.apply(stored, self.node());
+            if abandons_lost {
+                hard_state.forgotten = fence.last;
+            }
+            if self.is_replaced(group, fence, damage) {
+                groups.delete_snapshot(group).await.map_err(|error| error.at_start(group))?;
+                hard_state.commit = Index::ZERO;
+                let reset = Write::reset(group, Index(1), Term(0));
+                writes.push(vec![reset, Write::HardState { group, hard_state }]);
+            } else if state.is_none_or(|state| state.faulty.is_none()) {
+                writes.push(vec![Write::HardState { group, hard_state }]);
+            }
+        }
         for chunk in writes.chunks(WRITES_MAX) {
             let token = loop {
-                match wal.submit_freeing(chunk.to_vec()) {
+                match wal.submit_freeing(chunk.concat()) {
                     Ok(token) => break token,
                     Err(SubmitError::QueueFull) => tokio::time::sleep(RETRY_INTERVAL).await,
                     Err(SubmitError::DiskFull) => return Err(StartError::DiskFull),
@@ -226,11 +335,6 @@ impl DataDirGuard {
         self.store_record().await?;
         let (groups, start) = (&self.shared.groups, self.state().start);
         groups.transport().watermarks().announce(start, groups.wal().durable_lsn());
-        let consent = self.path().join(ACCEPT_DATA_LOSS);
-        if consent.exists() {
-            tracing::warn!("continuing with older data for groups that had no other replica");
-            std::fs::remove_file(&consent).map_err(io_error("remove", &consent))?;
-        }
         Ok(())
     }
 }
@@ -248,7 +352,7 @@ mod tests {
             term: Term(term),
             last: (Term(last.0), Index(last.1)),
             voter_sets: vec![voters.iter().copied().map(NodeId).collect()],
-            learners: Vec::new(),
+            ..GroupPosition::default()
         };
         Report { groups: vec![position], ..Report::default() }
     }
@@ -268,6 +372,20 @@ mod tests {
             forgotten: (Term(4), Index(20)),
         };
         assert_eq!(fences[&GROUP].apply(stored, LOCAL), expected);
+    }
+
+    #[test]
+    fn fence_includes_entries_that_peer_has_lost_too() {
+        let lagging = || Report { node: NodeId(3), ..report(2, (2, 5), &[1, 2, 3]) };
+        let mut catching_up = report(2, (2, 1), &[1, 2, 3]);
+        catching_up.groups[0].forgotten = (Term(2), Index(9));
+        let mut corrupt = Report { node: NodeId(2), ..report(2, (2, 9), &[]) };
+        corrupt.groups[0].is_corrupt = true;
+        for (peer, is_covered) in [(catching_up, true), (corrupt, false)] {
+            let fence = &merged([peer, lagging()])[&GROUP];
+            assert_eq!(fence.apply(HardState::default(), LOCAL).forgotten, (Term(2), Index(9)));
+            assert_eq!(fence.is_covered(LOCAL, &[NodeId(2), NodeId(3)].into()), is_covered);
+        }
     }
 
     #[test]

@@ -7,7 +7,7 @@ use storage::data_dir::DataDirError;
 
 use super::preflight::{SNAPSHOTS, WAL, has_files};
 use super::report::Survey;
-use super::{DataDirGuard, DirectoryError};
+use super::{DataDirGuard, DirectoryError, State};
 use crate::error::StartError;
 use crate::groups::InitialMembership;
 use crate::membership::info_of;
@@ -30,8 +30,9 @@ impl DataDirGuard {
         } else {
             let survey = self.survey(&[]).await?;
             self.check_members(&survey)?;
-            let start = self.state().start;
-            if survey.witness(&start).is_some() || self.state().record.is_rolled_back {
+            let State { start, record, damage, .. } = self.state().clone();
+            if survey.witness(&start).is_some() || record.is_rolled_back || damage.needs_recovery()
+            {
                 self.recover(on_wait).await?;
             }
             let peer_id = survey.reports.values().find_map(|it| it.summary.cluster_id.as_ref());
@@ -60,7 +61,7 @@ impl DataDirGuard {
     }
 
     /// Builds the record of a directory that has none: it is new or restored, or was written
-    /// by a release without records.
+    /// by a release without records. If only the manifest is missing, checks the owner.
     pub(super) async fn adopt(&self) -> Result<(), DirectoryError> {
         let configured = self.shared.dir.configured_peers();
         let stored = self.load_log().await?.unwrap_or_default();
@@ -69,6 +70,9 @@ impl DataDirGuard {
             return Ok(());
         };
         self.check_owner(membership)?;
+        if self.shared.dir.record.is_some() {
+            return Ok(());
+        }
         let is_compacted = stored.snapshot.is_some_and(|snapshot| snapshot.index > Index(1));
         self.update(|state| {
             let record = &mut state.record;

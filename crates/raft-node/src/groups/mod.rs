@@ -10,7 +10,9 @@ mod initialize;
 mod maintenance;
 mod members;
 mod peer_api;
+mod progress;
 mod remove;
+mod repair;
 mod replay;
 mod start;
 
@@ -56,8 +58,15 @@ const INBOX_MAX: usize = 4096;
 const INCOMING_MAX: usize = 256;
 /// Capacity of the apply task's inbox. While it is full, the driver admits no proposals or reads.
 const APPLY_INBOX_MAX: usize = 4096;
-/// The disk counts as stalled if a write takes longer than this and than 3 election timeouts.
+/// A leader steps down if its disk trails the majority by this long and by 3 election timeouts.
 const DISK_STALL_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// [`Wal::open`] or [`Wal::open_for_repair`].
+type OpenWal = fn(
+    Arc<dyn storage::FileSystem>,
+    &std::path::Path,
+    storage::Config,
+) -> Result<(Wal, Recovery), storage::OpenError>;
 
 /// All Raft groups of this process. They share one WAL.
 #[derive(Clone)]
@@ -115,11 +124,15 @@ impl Groups {
     ///
     /// Fails if another process has locked the directory, or if the WAL cannot be read.
     pub fn open(config: Config, host: Host) -> Result<Self, OpenError> {
+        Self::open_with(config, host, Wal::open)
+    }
+
+    pub(crate) fn open_with(config: Config, host: Host, open: OpenWal) -> Result<Self, OpenError> {
         let Host { tasks, stop, links, metrics } = host;
         config.check()?;
         let file_system = Arc::new(RealFileSystem);
         let dir = |name: &str| config.data_dir.join(name);
-        let (wal, recovery) = Wal::open(file_system.clone(), &dir("wal"), config.wal.clone())?;
+        let (wal, recovery) = open(file_system.clone(), &dir("wal"), config.wal.clone())?;
         let Identity { node, joined } = identity::load_or_generate(&config.data_dir)?;
         let snapshots = Arc::new(SnapshotStore::open(file_system, &dir("snapshots"))?);
 
@@ -282,6 +295,18 @@ impl Groups {
 
     pub(crate) fn data_dir(&self) -> &std::path::Path {
         &self.shared.config.data_dir
+    }
+
+    pub(crate) fn identity(&self) -> Identity {
+        Identity { node: self.shared.node, joined: self.shared.joined }
+    }
+
+    /// Returns the peer URLs of the other members that the data directory has recorded.
+    pub(crate) fn recorded_peer_urls(&self) -> Vec<String> {
+        let summary = self.shared.summary.load_full();
+        let members = summary.iter().flat_map(|summary| &summary.members);
+        let others = members.filter(|member| member.node != self.node() && !member.is_awaited);
+        others.map(|member| member.peer_url.clone()).collect()
     }
 
     pub(crate) fn start_watermark(&self) -> Watermark {

@@ -67,6 +67,12 @@ async fn report(shared: &Shared, query: Query) -> Option<Report> {
         let running: BTreeSet<GroupId> = groups.iter().map(|position| position.group).collect();
         let stopped = shared.wal.groups().into_iter().filter(|group| !running.contains(group));
         groups.extend(stopped.filter_map(|group| GroupPosition::of_stored(group, &shared.wal)));
+        for position in &mut groups {
+            let Some(state) = shared.wal.group(position.group) else { continue };
+            position.forgotten = state.hard_state.forgotten;
+            position.is_corrupt =
+                state.faulty.is_some() || summary.corrupt.contains(&position.group);
+        }
     }
     Some(Report { node: shared.node, summary, watermark, groups })
 }

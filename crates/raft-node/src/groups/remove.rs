@@ -67,7 +67,7 @@ impl Groups {
         call(&self.shared.driver, request).await.ok_or(RemoveError::Stopped)?
     }
 
-    async fn delete_snapshot(&self, group: GroupId) -> Result<(), RemoveError> {
+    pub(crate) async fn delete_snapshot(&self, group: GroupId) -> Result<(), RemoveError> {
         let snapshots = self.shared.snapshots.clone();
         let removed = tokio::task::spawn_blocking(move || snapshots.remove(group)).await;
         Ok(removed.map_err(|_| RemoveError::Stopped)??)

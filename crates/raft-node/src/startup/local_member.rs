@@ -1,5 +1,6 @@
 //! The startup sequence that the Raft-based services share.
 
+use storage::Wal;
 use tokio::sync::oneshot;
 
 use super::{Startup, StartupError};
@@ -61,7 +62,8 @@ impl LocalMember {
         let dir = DataDir::check(&config.data_dir, owner, &startup.cluster, &startup.own.name)?;
         dir.initialize()?;
         startup.join(&config.data_dir, &host.tasks, on_wait).await?;
-        let groups = Groups::open(config, host.clone())?;
+        let open_wal = if dir.has_peers() { Wal::open_for_repair } else { Wal::open };
+        let groups = Groups::open_with(config, host.clone(), open_wal)?;
         startup.introduce(&groups).await;
         let data_dir = dir.attach(&groups, startup.own(), on_cluster_id).await?;
         Ok(Self { startup, groups, data_dir, host })

@@ -201,7 +201,8 @@ impl Startup {
         }
         // This includes a node that crashed during a rebuild: it has a hard state but no entries.
         let has_wal_state = groups.wal().group(self.group).is_some();
-        if has_wal_state || groups.has(self.group) || groups.was_added() {
+        let has_lost_writes = groups.wal().lost_writes().is_some();
+        if has_wal_state || has_lost_writes || groups.has(self.group) || groups.was_added() {
             return Ok(InitialMembership::Member);
         }
         if self.cluster.initial_state == InitialState::Existing {
@@ -226,11 +227,13 @@ impl Startup {
         initial: InitialMembership,
         on_wait: impl FnMut(&str),
     ) -> Result<Group<M>, StartError> {
+        let mut peers = self.other_peer_urls();
+        peers.extend(groups.recorded_peer_urls());
         let corruption = match groups.start_with(self.group, machine(), initial).await {
-            Err(error) if error.is_corruption() && !self.other_peer_urls().is_empty() => error,
+            Err(error) if error.is_corruption() && !peers.is_empty() => error,
             started => return started,
         };
-        rebuild(groups, self.group, &corruption, &self.other_peer_urls(), on_wait).await?;
+        rebuild(groups, self.group, &corruption, &peers, on_wait).await?;
         groups.start_with(self.group, machine(), InitialMembership::Member).await
     }
 

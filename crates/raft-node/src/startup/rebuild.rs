@@ -12,7 +12,8 @@ use std::error::Error;
 use consensus::{GroupId, Index, Term};
 use tokio::time::Duration;
 
-use crate::error::{RemoveError, StartError};
+use crate::data_dir::ACCEPT_DATA_LOSS;
+use crate::error::StartError;
 use crate::groups::Groups;
 use crate::membership::{MemberError, MemberRequest, MembershipRpc};
 
@@ -43,18 +44,17 @@ pub(crate) async fn rebuild(
             }
             Err(DemotionError::Transient(reasons)) if reported == reasons => {}
             Err(DemotionError::Transient(reasons)) => {
-                on_wait(&format!("{wait}: {reasons}"));
+                on_wait(&format!(
+                    "{wait}: {reasons}. If a majority is corrupt, create the file \
+                     {ACCEPT_DATA_LOSS} in this node's data directory and restart it"
+                ));
                 reported = reasons;
             }
         }
         tokio::time::sleep(RETRY_DELAY).await;
     };
     let reset = groups.reset_replica(group, term, index).await;
-    reset.map_err(|error| match error {
-        RemoveError::Overloaded => StartError::Overloaded,
-        RemoveError::Stopped => StartError::Stopped,
-        RemoveError::Snapshot(source) => StartError::Snapshot { group, source },
-    })
+    reset.map_err(|error| error.at_start(group))
 }
 
 /// Formats an error with its sources, which name the file.

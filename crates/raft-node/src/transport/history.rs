@@ -1,5 +1,7 @@
 //! Messages of `POST /peer/v1/history`, by which a node checks its data directory against its peers.
 
+use std::collections::BTreeSet;
+
 use consensus::{GroupId, Index, NodeId, Raft, Term};
 use serde::{Deserialize, Serialize};
 use storage::Wal;
@@ -25,6 +27,9 @@ pub(crate) struct Summary {
     pub(crate) has_leader: bool,
     /// The node has passed its own startup checks.
     pub(crate) is_verified: bool,
+    /// Groups that those checks could not load. Peers see [`GroupPosition::is_corrupt`].
+    #[serde(skip)]
+    pub(crate) corrupt: BTreeSet<GroupId>,
 }
 
 /// The response body.
@@ -50,6 +55,12 @@ pub(crate) struct GroupPosition {
     /// running or has no membership yet.
     pub(crate) voter_sets: Vec<Vec<NodeId>>,
     pub(crate) learners: Vec<NodeId>,
+    /// The node's own fence, which is ahead of `last` while it catches up after a loss.
+    #[serde(default)]
+    pub(crate) forgotten: (Term, Index),
+    /// The replica is corrupt: it cannot supply entries, and may have had more than `last`.
+    #[serde(default)]
+    pub(crate) is_corrupt: bool,
 }
 
 impl GroupPosition {
@@ -64,6 +75,7 @@ impl GroupPosition {
             last: (raft.term_at(status.last).unwrap_or_default(), status.last),
             voter_sets: sets.collect(),
             learners: membership.learners.iter().copied().collect(),
+            ..Self::default()
         }
     }
 

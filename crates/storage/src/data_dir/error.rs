@@ -70,7 +70,8 @@ pub enum DataDirError {
     #[error(
         "data directory {} is incomplete: `{part}` is missing or empty, so this node could serve \
          outdated data. Put it back or mount its volume. If it is lost, keep this directory and \
-         replace the node from a healthy cluster, or restore a backup into a new directory",
+         replace the node from a healthy cluster, restore a backup into a new directory, or run \
+         this program's `salvage` command",
         dir.display()
     )]
     MissingPart {

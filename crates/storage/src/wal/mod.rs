@@ -2,8 +2,8 @@
 //!
 //! - Write path: `writer` (group commit), `admission`, `log`, `batch`, `direct_io`, `segments`.
 //! - Read path: `view`, `index`, `read`.
-//! - Background work: `housekeeping`, `rewrite`.
-//! - Startup: `recovery`, `newest_marker`, `source`.
+//! - Background work: `housekeeping`, `rewrite`, `repair`.
+//! - Startup: `recovery`, `durable_mark`, `loss_marker`, `newest_marker`, `source`.
 //! - On-disk format: `format`, `checkpoint`, `cold`, `codec`.
 
 mod writer;
@@ -14,10 +14,13 @@ mod admission;
 mod segments;
 
 mod housekeeping;
+mod repair;
 mod rewrite;
 
 mod recovery;
 
+mod durable_mark;
+mod loss_marker;
 mod newest_marker;
 
 mod read;
@@ -46,6 +49,7 @@ pub use housekeeping::{Job, JobControl, JobDone};
 pub use log::Log;
 pub use newest_marker::WalFiles;
 pub use recovery::Recovery;
+pub use repair::{OfflineGroup, OfflineLog, RepairSession};
 pub use stats::Stats;
 pub use view::LogView;
 pub use writer::DurableLsn;
@@ -54,6 +58,8 @@ use crate::config::Config;
 use crate::error::{Fault, OpenError, ReadError, SubmitError, WriteError};
 use crate::file_system::FileSystem;
 use crate::types::{Durable, GroupState, IoToken, Write};
+use loss_marker::LossMarker;
+use recovery::OnLoss;
 use writer::{PanicGuard, Shared, Writer, run_jobs};
 
 /// A shared handle to the log. Dropping the last clone flushes the queue and unlocks the directory.
@@ -64,6 +70,7 @@ pub struct Wal {
 
 struct Threads {
     shared: Arc<Shared>,
+    loss: LossMarker,
     writer: Option<JoinHandle<()>>,
     worker: Option<JoinHandle<()>>,
 }
@@ -84,13 +91,47 @@ impl Wal {
     /// Opens or creates the log in `dir`, locks the directory, and starts the writer and
     /// housekeeping threads. Blocks on the disk.
     ///
-    /// The log opens even if some groups are corrupt: see [`Recovery::faulty`].
+    /// The log opens even if some groups are corrupt: see [`Recovery::faulty`]. If it has
+    /// [lost writes](Self::lost_writes), it is left unchanged and the error is
+    /// [`OpenError::Corrupt`].
     pub fn open(
         file_system: Arc<dyn FileSystem>,
         dir: &Path,
         config: Config,
     ) -> Result<(Self, Recovery), OpenError> {
-        let (mut log, recovery) = Log::open(file_system, dir, config)?;
+        Self::open_with(file_system, dir, config, OnLoss::Fail)
+    }
+
+    /// Like [`open`](Self::open), but a log that has lost writes opens in the newest state that is
+    /// left, which may be empty. The caller must check [`lost_writes`](Self::lost_writes).
+    pub fn open_for_repair(
+        file_system: Arc<dyn FileSystem>,
+        dir: &Path,
+        config: Config,
+    ) -> Result<(Self, Recovery), OpenError> {
+        Self::open_with(file_system, dir, config, OnLoss::Record)
+    }
+
+    /// Returns the position from which synced writes are missing, because the newest segment was
+    /// shortened, overwritten or deleted. Any group may lack acknowledged entries and votes, or be
+    /// absent. The result survives restarts until [`clear_lost_writes`](Self::clear_lost_writes).
+    #[must_use]
+    pub fn lost_writes(&self) -> Option<Fault> {
+        self.threads.loss.get()
+    }
+
+    /// Records that the caller has durably repaired or accepted the loss. Blocks on the disk.
+    pub fn clear_lost_writes(&self) -> std::io::Result<()> {
+        self.threads.loss.clear()
+    }
+
+    fn open_with(
+        file_system: Arc<dyn FileSystem>,
+        dir: &Path,
+        config: Config,
+        on_loss: OnLoss,
+    ) -> Result<(Self, Recovery), OpenError> {
+        let (mut log, recovery, loss) = Log::open_with(file_system, dir, config, on_loss)?;
         let shared = Arc::new(Shared::new(&mut log));
         let (writer, jobs) = Writer::new(log, Arc::clone(&shared));
         let spawn = |name: &str, run: Box<dyn FnOnce() + Send>| {
@@ -104,7 +145,7 @@ impl Wal {
         let worker_shared = Arc::clone(&shared);
         let panic_guard = || PanicGuard { shared: Arc::clone(&shared), dir: dir.to_owned() };
         let (writer_guard, worker_guard) = (panic_guard(), panic_guard());
-        let mut threads = Threads { shared, writer: None, worker: None };
+        let mut threads = Threads { shared, loss, writer: None, worker: None };
         let housekeep = move || {
             let _guard = worker_guard;
             run_jobs(&worker_shared, &jobs);
@@ -166,7 +207,8 @@ impl Wal {
     /// Reads live entries starting at `from`, skipping compacted ones: up to `max_bytes` of
     /// payload, but at least one entry if any exists. Blocks on the disk on a tail cache miss.
     ///
-    /// A corrupt entry is never returned; its group becomes faulty.
+    /// A corrupt entry is never returned; its group becomes faulty, unless a
+    /// [`RepairSession`] repairs it.
     pub fn read(
         &self,
         group: GroupId,

@@ -50,7 +50,7 @@ impl NewestMarker {
     }
 }
 
-fn parse_marker(name: &str) -> Option<u64> {
+pub(crate) fn parse_marker(name: &str) -> Option<u64> {
     u64::from_str_radix(name.strip_suffix(SUFFIX)?, 16).ok()
 }
 

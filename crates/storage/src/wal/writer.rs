@@ -13,13 +13,16 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::admission::{Admission, WriteClass, encoded_len};
+use super::durable_mark::DurableMark;
 use super::housekeeping::{Job, JobControl, JobDone};
 use super::log::Log;
 use super::newest_marker::NewestMarker;
+use super::repair::Replacement;
 use super::stats::Stats;
 use super::view::LogView;
 use crate::config::Config;
 use crate::error::{Fault, SubmitError, WriteError};
+use crate::file_system::FileSystem;
 use crate::types::{Durable, IoToken, Write};
 
 /// Interval between allocation attempts while the disk is full.
@@ -46,6 +49,7 @@ impl DurableLsn {
 /// The state that the handles, the writer and the housekeeping thread share.
 pub(crate) struct Shared {
     pub(crate) view: LogView,
+    pub(crate) file_system: Arc<dyn FileSystem>,
     pub(crate) config: Config,
     pub(crate) lsn: DurableLsn,
     queue: Mutex<Queue>,
@@ -67,6 +71,7 @@ struct Queue {
     done: Option<JobDone>,
     /// Number of spares to keep; the owner of the log needs the space of the others.
     shrink_to: Option<usize>,
+    replacement: Option<Replacement>,
     stopping: bool,
     failed: bool,
     stats: Stats,
@@ -109,12 +114,14 @@ impl Shared {
             space: SpaceCheck::of(log),
             done: None,
             shrink_to: None,
+            replacement: None,
             stopping: false,
             failed: false,
             stats: log.stats(),
         };
         Self {
             view: log.view(),
+            file_system: Arc::clone(&log.file_system),
             config: log.config.clone(),
             lsn: DurableLsn(Arc::new(AtomicU64::new(log.active.position.lsn))),
             queue: Mutex::new(queue),
@@ -176,6 +183,7 @@ impl Shared {
     /// Rejects further submits and notifies all waiters.
     fn fail(&self, error: Arc<WriteError>) {
         self.queue().failed = true;
+        self.queue().replacement = None;
         self.failure.send_modify(|failure| {
             failure.get_or_insert_with(|| Arc::clone(&error));
         });
@@ -200,6 +208,12 @@ impl Shared {
         self.wake.notify_one();
     }
 
+    pub(crate) fn replace(&self, replacement: Replacement) {
+        let mut queue = self.queue();
+        queue.replacement = (!queue.failed).then_some(replacement);
+        self.wake.notify_one();
+    }
+
     fn job_done(&self, done: JobDone) {
         self.queue().done = Some(done);
         self.wake.notify_one();
@@ -210,6 +224,7 @@ pub(crate) struct Writer {
     shared: Arc<Shared>,
     log: Log,
     newest: NewestMarker,
+    mark: DurableMark,
     jobs: SyncSender<Job>,
     /// The time of the last allocation attempt on a full disk.
     retried: Instant,
@@ -247,7 +262,7 @@ impl Writer {
         // The log issues one job at a time, so sending never blocks.
         let (jobs, receiver) = sync_channel(1);
         let newest = NewestMarker::open(&log);
-        (Self { shared, log, newest, jobs, retried: now() }, receiver)
+        (Self { shared, log, newest, mark: DurableMark::default(), jobs, retried: now() }, receiver)
     }
 
     /// Runs until the handles are gone or the log fails.
@@ -260,6 +275,7 @@ impl Writer {
     fn write_until_stopped(&mut self) -> Result<(), Arc<WriteError>> {
         loop {
             self.retry_allocation()?;
+            self.log.seal_damaged_segment()?;
             self.dispatch_job()?;
             let input = self.take();
             let is_last = input.stopping && input.submits.is_empty();
@@ -281,7 +297,8 @@ impl Writer {
         let mut queue = self.shared.queue();
         loop {
             let idle = queue.submits.is_empty() && queue.done.is_none() && !queue.stopping;
-            if !idle || queue.shrink_to.is_some() || self.log.staged_bytes() > 0 {
+            let has_request = queue.shrink_to.is_some() || queue.replacement.is_some();
+            if !idle || has_request || self.log.staged_bytes() > 0 {
                 break;
             }
             let Some(max_wait) = max_wait else {
@@ -298,6 +315,9 @@ impl Writer {
         }
         if let Some(spares) = queue.shrink_to.take() {
             self.log.release_spares(spares);
+        }
+        if let Some(replacement) = queue.replacement.take() {
+            self.log.housekeeping.replacement = Some(replacement);
         }
         let mut input = Input {
             submits: VecDeque::new(),
@@ -329,6 +349,7 @@ impl Writer {
             let start = now();
             let token = self.log.flush()?;
             self.log.stats.last_fsync = start.elapsed();
+            self.mark.advance(&*self.log.file_system, &self.log.dir, self.log.active.position.lsn);
             self.publish(token, input.bytes)
         } else {
             if input.is_idle {

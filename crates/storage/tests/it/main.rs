@@ -11,6 +11,8 @@ mod crash;
 mod disk_matrix;
 #[cfg(test)]
 mod full_disk;
+#[cfg(test)]
+mod lost_writes;
 #[cfg(all(test, feature = "mutants"))]
 mod mutants;
 #[cfg(test)]

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::error::OpenError;
 use crate::file_system::{File, FileSystem};
 use crate::wal::format::{BadHeader, HEADERS_LEN, SegmentHeader, VERSION, file_name, parse_name};
+use crate::wal::newest_marker::parse_marker;
 use crate::wal::segments::Spare;
 
 /// The log's files in a directory. Files with other names are ignored.
@@ -14,6 +15,8 @@ use crate::wal::segments::Spare;
 pub(crate) struct Files {
     pub(crate) hot: Vec<u64>,
     pub(crate) cold: Vec<u64>,
+    /// The segment that the marker file names as the newest.
+    pub(crate) marked: Option<u64>,
     spares: Vec<String>,
     unfinished: Vec<String>,
     /// A number above that of every file.
@@ -31,6 +34,7 @@ impl Files {
                 }
                 (None, Some(_)) if name.ends_with(".spare") => files.spares.push(name),
                 (None, Some(_)) if name.ends_with(".new") => files.unfinished.push(name),
+                _ if parse_marker(&name).is_some() => files.marked = files.marked.max(number),
                 _ => continue,
             }
             files.next_number = files.next_number.max(number.unwrap_or(0).saturating_add(1));

@@ -5,10 +5,13 @@
 //!
 //! **Invariant:** only a torn last batch is truncated. Corrupt data stays on disk, and every group
 //! that lost acknowledged data is reported as faulty, with file and offset.
+//!
+//! **Invariant:** if synced writes are missing from the end of the log, no segment is changed
+//! before the [`LossMarker`] is durable.
 
-mod files;
+pub(super) mod files;
 mod locate;
-mod scan;
+pub(super) mod scan;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -23,12 +26,14 @@ use super::admission::Admission;
 use super::batch::{BatchBuffer, Position};
 use super::checkpoint::{self, Checkpoint};
 use super::direct_io::BlockWriter;
+use super::durable_mark::DurableMark;
 use super::format::{HEADERS_LEN, Kind, SegmentHeader, file_name};
 use super::housekeeping::Housekeeping;
 use super::index::state::{EntryLocation, OpenFile, Segment, State};
 use super::log::Log;
+use super::loss_marker::LossMarker;
 use super::segments::{ActiveSegment, SegmentHead, activate, create_spare, spare_size};
-use super::source::FileSource;
+use super::source::{FileSource, Source as _};
 use super::stats::Stats;
 use super::view::LogView;
 use crate::config::Config;
@@ -50,6 +55,17 @@ pub struct Recovery {
 
 const LOCK_FILE: &str = "LOCK";
 
+/// The treatment of a log that has lost synced writes from its end.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum OnLoss {
+    /// Opens it like a log with a torn tail.
+    Ignore,
+    /// Returns an error.
+    Fail,
+    /// Records the loss and opens the newest state that is left.
+    Record,
+}
+
 impl Log {
     /// Opens the log in `dir`, or creates it. Takes the directory lock.
     pub fn open(
@@ -57,6 +73,16 @@ impl Log {
         dir: &Path,
         config: Config,
     ) -> Result<(Self, Recovery), OpenError> {
+        let (log, recovery, _) = Self::open_with(file_system, dir, config, OnLoss::Ignore)?;
+        Ok((log, recovery))
+    }
+
+    pub(crate) fn open_with(
+        file_system: Arc<dyn FileSystem>,
+        dir: &Path,
+        config: Config,
+        on_loss: OnLoss,
+    ) -> Result<(Self, Recovery, LossMarker), OpenError> {
         config.validate().map_err(OpenError::Config)?;
         file_system.create_dir_all(dir).map_err(io_error("create", dir))?;
         let lock_path = dir.join(LOCK_FILE);
@@ -64,16 +90,20 @@ impl Log {
         let lock = lock.ok_or_else(|| OpenError::Locked { dir: dir.to_owned() })?;
         let files = Files::list(&*file_system, dir)?;
         let mut recoverer = Recoverer {
+            on_loss,
+            loss: LossMarker::load(Arc::clone(&file_system), dir).map_err(io_error("read", dir))?,
+            durable_lsn: DurableMark::read(&*file_system, dir),
             file_system,
             dir: dir.to_owned(),
             state: State::new(config.cache_bytes),
             config,
             recovery: Recovery::default(),
         };
-        let active = match files.hot.last() {
-            Some(newest) => recoverer.recover(*newest, &files)?,
-            None => recoverer.create(&files)?,
-        };
+        let active = recoverer.recover_newest(&files)?;
+        if on_loss == OnLoss::Record && recoverer.loss.get().is_some() {
+            DurableMark::reset(&*recoverer.file_system, dir, active.position.lsn)
+                .map_err(io_error("write to", dir))?;
+        }
         recoverer.finish(active, files, lock)
     }
 }
@@ -85,14 +115,54 @@ pub(crate) struct Recoverer {
     config: Config,
     pub(crate) state: State,
     pub(crate) recovery: Recovery,
+    on_loss: OnLoss,
+    loss: LossMarker,
+    /// The LSN that the log is known to have reached.
+    durable_lsn: u64,
 }
 
 impl Recoverer {
+    /// Recovers from the newest readable segment. Each segment describes a complete state.
+    fn recover_newest(&mut self, files: &Files) -> Result<ActiveSegment, OpenError> {
+        if let Some(Fault { file, offset }) = self.loss.get() {
+            self.report_loss(file, offset)?;
+        }
+        if let Some(marked) = files.marked.filter(|marked| Some(marked) > files.hot.last()) {
+            self.report_loss(file_name(marked, false), 0)?;
+        }
+        for number in files.hot.iter().rev() {
+            match self.recover(*number, files) {
+                Err(OpenError::Corrupt { offset, .. }) if self.on_loss == OnLoss::Record => {
+                    self.report_loss(file_name(*number, false), offset)?;
+                }
+                recovered => return recovered,
+            }
+        }
+        self.create(files)
+    }
+
+    /// Handles the loss of the synced writes from `offset` in `file` on.
+    fn report_loss(&self, file: String, offset: u64) -> Result<(), OpenError> {
+        match self.on_loss {
+            OnLoss::Ignore => Ok(()),
+            OnLoss::Fail => Err(OpenError::Corrupt { file: self.dir.join(file), offset }),
+            OnLoss::Record => {
+                tracing::error!(file, offset, "write-ahead log is corrupt: synced writes are lost");
+                self.loss.set(Fault { file, offset }).map_err(io_error("write to", &self.dir))
+            }
+        }
+    }
+
     fn create(&mut self, files: &Files) -> Result<ActiveSegment, OpenError> {
         if let Some(cold) = files.cold.first() {
             // The hot segments, whose checkpoints describe the cold ones, have been deleted.
-            let file = self.dir.join(file_name(*cold, true));
-            return Err(OpenError::Corrupt { file, offset: 0 });
+            let name = file_name(*cold, true);
+            if self.on_loss != OnLoss::Record {
+                return Err(OpenError::Corrupt { file: self.dir.join(name), offset: 0 });
+            }
+            self.report_loss(name, 0)?;
+        } else if self.durable_lsn > 0 && self.loss.get().is_none() {
+            self.report_loss("*.wal".to_owned(), 0)?;
         }
         self.next_segment(files.next_number, Position { at: 0, lsn: 1, chain: 0 })
     }
@@ -136,6 +206,11 @@ impl Recoverer {
 
         let scanned =
             self.replay(&mut source, &header, position).map_err(io_error("read", &path))?;
+        if scanned.end.lsn < self.durable_lsn
+            || is_shortened(&mut source, &header, &scanned).map_err(io_error("read", &path))?
+        {
+            self.report_loss(name.clone(), scanned.end.at)?;
+        }
         active.position = scanned.end;
         if let Some(segment) = self.state.segments.get_mut(&newest) {
             segment.end = scanned.end.at;
@@ -144,7 +219,8 @@ impl Recoverer {
         self.repair_tail(&active, &header, &scanned).map_err(io_error("write", &path))?;
         Locator::new(self).locate(newest)?;
         self.report_faulty();
-        if scanned.corruption.is_empty() {
+        let is_newest = files.hot.last() == Some(&newest) && files.marked <= Some(newest);
+        if scanned.corruption.is_empty() && is_newest {
             return Ok(active);
         }
         // Continue in a new segment, so that the corrupt one is preserved for repair.
@@ -236,8 +312,10 @@ impl Recoverer {
     ) -> io::Result<()> {
         if let Some(until) = scanned.torn_until {
             let at = scanned.end.at;
-            tracing::warn!(file = active.file_name(), offset = at, "truncated a torn WAL tail");
-            self.recovery.torn = Some(Fault { file: active.file_name(), offset: at });
+            if self.loss.get().is_none() {
+                tracing::warn!(file = active.file_name(), offset = at, "truncated a torn WAL tail");
+                self.recovery.torn = Some(Fault { file: active.file_name(), offset: at });
+            }
             if header.zeroed {
                 let len = usize::try_from(until - at).map_err(io::Error::other)?;
                 active.open.file.write_at(&vec![0; len], at)?;
@@ -270,12 +348,15 @@ impl Recoverer {
         mut active: ActiveSegment,
         files: Files,
         lock: Box<dyn Lock>,
-    ) -> Result<(Log, Recovery), OpenError> {
+    ) -> Result<(Log, Recovery, LossMarker), OpenError> {
         active.size = active.open.file.size().map_err(io_error("read", &self.dir))?;
         self.state.segments.insert(active.number, active.segment());
         self.state.recount();
+        // The lost writes may have referred to any segment, so all are kept until the repair.
+        let keeps_all = self.loss.get().is_some();
         let is_referenced = |number: u64, cold: bool| {
-            self.state.segments.get(&number).is_some_and(|segment| segment.cold == cold)
+            keeps_all
+                || self.state.segments.get(&number).is_some_and(|segment| segment.cold == cold)
         };
         let needed = spare_size(self.config.segment_bytes, active.start);
         let spares = files.clean_up(&*self.file_system, &self.dir, needed, is_referenced)?;
@@ -299,8 +380,21 @@ impl Recoverer {
             stats: Stats::default(),
             _lock: lock,
         };
-        Ok((log, self.recovery))
+        Ok((log, self.recovery, self.loss))
     }
+}
+
+/// Returns true if the file ends within a batch. Segments are preallocated, so no crash does that.
+fn is_shortened(
+    source: &mut FileSource,
+    header: &SegmentHeader,
+    scanned: &ScanResult,
+) -> io::Result<bool> {
+    if scanned.torn_until.is_none() {
+        return Ok(false);
+    }
+    let batch = read_batch(source, header.salt, scanned.end.at)?;
+    Ok(matches!(batch, BatchRead::Broken { end, .. } if end > source.size()))
 }
 
 fn open_error(error: WriteError) -> OpenError {
