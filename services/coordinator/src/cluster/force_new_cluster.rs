@@ -14,7 +14,11 @@ pub(crate) async fn recover(
 ) -> Result<(), StartError> {
     let settings = &context.config;
     let (survivor, bump_revision) = (local.groups.node().0, settings.force_bump_revision);
+    let is_default = bump_revision == Settings::default().force_bump_revision;
+    let now_ms = context.clock.unix_ms();
     let fork = move |store: Store| {
+        let bump_revision =
+            if is_default { store.bump_within_clock(bump_revision, now_ms) } else { bump_revision };
         let (cluster_id, _) = uuid::Uuid::new_v4().as_u64_pair();
         let last_revision = store.revision().0;
         let restoring = Restoring { cluster_id, bump_revision, mark_compacted: false };

@@ -18,7 +18,9 @@ use super::params::{Params, check_key, invalid};
 use super::wire::{attached, key_value};
 use super::{App, Authenticated, quorum_loss};
 use crate::error::ToProblem as _;
-use crate::store::{self, Denied, KeyRange, Record, Revision, Store, WatchFilter};
+use crate::store::{
+    self, Denied, HistoryCompacted, KeyRange, Record, Revision, Store, WatchFilter,
+};
 use crate::watch::cache::{CachedReader, Encoding, WatchSpec};
 use crate::watch::watcher::{Reader, WatchUpdate, Watcher};
 
@@ -82,16 +84,27 @@ pub(super) async fn watch(
     stream.open(&app, from).await
 }
 
-/// Returns the first revision to report. `Last-Event-ID` overrides `from_revision`, because it is
+/// The start of a watch that the client has requested.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum WatchStart {
+    /// The first revision to report, which may be in the future.
+    At(Revision),
+    /// The ID of the last event that the client has received.
+    After(Revision),
+}
+
+/// Returns the requested start. `Last-Event-ID` overrides `from_revision`, because it is
 /// what a reconnecting client has received.
-pub(super) fn start(params: &Params, headers: &HeaderMap) -> Result<Option<Revision>, Problem> {
+pub(super) fn start(params: &Params, headers: &HeaderMap) -> Result<Option<WatchStart>, Problem> {
     let requested = params.number("from_revision")?.map(Revision);
     if requested == Some(Revision(0)) {
         return Err(invalid("from_revision must be at least 1; omit it to watch only new changes"));
     }
-    let Some(last_id) = sse::last_event_id(headers) else { return Ok(requested) };
+    let Some(last_id) = sse::last_event_id(headers) else {
+        return Ok(requested.map(WatchStart::At));
+    };
     match last_id.parse::<u64>() {
-        Ok(last_id) if last_id < u64::MAX => Ok(Some(Revision(last_id).next())),
+        Ok(last_id) if last_id < u64::MAX => Ok(Some(WatchStart::After(Revision(last_id)))),
         _ => Err(invalid("Last-Event-ID must be a revision, as sent in the `id` of an event")),
     }
 }
@@ -106,10 +119,22 @@ pub(super) struct SseWatch<E> {
 
 impl<E: Fn(&store::Event) -> Option<Event> + Clone + Send + 'static> SseWatch<E> {
     /// Streams the changes starting at `from`. Fails with 410 if that history is compacted.
-    pub(super) async fn open(self, app: &App, from: Option<Revision>) -> Result<Response, Problem> {
+    pub(super) async fn open(
+        self,
+        app: &App,
+        from: Option<WatchStart>,
+    ) -> Result<Response, Problem> {
         quorum_loss::check(app)?;
         let store = app.snapshot_to_read(&self.spec.filter.range).await?;
-        let from = from.unwrap_or(store.revision().next());
+        let from = match from {
+            None => store.revision().next(),
+            Some(WatchStart::At(revision)) => revision,
+            // The snapshot is linearizable, so only a replaced history can have issued this ID.
+            Some(WatchStart::After(last)) if last > store.revision() => {
+                return Err(HistoryCompacted { oldest: store.revision().next() }.problem());
+            }
+            Some(WatchStart::After(last)) => last.next(),
+        };
         store.mvcc.check_watch(from).map_err(|error| error.problem())?;
         Ok(self.stream(app, &store, Some(from), |_| false))
     }

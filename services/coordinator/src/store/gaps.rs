@@ -16,6 +16,13 @@ const MIN_PLAUSIBLE_MICROS: u64 = 1 << 50;
 /// Keeps revisions far below the limit of etcd's signed integers, even if the clock is wrong.
 const MAX_PLAUSIBLE_MICROS: u64 = 1 << 61;
 
+/// Returns how far the time in microseconds is ahead of `revision`, if it is plausible and ahead.
+pub(super) fn distance_to_clock(revision: Revision, unix_ms: u64) -> Option<u64> {
+    let micros = unix_ms.saturating_mul(1000);
+    let is_plausible = (MIN_PLAUSIBLE_MICROS..=MAX_PLAUSIBLE_MICROS).contains(&micros);
+    (is_plausible && micros > revision.0).then(|| micros - revision.0)
+}
+
 /// The revisions strictly between `after` and `resume` do not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Gap {
@@ -55,10 +62,8 @@ impl Gaps {
     /// Moves the end of the open gap, if there is one, to the time of the restore.
     pub(super) fn extend(&mut self, current: Revision, unix_ms: u64) {
         let Some(Gap { resume, .. }) = self.open_mut(current) else { return };
-        let micros = unix_ms.saturating_mul(1000);
-        let is_usable =
-            micros > resume.0 && (MIN_PLAUSIBLE_MICROS..=MAX_PLAUSIBLE_MICROS).contains(&micros);
-        resume.0 = if is_usable { micros } else { resume.0.saturating_add(FALLBACK_LEN) };
+        let len = distance_to_clock(*resume, unix_ms).unwrap_or(FALLBACK_LEN);
+        resume.0 = resume.0.saturating_add(len);
     }
 
     /// Moves both ends of the open gap, if there is one, along with a revision bump. The lost

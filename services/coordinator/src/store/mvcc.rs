@@ -135,7 +135,8 @@ impl Mvcc {
                 Err(RevisionError::Future { asked: at, newest: self.revision })
             }
             Some(at) if at < self.compacted => {
-                Err(RevisionError::Compacted { oldest: self.compacted })
+                let lost = self.log.gaps.lost(self.compacted, self.revision);
+                Err(RevisionError::Compacted { oldest: lost.unwrap_or(self.compacted) })
             }
             Some(at) => match self.log.gaps.lost(at, self.revision) {
                 Some(oldest) => Err(RevisionError::Compacted { oldest }),

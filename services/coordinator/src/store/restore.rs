@@ -3,6 +3,7 @@
 use imbl::OrdSet;
 
 use super::Store;
+use super::gaps::distance_to_clock;
 use super::ids::Revision;
 
 /// Options for restoring a store from a backup.
@@ -42,6 +43,21 @@ impl Store {
         self.mvcc.log.gaps.extend(self.mvcc.revision, unix_ms);
     }
 
+    /// Reduces `bump` so that the revisions of a recently restored store do not overtake the clock.
+    /// The clock exceeds all lost revisions, and the next restore relies on that too.
+    pub(crate) fn bump_within_clock(&self, bump: u64, unix_ms: u64) -> u64 {
+        distance_to_clock(self.mvcc.next_revision(), unix_ms).map_or(bump, |max| bump.min(max))
+    }
+
+    /// Passes over the revisions of `count` lost writes, and discards the history before them.
+    pub(crate) fn skip_revisions(&mut self, count: u64) {
+        if count > 0 {
+            self.mvcc.revision = Revision(self.mvcc.next_revision().0 + count - 1);
+            // This cannot fail, because the revision is new.
+            let _compacted = self.mvcc.compact(self.mvcc.revision);
+        }
+    }
+
     /// Returns the same keys and users for a new cluster, with [renewed IDs](Self::renew_ids) and
     /// without alarms. Leases keep their remaining time.
     #[must_use]
@@ -79,7 +95,8 @@ impl Store {
 #[cfg(test)]
 mod tests {
     use super::super::{
-        AlarmKind, Command, HistoryCompacted, KeyRange, LeaseId, Op, Put, Stamp, Txn, WatchFilter,
+        AlarmKind, Command, HistoryCompacted, KeyRange, LeaseId, Op, Put, RevisionError, Stamp,
+        Txn, WatchFilter,
     };
     use super::*;
 
@@ -177,6 +194,29 @@ mod tests {
         let store = Store::decode(&store.encode()).unwrap();
         assert_eq!(steps(&store, SECOND + 2), [RESUME + 2, SECOND + 1].map(Revision));
         assert_eq!(steps(&store, 3), []);
+        assert_eq!(watch(&store, 3), Err(RESUME));
+        let compacted = RevisionError::Compacted { oldest: Revision(RESUME) };
+        assert_eq!(store.mvcc.check_revision(Some(Revision(3))), Err(compacted));
+    }
+
+    #[test]
+    fn bump_after_recent_restore_stops_at_clock() {
+        const BUMP: u64 = 1_000_000_000;
+        let now_ms = RESUME / 1000 + 60_000;
+        for writes in [0, 5] {
+            let mut store = with_gap();
+            (0..writes).for_each(|_| drop(store.apply(STAMP, put("a"))));
+            for unix_ms in [0, RESUME / 1000 - 1, now_ms + BUMP] {
+                assert_eq!(store.bump_within_clock(BUMP, unix_ms), BUMP);
+            }
+            let bump_revision = store.bump_within_clock(BUMP, now_ms);
+            store =
+                store.forced(Restoring { cluster_id: 3, bump_revision, mark_compacted: false }, 1);
+            store.apply(STAMP, put("a"));
+            assert_eq!(store.revision().0, now_ms * 1000);
+            assert!(watch(&store, RESUME + 100).is_err());
+        }
+        assert_eq!(backup().bump_within_clock(BUMP, now_ms), BUMP);
     }
 
     #[test]

@@ -149,7 +149,9 @@ impl Mvcc {
     /// Checks that a watch can start at `from`. It cannot if that history is compacted, or if the
     /// client has seen revisions that a restore lost.
     pub(crate) fn check_watch(&self, from: Revision) -> Result<(), HistoryCompacted> {
-        let lost = self.log.gaps.lost(Revision(from.0.saturating_sub(1)), self.revision);
+        // The compacted revision may itself lie in a gap.
+        let seen = Revision(from.max(self.compacted).0.saturating_sub(1));
+        let lost = self.log.gaps.lost(seen, self.revision);
         let compacted = (from < self.compacted).then_some(self.compacted);
         lost.max(compacted).map_or(Ok(()), |oldest| Err(HistoryCompacted { oldest }))
     }

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeSet;
 use std::path::Path;
+use std::time::Duration;
 
+use coordinator::Config;
 use raft_node::InitialState;
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use testkit::eventually;
 
 use crate::cluster_fixture::{Node, peers, send, start_all};
@@ -93,6 +96,76 @@ async fn node_restored_into_empty_volume_accepts_new_member() {
     nodes[1].config.cluster.members.initial_state = InitialState::Existing;
     start_all(&mut nodes[1..]).await;
     assert_eq!(send(nodes[1].get("/v1/kv/key")).await, (200, "v".into()));
+}
+
+/// Restarts `server` from `backup`, and returns the parent of its new data directory.
+pub(crate) async fn roll_back(server: &mut Server, backup: &[u8], arguments: &[&str]) -> TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("backup"), backup).unwrap();
+    let (is_ok, text) = restore(dir.path(), Path::new("new"), arguments);
+    assert!(is_ok, "{text}");
+    server.restart_in(dir.path().join("new")).await;
+    dir
+}
+
+async fn put(server: &Server) -> u64 {
+    server.put("/v1/kv/key", "v").await.json()["revision"].as_u64().unwrap()
+}
+
+#[tokio::test]
+async fn repeatedly_restored_node_compacts_on_request_by_count_and_by_age() {
+    for (history_revisions, history_seconds) in [(0, 0), (1, 0), (0, 1)] {
+        let config = Config { history_revisions, history_seconds, ..Config::default() };
+        let (mut server, mut dirs) = (Server::start_with(config).await, Vec::new());
+        for _ in 0..2 {
+            put(&server).await;
+            let backup = server.get("/v1/snapshot").await.body;
+            dirs.push(roll_back(&mut server, &backup, &[]).await);
+        }
+        let [first, _, last] = [put(&server).await, put(&server).await, put(&server).await];
+        if history_revisions + history_seconds == 0 {
+            let compacted = server.post("/v3/kv/compaction", json!({ "revision": last })).await;
+            assert_eq!(compacted.status, 200, "{}", compacted.text());
+        }
+        eventually("the history is compacted", async || {
+            server.clock.advance(Duration::from_secs(1));
+            server.get(&format!("/v1/kv/key?revision={first}")).await.status == 410
+        })
+        .await;
+        server.restart().await;
+        assert_eq!(put(&server).await, last + 1);
+        server.drain().await;
+    }
+}
+
+#[tokio::test]
+async fn etcd_watch_directly_after_first_write_is_not_canceled() {
+    let mut server = Server::start().await;
+    let backup = server.get("/v1/snapshot").await.body;
+    let _dir = roll_back(&mut server, &backup, &[]).await;
+    put(&server).await;
+    let create = json!({ "create_request": { "key": "a2V5" } }).to_string();
+    let mut watch = StreamReader::open(server.request("POST", "/v3/watch").body(create)).await;
+    assert_eq!(watch.message().await["created"], true);
+    let (revision, message) = (put(&server).await, watch.message().await);
+    assert_eq!(message["events"][0]["kv"]["mod_revision"], revision.to_string(), "{message}");
+}
+
+#[tokio::test]
+async fn event_id_and_page_revision_of_lost_history_are_rejected() {
+    for arguments in [&[][..], &["--bump-revision", "0"], &["--bump-revision", "100"]] {
+        let mut server = Server::start().await;
+        let backup = server.get("/v1/snapshot").await.body;
+        let [_, lost] = [put(&server).await, put(&server).await];
+        let _dir = roll_back(&mut server, &backup, arguments).await;
+        for _ in 0..2 {
+            let resume = server.request("GET", "/v1/watch?prefix=").header("last-event-id", lost);
+            assert_eq!(resume.send().await.unwrap().status(), 410, "{arguments:?}");
+            let page = server.get(&format!("/v1/kv?prefix=&start=a&revision={lost}")).await;
+            assert!([410, 416].contains(&page.status), "{}", page.text());
+            put(&server).await;
+        }
+    }
 }
 
 #[tokio::test]

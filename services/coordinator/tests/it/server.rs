@@ -86,6 +86,12 @@ impl Server {
         self.running = Some(start.await.unwrap());
     }
 
+    /// Stops the server without a drain and starts it on another data directory.
+    pub(crate) async fn restart_in(&mut self, data_dir: std::path::PathBuf) {
+        self.config.base.data_dir = data_dir;
+        self.restart().await;
+    }
+
     /// Stops the server gracefully, as SIGTERM does.
     pub(crate) async fn drain(&mut self) {
         if let Some(running) = self.running.take() {

@@ -201,12 +201,9 @@ async fn watchers_sharing_events_match_lone_watcher() {
     let watchers = (0..24).map(async |number: u64| {
         // Some watchers start at a future revision, and some resume in the middle of a shared
         // batch.
-        let request = server.request("GET", "/v1/watch?prefix=crowd/&from_revision=1");
         let last_id = if number.is_multiple_of(3) { 0 } else { number };
-        let request = match last_id {
-            0 => request,
-            id => request.header("last-event-id", id.to_string()),
-        };
+        let path = format!("/v1/watch?prefix=crowd/&from_revision={}", last_id + 1);
+        let request = server.request("GET", &path);
         let mut watch = StreamReader::open(request).await;
         let mut received = Vec::new();
         while received.last().and_then(|(id, ..): &EventFields| *id) != Some(end) {

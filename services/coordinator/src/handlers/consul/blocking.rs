@@ -12,6 +12,7 @@ use tokio::time::Instant;
 use super::call::Call;
 use super::error::failed;
 use super::params::Params;
+use crate::cluster::stalls::StallSignal;
 use crate::consul::Scope;
 use crate::error::Failure;
 use crate::store::{Revision, Snapshot};
@@ -51,6 +52,13 @@ pub(super) struct QueryResult {
 }
 
 impl QueryResult {
+    /// Returns true if the client's result at the index `known` may be outdated. A restore or a
+    /// forced recovery can lower the index, and Consul's clients then reset theirs.
+    fn supersedes(&self, known: Revision) -> bool {
+        let is_lost = || self.store.mvcc.check_watch(Revision(known.0.saturating_add(1))).is_err();
+        self.index > known || (self.index < known && is_lost())
+    }
+
     /// Adds the headers without which clients cannot parse the response, even a 404.
     pub(super) fn respond(&self, response: impl IntoResponse) -> Response {
         let mut response = response.into_response();
@@ -67,7 +75,7 @@ impl Call {
     /// Authorizes a read of `scope`, and waits as `?index` and `?wait` demand.
     pub(super) async fn query(&self, scope: Scope) -> Result<QueryResult, Problem> {
         let known = Revision(self.params.index()?);
-        self.query_until(scope, |result| result.index > known).await
+        self.query_until(scope, |result| result.supersedes(known)).await
     }
 
     /// Reads `scope` without waiting.
@@ -104,6 +112,7 @@ impl Call {
             end = end.min(deadline.into());
         }
         let (coordinator, is_stale) = (self.app.coordinator(), self.params.is_stale()?);
+        let stall = StallSignal { requires_leader: !is_stale, ..self.app.stall_signal() };
         let waiter = self.consul.wakeups.register(scope.topics());
         loop {
             let result = self.evaluate(scope, coordinator.recent().await)?;
@@ -116,7 +125,7 @@ impl Call {
                 () = tokio::time::sleep_until(end) => break,
                 () = self.app.draining().cancelled() => break,
                 // A lock holder must learn that this member can no longer see changes.
-                () = self.app.quorum().lost(), if !is_stale => return Err(failed(Failure::NoLeader)),
+                () = stall.clone().raised() => return Err(failed(Failure::NoLeader)),
             }
         }
         self.evaluate(scope, self.snapshot().await?)

@@ -269,7 +269,12 @@ impl WatchStream {
         // A node that has not applied any entry does not know whether authentication is enabled.
         let has_state = coordinator.cluster_id() != 0;
         if has_state && request.start_revision.0 != 0 && !coordinator.requires_auth() {
-            return Ok(coordinator.recent().await);
+            let store = coordinator.recent().await;
+            let from = Revision(request.start_revision.0.try_into().unwrap_or(0));
+            // A revision only seems lost if this node lags behind the first write after a restore.
+            if from <= store.revision() || store.mvcc.check_watch(from).is_ok() {
+                return Ok(store);
+            }
         }
         match coordinator.snapshot().await {
             Err(Failure::NoLeader) if has_state && !self.app.requires_leader => {

@@ -21,6 +21,8 @@ pub(super) struct Watcher {
     spec: Arc<WatchSpec>,
     /// The first change that has not been read.
     next: Position,
+    /// The revision of the store when the watch was created.
+    created_at: Revision,
     fragment: bool,
     /// The bytes that a gRPC message has announced and that are not encoded yet.
     announced_bytes: usize,
@@ -58,6 +60,7 @@ impl Watcher {
             next: Position::start_of(
                 convert::revision(request.start_revision).unwrap_or(now.next()),
             ),
+            created_at: now,
             fragment: request.fragment,
             announced_bytes: 0,
             progress_notify: request.progress_notify,
@@ -70,9 +73,12 @@ impl Watcher {
     }
 
     /// Returns true if the watch has read all of `store`. A watch that starts in a lost history has
-    /// not, so that its next read cancels it.
+    /// not, so that its next read cancels it. A published snapshot from before the watch cannot decide
+    /// that: until the first write after a restore, all later revisions count as lost.
     pub(super) fn is_caught_up(&self, store: &Store) -> bool {
-        store.revision() < self.next.revision && store.mvcc.check_watch(self.next.revision).is_ok()
+        store.revision() < self.next.revision
+            && (store.revision() < self.created_at
+                || store.mvcc.check_watch(self.next.revision).is_ok())
     }
 
     /// Returns true if the watch has read exactly up to the revision of `store`. Only then may it be

@@ -42,6 +42,22 @@ async fn change_or_delete_ends_wait_with_higher_index() {
 }
 
 #[tokio::test]
+async fn index_of_lost_history_does_not_block() {
+    for arguments in [&[][..], &["--bump-revision", "100"]] {
+        let mut consul = populated().await;
+        let backup = consul.server.get("/v1/snapshot").await.body;
+        consul.put("kv/app/a", "lost").await;
+        let query = format!("GET kv/app/a?raw&index={}", index(&consul.get("kv/app/a").await));
+        let _dir = crate::restore::roll_back(&mut consul.server, &backup, arguments).await;
+        for _ in 0..2 {
+            let request = consul.request(&query).timeout(testkit::TIMEOUT);
+            assert_eq!(consul.server.send(request).await.text(), "1");
+            consul.put("kv/other", "1").await;
+        }
+    }
+}
+
+#[tokio::test]
 async fn unrelated_changes_move_no_index() {
     let consul = populated().await;
     consul.put("agent/check/pass/service:w1", "").await;
