@@ -72,6 +72,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use chassis::config::Listener;
+use chassis::jobs::Jobs;
 use chassis::{Context, Service, StartError};
 use futures_util::FutureExt as _;
 use tokio::sync::Notify;
@@ -85,7 +86,6 @@ pub use coordinator::Coordinator;
 pub use error::{CommandError, Failure};
 use limits::Capacity;
 use maintenance::leader_init::LeaderInit;
-use maintenance::{Maintenance, Retention};
 use metrics::Metrics;
 use state_machine::clock::StoreClock;
 
@@ -134,22 +134,23 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let stop = || context.stop.clone();
     context.tasks.spawn(authn::refresh_tokens(coordinator.clone(), used_tokens, stop()));
     context.tasks.spawn(watch::notify::run(group, shared_store, subscribed, publish, stop()));
-    let maintenance = Maintenance {
-        coordinator: coordinator.clone(),
-        retention: Retention::of(config),
-        check: cluster::readiness::register(&context, &local.groups, &coordinator),
-        leader_init,
-    };
-    context.tasks.spawn(maintenance.run(stop()));
+    let jobs = Jobs::new(&context);
+    let check = cluster::readiness::register(&context, &local.groups, &coordinator);
+    maintenance::start(&jobs, &coordinator, config, leader_init, check);
+    jobs.spawn("repair", |_| local.groups.clone().repair());
+    chassis::scrub::spawn(&context, &jobs, config.scrub, Arc::new(local.groups.clone()));
     let max_checks = config.max_concurrent_checks;
     let trust = config.check_trust().map_err(StartError::new)?;
-    context.tasks.spawn(health_checks::run(coordinator.clone(), max_checks, trust, stop()));
+    jobs.spawn("health_checks", |job| {
+        health_checks::run(coordinator.clone(), max_checks, trust, job)
+    });
     context.tasks.spawn(member.clone().step_down_on_drain(context.draining.clone()));
 
     let removed = member.maintain(&context);
     let fenced = local.startup.fenced(&local.groups);
     let (failed, ended) = (local.groups.failed(), member.group.ended());
-    let app = handlers::App::new(coordinator.clone(), &member, member.monitor(&context), &context);
+    member.monitor(&context);
+    let app = handlers::App::new(coordinator.clone(), &member, &context);
     start_consul(&context, coordinator, &app, dns)?;
     context.listeners().serve(Listener::METRICS, handlers::monitoring_routes(app.clone()));
     let (public, fast_path) = handlers::public_routes(app);

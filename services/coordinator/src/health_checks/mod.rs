@@ -14,11 +14,12 @@ use std::time::Duration;
 
 use api::coordinator::InstanceStatus;
 use bytes::Bytes;
+use chassis::jobs::Job;
 use client::TlsConfig;
+use futures_util::FutureExt as _;
 use serde_json::json;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior};
-use tokio_util::sync::CancellationToken;
 
 use crate::coordinator::Coordinator;
 use crate::error::{CommandError, Failure};
@@ -34,12 +35,7 @@ use target::Target;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs the checks while this node is the leader. `trust` verifies the instances' certificates.
-pub(crate) async fn run(
-    coordinator: Coordinator,
-    max_slots: usize,
-    trust: TlsConfig,
-    stop: CancellationToken,
-) {
+pub(crate) async fn run(coordinator: Coordinator, max_slots: usize, trust: TlsConfig, job: Job) {
     let prober = Arc::new(Prober::new(trust));
     let mut checks = Checks { coordinator, schedule: Schedule::new(max_slots), loaded: None };
     let mut running = JoinSet::new();
@@ -50,8 +46,9 @@ pub(crate) async fn run(
             running.spawn(check(checks.coordinator.clone(), Arc::clone(&prober), probe));
         }
         tokio::select! {
-            () = stop.cancelled() => return,
-            _ = poll.tick() => checks.refresh().await,
+            _ = poll.tick() => {
+                let Ok(()) = job.run(checks.refresh().never_error()).await;
+            }
             Some(finished) = running.join_next() => if let Ok(probe) = finished {
                 checks.schedule.finish(&probe, Instant::now());
             },

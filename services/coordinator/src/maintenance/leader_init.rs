@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use chassis::StartError;
+use tokio::sync::watch;
 
 use crate::coordinator::Coordinator;
 use crate::error::Failure;
@@ -14,14 +15,19 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct LeaderInit {
     coordinator: Coordinator,
     /// The last term that was initialized.
-    term: Option<u64>,
+    term: watch::Sender<Option<u64>>,
     /// The time on the store's clock when that term was initialized.
     term_start_ms: u64,
 }
 
 impl LeaderInit {
     pub(crate) fn new(coordinator: Coordinator) -> Self {
-        Self { coordinator, term: None, term_start_ms: 0 }
+        Self { coordinator, term: watch::Sender::new(None), term_start_ms: 0 }
+    }
+
+    /// Subscribes to the last term that was initialized.
+    pub(super) fn initialized_term(&self) -> watch::Receiver<Option<u64>> {
+        self.term.subscribe()
     }
 
     /// Returns the store's time at the start of this node's term, or `None` if it is not the
@@ -37,14 +43,14 @@ impl LeaderInit {
             return Ok(false);
         }
         let term = self.coordinator.term();
-        if self.term != Some(term) {
+        if *self.term.borrow() != Some(term) {
             self.coordinator.start_clock();
             if self.coordinator.snapshot().await?.cluster_id() == 0 {
                 let (cluster_id, _) = uuid::Uuid::new_v4().as_u64_pair();
                 self.coordinator.command(Command::Found { cluster_id }).await?;
             }
             self.coordinator.command(Command::Resume).await?;
-            self.term = Some(term);
+            self.term.send_replace(Some(term));
             self.term_start_ms = self.coordinator.now_ms();
         }
         Ok(true)

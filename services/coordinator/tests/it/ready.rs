@@ -10,7 +10,7 @@ async fn every_named_check_passes() {
     let server = Server::start().await;
     let response = server.get("/readyz?verbose").await;
     assert_eq!(response.status, 200, "{}", response.text());
-    for name in ["data", "disk", "leader", "log", "started", "upkeep"] {
+    for name in ["data", "disk", "jobs", "leader", "log", "started", "upkeep"] {
         assert!(response.text().contains(&format!("[+]{name} ok")), "{}", response.text());
         assert_eq!(server.get(&format!("/readyz/{name}")).await.status, 200, "{name}");
     }
