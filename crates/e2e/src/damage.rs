@@ -1,12 +1,15 @@
-//! Corruption injection: bit flips in the files of a stopped service.
+//! Corruption injection: bit flips in the files of a service.
 
 use std::fs;
+use std::io::Read as _;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 /// Returns the WAL segments in a data directory, oldest first.
 #[must_use]
 pub fn segments(data_dir: &Path) -> Vec<PathBuf> {
-    files(&data_dir.join("wal"), "wal")
+    // The replica calls the directory `log`.
+    ["wal", "log"].iter().flat_map(|name| files(&data_dir.join(name), "wal")).collect()
 }
 
 /// Returns the snapshot files in a data directory.
@@ -33,11 +36,12 @@ fn files(dir: &Path, extension: &str) -> Vec<PathBuf> {
 ///
 /// If the file cannot be read or written, or contains only zeros.
 pub fn flip(file: &Path, draw: impl FnOnce(usize) -> usize) -> usize {
-    let mut bytes = fs::read(file).expect("the file is readable");
+    let mut handle = fs::File::options().read(true).write(true).open(file).expect("the file opens");
+    let mut bytes = Vec::new();
+    handle.read_to_end(&mut bytes).expect("the file is readable");
     let written = bytes.iter().rposition(|byte| *byte != 0).expect("the file is not empty") + 1;
     let from = draw(written);
     let at = (from..written).find(|at| bytes[*at] != 0).expect("the last byte is not zero");
-    bytes[at] ^= 0x10;
-    fs::write(file, bytes).expect("the file is writable");
+    handle.write_all_at(&[bytes[at] ^ 0x10], at as u64).expect("the file is writable");
     at
 }

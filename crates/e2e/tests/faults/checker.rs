@@ -219,7 +219,7 @@ fn counts<O, R>(history: &History<O, R>) -> Counts {
     (invocation_times, all().filter(|outcome| matches!(outcome, Outcome::Unknown)).count())
 }
 
-fn resolve_unknown<O: Clone, R: Clone>(
+pub(crate) fn resolve_unknown<O: Clone, R: Clone>(
     history: &History<O, R>,
     may_have_effect: impl Fn(&O) -> bool,
 ) -> History<O, R> {
@@ -233,7 +233,7 @@ fn resolve_unknown<O: Clone, R: Clone>(
     history.operations().iter().map(settle).collect()
 }
 
-fn search<M: Model>(model: &M, history: &History<M::Op, M::Ret>) -> Result<u64, String> {
+pub(crate) fn search<M: Model>(model: &M, history: &History<M::Op, M::Ret>) -> Result<u64, String> {
     match check(model, history, BUDGET) {
         Verdict::Linearizable { steps } => Ok(steps),
         Verdict::Violation(counterexample) => Err(counterexample.to_string()),

@@ -114,7 +114,11 @@ impl Cluster {
     /// Gives each member its own small disk, before the start. Reports a skip and returns
     /// `false` if that is not possible.
     pub(crate) fn give_disks(&mut self) -> bool {
-        let mount = |member: &Member| Disk::mount(&member.data_dir(), DISK);
+        self.give_disks_of(DISK)
+    }
+
+    pub(crate) fn give_disks_of(&mut self, size: &str) -> bool {
+        let mount = |member: &Member| Disk::mount(&member.data_dir(), size);
         self.disks = self.members.iter().map_while(mount).collect();
         self.has_disks()
     }

@@ -9,7 +9,7 @@
 //! history from each member, and [`checker`] compares it with the clients' history ([`record`]).
 //!
 //! [`mistakes`] adds operator mistakes, such as a wrong configuration or an old data directory, to
-//! the runs of all three services.
+//! the runs of all three services. [`soak`] runs all services together for a long time.
 //!
 //! A seed determines the workload and the choice of faults, but not the timing of the processes, so
 //! it reproduces the shape of a run and not its exact course. A failed run saves its history and
@@ -66,3 +66,5 @@ mod partition;
 mod pauses;
 #[cfg(test)]
 mod replica;
+#[cfg(test)]
+mod soak;

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use client::etcd::GrpcClient;
 use reqwest::Client;
+use reqwest::header::{AUTHORIZATION, HeaderMap};
 use tempfile::TempDir;
 use testkit::{Process, Signal, binary, free_ports};
 
@@ -67,8 +68,6 @@ impl Member {
         location: Location,
         settings: String,
     ) -> Self {
-        // Do not wait long for a connection that a partition has black-holed.
-        let client = Client::builder().no_proxy().connect_timeout(Duration::from_secs(1));
         let url = format!("http://{}:{}", location.address, location.port);
         Self {
             program: format!("quartet-{service}"),
@@ -79,9 +78,15 @@ impl Member {
             environment: Vec::new(),
             process: None,
             start_count: Arc::default(),
-            client: client.build().expect("a client"),
+            client: http_client(HeaderMap::new()),
             grpc: GrpcClient::new(&url, Arc::default()).expect("a valid URL"),
         }
+    }
+
+    /// Makes the member's HTTP client send a bearer token.
+    pub(crate) fn set_token(&mut self, token: &str) {
+        let value = format!("Bearer {token}").parse().expect("a valid header value");
+        self.client = http_client(HeaderMap::from_iter([(AUTHORIZATION, value)]));
     }
 
     /// Runs another binary of the same service from the next start on.
@@ -214,7 +219,7 @@ impl Member {
 
     /// The path of the service's binary.
     pub(crate) fn program(&self) -> PathBuf {
-        binary(&self.program)
+        program(&self.program)
     }
 
     pub(crate) fn location(&self) -> &Location {
@@ -278,4 +283,15 @@ impl Member {
     pub(crate) fn log(&self) -> String {
         fs::read_to_string(self.log_file()).unwrap_or_default()
     }
+}
+
+/// Returns the path of a program. `scripts/chaos` passes `QUARTET_BIN` on as `FAULTS_BIN`.
+pub(crate) fn program(name: &str) -> PathBuf {
+    std::env::var_os("FAULTS_BIN").map_or_else(|| binary(name), |bin| PathBuf::from(bin).join(name))
+}
+
+fn http_client(headers: HeaderMap) -> Client {
+    // Do not wait long for a connection that a partition has black-holed.
+    let client = Client::builder().no_proxy().connect_timeout(Duration::from_secs(1));
+    client.default_headers(headers).build().expect("a client")
 }

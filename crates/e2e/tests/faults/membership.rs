@@ -101,7 +101,7 @@ impl Replacement {
         let is_done = match self.next {
             Step::Remove => self.remove(endpoint).await,
             Step::Add => self.add(cluster, endpoint).await,
-            Step::Promote => self.promote(cluster, endpoint).await,
+            Step::Promote => promote(endpoint, cluster.members[self.number].name()).await,
             Step::Done => true,
         };
         if !is_done {
@@ -134,20 +134,17 @@ impl Replacement {
         let send = send(request).await;
         send.is_some_and(|(status, problem)| status == 201 || problem["code"] == "already-exists")
     }
+}
 
-    async fn promote(&self, cluster: &Cluster, endpoint: &Endpoint) -> bool {
-        let name = cluster.members[self.number].name();
-        let path = format!("/v1/cluster/members/{name}/promote");
-        if send(endpoint.request(Method::POST, &path))
-            .await
-            .is_some_and(|(status, _)| status == 200)
-        {
-            return true;
-        }
-        // An earlier promotion may have succeeded although its response was lost.
-        let member = find(endpoint, name).await;
-        member.is_some_and(|member| member["role"] != "learner" && member["started"] == true)
+/// Requests the promotion of a learner. Returns `true` if the member is a voter.
+pub(crate) async fn promote(endpoint: &Endpoint, name: &str) -> bool {
+    let path = format!("/v1/cluster/members/{name}/promote");
+    if send(endpoint.request(Method::POST, &path)).await.is_some_and(|(status, _)| status == 200) {
+        return true;
     }
+    // An earlier promotion may have succeeded although its response was lost.
+    let member = find(endpoint, name).await;
+    member.is_some_and(|member| member["role"] != "learner" && member["started"] == true)
 }
 
 /// Returns the entry of `name` in the member list of `endpoint`.

@@ -9,12 +9,13 @@ use serde_json::{Value, json};
 use sim::Rng;
 use testkit::eventually;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::record::{Record, WriteOutcome};
-use super::{QUEUE, TOPIC};
+use super::{QUEUE, TOPIC, get};
 use crate::cluster::Endpoint;
 use crate::load::Intensity;
+use crate::member::WAIT_TIMEOUT;
 
 /// After this long, the outcome of a request is unknown.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
@@ -22,7 +23,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(4);
 const SEND_INTERVAL: Duration = Duration::from_millis(15);
 const RETRY_DELAY: Duration = Duration::from_millis(20);
 
-pub(super) struct Load {
+pub(crate) struct Load {
     shared: Arc<Shared>,
     senders: JoinSet<()>,
     consumers: JoinSet<()>,
@@ -41,7 +42,7 @@ struct Shared {
 }
 
 impl Load {
-    pub(super) fn start(endpoints: &[Endpoint], intensity: Intensity, rng: &mut Rng) -> Self {
+    pub(crate) fn start(endpoints: &[Endpoint], intensity: Intensity, rng: &mut Rng) -> Self {
         let shared = Arc::new(Shared {
             endpoints: endpoints.to_vec(),
             record: Arc::default(),
@@ -52,23 +53,32 @@ impl Load {
             sends: AtomicBool::new(true),
             consumes: AtomicBool::new(true),
         });
-        let (mut senders, mut consumers) = (JoinSet::new(), JoinSet::new());
-        let clients_per_kind = match intensity {
+        let mut load = Self { shared, senders: JoinSet::new(), consumers: JoinSet::new() };
+        load.resume(rng);
+        load
+    }
+
+    /// Starts new clients, which continue the history of the earlier ones.
+    pub(crate) fn resume(&mut self, rng: &mut Rng) {
+        let Self { shared, senders, consumers } = self;
+        shared.sends.store(true, Ordering::Relaxed);
+        shared.consumes.store(true, Ordering::Relaxed);
+        let clients_per_kind = match shared.intensity {
             Intensity::Full => 2,
             Intensity::Light => 1,
         };
-        for client in 0..clients_per_kind {
-            senders.spawn(Arc::clone(&shared).send(format!("s{client}")));
-            senders.spawn(Arc::clone(&shared).send_deduplicated(format!("d{client}")));
-            senders.spawn(Arc::clone(&shared).publish(format!("u{client}")));
-            senders.spawn(Arc::clone(&shared).publish_idempotent(format!("p{client}")));
-            consumers.spawn(Arc::clone(&shared).consume(true, rng.fork()));
-            consumers.spawn(Arc::clone(&shared).consume(false, rng.fork()));
+        for _ in 0..clients_per_kind {
+            let client = shared.turn.fetch_add(1, Ordering::Relaxed);
+            senders.spawn(Arc::clone(shared).send(format!("s{client}")));
+            senders.spawn(Arc::clone(shared).send_deduplicated(format!("d{client}")));
+            senders.spawn(Arc::clone(shared).publish(format!("u{client}")));
+            senders.spawn(Arc::clone(shared).publish_idempotent(format!("p{client}")));
+            consumers.spawn(Arc::clone(shared).consume(true, rng.fork()));
+            consumers.spawn(Arc::clone(shared).consume(false, rng.fork()));
         }
-        Self { shared, senders, consumers }
     }
 
-    pub(super) fn record(&self) -> Arc<Mutex<Record>> {
+    pub(crate) fn record(&self) -> Arc<Mutex<Record>> {
         Arc::clone(&self.shared.record)
     }
 
@@ -100,12 +110,28 @@ impl Load {
     /// Stops the producers, after the retrying ones have completed their current message.
     pub(super) async fn end_sending(&mut self) {
         self.shared.sends.store(false, Ordering::Relaxed);
-        while let Some(ended) = self.senders.join_next().await {
+        while let Some(ended) =
+            timeout(WAIT_TIMEOUT, self.senders.join_next()).await.expect("retries succeed")
+        {
             ended.expect("a sender does not panic");
         }
     }
 
-    pub(super) async fn stop(&mut self) {
+    /// Stops all clients, after every acknowledged message has been delivered and no backlog remains.
+    pub(crate) async fn drain(&mut self, endpoint: &Endpoint) {
+        self.end_sending().await;
+        eventually("every acknowledged message is delivered and the backlog drains", || async {
+            let queue = get(endpoint, QUEUE).await;
+            let subscription = get(endpoint, &format!("{TOPIC}/subscriptions/all")).await;
+            let missing = self.shared.record().missing();
+            if missing == 0 && queue["stats"]["messages"] == 0 && subscription["stats"]["lag"] == 0
+            {
+                return Ok(());
+            }
+            sleep(self.shared.intensity.pause(RETRY_DELAY)).await;
+            Err(format!("{missing} messages are missing; {queue}; {subscription}"))
+        })
+        .await;
         self.shared.consumes.store(false, Ordering::Relaxed);
         while let Some(ended) = self.consumers.join_next().await {
             ended.expect("a consumer does not panic");
@@ -139,7 +165,7 @@ impl Shared {
                 self.record().acknowledged += 1;
                 (WriteOutcome::Done, success)
             }
-            429 | 503 => (WriteOutcome::Rejected, success),
+            429 | 503 | 507 => (WriteOutcome::Rejected, success),
             504 => (WriteOutcome::Unknown, success),
             other => panic!("{other}: {success}"),
         }

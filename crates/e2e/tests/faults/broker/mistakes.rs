@@ -124,7 +124,7 @@ impl Run {
                     .await;
                 replicas.push(read(endpoint, partition).await);
             }
-            let lengths: Vec<usize> = replicas.iter().map(Vec::len).collect();
+            let lengths: Vec<usize> = replicas.iter().map(|replica| replica.len()).collect();
             let are_equal = replicas.windows(2).all(|pair| pair[0] == pair[1]);
             assert!(
                 are_equal,

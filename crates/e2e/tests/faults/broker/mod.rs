@@ -1,7 +1,7 @@
 //! Brokers under faults. Producers and consumers record their results, and every acknowledged
 //! message must be delivered in the end.
 
-mod load;
+pub(crate) mod load;
 mod mistakes;
 mod record;
 
@@ -20,6 +20,7 @@ use crate::load::Intensity;
 use crate::network::{Kind, MEMBERS, around, between};
 use crate::record::{Evidence, Recorder};
 use load::Load;
+use record::Partition;
 
 const QUEUE: &str = "/v1/queues/work";
 const TOPIC: &str = "/v1/topics/log";
@@ -73,15 +74,7 @@ impl Run {
         let evidence = Evidence(recorder);
         cluster.start().await;
         let endpoints = cluster.endpoints();
-        eventually("all brokers know each other", || async {
-            let view = get(&endpoints[0], "/v1/cluster").await;
-            view["brokers"].as_array().is_some_and(|brokers| brokers.len() == MEMBERS)
-        })
-        .await;
-        put(&endpoints[0], QUEUE, json!({ "ack_deadline_seconds": 2 })).await;
-        put(&endpoints[0], TOPIC, json!({ "partitions": PARTITIONS })).await;
-        let all = format!("{TOPIC}/subscriptions/all");
-        put(&endpoints[0], &all, json!({ "ack_deadline_seconds": 2, "start": "earliest" })).await;
+        create_resources(&endpoints[0]).await;
         let mut rng = Rng::new(seed);
         let load = Load::start(&endpoints, intensity, &mut rng);
         let run = Self { _evidence: evidence, name, cluster, load, rng, gaps: Vec::new() };
@@ -190,18 +183,13 @@ impl Run {
         self.cluster.network.heal();
         self.cluster.ready().await;
         let endpoints = self.cluster.endpoints();
-        self.load.end_sending().await;
-        let record = self.load.record();
-        eventually("everything acknowledged has arrived, and the queue is empty", || async {
-            let queue = get(&endpoints[0], QUEUE).await;
-            let left = record.lock().expect("mutex is not poisoned").missing();
-            left == 0 && queue["stats"]["messages"] == 0
-        })
-        .await;
-        self.load.stop().await;
-        let mut stored = Vec::new();
-        for partition in 0..PARTITIONS {
-            stored.push(read(&endpoints[partition as usize % MEMBERS], partition).await);
+        self.load.drain(&endpoints[0]).await;
+        let (record, stored) = (self.load.record(), read_all(&endpoints).await);
+        for partition in &stored {
+            assert!(
+                partition.keys().copied().eq(0..partition.len() as u64),
+                "an offset is missing"
+            );
         }
         for member in &self.cluster.members {
             let log = member.log();
@@ -215,6 +203,19 @@ impl Run {
     }
 }
 
+/// Creates the queue, the topic and the subscription of the workload.
+pub(crate) async fn create_resources(endpoint: &Endpoint) {
+    eventually("all brokers know each other", || async {
+        let view = get(endpoint, "/v1/cluster").await;
+        view["brokers"].as_array().is_some_and(|brokers| brokers.len() == MEMBERS)
+    })
+    .await;
+    put(endpoint, QUEUE, json!({ "ack_deadline_seconds": 2 })).await;
+    put(endpoint, TOPIC, json!({ "partitions": PARTITIONS })).await;
+    let all = format!("{TOPIC}/subscriptions/all");
+    put(endpoint, &all, json!({ "ack_deadline_seconds": 2, "start": "earliest" })).await;
+}
+
 async fn get(endpoint: &Endpoint, path: &str) -> Value {
     let get =
         endpoint.client.get(format!("{}{path}", endpoint.url)).timeout(Duration::from_secs(2));
@@ -222,7 +223,7 @@ async fn get(endpoint: &Endpoint, path: &str) -> Value {
     response.json().await.unwrap_or_default()
 }
 
-async fn put(endpoint: &Endpoint, path: &str, body: Value) {
+pub(crate) async fn put(endpoint: &Endpoint, path: &str, body: Value) {
     eventually("the resource is created", || async {
         let put = endpoint.request(Method::PUT, path).json(&body);
         put.send().await.is_ok_and(|response| response.status().is_success())
@@ -230,20 +231,32 @@ async fn put(endpoint: &Endpoint, path: &str, body: Value) {
     .await;
 }
 
-/// Reads all messages of a partition.
-async fn read(endpoint: &Endpoint, partition: u32) -> Vec<String> {
-    let mut stored: Vec<String> = Vec::new();
+/// Reads all partitions of the topic.
+pub(crate) async fn read_all(endpoints: &[Endpoint]) -> Vec<Partition> {
+    let mut stored = Vec::new();
+    for partition in 0..PARTITIONS {
+        stored.push(read(&endpoints[partition as usize % MEMBERS], partition).await);
+    }
+    stored
+}
+
+async fn read(endpoint: &Endpoint, partition: u32) -> Partition {
+    let mut stored = Partition::new();
     loop {
-        let page =
-            format!("{TOPIC}/messages?partition={partition}&from={}&limit=500", stored.len());
-        let page = get(endpoint, &page).await;
-        let Some(messages) = page["messages"].as_array() else { continue };
-        for message in messages {
-            assert_eq!(message["offset"], stored.len(), "an offset is missing in {partition}");
-            stored.push(message["data"].as_str().unwrap_or_default().to_owned());
-        }
+        let from = stored.keys().next_back().map_or(0, |last| last + 1);
+        let path = format!("{TOPIC}/messages?partition={partition}&from={from}&limit=500");
+        let messages = eventually("the partition is readable", || async {
+            let page = get(endpoint, &path).await;
+            page["messages"].as_array().cloned().ok_or(page)
+        })
+        .await;
         if messages.is_empty() {
             return stored;
+        }
+        for message in messages {
+            let offset = message["offset"].as_u64().expect("a message has an offset");
+            assert!(stored.keys().next_back() < Some(&offset), "offset {offset} is out of order");
+            stored.insert(offset, message["data"].as_str().unwrap_or_default().to_owned());
         }
     }
 }

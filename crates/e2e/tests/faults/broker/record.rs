@@ -3,6 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+/// The stored messages by offset. A restore leaves a gap in the offsets.
+pub(crate) type Partition = BTreeMap<u64, String>;
+
 /// The outcome of a send or publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WriteOutcome {
@@ -25,19 +28,19 @@ pub(super) struct Channel {
 }
 
 #[derive(Default)]
-pub(super) struct Record {
+pub(crate) struct Record {
     pub(super) queue: Channel,
     pub(super) topic: Channel,
     /// The published messages by partition and offset.
     pub(super) offsets: BTreeMap<(u64, u64), String>,
-    pub(super) acknowledged: u64,
+    pub(crate) acknowledged: u64,
     anomalies: Vec<String>,
 }
 
 /// Statistics of a valid history.
 #[derive(Debug)]
 #[expect(dead_code, reason = "read only through `Debug`")]
-pub(super) struct Checked {
+pub(crate) struct Checked {
     sends: usize,
     publishes: usize,
     unknown: usize,
@@ -102,14 +105,14 @@ impl Record {
     }
 
     /// Checks the history against the final contents of the partitions.
-    pub(super) fn check(&self, stored: &[Vec<String>]) -> Result<Checked, String> {
+    pub(crate) fn check(&self, stored: &[Partition]) -> Result<Checked, String> {
         if let Some(anomaly) = self.anomalies.first() {
             return Err(format!("{anomaly}; and {} more", self.anomalies.len() - 1));
         }
         self.queue.check("queue")?;
         self.topic.check("topic")?;
         let mut all = BTreeSet::new();
-        for body in stored.iter().flatten() {
+        for body in stored.iter().flat_map(Partition::values) {
             match self.topic.sent.get(body) {
                 None => return Err(format!("{body} is stored but was never published")),
                 Some(WriteOutcome::Rejected) => {
@@ -122,7 +125,7 @@ impl Record {
             }
         }
         for ((partition, offset), body) in &self.offsets {
-            let actual = stored.get(*partition as usize).and_then(|all| all.get(*offset as usize));
+            let actual = stored.get(*partition as usize).and_then(|all| all.get(offset));
             if actual != Some(body) {
                 return Err(format!("{partition}:{offset} was {body}, and is {actual:?}"));
             }
@@ -147,9 +150,9 @@ impl Record {
 }
 
 /// Checks that the messages of each idempotent producer are stored in order and without gaps.
-fn check_order(stored: &[String]) -> Result<(), String> {
+fn check_order(stored: &Partition) -> Result<(), String> {
     let mut next: BTreeMap<&str, u64> = BTreeMap::new();
-    for body in stored {
+    for body in stored.values() {
         let Some((producer, number)) = body.split_once('#') else { continue };
         let expected = next.entry(producer).or_default();
         if number.parse() != Ok(*expected) {
@@ -176,7 +179,7 @@ mod tests {
     }
 
     fn anomaly(record: &Record, stored: &[&str]) -> Option<String> {
-        record.check(&[stored.iter().map(|body| (*body).to_owned()).collect()]).err()
+        record.check(&[(0..).zip(stored.iter().map(|body| (*body).to_owned())).collect()]).err()
     }
 
     #[test]

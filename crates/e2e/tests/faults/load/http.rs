@@ -14,7 +14,7 @@ impl Endpoint {
 }
 
 /// The result of an HTTP call.
-pub(super) enum CallResult {
+pub(crate) enum CallResult {
     /// A response arrived. `text` is `None` if its body was truncated.
     Response { status: u16, headers: HeaderMap, text: Option<String> },
     /// The connection failed, so the request was never sent.
@@ -23,7 +23,7 @@ pub(super) enum CallResult {
     NoResponse,
 }
 
-pub(super) async fn send(request: RequestBuilder) -> CallResult {
+pub(crate) async fn send(request: RequestBuilder) -> CallResult {
     match request.send().await {
         Ok(response) => {
             let (status, headers) = (response.status().as_u16(), response.headers().clone());
@@ -36,7 +36,7 @@ pub(super) async fn send(request: RequestBuilder) -> CallResult {
 
 impl CallResult {
     /// Returns the status and body of a complete response.
-    pub(super) fn complete(&self) -> Option<(u16, &str)> {
+    pub(crate) fn complete(&self) -> Option<(u16, &str)> {
         match self {
             Self::Response { status, text: Some(text), .. } => Some((*status, text)),
             _ => None,
@@ -44,25 +44,25 @@ impl CallResult {
     }
 
     /// Returns the JSON body of a 2xx response.
-    pub(super) fn success(&self) -> Option<Value> {
+    pub(crate) fn success(&self) -> Option<Value> {
         let (status, text) = self.complete()?;
         (200..300).contains(&status).then(|| serde_json::from_str(text).ok()).flatten()
     }
 
     /// Returns the modification revision of the key that was read.
-    pub(super) fn etag(&self) -> Option<u64> {
+    pub(crate) fn etag(&self) -> Option<u64> {
         let Self::Response { headers, .. } = self else { return None };
         headers.get(ETAG)?.to_str().ok()?.trim_matches('"').parse().ok()
     }
 
     /// Returns the store revision at the time of the read.
-    pub(super) fn revision(&self) -> Option<u64> {
+    pub(crate) fn revision(&self) -> Option<u64> {
         let Self::Response { headers, .. } = self else { return None };
         headers.get("x-revision")?.to_str().ok()?.parse().ok()
     }
 
     /// Classifies an unsuccessful call as failed or indeterminate.
-    pub(super) fn failure<R>(&self) -> Outcome<R> {
+    pub(crate) fn failure<R>(&self) -> Outcome<R> {
         match self {
             // These statuses guarantee that the request had no effect.
             Self::NeverSent | Self::Response { status: 400 | 404 | 413 | 429 | 503 | 507, .. } => {

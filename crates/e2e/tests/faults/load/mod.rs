@@ -5,7 +5,7 @@ mod etcd;
 mod etcd_kv;
 mod grpc_stream;
 pub(crate) mod grpc_watch;
-mod http;
+pub(crate) mod http;
 mod keepalive;
 pub(crate) mod leases;
 pub(crate) mod locks;

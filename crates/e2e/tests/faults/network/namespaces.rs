@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use super::{Link, links};
+use super::Link;
 use crate::member::Location;
 
 /// Namespace names consist of this prefix, the creator's PID, a counter and a role.
@@ -93,19 +93,25 @@ impl Namespaces {
     }
 
     pub(crate) fn cut(&self, Link { from, to }: Link) {
-        self.neighbour(from, to, UNUSED_MAC);
+        self.set_neighbours(from, [(to, UNUSED_MAC.to_owned())]);
     }
 
     pub(crate) fn heal(&self) {
-        for Link { from, to } in links(self.members) {
-            self.neighbour(from, to, &mac(to));
+        for from in 0..self.members {
+            self.set_neighbours(
+                from,
+                (0..self.members).filter(|to| *to != from).map(|to| (to, mac(to))),
+            );
         }
     }
 
-    fn neighbour(&self, from: usize, to: usize, mac: &str) {
-        let address = self.address(host_part(to));
-        let line = format!("neighbour replace {address} lladdr {mac} dev eth0 nud permanent");
-        batch(Some(&self.namespace(from)), &[line]).expect("the namespace exists");
+    fn set_neighbours(&self, from: usize, macs: impl IntoIterator<Item = (usize, String)>) {
+        let line = |(to, mac)| {
+            let address = self.address(host_part(to));
+            format!("neighbour replace {address} lladdr {mac} dev eth0 nud permanent")
+        };
+        let lines: Vec<String> = macs.into_iter().map(line).collect();
+        batch(Some(&self.namespace(from)), &lines).expect("the namespace exists");
     }
 
     fn namespace(&self, name: impl std::fmt::Display) -> String {

@@ -1,0 +1,196 @@
+//! The faults of one node, and what the service must do while they last.
+
+use std::fs::{self, File};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use reqwest::Method;
+use tokio::time::{sleep, timeout};
+
+use super::Soak;
+use super::clients::{COMPACTED_TOPIC, bulk_request};
+use super::deployment::{Service, sync_delay_file};
+use super::http::{fails_with, readiness, require, text, until};
+use crate::nemesis;
+use crate::network::Link;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Fault {
+    Kill,
+    Pause,
+    HungDisk,
+    SlowDisk,
+    FullDisk,
+    /// The node cannot send to its peers, or cannot receive from them.
+    OneWayCut,
+    /// A bit flips in the log of a running node.
+    BitRot,
+    /// A bit flips in the log of a node that has crashed.
+    FlippedBit,
+    ShortenedFile,
+    RollingRestart,
+    Restore,
+    ForcedRecovery,
+}
+
+pub(super) const FAULTS: [(&str, Fault); 12] = [
+    ("kill", Fault::Kill),
+    ("pause", Fault::Pause),
+    ("hung-disk", Fault::HungDisk),
+    ("slow-disk", Fault::SlowDisk),
+    ("full-disk", Fault::FullDisk),
+    ("one-way-cut", Fault::OneWayCut),
+    ("bit-rot", Fault::BitRot),
+    ("flipped-bit", Fault::FlippedBit),
+    ("shortened-file", Fault::ShortenedFile),
+    ("rolling-restart", Fault::RollingRestart),
+    ("restore", Fault::Restore),
+    ("forced-recovery", Fault::ForcedRecovery),
+];
+
+const SLOW_SYNC_MS: u32 = 300;
+
+impl Soak {
+    /// Injects a fault and removes it again. Does not wait for `node` to recover.
+    pub(super) async fn inject(&mut self, fault: Fault, service: Service, node: usize) {
+        match fault {
+            Fault::Kill => self.survive(nemesis::Fault::Kill(vec![node]), service, node).await,
+            Fault::Pause => self.survive(nemesis::Fault::Pause(node), service, node).await,
+            Fault::OneWayCut => {
+                let is_inbound = self.rng.chance(1, 2);
+                let links = service.peers_of(node).map(|peer| match is_inbound {
+                    true => Link { from: peer, to: node },
+                    false => Link { from: node, to: peer },
+                });
+                let cut = || links.for_each(|link| self.cluster.network.cut(link));
+                self.require_withdrawal(service, node, cut).await;
+                self.cluster.network.heal();
+            }
+            Fault::HungDisk => {
+                self.require_withdrawal(service, node, || self.delay_syncs(node, u32::MAX)).await;
+                self.delay_syncs(node, 0);
+            }
+            Fault::SlowDisk => self.slow_disk(service, node).await,
+            Fault::FullDisk => self.fill_disk(service, node).await,
+            Fault::BitRot => self.rot(node).await,
+            Fault::FlippedBit | Fault::ShortenedFile => self.damage(fault, service, node).await,
+            Fault::RollingRestart => {
+                for node in service.nodes() {
+                    self.await_redundancy(service).await;
+                    assert!(self.cluster.members[node].terminate().await.success());
+                    self.await_writes(service, service.peers_of(node)).await;
+                    self.cluster.spawn(node);
+                }
+            }
+            Fault::Restore | Fault::ForcedRecovery => self.recover(fault, service, node).await,
+        }
+    }
+
+    async fn survive(&mut self, fault: nemesis::Fault, service: Service, node: usize) {
+        fault.inject(&mut self.cluster).await;
+        sleep(Duration::from_millis(self.rng.range(0..8000))).await;
+        self.await_writes(service, service.peers_of(node)).await;
+        fault.heal(&mut self.cluster).await;
+    }
+
+    fn delay_syncs(&self, node: usize, milliseconds: u32) {
+        let file = sync_delay_file(&self.cluster.members[node]);
+        fs::write(file, milliseconds.to_string()).expect("the delay file is written");
+    }
+
+    /// After `inject`, the other nodes must serve, and `node` must fail readiness and end its streams.
+    async fn require_withdrawal(&self, service: Service, node: usize, inject: impl FnOnce()) {
+        let endpoint = &self.clients.endpoints[node];
+        let path = match service {
+            Service::Replica => "/v1/changes?prefix=replica/".to_owned(),
+            Service::Coordinator => "/v1/watch?prefix=coordinator/".to_owned(),
+            Service::Broker => format!("{COMPACTED_TOPIC}/messages"),
+        };
+        let mut stream = until("a stream opens", async || {
+            let request = endpoint.request(Method::GET, &path).timeout(Duration::from_secs(3600));
+            let response = request.header("accept", "text/event-stream").send().await;
+            response
+                .and_then(|response| response.error_for_status())
+                .map_err(|error| error.to_string())
+        })
+        .await;
+        inject();
+        self.await_writes(service, service.peers_of(node)).await;
+        until("the faulty node is not ready", async || fails_with(endpoint, "/readyz", 503).await)
+            .await;
+        until("the faulty node ends its streams", async || {
+            let end = async { while let Ok(Some(_)) = stream.chunk().await {} };
+            require(timeout(Duration::from_secs(1), end).await.is_ok(), &path)
+        })
+        .await;
+        self.await_writes(service, service.peers_of(node)).await;
+    }
+
+    /// A slow node stays ready for longer than the detection of a hung disk takes.
+    async fn slow_disk(&self, service: Service, node: usize) {
+        self.delay_syncs(node, SLOW_SYNC_MS);
+        for _ in 0..24 {
+            sleep(Duration::from_millis(500)).await;
+            readiness(&self.clients.endpoints[node]).await.expect("a slow node stays ready");
+        }
+        self.await_writes(service, service.nodes()).await;
+        self.delay_syncs(node, 0);
+    }
+
+    async fn fill_disk(&mut self, service: Service, node: usize) {
+        let (endpoint, body) = (&self.clients.endpoints[node], self.rng.bytes(1 << 20));
+        // Segments are preallocated, so a node notices a full disk only after many more writes.
+        until("a node with a full disk is not ready", async || {
+            for _ in 0..8 {
+                self.cluster.disk(node).fill();
+                if text(bulk_request(service, endpoint).body(body.clone())).await.is_err() {
+                    break;
+                }
+            }
+            fails_with(endpoint, "/readyz", 503).await
+        })
+        .await;
+        self.await_writes(service, service.peers_of(node)).await;
+        self.cluster.disk(node).clear();
+    }
+
+    fn flip_bit(&mut self, node: usize) -> (PathBuf, usize) {
+        let mut segments = e2e::segments(&self.cluster.members[node].data_dir());
+        let segment = segments.pop().expect("the node has a segment");
+        let offset = e2e::flip(&segment, |written| self.rng.index(written));
+        println!("  byte {offset} of {}", segment.display());
+        (segment, offset)
+    }
+
+    async fn rot(&mut self, node: usize) {
+        let (segment, _) = self.flip_bit(node);
+        until("the damaged segment is replaced", async || require(!segment.exists(), "it exists"))
+            .await;
+    }
+
+    /// Damages the log of `node` while a peer lags, so that one intact copy of the latest writes
+    /// remains. The node with that copy starts last.
+    async fn damage(&mut self, fault: Fault, service: Service, node: usize) {
+        let peers: Vec<usize> = service.peers_of(node).collect();
+        let (lagging, intact) = (peers[0], peers[1]);
+        let has_lagging_peer = fault == Fault::ShortenedFile;
+        if has_lagging_peer {
+            self.cluster.members[lagging].kill().await;
+            self.await_writes(service, service.peers_of(lagging)).await;
+            self.cluster.members[intact].kill().await;
+        }
+        self.cluster.members[node].kill().await;
+        let (segment, offset) = self.flip_bit(node);
+        if has_lagging_peer {
+            let file = File::options().write(true).open(segment);
+            file.and_then(|file| file.set_len(offset as u64)).expect("the segment is shortened");
+            self.cluster.spawn(lagging);
+        }
+        self.cluster.spawn(node);
+        if has_lagging_peer {
+            // Long enough for the two nodes to elect a leader, which they must not do.
+            sleep(Duration::from_secs(5)).await;
+            self.cluster.spawn(intact);
+        }
+    }
+}
