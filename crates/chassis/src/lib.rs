@@ -8,14 +8,15 @@
 //! | Area | Modules |
 //! | --- | --- |
 //! | Process | `process` (`main`, flags, signals), [`config`], `text_file` |
-//! | Lifecycle | `server` (startup, registration, drain), `context`, `start_error`, [`health`] |
-//! | Connections | `listen` (accept loop, TLS, timeouts), [`per_ip_limit`], `write_batching` |
+//! | Lifecycle | `server` (startup, registration, drain), `context`, `start_error`, [`health`], [`safe_to_stop`], [`progress`] |
+//! | Connections | `listen` (accept loop, TLS, timeouts), [`connection_limit`], [`per_ip_limit`], `write_batching` |
 //! | Routing | [`routing`], [`fast_path`], `system_routes` (probes, metrics, API reference) |
 //! | Middleware | `layers`, [`budget`] (body memory), [`deadline`], [`limit_overrides`], [`api_conventions`] |
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
 //! | Requests | [`extract`], `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
 //! | Responses | [`problem`], [`error_formats`], [`grpc`], [`sse`], [`long_poll`] |
-//! | Observability | [`access_log`], [`operation_span`], [`wal_metrics`], [`jobs`] (background jobs) |
+//! | Observability | [`access_log`], [`operation_span`], [`wal_metrics`], [`group_health`], [`jobs`] (background jobs) |
+//! | Stored data | [`scrub`] (background verification), [`offline`] (`verify-data`, `salvage`) |
 //! | Time | [`clock`], [`clock_file`] (service time across restarts) |
 //! | Support | [`testing`], `mutex`, `compat` (deprecated names) |
 //!
@@ -39,6 +40,7 @@ pub mod clock;
 pub mod clock_file;
 mod compat;
 pub mod config;
+pub mod connection_limit;
 mod context;
 pub mod cors;
 pub mod deadline;
@@ -48,6 +50,7 @@ pub mod fast_path;
 pub mod forwarded;
 #[cfg(test)]
 mod fuzz;
+pub mod group_health;
 pub mod grpc;
 mod header_lookup;
 pub mod health;
@@ -57,12 +60,16 @@ pub mod limit_overrides;
 mod listen;
 pub mod long_poll;
 mod mutex;
+pub mod offline;
 pub mod operation_span;
 pub mod per_ip_limit;
 pub mod problem;
 mod process;
+pub mod progress;
 mod request_info;
 pub mod routing;
+pub mod safe_to_stop;
+pub mod scrub;
 mod server;
 pub mod sse;
 mod start_error;

@@ -35,6 +35,7 @@
 //!   circuit breakers.
 //! - [`webhook`]: signed requests to user-supplied URLs.
 //! - [`peer`]: raw HTTP/1.1 connections between the nodes of a cluster.
+//! - [`descriptors`]: the file descriptor budget of a service's connections.
 //! - Private: `transport` (connection pools), `tls`, `any_certificate`, `ssrf` (address filter),
 //!   `span` (tracing), `error` and `compat` (deprecated names).
 //!
@@ -61,6 +62,7 @@ mod ssrf;
 mod tls;
 mod transport;
 
+pub mod descriptors;
 pub mod http;
 pub mod peer;
 pub mod webhook;

@@ -17,6 +17,7 @@ use tokio_util::either::Either;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
 
 use crate::TlsConfig;
+use crate::descriptors::Priority;
 
 /// Failure to connect to a peer. No request was sent.
 #[derive(Debug, thiserror::Error)]
@@ -128,7 +129,7 @@ impl PeerAddress {
             let mut last_error = None;
             let mut all_refused = true;
             for address in lookup_host(&self.authority).await.map_err(DialError::Connect)? {
-                match TcpStream::connect(address).await {
+                match Priority::Peer.admit(TcpStream::connect(address)).await {
                     Ok(socket) => {
                         socket.set_nodelay(true).map_err(DialError::Connect)?;
                         return Ok(socket);

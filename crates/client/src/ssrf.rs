@@ -8,6 +8,8 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
+use crate::descriptors::Priority;
+
 /// The set of IP addresses that may be contacted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AddressPolicy {
@@ -79,14 +81,16 @@ fn is_public_v6(address: Ipv6Addr) -> bool {
 
 /// DNS resolver that returns only allowed addresses.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Resolver(pub(crate) AddressPolicy);
+pub(crate) struct Resolver(pub(crate) AddressPolicy, pub(crate) Priority);
 
 impl Resolve for Resolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let address_policy = self.0;
+        let Self(address_policy, priority) = *self;
         Box::pin(async move {
             let host = name.as_str().to_owned();
             let resolved: Vec<SocketAddr> = tokio::net::lookup_host((&*host, 0)).await?.collect();
+            // Other connections may have taken the free descriptors during the lookup.
+            priority.available().await;
             let (allowed, forbidden): (Vec<_>, Vec<_>) =
                 resolved.into_iter().partition(|resolved| address_policy.allows(resolved.ip()));
             match (allowed.is_empty(), forbidden.first()) {

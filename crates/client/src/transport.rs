@@ -13,8 +13,10 @@ use http::{HeaderMap, Method};
 use reqwest::{Client, Request, Response, redirect, retry};
 use rustls::ClientConfig;
 use tower::timeout::TimeoutLayer;
+use tower::util::MapFutureLayer;
 use url::Url;
 
+use crate::descriptors::Priority;
 use crate::ssrf::{AddressPolicy, Resolver};
 use crate::tls::{self, TlsConfig};
 
@@ -22,6 +24,7 @@ use crate::tls::{self, TlsConfig};
 pub(crate) struct TransportConfig {
     /// The addresses that a host name may resolve to.
     pub(crate) address_policy: AddressPolicy,
+    pub(crate) priority: Priority,
     pub(crate) tls_config: Arc<TlsConfig>,
     /// Covers name resolution, the TCP handshake and the TLS handshake.
     pub(crate) connect_timeout: Duration,
@@ -73,10 +76,12 @@ impl Transport {
     }
 
     fn build(&self, tls: ClientConfig) -> Client {
+        let priority = self.config.priority;
         let builder = Client::builder()
             .use_preconfigured_tls(tls)
             .http1_only()
-            .dns_resolver(Arc::new(Resolver(self.config.address_policy)))
+            .dns_resolver(Arc::new(Resolver(self.config.address_policy, priority)))
+            .connector_layer(MapFutureLayer::new(move |connecting| priority.admit(connecting)))
             // `connect_timeout` would divide the time among the addresses of a host.
             .connector_layer(TimeoutLayer::new(self.config.connect_timeout))
             .pool_idle_timeout(self.config.idle_timeout)

@@ -16,32 +16,25 @@ mod socket;
 mod tls;
 
 use std::convert::Infallible;
-use std::io;
-use std::net::SocketAddr;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use axum::extract::Request;
 use axum::response::Response;
 use futures_util::future::Either;
 use http::HeaderValue;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use crate::clock::Clock;
-use crate::config::LimitSettings;
+use crate::config::{LimitSettings, Purpose};
+use crate::connection_limit::ConnectionLimit;
 use crate::layers::{FastPathService, RejectionReporter};
-use crate::per_ip_limit::PerIpLimit;
 use crate::request_info::RequestInfo;
 pub use certificate::client_common_name;
 use routes::Routes;
 pub(crate) use tls::ServerTls;
-
-/// Delay after `accept` fails for lack of file descriptors or memory, which is usually temporary.
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The routes of a listener: placeholders during startup, then those of the service.
 #[derive(Debug)]
@@ -123,59 +116,25 @@ impl Settings {
 pub(crate) fn spawn(
     tasks: &TaskTracker,
     listener: TcpListener,
+    purpose: Purpose,
     app: Arc<App>,
     settings: Settings,
     shutdown: Shutdown,
 ) {
-    tasks.spawn(serve(listener, app, settings, shutdown));
-}
-
-async fn serve(listener: TcpListener, app: Arc<App>, settings: Settings, shutdown: Shutdown) {
-    let permits = Arc::new(Semaphore::new(settings.limits.max_connections));
-    let per_ip = PerIpLimit::new(settings.limits.share_of(settings.limits.max_connections));
+    let limit = ConnectionLimit::new(&settings.limits, purpose);
     let server = Arc::new(connection::Server::new(app, settings));
-    while let Some((stream, peer, permit)) =
-        accept_next(&listener, &permits, &shutdown.graceful).await
-    {
-        let Some(ip_permit) = per_ip.admit(peer.ip()) else {
-            server.reject_over_limit(stream, peer);
-            continue;
-        };
-        let connection = Arc::clone(&server).serve(stream, peer, &shutdown, (ip_permit, permit));
-        shutdown.connections.spawn(connection);
-    }
-}
-
-/// Waits for a connection permit and accepts a connection. Returns `None` on shutdown.
-async fn accept_next(
-    listener: &TcpListener,
-    permits: &Arc<Semaphore>,
-    graceful: &CancellationToken,
-) -> Option<(TcpStream, SocketAddr, OwnedSemaphorePermit)> {
-    let permit = tokio::select! {
-        biased;
-        () = graceful.cancelled() => return None,
-        permit = Arc::clone(permits).acquire_owned() => permit.ok()?,
-    };
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = graceful.cancelled() => return None,
-            accepted = listener.accept() => accepted,
-        };
-        match accepted {
-            Ok((stream, peer)) => return Some((stream, peer, permit)),
-            Err(error) if is_connection_error(&error) => (),
-            Err(error) => {
-                tracing::warn!(%error, "accept failed; if this persists, raise the open file limit");
-                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-            }
+    tasks.spawn(async move {
+        loop {
+            let (stream, peer, permit) = tokio::select! {
+                biased;
+                () = shutdown.graceful.cancelled() => return,
+                accepted = limit.accept(&listener) => accepted,
+            };
+            let Some(permit) = permit else {
+                server.reject_over_limit(stream, peer);
+                continue;
+            };
+            shutdown.connections.spawn(Arc::clone(&server).serve(stream, peer, &shutdown, permit));
         }
-    }
-}
-
-/// Returns true for an accept error that affects only one connection, such as an early reset.
-fn is_connection_error(error: &io::Error) -> bool {
-    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
-    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
+    });
 }

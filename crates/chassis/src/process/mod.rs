@@ -10,6 +10,7 @@ mod flags;
 mod healthcheck;
 mod manual;
 mod notify;
+mod open_files;
 mod preflight;
 mod run;
 mod signals;

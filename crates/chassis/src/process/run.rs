@@ -18,7 +18,8 @@ use super::banner::announce;
 use super::flags::{self, Invocation, Task};
 use super::healthcheck::Probe;
 use super::manual;
-use super::notify::notify;
+use super::notify::{extend_start_timeout, notify};
+use super::open_files;
 use super::preflight::{self, Target};
 use super::signals::Signals;
 use crate::VERSION;
@@ -245,6 +246,7 @@ impl Launch {
             tracing::warn!(reason = %warning, "ignoring a setting");
         }
         log_panics();
+        open_files::raise_limit(self.info.base.limits.max_connections);
         register_process_metrics(&metrics, service, VERSION);
         let checked = preflight::check(&self.info, service_files, Target::ThisHost);
         let outcome = checked.and_then(|()| runtime(&self.info)).and_then(|runtime| {
@@ -314,6 +316,11 @@ impl Process<'_> {
         let mut signals = Signals::listen()
             .map_err(|error| StartError::with_source("cannot install signal handlers", error))?;
         let sockets = Sockets::bind(&info.endpoints).await?;
+        let systemd = self.systemd;
+        let start = |context: Context<ServiceInfo>| async move {
+            let _extension = systemd.map(|it| extend_start_timeout(it, context.health.clone()));
+            start(context).await
+        };
         let starting = server::start(info, sockets, Clock::system(), self.metrics.clone(), start);
         let mut server = tokio::select! {
             server = starting => server?,
@@ -325,6 +332,7 @@ impl Process<'_> {
         };
         announce(&server, &self.telemetry.summary());
         notify(self.systemd, "READY=1");
+        notify(self.systemd, "STATUS=");
         let failure = tokio::select! {
             name = signals.next() => {
                 tracing::info!(signal = name, "draining");

@@ -33,6 +33,7 @@ use crate::limit_overrides::LimitOverrides;
 use crate::listen::routes::Routes;
 use crate::listen::{self, App, Ready, ServerTls, Shutdown};
 use crate::problem::Problem;
+use crate::progress::Progress;
 use crate::start_error::StartError;
 use crate::system_routes::SystemRoutes;
 pub(crate) use credentials::ClientTls;
@@ -85,7 +86,8 @@ where
             _ => &public,
         };
         let settings = builder.listen_settings(tls.clone().filter(|_| endpoint.is_tls));
-        listen::spawn(&context.tasks, listener, Arc::clone(app), settings, shutdown.clone());
+        let app = Arc::clone(app);
+        listen::spawn(&context.tasks, listener, endpoint.purpose, app, settings, shutdown.clone());
     }
 
     let mut peer_socket = Some(sockets.peer);
@@ -95,7 +97,15 @@ where
         let _ = app.ready.set(builder.ready(router, None, &OpenApi::default()));
         for Socket { listener, .. } in sockets? {
             let settings = builder.listen_settings(peer_tls.clone());
-            listen::spawn(&context.tasks, listener, Arc::clone(&app), settings, shutdown.clone());
+            let app = Arc::clone(&app);
+            listen::spawn(
+                &context.tasks,
+                listener,
+                Purpose::Peers,
+                app,
+                settings,
+                shutdown.clone(),
+            );
         }
         Ok::<(), StartError>(())
     };
@@ -146,7 +156,9 @@ fn context(
     let bound = |purpose| endpoints.iter().find(|it| it.purpose == purpose).map(|it| it.address);
     let listen = bound(Purpose::Clients).unwrap_or(config.base.listen);
     let peer_listen = bound(Purpose::Peers).unwrap_or(config.base.peer_listen);
+    let (health, draining) = (Health::default(), CancellationToken::new());
     let facilities = Facilities {
+        progress: Progress::new(health.clone(), &metrics, draining.clone()),
         extensions: config.extensions.clone(),
         budget: Budget::new(config.base.limits.max_buffered_bytes, &metrics),
         listeners: Listeners::new(endpoints),
@@ -162,9 +174,9 @@ fn context(
         config: Arc::new(config),
         clock,
         tasks: TaskTracker::new(),
-        draining: CancellationToken::new(),
+        draining,
         stop: CancellationToken::new(),
-        health: Health::default(),
+        health,
         metrics,
         faces: ErrorFormats::default(),
         bounds: LimitOverrides::default(),

@@ -66,21 +66,37 @@ async fn second_signal_exits_immediately() {
 }
 
 #[tokio::test]
-async fn listener_backs_off_and_recovers_from_file_descriptor_exhaustion() {
+async fn connections_leave_descriptors_for_files_and_listener_recovers() {
     const FAILED: &str = "accept failed";
-    let mut trial = Trial::start(with_files(64)).await;
+    let mut command = with_files(128);
+    command.args(["--set", "limits.address_share=1"]);
+    let mut trial = Trial::start(command).await;
     let address = trial.url.strip_prefix("http://").unwrap().to_owned();
+    // HTTP/2 keeps all requests on the connection that was opened before the flood.
+    let client = Client::builder().http2_prior_knowledge().build().unwrap();
+    let post = async |path: &str| {
+        client.post(format!("http://{address}{path}")).send().await.unwrap().status()
+    };
+    assert_eq!(post("/files/64").await, 200, "the soft limit is raised");
     let since = tokio::time::Instant::now();
     let mut flood = Vec::new();
     for _ in 0..100 {
         flood.push(TcpStream::connect(&address).await.unwrap());
     }
     trial.wait_for_line(FAILED).await;
-    // Wait for a second failure, which shows whether the accept loop spins.
-    trial.wait_for_line(FAILED).await;
+    assert_eq!(post("/files/20").await, 200);
+
+    let target = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    target.set_nonblocking(true).unwrap();
+    let called = post(&format!("/call/{}", target.local_addr().unwrap().port())).await;
+    assert!(called.is_server_error(), "{called}");
+    assert!(target.accept().is_err(), "an outgoing connection took a reserved descriptor");
+
     drop(flood);
-    let response = Client::new().get(format!("{}/items/7", trial.url)).send().await.unwrap();
-    assert_eq!(response.text().await.unwrap(), "7");
+    testkit::eventually("new connections are served", async || {
+        Client::new().get(format!("{}/items/7", trial.url)).send().await.is_ok()
+    })
+    .await;
     let passed = since.elapsed().as_millis();
     trial.signal("TERM");
     let (status, output) = trial.end().await;

@@ -68,6 +68,8 @@ pub(crate) async fn start(context: Context<Config>) -> Result<Service, StartErro
         .route("/quiet", get(quiet))
         .route("/fail", post(fail))
         .route("/headers", get(headers))
+        .route("/files/{count}", post(open_files))
+        .route("/call/{port}", post(call))
         .route("/hop", get(hop))
         .with_state(Trial { context, broken: Arc::clone(&broken) });
     let failed = Box::pin(async move {
@@ -91,6 +93,22 @@ struct Trial {
 
 async fn fail(State(trial): State<Trial>) {
     trial.broken.notify_one();
+}
+
+/// Opens files and keeps them open, like a growing WAL.
+async fn open_files(Path(count): Path<usize>) -> Result<(), Problem> {
+    let files: Result<Vec<_>, _> = (0..count).map(|_| std::fs::File::open("/dev/null")).collect();
+    files.map_err(|error| Problem::internal(&error))?.leak();
+    Ok(())
+}
+
+/// Calls a local port.
+async fn call(Path(port): Path<u16>) -> Result<(), Problem> {
+    let url = client::Url::parse(&format!("http://127.0.0.1:{port}"));
+    let url = url.map_err(|error| Problem::internal(&error))?;
+    let peer = client::http::Client::new(client::http::Config::default(), [url])?;
+    peer.call(http::Method::GET, "/").timeout(Duration::from_millis(300)).send().await?;
+    Ok(())
 }
 
 /// Echoes the request headers.

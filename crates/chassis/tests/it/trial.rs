@@ -35,14 +35,14 @@ pub(crate) fn command() -> Command {
     command
 }
 
-/// Like [`command`], with a limit on open file descriptors.
+/// Like [`command`], with a hard limit on open files, and a soft limit of half that.
 pub(crate) fn with_files(max: usize) -> Command {
     let trial = command();
     let trial = trial.as_std();
     let mut command = Command::new("/bin/sh");
     command
         .env_clear()
-        .args(["-c", &format!("ulimit -n {max} && exec \"$0\" \"$@\"")])
+        .args(["-c", &format!("ulimit -n {max} && ulimit -Sn {} && exec \"$0\" \"$@\"", max / 2)])
         .arg(trial.get_program())
         .args(trial.get_args())
         .stdin(Stdio::null())

@@ -11,7 +11,6 @@ use futures_util::Stream;
 use http::Uri;
 use http::uri::PathAndQuery;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tokio_util::either::Either;
 use tonic::client::Grpc;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
@@ -19,6 +18,7 @@ use tonic::metadata::MetadataMap;
 use tonic::transport::{Channel, Endpoint};
 pub use tonic::{Code as GrpcCode, Status as GrpcStatus, Streaming as GrpcStream};
 
+use crate::descriptors::Priority;
 use crate::tls::TlsConfig;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -72,7 +72,7 @@ impl GrpcClient {
         let connector = tower::service_fn(move |_: Uri| {
             let (host, address, tls) = (host.clone(), address.clone(), Arc::clone(&tls));
             async move {
-                let stream = TcpStream::connect(address).await?;
+                let stream = Priority::External.connect(&address).await?;
                 stream.set_nodelay(true)?;
                 let stream = match is_secure {
                     true => Either::Left(tls.secure(&host, Some(b"h2"), stream).await?),

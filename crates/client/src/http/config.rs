@@ -8,6 +8,7 @@ use resilience::balance::Strategy;
 use resilience::{breaker, budget, limit, retry};
 
 use crate::TlsConfig;
+use crate::descriptors::Priority;
 use crate::ssrf::AddressPolicy;
 use crate::transport::{Transport, TransportConfig};
 
@@ -75,6 +76,7 @@ impl Config {
         Transport::new(TransportConfig {
             // The endpoints come from the operator, so they need no SSRF protection.
             address_policy: AddressPolicy::Everything,
+            priority: Priority::Service,
             tls_config: Arc::clone(&self.trust),
             connect_timeout: self.connect_timeout,
             idle_timeout: self.idle_timeout,

@@ -21,6 +21,7 @@ use url::{Host, Url};
 pub use crate::ssrf::{AddressPolicy, Forbidden};
 
 use crate::TlsConfig;
+use crate::descriptors::Priority;
 use crate::span::client_span;
 use crate::transport::{Transport, TransportConfig, find_cause, root_cause};
 
@@ -86,6 +87,7 @@ impl Caller {
     pub fn new(address_policy: AddressPolicy, tls_config: TlsConfig) -> Self {
         let transport = Transport::new(TransportConfig {
             address_policy,
+            priority: Priority::External,
             tls_config: Arc::new(tls_config),
             connect_timeout: CONNECT_TIMEOUT,
             idle_timeout: IDLE_TIMEOUT,

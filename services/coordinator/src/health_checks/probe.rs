@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::etcd::{HealthCheckRequest, HealthCheckResponse, ServingStatus, method};
+use client::descriptors::Priority;
 use client::etcd::{GrpcClient, GrpcCode};
 use client::{TlsConfig, TlsStream};
 use http::StatusCode;
@@ -86,6 +87,8 @@ impl Prober {
     }
 
     pub(super) async fn probe(&self, target: &Target) -> ProbeResult {
+        // Wait before the timeout starts: a local shortage is not a failure of the instance.
+        Priority::External.available().await;
         let TlsOptions { skips_verification, server_name } = &target.definition.tls;
         let (endpoint, timeout) = (&target.definition.endpoint, target.timeout());
         let is_consul = matches!(target.recorded, Recorded::Consul { .. });
@@ -150,6 +153,7 @@ impl Attempt<'_> {
         let share = self.timeout / u32::try_from(addresses.len()).unwrap_or(u32::MAX).max(1);
         let mut errors = Vec::new();
         for address in addresses {
+            Priority::External.available().await;
             errors.push(match tokio::time::timeout(share, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => {

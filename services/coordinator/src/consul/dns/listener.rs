@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::config::LimitSettings;
-use chassis::per_ip_limit::PerIpLimit;
+use chassis::connection_limit::ConnectionLimit;
 use chassis::{Context, ServiceSettings, StartError};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
@@ -20,8 +20,6 @@ use crate::consul::ConsulSettings;
 
 /// A query is much shorter, even with EDNS options.
 const MAX_QUERY_BYTES: usize = 4096;
-/// The pause after a failed `accept`, such as one for lack of file descriptors.
-const ACCEPT_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// Attempts to find a port that is free for both protocols, if the setting leaves the port open.
 const BIND_ATTEMPTS: usize = 20;
 
@@ -30,10 +28,9 @@ pub(crate) struct DnsSockets(Vec<(UdpSocket, TcpListener)>);
 
 struct Shared {
     server: DnsServer,
-    /// Permits for UDP queries, and for TCP connections.
+    /// Permits for UDP queries.
     queries: Arc<Semaphore>,
-    connections: Arc<Semaphore>,
-    connections_per_ip: Arc<PerIpLimit>,
+    connections: ConnectionLimit,
     /// The time that a TCP client has to send a query, and to read a response.
     io_timeout: Duration,
     tasks: TaskTracker,
@@ -54,12 +51,10 @@ impl DnsSockets {
     /// Serves until the drain starts. Queries in flight still get their responses.
     pub(crate) fn serve(self, server: DnsServer, context: &Context<impl ServiceSettings>) {
         let limits: &LimitSettings = &context.config.base().limits;
-        let permits = |count: usize| Arc::new(Semaphore::new(count.min(Semaphore::MAX_PERMITS)));
         let shared = Arc::new(Shared {
             server,
-            queries: permits(limits.max_in_flight),
-            connections: permits(limits.max_connections),
-            connections_per_ip: PerIpLimit::new(limits.share_of(limits.max_connections)),
+            queries: Arc::new(Semaphore::new(limits.max_in_flight.min(Semaphore::MAX_PERMITS))),
+            connections: ConnectionLimit::for_clients(limits),
             io_timeout: Duration::from_secs(limits.header_timeout_seconds),
             tasks: context.tasks.clone(),
             draining: context.draining.clone(),
@@ -113,19 +108,14 @@ impl Shared {
 
     async fn serve_tcp(self: Arc<Self>, listener: TcpListener) {
         loop {
-            let Ok((stream, client)) = listener.accept().await else {
-                tokio::time::sleep(ACCEPT_RETRY_INTERVAL).await;
-                continue;
-            };
-            let permit = Arc::clone(&self.connections).try_acquire_owned().ok();
-            let Some(permits) = permit.zip(self.connections_per_ip.admit(client.ip())) else {
+            let (stream, _, Some(permit)) = self.connections.accept(&listener).await else {
                 self.server.responses.with(&["dropped"]).inc();
                 continue;
             };
             let shared = Arc::clone(&self);
             self.spawn(async move {
                 let _closed = shared.serve_connection(stream).await;
-                drop(permits);
+                drop(permit);
             });
         }
     }

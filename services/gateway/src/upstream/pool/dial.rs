@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::Protocol;
+use client::descriptors::Priority;
 use client::{TlsConfig, TlsStream};
 #[cfg(target_os = "linux")]
 use rustix::net::sockopt::set_tcp_user_timeout;
@@ -54,7 +55,7 @@ impl Dialer {
 }
 
 async fn connect(authority: &str) -> io::Result<TcpStream> {
-    let stream = TcpStream::connect(authority).await?;
+    let stream = Priority::Service.connect(authority).await?;
     stream.set_nodelay(true)?;
     #[cfg(target_os = "linux")]
     set_tcp_user_timeout(&stream, TCP_USER_TIMEOUT.as_millis() as u32)?;

@@ -16,6 +16,7 @@ use std::task::Context;
 use std::time::{Duration, Instant};
 
 use api::gateway::Protocol;
+use client::descriptors::Priority;
 use futures_util::future::Either;
 use http::Request;
 use http_body::Body as _;
@@ -303,6 +304,12 @@ impl Pool {
     }
 
     pub(crate) async fn dial(&self) -> Result<TokioIo<Socket>, CheckoutError> {
+        // A local shortage of descriptors must not count as a failure of the endpoint.
+        let available = Priority::Service.available();
+        if tokio::time::timeout(self.inner.config.wait, available).await.is_err() {
+            let PoolStats { open, waiting, .. } = self.stats();
+            return Err(CheckoutError::Busy { max: open, waiting });
+        }
         self.with_connect_timeout(self.inner.dialer.dial()).await.map(TokioIo::new)
     }
 

@@ -1,0 +1,97 @@
+//! Accepts TCP connections within `limits.max_connections` and the process's descriptor budget.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, LazyLock};
+use std::time::Duration;
+
+use client::descriptors::{self, Priority};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
+
+use crate::config::{LimitSettings, Listener, Purpose};
+use crate::per_ip_limit::{IpPermit, PerIpLimit};
+
+/// Delay after `accept` fails for lack of file descriptors or memory, which is usually temporary.
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The permits that all client listeners share, because they share the process's descriptors.
+static CLIENTS: LazyLock<Semaphore> =
+    LazyLock::new(|| Semaphore::new(descriptors::max_accepted().min(Semaphore::MAX_PERMITS)));
+
+/// The connection limits of one listener.
+#[derive(Debug)]
+pub struct ConnectionLimit {
+    priority: Priority,
+    permits: Arc<Semaphore>,
+    shared: Option<&'static Semaphore>,
+    per_ip: Arc<PerIpLimit>,
+}
+
+/// Counts a connection against the limits until it is dropped.
+#[derive(Debug)]
+pub struct ConnectionPermit {
+    _address: IpPermit,
+    _listener: OwnedSemaphorePermit,
+    _shared: Option<SemaphorePermit<'static>>,
+}
+
+impl ConnectionLimit {
+    /// Creates the limits of a listener that serves clients.
+    #[must_use]
+    pub fn for_clients(limits: &LimitSettings) -> Self {
+        Self::new(limits, Purpose::Clients)
+    }
+
+    pub(crate) fn new(limits: &LimitSettings, purpose: Purpose) -> Self {
+        let max = limits.max_connections.min(descriptors::max_accepted());
+        let (priority, shared, per_ip_base) = match purpose {
+            // A peer forwards the requests of all its clients from one address.
+            Purpose::Peers => (Priority::Peer, None, limits.max_connections),
+            // Probes and scrapes must succeed while the client listeners are full.
+            Purpose::Named(Listener::METRICS) => (Priority::Client, None, max),
+            _ => (Priority::Client, Some(&*CLIENTS), max),
+        };
+        let per_ip = PerIpLimit::new(limits.share_of(per_ip_base));
+        Self { priority, permits: Arc::new(Semaphore::new(max)), shared, per_ip }
+    }
+
+    /// Waits for capacity and accepts a connection. There is no permit if the client's address has
+    /// used up its share, and the caller must then close the connection.
+    pub async fn accept(
+        &self,
+        listener: &TcpListener,
+    ) -> (TcpStream, SocketAddr, Option<ConnectionPermit>) {
+        let own = Arc::clone(&self.permits).acquire_owned().await;
+        let own = own.expect("the semaphore is never closed");
+        let shared = match self.shared {
+            Some(shared) => shared.acquire().await.ok(),
+            None => None,
+        };
+        let (stream, address) = self.accept_within_budget(listener).await;
+        let permit = self.per_ip.admit(address.ip());
+        let permit =
+            permit.map(|it| ConnectionPermit { _address: it, _listener: own, _shared: shared });
+        (stream, address, permit)
+    }
+
+    async fn accept_within_budget(&self, listener: &TcpListener) -> (TcpStream, SocketAddr) {
+        loop {
+            let error = match listener.accept().await {
+                Ok((stream, address)) if self.priority.allows(&stream) => return (stream, address),
+                Ok(_) => io::Error::other("the remaining file descriptors are reserved"),
+                Err(error) if is_connection_error(&error) => continue,
+                Err(error) => error,
+            };
+            tracing::warn!(%error, "accept failed; if this persists, raise the open file limit");
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
+            self.priority.available().await;
+        }
+    }
+}
+
+/// Returns true for an accept error that affects only one connection, such as an early reset.
+fn is_connection_error(error: &io::Error) -> bool {
+    use io::ErrorKind::{ConnectionAborted, ConnectionRefused, ConnectionReset, Interrupted};
+    matches!(error.kind(), ConnectionAborted | ConnectionRefused | ConnectionReset | Interrupted)
+}
