@@ -160,6 +160,29 @@ impl Epochs {
         Self(vec![(snapshot.epoch, snapshot.index), skipped, (first.epoch, first.index)])
     }
 
+    /// Like [`Self::restored`], but keeps these epochs of the snapshot's history, so that positions
+    /// which an earlier recovery lost stay lost. Returns `None` unless they lead up to `snapshot`.
+    #[must_use]
+    pub fn continued(&self, snapshot: Position, first: Position) -> Option<Self> {
+        let (epoch, index) = *self.0.last()?;
+        let is_sorted = self.0.is_sorted_by_key(|(_, first)| *first);
+        (is_sorted && epoch == snapshot.epoch && index <= snapshot.index).then(|| {
+            let mut epochs = self.newest(EPOCHS_MAX - 2);
+            epochs.0.extend([(SKIPPED, snapshot.index.next()), (first.epoch, first.index)]);
+            epochs
+        })
+    }
+
+    /// Returns the number of entries after `after` up to `last`, without the indexes that a
+    /// restore skipped.
+    #[must_use]
+    pub fn entries_between(&self, after: Index, last: Index) -> u64 {
+        let (start, end) = (after.next(), last.next());
+        let gaps = self.0.windows(2).filter(|pair| pair[0].0 == SKIPPED);
+        let skipped = gaps.map(|gap| gap[1].1.min(end).0.saturating_sub(gap[0].1.max(start).0));
+        last.0.saturating_sub(after.0) - skipped.sum::<u64>()
+    }
+
     /// Returns true if `position` is on this history, given that the history has reached its index.
     /// Positions before the remembered epochs were committed long ago.
     pub(crate) fn contains(&self, position: Position) -> bool {
@@ -206,10 +229,8 @@ impl Epochs {
     pub fn common(&self, lost: Position) -> Position {
         let later = self.0.iter().find(|(epoch, _)| *epoch > lost.epoch);
         let mut end = later.map_or(lost.index, |(_, first)| lost.index.min(*first));
-        if let Some((_, skipped)) = self.0.iter().find(|(epoch, _)| *epoch == SKIPPED)
-            && self.at(Index(end.0.saturating_sub(1))) == Some(SKIPPED)
-        {
-            end = end.min(*skipped);
+        if let Some(&(SKIPPED, skipped)) = self.0.iter().rfind(|(_, first)| *first < end) {
+            end = skipped;
         }
         let index = Index(end.0.saturating_sub(1));
         Position { epoch: self.at(index).unwrap_or_default(), index }
@@ -222,6 +243,19 @@ mod tests {
 
     fn entry(head: &Head, epoch: u64, command: &'static str) -> Entry {
         head.extend(Epoch(epoch), Bytes::from_static(command.as_bytes()))
+    }
+
+    #[test]
+    fn second_restore_keeps_gap_of_first() {
+        let at = |epoch, index| Position { epoch: Epoch(epoch), index: Index(index) };
+        let first = Epochs::restored(at(1, 10), at(50, 1000));
+        assert_eq!(first.continued(at(49, 1005), at(60, 9000)), None);
+        let second = first.continued(at(50, 1005), at(60, 9000)).unwrap();
+        assert!(second.contains(at(1, 10)) && !second.contains(at(1, 11)));
+        assert_eq!(second.common(at(1, 15)), at(1, 10));
+        assert_eq!(second.common(at(50, 1009)), at(50, 1005));
+        assert_eq!(second.entries_between(Index::ZERO, Index(9001)), 10 + 6 + 2);
+        assert_eq!(second.entries_between(Index(9000), Index(9001)), 1);
     }
 
     #[test]

@@ -11,7 +11,7 @@
 //! - `survey`: compares the members' configurations and logs.
 //! - `groups`: the other replication groups of a sharded store.
 //! - `driver`: the task that runs the replication core.
-//! - `data_dir`, `restore`: startup, crash recovery and restore from a backup.
+//! - `salvage`, `data_dir`, `restore`: offline repair, startup, crash recovery and restore.
 //! - `peer`, `forward`: RPC between members, and request forwarding.
 //! - `view`, `write`: the state that the driver publishes, and the writes that it accepts.
 //! - `store`, `log`: the key-value state and the replication log.
@@ -47,6 +47,7 @@ mod migration;
 mod peer;
 mod replica;
 mod restore;
+mod salvage;
 mod store;
 mod stream;
 mod survey;
@@ -88,7 +89,8 @@ pub fn run() -> ExitCode {
     let args = ProcessArgs::current();
     match args.arguments.get(1).is_some_and(|first| first == "restore") {
         true => restore::run(args.arguments),
-        false => chassis::run_service(args, start_service),
+        false => chassis::offline::run::<salvage::ReplicaData>(&args.arguments)
+            .unwrap_or_else(|| chassis::run_service(args, start_service)),
     }
 }
 
@@ -133,6 +135,10 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     if replica.shared.groups.is_some() {
         spawn_until_stop(&context, migration::import::run(replica.clone()).untraced());
     }
+    let jobs = chassis::jobs::Jobs::new(&context);
+    jobs.spawn("compaction", |job| {
+        replica::compaction::run(replica.clone(), context.tasks.clone(), job)
+    });
     let peer = handlers::peer(&replica, checker.clone(), &context.tasks, &context.draining);
     let (public, fast_path) = handlers::public(replica, checker, context.draining.clone());
     Ok(Service {

@@ -6,29 +6,24 @@
 //! `history-lost`.
 
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::replica::Item;
-use bytes::Bytes;
 use chassis::StartError;
 use chassis::clock::Clock;
-use chassis::extract::strip_bom;
 use clap::Parser as _;
-use replication::command::{Record, Space};
-use replication::slots::GroupTag;
+use replication::command::Record;
 use replication::{Epoch, Epochs, Hash, Head, Index, Position};
-use serde::Deserialize;
-use serde::de::IgnoredAny;
 use storage::data_dir::{DataDirError, RestoreTarget};
-use storage::{RealFileSystem, Wal};
+use storage::{FileSystem as _, RealFileSystem, Wal};
 
 use crate::config::restore_options::RestoreOptions;
-use crate::encoding::ndjson::{decode_line, is_blank};
-use crate::encoding::{from_wire, percent_decode};
+use crate::driver::claim_key;
+use crate::encoding::from_wire;
+use crate::encoding::snapshot::{GroupContents, SnapshotError, SnapshotHeader, SnapshotReader};
 use crate::log::{GROUP, nonce};
 use crate::store::engine::fjall::Store;
 use crate::store::engine::generations::Generations;
@@ -36,69 +31,47 @@ use crate::store::engine::{Applied, Engine as _, EngineError};
 
 /// Exit code for an invalid command line.
 const USAGE: u8 = 2;
-/// Number of records per engine batch.
-const CHUNK: usize = 1000;
 
 #[derive(Debug, thiserror::Error)]
-enum RestoreError {
+pub(crate) enum RestoreError {
     #[error("cannot {action} {}", path.display())]
     Io { action: &'static str, path: PathBuf, source: std::io::Error },
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    #[error("invalid snapshot: {0}")]
-    Malformed(String),
-    #[error(
-        "the snapshot is truncated or corrupt ({0}); download it again and check that the \
-         download succeeds"
-    )]
-    Incomplete(&'static str),
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotError),
+    #[error("the snapshot has no group `{group}`; it contains: {present}")]
+    NoGroup { group: String, present: String },
+    #[error("group `{0}` cannot name a directory; restore each group with --group")]
+    GroupName(String),
     #[error("cannot write the restored keys")]
     Engine(#[from] EngineError),
     #[error("cannot create the WAL")]
     Log(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
-/// The first line of a snapshot.
-#[derive(Debug, Deserialize)]
-struct SnapshotHeader {
-    group: String,
-    position: api::replica::Position,
-}
-
-/// The final line of a snapshot.
-#[derive(Debug, Deserialize)]
-struct SnapshotTrailer {
-    count: u64,
-    /// The digest of the listed records.
-    records: Option<String>,
-}
-
-/// Any line after the first.
-enum Line {
-    Item(Box<Item>),
-    Trailer(SnapshotTrailer),
-}
-
-impl Line {
-    fn parse(text: &[u8], number: u64) -> Result<Self, RestoreError> {
-        let error = match decode_line(text, number) {
-            Ok(item) => return Ok(Self::Item(item)),
-            Err(error) => error,
-        };
-        if let Ok(last) = decode_line(text, number) {
-            return Ok(Self::Trailer(last));
-        }
-        match serde_json::from_slice::<IgnoredAny>(strip_bom(text)) {
-            Err(syntax) if syntax.is_eof() => Err(RestoreError::Incomplete("a line is incomplete")),
-            _ => Err(RestoreError::Malformed(error)),
-        }
-    }
-}
-
 struct Restored {
     group: String,
     count: u64,
     from: Position,
+    data_dir: PathBuf,
+    is_shard: bool,
+}
+
+impl Restored {
+    fn report(&self) {
+        let Self { group, count, from, data_dir, is_shard } = self;
+        let is_default = *group == crate::config::Replication::default().group;
+        let setting =
+            if is_default { String::new() } else { format!(" --set replication.group={group}") };
+        let sharding =
+            if *is_shard { "\nit also needs the store's replication.groups" } else { "" };
+        telemetry::note!(
+            "restored {count} keys of group `{group}` at position {from}\nstart the node with: \
+             quartet-replica --data-dir {}{setting}{sharding}",
+            data_dir.display()
+        );
+    }
 }
 
 pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
@@ -109,19 +82,9 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
             return ExitCode::from(if error.use_stderr() { USAGE } else { 0 });
         }
     };
-    match restore(&options.from, &options.data_dir) {
-        Ok(Restored { group, count, from }) => {
-            let is_default = group == crate::config::Replication::default().group;
-            let setting = if is_default {
-                String::new()
-            } else {
-                format!(" --set replication.group={group}")
-            };
-            telemetry::note!(
-                "restored {count} keys of group `{group}` at position {from}\nstart the node with: \
-                 quartet-replica --data-dir {}{setting}",
-                options.data_dir.display()
-            );
+    match restore(&options) {
+        Ok(groups) => {
+            groups.iter().for_each(Restored::report);
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -131,69 +94,71 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
     }
 }
 
-fn restore(from: &Path, data_dir: &Path) -> Result<Restored, RestoreError> {
-    let target = RestoreTarget::prepare(data_dir)?;
-    let restored = load_snapshot(from, target.path())?;
+/// Restores all selected groups or none. The other groups in the file are only verified.
+fn restore(options: &RestoreOptions) -> Result<Vec<Restored>, RestoreError> {
+    let target = RestoreTarget::prepare(&options.data_dir)?;
+    let file = File::open(&options.from).map_err(io_error("read", &options.from))?;
+    let (mut reader, headers) = SnapshotReader::open(BufReader::new(file))?;
+    let names: Vec<_> = headers.iter().map(|header| &*header.group).collect();
+    if let Some(group) = options.group.clone().filter(|group| !names.contains(&&**group)) {
+        return Err(RestoreError::NoGroup { group, present: names.join(", ") });
+    }
+    let mut restored = Vec::new();
+    for header in &headers {
+        let group = header.group.clone();
+        if options.group.as_ref().is_some_and(|selected| *selected != group) {
+            reader.read_group(header, |_| Ok::<(), SnapshotError>(()))?;
+            continue;
+        }
+        let (mut staging, mut data_dir) = (target.path().to_owned(), options.data_dir.clone());
+        if reader.has_manifest() && options.group.is_none() {
+            if group.is_empty() || group.starts_with('.') || group.contains('/') {
+                return Err(RestoreError::GroupName(group));
+            }
+            staging.push(&group);
+            data_dir.push(&group);
+        }
+        let GroupContents { count, claim } = load_group(&mut reader, header, &staging)?;
+        let is_shard = claim.is_some_and(|claim| count > 0 || !claim.is_inferred);
+        let from = from_wire(header.position);
+        restored.push(Restored { group, count, from, data_dir, is_shard });
+    }
+    reader.finish()?;
     target.commit()?;
     Ok(restored)
 }
 
-fn load_snapshot(from: &Path, dir: &Path) -> Result<Restored, RestoreError> {
-    let file = File::open(from).map_err(io_error("read", from))?;
-    let lines = BufReader::new(file).split(b'\n').zip(1..);
-    let mut lines = lines.filter(|(text, _)| !text.as_ref().is_ok_and(|text| is_blank(text)));
-    let unreadable = io_error("read", from);
-    let Some((first, number)) = lines.next() else {
-        return Err(RestoreError::Incomplete("the file is empty"));
-    };
-    let SnapshotHeader { group, position } =
-        decode_line(&first.map_err(&unreadable)?, number).map_err(RestoreError::Malformed)?;
-    let (position, tag) = (from_wire(position), GroupTag::of(&group));
-    if position.index.0 > u64::MAX / 2 || position.epoch.0 > u64::MAX / 2 {
-        return Err(RestoreError::Malformed(format!("line {number}: `position` is out of range")));
-    }
+fn load_group(
+    reader: &mut SnapshotReader<BufReader<File>>,
+    header: &SnapshotHeader,
+    dir: &Path,
+) -> Result<GroupContents, RestoreError> {
+    RealFileSystem.create_dir_all(dir).map_err(io_error("create", dir))?;
     let cache_bytes = crate::config::Store::default().cache_bytes;
-    let (_, store) = Generations::open(dir.join("state"), &group, cache_bytes)?;
-    let (mut chunk, mut count) = (Vec::with_capacity(CHUNK), 0);
-    while let Some((text, number)) = lines.next() {
-        let malformed = |cause| RestoreError::Malformed(format!("line {number}: {cause}"));
-        match Line::parse(&text.map_err(&unreadable)?, number)? {
-            Line::Item(item) => {
-                chunk.push(record(*item, tag).map_err(malformed)?);
-                count += 1;
-                if chunk.len() == CHUNK {
-                    store.load(std::mem::take(&mut chunk))?;
-                }
-            }
-            Line::Trailer(_) if lines.next().is_some() => {
-                return Err(malformed(
-                    "data follows the final line; restore one snapshot at a time",
-                ));
-            }
-            Line::Trailer(SnapshotTrailer { count: all, records }) => {
-                store.load(chunk)?;
-                if all != count {
-                    return Err(RestoreError::Incomplete(
-                        "the number of keys does not match the final line",
-                    ));
-                }
-                if records.is_some_and(|digest| digest != store.root().to_string()) {
-                    return Err(RestoreError::Incomplete(
-                        "the keys do not match the digest in the final line",
-                    ));
-                }
-                start_history(&store, dir, position)?;
-                return Ok(Restored { group, count, from: position });
-            }
-        }
+    let (_, store) = Generations::open(dir.join("state"), &header.group, cache_bytes)?;
+    let contents =
+        reader.read_group(header, |chunk| store.load(chunk).map_err(RestoreError::from))?;
+    let version = from_wire(header.position);
+    if let Some(claim) = &contents.claim {
+        let value = serde_json::to_vec(claim).expect("a claim is always serializable").into();
+        let record = Record { version, expires_at_ms: None, content_type: None, value };
+        store.load(vec![(claim_key(), record)])?;
     }
-    Err(RestoreError::Incomplete("the final line is missing"))
+    start_history(&store, dir, version, header.epochs.as_ref())?;
+    Ok(contents)
 }
 
 /// Makes the loaded records the state after the first entry of a new, unique history.
-fn start_history(store: &Store, dir: &Path, from: Position) -> Result<(), RestoreError> {
+pub(crate) fn start_history(
+    store: &Store,
+    dir: &Path,
+    from: Position,
+    earlier: Option<&Epochs>,
+) -> Result<(), RestoreError> {
     let position = first_position(from);
-    let (hash, epochs) = (Hash(nonce()), Epochs::restored(from, position));
+    let epochs = earlier.and_then(|earlier| earlier.continued(from, position));
+    let (hash, epochs) =
+        (Hash(nonce()), epochs.unwrap_or_else(|| Epochs::restored(from, position)));
     store.loaded(Applied { head: Head { position, hash }, birth: Some(hash), epochs })?;
     let (wal, _) =
         Wal::open(Arc::new(RealFileSystem), &dir.join("log"), storage::Config::default())
@@ -227,27 +192,6 @@ fn first_position(snapshot: Position) -> Position {
         epoch: snapshot.epoch.next().max(Epoch((now_ms / 1000).min(EPOCH_MAX))),
         index: Index(snapshot.index.0 + rand::random_range(1_u64 << 32..1 << 40)),
     }
-}
-
-/// Converts a snapshot line to a key and its record.
-fn record(item: Item, tag: GroupTag) -> Result<(Bytes, Record), &'static str> {
-    use base64::Engine as _;
-    let value = match (item.value, item.value_base64) {
-        (Some(text), None) => Bytes::from(text),
-        (None, Some(encoded)) => {
-            let decoded = base64::engine::general_purpose::STANDARD.decode(encoded);
-            decoded.map_err(|_| "`value_base64` is not valid base64")?.into()
-        }
-        _ => return Err("a key must have exactly one of `value` and `value_base64`"),
-    };
-    let record = Record {
-        version: tag.take(from_wire(item.version)),
-        expires_at_ms: item.expires_at_ms,
-        content_type: item.content_type,
-        value,
-    };
-    let key = percent_decode(&item.key).ok_or("`key` is not correctly percent-encoded")?;
-    Ok((Space::User.key(&key), record))
 }
 
 fn io_error(action: &'static str, path: &Path) -> impl Fn(std::io::Error) -> RestoreError {

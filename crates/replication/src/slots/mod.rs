@@ -26,6 +26,7 @@ mod fences;
 mod group_tag;
 mod migration;
 mod plan;
+mod restore;
 mod set;
 mod table;
 
@@ -38,6 +39,7 @@ pub use fences::{Fence, Fences};
 pub use group_tag::{GroupTag, is_foreign};
 pub use migration::{Migration, MigrationStep};
 pub use plan::{Holding, balance};
+pub use restore::{Claim, CoverageError, Ownership, check_coverage, initial_table};
 pub use set::{InvalidSlots, SlotSet};
 pub use table::{Arrival, HandoverState, InvalidTable, Refused, Table};
 

@@ -183,9 +183,28 @@ impl Table {
             let expected = other.arrivals.iter().filter(|arrival| arrival.from != me);
             expected.fold(all.union(&other.owned), |all, arrival| all.union(&arrival.slots))
         });
+        Self::owning(&SlotSet::ALL.without(&theirs), others)
+    }
+
+    /// Returns a table that owns `slots`, with epochs higher than any in `others`.
+    #[must_use]
+    pub fn owning(slots: &SlotSet, others: &[Self]) -> Self {
         let mut table = Self::default();
-        table.take_ownership(&SlotSet::ALL.without(&theirs), others);
+        table.take_ownership(slots, others);
         table
+    }
+
+    /// Records the other groups' slots, so that a table without slots is not [new](Self::is_new).
+    /// They have epoch 0, which routing ignores. Schedules the cleanup of those that are `stored`.
+    pub(super) fn with_other_owners<'a>(
+        mut self,
+        owners: impl Iterator<Item = (&'a str, SlotSet)>,
+        stored: &SlotSet,
+    ) -> Self {
+        let owners = owners.filter(|(_, slots)| !slots.is_empty());
+        self.transferred = owners.map(|(group, slots)| (group.to_owned(), slots)).collect();
+        self.pending_cleanup = stored.without(&self.owned);
+        self
     }
 
     /// Returns the slots that no group owns or expects, because their owner lost its log. `all`

@@ -14,7 +14,11 @@ pub(crate) struct RestoreOptions {
     /// Snapshot file, as written by `quartet replica snapshot` or GET /v1/snapshot
     #[arg(long, value_name = "FILE")]
     pub(crate) from: PathBuf,
-    /// Data directory to create; it must be empty or not exist
+    /// Restore only this group of a sharded store, directly into the data directory
+    #[arg(long, value_name = "GROUP")]
+    pub(crate) group: Option<String>,
+    /// Data directory to create; it must be empty or not exist. A snapshot of a sharded store creates
+    /// DIR/GROUP for each group
     #[arg(long, value_name = "DIR")]
     pub(crate) data_dir: PathBuf,
 }

@@ -57,7 +57,7 @@ use self::primary::PrimaryState;
 use self::replica::ReplicaState;
 pub(crate) use self::roles::{RoleChange, Switchover};
 use self::slots::SlotTables;
-pub(crate) use self::slots::{SlotCommand, table_key};
+pub(crate) use self::slots::{SlotCommand, claim_key, table_key};
 
 type Result<T, E = DriverError> = std::result::Result<T, E>;
 

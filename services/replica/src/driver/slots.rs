@@ -61,6 +61,11 @@ pub(crate) fn table_key() -> Bytes {
     Space::Slots.key(b"table")
 }
 
+/// Returns the key under which a restore stores the group's claim on slots.
+pub(crate) fn claim_key() -> Bytes {
+    Space::Slots.key(b"claim")
+}
+
 /// Returns the number of slots that the group owns according to `engine`, if it has a slot table.
 pub(crate) fn owned_slots(engine: &dyn Engine) -> Option<u32> {
     let record = engine.get(&table_key()).ok()??;

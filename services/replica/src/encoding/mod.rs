@@ -1,6 +1,7 @@
 //! Conversions between API formats and internal types, shared by the handlers and `restore`.
 
 pub(crate) mod ndjson;
+pub(crate) mod snapshot;
 
 use std::borrow::Cow;
 

@@ -7,7 +7,7 @@ use client::Outcome;
 use client::http::{Client, Path};
 use http::Method;
 use replication::Position;
-use replication::slots::{Arrival, SlotSet, Table};
+use replication::slots::{Arrival, Claim, SlotSet, Table};
 use resilience::retry::Repeat;
 use serde::{Deserialize, Serialize};
 
@@ -67,6 +67,9 @@ pub(crate) enum GroupReply {
         primary: Option<String>,
         #[serde(default)]
         progress: Option<Progress>,
+        /// Present until a restored group has logged its table.
+        #[serde(default)]
+        claim: Option<Box<Claim>>,
     },
     /// The node is not the primary, or cannot confirm that it is.
     NotPrimary { primary: Option<String> },
@@ -96,6 +99,7 @@ pub(crate) struct GroupState {
     pub(crate) table: Table,
     pub(crate) at: Position,
     pub(crate) first: String,
+    pub(crate) claim: Option<Box<Claim>>,
 }
 
 impl Groups {
@@ -184,8 +188,8 @@ impl GroupReply {
     /// Returns `None` if another node must be tried.
     pub(crate) fn into_result(self, group: &str) -> Option<Result<GroupState, GroupError>> {
         match self {
-            Self::Table { table, at, first, .. } => {
-                Some(Ok(GroupState { table: *table, at, first }))
+            Self::Table { table, at, first, claim, .. } => {
+                Some(Ok(GroupState { table: *table, at, first, claim }))
             }
             Self::NotPrimary { .. } => None,
             Self::Failed { detail } => {

@@ -60,6 +60,9 @@ pub(super) struct ChangesQuery {
     from: Option<WirePosition>,
     /// Stream only changes to keys with this prefix. Default: all keys.
     prefix: String,
+    /// The `cluster_id` from `GET /v1/replication` that the position belongs to. The request fails
+    /// with `history-lost` if the group has been re-created or recovered since.
+    cluster_id: Option<String>,
 }
 
 /// Stream changes
@@ -102,6 +105,9 @@ pub(super) async fn changes(
     let from =
         last.or(query.from).map(|from| sharding::local_position(&replica, from)).transpose()?;
     let deadline = request_deadline(&replica, &parts);
+    if let Some(expected) = &query.cluster_id {
+        check_cluster(&replica, expected)?;
+    }
     let start = from.unwrap_or_else(|| {
         let view = replica.view();
         position_at(view.commit, &view.epochs)
@@ -124,6 +130,21 @@ pub(super) async fn changes(
         ready: VecDeque::from([checkpoint(start)]),
     };
     Ok(sse::response(feed.chunks(), &draining))
+}
+
+/// Checks the identity of the history. A group that is re-created empty reuses its positions.
+fn check_cluster(replica: &ReplicaHandle, expected: &str) -> Result<()> {
+    let Some(actual) = replica.view().cluster_id() else {
+        return Err(Problem::new(Code::TooStale, "this node has no data yet; retry shortly"));
+    };
+    if actual == expected {
+        return Ok(());
+    }
+    let detail = format!(
+        "the group's history was replaced, and its cluster_id is now {actual}; load the snapshot \
+         and resume from its position"
+    );
+    Err(Problem::new(Code::HistoryLost, detail).with("snapshot", sharding::snapshot(replica)))
 }
 
 /// Checks that the stream can start after `from`. The position must be committed, because a

@@ -217,9 +217,17 @@ pub(super) async fn move_slots(
 
 /// Makes the first group take over the slots that no group owns.
 async fn adopt(replica: &ReplicaHandle, groups: &Groups) -> Result<Json<MovingSlots>> {
-    let all = replica.collect_tables().await?.into_iter().map(|(_, state)| state.table);
-    let all: Vec<_> = all.collect();
-    let lost = Table::lost(&all);
+    let (mut all, mut restored) = (Vec::new(), SlotSet::default());
+    for (name, state) in replica.collect_tables().await? {
+        let claimed = state.claim.map(|claim| claim.slots).unwrap_or_default();
+        restored = restored.union(&claimed);
+        all.push(state.table);
+        // The other restored groups keep their slots.
+        if name != groups.first() && !claimed.is_empty() {
+            all.push(Table::owning(&claimed, &[]));
+        }
+    }
+    let lost = Table::lost(&all).without(&restored);
     if !lost.is_empty() {
         replica.request_group(&groups.all()[0].name, GroupOp::Adopt { all }).await?;
     }

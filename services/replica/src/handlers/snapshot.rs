@@ -41,6 +41,9 @@ use crate::store::engine::{EngineError, Snapshot};
 /// Capacity of the queue between the reader thread and the response body.
 const CHUNKS_MAX: usize = 2;
 const CHUNK_BYTES: usize = 256 * 1024;
+/// A restore or a forced recovery continues at this epoch or above. A snapshot of such a history
+/// lists its epochs, so that the positions that were lost stay lost after the next restore.
+const RECOVERED_EPOCH_MIN: u64 = 1024;
 /// Time for which the log stays pinned after a download, so that the client can follow the changes.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -63,7 +66,7 @@ pub(super) struct SnapshotQuery {
 ///
 /// Streams the committed state as NDJSON: a header line with the position and digest, one line per
 /// key, and a final line with the key count and checksum. A download without the final line is
-/// incomplete.
+/// incomplete. In a sharded store it covers one group, whose hash slots the header lists.
 ///
 /// The snapshot contains every write that was acknowledged before the request. A node that cannot
 /// confirm this with the primary rejects the request unless `stale=true` is set.
@@ -90,6 +93,10 @@ pub(super) async fn snapshot(
     if !is_stale {
         let caught_up = replica.catch_up(&parts.headers, request_deadline(&replica, &parts)).await;
         caught_up.map_err(|reason| not_caught_up(&replica, &reason))?;
+    }
+    if matches!(replica.view().pending_claim(), Ok(Some(_))) {
+        let detail = "the restore of this group has not finished; see GET /v1/slots";
+        return Err(Problem::new(Code::TooStale, detail));
     }
     let permit = replica.shared.read_limits.snapshot()?;
     let view = replica.view();
@@ -159,14 +166,20 @@ fn write(
     let Origin { ref group, tag, skew } = *origin;
     let applied = snapshot.applied();
     let digest = snapshot.root().to_string();
-    let first = json!({
+    let mut first = json!({
         "group": group,
         "position": to_wire(applied.head.position),
         "digest": digest,
         "algorithm": replication::digest::ALGORITHM,
     });
-    let mut chunk = line(&first);
     let slots = slots(snapshot, tag)?;
+    if tag.is_some() {
+        first["slots"] = slots.to_string().into();
+    }
+    if applied.head.position.epoch.0 >= RECOVERED_EPOCH_MIN {
+        first["epochs"] = json!(applied.epochs);
+    }
+    let mut chunk = line(&first);
     let (mut count, mut records) = (0_u64, Sum::default());
     for record in snapshot.records(Bound::Included(Space::User.key(b""))) {
         let (key, record) = record?;

@@ -10,7 +10,9 @@ use chassis::problem::chain;
 use client::http::{Path, Streaming};
 use http::Method;
 use replication::command::{Mutation, Record, Space};
-use replication::slots::{Arrival, Migration, MigrationStep, Slot, SlotSet, Table};
+use replication::slots::{
+    Arrival, CoverageError, Migration, MigrationStep, Ownership, Slot, SlotSet, initial_table,
+};
 use replication::wire::{self, InvalidFrame};
 use replication::{Index, Position};
 use resilience::retry::Repeat;
@@ -34,6 +36,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const POLLS_PER_REFRESH: u32 = 10;
 /// Delay before a failed step is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Delay before rejected restored groups are compared again. Each attempt writes to every log.
+const COVERAGE_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Maximum backoff between fences. Writes proceed during it.
 const MAX_FENCE_DELAY: Duration = Duration::from_secs(10);
 /// The source may fence writes once at most this many entries remain to be copied.
@@ -73,6 +77,11 @@ enum MoveError {
         "group `{0}` lists `{1}` first in replication.groups; the order must be the same on every node"
     )]
     GroupOrderMismatch(String, String),
+    #[error(
+        "the restore is incomplete or inconsistent: {0}; restore every group from one backup, or \
+         give up the keys of missing slots with `quartet replica move --adopt`"
+    )]
+    Coverage(#[from] CoverageError),
     #[error("the slot move was cancelled")]
     Cancelled,
 }
@@ -112,7 +121,7 @@ fn next_work(view: &View, groups: &Groups) -> Option<Work> {
         return None;
     };
     let table = view.slots.as_ref()?;
-    if table.is_new() && groups.is_first() {
+    if table.is_new() && (groups.is_first() || matches!(view.pending_claim(), Ok(Some(_)))) {
         return Some(Work::Bootstrap);
     }
     if let Some(arrival) = table.arrivals().first() {
@@ -134,7 +143,8 @@ async fn execute(replica: &ReplicaHandle, groups: &Groups, work: Work) {
             tracing::warn!(%error, "slot maintenance failed; retrying");
         }
         groups.set_progress(Some(Progress { problem, ..Progress::default() }));
-        tokio::time::sleep(RETRY_DELAY).await;
+        let needs_operator = matches!(error, MoveError::Coverage(_));
+        tokio::time::sleep(if needs_operator { COVERAGE_RETRY_DELAY } else { RETRY_DELAY }).await;
     } else {
         groups.set_progress(None);
     }
@@ -148,17 +158,17 @@ fn command_deadline(replica: &ReplicaHandle) -> Instant {
     replica.shared.clock.now() + COMMAND_TIMEOUT
 }
 
-/// Makes the first group own every unowned slot. It queries all groups first, because it may have
-/// lost its log.
+/// Logs the initial table of the first group or of a restored one. It queries all groups first,
+/// because any of them may own slots or have been restored.
 async fn bootstrap(replica: &ReplicaHandle, groups: &Groups) -> Result<()> {
-    let mut tables = Vec::new();
-    for (name, GroupState { table, first, .. }) in replica.collect_tables().await? {
-        if first != groups.me() {
+    let mut all = Vec::new();
+    for (name, GroupState { table, first, claim, .. }) in replica.collect_tables().await? {
+        if first != groups.first() {
             return Err(MoveError::GroupOrderMismatch(name, first));
         }
-        tables.extend(Some(table).filter(|_| name != groups.me()));
+        all.push(Ownership::new(name, table, claim.map(|claim| *claim)));
     }
-    let table = Table::bootstrap(groups.me(), &tables);
+    let table = initial_table(groups.me(), &all)?;
     tracing::info!(slots = %table.mine(), "taking initial ownership of slots");
     propose(replica, SlotCommand::Bootstrap(Box::new(table))).await?;
     Ok(())

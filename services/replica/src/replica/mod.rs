@@ -1,6 +1,7 @@
 //! The handle to a running node. Reads use the published view, and writes go to the driver.
 
 pub(crate) mod backup;
+pub(crate) mod compaction;
 pub(crate) mod digest;
 mod follower_spans;
 pub(crate) mod metrics;

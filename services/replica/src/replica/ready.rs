@@ -19,6 +19,8 @@ pub(crate) fn checks(health: &Health, replica: &ReplicaHandle) {
     if replica.shared.groups.is_some() {
         let slots = replica.clone();
         health.notice("slots", move || check_migration(&slots));
+        let restored = replica.clone();
+        health.probe("restore", move || check_restore(&restored));
     }
     if !replica.names().is_empty() {
         let survey = replica.shared.survey.clone();
@@ -52,6 +54,15 @@ fn check_lease(replica: &ReplicaHandle) -> Result<(), String> {
         }
         Role::Primary | Role::Replica => Ok(()),
     }
+}
+
+/// A restored group serves no keys until it has compared its slots with those of all other groups.
+fn check_restore(replica: &ReplicaHandle) -> Result<(), String> {
+    if replica.view().pending_claim()?.is_none() {
+        return Ok(());
+    }
+    check_migration(replica)?;
+    Err("the restored group is waiting for the other groups; see GET /v1/slots".to_owned())
 }
 
 /// Only a notice, because the group keeps serving the slots that it owns.

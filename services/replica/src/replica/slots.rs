@@ -3,19 +3,31 @@
 use std::time::Instant;
 
 use replication::Position;
-use replication::slots::Table;
+use replication::slots::{Claim, Table};
 use tokio::sync::mpsc::error::SendTimeoutError;
 use tokio::time::timeout_at;
 
 use super::ReplicaHandle;
 use super::read::ReadError;
-use crate::driver::{Proposal, SlotCommand};
+use crate::driver::{Proposal, SlotCommand, claim_key};
 use crate::groups::rpc::{
     GroupError, GroupOp, GroupReply, GroupRequest, GroupState, REQUEST_TIMEOUT,
 };
 use crate::groups::{Group, Groups};
-use crate::view::RoleState;
+use crate::view::{RoleState, View};
 use crate::write::{AckOutcome, WriteError, WriteResponder};
+
+impl View {
+    /// Returns the claim of a restored group that has not logged its slot table yet.
+    pub(crate) fn pending_claim(&self) -> Result<Option<Claim>, String> {
+        if !self.slots.as_ref().is_some_and(|table| table.is_new()) {
+            return Ok(None);
+        }
+        let (record, _) = self.get(&claim_key()).map_err(|error| error.to_string())?;
+        let claim = record.map(|record| serde_json::from_slice(&record.value)).transpose();
+        claim.map_err(|error| format!("cannot decode the list of restored slots: {error}"))
+    }
+}
 
 impl ReplicaHandle {
     /// Sends a request to the primary of a group, which may be this node.
@@ -110,7 +122,12 @@ impl ReplicaHandle {
 
     fn table_reply(&self, groups: &Groups, at: Option<Position>) -> GroupReply {
         let view = self.view();
+        let claim = match view.pending_claim() {
+            Ok(claim) => claim.map(Box::new),
+            Err(detail) => return GroupReply::Failed { detail },
+        };
         GroupReply::Table {
+            claim,
             table: Box::new(view.slots.as_deref().cloned().unwrap_or_default()),
             at: at.unwrap_or(view.visible),
             leads: matches!(view.role_state, RoleState::Primary { .. }),
@@ -140,6 +157,9 @@ impl ReplicaHandle {
         let view = self.view();
         if view.slots.as_ref().is_some_and(|table| !table.is_new()) {
             return Ok(());
+        }
+        if view.pending_claim()?.is_some() {
+            return Err("its restore has not finished; see GET /v1/slots".to_owned());
         }
         let first = std::ops::Bound::Included(replication::command::Space::User.key(b""));
         let snapshot = view.engine.snapshot().map_err(|error| error.to_string())?;

@@ -114,7 +114,7 @@ impl ReplicaHandle {
                 received_index: confirmed.map(|confirmed| confirmed.received.0),
                 durable_index: durable.map(|index| index.0),
                 applied_index: progress.applied.map(|index| index.0),
-                lag_entries: lag_from.map(|durable| head.0.saturating_sub(durable.0)),
+                lag_entries: lag_from.map(|durable| view.epochs.entries_between(durable, head)),
                 lag_bytes: lag.map(|lag| lag.bytes),
                 lag_ms: lag.map(|lag| lag.ms),
             }

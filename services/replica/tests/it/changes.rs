@@ -211,3 +211,18 @@ async fn future_position_is_awaited_then_rejected() {
     assert!((at..ahead).contains(&reached), "{rejected:?}");
     node.stop().await;
 }
+
+#[tokio::test]
+async fn feed_with_cluster_id_of_deleted_store_is_history_lost() {
+    let mut first_id = None;
+    for expected in [StatusCode::OK, StatusCode::CONFLICT] {
+        let dir = tempfile::tempdir().unwrap();
+        let node = start_standalone(dir.path()).await;
+        send(http().put(format!("{}/v1/kv/k", node.url)).body("v")).await;
+        let status = send(http().get(format!("{}/v1/replication", node.url))).await.json();
+        let id = first_id.get_or_insert(status["cluster_id"].as_str().unwrap().to_owned());
+        let feed = http().get(format!("{}/v1/changes?from=1:2&cluster_id={id}", node.url));
+        assert_eq!(feed.send().await.unwrap().status(), expected);
+        node.stop().await;
+    }
+}

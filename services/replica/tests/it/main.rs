@@ -22,6 +22,7 @@ mod prefix;
 mod replication;
 mod restore;
 mod sessions;
+mod sharded_restore;
 mod slots;
 mod static_primary;
 mod streams;

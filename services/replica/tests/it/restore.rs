@@ -7,7 +7,7 @@ use reqwest::StatusCode;
 
 use crate::support::{http, send, start_standalone};
 
-fn restore(from: &Path, to: &Path) -> Output {
+pub(crate) fn restore(from: &Path, to: &Path) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quartet-replica"));
     command.arg("restore").arg("--from").arg(from).arg("--data-dir").arg(to);
     command.output().expect("the process runs")
@@ -139,4 +139,28 @@ async fn second_restore_of_same_snapshot_rejects_ids_of_first() {
         lost = Some((put.header("etag").to_owned(), put.header("x-session").to_owned()));
         node.stop().await;
     }
+}
+
+#[tokio::test]
+async fn lost_session_stays_lost_after_restore_of_restored_store() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("snapshot");
+    let mut node = start_standalone(&dir.path().join("source")).await;
+    let mut lost = Vec::new();
+    for target in ["first", "second"].map(|name| dir.path().join(name)) {
+        let snapshot = send(http().get(format!("{}/v1/snapshot", node.url))).await;
+        std::fs::write(&file, &snapshot.body).unwrap();
+        lost.push(send(http().put(format!("{}/v1/kv/late", node.url)).body("1")).await);
+        node.stop().await;
+        assert!(restore(&file, &target).status.success());
+        node = start_standalone(&target).await;
+    }
+    for put in lost {
+        let read = http().get(format!("{}/v1/kv", node.url));
+        assert_eq!(
+            send(read.header("x-session", put.header("x-session"))).await.code(),
+            "history-lost"
+        );
+    }
+    node.stop().await;
 }

@@ -14,7 +14,7 @@ use crate::kv::check_pages;
 use crate::support::{BufferedResponse, http, send, send_until_ok, start_standalone};
 
 /// Starts the groups `a` and `b`. Initially `a` owns all slots.
-async fn start(count: usize, failover: Failover) -> [Cluster; 2] {
+pub(crate) async fn start(count: usize, failover: Failover) -> [Cluster; 2] {
     let mut clusters = prepared(count, failover).await;
     for cluster in &mut clusters {
         cluster.launch().await;
@@ -24,7 +24,7 @@ async fn start(count: usize, failover: Failover) -> [Cluster; 2] {
 }
 
 /// Prepares the groups `a` and `b` without starting them.
-async fn prepared(count: usize, failover: Failover) -> [Cluster; 2] {
+pub(crate) async fn prepared(count: usize, failover: Failover) -> [Cluster; 2] {
     let groups: Arc<OnceLock<Vec<Group>>> = Arc::default();
     let prepare = |name: &'static str| {
         let groups = Arc::clone(&groups);
@@ -60,12 +60,12 @@ async fn owner_of(cluster: &Cluster, key: &str) -> String {
     slot["group"].as_str().expect("a group").to_owned()
 }
 
-async fn move_slots(cluster: &Cluster, request: Value) -> BufferedResponse {
+pub(crate) async fn move_slots(cluster: &Cluster, request: Value) -> BufferedResponse {
     send(http().post(cluster.url(0, "/v1/slots/move")).json(&request)).await
 }
 
 /// Waits until both groups report no move and these slot counts. Each caches the other's table.
-async fn settled(clusters: [&Cluster; 2], counts: [u64; 2]) {
+pub(crate) async fn settled(clusters: [&Cluster; 2], counts: [u64; 2]) {
     for cluster in clusters {
         eventually("the migration has finished", async || {
             let is_idle = table(cluster).await["moves"].as_array().is_some_and(Vec::is_empty);

@@ -16,7 +16,7 @@ const MAX_LINKS: usize = 40;
 
 /// An open download target. Dropping it without [`commit`](Self::commit) changes no regular file.
 #[derive(Debug)]
-pub(super) struct Destination {
+pub(crate) struct Destination {
     file: File,
     kind: Kind,
 }
@@ -90,7 +90,17 @@ impl Destination {
         matches!(self.kind, Kind::Replacement { name: Some(_), .. })
     }
 
-    pub(super) fn write(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
+    /// Creates an unnamed file for a part of the backup, next to the target if that is a file.
+    pub(crate) fn spool(&self) -> anyhow::Result<File> {
+        let dir = match &self.kind {
+            Kind::Replacement { target, .. } => directory(target).to_owned(),
+            Kind::Stdout | Kind::Stream => std::env::temp_dir(),
+        };
+        let file = tempfile::tempfile_in(&dir);
+        file.with_context(|| format!("cannot create a file in {}", dir.display()))
+    }
+
+    pub(crate) fn write(&mut self, chunk: &[u8]) -> anyhow::Result<()> {
         let chunk = crate::terminal::safe_for(&self.file, chunk);
         self.file.write_all(&chunk).context("cannot write the file")
     }

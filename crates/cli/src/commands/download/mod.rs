@@ -15,7 +15,7 @@ use serde_json::Value;
 use tokio::signal::unix::{SignalKind, signal};
 
 pub(super) use self::checksum::ChecksumVerifier;
-use self::destination::Destination;
+pub(super) use self::destination::Destination;
 use super::Session;
 use crate::http::HttpError;
 use crate::output::{Output, note, say};
@@ -62,15 +62,23 @@ pub(super) async fn save<V: BackupVerifier>(
     file: &Path,
     verifier: V,
 ) -> anyhow::Result<SavedBackup<V::Summary>> {
+    save_with(file, async |destination| {
+        let body = request.stream().await.map_err(HttpError::from)?;
+        copy(body, |chunk| destination.write(chunk), verifier).await
+    })
+    .await
+}
+
+/// Like [`save`], for a backup that `transfer` downloads, verifies and writes.
+pub(super) async fn save_with<S>(
+    file: &Path,
+    transfer: impl AsyncFnOnce(&mut Destination) -> anyhow::Result<S>,
+) -> anyhow::Result<SavedBackup<S>> {
     let saving = async {
         let mut destination = Destination::open(file)?;
         let has_temporary_name = destination.has_temporary_name();
-        let transfer = async {
-            let body = request.stream().await.map_err(HttpError::from)?;
-            copy(body, &mut destination, verifier).await
-        };
         let summary = tokio::select! {
-            summary = transfer => summary?,
+            summary = transfer(&mut destination) => summary?,
             // Returning, unlike being killed by the signal, removes the temporary file.
             Ok(()) = termination(), if has_temporary_name => bail!("interrupted by a signal"),
         };
@@ -81,14 +89,15 @@ pub(super) async fn save<V: BackupVerifier>(
     saving.await.with_context(|| format!("cannot save a snapshot to {}", file.display()))
 }
 
-async fn copy<V: BackupVerifier>(
+/// Verifies the rest of `body` and passes it to `write`.
+pub(super) async fn copy<V: BackupVerifier>(
     mut body: Streaming,
-    destination: &mut Destination,
+    mut write: impl FnMut(&[u8]) -> anyhow::Result<()>,
     mut verifier: V,
 ) -> anyhow::Result<V::Summary> {
     while let Some(chunk) = body.chunk().await.context("the download was interrupted; retry")? {
         verifier.update(&chunk)?;
-        destination.write(&chunk)?;
+        write(&chunk)?;
     }
     verifier.finish()
 }

@@ -2,6 +2,7 @@
 //! handled by `quartet kv --store replica`.
 
 mod batch;
+mod sharded_snapshot;
 mod snapshot;
 mod status;
 mod verifier;
@@ -55,7 +56,7 @@ pub(crate) enum ReplicaCommand {
         /// Output file, or - for stdout. An existing file is replaced only by a complete, verified
         /// snapshot.
         file: PathBuf,
-        /// Replication group to save. Required if the store is sharded.
+        /// Save only this replication group. Default: all groups.
         #[arg(long, value_name = "GROUP")]
         group: Option<String>,
         /// Save the node's own state even if it is not caught up, for example without a quorum.
@@ -67,9 +68,13 @@ pub(crate) enum ReplicaCommand {
     Restore {
         /// Snapshot file, as written by `quartet replica snapshot`.
         file: PathBuf,
-        /// Data directory to create. It must be empty or not exist.
+        /// Data directory to create. It must be empty or not exist. A snapshot of a sharded store
+        /// creates DIR/GROUP for each group.
         #[arg(long, value_name = "DIR")]
         data_dir: PathBuf,
+        /// Restore only this group of a sharded store, directly into the data directory.
+        #[arg(long, value_name = "GROUP")]
+        group: Option<String>,
     },
     /// Make a node the primary.
     ///
@@ -145,16 +150,10 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
         }
         ReplicaCommand::Snapshot { file, group, stale } => {
             let groups = selected_groups(session, group).await?;
-            if groups.len() > 1 {
-                bail!(
-                    "the store is sharded over the groups {}; save each one with --group",
-                    groups.join(", ")
-                );
-            }
-            snapshot::snapshot(session, &file, groups.into_iter().next(), stale).await
+            Box::pin(snapshot::snapshot(session, &file, &groups, stale)).await
         }
-        ReplicaCommand::Restore { file, data_dir } => {
-            snapshot::restore(session, &file, &data_dir).await
+        ReplicaCommand::Restore { file, data_dir, group } => {
+            snapshot::restore(session, &file, &data_dir, group).await
         }
         ReplicaCommand::Promote { node } => {
             change_primary(session, replica.promote(&PromoteRequest { node })).await

@@ -14,7 +14,7 @@ use super::super::download::BackupVerifier;
 
 /// Longer than the line of the largest value, even if every byte is escaped.
 const MAX_LINE_BYTES: usize = 512 << 20;
-const NOT_A_SNAPSHOT: &str =
+pub(super) const NOT_A_SNAPSHOT: &str =
     "the response is not a replica snapshot; check that the endpoint is a replica";
 
 /// The first line of a snapshot.

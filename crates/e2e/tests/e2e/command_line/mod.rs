@@ -350,8 +350,11 @@ async fn verify_and_snapshot_cover_every_group() {
     );
     let file = cluster.data().join("backup");
     let file = file.to_str().unwrap();
-    let rejected = run(&["snapshot", file]);
-    assert!(!rejected.status.success() && message(&rejected).contains("a, b"), "{rejected:?}");
+    let saved = run(&["snapshot", file]);
+    assert!(saved.status.success(), "{saved:?}");
+    let dir = cluster.data().join("restored");
+    let restored = run(&["restore", file, "--group", "b", "--data-dir", dir.to_str().unwrap()]);
+    assert!(message(&restored).contains("group `b`") && dir.join("log").exists(), "{restored:?}");
     for group in ["a", "b"] {
         let saved = run(&["snapshot", file, "--group", group]);
         assert!(saved.status.success(), "{saved:?}");

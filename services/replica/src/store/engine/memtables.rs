@@ -8,6 +8,7 @@
 //!
 //! The fjall functions used here are undocumented, so the manifest pins its version.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use fjall::{AbstractTree as _, Database, Keyspace, PersistMode};
@@ -19,15 +20,24 @@ pub(super) const BYTES: u64 = 16 * 1024 * 1024;
 const SEALED_MAX: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// Blocks until the memtable has capacity. The only writer calls it before each batch.
+/// Blocks until the memtable has capacity. The only writer calls it before each batch, and
+/// flushes by itself while a full compaction blocks the worker.
 ///
 /// # Errors
 ///
 /// Fails if the worker has failed.
-pub(super) fn make_room(database: &Database, keyspace: &Keyspace) -> fjall::Result<()> {
+pub(super) fn make_room(
+    database: &Database,
+    keyspace: &Keyspace,
+    is_worker_blocked: &AtomicBool,
+) -> fjall::Result<()> {
     while keyspace.tree.active_memtable().size() >= BYTES {
         if keyspace.sealed_memtable_count() < SEALED_MAX {
             keyspace.rotate_memtable()?;
+        } else if is_worker_blocked.load(Ordering::Relaxed) {
+            database.persist(PersistMode::SyncAll)?;
+            // A watermark of 0 keeps every version that an open snapshot may read.
+            keyspace.tree.flush(&keyspace.tree.get_flush_lock(), 0)?;
         } else {
             // Writes nothing, but reports a failed worker.
             database.persist(PersistMode::Buffer)?;

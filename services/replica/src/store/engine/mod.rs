@@ -185,6 +185,12 @@ pub(crate) trait Engine: Send + Sync + 'static {
     /// Resumes background compaction after [`reclaim`](Self::reclaim) or [`reopen`](Self::reopen).
     fn resume_compaction(&self) -> Result<()>;
 
+    /// Returns the disk space of deleted records, if enough have accumulated. It can take long, and
+    /// runs concurrently with reads and writes.
+    fn collect_garbage(&self) -> Result<()> {
+        Ok(())
+    }
+
     /// Adds records of a snapshot to an engine that has applied nothing.
     fn load(&self, records: Vec<(Bytes, Record)>) -> Result<()>;
 
@@ -221,16 +227,18 @@ pub(crate) struct NetChange<'a> {
     pub(crate) new: Option<(&'a Record, Footprint)>,
 }
 
-/// A record's contributions to the digest and to the expiry index.
+/// A record's contributions to the digest, the expiry index and the size of the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Footprint {
     pub(crate) sum: Sum,
+    pub(crate) bytes: u64,
     pub(crate) expires_at_ms: Option<u64>,
 }
 
 impl Footprint {
     pub(crate) fn of(key: &[u8], record: &Record) -> Self {
-        Self { sum: of_record(key, record), expires_at_ms: record.expires_at_ms }
+        let bytes = (key.len() + record.value.len()) as u64;
+        Self { sum: of_record(key, record), bytes, expires_at_ms: record.expires_at_ms }
     }
 }
 
@@ -268,7 +276,10 @@ impl<'a> Batch<'a> {
     }
 }
 
-fn io_error(action: &'static str, path: &Path) -> impl FnOnce(std::io::Error) -> EngineError {
+pub(crate) fn io_error(
+    action: &'static str,
+    path: &Path,
+) -> impl FnOnce(std::io::Error) -> EngineError {
     let path = path.to_owned();
     move |source| EngineError::Io { action, path, source }
 }

@@ -11,11 +11,12 @@
 //! syncs, and the log is not compacted beyond that point.
 
 mod footprints;
+mod garbage;
 mod reclaim;
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
@@ -26,6 +27,7 @@ use replication::command::{Record, Space};
 use replication::digest::{Digest, Sum};
 
 use self::footprints::FootprintCache;
+use self::garbage::Garbage;
 use self::reclaim::Compaction;
 use super::{
     Applied, Batch, DecodedEntry, Engine, EngineError, NetChange, Records, Result, Snapshot,
@@ -53,6 +55,7 @@ pub(crate) struct Store {
     /// Free space at which a full compaction is worth trying: 0 after a record was replaced or
     /// deleted, `u64::MAX` if the tables hold no garbage.
     compact_at_free_bytes: AtomicU64,
+    garbage: Garbage,
 }
 
 /// The replaceable database handle. fjall rejects all writes after a failed one, so recovery from a
@@ -69,6 +72,8 @@ struct OpenDatabase {
     database: Database,
     keyspace: Keyspace,
     compaction: Compaction,
+    /// A full compaction is running, and fjall's worker waits for it.
+    is_worker_blocked: AtomicBool,
 }
 
 /// The value of the [`META`] key.
@@ -100,9 +105,12 @@ impl OpenDatabase {
         cache_bytes: u64,
         compaction: Compaction,
     ) -> Result<(Self, Metadata)> {
+        // Stay within the descriptors that connections leave free. fjall's default is 900.
+        let open_tables = (client::descriptors::limit() / 16).clamp(10, 900);
         let open = || {
             Database::builder(dir)
                 .cache_size(cache_bytes)
+                .max_cached_files(Some(open_tables))
                 .max_journaling_size(JOURNAL_BYTES)
                 .worker_threads_unchecked(usize::from(compaction == Compaction::Background))
                 .open()
@@ -118,13 +126,16 @@ impl OpenDatabase {
         let keyspace = database.keyspace("state", keyspace_options)?;
         let metadata = read_meta(&database.snapshot(), &keyspace)?;
         let empty = || Metadata { applied: Applied::empty(group), digest: Digest::default() };
-        Ok((Self { database, keyspace, compaction }, metadata.unwrap_or_else(empty)))
+        let opened = Self { database, keyspace, compaction, is_worker_blocked: false.into() };
+        Ok((opened, metadata.unwrap_or_else(empty)))
     }
 
     /// Waits for memtable capacity and returns an empty batch.
     fn batch(&self) -> Result<OwnedWriteBatch> {
         match self.compaction {
-            Compaction::Background => memtables::make_room(&self.database, &self.keyspace)?,
+            Compaction::Background => {
+                memtables::make_room(&self.database, &self.keyspace, &self.is_worker_blocked)?;
+            }
             Compaction::Manual if self.memtable_bytes() >= memtables::BYTES => self.flush()?,
             Compaction::Manual => (),
         }
@@ -159,6 +170,7 @@ impl Store {
             metadata: Mutex::new(metadata),
             footprints: Mutex::default(),
             expires_from_ms: AtomicU64::new(0),
+            garbage: Garbage::default(),
             compact_at_free_bytes: AtomicU64::new(0),
         })
     }
@@ -253,6 +265,7 @@ impl Engine for Store {
         self.write(&batch, &next)?;
         *self.metadata() = next;
         footprints.update(&batch);
+        self.garbage.record(&batch);
         if batch.changes.values().any(|net| net.old.is_some()) {
             self.compact_at_free_bytes.store(0, Ordering::Relaxed);
         }
@@ -319,8 +332,11 @@ impl Engine for Store {
     }
 
     fn table_bytes(&self) -> u64 {
-        self.writer()
-            .map_or(0, |opened| opened.keyspace.disk_space() + opened.database.write_buffer_size())
+        self.writer().map_or(0, |opened| {
+            // fjall's own total of the memtables misses the flushes that the writer does.
+            let sealed = opened.keyspace.sealed_memtable_count() as u64 * memtables::BYTES;
+            opened.keyspace.disk_space() + opened.memtable_bytes() + sealed
+        })
     }
 
     fn transient_bytes(&self) -> u64 {
@@ -336,7 +352,11 @@ impl Engine for Store {
         if is_paused && self.is_unpinned() {
             self.restart(Compaction::Background)?;
         }
-        Ok(())
+        if is_paused { Ok(()) } else { self.trim_journal() }
+    }
+
+    fn collect_garbage(&self) -> Result<()> {
+        self.compact_garbage()
     }
 
     fn load(&self, records: Vec<(Bytes, Record)>) -> Result<()> {
@@ -492,6 +512,21 @@ mod tests {
         assert!(bytes < memtables::BYTES, "the memtable has {bytes} bytes");
         fill_memtables(&store, 2);
         assert!(keyspace.table_count() > 0);
+    }
+
+    #[test]
+    fn writer_flushes_by_itself_while_worker_is_blocked() {
+        let dir = tempfile::tempdir().unwrap();
+        // This mode has no worker thread.
+        let (mut opened, _) = OpenDatabase::new(dir.path(), "g", 0, Compaction::Manual).unwrap();
+        (opened.compaction, opened.is_worker_blocked) = (Compaction::Background, true.into());
+        for key in 0..5_u8 {
+            let mut batch = opened.batch().unwrap();
+            batch.insert(&opened.keyspace, [key], vec![0; memtables::BYTES as usize]);
+            batch.commit().unwrap();
+        }
+        assert!(opened.keyspace.table_count() > 0);
+        assert_eq!(opened.keyspace.len().unwrap(), 5);
     }
 
     #[test]

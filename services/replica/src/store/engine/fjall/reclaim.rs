@@ -21,7 +21,7 @@ use super::{OpenDatabase, Store};
 use crate::store::engine::{EngineError, Result, io_error, journal};
 
 /// Smaller amounts are not worth reopening the database. Also the margin of size estimates.
-const MIN_BYTES: u64 = 2 * 1024 * 1024;
+pub(super) const MIN_BYTES: u64 = 2 * 1024 * 1024;
 /// fjall throttles the writer from 20 runs in level 0, and blocks it from 30.
 const L0_RUNS_MAX: usize = 16;
 /// Index and filter bytes of one record.
@@ -116,7 +116,7 @@ impl Store {
         poll(|| self.writer().is_ok_and(|opened| Arc::strong_count(&opened) == 2))
     }
 
-    fn free_bytes(&self) -> Result<u64> {
+    pub(super) fn free_bytes(&self) -> Result<u64> {
         storage::free_bytes(&self.dir).map_err(io_error("measure the free space of", &self.dir))
     }
 }
@@ -136,7 +136,7 @@ impl OpenDatabase {
     }
 
     /// Closing the database would wait for the worker, and readers with it.
-    fn is_worker_busy(&self) -> bool {
+    pub(super) fn is_worker_busy(&self) -> bool {
         self.compaction == Compaction::Background
             && (self.database.active_compactions() > 0 || self.keyspace.sealed_memtable_count() > 0)
     }
@@ -179,7 +179,7 @@ impl OpenDatabase {
     }
 
     /// Returns whether a flush and a copy of all live records fit into `free` bytes.
-    fn compaction_fits(&self, free: u64) -> Result<bool> {
+    pub(super) fn compaction_fits(&self, free: u64) -> Result<bool> {
         let Some(mut left) = free.checked_sub(self.memtable_bytes() + MIN_BYTES) else {
             return Ok(false);
         };
@@ -249,6 +249,33 @@ mod tests {
         (0..=u8::MAX)
             .filter(|key| store.get(&Space::User.key(&[*key])).unwrap().is_some())
             .collect()
+    }
+
+    #[tokio::test]
+    async fn idle_store_returns_space_of_deleted_records_also_after_restart() {
+        for restarts in [false, true] {
+            let dir = tempfile::tempdir().unwrap();
+            let mut store = Store::open(dir.path(), "g").unwrap();
+            put(&store, 0..40);
+            store.collect_garbage().unwrap();
+            delete(&store, 0..38);
+            if restarts {
+                drop(store);
+                store = Store::open(dir.path(), "g").unwrap();
+            }
+            testkit::eventually("the files have shrunk", async || {
+                store.collect_garbage().unwrap();
+                store.resume_compaction().unwrap();
+                let journal = journal::allocated_bytes(dir.path()).unwrap();
+                store.table_bytes() + store.transient_bytes() + journal < 3 * VALUE_BYTES
+            })
+            .await;
+            put(&store, 0..1);
+            drop(store);
+            let store = Store::open(dir.path(), "g").unwrap();
+            assert_eq!(keys(&store), [0, 38, 39]);
+            assert!(matches_digest(&store).unwrap());
+        }
     }
 
     #[test]

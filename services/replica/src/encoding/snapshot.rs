@@ -1,0 +1,255 @@
+//! Reads and verifies a snapshot file.
+//!
+//! A group's snapshot is a header line, a line per key and a final line. The file of a sharded
+//! store starts with a manifest line, which is followed by the snapshot of each group.
+
+use std::collections::BTreeSet;
+use std::io::BufRead;
+
+use api::replica::Item;
+use bytes::Bytes;
+use chassis::extract::strip_bom;
+use replication::Epochs;
+use replication::command::{Record, Space};
+use replication::digest::{Sum, of_record};
+use replication::history::fingerprint;
+use replication::slots::{
+    Claim, CoverageError, GroupTag, Slot, SlotSet, check_coverage, is_foreign,
+};
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+use super::ndjson::{decode_line, is_blank};
+use super::{from_wire, percent_decode};
+
+/// Number of records per chunk.
+const CHUNK: usize = 1000;
+const MANIFEST_VERSION: u32 = 1;
+
+type Result<T, E = SnapshotError> = std::result::Result<T, E>;
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SnapshotError {
+    #[error("cannot read the snapshot")]
+    Io(#[from] std::io::Error),
+    #[error("invalid snapshot: {0}")]
+    Malformed(String),
+    #[error(
+        "the snapshot is truncated or corrupt ({0}); download it again and check that the \
+         download succeeds"
+    )]
+    Incomplete(&'static str),
+    #[error("the snapshot does not cover the sharded store: {0}; take a new snapshot")]
+    Coverage(#[from] CoverageError),
+}
+
+/// The first line of a file. It is a manifest if it has a version.
+#[derive(Deserialize)]
+struct Manifest {
+    #[serde(rename = "sharded_snapshot")]
+    version: Option<u32>,
+    #[serde(default)]
+    groups: Vec<SnapshotHeader>,
+}
+
+/// The first line of a group's snapshot.
+#[derive(Debug, Deserialize, PartialEq, Eq)]
+pub(crate) struct SnapshotHeader {
+    pub(crate) group: String,
+    pub(crate) position: api::replica::Position,
+    pub(crate) epochs: Option<Epochs>,
+    digest: Option<String>,
+    /// Absent if the store is not sharded, or ran version 0.1.0.
+    slots: Option<String>,
+}
+
+impl SnapshotHeader {
+    fn slots(&self) -> Result<Option<SlotSet>> {
+        let slots = self.slots.as_deref().map(str::parse::<SlotSet>).transpose();
+        slots.map_err(|error| SnapshotError::Malformed(format!("invalid field `slots`: {error}")))
+    }
+}
+
+/// The final line of a snapshot.
+#[derive(Debug, Deserialize)]
+struct SnapshotTrailer {
+    count: u64,
+    /// The digest of the listed records.
+    records: Option<String>,
+}
+
+/// Any line after the first.
+enum Line {
+    Item(Box<Item>),
+    Trailer(SnapshotTrailer),
+}
+
+impl Line {
+    fn parse(text: &[u8], number: u64) -> Result<Self> {
+        let error = match decode_line(text, number) {
+            Ok(item) => return Ok(Self::Item(item)),
+            Err(error) => error,
+        };
+        if let Ok(last) = decode_line(text, number) {
+            return Ok(Self::Trailer(last));
+        }
+        match serde_json::from_slice::<IgnoredAny>(strip_bom(text)) {
+            Err(syntax) if syntax.is_eof() => {
+                Err(SnapshotError::Incomplete("a line is incomplete"))
+            }
+            _ => Err(SnapshotError::Malformed(error)),
+        }
+    }
+}
+
+/// The summary of a group's verified snapshot.
+pub(crate) struct GroupContents {
+    pub(crate) count: u64,
+    /// `None` if the store was not sharded.
+    pub(crate) claim: Option<Claim>,
+}
+
+pub(crate) struct SnapshotReader<R> {
+    input: R,
+    /// The current line and its number.
+    line: Vec<u8>,
+    number: u64,
+    /// A hash of the manifest, if the file has one.
+    backup: Option<u64>,
+}
+
+impl<R: BufRead> SnapshotReader<R> {
+    /// Returns the headers of all groups. Call [`Self::read_group`] for each, in order, and then
+    /// [`Self::finish`].
+    pub(crate) fn open(input: R) -> Result<(Self, Vec<SnapshotHeader>)> {
+        let mut reader = Self { input, line: Vec::new(), number: 0, backup: None };
+        reader.expect_line("the file is empty")?;
+        let Manifest { version, groups } = reader.decode()?;
+        match version {
+            None => return reader.decode().map(|header| (reader, vec![header])),
+            Some(MANIFEST_VERSION) => (),
+            Some(_) => return Err(reader.malformed("the format requires a newer version")),
+        }
+        if groups.iter().map(|it| &it.group).collect::<BTreeSet<_>>().len() < groups.len() {
+            return Err(reader.malformed("a group is listed twice"));
+        }
+        let slots = groups.iter().map(|it| Ok((&*it.group, it.slots()?.unwrap_or_default())));
+        check_coverage(&slots.collect::<Result<Vec<_>>>()?)?;
+        reader.backup = Some(fingerprint([strip_bom(&reader.line).trim_ascii()]) as u64);
+        Ok((reader, groups))
+    }
+
+    pub(crate) const fn has_manifest(&self) -> bool {
+        self.backup.is_some()
+    }
+
+    /// Passes the next group's records to `store` in chunks. They are valid only if this succeeds.
+    pub(crate) fn read_group<E: From<SnapshotError>>(
+        &mut self,
+        header: &SnapshotHeader,
+        mut store: impl FnMut(Vec<(Bytes, Record)>) -> Result<(), E>,
+    ) -> Result<GroupContents, E> {
+        self.check_header(header)?;
+        let (tag, listed) = (GroupTag::of(&header.group), header.slots()?);
+        let (mut chunk, mut count, mut digest) = (Vec::new(), 0, Sum::default());
+        let (mut used, mut is_tagged) = (SlotSet::default(), true);
+        let trailer = loop {
+            self.expect_line("the final line is missing")?;
+            let item = match Line::parse(&self.line, self.number)? {
+                Line::Item(item) => *item,
+                Line::Trailer(trailer) => break trailer,
+            };
+            is_tagged &= is_foreign(from_wire(item.version));
+            let (key, record) = record(item, tag).map_err(|cause| self.malformed(cause))?;
+            used.insert(Slot::of(&key[1..]));
+            (count, digest) = (count + 1, digest.plus(of_record(&key, &record)));
+            chunk.push((key, record));
+            if chunk.len() == CHUNK {
+                store(std::mem::take(&mut chunk))?;
+            }
+        };
+        store(chunk)?;
+        let corrupt = |cause| Err(SnapshotError::Incomplete(cause).into());
+        if trailer.count != count {
+            return corrupt("the number of keys does not match the final line");
+        }
+        if trailer.records.is_some_and(|records| records != digest.to_string()) {
+            return corrupt("the keys do not match the digest in the final line");
+        }
+        let claim = match listed {
+            Some(slots) if slots.has_all(&used) => Some(Claim::listed(slots, self.backup)),
+            Some(_) => return corrupt("the keys do not match the slots in the header"),
+            // A sharded store tags all versions. An empty snapshot may also come from one.
+            None => is_tagged.then_some(Claim::inferred(used)),
+        };
+        Ok(GroupContents { count, claim })
+    }
+
+    /// Checks that nothing follows the last group.
+    pub(crate) fn finish(mut self) -> Result<()> {
+        let error = self.malformed("data follows the final line; restore one snapshot at a time");
+        if self.next_line()? { Err(error) } else { Ok(()) }
+    }
+
+    fn check_header(&mut self, header: &SnapshotHeader) -> Result<()> {
+        if self.has_manifest() {
+            self.expect_line("a group is missing")?;
+            if self.decode::<SnapshotHeader>()? != *header {
+                let cause = format!("expected group `{}` as the first line lists it", header.group);
+                return Err(self.malformed(&cause));
+            }
+        }
+        if header.position.index.max(header.position.epoch) > u64::MAX / 2 {
+            return Err(self.malformed("`position` is out of range"));
+        }
+        Ok(())
+    }
+
+    /// Reads the next line that is not blank. Returns false at the end of the file.
+    fn next_line(&mut self) -> Result<bool> {
+        loop {
+            self.line.clear();
+            self.number += 1;
+            if self.input.read_until(b'\n', &mut self.line)? == 0 {
+                return Ok(false);
+            }
+            self.line.pop_if(|last| *last == b'\n');
+            if !is_blank(&self.line) {
+                return Ok(true);
+            }
+        }
+    }
+
+    fn expect_line(&mut self, otherwise: &'static str) -> Result<()> {
+        self.next_line()?.then_some(()).ok_or(SnapshotError::Incomplete(otherwise))
+    }
+
+    fn decode<T: serde::de::DeserializeOwned>(&self) -> Result<T> {
+        decode_line(&self.line, self.number).map_err(SnapshotError::Malformed)
+    }
+
+    fn malformed(&self, cause: &str) -> SnapshotError {
+        SnapshotError::Malformed(format!("line {}: {cause}", self.number))
+    }
+}
+
+/// Converts a snapshot line to a key and its record.
+fn record(item: Item, tag: GroupTag) -> Result<(Bytes, Record), &'static str> {
+    use base64::Engine as _;
+    let value = match (item.value, item.value_base64) {
+        (Some(text), None) => Bytes::from(text),
+        (None, Some(encoded)) => {
+            let decoded = base64::engine::general_purpose::STANDARD.decode(encoded);
+            decoded.map_err(|_| "`value_base64` is not valid base64")?.into()
+        }
+        _ => return Err("a key must have exactly one of `value` and `value_base64`"),
+    };
+    let record = Record {
+        version: tag.take(from_wire(item.version)),
+        expires_at_ms: item.expires_at_ms,
+        content_type: item.content_type,
+        value,
+    };
+    let key = percent_decode(&item.key).ok_or("`key` is not correctly percent-encoded")?;
+    Ok((Space::User.key(&key), record))
+}
