@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::Context;
+use chassis::jobs::Jobs;
 use client::webhook::Caller;
 use tokio::sync::watch;
 
@@ -60,6 +61,8 @@ impl Broker {
             clock: context.clock.clone(),
             time: member.time.clone(),
             tasks: context.tasks.clone(),
+            jobs: Jobs::new(context),
+            progress: context.progress().clone(),
             draining: context.draining.clone(),
             stop: context.stop.clone(),
         });

@@ -8,6 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use chassis::clock::Clock;
 use chassis::clock_file::Skew;
+use chassis::jobs::Jobs;
+use chassis::progress::Progress;
 use consensus::NodeId;
 use messaging::catalog::{Catalog, CatalogCommand, Changed};
 use messaging::frame::{self, Records};
@@ -25,6 +27,8 @@ use crate::time::Time;
 
 /// Maximum time to wait for this broker to apply a catalog revision.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time for which a long poll outlasts a stall. Its group may still work and have messages.
+const STALL_GRACE: Duration = Duration::from_secs(1);
 
 /// This process as a node of the cluster.
 pub(crate) struct Node {
@@ -43,6 +47,9 @@ pub(crate) struct Node {
     /// Cluster time, with which commands are stamped.
     pub(crate) time: Time,
     pub(crate) tasks: TaskTracker,
+    pub(crate) jobs: Jobs,
+    /// The stall state, on which client streams and long polls end.
+    pub(crate) progress: Progress,
     /// Cancelled when the graceful shutdown starts.
     pub(crate) draining: CancellationToken,
     /// Cancelled when background tasks must exit.
@@ -56,6 +63,22 @@ impl Node {
 
     pub(crate) fn directory(&self) -> Arc<Directory> {
         self.directory.borrow().clone()
+    }
+
+    /// Runs a long poll, which fails if this broker is stalled, so that its client moves.
+    pub(crate) async fn unless_stalled<T, E: From<LogError>>(
+        &self,
+        poll: impl Future<Output = Result<T, E>> + Unpin,
+    ) -> Result<T, E> {
+        let stalled = async {
+            Box::pin(self.progress.stalled()).await;
+            Box::pin(tokio::time::sleep(STALL_GRACE)).await;
+        };
+        tokio::select! {
+            biased;
+            outcome = poll => outcome,
+            () = stalled => Err(LogError::NoLeader { hint: None }.into()),
+        }
     }
 
     /// Returns the directory for a listing. Fails until this node has caught up with the catalog.

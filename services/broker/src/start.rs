@@ -27,7 +27,7 @@ impl ServiceSettings for Settings {
     const RULES: &'static [Rule] = handlers::RULES;
 
     fn subcommands() -> Vec<clap::Command> {
-        vec![backup::restore::command()]
+        [vec![backup::restore::command()], chassis::offline::commands()].concat()
     }
 
     fn base(&self) -> &BaseSettings {
@@ -50,6 +50,7 @@ impl ServiceSettings for Settings {
 
     fn validate(&self) -> Result<(), String> {
         self.broker.validate()?;
+        self.scrub.validate()?;
         self.cluster.validate(&self.base.node)
     }
 
@@ -118,13 +119,19 @@ pub(crate) async fn open(
         member.catch_up(node);
     }
 
+    if !member.is_alone {
+        cluster::catch_up::watch(router.clone(), &context.health);
+    }
     context.tasks.spawn(reconciler.run());
-    context.tasks.spawn(Planner::new(router, &context.config.cluster).run());
-    context.tasks.spawn(ReplicaMover::new(router).run());
+    node.jobs.spawn("planner", |job| Planner::new(router, &context.config.cluster).run(job));
+    node.jobs.spawn("replica_mover", |job| ReplicaMover::new(router).run(job));
+    node.jobs.spawn("repair", |_| node.groups.clone().repair());
+    chassis::scrub::spawn(context, &node.jobs, context.config.scrub, Arc::new(node.groups.clone()));
     context.tasks.spawn(peer_probe::run(router.clone()));
     let (catalog_failed, removed) = (member.catalog.ended(), member.maintain(context));
     let fenced = member.local.startup.fenced(&member.local.groups);
     context.tasks.spawn(member.shut_down(node.clone()));
+    cluster::watch_stalls(context, node);
     cluster::watch_leader(router.clone(), &context.health);
     probe_replicas(context, node.clone());
     register_notices(context, router);
@@ -165,6 +172,7 @@ fn probe_replicas(context: &Context<Settings>, node: Arc<Node>) {
 /// Reports conditions that need an operator, and starts the orphan count. They do not fail the
 /// readiness check, because no other broker would serve the client any better.
 fn register_notices(context: &Context<Settings>, router: &Arc<Router>) {
+    cluster::redundancy::watch(context, router.clone());
     let clock_router = router.clone();
     context.health.notice("clock", move || clock_router.clock_problem().map_or(Ok(()), Err));
 

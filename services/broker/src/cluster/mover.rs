@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use chassis::jobs::Job;
 use consensus::{Change, GroupId, Index, NodeId, RoleName, Status, Term};
 use messaging::catalog::{Catalog, CatalogCommand, Placement};
 use messaging::placement::{GroupView, Step, step};
@@ -43,7 +44,7 @@ impl ReplicaMover {
     }
 
     /// Runs until the process stops.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(mut self, job: Job) {
         let node = self.router.node.clone();
         let mut applied = node.catalog.applied();
         loop {
@@ -51,31 +52,34 @@ impl ReplicaMover {
             let Ok(catalog) = node.local_catalog().await else {
                 return;
             };
-            self.tick(&catalog).await;
+            job.start();
+            job.finish(&self.tick(&catalog).await);
             let interval =
                 if catalog.moving().is_empty() { IDLE_INTERVAL } else { ACTIVE_INTERVAL };
             tokio::select! {
-                () = node.stop.cancelled() => return,
                 () = tokio::time::sleep(interval) => (),
                 changed = applied.changed() => if changed.is_err() { return },
             }
         }
     }
 
-    async fn tick(&mut self, catalog: &Catalog) {
+    /// Advances all groups, and returns the first error.
+    async fn tick(&mut self, catalog: &Catalog) -> Result<(), AdminError> {
         if catalog.brokers().len() < 2 {
-            return;
+            return Ok(());
         }
+        let mut outcome = Ok(());
         self.catch_up_targets.retain(|group, _| catalog.moving().contains(group));
         for group in catalog.moving() {
-            self.advance(*group, catalog).await;
+            outcome = outcome.and(self.advance(*group, catalog).await);
         }
         if self.last_idle_check.elapsed() >= IDLE_INTERVAL {
             self.last_idle_check = Instant::now();
             for group in self.next_idle_groups(catalog) {
-                self.advance(group, catalog).await;
+                outcome = outcome.and(self.advance(group, catalog).await);
             }
         }
+        outcome
     }
 
     /// Selects the idle groups to check: those led here that prefer another leader, and a rotating
@@ -93,12 +97,12 @@ impl ReplicaMover {
         misplaced.chain(next).collect()
     }
 
-    async fn advance(&mut self, group: GroupId, catalog: &Catalog) {
+    async fn advance(&mut self, group: GroupId, catalog: &Catalog) -> Result<(), AdminError> {
         let handle = self.router.node.directory().groups.get(&group).cloned();
-        let Some(handle) = handle else { return };
-        if let Err(error) = with_handle!(&handle, |handle| self.step(handle, catalog).await) {
+        let Some(handle) = handle else { return Ok(()) };
+        with_handle!(&handle, |handle| self.step(handle, catalog).await).inspect_err(|error| {
             tracing::debug!(group = group.0, %error, "replica reassignment postponed");
-        }
+        })
     }
 
     async fn step<H: HostedGroup>(
@@ -120,8 +124,11 @@ impl ReplicaMover {
         // The local catalog shows whether a linearizable read is worthwhile.
         let Some((placement, is_draining)) = read(local_catalog) else { return Ok(()) };
         let view = self.view(id, &placement, &status, led, is_draining);
-        if step(&placement, me, &view) == Step::Wait {
-            return Ok(());
+        let is_optional = placement.move_.is_none() && !is_draining;
+        match step(&placement, me, &view) {
+            Step::Wait => return Ok(()),
+            Step::Transfer(to) if is_optional && self.router.peers.is_impaired(to) => return Ok(()),
+            _ => {}
         }
         let current = self.router.node.catalog.query(move |machine| read(&machine.state)).await?;
         let Some((placement, is_draining)) = current else { return Ok(()) };

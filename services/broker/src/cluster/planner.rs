@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use chassis::jobs::Job;
 use consensus::{NodeId, Status, Term};
 use messaging::catalog::{CATALOG, Catalog, CatalogCommand};
 use messaging::ids::Millis;
@@ -55,21 +56,23 @@ impl Planner {
     }
 
     /// Runs until the process stops.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(mut self, job: Job) {
         let node = self.router.node.clone();
         let mut leadership = node.catalog.leadership();
         loop {
             let current = *leadership.borrow_and_update();
-            if current.is_here {
-                if let Err(error) = self.tick(current.term).await {
-                    tracing::debug!(%error, "placement planning postponed");
+            let pass = async {
+                if current.is_here {
+                    return self.tick(current.term).await;
                 }
-            } else {
                 self.leading = None;
+                Ok(())
+            };
+            if let Err(error) = job.run(Box::pin(pass)).await {
+                tracing::debug!(%error, "placement planning postponed");
             }
             let tick = tokio::time::sleep(TICK_INTERVAL);
             tokio::select! {
-                () = node.stop.cancelled() => return,
                 changed = leadership.changed() => if changed.is_err() { return },
                 () = tick, if current.is_here => (),
             }

@@ -84,9 +84,12 @@ impl Reconciler {
     pub(crate) async fn run(mut self) {
         let node = self.router.node.clone();
         let mut applied = node.catalog.applied();
+        let job = node.jobs.register("reconciler");
         loop {
             applied.borrow_and_update();
+            job.start();
             let result = self.reconcile().await;
+            job.finish(&node.behind.borrow().as_ref().map_or(Ok(()), Err));
             if let Err(error) = &result {
                 tracing::debug!(%error, "cannot apply the catalog yet");
             }
@@ -398,7 +401,8 @@ impl Reconciler {
         async move {
             match handle {
                 AnyGroup::Queue(queue) => {
-                    start_replica(&router, queue, &placement, start_mode, || QueueMaintenance).await
+                    start_replica(&router, queue, &placement, start_mode, QueueMaintenance::default)
+                        .await
                 }
                 AnyGroup::Partition(partition) => {
                     let new_task = move || PartitionMaintenance::new(&webhooks);

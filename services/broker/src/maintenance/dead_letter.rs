@@ -6,6 +6,7 @@
 
 use std::sync::Arc;
 
+use chassis::jobs::Job;
 use chassis::operation_span::OperationSpan;
 use messaging::dispatch::{PendingDeadLetter, Reason};
 use messaging::frame::{DeadLetterNote, Record};
@@ -15,20 +16,65 @@ use messaging::queue::{self, Outgoing, QueueCommand, QueuedMessage, Source};
 use messaging::subscription::{self, Settle};
 use raft_node::Group;
 
+use super::MAX_DEAD_LETTERS;
 use crate::directory::{PartitionHandle, QueueHandle};
 use crate::error::MessageError;
 use crate::queues::send::{self, MoveProgress, MovedMessage};
+use crate::replicas::NextRun;
 use crate::route::{OnFullDisk, OpContext, Router};
 use crate::storage::log::{self, Locations, RedrivenMessages, Selection};
-use crate::storage::state_machine::PartitionMachine;
+use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 use crate::trace;
 
 /// Maximum number of earlier moves in a dead letter's history.
 const MAX_HISTORY: usize = 16;
 
+/// Dead-letters or discards the next batch of a queue.
+pub(super) async fn drain_queue(
+    ctx: OpContext<QueueHandle>,
+    job: Job,
+) -> Result<NextRun, MessageError> {
+    let collect = |machine: &mut QueueMachine| {
+        let config = machine.state.config();
+        (machine.state.doomed(MAX_DEAD_LETTERS), config.dead_letter.clone(), config.drop_expired)
+    };
+    let (pending, target, drop_expired) = ctx.group.local(collect).await?;
+    let next = after_batch(pending.len());
+    let (dead_letters, dropped): (Vec<_>, Vec<_>) = pending
+        .into_iter()
+        .partition(|(pending, _)| !drop_expired || pending.reason == Reason::MaxDeliveries);
+    remove_from_queue(&ctx, &job, &dropped, None).await?;
+    remove_from_queue(&ctx, &job, &dead_letters, target.as_ref()).await?;
+    Ok(next)
+}
+
+/// Dead-letters or discards the next batch of a subscription in one partition.
+pub(super) async fn drain_subscription(
+    ctx: OpContext<PartitionHandle>,
+    job: Job,
+    id: SubscriptionId,
+) -> Result<NextRun, MessageError> {
+    let collect = move |machine: &mut PartitionMachine| {
+        let leader = machine.state.subscription_mut(id)?;
+        let (pending, subscription) = (leader.doomed(MAX_DEAD_LETTERS), leader.get());
+        let (name, generation) = (subscription.name().clone(), subscription.generation());
+        let target = subscription.config().dead_letter.clone();
+        Some(SubscriptionDeadLetters { id, name, generation, pending, target })
+    };
+    let batch = ctx.group.local(collect).await?.filter(|batch| !batch.pending.is_empty());
+    let Some(batch) = batch else { return Ok(NextRun::Due(None)) };
+    batch.remove(&ctx, &job).await?;
+    Ok(after_batch(batch.pending.len()))
+}
+
+const fn after_batch(len: usize) -> NextRun {
+    if len == MAX_DEAD_LETTERS { NextRun::Now } else { NextRun::Due(None) }
+}
+
 /// Moves messages of a queue to `target`, or discards them if there is none.
-pub(crate) async fn remove_from_queue(
+async fn remove_from_queue(
     ctx: &OpContext<QueueHandle>,
+    job: &Job,
     pending: &[(PendingDeadLetter, QueuedMessage)],
     target: Option<&Name>,
 ) -> Result<(), MessageError> {
@@ -63,25 +109,29 @@ pub(crate) async fn remove_from_queue(
         let items: Vec<_> = items.map(|pending| (pending.id, pending.attempts)).collect();
         if !items.is_empty() {
             ctx.propose(&QueueCommand::Settle { why, items }, OnFullDisk::Allow).await?;
+            job.progress();
+            // The next message of the same group can be delivered now.
+            queue.route.wake();
         }
     }
     full.map_or(Ok(()), |full| Err(full.error))
 }
 
 /// The messages that a subscription dead-letters or discards in one partition.
-pub(super) struct SubscriptionDeadLetters {
-    pub(super) id: SubscriptionId,
-    pub(super) name: Name,
-    pub(super) generation: u32,
-    pub(super) pending: Vec<PendingDeadLetter>,
+struct SubscriptionDeadLetters {
+    id: SubscriptionId,
+    name: Name,
+    generation: u32,
+    pending: Vec<PendingDeadLetter>,
     /// The dead-letter queue. Without one, the messages are discarded.
-    pub(super) target: Option<Name>,
+    target: Option<Name>,
 }
 
 impl SubscriptionDeadLetters {
-    pub(super) async fn remove(
+    async fn remove(
         &self,
         ctx: &OpContext<PartitionHandle>,
+        job: &Job,
     ) -> Result<(), MessageError> {
         let OpContext { router, handle: partition, group, .. } = ctx;
         let Self { id, ref name, generation, ref target, .. } = *self;
@@ -110,6 +160,8 @@ impl SubscriptionDeadLetters {
             let items = pending.iter().map(|pending| (pending.id, pending.attempts)).collect();
             let settle = Settle { generation, why, items };
             ctx.propose(&PartitionCommand::Settle { id, settle }, OnFullDisk::Allow).await?;
+            job.progress();
+            partition.route.wake();
             let topic = partition.topic_in(&router.node.directory()).filter(|_| target.is_some());
             if let Some(subscription) = topic.and_then(|topic| topic.subscription(name).ok()) {
                 subscription.metrics.dead_lettered(pending.len() as u64);

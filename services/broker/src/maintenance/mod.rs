@@ -3,6 +3,7 @@
 //! A task logs delivery progress in batches, dead-letters messages that expired or failed too
 //! often, releases messages that did not reach their consumer, and applies retention while no
 //! client publishes. It sleeps until it is notified or work is due, so an idle group costs nothing.
+//! Dead-lettering and redrives depend on other groups, so the task starts separate jobs for them.
 
 mod dead_letter;
 mod partition;
@@ -15,3 +16,5 @@ pub(crate) use queue::QueueMaintenance;
 const MAX_PROGRESS: usize = 1_000;
 /// Maximum number of messages that are dead-lettered or discarded per run.
 const MAX_DEAD_LETTERS: usize = 64;
+/// The name of the dead-lettering jobs in health checks and metrics.
+const DEAD_LETTERING: &str = "dead_lettering";

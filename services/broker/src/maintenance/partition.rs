@@ -1,19 +1,19 @@
 //! Leader maintenance of a partition: retention, subscription progress, dead letters and webhooks.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use messaging::catalog::Topic;
-use messaging::ids::{Epoch, Millis};
+use messaging::ids::{Epoch, Millis, Name, SubscriptionId};
 use messaging::partition::PartitionCommand;
 use messaging::subscription::Delivered;
 
-use super::dead_letter::SubscriptionDeadLetters;
-use super::{MAX_DEAD_LETTERS, MAX_PROGRESS};
+use super::{DEAD_LETTERING, MAX_PROGRESS, dead_letter};
 use crate::catalog::configure::configure_partition;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, PartitionHandle};
 use crate::error::MessageError;
-use crate::replicas::{LeaderTask, NextRun};
+use crate::replicas::{LeaderTask, NextRun, TransferJob};
 use crate::route::{OnFullDisk, OpContext};
 use crate::storage::state_machine::PartitionMachine;
 use crate::webhooks::{Pushers, Webhooks};
@@ -21,15 +21,34 @@ use crate::webhooks::{Pushers, Webhooks};
 /// The leader task of a partition. It also runs the partition's webhook pushers.
 pub(crate) struct PartitionMaintenance {
     pushers: Pushers,
+    /// The jobs of the subscriptions that have had dead letters in this term.
+    dead_lettering: BTreeMap<SubscriptionId, TransferJob>,
 }
 
 impl PartitionMaintenance {
     pub(crate) fn new(webhooks: &Arc<Webhooks>) -> Self {
-        Self { pushers: Pushers::new(webhooks) }
+        Self { pushers: Pushers::new(webhooks), dead_lettering: BTreeMap::new() }
+    }
+
+    fn wake_dead_lettering(
+        &mut self,
+        ctx: &OpContext<PartitionHandle>,
+        id: SubscriptionId,
+        name: &Name,
+    ) {
+        let spawn = || {
+            let object = format!("subscription {name} in {}", ctx.handle.route.title());
+            let job = ctx.node().jobs.register_for(DEAD_LETTERING, object);
+            TransferJob::spawn(ctx, job, move |ctx, job| {
+                dead_letter::drain_subscription(ctx, job, id)
+            })
+        };
+        self.dead_lettering.entry(id).or_insert_with(spawn).wake();
     }
 }
 
 impl LeaderTask for PartitionMaintenance {
+    const NAME: &str = "partition_maintenance";
     type On = PartitionHandle;
     type Entry = Topic;
 
@@ -43,7 +62,10 @@ impl LeaderTask for PartitionMaintenance {
         Ok(())
     }
 
-    async fn maintain(ctx: &OpContext<PartitionHandle>) -> Result<NextRun, MessageError> {
+    async fn maintain(
+        &mut self,
+        ctx: &OpContext<PartitionHandle>,
+    ) -> Result<NextRun, MessageError> {
         let OpContext { router, handle: partition, group, .. } = ctx;
         let term = ctx.term()?;
         let (now, returned) = (router.node.now_ms(), partition.returned.take());
@@ -60,16 +82,20 @@ impl LeaderTask for PartitionMaintenance {
         };
         let work = group.local(collect).await?;
         partition.route.wake();
-        if work.trim {
-            ctx.propose(&PartitionCommand::Trim, OnFullDisk::Allow).await?;
-        }
         let (mut more, mut failure) = (work.trim, None);
-        // One subscription's failure, such as a full dead-letter queue, must not hold up the others.
-        for subscription in work.subscriptions {
-            match maintain_subscription(ctx, subscription).await {
+        // Progress that was taken from the state machine must be logged or put back.
+        for (id, delivered) in work.progress {
+            match log_progress(ctx, id, delivered).await {
                 Ok(has_more) => more |= has_more,
                 Err(error) => failure = Some(error),
             }
+        }
+        self.dead_lettering.retain(|id, _| work.subscriptions.contains(id));
+        for (id, name) in &work.with_dead_letters {
+            self.wake_dead_lettering(ctx, *id, name);
+        }
+        if work.trim {
+            ctx.propose(&PartitionCommand::Trim, OnFullDisk::Allow).await?;
         }
         let upgrade_due = if work.needs_upgrade { upgrade::propose(ctx).await? } else { None };
         match failure {
@@ -81,67 +107,50 @@ impl LeaderTask for PartitionMaintenance {
 }
 
 struct DueWork {
-    subscriptions: Vec<SubscriptionWork>,
+    subscriptions: Vec<SubscriptionId>,
+    progress: Vec<(SubscriptionId, Delivered)>,
+    with_dead_letters: Vec<(SubscriptionId, Name)>,
     next_due: Option<Millis>,
     trim: bool,
     needs_upgrade: bool,
 }
 
-struct SubscriptionWork {
-    delivered: Option<Delivered>,
-    dead_letters: SubscriptionDeadLetters,
-}
-
-/// Logs a subscription's delivery progress and moves its dead letters. Returns true if more are due.
-async fn maintain_subscription(
+/// Logs a subscription's delivery progress. Returns true if more is due.
+async fn log_progress(
     ctx: &OpContext<PartitionHandle>,
-    subscription: SubscriptionWork,
+    id: SubscriptionId,
+    delivered: Delivered,
 ) -> Result<bool, MessageError> {
-    let SubscriptionWork { delivered, dead_letters } = subscription;
-    let id = dead_letters.id;
-    let mut more = dead_letters.pending.len() == MAX_DEAD_LETTERS;
-    if let Some(delivered) = delivered {
-        more |= delivered.progress.len() == MAX_PROGRESS;
-        let command = PartitionCommand::Delivered { id, delivered: delivered.clone() };
-        // Consumers must be able to drain a full disk.
-        if let Err(error) = ctx.propose(&command, OnFullDisk::Allow).await {
-            let requeue = move |machine: &mut PartitionMachine| {
-                if let Some(mut leader) = machine.state.subscription_mut(id) {
-                    leader.report_again(&delivered);
-                }
-            };
-            ctx.group.local(requeue).await?;
-            return Err(error.into());
-        }
+    let command = PartitionCommand::Delivered { id, delivered: delivered.clone() };
+    // Consumers must be able to drain a full disk.
+    if let Err(error) = ctx.propose(&command, OnFullDisk::Allow).await {
+        let requeue = move |machine: &mut PartitionMachine| {
+            if let Some(mut leader) = machine.state.subscription_mut(id) {
+                leader.report_again(&delivered);
+            }
+        };
+        ctx.group.local(requeue).await?;
+        return Err(error.into());
     }
-    if !dead_letters.pending.is_empty() {
-        dead_letters.remove(ctx).await?;
-    }
-    Ok(more)
+    Ok(delivered.progress.len() == MAX_PROGRESS)
 }
 
 fn collect_due_work(machine: &mut PartitionMachine, now: Millis) -> DueWork {
-    let ids: Vec<_> = machine.state.subscriptions().map(|(id, _)| id).collect();
-    let mut next_due = None;
-    let mut subscriptions = Vec::new();
-    for id in ids {
+    let subscriptions: Vec<_> = machine.state.subscriptions().map(|(id, _)| id).collect();
+    let (mut progress, mut with_dead_letters, mut next_due) = (Vec::new(), Vec::new(), None);
+    for &id in &subscriptions {
         let Some(mut leader) = machine.state.subscription_mut(id) else { continue };
         leader.advance(now);
-        let (delivered, pending) =
-            (leader.take_progress(MAX_PROGRESS), leader.doomed(MAX_DEAD_LETTERS));
-        let subscription = leader.get();
-        next_due = next_due.into_iter().chain(subscription.dispatcher().next_due()).min();
-        if delivered.is_some() || !pending.is_empty() {
-            let (name, generation) = (subscription.name().clone(), subscription.generation());
-            let target = subscription.config().dead_letter.clone();
-            let dead_letters = SubscriptionDeadLetters { id, name, generation, pending, target };
-            subscriptions.push(SubscriptionWork { delivered, dead_letters });
+        progress.extend(leader.take_progress(MAX_PROGRESS).map(|delivered| (id, delivered)));
+        if !leader.doomed(1).is_empty() {
+            with_dead_letters.push((id, leader.get().name().clone()));
         }
+        next_due = next_due.into_iter().chain(leader.get().dispatcher().next_due()).min();
     }
     let expires = machine.state.next_trim();
     let trim = expires.is_some_and(|due| due <= now);
     let next_due = next_due.into_iter().chain(expires).min();
     let needs_upgrade =
         !machine.state.is_upgraded() && machine.state.subscriptions().next().is_some();
-    DueWork { subscriptions, next_due, trim, needs_upgrade }
+    DueWork { subscriptions, progress, with_dead_letters, next_due, trim, needs_upgrade }
 }

@@ -3,24 +3,30 @@
 use std::sync::Arc;
 
 use messaging::catalog::QueueEntry;
-use messaging::dispatch::{PendingDeadLetter, Progress, Reason};
-use messaging::ids::{Epoch, Millis, Name};
-use messaging::queue::{QueueCommand, QueuedMessage};
+use messaging::dispatch::Progress;
+use messaging::ids::{Epoch, Millis};
+use messaging::queue::{MoveState, QueueCommand};
 
-use super::{MAX_DEAD_LETTERS, MAX_PROGRESS, dead_letter};
+use super::{DEAD_LETTERING, MAX_PROGRESS, dead_letter};
 use crate::catalog::configure::configure_queue;
 use crate::catalog::upgrade;
 use crate::directory::{Directory, QueueHandle};
 use crate::error::MessageError;
 use crate::queues::redrive::task;
-use crate::replicas::{LeaderTask, NextRun};
+use crate::replicas::{LeaderTask, NextRun, TransferJob};
 use crate::route::{OnFullDisk, OpContext};
 use crate::storage::state_machine::QueueMachine;
 
 /// The leader task of a queue.
-pub(crate) struct QueueMaintenance;
+#[derive(Default)]
+pub(crate) struct QueueMaintenance {
+    /// Both jobs start when they first have work.
+    dead_lettering: Option<TransferJob>,
+    redrive: Option<TransferJob>,
+}
 
 impl LeaderTask for QueueMaintenance {
+    const NAME: &str = "queue_maintenance";
     type On = QueueHandle;
     type Entry = QueueEntry;
 
@@ -32,7 +38,7 @@ impl LeaderTask for QueueMaintenance {
         configure_queue(ctx).await
     }
 
-    async fn maintain(ctx: &OpContext<QueueHandle>) -> Result<NextRun, MessageError> {
+    async fn maintain(&mut self, ctx: &OpContext<QueueHandle>) -> Result<NextRun, MessageError> {
         let OpContext { router, handle: queue, group, .. } = ctx;
         let term = ctx.term()?;
         let (now, returned) = (router.node.now_ms(), queue.returned.take());
@@ -44,9 +50,8 @@ impl LeaderTask for QueueMaintenance {
             machine.state.advance(now);
             DueWork {
                 progress: machine.state.take_progress(MAX_PROGRESS),
-                pending: machine.state.doomed(MAX_DEAD_LETTERS),
-                dead_letter: machine.state.config().dead_letter.clone(),
-                drop_expired: machine.state.config().drop_expired,
+                has_dead_letters: !machine.state.doomed(1).is_empty(),
+                has_redrive: machine.state.tasks().any(|task| task.state == MoveState::Running),
                 needs_upgrade: !machine.state.is_upgraded()
                     && machine.state.config().ttl_ms.is_some(),
                 next_due: machine.state.dispatcher().next_due(),
@@ -55,7 +60,7 @@ impl LeaderTask for QueueMaintenance {
         let work = group.local(collect).await?;
         // Delays may have ended or messages were released, so the long polls check again.
         queue.route.wake();
-        let more = work.progress.len() == MAX_PROGRESS || work.pending.len() == MAX_DEAD_LETTERS;
+        let more = work.progress.len() == MAX_PROGRESS;
         if !work.progress.is_empty() {
             let command = QueueCommand::Delivered { progress: work.progress.clone() };
             // Consumers must be able to drain a full disk.
@@ -64,32 +69,27 @@ impl LeaderTask for QueueMaintenance {
                 return Err(error.into());
             }
         }
-        let upgrade_due = if work.needs_upgrade { upgrade::propose(ctx).await? } else { None };
-        if !work.pending.is_empty() {
-            let DueWork { pending, drop_expired, .. } = work;
-            let is_dead_letter = |pending: &PendingDeadLetter| {
-                !drop_expired || pending.reason == Reason::MaxDeliveries
-            };
-            let (dead_letters, dropped): (Vec<_>, Vec<_>) =
-                pending.into_iter().partition(|(pending, _)| is_dead_letter(pending));
-            dead_letter::remove_from_queue(ctx, &dropped, None).await?;
-            dead_letter::remove_from_queue(ctx, &dead_letters, work.dead_letter.as_ref()).await?;
+        let job = |name| router.node.jobs.register_for(name, queue.route.title());
+        if work.has_dead_letters {
+            let spawn = || TransferJob::spawn(ctx, job(DEAD_LETTERING), dead_letter::drain_queue);
+            self.dead_lettering.get_or_insert_with(spawn).wake();
         }
-        Ok(match task::advance(ctx).await? {
-            NextRun::Due(due) if !more => {
-                NextRun::Due([work.next_due, due, upgrade_due].into_iter().flatten().min())
-            }
-            NextRun::Due(_) | NextRun::Now => NextRun::Now,
-        })
+        if work.has_redrive {
+            let pass = |ctx, _| async move { task::advance(&ctx).await };
+            self.redrive
+                .get_or_insert_with(|| TransferJob::spawn(ctx, job("redrive"), pass))
+                .wake();
+        }
+        let upgrade_due = if work.needs_upgrade { upgrade::propose(ctx).await? } else { None };
+        let due = work.next_due.into_iter().chain(upgrade_due).min();
+        Ok(if more { NextRun::Now } else { NextRun::Due(due) })
     }
 }
 
 struct DueWork {
     progress: Vec<(u64, Progress)>,
-    pending: Vec<(PendingDeadLetter, QueuedMessage)>,
-    dead_letter: Option<Name>,
-    /// Expired messages are discarded instead of dead-lettered.
-    drop_expired: bool,
+    has_dead_letters: bool,
+    has_redrive: bool,
     needs_upgrade: bool,
     next_due: Option<Millis>,
 }

@@ -13,6 +13,7 @@
 
 mod completeness;
 mod sleep;
+mod transfer_job;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,6 +33,7 @@ use completeness::report_corrupt_once;
 
 pub(crate) use completeness::{CompletenessQuery, HostedGroup, is_complete, report_corrupt};
 pub(crate) use sleep::NextRun;
+pub(crate) use transfer_job::TransferJob;
 
 /// Delay before an incomplete replica checks again whether it may lead.
 const INCOMPLETE_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -40,6 +42,8 @@ const CONFIRM_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The background work of a group's leader. An instance lives for one term.
 pub(crate) trait LeaderTask: Send + 'static {
+    /// The name in health checks and metrics.
+    const NAME: &str;
     type On: HostedGroup;
     /// The group's settings in the catalog.
     type Entry: Send + Sync + 'static;
@@ -55,6 +59,7 @@ pub(crate) trait LeaderTask: Send + 'static {
 
     /// Does the work that is due, and returns when to run next.
     fn maintain(
+        &mut self,
         ctx: &OpContext<Self::On>,
     ) -> impl Future<Output = Result<NextRun, MessageError>> + Send;
 }
@@ -83,8 +88,13 @@ group.ended().await
             () = end.cancelled() => (),
             reason = failed => {
                 let route = handle.route();
+                let fault = router.node.groups.wal().group(route.id).and_then(|log| log.faulty);
+                let reason = fault.map_or_else(
+                    || reason.to_string(),
+                    |fault| format!("the log is corrupt in {fault}"),
+                );
                 tracing::error!(group = route.id.0, title = route.title(), %reason, "replica stopped");
-                route.set_replica(LocalReplica::Faulted(ReplicaFault::Corrupt(reason.to_string())));
+                route.set_replica(LocalReplica::Faulted(ReplicaFault::Corrupt(reason)));
                 report_corrupt(&router.node, route);
             }
         }
@@ -154,8 +164,9 @@ async fn lead<T: LeaderTask>(mut ctx: OpContext<T::On>, term: Term, task: T) {
 
 async fn run_task<T: LeaderTask>(ctx: &OpContext<T::On>, mut task: T) {
     let mut configured: Option<Arc<T::Entry>> = None;
-
+    let job = ctx.node().jobs.register_for(T::NAME, ctx.handle.route().title());
     loop {
+        job.start();
         let entry = T::entry(&ctx.handle, &ctx.node().directory());
         let is_new = match (&entry, &configured) {
             (Some(entry), Some(previous)) => !Arc::ptr_eq(entry, previous),
@@ -172,9 +183,10 @@ async fn run_task<T: LeaderTask>(ctx: &OpContext<T::On>, mut task: T) {
             }
         }
         let next = match outcome {
-            Ok(()) => T::maintain(ctx).await,
+            Ok(()) => task.maintain(ctx).await,
             Err(error) => Err(error),
         };
-        sleep::until(ctx, next).await;
+        job.finish(&next);
+        sleep::until(ctx, next, &ctx.handle.route().maintenance).await;
     }
 }

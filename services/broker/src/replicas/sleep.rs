@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use messaging::ids::Millis;
+use tokio::sync::Notify;
 
 use crate::error::MessageError;
 use crate::route::{GroupHandle, OpContext};
@@ -23,7 +24,12 @@ pub(crate) enum NextRun {
     Due(Option<Millis>),
 }
 
-pub(super) async fn until<H: GroupHandle>(ctx: &OpContext<H>, next: Result<NextRun, MessageError>) {
+/// Sleeps until the next run. `woken` ends the sleep early, except after a failure.
+pub(super) async fn until<H: GroupHandle>(
+    ctx: &OpContext<H>,
+    next: Result<NextRun, MessageError>,
+    woken: &Notify,
+) {
     let delay = match next {
         Ok(NextRun::Now) => Duration::ZERO,
         Ok(NextRun::Due(due)) => due.map_or(MAX_INTERVAL, |due| {
@@ -39,6 +45,6 @@ pub(super) async fn until<H: GroupHandle>(ctx: &OpContext<H>, next: Result<NextR
     };
     tokio::select! {
         () = tokio::time::sleep(delay) => (),
-        () = ctx.handle.route().maintenance.notified() => tokio::time::sleep(BATCH_DELAY).await,
+        () = woken.notified() => tokio::time::sleep(BATCH_DELAY).await,
     }
 }

@@ -18,6 +18,7 @@ const MAX_OVERDUE: usize = 256;
 pub(crate) struct StreamExpiry;
 
 impl LeaderTask for StreamExpiry {
+    const NAME: &str = "stream_expiry";
     type On = StreamsHandle;
     type Entry = StreamsEntry;
 
@@ -30,7 +31,7 @@ impl LeaderTask for StreamExpiry {
         Ok(())
     }
 
-    async fn maintain(ctx: &OpContext<StreamsHandle>) -> Result<NextRun, MessageError> {
+    async fn maintain(&mut self, ctx: &OpContext<StreamsHandle>) -> Result<NextRun, MessageError> {
         let now = ctx.node().now_ms();
         let overdue = ctx.group.local(move |machine| machine.state.overdue(now, MAX_OVERDUE));
         let (streams, next) = overdue.await?;

@@ -31,6 +31,31 @@ async fn full_dead_letter_queue_leaves_remaining_messages_pending() {
 }
 
 #[tokio::test]
+async fn full_dead_letter_queue_shows_in_metrics_and_does_not_block_redrive() {
+    let broker = Broker::start().await;
+    broker.put("/v1/queues/dead", json!({ "capacity": { "messages": 1 } })).await;
+    broker.send("dead", &["filler"]).await;
+    broker.put("/v1/queues/q", json!({ "max_deliveries": 1, "dead_letter": "dead" })).await;
+    broker.put("/v1/queues/origin", json!({ "max_deliveries": 1, "dead_letter": "q" })).await;
+    for queue in ["q", "origin"] {
+        broker.send(queue, &[queue]).await;
+        let received = broker.receive(&format!("/v1/queues/{queue}/receive"), 1, 0.0).await;
+        broker.settle(&format!("/v1/queues/{queue}/nack"), &received, json!({})).await;
+    }
+    broker.until("/v1/queues/q", |queue| queue["stats"]["messages"] == 2).await;
+    testkit::eventually("the failure is counted", async || {
+        let metrics = broker.request(reqwest::Method::GET, "/metrics").send().await.unwrap();
+        let series = "background_job_failures_total{name=\"dead_lettering\"} ";
+        let text = metrics.text().await.unwrap();
+        text.lines().filter_map(|line| line.strip_prefix(series)).any(|count| count != "0")
+    })
+    .await;
+    broker.post("/v1/queues/origin/redrives", json!({})).await;
+    broker.until("/v1/queues/origin/redrives/1", |task| task["moved"] == 1).await;
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn redrive_fills_target_up_to_capacity() {
     let broker = start_with_dead_letters(10).await;
     broker.put("/v1/queues/small", json!({ "capacity": { "messages": 5 } })).await;
