@@ -25,6 +25,7 @@ use crate::fast_path::FastPath;
 use crate::health::Health;
 use crate::limit_overrides::LimitOverrides;
 use crate::mutex::lock;
+use crate::progress::Progress;
 use crate::start_error::StartError;
 
 /// The settings and shared facilities that a service's start function receives.
@@ -75,6 +76,12 @@ impl<C> Context<C> {
     #[must_use]
     pub fn budget(&self) -> &Budget {
         &self.peers.facilities.budget
+    }
+
+    /// The stall state of this node.
+    #[must_use]
+    pub fn progress(&self) -> &Progress {
+        &self.peers.facilities.progress
     }
 
     /// The additional listeners.
@@ -245,6 +252,7 @@ impl Listeners {
 pub(crate) struct Facilities {
     pub(crate) extensions: Extensions,
     pub(crate) budget: Budget,
+    pub(crate) progress: Progress,
     pub(crate) listeners: Listeners,
     pub(crate) coordinator_trust: Option<Arc<TlsConfig>>,
 }

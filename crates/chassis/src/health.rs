@@ -13,6 +13,8 @@ use crate::mutex::lock;
 #[derive(Clone, Default)]
 pub struct Health {
     checks: Arc<Mutex<BTreeMap<String, RegisteredCheck>>>,
+    /// The verdicts of the stall detectors. A stall overrides a check of the same name.
+    stalls: Arc<Mutex<BTreeMap<&'static str, Option<String>>>>,
 }
 
 #[derive(Clone)]
@@ -79,10 +81,27 @@ impl Health {
             .insert(name.into(), RegisteredCheck { probe: Arc::new(probe), is_notice: true });
     }
 
+    /// Returns a handle that shares only the stalls. The probes own the service, which owns its
+    /// `Progress`, so a full handle there would form a cycle and keep the WAL locked.
+    pub(crate) fn without_checks(self) -> Self {
+        Self { checks: Arc::default(), ..self }
+    }
+
+    pub(crate) fn set_stall(&self, name: &'static str, reason: Option<String>) {
+        lock(&self.stalls).insert(name, reason);
+    }
+
     /// Evaluates all checks, in name order.
     #[must_use]
     pub fn findings(&self) -> Vec<Finding> {
-        let checks = lock(&self.checks).clone();
+        let mut checks = lock(&self.checks).clone();
+        let stalls = lock(&self.stalls).clone();
+        for (name, reason) in stalls {
+            if reason.is_some() || !checks.contains_key(name) {
+                let probe = Arc::new(move || reason.clone().map_or(Ok(()), Err));
+                checks.insert(name.to_owned(), RegisteredCheck { probe, is_notice: false });
+            }
+        }
         let evaluate = |(name, RegisteredCheck { probe, is_notice }): (String, RegisteredCheck)| {
             Finding { name, failure: probe().err(), is_notice }
         };

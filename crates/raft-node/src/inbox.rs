@@ -17,6 +17,7 @@ use tokio::time::Instant;
 use crate::error::{ProposeError, QueryError, RemoveError};
 use crate::snapshots::retained::RetainedEntries;
 use crate::transport::history::GroupPosition;
+use crate::transport::replicas::NodeReport;
 
 use crate::membership::{MemberError, MemberInfo, MemberRequest, PendingChange};
 use crate::state_machine::FetchedSnapshot;
@@ -36,8 +37,12 @@ pub(crate) enum Input {
         node: NodeId,
         done: oneshot::Sender<Vec<GroupPosition>>,
     },
+    /// Requests the state of all running replicas.
+    Report(oneshot::Sender<NodeReport>),
     /// Transfers leadership of all groups that this node leads.
     ResignAll,
+    /// Suspends or resumes all heartbeats and Raft messages.
+    Isolate(bool),
     Propose(Proposal),
     Read(PendingRead),
     /// Reserves a group ID before the group starts. Replies false if it is in use.

@@ -77,6 +77,7 @@ impl PeerOps {
             OpKind::StreamLook => self.run::<streams::ReadStream>(group, op).await,
             OpKind::StreamGrown => self.run::<streams::WaitForChange>(group, op).await,
             OpKind::StreamUsed => self.run::<streams::TouchStream>(group, op).await,
+            OpKind::PrepareStream => self.run::<streams::PrepareStream>(group, op).await,
             OpKind::WholeStreams => self.run::<CompletenessQuery<StreamsHandle>>(group, op).await,
             OpKind::HandOverQueue => self.run::<TransferLeadership<QueueHandle>>(group, op).await,
             OpKind::HandOverPartition => {
@@ -104,10 +105,12 @@ impl PeerOps {
     /// Returns the reply to a peer's liveness probe.
     pub(crate) fn time(&self) -> TimeResponse {
         let time = &self.router.node.time;
+        let wal = self.router.node.groups.wal().stats();
         TimeResponse {
             unix_ms: time.wall_ms(),
             cluster_ms: Some(time.now_ms()),
             is_new: time.is_new(),
+            is_impaired: wal.disk_full || wal.last_fsync > self.router.election_timeout,
         }
     }
 

@@ -1,7 +1,8 @@
 //! Service registration: publishes this node's address under a leased key in the coordinator.
 //!
 //! While the coordinator is unavailable, the node keeps serving and retries. If the registration is
-//! rejected, a broker or replica is not ready; other nodes show a notice.
+//! rejected, a broker or replica is not ready; other nodes show a notice. A stalled node withdraws
+//! its registration.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,6 +17,7 @@ use crate::config::facade::Facade as _;
 use crate::config::{Coordinator, CoordinatorSettings, ServiceInfo};
 use crate::context::Context;
 use crate::health::Health;
+use crate::progress::Progress;
 use crate::start_error::StartError;
 use crate::text_file::read_text;
 
@@ -50,7 +52,18 @@ pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registra
         false => Registration::start(etcd, config, tasks, stop),
     };
     report_rejection(&registration, context);
+    let withdraw = withdraw_while_stalled(registration.clone(), context.progress().clone());
+    tasks.spawn(context.draining.clone().run_until_cancelled_owned(withdraw));
     Ok(Some(registration))
+}
+
+async fn withdraw_while_stalled(registration: Registration, progress: Progress) {
+    loop {
+        progress.stalled().await;
+        registration.set_withdrawn(true);
+        progress.recovered().await;
+        registration.set_withdrawn(false);
+    }
 }
 
 fn report_rejection(registration: &Registration, context: &Context<ServiceInfo>) {

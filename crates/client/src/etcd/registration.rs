@@ -11,7 +11,7 @@ use tokio_util::task::TaskTracker;
 
 use super::admission::{Admission, Verdict};
 use super::registrar::Registrar;
-use super::{ClusterIdentity, Etcd, Lease, LeaseId, Rejection};
+use super::{ClusterIdentity, Etcd, Lease, LeaseId, RangeRequest, Rejection};
 use crate::Error;
 
 /// The instance to register and the TTL of its lease.
@@ -63,6 +63,7 @@ pub enum RegistrationState {
 pub struct Registration {
     state: watch::Receiver<RegistrationState>,
     rejection: watch::Receiver<Option<Rejection>>,
+    is_withdrawn: watch::Sender<bool>,
 }
 
 const BACKOFF: Backoff = Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(2) };
@@ -101,6 +102,12 @@ impl Registration {
         RegistrationTask { cluster_id: Some(cluster_id), ..task }.spawn(tasks, stop)
     }
 
+    /// Withdraws or restores the registration. The last instance of a service stays registered, so
+    /// that clients receive its errors and no other cluster takes over the service.
+    pub fn set_withdrawn(&self, is_withdrawn: bool) {
+        self.is_withdrawn.send_replace(is_withdrawn);
+    }
+
     /// Subscribes to the reason for which the registration is rejected. The node keeps retrying.
     #[must_use]
     pub fn rejection(&self) -> watch::Receiver<Option<Rejection>> {
@@ -128,6 +135,7 @@ struct RegistrationTask {
     config: RegistrationConfig,
     state: watch::Sender<RegistrationState>,
     rejection: watch::Sender<Option<Rejection>>,
+    is_withdrawn: watch::Sender<bool>,
     /// `None` for a stateless service.
     cluster_id: Option<watch::Receiver<Option<String>>>,
     admission: Admission,
@@ -143,6 +151,7 @@ impl RegistrationTask {
             config,
             state: watch::Sender::new(RegistrationState::Pending { error: None }),
             rejection: watch::Sender::new(None),
+            is_withdrawn: watch::Sender::new(false),
             cluster_id: None,
             admission: Admission::default(),
             lease: None,
@@ -152,8 +161,9 @@ impl RegistrationTask {
 
     fn spawn(self, tasks: &TaskTracker, stop: CancellationToken) -> Registration {
         let (state, rejection) = (self.state.subscribe(), self.rejection.subscribe());
+        let is_withdrawn = self.is_withdrawn.clone();
         tasks.spawn(self.run(stop));
-        Registration { state, rejection }
+        Registration { state, rejection, is_withdrawn }
     }
 
     async fn run(mut self, stop: CancellationToken) {
@@ -170,7 +180,7 @@ impl RegistrationTask {
     }
 
     async fn keep_registered(&mut self) {
-        let mut failures = 0;
+        let (mut failures, mut is_withdrawn) = (0, self.is_withdrawn.subscribe());
         loop {
             self.refresh_cluster_id();
             let wait = match Box::pin(self.renew()).await {
@@ -186,7 +196,10 @@ impl RegistrationTask {
                     BACKOFF.delay(failures, system_random())
                 }
             };
-            let _ = tokio::time::timeout(wait, self.cluster_id_changed()).await;
+            tokio::select! {
+                _ = tokio::time::timeout(wait, self.cluster_id_changed()) => {}
+                _ = is_withdrawn.changed() => {}
+            }
         }
     }
 
@@ -209,6 +222,9 @@ impl RegistrationTask {
 
     /// Renews the lease and registers if necessary. Returns the time until the next renewal.
     async fn renew(&mut self) -> Result<Duration, Error> {
+        if self.withdraw().await? {
+            return Ok(self.config.ttl / 10);
+        }
         let lease = self.live_lease().await?;
         if self.is_written && !self.owns_key(lease.id).await? {
             tracing::info!(lease = %lease.id, "service registration was lost; registering again");
@@ -227,6 +243,29 @@ impl RegistrationTask {
         self.set_state(RegistrationState::Registered { lease: lease.id });
         // Two renewals may fail before the lease expires.
         Ok(lease.ttl / 3)
+    }
+
+    /// Revokes the lease and returns true if the instance must not be registered now.
+    async fn withdraw(&mut self) -> Result<bool, Error> {
+        // A rejected instance is not registered, and its lease publishes the rejection.
+        if !*self.is_withdrawn.borrow() || self.rejection.borrow().is_some() {
+            return Ok(false);
+        }
+        let prefix = format!("{SERVICE_PREFIX}{}/", self.config.service);
+        let instances = self.etcd.range(&RangeRequest::prefix(prefix.as_bytes())).await?.kvs;
+        let key = self.config.key();
+        if instances.iter().all(|instance| instance.key == key.as_bytes()) {
+            return Ok(false);
+        }
+        self.is_written = false;
+        self.admission.handle_outage(SystemClock.now());
+        if let Some(lease) = self.lease.take() {
+            tracing::info!("withdrawing the service registration");
+            self.etcd.revoke(lease.id).await?;
+        }
+        let error = Some("the registration is withdrawn".to_owned());
+        self.set_state(RegistrationState::Pending { error });
+        Ok(true)
     }
 
     async fn live_lease(&mut self) -> Result<Lease, Error> {

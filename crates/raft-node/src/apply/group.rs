@@ -108,6 +108,11 @@ impl GroupApplier {
         self.covered < self.applied
     }
 
+    /// Returns false while the state is empty or comes from a snapshot that is being installed.
+    pub(super) fn has_own_state(&self) -> bool {
+        self.applied > Index::ZERO && self.installing.is_none()
+    }
+
     pub(super) fn has_changed(&self) -> bool {
         self.snapshotted < self.applied
     }
@@ -163,6 +168,11 @@ impl GroupApplier {
             let _ = waiter.reply.send(Ok(applied));
         }
         self.run_callbacks();
+    }
+
+    /// Fails all proposers with `Indeterminate`.
+    pub(super) fn drop_waiters(&mut self) {
+        self.waiters.clear();
     }
 
     /// Applies one entry and returns its waiter, if any, with the reply.

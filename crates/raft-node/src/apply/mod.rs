@@ -60,6 +60,10 @@ pub(crate) enum ApplyInput {
         group: GroupId,
         file: UnsavedSnapshot,
     },
+    /// Writes a snapshot even if the state has not changed, to repair a damaged file.
+    Snapshot {
+        group: GroupId,
+    },
     Snapshotted {
         group: GroupId,
         /// The snapshot's index and size, or `None` if it could not be written.
@@ -75,6 +79,10 @@ pub(crate) enum ApplyInput {
     InstallComplete {
         group: GroupId,
         ticket: Ticket,
+    },
+    /// The group has had no leader for so long that its proposers must stop waiting.
+    Leaderless {
+        group: GroupId,
     },
     /// The group has stopped. Its files stay.
     Stopped {
@@ -93,9 +101,11 @@ impl ApplyInput {
             | Self::Commit { group, .. }
             | Self::Callback { group, .. }
             | Self::Install { group, .. }
+            | Self::Snapshot { group }
             | Self::Snapshotted { group, .. }
             | Self::Saved { group, .. }
             | Self::InstallComplete { group, .. }
+            | Self::Leaderless { group }
             | Self::Stopped { group }
             | Self::Remove { group, .. } => *group,
         }
@@ -227,6 +237,11 @@ impl ApplyTask {
                 }
             }
             ApplyInput::Install { group, file } => self.install(group, file),
+            ApplyInput::Snapshot { group } => {
+                if self.groups.get(&group).is_some_and(GroupApplier::has_own_state) {
+                    self.snapshot(group);
+                }
+            }
             ApplyInput::Snapshotted { group, written } => self.handle_snapshotted(group, written),
             ApplyInput::Saved { group, ticket, snapshot } => {
                 self.handle_saved(group, ticket, &snapshot);
@@ -234,6 +249,11 @@ impl ApplyTask {
             ApplyInput::InstallComplete { group, ticket } => {
                 if let Some(applier) = self.groups.get_mut(&group) {
                     applier.handle_complete(ticket);
+                }
+            }
+            ApplyInput::Leaderless { group } => {
+                if let Some(applier) = self.groups.get_mut(&group) {
+                    applier.drop_waiters();
                 }
             }
             ApplyInput::Stopped { group } => self.stop_group(group),

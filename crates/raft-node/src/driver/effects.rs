@@ -89,6 +89,7 @@ impl Driver {
                         changed");
                 }
                 self.addresses.note_leader();
+                self.leaderless.note_leader(group, leader);
             }
             Effect::Membership { membership, .. } => self.note_members(group, &membership),
             Effect::Poison { reason } => {
@@ -103,8 +104,18 @@ impl Driver {
         self.frames.entry(to).or_default()
     }
 
+    /// Leaves only forwarded proposals and their replies, whose loss would not be retried.
+    pub(super) fn filter_if_isolated(&self, frame: &mut PeerFrame) {
+        if self.is_isolated {
+            frame.heartbeat = None;
+            frame.messages.clear();
+            frame.marks.clear();
+        }
+    }
+
     pub(super) fn send_frames(&mut self) {
-        for (to, frame) in std::mem::take(&mut self.frames) {
+        for (to, mut frame) in std::mem::take(&mut self.frames) {
+            self.filter_if_isolated(&mut frame);
             // Raft tolerates lost messages, but unsent forwards must be failed.
             let unsent = self.transport.send(to, frame);
             let error = match unsent.is_unconnected {

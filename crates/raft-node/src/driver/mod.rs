@@ -15,10 +15,12 @@ mod effects;
 mod forward;
 mod install;
 mod leader;
+mod leaderless;
 mod metrics;
 mod positions;
 mod propose;
 mod read;
+mod report;
 mod snapshot;
 mod spans;
 mod step_down;
@@ -47,6 +49,7 @@ use backlog::Backlog;
 use disk::Disk;
 use effects::StoppedGroups;
 use forward::Forwards;
+use leaderless::LeaderlessGroups;
 use metrics::DriverMetrics;
 pub(crate) use metrics::Lags;
 use positions::PeerEpochs;
@@ -105,6 +108,9 @@ pub(crate) struct Driver {
     adopt: Adopt,
     max_command_bytes: usize,
     step_down: StepDownPolicy,
+    leaderless: LeaderlessGroups,
+    /// See [`Groups::isolate_until`](crate::Groups::isolate_until).
+    is_isolated: bool,
 }
 
 pub(crate) struct DriverParts {
@@ -120,7 +126,8 @@ pub(crate) struct DriverParts {
     pub(crate) max_command_bytes: usize,
     pub(crate) metrics: Metrics,
     pub(crate) lags: watch::Sender<Lags>,
-    /// The disk counts as stalled if a write takes longer than this.
+    /// A leader steps down if its disk trails the majority by this long, and appended proposals
+    /// fail after this long without a leader.
     pub(crate) disk_stall_timeout: Duration,
     pub(crate) started: Instant,
 }
@@ -162,6 +169,8 @@ impl Driver {
             adopt: parts.adopt,
             max_command_bytes: parts.max_command_bytes,
             step_down: StepDownPolicy::new(parts.disk_stall_timeout),
+            leaderless: LeaderlessGroups::new(parts.disk_stall_timeout),
+            is_isolated: false,
         }
     }
 
@@ -218,7 +227,9 @@ impl Driver {
             self.handle_inputs(inputs.drain(..));
             self.dispatch_pending();
             self.step_down_if_needed();
-            self.update_gauges(Instant::now());
+            let now = Instant::now();
+            self.fail_leaderless_proposals(now);
+            self.update_gauges(now);
             self.flush();
         }
     }
@@ -246,7 +257,8 @@ impl Driver {
 
     fn handle_incoming(&mut self, incoming: Incoming) {
         match incoming {
-            Incoming::Frame { from, frame } => {
+            Incoming::Frame { from, mut frame } => {
+                self.filter_if_isolated(&mut frame);
                 // Replies come first: a proposer must be registered before its entry commits.
                 frame.replies.into_iter().for_each(|reply| self.handle_forward_reply(reply));
                 if let Some(heartbeat) = frame.heartbeat {
@@ -306,6 +318,8 @@ impl Driver {
                 }
                 Input::PeerUrls(nodes) => self.set_peer_urls(nodes),
                 Input::Positions { node, done } => drop(done.send(self.positions_for(node))),
+                Input::Isolate(is_isolated) => self.is_isolated = is_isolated,
+                Input::Report(done) => drop(done.send(self.node_report())),
                 Input::ResignAll => {
                     self.propose_all(std::mem::take(&mut proposals));
                     self.dispatch_now();

@@ -217,7 +217,7 @@ impl Driver {
         }
         let (admitted, rejected) = self.disk.admit(batch);
         for (item, error) in rejected {
-            self.step_down.note_rejection(group, &error);
+            self.step_down.note_rejection(&error);
             self.reject(item, &error);
         }
         if admitted.is_empty() {

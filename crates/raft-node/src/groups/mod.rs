@@ -11,6 +11,7 @@ mod maintenance;
 mod members;
 mod peer_api;
 mod progress;
+mod redundancy;
 mod remove;
 mod repair;
 mod replay;
@@ -51,6 +52,7 @@ pub use group::{Applied, Group, ReadBack};
 pub use initial_membership::InitialMembership;
 pub use maintenance::Removed;
 pub use members::Members;
+pub use redundancy::{ReplicaMonitor, ReplicaState, StopBlocker};
 
 /// Capacity of the driver's inbox. Further proposals fail with `Overloaded`.
 const INBOX_MAX: usize = 4096;
@@ -95,6 +97,7 @@ struct Shared {
     applied: AppliedIndexes,
     lags: watch::Receiver<Lags>,
     alarm: PanicAlarm,
+    self_check: redundancy::SelfCheck,
 }
 
 impl Shared {
@@ -193,6 +196,7 @@ impl Groups {
             started,
             applied: AppliedIndexes::default(),
             lags,
+            self_check: redundancy::SelfCheck::default(),
             alarm,
         };
         Ok(Self { shared: Arc::new(shared) })
@@ -223,6 +227,7 @@ impl Groups {
         let mut service = self.shared.transport.service();
         service.entries = Some(Source { wal, applied });
         service.history = Some(peer_api::history_handler(self.shared.clone()));
+        service.replicas = Some(peer_api::replicas_handler(self.shared.clone()));
         service.members = Some(peer_api::members_handler(self.shared.clone()));
         service
     }

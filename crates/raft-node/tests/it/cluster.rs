@@ -142,6 +142,21 @@ pub(crate) async fn trio(configure: impl Fn(Config) -> Config) -> (Vec<Node>, Ve
     (nodes, dirs)
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn isolated_leader_is_replaced_fails_its_proposals_and_rejoins() {
+    let (nodes, _dirs) = trio(|config| config).await;
+    let group = nodes[0].group.as_ref().unwrap();
+    let while_isolated = Box::pin(async {
+        let proposal = tokio::time::timeout(TIMEOUT, group.propose(Bytes::from_static(b"lost")));
+        assert!(proposal.await.unwrap().is_err());
+        nodes[1].write("kept").await;
+    });
+    nodes[0].host.groups.isolate_until(while_isolated).await;
+    tokio::time::timeout(TIMEOUT, group.quorum_contact()).await.unwrap();
+    assert_eq!(nodes[0].lines().await.last().unwrap(), "kept");
+    join_all(nodes.into_iter().map(Node::stop)).await;
+}
+
 /// The node's ID changes between the polls of two other members.
 #[tokio::test(flavor = "multi_thread")]
 async fn bootstrap_agrees_when_member_loses_disk_midway() {

@@ -10,6 +10,7 @@
 //! outdated catalog restarted it here afterwards: see `Catalog::has_no_copy`.
 
 mod catalog_startup;
+pub(crate) mod catch_up;
 mod force;
 mod leader_transfer;
 mod lost;
@@ -22,6 +23,9 @@ mod readiness;
 mod reconcile;
 mod recover;
 mod recover_replica;
+pub(crate) mod redundancy;
+mod stalls;
+mod voters;
 
 use std::sync::Arc;
 
@@ -39,6 +43,7 @@ pub(crate) use readiness::watch as watch_leader;
 pub(crate) use reconcile::Reconciler;
 pub(crate) use recover::RecoverError;
 pub(crate) use recover_replica::RecoverReplica;
+pub(crate) use stalls::watch as watch_stalls;
 
 /// The operator's actions on the cluster: membership, leadership transfer and recovery.
 pub(crate) struct ClusterAdmin {

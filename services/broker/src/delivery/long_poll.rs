@@ -3,9 +3,11 @@
 //! Only the request at the head of the queue polls for messages. A new message therefore wakes one
 //! request, and the oldest request is served first.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
 use chassis::deadline::Deadline;
+use futures_util::FutureExt as _;
 use messaging::ids::Millis;
 use tokio_util::sync::CancellationToken;
 
@@ -103,18 +105,20 @@ pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageErro
     let until = now + wait_limit.remaining(now);
     loop {
         let remaining = until.saturating_duration_since(clock.now());
-        let request = poll(u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX));
+        let request = pin!(poll(u64::try_from(remaining.as_millis()).unwrap_or(u64::MAX)));
         if remaining.is_zero() {
             return request.await;
         }
         let outcome = tokio::select! {
             biased;
-            outcome = request => outcome,
+            outcome = node.unless_stalled(request) => outcome,
             () = node.draining.cancelled() => return Ok(Vec::new()),
         };
         let should_retry = match &outcome {
             Ok(messages) => messages.is_empty(),
-            Err(error) => error.is_retryable() && !deleted.is_cancelled(),
+            Err(error) => {
+                error.is_retryable() && !deleted.is_cancelled() && node.progress.stall().is_none()
+            }
         };
         if !should_retry || until <= clock.now() || node.draining.is_cancelled() {
             return outcome;
@@ -157,5 +161,5 @@ pub(crate) async fn poll_local<S: MessageSource>(
     let WaitLimit { wait, deadline } = wait_limit;
     // Boxed, so that the future of a receive without a long poll stays small.
     let waiting = Box::pin(chassis::long_poll::wait(poll, wait, deadline, &node.draining));
-    waiting.await.unwrap_or(Ok(Vec::new()))
+    node.unless_stalled(waiting.map(|outcome| outcome.unwrap_or(Ok(Vec::new())))).await
 }

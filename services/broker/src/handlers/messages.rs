@@ -26,7 +26,7 @@ use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
 use crate::topics::fanout::PartitionEvents;
 use crate::topics::publish::{Batch, Receipt};
-use crate::topics::read::ReadPosition;
+use crate::topics::read::{ReadMode, ReadPosition};
 
 /// Carries the cursor of the next page for NDJSON, whose body has no field for it.
 const NEXT: HeaderName = HeaderName::from_static("x-next");
@@ -187,7 +187,8 @@ async fn read(
         return live(broker, topic, query, &request).await;
     }
     let from = position::from(query.from.as_deref().unwrap_or("earliest"))?;
-    let mut reader = broker.topics.reader(&topic, query.partition, &from, max).await?;
+    let mut reader =
+        broker.topics.reader(&topic, query.partition, &from, ReadMode::Pages(max)).await?;
     let messages = reader.read(WaitLimit { wait, deadline }).await?;
     let next = reader.cursor();
     let messages: Vec<_> = messages.into_iter().map(|it| it.into_api(broker.node.skew())).collect();
@@ -203,11 +204,12 @@ async fn live(
     query: ReadQuery,
     request: &HeaderMap,
 ) -> Result<Response, Problem> {
+    broker.node.progress.check()?;
     let from = match sse::last_event_id(request) {
         Some(id) => position_after(id)?,
         None => position::from(query.from.as_deref().unwrap_or("latest"))?,
     };
-    let reader = broker.topics.reader(&topic, query.partition, &from, 1).await?;
+    let reader = broker.topics.reader(&topic, query.partition, &from, ReadMode::Live).await?;
     let cursor = SseCursor { offsets: reader.positions().collect() };
     let first = stream::iter([sse::resume_point(cursor.text())]);
     let live = broker.topics.subscribe(&reader)?;
@@ -221,7 +223,7 @@ async fn live(
         let more = (remaining != Some(0)).then_some((live, cursor, remaining));
         Some((stream::iter(chunks), more))
     });
-    Ok(sse::response(first.chain(chunks.flatten()), &broker.node.draining))
+    Ok(sse::response(first.chain(chunks.flatten()), &broker.node.progress.serving()))
 }
 
 /// The position of an SSE stream: the next offset in each partition.
@@ -234,6 +236,10 @@ impl SseCursor {
     /// streams share the encoded bytes. With several, it lists the next offset of each partition.
     fn encode(&mut self, events: &PartitionEvents) -> Vec<Chunk> {
         let PartitionEvents { partition, batch, range } = events;
+        if let Some(start) = events.resolved_start() {
+            self.offsets.insert(*partition, start);
+            return vec![sse::resume_point(self.text())];
+        }
         if self.offsets.keys().eq([partition]) {
             self.offsets.extend(
                 range.clone().next_back().map(|index| (*partition, batch.offset(index) + 1)),

@@ -76,6 +76,7 @@ async fn listen(
             earliest, latest or an RFC 3339 time";
         return Err(Problem::new(Code::InvalidRequest, detail));
     }
+    broker.node.progress.check()?;
     let resumed = sse::last_event_id(&request).map(parse_id).transpose()?;
     let subscriber = broker.topics.subscribe_wildcard(pattern, resumed.as_ref(), from).await?;
     let first = has_ids(&subscriber).then(|| sse::resume_point(id(subscriber.positions())));
@@ -89,7 +90,7 @@ async fn listen(
         let more = (remaining != Some(0)).then_some((subscriber, remaining));
         Some((stream::iter(chunks), more))
     });
-    Ok(sse::response(stream::iter(first).chain(chunks.flatten()), &broker.node.draining))
+    Ok(sse::response(stream::iter(first).chain(chunks.flatten()), &broker.node.progress.serving()))
 }
 
 /// Encodes events with their topic name, and with ids unless the stream has too many partitions.
@@ -97,6 +98,10 @@ fn encode(subscriber: &mut WildcardSubscriber, update: &TopicEvents) -> Vec<Chun
     let TopicEvents { topic, events: PartitionEvents { partition, batch, range } } = update;
     let named = batch.named(topic);
     let has_ids = has_ids(subscriber);
+    if let Some(start) = update.events.resolved_start() {
+        subscriber.advance(topic, *partition, start);
+        return Vec::from_iter(has_ids.then(|| sse::resume_point(id(subscriber.positions()))));
+    }
     let event = |index| {
         let event = Event::from(named.encoded(index));
         subscriber.advance(topic, *partition, batch.offset(index) + 1);

@@ -94,7 +94,13 @@ impl Peers {
 
     /// Returns true if the broker failed its last liveness probe.
     pub(crate) fn is_unresponsive(&self, node: NodeId) -> bool {
-        self.get(node).is_some_and(|peer| peer.probe.is_unresponsive())
+        let peers = self.peers.lock().unwrap_or_else(PoisonError::into_inner);
+        peers.get(&node).is_some_and(|peer| peer.probe.is_unresponsive())
+    }
+
+    /// Returns true if the broker last reported a full or slow disk.
+    pub(crate) fn is_impaired(&self, node: NodeId) -> bool {
+        self.get(node).is_some_and(|peer| peer.probe.is_impaired())
     }
 
     /// Returns the name and probe of every other broker.

@@ -5,6 +5,7 @@
 //! connection. If a peer does not respond within an election timeout, it counts as unresponsive,
 //! and its long polls move to another replica. One small request serves all waiters.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -23,8 +24,9 @@ use crate::time::{Clocks, MAX_CLOCK_DIFFERENCE, Time};
 pub(crate) const PATH: &str = "/peer/v1/broker/time";
 /// Maximum size of a response.
 const MAX_BYTES: usize = 64 << 10;
-/// Probe interval for peers that no request waits for.
-const IDLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Probe interval for peers that no request waits for. It bounds the time for which publishes
+/// without a key still go to a peer that hangs.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
 /// Maximum round-trip time of a response that is used to compare clocks.
 const MAX_ROUND_TRIP_MS: u64 = 500;
 
@@ -39,6 +41,9 @@ pub(crate) struct TimeResponse {
     /// See [`Clocks::is_new`].
     #[serde(default)]
     pub(crate) is_new: bool,
+    /// Its disk is full or slow, so it would soon give up any leadership that it received.
+    #[serde(default)]
+    pub(crate) is_impaired: bool,
 }
 
 /// The result of the last probe of one peer.
@@ -50,6 +55,7 @@ pub(super) struct PeerProbe {
     has_failed: watch::Sender<bool>,
     /// Its clocks, while it is reachable.
     clocks: Mutex<Option<Clocks>>,
+    is_impaired: AtomicBool,
 }
 
 impl PeerProbe {
@@ -58,6 +64,7 @@ impl PeerProbe {
             client: super::wire::client(url, trust, MAX_BYTES),
             has_failed: watch::Sender::new(false),
             clocks: Mutex::default(),
+            is_impaired: AtomicBool::new(false),
         }
     }
 
@@ -70,6 +77,10 @@ impl PeerProbe {
     /// Fails the waiting requests, because the peer was removed or has a new address.
     pub(super) fn retire(&self) {
         self.has_failed.send_replace(true);
+    }
+
+    pub(super) fn is_impaired(&self) -> bool {
+        self.is_impaired.load(Ordering::Relaxed)
     }
 
     pub(super) fn is_unresponsive(&self) -> bool {
@@ -100,12 +111,13 @@ impl PeerProbe {
             // An error response, from an older or starting broker, still proves liveness.
             Err(error) => (error.status.is_some(), None),
         };
+        self.is_impaired.store(response.is_some_and(|it| it.is_impaired), Ordering::Relaxed);
         let failed = !responded;
         self.has_failed.send_if_modified(|previous| std::mem::replace(previous, failed) != failed);
         let round_trip_ms = time.now_ms().saturating_sub(before);
         match response {
             // Assumes that the peer read its clocks halfway through the round trip.
-            Some(TimeResponse { unix_ms, cluster_ms, is_new })
+            Some(TimeResponse { unix_ms, cluster_ms, is_new, .. })
                 if round_trip_ms <= MAX_ROUND_TRIP_MS =>
             {
                 let at_start = |ms: u64| time.start_of(ms.saturating_add(round_trip_ms / 2));

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use chassis::progress::Cause;
 use consensus::GroupId;
 use raft_node::Leadership;
 use tokio::sync::watch;
@@ -46,6 +47,13 @@ impl Router {
             RouteTarget::Leader { group, led } => (group, Some(led)),
             _ if O::RUNS_ON == RunsOn::AddressedReplica => {
                 (handle.route().group().ok_or(LogError::NoLocalReplica)?, None)
+            }
+            // Waiting for a leader would use up the time in which the caller can try another broker.
+            RouteTarget::Follower { leader: None, .. }
+                if self.node.progress.is_stalled_by(Cause::Disk)
+                    || !O::IDEMPOTENT && self.node.progress.is_stalled_by(Cause::Quorum) =>
+            {
+                return Err(LogError::NoLeader { hint: None }.into());
             }
             RouteTarget::Follower { group, .. } if O::RUNS_ON == RunsOn::AnyReplica => {
                 (group, None)

@@ -87,6 +87,7 @@ impl LiveReader {
                 wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1),
             };
             let changed = self.streams.router.run_until_available(&self.group, request);
+            let changed = self.streams.node.unless_stalled(Box::pin(changed));
             match tokio::time::timeout(remaining, changed).await {
                 Ok(changed) => changed?,
                 Err(_elapsed) => return Ok(WaitOutcome::TimedOut),

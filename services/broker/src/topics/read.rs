@@ -4,12 +4,13 @@ use std::sync::Arc;
 
 use api::broker::Message;
 use chassis::clock_file::Skew;
-use futures_util::future::try_join_all;
+use futures_util::future::join_all;
 use messaging::config::Start;
 use messaging::ids::Name;
 use serde::{Deserialize, Serialize};
 
 use super::Topics;
+use super::outage::{self, Grace};
 use crate::delivery::long_poll::{
     self, MessageSource, POLL_TIMEOUT_MS, PollResult, RETRY_DELAY, WaitLimit,
 };
@@ -36,6 +37,8 @@ pub(crate) struct Reader {
     /// The index of the position that the next read starts with, so that a busy partition cannot
     /// starve the others.
     first_position: usize,
+    /// The error of a partition that the last read skipped because it is down.
+    outage: Option<MessageError>,
 }
 
 struct Position {
@@ -43,6 +46,17 @@ struct Position {
     offset: u64,
     /// The partition's version at the last read.
     seen: GroupVersion,
+    /// The start of a live reader that is resolved only when the partition is up again.
+    deferred: Option<Start>,
+}
+
+/// The use of a [`Reader`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum ReadMode {
+    /// Pages of up to this many messages.
+    Pages(usize),
+    /// A live stream, which opens even if partitions are down.
+    Live,
 }
 
 /// The start position of a read or the target of a seek.
@@ -63,60 +77,80 @@ pub(crate) struct ReadMessage {
 }
 
 impl Topics {
-    /// Opens a reader of one partition or of all, which returns up to `max` messages per read.
+    /// Opens a reader of one partition or of all.
     pub(crate) async fn reader(
         &self,
         topic: &Name,
         partition: Option<u32>,
         from: &ReadPosition,
-        max: usize,
+        mode: ReadMode,
     ) -> Result<Reader, MessageError> {
         let topic = self.node.directory().topic(topic)?;
         let partitions = match partition {
             Some(partition) => vec![partition],
             None => from.order(topic.partition_count()),
         };
-        let mut positions = Vec::with_capacity(partitions.len());
-        for number in partitions {
-            let handle = topic.partition(number)?;
-            let offset = match from {
-                // A bare offset refers to partition 0, and dates from when the topic had only that
-                // one.
-                ReadPosition::Start(Start::Offset(_)) if partition.is_none() && number > 0 => 0,
-                ReadPosition::Start(Start::Offset(offset)) => *offset,
-                ReadPosition::Start(Start::Earliest) => 0,
-                ReadPosition::Start(from) => {
-                    self.router.run(handle, Locate { from: *from }).await?
-                }
-                ReadPosition::Offsets(offsets) => offsets
-                    .iter()
-                    .find(|(other, _)| *other == number)
-                    .map_or(0, |(_, offset)| *offset),
-            };
-            positions.push(Position { partition: number, offset, seen: GroupVersion::default() });
-        }
-        if matches!(from, ReadPosition::Offsets(_) | ReadPosition::Start(Start::Offset(_))) {
-            let explicit = positions.iter().filter(|position| position.offset > 0);
-            try_join_all(explicit.map(|position| self.check_offset(&topic, position))).await?;
-        }
-        let (router, includes_new_partitions) = (self.router.clone(), partition.is_none());
-        Ok(Reader { router, topic, positions, includes_new_partitions, max, first_position: 0 })
+        let start_in = |number: u32| match from {
+            // A bare offset refers to partition 0, and dates from when the topic had only that one.
+            ReadPosition::Start(Start::Offset(_)) if partition.is_none() && number > 0 => {
+                Start::Earliest
+            }
+            ReadPosition::Start(start) => *start,
+            ReadPosition::Offsets(offsets) => offsets
+                .iter()
+                .find(|(other, _)| *other == number)
+                .map_or(Start::Earliest, |(_, offset)| Start::Offset(*offset)),
+        };
+        let positions = partitions
+            .into_iter()
+            .map(|number| self.locate(&topic, number, start_in(number), mode));
+        let positions = join_all(positions).await.into_iter().collect::<Result<_, _>>()?;
+        Ok(Reader {
+            router: self.router.clone(),
+            topic,
+            positions,
+            includes_new_partitions: partition.is_none(),
+            max: if let ReadMode::Pages(max) = mode { max } else { 1 },
+            first_position: 0,
+            outage: None,
+        })
     }
 
-    /// Rejects an offset beyond the end of its partition. It may come from a deleted topic of the
-    /// same name, and waiting there would skip new messages.
-    async fn check_offset(
+    /// Resolves the start in one partition. Rejects an offset beyond its end, because waiting there
+    /// would skip new messages.
+    async fn locate(
         &self,
         topic: &TopicHandle,
-        position: &Position,
-    ) -> Result<(), MessageError> {
-        let Position { partition, offset, .. } = *position;
-        let next =
-            self.router.run(topic.partition(partition)?, Locate { from: Start::Latest }).await?;
-        if offset <= next {
-            return Ok(());
+        partition: u32,
+        start: Start,
+        mode: ReadMode,
+    ) -> Result<Position, MessageError> {
+        let handle = topic.partition(partition)?;
+        let at = |offset, deferred| {
+            Ok(Position { partition, offset, seen: GroupVersion::default(), deferred })
+        };
+        let from = match start {
+            Start::Earliest | Start::Offset(0) => return at(0, None),
+            Start::Offset(_) | Start::Latest => Start::Latest,
+            Start::Time(_) => start,
+        };
+        let now = Start::Time(self.node.skew().to_wall(self.node.now_ms()));
+        match (self.router.run_unless_down(handle, Locate { from }, Grace::Failover).await, start) {
+            (Ok(next), Start::Offset(offset)) if offset > next => {
+                Err(MessageError::OffsetOutOfRange { offset, next, partition })
+            }
+            (Ok(_), Start::Offset(offset)) | (Ok(offset), _) => at(offset, None),
+            (Err(error), _) if mode == ReadMode::Live && error.is_retryable() => match start {
+                Start::Offset(offset) => at(offset, Some(start)),
+                Start::Latest => at(0, Some(now)),
+                _ => at(0, Some(start)),
+            },
+            // The cursor keeps the offset, so the next request checks it.
+            (Err(error), Start::Offset(offset)) if mode != ReadMode::Live && error.is_outage() => {
+                at(offset, None)
+            }
+            (Err(error), _) => Err(error),
         }
-        Err(MessageError::OffsetOutOfRange { offset, next, partition })
     }
 }
 
@@ -138,6 +172,11 @@ impl Reader {
         let (last, first) = self.positions.split_at(self.first_position);
         let format = |position: &Position| format!("{}:{}", position.partition, position.offset);
         first.iter().chain(last).map(format).collect::<Vec<_>>().join(",")
+    }
+
+    /// Returns the start in `partition` if it could not be resolved yet.
+    pub(super) fn deferred(&self, partition: u32) -> Option<Start> {
+        self.positions.iter().find(|position| position.partition == partition)?.deferred
     }
 
     /// Returns the next offset in each partition.
@@ -247,7 +286,7 @@ impl MessageSource for Reader {
         let mut result = PollResult::default();
         let count = self.positions.len();
         let mut read_to = Vec::new();
-        let mut bytes = 0;
+        let (mut bytes, mut skipped, mut outage) = (0, 0, None);
         for step in 0..count {
             let remaining = self.max - result.messages.len();
             if remaining == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
@@ -256,8 +295,17 @@ impl MessageSource for Reader {
             let number = (self.first_position + step) % count;
             let position = &mut self.positions[number];
             let page = ReadPage { from: position.offset, max: remaining };
-            let reply = match self.router.run(self.topic.partition(position.partition)?, page).await
-            {
+            let (handle, may_skip) =
+                (self.topic.partition(position.partition)?, skipped + 1 < count);
+            let reply = match may_skip {
+                true => self.router.run_unless_down(handle, page, Grace::Failover).await,
+                false => self.router.run(handle, page).await,
+            };
+            let reply = match reply {
+                Err(error) if may_skip && error.is_outage() => {
+                    (skipped, outage) = (skipped + 1, Some(error));
+                    continue;
+                }
                 // The messages that were read may be the ones that exhaust the memory budget.
                 Err(MessageError::Log(LogError::Overloaded, _)) if bytes > 0 => break,
                 reply => reply?,
@@ -273,6 +321,7 @@ impl MessageSource for Reader {
         for (number, offset) in read_to {
             self.positions[number].offset = offset;
         }
+        self.outage = outage;
         self.first_position = (self.first_position + 1) % count.max(1);
         Ok(result)
     }
@@ -283,6 +332,7 @@ impl MessageSource for Reader {
             Box::pin(async move {
                 let request = WaitForAppend { seen: position.seen, wait_ms: POLL_TIMEOUT_MS };
                 let Ok(partition) = topic.partition(position.partition) else { return };
+                outage::recovered(partition).await;
                 if router.run(partition, request).await.is_err() {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -310,8 +360,17 @@ impl Reader {
         }
     }
 
-    /// Returns the next messages, or none if the wait limit passes first.
+    /// Returns the next messages, or none if the wait limit passes first. An empty page means the
+    /// end of the topic, so it is an error while a partition is down.
     pub(crate) async fn read(
+        &mut self,
+        wait_limit: WaitLimit,
+    ) -> Result<Vec<ReadMessage>, MessageError> {
+        let messages = self.read_available(wait_limit).await?;
+        self.outage.take().filter(|_| messages.is_empty()).map_or(Ok(messages), Err)
+    }
+
+    async fn read_available(
         &mut self,
         wait_limit: WaitLimit,
     ) -> Result<Vec<ReadMessage>, MessageError> {
@@ -319,9 +378,10 @@ impl Reader {
         if !result.messages.is_empty() || wait_limit.wait.is_zero() {
             return Ok(result.messages);
         }
-        let draining = self.router.node.draining.clone();
+        let node = self.router.node.clone();
+        let next = node.unless_stalled(Box::pin(self.next()));
         let wait =
-            chassis::long_poll::wait(self.next(), wait_limit.wait, wait_limit.deadline, &draining);
+            chassis::long_poll::wait(next, wait_limit.wait, wait_limit.deadline, &node.draining);
         wait.await.unwrap_or(Ok(Vec::new()))
     }
 }

@@ -88,6 +88,17 @@ impl Node {
         self.relay.as_ref().unwrap().set(Link::Paused);
     }
 
+    /// Makes the disk probe fail, or work again. A dangling link fails also for root.
+    pub(crate) fn set_disk_broken(&self, is_broken: bool) {
+        let (probe, link) = (self.dir.path().join("disk-probe"), self.dir.path().join("link"));
+        if is_broken {
+            std::os::unix::fs::symlink("missing/file", &link).unwrap();
+            std::fs::rename(link, probe).unwrap();
+        } else {
+            std::fs::remove_file(probe).unwrap();
+        }
+    }
+
     pub(crate) fn is_running(&self) -> bool {
         self.running.is_some()
     }

@@ -12,7 +12,6 @@ use raft_node::{
 use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
-use super::quorum::QuorumMonitor;
 use super::{bootstrap, commit_hint, force_new_cluster};
 use crate::config::{OWNER, Settings};
 use crate::state_machine::clock::StoreClock;
@@ -52,6 +51,7 @@ impl Member {
         let local = open_local(context, clock, on_wait).await?;
         let LocalMember { startup, groups, .. } = &local;
         context.members.set(groups.any_peer_at(&startup.cluster()));
+        super::redundancy::watch(context, groups);
         serve_peers(groups.peer_service());
         force_new_cluster::recover(context, &local).await?;
 
@@ -76,8 +76,13 @@ impl Member {
             elected.map_err(|error| StartError::with_source("cannot start the store", error))?;
             check.pass();
         } else {
-            let caught_up =
-                catch_up(group.clone(), shared_store.clone(), check, context.stop.clone());
+            let caught_up = catch_up(
+                group.clone(),
+                groups.members(GROUP),
+                shared_store.clone(),
+                check,
+                context.stop.clone(),
+            );
             context.tasks.spawn(caught_up);
         }
         Ok(Self { local, group, shared_store, is_standalone })
@@ -90,18 +95,14 @@ impl Member {
         self.local.monitor_data_dir(ClusterIdSource::StateMachine(Box::new(read))).await
     }
 
-    /// Starts the tasks that record the commit index and monitor the quorum.
-    pub(crate) fn monitor(&self, context: &Context<Settings>) -> QuorumMonitor {
+    /// Starts the tasks that record the commit index and detect stalls.
+    pub(crate) fn monitor(&self, context: &Context<Settings>) {
         let data_dir = context.config.base.data_dir.clone();
         let node = self.local.groups.node();
         let record =
             commit_hint::record(data_dir, node, self.group.clone(), self.shared_store.clone());
         context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(record));
-        let quorum = QuorumMonitor::default();
-        let election_timeout = Duration::from_millis(context.config.cluster.members.election_ms);
-        let probe = quorum.clone().run(self.group.clone(), election_timeout);
-        context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(probe));
-        quorum
+        super::stalls::watch(context, self.local.groups.clone(), self.group.clone());
     }
 
     /// Starts membership maintenance. The result resolves if this node is removed.
@@ -167,9 +168,10 @@ fn raft_config(context: &Context<Settings>, clock: &StoreClock) -> raft_node::Co
 }
 
 /// Passes the readiness check once this node has applied every write acknowledged before it
-/// started.
+/// started, and votes again after a rebuild.
 async fn catch_up(
     group: Group<StoreMachine>,
+    members: raft_node::Members,
     store: SharedStore,
     check: Check,
     stop: CancellationToken,
@@ -180,6 +182,7 @@ async fn catch_up(
         while group.barrier().await.is_err() || store.cluster_id() == 0 {
             tokio::time::sleep(CATCH_UP_INTERVAL).await;
         }
+        members.await_own_promotion().await;
     };
     if stop.run_until_cancelled(caught_up).await.is_some() {
         check.pass();

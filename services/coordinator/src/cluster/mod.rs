@@ -4,5 +4,6 @@ mod bootstrap;
 mod commit_hint;
 mod force_new_cluster;
 pub(crate) mod member;
-pub(crate) mod quorum;
 pub(crate) mod readiness;
+pub(crate) mod redundancy;
+pub(crate) mod stalls;

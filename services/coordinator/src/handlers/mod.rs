@@ -24,6 +24,7 @@ pub(crate) mod peers;
 
 mod permissions;
 mod quorum_loss;
+mod safe_to_stop;
 mod services;
 mod snapshot;
 mod txn;
@@ -42,6 +43,7 @@ use api::problem::Code;
 use axum::Router;
 use axum::middleware::from_fn_with_state;
 use chassis::problem::Problem;
+use chassis::progress::Progress;
 use chassis::routing::{MethodRouterExt as _, get};
 use chassis::{Context, FastPath, RouteTable, sse};
 use raft_node::{Groups, Members};
@@ -53,7 +55,7 @@ use utoipa::OpenApi as _;
 use crate::authn::Authenticator;
 use crate::backup::Backups;
 use crate::cluster::member::Member;
-use crate::cluster::quorum::QuorumMonitor;
+use crate::cluster::stalls::StallSignal;
 use crate::config::Settings;
 use crate::coordinator::Coordinator;
 use crate::error::Failure;
@@ -85,7 +87,7 @@ struct Inner {
     authenticator: Authenticator,
     node_name: String,
     groups: Groups,
-    quorum: QuorumMonitor,
+    progress: Progress,
     /// Tracks tasks that outlive their request.
     tasks: TaskTracker,
     draining: CancellationToken,
@@ -116,7 +118,6 @@ impl App {
     pub(crate) fn new(
         coordinator: Coordinator,
         member: &Member,
-        quorum: QuorumMonitor,
         context: &Context<Settings>,
     ) -> Self {
         let inner = Inner {
@@ -126,7 +127,7 @@ impl App {
             ),
             node_name: member.local.startup.own().name.clone(),
             groups: member.local.groups.clone(),
-            quorum,
+            progress: context.progress().clone(),
             tasks: context.tasks.clone(),
             draining: context.draining.clone(),
             waiters: Arc::new(Semaphore::new(context.config.max_waiters)),
@@ -185,18 +186,21 @@ impl App {
     /// Returns the wait queue for this request's locks and elections.
     fn wait_queue(&self) -> WaitQueue {
         let Inner { tasks, draining, waiters, .. } = &*self.inner;
-        let quorum = self.requires_leader.then(|| self.quorum().clone());
         WaitQueue::new(
             self.coordinator.clone(),
             tasks.clone(),
             draining.clone(),
             waiters.clone(),
-            quorum,
+            self.stall_signal(),
         )
     }
 
-    fn quorum(&self) -> &QuorumMonitor {
-        &self.inner.quorum
+    fn progress(&self) -> &Progress {
+        &self.inner.progress
+    }
+
+    fn stall_signal(&self) -> StallSignal {
+        StallSignal { progress: self.progress().clone(), requires_leader: self.requires_leader }
     }
 
     fn draining(&self) -> &CancellationToken {
@@ -275,6 +279,7 @@ pub(crate) fn public_routes(app: App) -> (Router, Option<FastPath>) {
         .merge(elections::router())
         .merge(services::router())
         .merge(administration)
+        .merge(safe_to_stop::router())
         .merge(snapshot::router());
     let access = app.inner.access.clone();
     let (router, fast_path) = native.merge(etcd::routes(&app)).with_state(app);
@@ -357,5 +362,6 @@ struct Document;
 pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
     document.merge(etcd::document());
+    document.merge(chassis::safe_to_stop::openapi());
     document
 }

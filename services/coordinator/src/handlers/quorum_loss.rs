@@ -1,4 +1,4 @@
-//! Ends streams with an error when this node has lost the quorum.
+//! Ends streams with an error when this node has lost the quorum or its disk is stalled.
 
 use api::problem::{Code, ProblemDetails};
 use axum::response::Response;
@@ -9,21 +9,21 @@ use futures_util::{Stream, StreamExt as _, stream};
 use super::App;
 use super::watch::json;
 
-const DETAIL: &str = "this node cannot reach a quorum of members and may miss changes; connect to \
-                      another node, or retry later";
+const DETAIL: &str = "this node cannot reach a quorum of members, or its disk is stalled, and it \
+                      may miss changes; connect to another node, or retry later";
 
 /// Rejects a new stream without waiting for a leader, so that the client can try another node.
 pub(super) fn check(app: &App) -> Result<(), Problem> {
-    if app.quorum().is_lost() { Err(Problem::new(Code::NoLeader, DETAIL)) } else { Ok(()) }
+    app.progress().check()
 }
 
-/// Responds with server-sent `events`, which end with an `error` event if the quorum is lost.
+/// Responds with server-sent `events`, which end with an `error` event if the node stalls.
 pub(super) fn event_stream(
     app: &App,
     events: impl Stream<Item = Chunk> + Send + 'static,
 ) -> Response {
     let error = || Chunk::from(json(&ProblemDetails::new(Code::NoLeader, DETAIL)).named("error"));
-    sse::response(interrupt(events, app.quorum().lost(), error), app.draining())
+    sse::response(interrupt(events, app.stall_signal().raised(), error), app.draining())
 }
 
 /// Yields `items` until they end or `signal` resolves. After the signal, it yields `last` and ends.

@@ -19,7 +19,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
-use crate::cluster::quorum::QuorumMonitor;
+use crate::cluster::stalls::StallSignal;
 use crate::coordinator::Coordinator;
 use crate::error::{CommandError, Failure, ToProblem as _};
 use crate::metrics::Metrics;
@@ -47,8 +47,8 @@ pub(crate) struct WaitQueue {
     draining: CancellationToken,
     /// Limits the number of waiting clients on this node.
     permits: Arc<Semaphore>,
-    /// If set, a wait fails when this node loses the quorum.
-    quorum: Option<QuorumMonitor>,
+    /// Fails a wait when this node stalls.
+    stall: StallSignal,
 }
 
 /// The time limit of a client's wait.
@@ -95,9 +95,9 @@ impl WaitQueue {
         tasks: TaskTracker,
         draining: CancellationToken,
         permits: Arc<Semaphore>,
-        quorum: Option<QuorumMonitor>,
+        stall: StallSignal,
     ) -> Self {
-        Self { coordinator, tasks, draining, permits, quorum }
+        Self { coordinator, tasks, draining, permits, stall }
     }
 
     /// Enqueues a waiter and waits until it is the head of the queue.
@@ -215,7 +215,7 @@ impl WaitQueue {
             tokio::select! {
                 biased;
                 outcome = self.until_first(&params.name, waiter) => outcome,
-                () = self.quorum_lost() => Err(Failure::NoLeader.into()),
+                () = self.stall.clone().raised() => Err(Failure::NoLeader.into()),
             }
         };
         let outcome = match limit {
@@ -297,13 +297,6 @@ impl WaitQueue {
                     break newer;
                 }
             };
-        }
-    }
-
-    async fn quorum_lost(&self) {
-        match &self.quorum {
-            Some(quorum) => quorum.lost().await,
-            None => std::future::pending().await,
         }
     }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use chassis::clock::Clock;
+use chassis::progress::Progress;
 use chassis::testing::{Running, start_where_configured};
 use coordinator::Config;
 use futures_util::future::join_all;
@@ -41,6 +42,10 @@ impl Node {
     /// Stops the node without a drain.
     pub(crate) async fn abort(&mut self) {
         self.running.take().unwrap().abort().await;
+    }
+
+    pub(crate) fn progress(&self) -> &Progress {
+        self.running.as_ref().unwrap().context.progress()
     }
 
     pub(crate) fn url(&self, path: &str) -> String {

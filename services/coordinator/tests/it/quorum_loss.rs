@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use chassis::progress::Cause;
 use client::coordinator::{Coordinator, WatchItem};
 use reqwest::RequestBuilder;
 use serde_json::json;
@@ -19,6 +20,29 @@ fn has_leader(request: RequestBuilder) -> RequestBuilder {
 fn typed_client(nodes: &[&Node]) -> Coordinator {
     let urls = nodes.iter().map(|node| client::Url::parse(&node.url("")).unwrap());
     Coordinator::new(client::http::Client::new(client::http::Config::default(), urls).unwrap())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn node_with_stalled_disk_ends_all_streams_leaves_quorum_and_rejoins() {
+    let [a, b, _c] = three_nodes().await;
+    let watch = json!({ "create_request": { "key": "aw==" } });
+    let etcd = a.post("/v3/watch", &watch).timeout(testkit::TIMEOUT).send().await.unwrap();
+    let native = a.get("/v1/watch?key=k").timeout(testkit::TIMEOUT).send().await.unwrap();
+
+    a.progress().report(Cause::Disk, Err("fsync hangs".into()));
+    assert!(etcd.text().await.unwrap().contains(ETCD_ERROR));
+    assert!(native.text().await.unwrap().contains("no-leader"));
+    for path in ["/readyz", "/health", "/v1/watch?key=k"] {
+        let (status, text) = send(a.get(path)).await;
+        assert!(status == 503 && text.contains("fsync hangs"), "{path}: {status} {text}");
+    }
+    assert_eq!(send(a.get("/health?serializable=true")).await.0, 200);
+    eventually("the node is isolated", async || send(a.get("/readyz/leader")).await.0 == 503).await;
+    b.put("k").await;
+
+    a.progress().report(Cause::Disk, Ok(()));
+    eventually("the node is ready", async || send(a.get("/readyz")).await.0 == 200).await;
+    a.put("k").await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

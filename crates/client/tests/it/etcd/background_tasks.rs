@@ -63,6 +63,24 @@ pub(super) fn config(instance: &str, port: u16) -> RegistrationConfig {
     }
 }
 
+pub(super) async fn withdrawn_instance_stays_registered_only_as_last_one(server: Server) {
+    let (etcd, own, other) = (server.client(), TaskGroup::new(), TaskGroup::new());
+    let start = |config, group: &TaskGroup| {
+        Registration::start(etcd.clone(), config, &group.tasks, group.stop.clone())
+    };
+    let registration = start(config("a", 1), &own);
+    let _other = start(config("b", 2), &other);
+    let key = config("a", 1).key();
+    let exists = async || etcd.get(key.as_bytes()).await.unwrap().is_some();
+    for is_withdrawn in [false, true, false, true] {
+        registration.set_withdrawn(is_withdrawn);
+        eventually("the key follows", async || exists().await != is_withdrawn).await;
+    }
+    other.shut_down().await;
+    eventually("the last instance registers", exists).await;
+    own.shut_down().await;
+}
+
 pub(super) async fn mirror_survives_server_restart(mut server: Server) {
     let group = TaskGroup::new();
     let etcd = server.client();

@@ -49,6 +49,7 @@ test_both_servers! {
     mirror_survives_server_restart
     discovery_follows_registrations
     lost_registration_is_restored
+    withdrawn_instance_stays_registered_only_as_last_one
     client_logs_in_again_after_token_is_rejected
     registration_outlives_its_token
     concurrent_clusters_register_exactly_one
@@ -65,6 +66,7 @@ use auth::{client_logs_in_again_after_token_is_rejected, registration_outlives_i
 
 use background_tasks::{
     discovery_follows_registrations, lost_registration_is_restored, mirror_survives_server_restart,
+    withdrawn_instance_stays_registered_only_as_last_one,
 };
 
 fn put(key: &str, value: &str) -> PutRequest {

@@ -42,6 +42,7 @@ pub(super) async fn events(
     path: &StreamPath,
     options: &ReadOptions,
 ) -> Result<Response, Failure> {
+    broker.node.progress.check()?;
     let reader = broker.streams.live_stream(path, options.start).await?;
     let is_text = reader.view().config.is_text();
     let session = SseSession {
@@ -56,7 +57,7 @@ pub(super) async fn events(
         let (text, is_last) = session.next().await?;
         Some((Chunk::Written(text), (!is_last).then_some(session)))
     });
-    let mut response = sse::response(events, &broker.node.draining);
+    let mut response = sse::response(events, &broker.node.progress.serving());
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-cache"));
     if !is_text {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use axum::extract::RawQuery;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
+use chassis::progress::Cause;
 
 use super::cors;
 use super::require_leader::EtcdClient;
@@ -33,8 +34,14 @@ const READ_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) async fn health(EtcdClient(app): EtcdClient, RawQuery(query): RawQuery) -> Response {
     let query = query.unwrap_or_default();
     let local = has_param(&query, "serializable=true");
-    let read = tokio::time::timeout(READ_TIMEOUT, app.read(local)).await;
-    let reason = reason(&query, read.unwrap_or(Err(Failure::NoLeader)));
+    // Liveness probes use the local check, and a restart does not help a stalled disk.
+    let reason = match app.progress().stall() {
+        Some(stall) if stall.cause == Cause::Disk && !local => stall.reason,
+        _ => {
+            let read = tokio::time::timeout(READ_TIMEOUT, app.read(local)).await;
+            reason(&query, read.unwrap_or(Err(Failure::NoLeader)))
+        }
+    };
     let plain = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
     if reason.is_empty() {
         return cors::open((plain, r#"{"health":"true","reason":""}"#).into_response());

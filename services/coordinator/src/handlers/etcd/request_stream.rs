@@ -93,7 +93,7 @@ impl RequestStream {
             biased;
             first = self.next() => first.map_err(|error| error.as_unknown()),
             () = app.draining().cancelled() => Err(error::STOPPED),
-            () = app.quorum().lost(), if app.requires_leader => Err(error::NO_LEADER),
+            () = app.stall_signal().raised() => Err(error::NO_LEADER),
         }
     }
 

@@ -1,13 +1,14 @@
 //! etcd's `hasleader` metadata, which its Go client sends for `WithRequireLeader`.
 //!
 //! As in etcd, a request that carries it fails immediately on a node without a leader, and its
-//! stream ends only after several election timeouts. Streams without it stay open.
+//! stream ends only after several election timeouts. Streams without it stay open, unless the disk
+//! is stalled.
 
 use axum::extract::FromRequestParts;
 use axum::http::HeaderName;
 use axum::http::request::Parts;
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt as _};
+use futures_util::Stream;
 
 use super::super::caller::actor;
 use super::super::{App, quorum_loss};
@@ -28,20 +29,18 @@ impl FromRequestParts<App> for EtcdClient {
         let protocol = Protocol::of_path(parts.uri.path());
         let header = if protocol == Protocol::Grpc { GRPC_HEADER } else { JSON_HEADER };
         let requires_leader = parts.headers.get(header).is_some_and(|value| value == "true");
-        if requires_leader && (!app.coordinator().has_leader() || app.quorum().is_lost()) {
+        if requires_leader && (!app.coordinator().has_leader() || app.progress().stall().is_some())
+        {
             return Err(error::NO_LEADER);
         }
         Ok(Self(App { requires_leader, protocol, ..app.acting_for(actor(app, parts)) }))
     }
 }
 
-/// Ends `messages` with etcd's error when the quorum is lost, if the request required a leader.
+/// Ends `messages` with etcd's error when the node stalls.
 pub(super) fn guard<S: Stream<Item = Result<Bytes, EtcdError>> + Send + 'static>(
     app: &App,
     messages: S,
 ) -> impl Stream<Item = Result<Bytes, EtcdError>> + Send + use<S> {
-    if !app.requires_leader {
-        return messages.left_stream();
-    }
-    quorum_loss::interrupt(messages, app.quorum().lost(), || Err(error::NO_LEADER)).right_stream()
+    quorum_loss::interrupt(messages, app.stall_signal().raised(), || Err(error::NO_LEADER))
 }

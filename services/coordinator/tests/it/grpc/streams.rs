@@ -6,13 +6,14 @@ use api::etcd::{
     LeaseRequest, ServingStatus, WatchCancelRequest, WatchCreateRequest, WatchEvents,
     WatchProgressRequest, WatchRequest, method,
 };
+use chassis::progress::Cause;
 use client::etcd::GrpcCode;
 use futures_util::future::join_all;
 use futures_util::stream;
 use testkit::eventually;
 
 use super::{Duplex, WatchStream, assert_status, blob, connect, put, watch_all};
-use crate::cluster_fixture::three_nodes;
+use crate::cluster_fixture::{Node, three_nodes};
 use crate::server::Server;
 
 fn progress() -> WatchRequest {
@@ -157,6 +158,25 @@ async fn keepalive_responds_in_order_and_reports_missing_lease() {
     }
     drop(renewals.requests);
     assert!(renewals.responses.message().await.unwrap().is_none());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn health_watch_follows_disk_stall() {
+    let mut node = Node::new("a");
+    node.start().await;
+    let request = stream::iter([HealthCheckRequest { service: String::new() }]);
+    let client = connect(&node.url(""));
+    let mut health = client.stream(method::HEALTH_WATCH, request).await.unwrap();
+    for (verdict, expected) in [
+        (Ok(()), ServingStatus::Serving),
+        (Err("fsync hangs".to_owned()), ServingStatus::NotServing),
+        (Ok(()), ServingStatus::Serving),
+    ] {
+        node.progress().report(Cause::Disk, verdict);
+        let response: HealthCheckResponse = health.message().await.unwrap().unwrap();
+        assert_eq!(response.status, Enum(expected));
+    }
+    node.abort().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

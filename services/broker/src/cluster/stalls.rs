@@ -1,0 +1,34 @@
+//! Connects this broker to [`chassis::progress`]. The quorum is that of the catalog, of which every
+//! broker is a member, so the probe wakes no other group.
+
+use std::time::Duration;
+
+use chassis::Context;
+use chassis::progress::Cause;
+
+use crate::config::Settings;
+use crate::node::Node;
+
+/// The disk's timeout in election timeouts, if that exceeds the default.
+const DISK_ELECTIONS: u32 = 3;
+
+/// Starts the disk and quorum probes, and isolates the node while its disk is stalled.
+pub(crate) fn watch(context: &Context<Settings>, node: &Node) {
+    let (groups, group) = (node.groups.clone(), node.catalog.clone());
+    let (progress, stop) = (context.progress().clone(), || context.stop.clone());
+    let election_timeout = Duration::from_millis(context.config.cluster.members.election_ms);
+    let (dir, wal) = (context.config.base.data_dir.clone(), groups.wal().clone());
+    let disk = progress.clone().watch_disk_within(election_timeout * DISK_ELECTIONS, dir, wal);
+    context.tasks.spawn(stop().run_until_cancelled_owned(disk));
+    let quorum = progress.clone().watch_quorum(election_timeout, move || {
+        let group = group.clone();
+        async move { group.quorum_contact().await }
+    });
+    context.tasks.spawn(stop().run_until_cancelled_owned(quorum));
+    context.tasks.spawn(stop().run_until_cancelled_owned(async move {
+        loop {
+            progress.stalled_by(Cause::Disk).await;
+            groups.isolate_until(progress.recovered_from(Cause::Disk)).await;
+        }
+    }));
+}
