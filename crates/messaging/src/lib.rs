@@ -68,6 +68,7 @@
 //! - [`skip`]: the command that skips ids after a restore.
 //! - [`snapshot`]: snapshot versions.
 //! - [`export`]: the state of a group in a backup.
+//! - [`salvage`]: the state of a group whose log is damaged.
 //! - [`ack`]: ack ids (receipt handles).
 //! - [`config`]: topic, subscription and queue settings.
 //! - [`ids`]: names, offsets and ids.
@@ -134,6 +135,7 @@ pub mod dispatch;
 pub mod bits;
 mod compat;
 pub mod dedup;
+mod deleted_names;
 pub mod export;
 pub mod extension;
 #[cfg(feature = "mutants")]
@@ -143,5 +145,6 @@ mod mutants;
 mod offset_index;
 pub mod ranges;
 mod redrive_task;
+pub mod salvage;
 pub mod skip;
 pub mod snapshot;

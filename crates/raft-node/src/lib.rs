@@ -80,6 +80,7 @@ mod transport;
 pub use config::cluster::{Cluster, InitialState};
 pub use config::versions::Commands;
 pub use config::{Adopt, Config};
+pub use data_dir::offline::OfflineNode;
 pub use data_dir::{ClusterIdSource, DataDir, DataDirGuard, DirectoryError, Owner};
 pub use error::{
     ControlError, Failure, OpenError, ProposeError, QueryError, RemoveError, StartError,
@@ -90,6 +91,7 @@ pub use from_backup::{
 };
 pub use groups::{
     Applied, BootstrapError, Group, Groups, Host, InitialMembership, Members, ReadBack, Removed,
+    ReplicaMonitor, ReplicaState, StopBlocker,
 };
 pub use inbox::Leadership;
 pub use membership::{Changed, MemberEntry, MemberError, MemberInfo, MemberList, MemberRequest};

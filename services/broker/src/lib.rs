@@ -13,7 +13,7 @@
 //! - `broker`: one instance of each feature, as the state of the handlers.
 //! - `peer_ops`: the dispatch table for the requests of other brokers.
 //! - `cluster`: membership, reconciliation, replica placement and recovery.
-//! - `backup`: online backup and restore.
+//! - `backup`: online backup, restore and salvage.
 //! - `backlog`: the backlog gauges.
 //! - `maintenance`: the leader tasks of queues and partitions, including dead-lettering.
 //! - `webhooks`: push delivery of subscriptions.
@@ -91,5 +91,6 @@ pub fn run() -> ExitCode {
     if args.arguments.get(1).is_some_and(|first| first == "restore") {
         return backup::restore::run(args.arguments);
     }
-    chassis::run_service(args, start::start_service)
+    chassis::offline::run::<backup::salvage::BrokerData>(&args.arguments)
+        .unwrap_or_else(|| chassis::run_service(args, start::start_service))
 }

@@ -4,6 +4,7 @@ use std::path::Path;
 
 use chassis::auth::{Need, Rule, rule};
 use chassis::config::{AuthSettings, BaseSettings, Listener};
+use chassis::scrub::ScrubSettings;
 use chassis::{ServiceSettings, StartError, browser};
 use client::TlsConfig;
 use raft_node::{DataDir, Owner, Startup};
@@ -50,6 +51,8 @@ pub(crate) struct Settings {
     /// Authentication. Users and roles are in the store and are enabled with
     /// `POST /v3/auth/enable`.
     pub auth: Auth,
+    /// Background verification of the data directory.
+    pub scrub: ScrubSettings,
     /// The equivalents of etcd's `--host-whitelist` and `--cors`.
     pub access: Access,
     /// Health checks that run concurrently. A check counts only for its first 100 ms.
@@ -194,6 +197,7 @@ impl Default for Settings {
             history_revisions: 100_000,
             history_seconds: 0,
             auth: Auth::default(),
+            scrub: ScrubSettings::default(),
             access: Access::default(),
             max_concurrent_checks: 32,
             cluster: Cluster::default(),
@@ -217,7 +221,11 @@ impl ServiceSettings for Settings {
     const READY: &'static str = "ready to serve client requests";
 
     fn subcommands() -> Vec<clap::Command> {
-        vec![crate::command_line::restore::command(), crate::command_line::migrate::command()]
+        [
+            vec![crate::command_line::restore::command(), crate::command_line::migrate::command()],
+            chassis::offline::commands(),
+        ]
+        .concat()
     }
 
     fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {
@@ -259,6 +267,7 @@ impl ServiceSettings for Settings {
     }
 
     fn validate(&self) -> Result<(), String> {
+        self.scrub.validate()?;
         // The log accepts commands up to 16 MiB, and encoding adds some overhead.
         if !(1024..=8 << 20).contains(&self.max_request_bytes) {
             return Err("max_request_bytes must be between 1024 and 8388608".into());

@@ -5,6 +5,7 @@
 //! - `handlers`: the public and peer HTTP APIs.
 //! - `stream`: both ends of the replication stream.
 //! - `divergence`: digest comparison, and repair of a diverged node.
+//! - `repair`: the scrub, and repair of the log.
 //! - `migration`: moves hash slots between groups.
 //! - `replica`: the handle through which requests read and write.
 //! - `failover`: elections, switchover and the primary lease.
@@ -45,6 +46,7 @@ mod handlers;
 mod log;
 mod migration;
 mod peer;
+mod repair;
 mod replica;
 mod restore;
 mod salvage;
@@ -59,6 +61,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use chassis::clock_file::ClockFile;
+use chassis::jobs::Jobs;
 use chassis::problem::chain;
 use chassis::{Context, ProcessArgs, Service, StartError};
 use futures_util::FutureExt as _;
@@ -72,11 +75,13 @@ use config::Settings;
 use divergence::DivergenceChecker;
 use driver::{Driver, DriverHandle};
 use failover::lease::LeaseTask;
-use failover::promotion::Promotion;
+use failover::promotion::{DiskHealth, Promotion};
 use forward::Forwarder;
 use groups::Groups;
 use peer::PeerConnector;
 use peer::rpc::Members;
+use repair::scrub::NodeFiles;
+use repair::segments::SegmentRepair;
 use replica::metrics::Metrics;
 use replica::{ReplicaHandle, Shared};
 use stream::follow::Follower;
@@ -118,7 +123,10 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let (replica, lease_task) = assemble(&context, &driver, handle, &members)?;
     let Shared { view, inbox, survey, promotion, .. } = &*replica.shared;
     let survey_task = SurveyTask::new(&context, survey.clone(), inbox.clone(), dir, was_primary);
+    context.tasks.spawn(survey.clone().report_health(context.health.clone(), context.stop.clone()));
     record_time(&context, replica.shared.time.clone());
+    let jobs = Jobs::new(&context);
+    spawn_supervision(&context, &jobs, &replica, &driver, &members);
     let mut failed = spawn_driver(driver, &context);
     let fenced = survey_task.spawn(&context).await;
     wait_until_open(view.clone(), &mut failed).await?;
@@ -135,7 +143,6 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     if replica.shared.groups.is_some() {
         spawn_until_stop(&context, migration::import::run(replica.clone()).untraced());
     }
-    let jobs = chassis::jobs::Jobs::new(&context);
     jobs.spawn("compaction", |job| {
         replica::compaction::run(replica.clone(), context.tasks.clone(), job)
     });
@@ -168,7 +175,9 @@ fn assemble(
     let groups = Groups::new(context)?;
     let metrics = Metrics::new(&context.metrics);
     let (clock, promotions) = (context.clock.clone(), metrics.promotions.clone());
-    let promotion = Promotion::new(members.clone(), inbox.clone(), view.clone(), clock, promotions);
+    let disk = DiskHealth { progress: context.progress().clone(), space: driver.disk.clone() };
+    let promotion =
+        Promotion::new(members.clone(), inbox.clone(), view.clone(), clock, promotions, disk);
     let (lease_task, lease) = LeaseTask::configured(context, &promotion, &view)?.unzip();
     let replica = ReplicaHandle {
         shared: Arc::new(Shared {
@@ -192,6 +201,7 @@ fn assemble(
             metrics: metrics.clone(),
             disk: driver.disk.clone(),
             discarded: driver.discarded.clone(),
+            progress: context.progress().clone(),
             promotion,
             survey,
             lease,
@@ -200,6 +210,26 @@ fn assemble(
     metrics.watch(replica.clone(), &context.metrics);
     replica::ready::checks(&context.health, &replica);
     Ok((replica, lease_task))
+}
+
+/// Starts the tasks that detect stalls and damage, and those that react to them.
+fn spawn_supervision(
+    context: &Context<Settings>,
+    jobs: &Jobs,
+    replica: &ReplicaHandle,
+    driver: &Driver,
+    members: &Members,
+) {
+    let Shared { log, inbox, promotion, lease, .. } = &*replica.shared;
+    spawn_until_stop(context, replica::stalls::detect(replica.clone(), driver.apply_activity()));
+    if lease.is_some() {
+        jobs.spawn("switchover", |job| promotion.clone().leave_impaired_disk(job));
+    }
+    let (wal, session) = (log.wal().clone(), log.wal().repair_session());
+    let repair = SegmentRepair { wal, session, members: members.clone(), inbox: inbox.clone() };
+    jobs.spawn("log_repair", |job| repair.run(job));
+    let files = Arc::new(NodeFiles::new(replica.clone()));
+    chassis::scrub::spawn(context, jobs, context.config.scrub, files);
 }
 
 /// Starts the lease task, or with manual failover the task that restores a lost primary.

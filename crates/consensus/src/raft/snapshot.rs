@@ -27,7 +27,7 @@ impl Raft {
     /// Reports that a local snapshot is durable, and compacts the log up to `through`. The host
     /// keeps some covered entries, so that a slightly lagging follower does not need the snapshot.
     pub fn handle_snapshotted(&mut self, snapshot: SnapshotMeta, through: Index) {
-        if self.poisoned || snapshot.index <= self.snapshot_index() {
+        if self.poisoned || snapshot.index < self.snapshot_index() {
             return;
         }
         let through = through.min(snapshot.index).min(self.settled());

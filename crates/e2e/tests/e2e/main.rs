@@ -38,6 +38,8 @@ mod members;
 #[cfg(test)]
 mod rebuild;
 #[cfg(test)]
+mod salvage;
+#[cfg(test)]
 mod security;
 #[cfg(test)]
 mod trace;

@@ -20,6 +20,7 @@ mod changes;
 mod command;
 mod export;
 mod groups;
+mod salvage;
 mod settings;
 mod webhook;
 
@@ -30,6 +31,7 @@ use consensus::{GroupId, NodeId};
 use imbl::{OrdMap, OrdSet, Vector};
 use serde::{Deserialize, Serialize};
 
+use crate::deleted_names::DeletedNames;
 use crate::ids::{Millis, Name, SubscriptionId};
 use crate::snapshot;
 use changes::Changes;
@@ -112,6 +114,7 @@ pub struct Catalog {
     load: Load,
     moving: OrdSet<GroupId>,
     changes: Changes,
+    deleted_topics: DeletedNames,
 }
 
 /// Compares only the replicated state.
@@ -132,6 +135,12 @@ impl Catalog {
     #[must_use]
     pub fn topics(&self) -> &OrdMap<Name, Arc<Topic>> {
         &self.state.topics
+    }
+
+    /// Returns true if a topic of this name may have been deleted.
+    #[must_use]
+    pub fn was_topic_deleted(&self, name: &Name) -> bool {
+        self.deleted_topics.may_contain(name.as_str())
     }
 
     /// The queues, by name.
@@ -215,21 +224,26 @@ impl Catalog {
 
     /// Captures the state and returns a closure that encodes it, for use on another thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
-        let state = self.state.clone();
+        let (state, deleted) = (self.state.clone(), self.deleted_topics.clone());
         move || {
             let compacted = state.topics.iter().filter(|(_, topic)| topic.compacted);
             let compacted: Vec<&Name> = compacted.map(|(name, _)| name).collect();
             match compacted.is_empty() {
-                true => snapshot::encode(snapshot::VERSION, &state),
-                false => snapshot::encode(snapshot::WITH_MORE, &(&state, compacted)),
+                true => snapshot::encode(snapshot::VERSION, &(&state, deleted)),
+                false => snapshot::encode(snapshot::WITH_MORE, &(&state, compacted, deleted)),
             }
         }
     }
 
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
-        let (mut state, compacted): (State, Option<Vec<Name>>) = snapshot::decode_with(snapshot)?;
-        for name in compacted.unwrap_or_default() {
+        let (mut state, compacted, deleted_topics): (State, Vec<Name>, _) =
+            match snapshot::decode_version(snapshot::WITH_MORE, snapshot)? {
+                Some(with_compacted) => with_compacted,
+                None => snapshot::decode(snapshot)
+                    .map(|(state, deleted)| (state, Vec::new(), deleted))?,
+            };
+        for name in compacted {
             if let Some(topic) = state.topics.get_mut(&name) {
                 Arc::make_mut(topic).compacted = true;
             }
@@ -238,7 +252,7 @@ impl Catalog {
         state.groups.values().for_each(|placement| load.add(placement));
         let moving = state.groups.iter().filter(|(_, placement)| placement.move_.is_some());
         let moving = moving.map(|(group, _)| *group).collect();
-        *self = Self { state, load, moving, changes: Changes::default() };
+        *self = Self { state, load, moving, changes: Changes::default(), deleted_topics };
         Ok(())
     }
 
@@ -255,6 +269,17 @@ pub use crate::compat::{Announced, CatalogRefused, Copies, Duty, Touched};
 mod tests {
     use super::apply::testing::{announce, apply, put_queue, put_topic, with_brokers};
     use super::*;
+
+    #[test]
+    fn snapshot_keeps_names_of_deleted_topics() {
+        let (mut catalog, name) = (with_brokers(1), "t".parse::<Name>().unwrap());
+        apply(&mut catalog, &put_topic("t", None)).unwrap();
+        assert!(!catalog.was_topic_deleted(&name));
+        apply(&mut catalog, &CatalogCommand::DeleteTopic { name: name.clone() }).unwrap();
+        let mut restored = Catalog::default();
+        restored.restore(&catalog.snapshot()()).unwrap();
+        assert!(restored.was_topic_deleted(&name));
+    }
 
     #[test]
     fn snapshot_restores_state_without_change_history() {

@@ -277,7 +277,7 @@ impl Keyed {
     }
 
     /// Removes a message. Returns false if it was already removed.
-    fn remove(&mut self, offset: u64) -> bool {
+    pub(crate) fn remove(&mut self, offset: u64) -> bool {
         let by_offset = &mut self.messages.by_offset;
         let Some(record) = by_offset.remove(&offset) else { return false };
         // Messages of the same entry have neighboring offsets.

@@ -218,6 +218,13 @@ impl Spans {
         self.find_gaps();
     }
 
+    /// Replaces each span with the parts of it that `split` returns.
+    pub(crate) fn split_each(&mut self, split: impl FnMut(Span) -> Vec<Span>) {
+        self.spans = self.spans.drain(..).flat_map(split).collect();
+        self.bytes = self.spans.iter().map(|span| span.bytes).sum();
+        self.skip_to(self.next);
+    }
+
     pub(crate) fn gaps(&self) -> &[Range<u64>] {
         &self.gaps
     }

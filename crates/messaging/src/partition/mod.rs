@@ -8,6 +8,7 @@ mod apply;
 mod export;
 mod extension;
 mod producers;
+mod salvage;
 mod skip;
 mod snapshot;
 

@@ -15,6 +15,7 @@ mod export;
 mod leader;
 mod redrive;
 mod retention;
+mod salvage;
 mod table;
 
 use std::ops::RangeInclusive;

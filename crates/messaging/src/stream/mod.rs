@@ -21,6 +21,7 @@ mod expiry;
 mod path;
 mod position;
 mod producers;
+mod salvage;
 mod skip;
 
 use std::ops::RangeInclusive;
@@ -30,6 +31,7 @@ use consensus::Index;
 use imbl::{OrdMap, Vector};
 use serde::{Deserialize, Serialize};
 
+use crate::deleted_names::DeletedNames;
 use crate::export::Export;
 use crate::ids::{Epoch, Millis};
 use crate::partition::Producer;
@@ -235,9 +237,11 @@ struct State {
 #[derive(Clone, Debug, Default)]
 pub struct Streams {
     state: State,
-    /// The append number at which a new stream starts: 0 until a restore or forced recovery.
+    /// The append number at which a new stream starts: 0 until the group skips ids.
     /// Replicated, but stored only in the snapshots of such a group.
     first_append: u64,
+    /// The streams with content that were removed since the last skip.
+    deleted: DeletedNames,
     /// The log entries that hold content. Derived from the state.
     live: Ranges,
     timers: ExpiryTimers,
@@ -307,9 +311,10 @@ impl Streams {
     /// thread.
     pub fn snapshot(&self) -> impl FnOnce() -> Vec<u8> + Send + 'static {
         let (state, first_append) = (self.state.clone(), self.first_append);
+        let deleted = self.deleted.clone();
         move || match first_append {
-            0 => snapshot::encode(snapshot::VERSION, &state),
-            _ => snapshot::encode(snapshot::WITH_GAPS, &(state, first_append)),
+            0 => snapshot::encode(snapshot::VERSION, &(state, deleted)),
+            _ => snapshot::encode(snapshot::WITH_GAPS, &(state, first_append, deleted)),
         }
     }
 
@@ -325,10 +330,10 @@ impl Streams {
 
     /// Replaces the state with a snapshot.
     pub fn restore(&mut self, snapshot: &[u8]) -> Result<(), snapshot::SnapshotError> {
-        (self.state, self.first_append) =
+        (self.state, self.first_append, self.deleted) =
             match snapshot::decode_version(snapshot::WITH_GAPS, snapshot)? {
                 Some(with_gaps) => with_gaps,
-                None => (snapshot::decode(snapshot)?, 0),
+                None => snapshot::decode(snapshot).map(|(state, deleted)| (state, 0, deleted))?,
             };
         self.live = Ranges::default();
         self.timers = ExpiryTimers::default();

@@ -83,6 +83,16 @@ impl Subscription {
         self.local.dispatcher.add(id, message.spec(self.config.ordered_by_key));
     }
 
+    /// Removes the redriven messages of lost entries before an export, and returns their offsets.
+    pub(crate) fn remove_redriven(&mut self, is_lost: &dyn Fn(Index) -> bool) -> Vec<Offset> {
+        let mut offsets = Vec::new();
+        for (id, message) in self.extension.redriven.extract_if(.., |_, it| is_lost(it.index)) {
+            self.progress.remove(&id);
+            offsets.push(message.offset);
+        }
+        offsets
+    }
+
     /// Adds the redriven messages of `later`, a later state of this subscription. The dispatcher is
     /// not updated, so this is only for a clone that is exported.
     pub(crate) fn merge_redriven(&mut self, later: &Self) {

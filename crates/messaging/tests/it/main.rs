@@ -20,6 +20,7 @@ mod queue_model;
 mod queue_retention;
 mod redrive;
 mod replay;
+mod salvage;
 mod simulation;
 mod stream_model;
 mod subscription_drops;

@@ -23,18 +23,19 @@ pub(super) struct ReceivedSnapshot {
 
 impl Driver {
     /// Compacts the log behind a new snapshot. A group with other members keeps the entries since
-    /// the previous snapshot for followers that lag a little, unless the disk is full.
+    /// the previous snapshot for followers that lag a little, unless the disk is full or damaged.
     pub(super) fn handle_snapshotted(&mut self, snapshotted: Snapshotted) {
         let Snapshotted { group, snapshot, keep } = snapshotted;
         let Some(raft) = self.multi.touch(group) else { return };
         let previous = raft.snapshot_index();
-        if snapshot.index <= previous {
+        let is_damaged = !self.disk.wal().damaged_segments().is_empty();
+        if snapshot.index < previous || (snapshot.index == previous && !is_damaged) {
             // A newer fetched snapshot has superseded this one, and the log does not reach it yet.
             return;
         }
         let is_alone = raft.membership().members().len() == 1;
         let is_full = self.disk.wal().stats().disk_full;
-        let through = if is_alone || is_full { snapshot.index } else { previous };
+        let through = if is_alone || is_full || is_damaged { snapshot.index } else { previous };
         raft.handle_snapshotted(snapshot, through);
         if through > Index::ZERO {
             let keep = kept_by_compaction(keep, through);

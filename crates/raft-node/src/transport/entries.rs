@@ -34,7 +34,7 @@ use super::timeout::pause_tolerant_timeout;
 use super::{Transport, TransportConfig};
 use crate::transport::throttle::Throttle;
 
-const PREFIX: &str = "/peer/v1/entries/";
+pub(super) const PREFIX: &str = "/peer/v1/entries/";
 /// Maximum number of ranges per request.
 pub(crate) const RANGES_MAX: usize = 4096;
 const RANGE_BYTES: usize = 16;
@@ -78,7 +78,7 @@ pub(super) fn is_path(path: &str) -> bool {
 }
 
 impl Source {
-    fn has_applied(&self, group: GroupId, through: Index) -> bool {
+    pub(super) fn has_applied(&self, group: GroupId, through: Index) -> bool {
         let all = self.applied.lock().unwrap_or_else(PoisonError::into_inner);
         all.get(&group).is_some_and(|applied| through <= *applied.borrow())
     }
@@ -138,7 +138,7 @@ fn stream_entries(
         async move {
             let Some((ranges, permit)) = rest else { return Ok(None) };
             let read = tokio::task::spawn_blocking(move || {
-                let read = wal.read_ranges(group, &ranges, CHUNK_BYTES);
+                let read = wal.try_read_ranges(group, &ranges, CHUNK_BYTES);
                 (ranges, read)
             });
             let (ranges, read) = read.await.map_err(BodyError::from)?;

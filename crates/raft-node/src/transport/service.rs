@@ -26,6 +26,8 @@ pub(super) const IDENTITY: &str = "/peer/v1/identity";
 pub(super) const MEMBERS: &str = "/peer/v1/members";
 /// Accepts queries about the caller's history.
 pub(super) const HISTORY: &str = "/peer/v1/history";
+/// Reports the state of the running replicas.
+pub(super) const REPLICAS: &str = "/peer/v1/replicas";
 /// Maximum size of a JSON request in bytes.
 const REQUEST_MAX: usize = 64 << 10;
 /// Optional request header: the expected cluster ID, as 16 hex digits.
@@ -43,6 +45,7 @@ pub struct PeerService {
     pub(super) shared: Arc<Shared>,
     pub(crate) members: Option<JsonHandler>,
     pub(crate) history: Option<JsonHandler>,
+    pub(crate) replicas: Option<JsonHandler>,
     pub(crate) entries: Option<entries::Source>,
 }
 
@@ -73,8 +76,9 @@ impl PeerService {
                 not_allowed("GET")
             };
         }
-        if path == MEMBERS || path == HISTORY {
-            let handler = if path == MEMBERS { &self.members } else { &self.history };
+        let handlers =
+            [(MEMBERS, &self.members), (HISTORY, &self.history), (REPLICAS, &self.replicas)];
+        if let Some((_, handler)) = handlers.into_iter().find(|(route, _)| *route == path) {
             let Some(handler) = handler.clone().filter(|_| head.method == Method::POST) else {
                 return not_allowed("POST");
             };
@@ -102,7 +106,8 @@ impl PeerService {
         match snapshots::parse(path) {
             Some(_) if !is_get => not_allowed("GET"),
             Some((group, index)) => {
-                snapshots::serve(&self.shared, group, index, &head.headers).await
+                snapshots::serve(&self.shared, group, index, &head.headers, self.entries.as_ref())
+                    .await
             }
             None => {
                 let detail = "unknown peer endpoint; clients must use the client port (`listen`)";

@@ -14,6 +14,7 @@ use storage::snapshot::{SnapshotError, SnapshotReader};
 use telemetry::metrics::Counter;
 use tokio::sync::OwnedSemaphorePermit;
 
+use super::entries::Source;
 use super::peers::Shared;
 use super::respond::{self, BodyError, PeerBody, problem};
 
@@ -43,15 +44,29 @@ pub(super) async fn serve(
     group: GroupId,
     index: Index,
     headers: &HeaderMap,
+    source: Option<&Source>,
 ) -> Response<PeerBody> {
-    let Ok(permit) = shared.snapshot_permits.clone().try_acquire_owned() else {
+    let Ok(permit) = shared.snapshot_permits.clone().try_acquire_owned().map(Arc::new) else {
         return respond::overloaded("too many snapshot transfers are in progress; retry shortly");
     };
     let store = shared.snapshots.clone();
+    if !headers.contains_key(header::RANGE) {
+        // The receiver rejects a corrupt snapshot, but only this node can write it again. The check
+        // runs beside the transfer, so that a large file does not delay the response.
+        let (store, permit) = (store.clone(), Arc::clone(&permit));
+        tokio::task::spawn_blocking(move || (store.scrub(group, &mut |_| true), permit));
+    }
     let opened = tokio::task::spawn_blocking(move || store.reader(group)).await;
     let reader = match opened {
         Ok(Ok(Some(reader))) if reader.index() == index => reader,
-        Ok(Ok(found)) => return missing(group, index, found.map(|found| found.index())),
+        Ok(Ok(found)) => {
+            let found = found.map(|found| found.index());
+            // A peer requests only a snapshot that this node has offered.
+            if found < Some(index) && source.is_some_and(|it| it.has_applied(group, index)) {
+                shared.snapshots.damaged().add(group);
+            }
+            return missing(group, index, found);
+        }
         Ok(Err(error)) => return unreadable(group, &error),
         Err(panic) => return unreadable(group, &panic),
     };
@@ -144,7 +159,7 @@ fn stream_range(
     shared: &Shared,
     reader: SnapshotReader,
     range: Range<u64>,
-    permit: OwnedSemaphorePermit,
+    permit: Arc<OwnedSemaphorePermit>,
     sent: Option<Counter>,
 ) -> PeerBody {
     let (reader, throttle, end) = (Arc::new(reader), shared.send_throttle.clone(), range.end);

@@ -58,10 +58,10 @@ impl StateMachine for PayloadIndex {
 
 /// The payloads that must still be readable.
 #[derive(Default)]
-struct Expected(BTreeMap<Index, Bytes>);
+pub(crate) struct Expected(BTreeMap<Index, Bytes>);
 
 impl Expected {
-    async fn put(&mut self, group: &Group<PayloadIndex>, bytes: usize) {
+    pub(crate) async fn put(&mut self, group: &Group<PayloadIndex>, bytes: usize) {
         let mut body = format!("body {} ", self.0.len()).into_bytes();
         body.resize(body.len() + bytes, b'.');
         let body = Bytes::from(body);
@@ -83,7 +83,7 @@ impl Expected {
     }
 
     /// Asserts that `group` can read every expected payload.
-    async fn check(&self, group: &Group<PayloadIndex>) {
+    pub(crate) async fn check(&self, group: &Group<PayloadIndex>) {
         let mut indexes = Vec::new();
         until("the query succeeds", async || {
             let read = group.query(|state| state.indexes.iter().copied().collect::<Vec<_>>()).await;
@@ -117,7 +117,7 @@ async fn propose_with_retry(group: &Group<PayloadIndex>, command: Bytes) -> Inde
     index
 }
 
-fn frequent_snapshots(config: Config) -> Config {
+pub(crate) fn frequent_snapshots(config: Config) -> Config {
     Config { snapshot_entries: 20, ..config }
 }
 
@@ -126,17 +126,24 @@ fn throttled(config: Config) -> Config {
     Config { copy_bytes_per_second: 64 << 10, ..frequent_snapshots(config) }
 }
 
-struct Cluster {
-    slots: Vec<NodeSlot>,
+pub(crate) struct Cluster {
+    pub(crate) slots: Vec<NodeSlot>,
     running: Vec<Option<RunningNode>>,
 }
 
 impl Cluster {
     /// Starts 3 initial members and `others` nodes that wait to be added.
     async fn of(others: usize) -> (Self, Vec<Group<PayloadIndex>>) {
+        Self::with(others, frequent_snapshots).await
+    }
+
+    pub(crate) async fn with(
+        others: usize,
+        configure: fn(Config) -> Config,
+    ) -> (Self, Vec<Group<PayloadIndex>>) {
         let (mut slots, mut running) = (Vec::new(), Vec::new());
         for _ in 0..3 + others {
-            let (slot, node) = NodeSlot::new(frequent_snapshots).await;
+            let (slot, node) = NodeSlot::new(configure).await;
             slots.push(slot);
             running.push(Some(node));
         }
@@ -153,7 +160,7 @@ impl Cluster {
         (cluster, groups)
     }
 
-    fn groups(&self, at: usize) -> &Groups {
+    pub(crate) fn groups(&self, at: usize) -> &Groups {
         self.running[at].as_ref().expect("the node is running").groups()
     }
 
@@ -166,7 +173,7 @@ impl Cluster {
     }
 
     /// Restarts a node from its directory.
-    async fn open(
+    pub(crate) async fn open(
         &mut self,
         at: usize,
         configure: impl Fn(Config) -> Config,
@@ -176,7 +183,7 @@ impl Cluster {
         self.start(at, InitialMembership::Member).await
     }
 
-    async fn end(self) {
+    pub(crate) async fn end(self) {
         for running in self.running.into_iter().flatten() {
             running.stop().await;
         }
@@ -236,7 +243,10 @@ async fn until_compacted(groups: &[Group<PayloadIndex>], behind: Index) {
 }
 
 /// Returns a cluster whose third member is stopped and too far behind to catch up from the log.
-async fn left_behind(bodies: usize, bytes: usize) -> (Cluster, Vec<Group<PayloadIndex>>, Expected) {
+pub(crate) async fn left_behind(
+    bodies: usize,
+    bytes: usize,
+) -> (Cluster, Vec<Group<PayloadIndex>>, Expected) {
     let (mut cluster, mut groups) = Cluster::of(0).await;
     let mut expected = Expected::default();
     for _ in 0..30 {

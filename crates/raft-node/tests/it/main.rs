@@ -15,6 +15,8 @@ mod many_groups;
 mod mutants;
 #[cfg(test)]
 mod rebuild;
+#[cfg(test)]
+mod repair;
 
 use std::sync::Arc;
 

@@ -9,12 +9,15 @@
 //! **Invariant:** a failed sync is never retried. The kernel may have dropped the dirty pages and
 //! would then report success.
 
+mod read_only;
 mod real;
 
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::scrub::is_media_error;
+pub(crate) use read_only::ReadOnlyFileSystem;
 pub use real::RealFileSystem;
 
 /// The alignment for direct I/O, in bytes: a multiple of common disk and file system block sizes.
@@ -95,6 +98,28 @@ pub trait File: Send + Sync {
     /// Preallocates the file to at least `len` bytes, so that later writes within it cannot run out
     /// of space. The new part reads as zeros.
     fn allocate(&self, len: u64) -> io::Result<()>;
+
+    /// Drops the file's clean pages from the page cache where possible, so that reads reach the disk.
+    fn evict(&self) {}
+}
+
+/// Like [`File::read_at`], but blocks that the disk cannot read are zeros and fail their checksums.
+pub(crate) fn read_tolerant(file: &dyn File, buffer: &mut [u8], at: u64) -> io::Result<usize> {
+    match file.read_at(buffer, at) {
+        Err(error) if is_media_error(&error) => (),
+        read => return read,
+    }
+    let mut len = 0;
+    for block in buffer.chunks_mut(BLOCK as usize) {
+        len += match file.read_at(block, at + len as u64) {
+            Err(error) if is_media_error(&error) => {
+                block.fill(0);
+                block.len()
+            }
+            read => read?,
+        };
+    }
+    Ok(len)
 }
 
 /// The guard of a [`FileSystem::lock`].

@@ -32,7 +32,7 @@ const MAX_THROTTLE_DELAY: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealFileSystem;
 
-struct RealFile {
+pub(super) struct RealFile {
     file: fs::File,
     /// An `O_DIRECT` handle of the same file, opened on first use, if supported.
     direct: OnceLock<Option<fs::File>>,
@@ -108,11 +108,7 @@ impl FileSystem for RealFileSystem {
     fn lock(&self, path: &Path) -> io::Result<Option<Box<dyn Lock>>> {
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
-        match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
-            Ok(()) => Ok(Some(Box::new(RealLock { file }))),
-            Err(Errno::WOULDBLOCK) => Ok(None),
-            Err(error) => Err(error.into()),
-        }
+        lock_file(file)
     }
 
     fn nonce(&self) -> u64 {
@@ -121,7 +117,21 @@ impl FileSystem for RealFileSystem {
     }
 }
 
+pub(super) fn lock_file(file: fs::File) -> io::Result<Option<Box<dyn Lock>>> {
+    match rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(Some(Box::new(RealLock { file }))),
+        Err(Errno::WOULDBLOCK) => Ok(None),
+        Err(error) => Err(error.into()),
+    }
+}
+
 impl File for RealFile {
+    #[cfg(target_os = "linux")]
+    fn evict(&self) {
+        // Without the hint, reads are still correct.
+        let _ = rustix::fs::fadvise(&self.file, 0, None, rustix::fs::Advice::DontNeed);
+    }
+
     fn size(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
     }

@@ -7,6 +7,7 @@
 //! **Invariant:** [`SnapshotStore::load`] returns exactly the saved bytes, or an error that names
 //! the file. A corrupt snapshot is never treated as missing.
 
+mod scrub;
 mod staged;
 
 use std::io::{self, Write};
@@ -16,7 +17,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 use consensus::{GroupId, Index, Term};
 
-use crate::file_system::{File, FileSystem};
+use crate::file_system::{File, FileSystem, ReadOnlyFileSystem};
+pub use scrub::DamagedSnapshots;
 pub use staged::StagedSnapshot;
 
 const MAGIC: [u8; 8] = *b"QTSNAPSH";
@@ -64,7 +66,7 @@ pub enum SnapshotError {
     /// The file is corrupt.
     #[error(
         "the snapshot {} is corrupt; keep the data directory until the data is recovered from \
-         another replica or a backup",
+         another replica, from a backup, or with this program's `salvage` command",
         file.display()
     )]
     Corrupt { group: GroupId, file: PathBuf },
@@ -107,13 +109,14 @@ impl SnapshotError {
 pub struct SnapshotStore {
     file_system: Arc<dyn FileSystem>,
     dir: PathBuf,
+    damaged: Arc<DamagedSnapshots>,
 }
 
 impl SnapshotStore {
     /// Opens or creates the directory and removes the files of unfinished saves. It takes no lock,
     /// so the caller must have locked the data directory.
     pub fn open(file_system: Arc<dyn FileSystem>, dir: &Path) -> Result<Self, SnapshotError> {
-        let store = Self { file_system, dir: dir.to_owned() };
+        let store = Self { file_system, dir: dir.to_owned(), damaged: Arc::default() };
         store.file_system.create_dir_all(dir).map_err(io_error("create", dir))?;
         for name in store.names()? {
             if name.ends_with(TEMPORARY) {
@@ -122,6 +125,13 @@ impl SnapshotStore {
             }
         }
         Ok(store)
+    }
+
+    /// Opens the directory for inspection. Saves and removals have no effect.
+    #[must_use]
+    pub fn read_only(dir: &Path) -> Self {
+        let file_system = Arc::new(ReadOnlyFileSystem);
+        Self { file_system, dir: dir.to_owned(), damaged: Arc::default() }
     }
 
     /// Durably replaces the snapshot of a group.
@@ -149,6 +159,7 @@ impl SnapshotStore {
         let len = written?;
         self.file_system.rename(&temporary, &path).map_err(io_error("rename", &temporary))?;
         self.file_system.sync_dir(&self.dir).map_err(io_error("sync", &self.dir))?;
+        self.damaged.remove(group);
         Ok(len)
     }
 
@@ -200,6 +211,7 @@ impl SnapshotStore {
     /// Removes a group's snapshot, if there is one. Durable once it returns.
     pub fn remove(&self, group: GroupId) -> Result<(), SnapshotError> {
         let path = self.path(group);
+        self.damaged.remove(group);
         match self.file_system.remove(&path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
             other => other.map_err(io_error("remove", &path))?,
@@ -226,7 +238,9 @@ impl SnapshotStore {
         self.file_system.list(&self.dir).map_err(io_error("list", &self.dir))
     }
 
-    fn path(&self, group: GroupId) -> PathBuf {
+    /// Returns the path of a group's snapshot file.
+    #[must_use]
+    pub fn path(&self, group: GroupId) -> PathBuf {
         self.dir.join(format!("{:016x}{SUFFIX}", group.0))
     }
 }
@@ -364,10 +378,18 @@ impl SnapshotReader {
     ///
     /// Fails if the file is corrupt or cannot be read.
     pub fn verify(&self) -> Result<(), SnapshotError> {
+        self.verify_paced(&mut |_| true)
+    }
+
+    fn verify_paced(&self, pace: &mut dyn FnMut(u64) -> bool) -> Result<(), SnapshotError> {
         let size = self.file.size().map_err(io_error("read", &self.path))?;
         let mut crc = 0;
         for position in (0..self.header.len).step_by(CHUNK_BYTES) {
-            crc = crc32c::crc32c_append(crc, &self.read(position, CHUNK_BYTES)?);
+            let chunk = self.read(position, CHUNK_BYTES)?;
+            crc = crc32c::crc32c_append(crc, &chunk);
+            if !pace(chunk.len() as u64) {
+                return Ok(());
+            }
         }
         if size != HEADER as u64 + self.header.len || crc != self.header.crc {
             return Err(self.corrupt());

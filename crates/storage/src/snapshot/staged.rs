@@ -80,7 +80,7 @@ impl StagedSnapshot {
     ///
     /// Fails if the rename or the sync of the directory fails. The call may be retried.
     pub fn commit(&self) -> Result<(), SnapshotError> {
-        let SnapshotStore { file_system, dir } = &self.store;
+        let SnapshotStore { file_system, dir, .. } = &self.store;
         if !self.is_renamed.load(Relaxed) {
             let renamed = file_system.rename(&self.path, &self.store.path(self.group));
             renamed.map_err(io_error("rename", &self.path))?;

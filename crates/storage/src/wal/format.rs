@@ -201,6 +201,15 @@ impl Trailer {
         bytes
     }
 
+    /// Returns the salt under which `bytes` are a valid trailer, by running the CRC backwards.
+    pub(crate) fn salt_of(bytes: &[u8; TRAILER_LEN]) -> Option<u32> {
+        const POLYNOMIAL: u32 = 0x82f6_3b78;
+        let undo_bit =
+            |crc: u32, _| if crc >> 31 == 1 { ((crc ^ POLYNOMIAL) << 1) | 1 } else { crc << 1 };
+        let undo_byte = |crc, byte: &u8| (0..8).fold(crc, undo_bit) ^ u32::from(*byte);
+        (bytes[24..] == END).then(|| !bytes[..20].iter().rfold(!u32_at(bytes, 20), undo_byte))
+    }
+
     pub(crate) fn decode(bytes: &[u8], salt: u32) -> Option<Self> {
         let intact =
             *bytes.get(24..32)? == END && u32_at(bytes, 20) == crc32c_append(salt, &bytes[0..20]);

@@ -13,11 +13,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use consensus::GroupId;
+use tokio::sync::oneshot;
 
 use super::admission::WriteClass;
 use super::format::file_name;
 use super::index::state::Segment;
 use super::log::Log;
+use super::repair::Replacement;
 use super::rewrite::{Rewrite, Rewritten};
 use super::segments::{Spare, spare_name};
 use crate::error::{Fault, SubmitError, WriteError};
@@ -60,6 +62,10 @@ pub(crate) struct Housekeeping {
     pub(crate) faults: Vec<(GroupId, Fault)>,
     /// A cold segment whose install record is not durable yet.
     pub(crate) pending_install: Option<(u64, Segment)>,
+    /// The damaged segment to replace next.
+    pub(crate) replacement: Option<Replacement>,
+    /// The requester of the replacement in progress.
+    replacing: Option<oneshot::Sender<()>>,
 }
 
 impl Housekeeping {
@@ -278,7 +284,10 @@ impl Log {
         if self.housekeeping.running || self.failed.is_some() {
             return None;
         }
-        let work = self.discard_work().or_else(|| self.surplus_work());
+        let repair = self.repair_work();
+        // The requester resumes after `discard_work` has released the segment.
+        let _requester = self.housekeeping.replacing.take_if(|_| repair.is_none());
+        let work = repair.or_else(|| self.discard_work()).or_else(|| self.surplus_work());
         let work = work.or_else(|| self.prepare_work()).or_else(|| self.rewrite_work())?;
         let job = self.job(work);
         (self.housekeeping.running, self.housekeeping.is_rewriting) = (true, job.is_rewrite());
@@ -335,6 +344,32 @@ impl Log {
         Some(Work::Rewrite(rewrite))
     }
 
+    /// Seals the active segment if it is to be replaced and a spare is ready.
+    pub(crate) fn seal_damaged_segment(&mut self) -> Result<(), Arc<WriteError>> {
+        let housekeeping = &mut self.housekeeping;
+        if housekeeping.replacement.as_ref().is_none_or(|it| it.segment != self.active.number) {
+            return Ok(());
+        }
+        if housekeeping.full {
+            // The last spare is reserved for space-reclaiming writes.
+            housekeeping.replacement = None;
+        } else if !housekeeping.spares.is_empty() {
+            self.rotate().map_err(|error| self.fail(error))?;
+        }
+        Ok(())
+    }
+
+    fn repair_work(&mut self) -> Option<Work> {
+        let Replacement { segment, copies, done } =
+            self.housekeeping.replacement.take_if(|it| it.segment != self.active.number)?;
+        self.housekeeping.replacing = Some(done);
+        // An inexact estimate of its live bytes would keep the segment.
+        self.view.state_mut().recount();
+        self.housekeeping.note_change();
+        let number = self.housekeeping.take_number();
+        Rewrite::repair(self, number, segment, copies).map(Work::Rewrite)
+    }
+
     fn surplus_work(&mut self) -> Option<Work> {
         let Spare { name, .. } = self.housekeeping.surplus.pop()?;
         Some(Work::Discard { files: vec![Discard { name, recycle: None }] })
@@ -344,7 +379,11 @@ impl Log {
         if std::mem::take(&mut self.housekeeping.dirty) {
             let mut state = self.view.state_mut();
             for number in state.dead_segments(self.active.number) {
-                if let Some(segment) = state.segments.remove(&number) {
+                if let Some(mut segment) = state.segments.remove(&number) {
+                    if self.view.damage.remove(number) {
+                        // Without a handle, the file is deleted and not recycled.
+                        segment.open = None;
+                    }
                     self.housekeeping.dead.push((number, segment));
                 }
             }

@@ -17,6 +17,7 @@ use super::index::ranges::Span;
 use super::index::state::{Install, Op, OpenFile, Segment, State};
 use super::log::Log;
 use super::read::{EntryBuffer, ReadPlan, SegmentReadError};
+use super::repair::Copies;
 use crate::config::Config;
 use crate::error::{Fault, WriteError};
 use crate::file_system::FileSystem;
@@ -38,6 +39,8 @@ pub(crate) struct Rewrite {
     salt: u32,
     sources: Vec<u64>,
     plans: Vec<ReadPlan>,
+    /// Set if the source is known to be damaged.
+    copies: Option<Copies>,
 }
 
 /// The result of a rewrite, not yet in effect.
@@ -51,6 +54,7 @@ pub(crate) struct Rewritten {
     contents: Contents,
     /// The group, segment and offset of each corrupt entry that was found.
     corrupt: Vec<(GroupId, u64, u64)>,
+    is_repair: bool,
 }
 
 impl Rewrite {
@@ -62,7 +66,10 @@ impl Rewrite {
         let preserved: BTreeSet<u64> =
             faulty.flat_map(|group| group.runs.iter().map(|run| run.segment)).collect();
         let sealed = |(number, segment): &(&u64, &Segment)| {
-            **number != log.active.number && segment.open.is_some() && !preserved.contains(number)
+            **number != log.active.number
+                && segment.open.is_some()
+                && !preserved.contains(number)
+                && !(log.view.damage.has_session() && log.view.damage.contains(**number))
         };
         let sealed: Vec<(&u64, &Segment)> = state.segments.iter().filter(sealed).collect();
         let sources = match log.is_full() {
@@ -74,7 +81,16 @@ impl Rewrite {
         }
         let plans = plans(&state, &sources);
         let salt = (log.file_system.nonce() >> 32) as u32;
-        Some(Self { number, salt, sources, plans })
+        Some(Self { number, salt, sources, plans, copies: None })
+    }
+
+    /// Plans the rewrite of the damaged segment `source`, unless it has no entries to move.
+    pub(crate) fn repair(log: &Log, number: u64, source: u64, mut copies: Copies) -> Option<Self> {
+        copies.retain(|(group, index), copy| log.view.term(*group, *index) == Some(copy.term));
+        let (sources, copies) = (vec![source], Some(copies));
+        let plans = plans(&log.view.state(), &sources);
+        let salt = (log.file_system.nonce() >> 32) as u32;
+        (!plans.is_empty()).then_some(Self { number, salt, sources, plans, copies })
     }
 
     /// Writes the cold segment. Returns `None` if cancelled.
@@ -111,7 +127,11 @@ impl Rewrite {
             if corrupt.last().is_some_and(|(group, ..)| *group == plan.group) {
                 continue;
             }
-            match copy_run(plan, &mut writer, cancel) {
+            let copied = match &self.copies {
+                Some(copies) => copy_damaged_run(plan, copies, &mut writer, cancel),
+                None => copy_run(plan, &mut writer, cancel),
+            };
+            match copied {
                 Ok(true) => (),
                 Ok(false) => return Ok(None),
                 Err(SegmentReadError::Io(error)) => return Err(error),
@@ -124,7 +144,8 @@ impl Rewrite {
         let (end, size, contents) = writer.finish()?;
         let open = OpenFile { file, salt: self.salt };
         let (number, sources) = (self.number, self.sources.clone());
-        Ok(Some(Rewritten { number, open, end, size, sources, contents, corrupt }))
+        let is_repair = self.copies.is_some();
+        Ok(Some(Rewritten { number, open, end, size, sources, contents, corrupt, is_repair }))
     }
 }
 
@@ -148,6 +169,25 @@ fn copy_run(
             Some(rest) => plan.resume(rest),
             None => return Ok(true),
         }
+    }
+}
+
+/// Like [`copy_run`], but takes unreadable entries from `copies`.
+fn copy_damaged_run(
+    plan: &ReadPlan,
+    copies: &Copies,
+    writer: &mut ColdWriter<'_>,
+    cancel: &AtomicBool,
+) -> Result<bool, SegmentReadError> {
+    let visited = plan.visit_damaged(&mut |index, entry| {
+        let entry = entry.as_ref().or_else(|| copies.get(&(plan.group, index)));
+        let Some(entry) = entry else { return Ok(false) };
+        writer.push(plan.group, entry)?;
+        Ok(!cancel.load(Ordering::Relaxed))
+    });
+    match visited.map_err(SegmentReadError::Io)? {
+        false if !cancel.load(Ordering::Relaxed) => Err(SegmentReadError::Corrupt(plan.at)),
+        is_complete => Ok(is_complete),
     }
 }
 
@@ -192,7 +232,7 @@ fn choose_sources(sealed: &[(&u64, &Segment)], config: &Config) -> Vec<u64> {
 }
 
 /// Every live entry of the sources, by group, then by index.
-fn plans(state: &State, sources: &[u64]) -> Vec<ReadPlan> {
+pub(crate) fn plans(state: &State, sources: &[u64]) -> Vec<ReadPlan> {
     let mut plans = Vec::new();
     for (group, log) in state.groups.iter().filter(|(_, log)| log.fault.is_none()) {
         for run in log.runs.iter().filter(|run| sources.contains(&run.segment)) {
@@ -219,6 +259,10 @@ impl Log {
     /// Stages the record that puts the move into effect.
     pub(crate) fn finish_rewrite(&mut self, moved: Rewritten) {
         for (group, segment, offset) in moved.corrupt {
+            self.view.report_damage(segment, offset);
+            if moved.is_repair || self.view.damage.has_session() {
+                continue;
+            }
             let cold = self.view.state().segments.get(&segment).is_some_and(|s| s.cold);
             let fault = Fault { file: file_name(segment, cold), offset };
             tracing::error!(%group, %fault, "log entry is corrupt on disk");

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use super::format::SECTOR;
-use crate::file_system::File;
+use crate::file_system::{File, read_tolerant};
 
 /// Read-ahead size, so that small records do not cost a system call each.
 const READ_AHEAD: usize = 256 * 1024;
@@ -35,12 +35,18 @@ pub(crate) struct FileSource {
     /// The file offset of `buffer`.
     start: u64,
     buffer: Vec<u8>,
+    is_tolerant: bool,
 }
 
 impl FileSource {
     pub(crate) fn new(file: Arc<dyn File>) -> io::Result<Self> {
         let size = file.size()?;
-        Ok(Self { file, size, start: 0, buffer: Vec::new() })
+        Ok(Self { file, size, start: 0, buffer: Vec::new(), is_tolerant: false })
+    }
+
+    /// Like [`new`](Self::new), but blocks that the disk cannot read are zeros.
+    pub(crate) fn tolerant(file: Arc<dyn File>) -> io::Result<Self> {
+        Ok(Self { is_tolerant: true, ..Self::new(file)? })
     }
 }
 
@@ -56,7 +62,10 @@ impl Source for FileSource {
         if at < buffered.start || at + len as u64 > buffered.end {
             self.buffer.resize(len.max(READ_AHEAD).min(left), 0);
             self.start = at;
-            let read = self.file.read_at(&mut self.buffer, at)?;
+            let read = match self.is_tolerant {
+                true => read_tolerant(&*self.file, &mut self.buffer, at)?,
+                false => self.file.read_at(&mut self.buffer, at)?,
+            };
             self.buffer.truncate(read);
         }
         let from = usize::try_from(at - self.start).expect("inside the buffer");

@@ -10,7 +10,9 @@ use super::format::file_name;
 use super::index::ranges::{Ranges, Span};
 use super::index::state::{Group, State};
 use super::read::{EntryBuffer, ReadPlan, SegmentReadError};
+use super::repair::DamageList;
 use crate::error::{Fault, ReadError};
+use crate::scrub::is_media_error;
 use crate::types::GroupState;
 
 /// Shares the durable state of a log with its writer. Clones are cheap.
@@ -18,6 +20,8 @@ use crate::types::GroupState;
 pub struct LogView {
     state: Arc<RwLock<State>>,
     dir: Arc<PathBuf>,
+    pub(crate) damage: Arc<DamageList>,
+    waits_for_repair: bool,
 }
 
 /// The next step of a read.
@@ -32,7 +36,17 @@ enum Step {
 
 impl LogView {
     pub(crate) fn new(state: State, dir: PathBuf) -> Self {
-        Self { state: Arc::new(RwLock::new(state)), dir: Arc::new(dir) }
+        Self {
+            state: Arc::new(RwLock::new(state)),
+            dir: Arc::new(dir),
+            damage: Arc::default(),
+            waits_for_repair: true,
+        }
+    }
+
+    /// Returns a view whose reads fail instead of waiting for a repair.
+    pub(crate) fn without_waits(&self) -> Self {
+        Self { waits_for_repair: false, ..self.clone() }
     }
 
     /// Locks the state for a lookup. Poisoning is ignored, because a panic leaves the state as of
@@ -141,15 +155,39 @@ impl LogView {
                     Ok(Some(_)) => return Ok(collected.entries),
                     // The entries were moved or dropped during the read; look them up again.
                     Err(_) if !self.is_current(&plan) => (),
-                    Err(SegmentReadError::Io(source)) => {
-                        let path = self.path(plan.segment);
-                        return Err(ReadError::Io { path, source });
-                    }
-                    Err(SegmentReadError::Corrupt(at)) => {
-                        return Err(self.corrupt(group, plan.segment, at));
-                    }
+                    Err(error) => self.await_repair(&plan, error)?,
                 },
             }
+        }
+    }
+
+    /// Handles a failed read. Succeeds if a repair has moved or dropped the entries of `plan`.
+    #[cold]
+    fn await_repair(&self, plan: &ReadPlan, error: SegmentReadError) -> Result<(), ReadError> {
+        let failed = |source| ReadError::Io { path: self.path(plan.segment), source };
+        let has_session = self.damage.has_session();
+        let at = match error {
+            SegmentReadError::Corrupt(at) => at,
+            SegmentReadError::Io(source) if has_session && is_media_error(&source) => plan.at,
+            SegmentReadError::Io(source) => return Err(failed(source)),
+        };
+        self.report_damage(plan.segment, at);
+        if has_session {
+            let was_attempted = self.waits_for_repair && self.damage.wait_for_round();
+            if !self.is_current(plan) {
+                return Ok(());
+            }
+            if !was_attempted {
+                return Err(failed(std::io::Error::other("it is damaged and not repaired yet")));
+            }
+        }
+        Err(self.corrupt(plan.group, plan.segment, at))
+    }
+
+    /// Lists a segment as damaged, unless it has been released and possibly recycled.
+    pub(crate) fn report_damage(&self, number: u64, offset: u64) {
+        if let Some(segment) = self.state().segments.get(&number) {
+            self.damage.add(number, Fault { file: file_name(number, segment.cold), offset });
         }
     }
 
@@ -192,10 +230,11 @@ impl LogView {
             log.fault.get_or_insert(Fault { file: name, offset });
         }
         tracing::error!(%group, file = %file.display(), offset, "log entry is corrupt on disk");
+        self.damage.notify();
         ReadError::Corrupt { group, file, offset }
     }
 
-    fn path(&self, segment: u64) -> PathBuf {
+    pub(crate) fn path(&self, segment: u64) -> PathBuf {
         let cold = self.state().segments.get(&segment).is_some_and(|segment| segment.cold);
         self.dir.join(file_name(segment, cold))
     }

@@ -20,6 +20,8 @@ mod oracle;
 #[cfg(test)]
 mod panics;
 #[cfg(test)]
+mod repair;
+#[cfg(test)]
 mod rewrite;
 #[cfg(test)]
 mod snapshots;

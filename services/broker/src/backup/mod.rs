@@ -18,6 +18,7 @@ mod format;
 mod lease;
 mod plan;
 pub(crate) mod restore;
+pub(crate) mod salvage;
 mod sessions;
 mod source;
 

@@ -84,9 +84,12 @@ pub(crate) fn run(arguments: Vec<String>) -> ExitCode {
     }
 }
 
+pub(super) fn count(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 fn report(summary: &BackupSummary, data_dir: &Path) {
     let BackupSummary { taken_ms, topics, queues, stale, missing, .. } = summary;
-    let count = |count: usize, noun| format!("{count} {noun}{}", if count == 1 { "" } else { "s" });
     let (topics, queues) = (count(*topics, "topic"), count(*queues, "queue"));
     let taken = rfc3339(*taken_ms);
     telemetry::note!("restored {topics} and {queues} from a backup taken at {taken}");
@@ -155,14 +158,7 @@ impl Restore {
         }
         let mut catalog = Catalog::default();
         catalog.restore(&snapshot).map_err(|_| FormatError::Version)?;
-        let node = self.importer.node();
-        let restored = catalog.into_restored(node, self.now);
-        // The broker records its name and addresses when it starts.
-        let members = Membership::of([(node, MemberInfo::default().encode())]);
-        let encode = |file: &mut dyn Write| file.write_all(&restored.snapshot);
-        self.importer.begin(CATALOG, Index(1), &members, encode).await?;
-        self.importer.end(CATALOG).await?;
-        Ok(restored.groups)
+        Ok(import_catalog(&mut self.importer, catalog, self.now).await?)
     }
 
     async fn import_group(&mut self, id: GroupId, last_index: Index) -> Result<(), RestoreError> {
@@ -186,4 +182,20 @@ impl Restore {
         self.importer.end(id).await?;
         Ok(self.importer.append(id, last_index.next(), self.skip_ids.clone()).await?)
     }
+}
+
+/// Writes the catalog of the new cluster, and returns the new id of each group by its old id.
+pub(super) async fn import_catalog(
+    importer: &mut Importer,
+    catalog: Catalog,
+    now: Millis,
+) -> Result<BTreeMap<GroupId, GroupId>, ImportError> {
+    let node = importer.node();
+    let restored = catalog.into_restored(node, now);
+    // The broker records its name and addresses when it starts.
+    let members = Membership::of([(node, MemberInfo::default().encode())]);
+    let encode = |file: &mut dyn Write| file.write_all(&restored.snapshot);
+    importer.begin(CATALOG, Index(1), &members, encode).await?;
+    importer.end(CATALOG).await?;
+    Ok(restored.groups)
 }

@@ -3,6 +3,7 @@
 mod cluster;
 
 use chassis::config::{AuthSettings, BaseSettings};
+use chassis::scrub::ScrubSettings;
 use messaging::catalog::MAX_REPLICAS;
 use serde::{Deserialize, Serialize};
 
@@ -18,6 +19,8 @@ pub(crate) struct Settings {
 
     /// Authentication and authorization.
     pub auth: AuthSettings,
+    /// Background verification of the data directory.
+    pub scrub: ScrubSettings,
     /// Limits of messages and consumers.
     pub broker: Limits,
     /// Cluster membership and replica placement.
@@ -133,6 +136,7 @@ impl Default for Settings {
         Self {
             base: BaseSettings::new("broker", 7070, 7071),
             auth: AuthSettings::default(),
+            scrub: ScrubSettings::default(),
             broker: Limits::default(),
             cluster: Cluster::default(),
         }

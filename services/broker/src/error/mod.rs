@@ -121,7 +121,11 @@ impl From<QueryError> for LogError {
 
 impl From<ReadError> for LogError {
     fn from(source: ReadError) -> Self {
-        Self::Unreadable { source: Some(source) }
+        match source {
+            // The replica stops or is gone, so the router tries another one.
+            ReadError::Corrupt { .. } | ReadError::UnknownGroup { .. } => Self::Stopped,
+            ReadError::Io { .. } => Self::Unreadable { source: Some(source) },
+        }
     }
 }
 
@@ -348,6 +352,12 @@ impl MessageError {
     /// See [`LogError::is_retryable`].
     pub(crate) fn is_retryable(&self) -> bool {
         matches!(self, Self::Log(error, _) if error.is_retryable())
+    }
+
+    /// Returns true if nothing was applied because the group is unavailable, perhaps permanently.
+    pub(crate) fn is_outage(&self) -> bool {
+        self.is_retryable()
+            || matches!(self, Self::Log(LogError::Corrupt { .. } | LogError::NotReady { .. }, _))
     }
 
     /// Names the group in a log error that does not name one yet.

@@ -16,6 +16,7 @@ mod expiry;
 pub(crate) mod json;
 mod live;
 mod read;
+mod recreate;
 
 use std::sync::Arc;
 
@@ -36,9 +37,15 @@ use crate::storage::state_machine::CatalogMachine;
 pub(crate) use expiry::{StreamExpiry, TouchStream};
 pub(crate) use live::{LiveReader, WaitOutcome};
 pub(crate) use read::{ReadStream, Start, StreamView, WaitForChange};
+pub(crate) use recreate::PrepareStream;
 
 /// Number of stream groups. It is fixed when a cluster creates its first stream.
-const GROUPS: u32 = 16;
+pub(crate) const GROUPS: u32 = 16;
+
+/// Returns the number of the group that holds `path`, among `count` groups.
+pub(crate) fn group_number(path: &StreamPath, count: usize) -> u64 {
+    stable_hash(path.as_str().as_bytes()) % (count.max(1) as u64)
+}
 /// Maximum time to find a replica that accepts a command.
 const PROPOSE_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(5);
 
@@ -85,7 +92,7 @@ impl Streams {
             self.node.wait_for_revision(revision).await?;
         }
         let streams = self.node.directory().streams.clone();
-        let number = stable_hash(path.as_str().as_bytes()) % (streams.len().max(1) as u64);
+        let number = group_number(path, streams.len());
         Ok(usize::try_from(number).ok().and_then(|number| streams.get(number).cloned()))
     }
 
@@ -109,6 +116,7 @@ impl Streams {
                 group.ok_or(MessageError::from(LogError::NoLocalReplica))?
             }
         };
+        Box::pin(self.prepare(&group, path)).await?;
         let (path, lifetime) = (path.clone(), config.lifetime);
         let payload = frame::encode_with(self.node.now_ms(), &command, content);
         let result = self.propose(&group, payload, OnFullDisk::Reject).await?;

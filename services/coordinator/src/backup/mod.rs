@@ -10,6 +10,7 @@
 //! **Invariant:** an interrupted backup never looks complete, because it lacks the checksum.
 
 pub(crate) mod restore;
+pub(crate) mod salvage;
 pub(crate) mod source;
 
 use std::io::{self, Write};

@@ -20,6 +20,8 @@ use std::process::ExitCode;
 
 use chassis::ProcessArgs;
 
+use crate::backup::salvage::CoordinatorData;
+
 /// The exit code for an invalid command line.
 const USAGE: u8 = 2;
 
@@ -30,6 +32,9 @@ pub(crate) fn run(serve: impl FnOnce(ProcessArgs) -> ExitCode) -> ExitCode {
         Some("restore") => return run_subcommand(args, restore::run),
         Some("migrate") => return run_subcommand(args, migrate::run),
         _ => {}
+    }
+    if let Some(status) = chassis::offline::run::<CoordinatorData>(&args.arguments) {
+        return status;
     }
     match etcd::translate(args) {
         Ok(translated) => {

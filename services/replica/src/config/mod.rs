@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use chassis::auth::Rule;
 use chassis::config::{AuthSettings, BaseSettings, CoordinatorSettings};
+use chassis::scrub::ScrubSettings;
 use chassis::{ServiceSettings, StartError};
 use replication::slots::GroupTag;
 use serde::{Deserialize, Serialize};
@@ -30,6 +31,8 @@ pub(crate) struct Settings {
     pub replication: Replication,
     /// Storage limits and retention.
     pub store: Store,
+    /// The background check of the stored files.
+    pub scrub: ScrubSettings,
 }
 
 /// Membership, failover and timing of a replication group.
@@ -150,6 +153,7 @@ impl Default for Settings {
             auth: AuthSettings::default(),
             replication: Replication::default(),
             store: Store::default(),
+            scrub: ScrubSettings::default(),
         }
     }
 }
@@ -211,6 +215,14 @@ impl Replication {
 
     pub(crate) fn lease_ttl(&self) -> Duration {
         Duration::from_secs(self.lease_ttl_seconds)
+    }
+
+    /// Returns the time without a connected majority after which a primary is stalled.
+    pub(crate) fn quorum_timeout(&self) -> Duration {
+        match self.failover {
+            Failover::Lease => 2 * self.lease_ttl(),
+            Failover::Static | Failover::Manual => STREAM_IDLE_TIMEOUT,
+        }
     }
 
     /// Returns the idle timeout after which a replica disconnects from its primary.
@@ -311,7 +323,11 @@ impl ServiceSettings for Settings {
     const RULES: &'static [Rule] = authz::RULES;
 
     fn subcommands() -> Vec<clap::Command> {
-        vec![<restore_options::RestoreOptions as clap::CommandFactory>::command()]
+        [
+            vec![<restore_options::RestoreOptions as clap::CommandFactory>::command()],
+            chassis::offline::commands(),
+        ]
+        .concat()
     }
 
     fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {
@@ -374,6 +390,7 @@ impl ServiceSettings for Settings {
     }
 
     fn validate(&self) -> Result<(), String> {
+        self.scrub.validate()?;
         let Replication { group, role, members, heartbeat_ms, .. } = &self.replication;
         if group.is_empty() || group.len() > 64 {
             return Err("replication.group must be 1 to 64 bytes long".to_owned());

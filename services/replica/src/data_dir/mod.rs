@@ -27,7 +27,7 @@ pub(crate) use contents::Contents;
 use error::DirectoryError;
 pub(crate) use force::prepare;
 
-const GROUP: &str = "group";
+pub(crate) const GROUP: &str = "group";
 /// Present if the node is a non-member follower; names its source.
 const FOLLOW: &str = "follow";
 /// Peer URLs of the members, as a JSON object.
@@ -119,8 +119,8 @@ impl DataDir {
         let is_unverified = !is_alone && !contents.is_empty() && self.is_unverified();
         if is_unverified {
             tracing::warn!(
-                "the data directory is a copy or is new to this group; the node counts toward no \
-                 majority of an election until it has caught up"
+                "the data directory is a copy, has lost writes or is new to this group; the node \
+                 counts toward no majority of an election until it has caught up"
             );
         } else {
             self.mark_verified();
@@ -150,6 +150,11 @@ impl DataDir {
         self.attribute(LOG_CREATED).is_some_and(|recorded| {
             recorded == UNVERIFIED || log_created(&self.path).is_some_and(|it| it != recorded)
         })
+    }
+
+    /// Records that the log may lack writes that this member acknowledged.
+    pub(crate) fn mark_unverified(&mut self) {
+        self.set(LOG_CREATED, Some(UNVERIFIED.to_owned()));
     }
 
     /// Records that the log has every write that this member acknowledged.

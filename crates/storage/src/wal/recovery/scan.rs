@@ -136,7 +136,7 @@ impl Batch {
         self.trailer.lsn == position.lsn && self.trailer.previous_chain == position.chain
     }
 
-    fn next(&self) -> Position {
+    pub(crate) fn next(&self) -> Position {
         Position { at: self.end, lsn: self.trailer.lsn + 1, chain: self.trailer.chain }
     }
 }

@@ -143,6 +143,14 @@ impl EngineError {
 /// Records in key order.
 pub(crate) type Records<'a> = Box<dyn Iterator<Item = Result<(Bytes, Record)>> + Send + 'a>;
 
+/// An immutable file of the engine.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct TableFile {
+    pub(crate) path: std::path::PathBuf,
+    /// XXH3-128 of the whole file.
+    pub(crate) checksum: u128,
+}
+
 /// A store of records.
 pub(crate) trait Engine: Send + Sync + 'static {
     /// Returns a record, even if it has expired.
@@ -184,6 +192,11 @@ pub(crate) trait Engine: Send + Sync + 'static {
 
     /// Resumes background compaction after [`reclaim`](Self::reclaim) or [`reopen`](Self::reopen).
     fn resume_compaction(&self) -> Result<()>;
+
+    /// Lists the immutable files that currently hold records.
+    fn tables(&self) -> Vec<TableFile> {
+        Vec::new()
+    }
 
     /// Returns the disk space of deleted records, if enough have accumulated. It can take long, and
     /// runs concurrently with reads and writes.

@@ -1,0 +1,123 @@
+//! The background job that verifies a node's files, so that damage is found before a second replica
+//! suffers it too.
+
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use storage::Scrub;
+use tokio::runtime::Handle;
+use tokio::time::sleep;
+
+use crate::context::Context;
+use crate::jobs::Jobs;
+
+/// Maximum delay of the first pass, so that a node that restarts often is verified too. It also
+/// applies after a failed pass.
+const MAX_FIRST_DELAY: Duration = Duration::from_secs(60);
+/// Minimum number of bytes between two pauses.
+const STEP_BYTES: u64 = 256 << 10;
+
+/// The `scrub` section of a stateful service's settings.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ScrubSettings {
+    /// The pause between two passes, or 0 to disable the scrub.
+    interval_seconds: u32,
+    /// The maximum read rate of a pass.
+    mib_per_second: u32,
+}
+
+impl Default for ScrubSettings {
+    fn default() -> Self {
+        Self { interval_seconds: 3600, mib_per_second: 8 }
+    }
+}
+
+impl ScrubSettings {
+    /// Returns a description of the first invalid setting.
+    pub fn validate(&self) -> Result<(), String> {
+        if self.mib_per_second == 0 {
+            return Err("scrub.mib_per_second must be at least 1; to disable the scrub, set \
+                scrub.interval_seconds to 0"
+                .to_owned());
+        }
+        Ok(())
+    }
+
+    /// Returns the pause that is due after `unpaid` bytes were read, and resets them if there is one.
+    fn pause(self, unpaid: &mut u64) -> Option<Duration> {
+        let per_second = u64::from(self.mib_per_second) << 20;
+        (*unpaid >= STEP_BYTES)
+            .then(|| Duration::from_micros(std::mem::take(unpaid) * 1_000_000 / per_second))
+    }
+}
+
+/// Starts the job `scrub`, and reports the damage of `target` in the metrics and in the health notice
+/// `damage`.
+pub fn spawn<C>(
+    context: &Context<C>,
+    jobs: &Jobs,
+    settings: ScrubSettings,
+    target: Arc<dyn Scrub>,
+) {
+    let metrics = &context.metrics;
+    let bytes = metrics.counter("scrub_bytes", "Bytes that the background scrub has verified.");
+    let passes = metrics.counter("scrub_passes", "Completed passes of the background scrub.");
+    let found =
+        metrics.counter("storage_damage_found", "Damaged files that a scrub or a read has found.");
+    let damaged =
+        metrics.gauge("storage_damaged_files", "Damaged files that are not repaired yet.");
+    let (measured, checked) = (Arc::clone(&target), Arc::clone(&target));
+    metrics.before_encoding(move || {
+        found.catch_up(measured.damage_found());
+        damaged.set_count(measured.damaged_files().len() as u64);
+    });
+    context.health.notice("damage", move || match checked.damaged_files().join(", ") {
+        files if files.is_empty() => Ok(()),
+        files => Err(format!(
+            "corrupt data is not repaired yet in {files}; the repair needs free disk space and an \
+             intact replica, and without a replica, `salvage` recovers the rest"
+        )),
+    });
+    let interval = Duration::from_secs(settings.interval_seconds.into());
+    if interval.is_zero() {
+        return;
+    }
+    let (tasks, stop) = (context.tasks.clone(), context.stop.clone());
+    jobs.spawn("scrub", |job| async move {
+        let (progress, runtime, mut unpaid) = (job.clone(), Handle::current(), 0);
+        let pace = move |read: u64| {
+            bytes.add(read);
+            progress.progress();
+            unpaid += read;
+            if let Some(pause) = settings.pause(&mut unpaid) {
+                runtime.block_on(stop.run_until_cancelled(sleep(pause)));
+            }
+            !stop.is_cancelled()
+        };
+        let mut has_passed = false;
+        loop {
+            sleep(if has_passed { interval } else { interval.min(MAX_FIRST_DELAY) }).await;
+            let (target, mut pace) = (Arc::clone(&target), pace.clone());
+            let pass = tasks.spawn_blocking(move || target.scrub(&mut pace));
+            has_passed = job.run(async { pass.await.map_err(io::Error::from)? }).await.is_ok();
+            passes.add(u64::from(has_passed));
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_add_up_to_configured_rate() {
+        let mut unpaid = 0;
+        let pauses = (0..4096).filter_map(|_| {
+            unpaid += 4096;
+            ScrubSettings::default().pause(&mut unpaid)
+        });
+        assert_eq!(pauses.sum::<Duration>(), Duration::from_secs(2));
+    }
+}

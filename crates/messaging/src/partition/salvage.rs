@@ -1,0 +1,116 @@
+//! The parts of a [salvage](crate::salvage) that change a partition's state directly.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use consensus::Index;
+
+use super::{
+    Fenced, MAX_IDEMPOTENCY_KEYS, Partition, PartitionCommand, PartitionReply, Producer, Published,
+    Span,
+};
+use crate::dedup::Window;
+use crate::frame::{self, RecordSize};
+use crate::ids::Offset;
+
+impl PartitionCommand {
+    /// Returns the record sizes and the producer of a publish.
+    pub(crate) fn into_publish(self) -> Option<(Vec<RecordSize>, Option<Producer>)> {
+        match self {
+            Self::Publish { sizes, .. } => Some((sizes, None)),
+            Self::PublishAs { sizes, producer } => Some((sizes, Some(producer))),
+            Self::PublishKeyed { records, producer, .. } => {
+                Some((records.iter().map(|record| record.size).collect(), producer))
+            }
+            _ => None,
+        }
+    }
+}
+
+fn publish_of(payload: &[u8]) -> Option<(Vec<RecordSize>, Option<Producer>)> {
+    frame::decode::<PartitionCommand>(payload).ok()?.command.into_publish()
+}
+
+impl Partition {
+    /// Applies a publish in a span of its own, which can be removed without affecting others.
+    pub(crate) fn apply_apart(&mut self, index: Index, payload: &Bytes) {
+        self.state.spans.close();
+        self.apply(index, payload);
+        self.state.spans.close();
+    }
+
+    /// Applies an entry even if the previous request of its producer is lost.
+    pub(crate) fn apply_after_loss(&mut self, index: Index, payload: &Bytes) {
+        if let PartitionReply::Fenced(Fenced::Gap { .. }) = self.apply(index, payload)
+            && let Some((_, Some(producer))) = publish_of(payload)
+        {
+            let previous = Producer { seq: producer.seq - 1, ..producer };
+            let nothing = Published { first: self.next(), count: 0 };
+            self.state.producers.record(&previous, nothing, self.state.now);
+            self.apply(index, payload);
+        }
+    }
+
+    /// Removes the messages of lost entries, and returns their offsets.
+    pub(crate) fn remove_lost(
+        &mut self,
+        is_lost: &dyn Fn(Index) -> bool,
+        read: &dyn Fn(Index) -> Bytes,
+    ) -> Vec<Range<u64>> {
+        let mut lost = Vec::new();
+        if let Some(keyed) = self.keyed.as_deref_mut() {
+            let unreadable = keyed.from(Offset(0)).filter(|(_, record)| is_lost(record.index));
+            lost.extend(unreadable.map(|(offset, _)| offset.0..offset.0 + 1));
+            lost.retain(|offsets| keyed.remove(offsets.start));
+        }
+        self.state.spans.split_each(|span| {
+            let (parts, between) = split(span, is_lost, read);
+            lost.extend(between);
+            parts
+        });
+        for subscription in self.state.subscriptions.values_mut() {
+            let offsets = subscription.remove_redriven(is_lost).into_iter();
+            lost.extend(offsets.map(|offset| offset.0..offset.0 + 1));
+        }
+        if !lost.is_empty() {
+            self.has_skipped = true;
+            // A client must be able to publish a lost message again.
+            self.state.results = Window::new(MAX_IDEMPOTENCY_KEYS);
+        }
+        lost
+    }
+}
+
+/// Returns the parts of `span` before its first and after its last lost entry, and the offsets
+/// between them. Offsets are counted from either end, so they are unknown between two lost entries.
+fn split(
+    span: Span,
+    is_lost: &dyn Fn(Index) -> bool,
+    read: &dyn Fn(Index) -> Bytes,
+) -> (Vec<Span>, Option<Range<u64>>) {
+    let all = span.first_index.0..span.last_index.0 + 1;
+    let mut lost = all.clone().filter(|index| is_lost(Index(*index)));
+    let Some(first_lost) = lost.next() else { return (vec![span], None) };
+    let last_lost = lost.next_back().unwrap_or(first_lost);
+    let measure = |indexes: Range<u64>| {
+        let mut part = Span { count: 0, bytes: 0, entries: 0, ..span };
+        for index in indexes.map(Index).filter(|index| !is_lost(*index)) {
+            let Some((sizes, _)) = publish_of(&read(index)) else { continue };
+            if part.entries == 0 {
+                part.first_index = index;
+            }
+            part.last_index = index;
+            part.entries += 1;
+            part.count += sizes.len() as u64;
+            part.bytes += sizes.iter().map(|size| size.total()).sum::<u64>();
+        }
+        part
+    };
+    if measure(all.clone()).count == span.count {
+        return (vec![span], None);
+    }
+    let (before, mut after) = (measure(all.start..first_lost), measure(last_lost + 1..all.end));
+    after.first = Offset(span.end() - after.count);
+    let parts = [before, after].into_iter().filter(|part| part.count > 0).collect();
+    (parts, Some(before.end()..after.first.0))
+}

@@ -1,0 +1,303 @@
+//! Rebuilds the state of a group from a log in which entries are corrupt or missing.
+//!
+//! A message whose entry is lost is removed, and the others keep their offsets or ids. That requires
+//! the number of messages in the lost entry. It is known if a snapshot covers the entry, or if the
+//! record sizes in the corrupt entry still add up to its length. Otherwise the group skips ids at that
+//! point, as after a restore: later messages are renumbered, and their acks no longer match.
+//!
+//! **Invariant:** the bytes of a corrupt entry are never exported.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use consensus::{GroupId, Index};
+
+use crate::catalog::{Catalog, Kind};
+use crate::export::Export;
+use crate::frame::{self, Decoded, RecordSize};
+use crate::ids::Millis;
+use crate::partition::{Partition, PartitionCommand};
+use crate::queue::{Queue, QueueCommand};
+use crate::ranges::Ranges;
+use crate::skip::SkipIds;
+use crate::snapshot::SnapshotError;
+use crate::stream::{StreamPath, Streams};
+
+/// Number of corrupt entries per group whose message count is used. Each costs a pass over the log.
+const MAX_COUNTED_ENTRIES: usize = 16;
+
+/// The remains of one group.
+pub trait DamagedLog {
+    /// Returns the index and content of the snapshot, if it is intact.
+    fn snapshot(&self) -> Option<(Index, &[u8])>;
+
+    /// Returns the highest index that the group is known to have had.
+    fn last(&self) -> Index;
+
+    /// Returns the lowest index above `after` that has an entry, intact or not.
+    fn next_stored(&self, after: Index) -> Option<Index>;
+
+    /// Returns true if the entry is corrupt or missing.
+    fn is_lost(&self, index: Index) -> bool;
+
+    /// Returns the stored payload, which is empty if the entry is missing or is not a command.
+    fn read(&self, index: Index) -> Bytes;
+}
+
+/// The intact part of a group.
+#[non_exhaustive]
+pub struct SalvagedGroup {
+    /// The state. Its lost entries hold no message and must be imported as blank entries.
+    pub export: Export,
+    /// Descriptions of the lost data.
+    pub lost: Vec<String>,
+}
+
+/// Rebuilds a partition, queue or stream group at the Unix time `now`.
+///
+/// # Errors
+///
+/// Fails if the snapshot comes from a newer release.
+pub fn group(
+    kind: &Kind,
+    log: &dyn DamagedLog,
+    now: Millis,
+) -> Result<SalvagedGroup, SnapshotError> {
+    let (is_lost, read) = (|index| log.is_lost(index), |index| log.read(index));
+    let mut lost = Vec::new();
+    let export = match kind {
+        Kind::Partition { .. } => {
+            let mut partition: Partition = replay(log, now, &mut lost)?;
+            lost.extend(describe("offset", partition.remove_lost(&is_lost, &read)));
+            partition.export(partition.draft())
+        }
+        Kind::Queue { .. } => {
+            let mut queue: Queue = replay(log, now, &mut lost)?;
+            let ids = queue.remove_lost(&is_lost).into_iter().map(|id| id..id + 1);
+            lost.extend(describe("message", ids.collect()));
+            queue.draft().finish()
+        }
+        Kind::Streams { .. } => {
+            let mut streams: Streams = replay(log, now, &mut lost)?;
+            if !lost.is_empty() {
+                lost.extend(streams.paths().map(|path| format!("possibly appends to `{path}`")));
+            }
+            let counts = streams.remove_lost(&is_lost, &read).into_iter();
+            lost.extend(counts.map(|(path, count)| format!("{count} of the appends to `{path}`")));
+            streams.export()
+        }
+    };
+    Ok(SalvagedGroup { export, lost })
+}
+
+/// Rebuilds the catalog up to its first lost entry, and returns true if there is none. Later entries
+/// would assign wrong group ids, and so give one topic the messages of another.
+///
+/// # Errors
+///
+/// Fails if the snapshot comes from a newer release.
+pub fn catalog(log: &dyn DamagedLog) -> Result<(Catalog, bool), SnapshotError> {
+    let (mut catalog, mut applied) = (Catalog::default(), Index::ZERO);
+    if let Some((index, snapshot)) = log.snapshot() {
+        catalog.restore(snapshot)?;
+        applied = index;
+    }
+    while !log.is_lost(applied.next()) {
+        applied = applied.next();
+        let _reply = catalog.apply(&log.read(applied));
+    }
+    Ok((catalog, applied >= log.last()))
+}
+
+/// Adds a group that `catalog` lacks as a topic or queue with the name `salvaged-ID`, if its content
+/// shows that it is a partition or a queue.
+pub fn adopt(catalog: &mut Catalog, id: GroupId, log: &dyn DamagedLog) {
+    fn identify<M: Machine>(log: &dyn DamagedLog) -> Option<M> {
+        let is_send = |index| !log.is_lost(index) && M::send(&log.read(index)).is_some();
+        stored(log).any(is_send).then(|| replay(log, 0, &mut Vec::new()).ok())?
+    }
+    if let Some(queue) = identify::<Queue>(log) {
+        catalog.adopt_queue(id, queue.version(), queue.config());
+    } else if let Some(it) = identify::<Partition>(log) {
+        catalog.adopt_partition(id, it.version(), it.retention(), it.keyed().is_some());
+    }
+}
+
+/// Returns the path of a stream in the group, if it is a stream group and has one.
+#[must_use]
+pub fn any_stream(log: &dyn DamagedLog) -> Option<StreamPath> {
+    replay::<Streams>(log, 0, &mut Vec::new()).ok()?.paths().next().cloned()
+}
+
+fn stored(log: &dyn DamagedLog) -> impl Iterator<Item = Index> {
+    std::iter::successors(log.next_stored(Index::ZERO), move |index| log.next_stored(*index))
+}
+
+fn describe(noun: &str, ids: Vec<Range<u64>>) -> Vec<String> {
+    let mut merged = Ranges::default();
+    for range in ids {
+        merged.insert(range.start, range.end - 1);
+    }
+    let texts = merged.iter().map(|range| match (range.start(), range.end()) {
+        (first, last) if first == last => format!("{noun} {first}"),
+        (first, last) => format!("{noun}s {first} to {last}"),
+    });
+    texts.collect()
+}
+
+/// The circumstances under which an entry is applied.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Step {
+    Normal,
+    /// The entry is corrupt, and is applied only to count its messages.
+    Corrupt,
+    /// An earlier entry was skipped.
+    AfterLoss,
+}
+
+/// A command with messages, whose record sizes add up to the length of its entry.
+struct SendCommand {
+    records: Bytes,
+    /// True if a sequence number or an id decides whether its messages are duplicates.
+    is_numbered: bool,
+}
+
+impl SendCommand {
+    fn new(records: Bytes, sizes: &[RecordSize], is_numbered: bool) -> Option<Self> {
+        let len: u64 = sizes.iter().map(|size| size.total()).sum();
+        (len > 0 && len == records.len() as u64).then_some(Self { records, is_numbered })
+    }
+}
+
+trait Machine: Default {
+    fn load(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError>;
+    fn step(&mut self, index: Index, payload: &Bytes, step: Step);
+    /// Names the next offset or id, if the group has a single one.
+    fn position(&self) -> Option<String>;
+    fn send(payload: &Bytes) -> Option<SendCommand>;
+}
+
+fn replay<M: Machine>(
+    log: &dyn DamagedLog,
+    now: Millis,
+    lost: &mut Vec<String>,
+) -> Result<M, SnapshotError> {
+    let (mut machine, mut applied) = (M::default(), Index::ZERO);
+    if let Some((index, snapshot)) = log.snapshot() {
+        machine.load(snapshot)?;
+        applied = index;
+    }
+    let mut counted = 0;
+    while applied < log.last() {
+        let index = applied.next();
+        if !log.is_lost(index) {
+            machine.step(index, &log.read(index), Step::Normal);
+        } else if counted < MAX_COUNTED_ENTRIES && count_messages(&mut machine, log, index) {
+            counted += 1;
+        } else {
+            break;
+        }
+        applied = index;
+    }
+    if applied < log.last() {
+        let before = machine.position();
+        machine.step(applied, &SkipIds::payload(0, now), Step::Normal);
+        let renumbering = before.zip(machine.position()).map(|(before, after)| {
+            format!(
+                " at or after {before}; the intact messages from there on now start at {after}, \
+                 and are delivered again even if they were acknowledged"
+            )
+        });
+        let mut count = log.last().0 - applied.0;
+        for index in stored(log).filter(|index| *index > applied && !log.is_lost(*index)) {
+            machine.step(index, &log.read(index), Step::AfterLoss);
+            count -= 1;
+        }
+        lost.push(format!("up to {count} of the requests{}", renumbering.unwrap_or_default()));
+    }
+    Ok(machine)
+}
+
+/// Assigns ids to the messages of a corrupt entry. Returns false if their number is uncertain.
+fn count_messages<M: Machine>(machine: &mut M, log: &dyn DamagedLog, index: Index) -> bool {
+    let payload = log.read(index);
+    let Some(SendCommand { records, is_numbered: false }) = M::send(&payload) else { return false };
+    // If the idempotency key is the corrupt part, a retry of the request would count as new.
+    if stored(log).any(|other| other != index && log.read(other).ends_with(&records)) {
+        return false;
+    }
+    let before = machine.position();
+    machine.step(index, &frame::restamp(payload, 0), Step::Corrupt);
+    machine.position() != before
+}
+
+impl Machine for Partition {
+    fn load(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
+        self.restore(snapshot)
+    }
+
+    fn step(&mut self, index: Index, payload: &Bytes, step: Step) {
+        match step {
+            Step::Normal => drop(self.apply(index, payload)),
+            Step::Corrupt => self.apply_apart(index, payload),
+            Step::AfterLoss => self.apply_after_loss(index, payload),
+        }
+    }
+
+    fn position(&self) -> Option<String> {
+        Some(format!("offset {}", self.next().0))
+    }
+
+    fn send(payload: &Bytes) -> Option<SendCommand> {
+        let Decoded { command, records, .. } = frame::decode::<PartitionCommand>(payload).ok()?;
+        let (sizes, producer) = command.into_publish()?;
+        SendCommand::new(payload.slice(records..), &sizes, producer.is_some())
+    }
+}
+
+impl Machine for Queue {
+    fn load(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
+        self.restore(snapshot)
+    }
+
+    fn step(&mut self, index: Index, payload: &Bytes, step: Step) {
+        match step {
+            Step::Normal | Step::Corrupt => drop(self.apply(index, payload)),
+            Step::AfterLoss => self.apply_after_loss(index, payload),
+        }
+    }
+
+    fn position(&self) -> Option<String> {
+        Some(format!("message {}", self.next_id().0))
+    }
+
+    fn send(payload: &Bytes) -> Option<SendCommand> {
+        let Decoded { command, records, .. } = frame::decode(payload).ok()?;
+        let QueueCommand::Send { messages, .. } = command else { return None };
+        let sizes: Vec<_> = messages.iter().map(|message| message.size).collect();
+        let is_numbered = messages.iter().any(|it| it.dedup_id.is_some() || it.source.is_some());
+        SendCommand::new(payload.slice(records..), &sizes, is_numbered)
+    }
+}
+
+impl Machine for Streams {
+    fn load(&mut self, snapshot: &[u8]) -> Result<(), SnapshotError> {
+        self.restore(snapshot)
+    }
+
+    fn step(&mut self, index: Index, payload: &Bytes, step: Step) {
+        match step {
+            Step::Normal | Step::Corrupt => drop(self.apply(index, payload)),
+            Step::AfterLoss => self.apply_after_loss(index, payload),
+        }
+    }
+
+    fn position(&self) -> Option<String> {
+        None
+    }
+
+    /// An append has no record size that could confirm its command.
+    fn send(_: &Bytes) -> Option<SendCommand> {
+        None
+    }
+}
