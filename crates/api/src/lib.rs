@@ -6,6 +6,7 @@
 //!
 //! - [`broker`], [`coordinator`], [`gateway`], [`replica`]: routes, bodies and limits of each
 //!   native API.
+//! - [`node`]: routes that the stateful services share.
 //! - [`etcd`]: messages of the etcd-compatible JSON API.
 //! - [`problem`]: error responses (RFC 9457) and their stable codes.
 //! - [`headers`]: header names and media types.
@@ -26,4 +27,5 @@ pub mod broker;
 pub mod coordinator;
 pub mod etcd;
 pub mod gateway;
+pub mod node;
 pub mod replica;

@@ -18,6 +18,7 @@ use crate::commands::queue::QueueCommand;
 use crate::commands::raw_request::ApiArgs;
 use crate::commands::replica::ReplicaCommand;
 use crate::commands::rpc::RpcArgs;
+use crate::commands::safe_to_stop::SafeToStopArgs;
 use crate::commands::service::ServiceCommand;
 use crate::commands::sub::SubCommand;
 use crate::commands::token::TokenCommand;
@@ -156,6 +157,13 @@ pub(crate) enum Command {
     /// Queries the gateway and every node that it knows. Exits with 1 if it finds an error;
     /// warnings do not affect the exit code.
     Doctor,
+    /// Check whether a node can stop without causing an outage.
+    ///
+    /// Exits with 0 if each group of the node has a healthy, caught-up majority without it.
+    /// Otherwise prints the reasons and exits with 1.
+    ///
+    /// Example: quartet safe-to-stop http://broker-1:7070 --wait 600
+    SafeToStop(SafeToStopArgs),
     /// Show the gateway's upstream endpoints with breaker state, latency and failures.
     Upstreams,
     /// Show each service's availability and outages, as observed by the gateway.

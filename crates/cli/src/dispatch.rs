@@ -10,7 +10,7 @@ use crate::args::{Args, Command, GlobalArgs, UpArgs};
 use crate::cluster::{Cluster, consul, down, status, up};
 use crate::commands::{
     Session, bench, broker, coordinator, doctor, election, gateway, kv, lease, lock, queue,
-    raw_request, replica, rpc, service, sub, token, top, topic, trace,
+    raw_request, replica, rpc, safe_to_stop, service, sub, token, top, topic, trace,
 };
 use crate::demo;
 use crate::http::Http;
@@ -52,6 +52,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Availability => gateway::availability(&session()?).await,
         Command::Top(args) => top::run(&session()?, args).await,
         Command::Doctor => doctor::run(&session()?).await,
+        Command::SafeToStop(args) => safe_to_stop::run(&session()?, args).await,
         Command::Upstreams => gateway::upstreams(&session()?).await,
         Command::Token(command) => token::run(command, output),
         Command::Trace(args) => trace::run(&session()?, &args).await,

@@ -25,8 +25,8 @@
 //!
 //! # Invariants
 //!
-//! - Commands report the first failure and do not retry. Only the demo and the lease keepalive of
-//!   `lock -- COMMAND` retry, and only requests that are safe to retry.
+//! - Commands report the first failure and do not retry. Only the demo, `safe-to-stop --wait` and
+//!   the lease keepalive of `lock -- COMMAND` retry, and only requests that are safe to retry.
 //! - The demo's expected totals come from a pass over the input rows that shares no code with the
 //!   services and workers.
 

@@ -13,6 +13,7 @@ pub(crate) mod queue;
 pub(crate) mod raw_request;
 pub(crate) mod replica;
 pub(crate) mod rpc;
+pub(crate) mod safe_to_stop;
 pub(crate) mod service;
 pub(crate) mod sub;
 pub(crate) mod token;

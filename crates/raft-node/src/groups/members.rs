@@ -48,6 +48,19 @@ impl Members {
         Ok(MemberList::of(since, &membership))
     }
 
+    /// Waits while this node is a learner that is due for promotion, as after a rebuild. Until then
+    /// the group tolerates one failure less. Gives up after 5 s, because the leader may refuse.
+    pub async fn await_own_promotion(&self) {
+        let (node, deadline) = (self.shared.node, Instant::now() + RETRY_TIMEOUT);
+        let is_pending = |Status { settled: (_, membership), .. }| {
+            membership.is_joint()
+                || !membership.is_voter(node) && info_of(&membership, node).is_to_vote
+        };
+        while self.status().await.is_ok_and(is_pending) && Instant::now() < deadline {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Executes `request` from any member and returns once the change is complete.
     ///
     /// # Errors

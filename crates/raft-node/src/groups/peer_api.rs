@@ -1,4 +1,4 @@
-//! Handlers of the JSON peer endpoints: membership requests and history queries.
+//! Handlers of the JSON peer endpoints: membership requests, history queries and replica reports.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -39,6 +39,19 @@ async fn execute(shared: Arc<Shared>, rpc: MembershipRpc) -> MembershipReply {
             Ok(Changed { node: shared.node, list, term: status.term })
         }
     }
+}
+
+/// Returns the handler of `POST /peer/v1/replicas`.
+pub(super) fn replicas_handler(shared: Arc<Shared>) -> JsonHandler {
+    Arc::new(move |_| {
+        let shared = shared.clone();
+        Box::pin(async move {
+            match super::redundancy::report_to_peer(&shared).await {
+                Some(report) => json(&report),
+                None => problem(Code::Unavailable, "this node is stopping"),
+            }
+        })
+    })
 }
 
 /// Returns the handler of `POST /peer/v1/history`.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use client::TlsConfig;
 use client::peer::{DialError, PeerAddress};
-use consensus::NodeId;
+use consensus::{GroupId, Index, NodeId};
 use http::{Method, Request, Response, StatusCode, header, request};
 use http_body_util::{BodyExt as _, Full, Limited};
 
@@ -17,14 +17,15 @@ use super::Transport;
 use super::connect::{LinkError, read_detail};
 use super::history::{Query, Report};
 use super::peers::Peer;
-use super::service::{CLUSTER, HISTORY, IDENTITY, MEMBERS, TO};
+use super::replicas::NodeReport;
+use super::service::{CLUSTER, HISTORY, IDENTITY, MEMBERS, REPLICAS, TO};
 use super::timeout::pause_tolerant_timeout;
 use crate::identity::NodeDescriptor;
 use crate::membership::{MembershipReply, MembershipRpc};
 
 /// Maximum size of a response in bytes.
 const RESPONSE_MAX: usize = 256 << 10;
-/// Maximum size of a history report in bytes. It can list every group.
+/// Maximum size of a history or replica report in bytes. It can list every group.
 const REPORT_MAX: usize = 64 << 20;
 
 #[derive(Debug, thiserror::Error)]
@@ -90,7 +91,7 @@ impl Caller<'_> {
                 let detail = read_detail(response.into_body()).await;
                 return Err(CallError::NotSent(LinkError::Status { status, detail }));
             }
-            let max = if path == HISTORY { REPORT_MAX } else { RESPONSE_MAX };
+            let max = if matches!(path, HISTORY | REPLICAS) { REPORT_MAX } else { RESPONSE_MAX };
             let body = Limited::new(response.into_body(), max).collect().await;
             let body = body.map_err(|_| CallError::Broken(LinkError::IdleTimeout))?;
             Ok(body.to_bytes())
@@ -167,6 +168,44 @@ impl Transport {
         let body = pause_tolerant_timeout(limit, Box::pin(call)).await;
         let body = body.unwrap_or(Err(CallError::Broken(LinkError::Timeout)));
         serde_json::from_slice(&body?).map_err(|_| undecodable(url))
+    }
+
+    /// Requests the state of the replicas on `node`. Returns `None` if it is no peer or does not
+    /// respond within `limit`.
+    pub(crate) async fn replicas(
+        &self,
+        node: NodeId,
+        limit: Duration,
+    ) -> Option<Result<NodeReport, CallError>> {
+        let body = self.post_empty(node, REPLICAS, limit).await?;
+        Some(body.and_then(|body| serde_json::from_slice(&body).map_err(|_| undecodable(REPLICAS))))
+    }
+
+    /// Tests with an empty backfill request whether `node` has applied the entry `index`. Returns
+    /// `None` if it does not respond.
+    pub(crate) async fn has_applied(
+        &self,
+        node: NodeId,
+        group: GroupId,
+        index: Index,
+        limit: Duration,
+    ) -> Option<bool> {
+        let path = format!("{}{}?through={}", super::entries::PREFIX, group.0, index.0);
+        match self.post_empty(node, &path, limit).await? {
+            Ok(_) => Some(true),
+            Err(error) => error.status().map(|_| false),
+        }
+    }
+
+    async fn post_empty(
+        &self,
+        node: NodeId,
+        path: &str,
+        limit: Duration,
+    ) -> Option<Result<Bytes, CallError>> {
+        let (url, caller) = (self.dialed_url(node)?, self.caller());
+        let call = caller.call(&url, Some(node), Method::POST, path, Bytes::new(), limit);
+        pause_tolerant_timeout(limit, Box::pin(call)).await
     }
 
     /// As [`Caller::members`].

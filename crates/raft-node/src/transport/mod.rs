@@ -29,6 +29,7 @@ mod metrics;
 mod outbox;
 mod overrides;
 mod peers;
+pub(crate) mod replicas;
 mod respond;
 mod service;
 mod snapshots;
@@ -198,7 +199,13 @@ impl Transport {
 
     /// Returns the HTTP service to mount on the peer listener.
     pub(crate) fn service(&self) -> PeerService {
-        PeerService { shared: self.shared.clone(), members: None, history: None, entries: None }
+        PeerService {
+            shared: self.shared.clone(),
+            members: None,
+            history: None,
+            replicas: None,
+            entries: None,
+        }
     }
 
     pub(crate) fn watermarks(&self) -> &Watermarks {

@@ -58,6 +58,7 @@ pub(crate) const RULES: &[Rule] = &[
     rule("/{account}/{queue}", Known, Known),
     rule(CLUSTER, All(Read), All(Admin)),
     rule(CLUSTER_GROUPS, All(Read), All(Admin)),
+    rule(api::node::SAFE_TO_STOP, All(Read), All(Admin)),
     rule(MEMBERS, All(Read), All(Admin)),
     rule(MEMBER, All(Read), All(Admin)),
     rule(MEMBER_DRAIN, All(Admin), All(Admin)),

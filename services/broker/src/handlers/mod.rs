@@ -19,6 +19,7 @@ pub(crate) mod peers;
 mod queues;
 mod redrives;
 mod request_reply;
+mod safe_to_stop;
 mod snapshot;
 mod sqs;
 mod streams;
@@ -81,6 +82,7 @@ pub(crate) fn public(broker: Arc<Broker>) -> (Router, FastPath) {
         .merge(sqs::router())
         .merge(streams::router(&broker))
         .merge(cluster::router())
+        .merge(safe_to_stop::router())
         .merge(snapshot::router())
         .layer(layer_fn(node_header::middleware));
     // The hot routes. A publish sets the node header itself, from its result.
@@ -110,6 +112,7 @@ pub(crate) fn openapi() -> OpenApi {
     document.merge(sqs::Api::openapi());
     document.merge(streams::Api::openapi());
     document.merge(cluster::Api::openapi());
+    document.merge(chassis::safe_to_stop::openapi());
     document.merge(snapshot::Api::openapi());
     document.info.title = "Quartet broker".to_owned();
     document.info.description = Some(DESCRIPTION.to_owned());

@@ -134,6 +134,12 @@ async fn authorize_route(app: &App, path: &str) -> Result<(), Problem> {
     if path == api::coordinator::SNAPSHOT {
         return Ok(());
     }
+    // Any authenticated client may ask, also while the cluster has no quorum.
+    if path == api::node::SAFE_TO_STOP {
+        let store = coordinator.recent().await;
+        coordinator.user(&store)?;
+        return Ok(());
+    }
     // The local auth state may be stale here, but the handler authorizes the request again.
     if !coordinator.requires_auth() && PER_KEY_ROUTES.contains(&path)
         || PUBLIC_ROUTES.contains(&path)

@@ -40,6 +40,7 @@ mod process;
 mod quorum_loss;
 mod ready;
 mod restore;
+mod safe_to_stop;
 mod server;
 mod services;
 mod stream;

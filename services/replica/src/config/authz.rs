@@ -19,6 +19,7 @@ pub(super) const RULES: &[Rule] = &[
     rule(SLOTS, Known, All(Admin)),
     rule(MOVE_SLOTS, All(Admin), All(Admin)),
     rule(REPLICATION, All(Read), All(Admin)),
+    rule(api::node::SAFE_TO_STOP, All(Read), All(Admin)),
     rule(PROMOTE, All(Admin), All(Admin)),
     rule(DEMOTE, All(Admin), All(Admin)),
     // These two expose values.

@@ -11,6 +11,7 @@ mod openapi;
 mod peer;
 mod problem;
 mod replication;
+mod safe_to_stop;
 mod sharding;
 mod slots;
 mod snapshot;
@@ -38,6 +39,7 @@ pub(crate) fn public(
 ) -> (Router, FastPath) {
     let routes = kv::routes().merge(slots::router());
     let (router, fast_path) = routes.with_state(replica.clone());
+    let router = router.merge(safe_to_stop::router(replica.clone(), draining.clone()));
     (router.merge(group_routes(replica, checker, draining)), fast_path)
 }
 
@@ -48,15 +50,14 @@ fn group_routes(
     draining: CancellationToken,
 ) -> Router {
     let state = (replica.clone(), draining);
-    let route_to_group =
-        axum::middleware::from_fn_with_state(state.clone(), group_param::route_to_group);
+    let route_to_group = axum::middleware::from_fn_with_state(state, group_param::route_to_group);
     Router::new()
         .merge(replication::router())
         .merge(digest::router())
         .merge(snapshot::router())
+        .merge(changes::router())
         .with_state(replica)
         .merge(verify::router().with_state(checker))
-        .merge(changes::router().with_state(state))
         .route_layer(route_to_group)
 }
 
@@ -78,6 +79,7 @@ pub(crate) fn peer(
 pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
     openapi::complete(&mut document);
+    document.merge(chassis::safe_to_stop::openapi());
     document
 }
 

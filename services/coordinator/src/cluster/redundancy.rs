@@ -1,0 +1,54 @@
+//! The redundancy of the cluster: whether it is degraded, and whether it can do without this node.
+
+use chassis::Context;
+use chassis::group_health::{Condition, GroupHealth};
+use chassis::safe_to_stop::{self, MIN_REDUNDANT_MEMBERS, Params};
+use consensus::NodeId;
+use raft_node::{Groups, MemberError, ReplicaMonitor, ReplicaState};
+
+use crate::config::Settings;
+use crate::state_machine::GROUP;
+
+const TITLE: &str = "the coordinator cluster";
+
+/// Publishes the state of the group, and tells peers when they must not count on this node.
+pub(super) fn watch(context: &Context<Settings>, groups: &Groups) {
+    let (health, members) = (context.health.clone(), groups.members(GROUP));
+    let mut monitor = ReplicaMonitor::new(groups.clone());
+    let mut output = GroupHealth::new(&context.metrics, &health);
+    let report = groups.clone().report_impairment(move || safe_to_stop::impairment(&health));
+    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(report));
+    context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(async move {
+        loop {
+            let list = members.list().await.unwrap_or_default();
+            let lacks_voter = list.members.iter().any(|it| !it.is_voter && it.info.is_to_vote);
+            let condition = match monitor.sample().await.get(&GROUP) {
+                Some(ReplicaState::Leaderless) => Some(Condition::Leaderless),
+                Some(ReplicaState::Corrupt) => Some(Condition::Corrupt),
+                Some(ReplicaState::UnderReplicated) => Some(Condition::UnderReplicated),
+                _ => lacks_voter.then_some(Condition::UnderReplicated),
+            };
+            output.publish(Vec::from_iter(condition.map(|it| (it, TITLE.to_owned())))).await;
+        }
+    }));
+}
+
+/// Returns the reasons why this node is not safe to stop.
+pub(crate) async fn reasons_not_to_stop(
+    groups: &Groups,
+    params: Params,
+) -> Result<Vec<String>, MemberError> {
+    let list = groups.members(GROUP).list().await?;
+    let voters = list.members.iter().filter(|it| it.is_voter || it.info.is_to_vote).count();
+    if params.ignore_non_redundant && voters < MIN_REDUNDANT_MEMBERS {
+        return Ok(Vec::new());
+    }
+    let blockers = groups.stop_blockers().await.map_err(|_| MemberError::Stopped)?;
+    let name_of = |node: NodeId| {
+        list.member(node).map_or_else(|| node.to_string(), |it| it.info.name.clone())
+    };
+    Ok(blockers
+        .iter()
+        .map(|it| format!("{TITLE} needs this node: {}", it.reason(&name_of)))
+        .collect())
+}

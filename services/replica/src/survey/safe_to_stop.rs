@@ -1,0 +1,111 @@
+//! Decides from fresh reports whether the group keeps accepting writes without this node.
+
+use std::time::Duration;
+
+use chassis::health::Health;
+use chassis::safe_to_stop::{self, MIN_REDUNDANT_MEMBERS, Params};
+use futures_util::future::join_all;
+use replication::MemberId;
+use tokio_util::sync::CancellationToken;
+
+use super::Survey;
+use crate::config::Failover;
+use crate::peer::report::{Mode, Reply, Report, query};
+
+/// Under load every replica trails the primary, so it has this many rounds to reach the primary's
+/// position of the first one.
+const ROUNDS: u32 = 5;
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+const LAGGING: &str = "is catching up";
+
+impl Survey {
+    /// Includes `health` in the reports until `stop`. It must be released then, because its checks
+    /// hold the survey.
+    pub(crate) async fn report_health(self, health: Health, stop: CancellationToken) {
+        self.state().health = Some(health);
+        stop.cancelled().await;
+        self.state().health = None;
+    }
+
+    /// Adds the fields that the safe-to-stop check of another member needs.
+    pub(super) fn add_condition(&self, report: &mut Report) {
+        let (view, health) = (self.view(), self.state().health.clone());
+        report.impairment = view.failure().or_else(|| safe_to_stop::impairment(&health?));
+        report.durable = Some(view.visible.index);
+    }
+
+    /// Returns the reason why this node is not safe to stop, if there is one.
+    pub(crate) async fn reason_not_to_stop(&self, params: Params) -> Option<String> {
+        let own = self.report();
+        let is_primary = own.primary.as_ref() == Some(&own.node);
+        let by_design = |reason: &str| (!params.ignore_non_redundant).then(|| reason.to_owned());
+        let reason = match own.mode {
+            Mode::Follower => None,
+            _ if own.profile.members.len() < MIN_REDUNDANT_MEMBERS => {
+                by_design("it has fewer than three members")
+            }
+            Mode::StaticPrimary => by_design("a static primary has no successor"),
+            _ if is_primary && self.shared.config.replication.failover == Failover::Manual => {
+                Some("failover is manual; run `quartet replica demote` first".to_owned())
+            }
+            _ => self.check_others(&own).await.err(),
+        };
+        Some(format!("replication group `{}` needs this node: {}", own.group, reason?))
+    }
+
+    /// Fails unless the other members that are healthy and caught up are a majority.
+    async fn check_others(&self, own: &Report) -> Result<(), String> {
+        let members = &self.shared.members;
+        let request = |member: MemberId| async move {
+            (member, query(members, member, RESPONSE_TIMEOUT).await)
+        };
+        let mut replies = join_all(members.all().map(request)).await;
+        let reports = replies.iter().filter_map(|(_, reply)| reply.report()).chain([own]);
+        let primaries = reports.filter(|it| it.primary.as_ref() == Some(&it.node));
+        let primary = primaries.max_by_key(|it| it.epoch).cloned();
+        let mut round = 1;
+        loop {
+            let fault_of = |(member, reply): &(MemberId, Reply)| {
+                Some((*member, fault(reply, primary.as_ref())?))
+            };
+            let faults: Vec<_> = replies.iter().filter_map(fault_of).collect();
+            if members.others() - faults.len() > own.profile.members.len() / 2 {
+                return Ok(());
+            }
+            if round == ROUNDS || faults.iter().all(|(_, fault)| fault != LAGGING) {
+                let named =
+                    faults.iter().map(|(id, fault)| format!("{} {fault}", members.name(*id)));
+                return Err(named.collect::<Vec<_>>().join(", "));
+            }
+            round += 1;
+            tokio::time::sleep(ROUND_INTERVAL).await;
+            let responsive: Vec<_> =
+                replies.extract_if(.., |(_, it)| it.is_response()).map(|(id, _)| id).collect();
+            replies.extend(join_all(responsive.into_iter().map(request)).await);
+        }
+    }
+}
+
+/// Returns the reason why a member does not count.
+fn fault(reply: &Reply, primary: Option<&Report>) -> Option<String> {
+    let report = match reply {
+        Reply::Report(report) => report,
+        Reply::OlderRelease { .. } => return Some("runs a release without reports".to_owned()),
+        Reply::OtherNode { .. } | Reply::Unreachable(_) => {
+            return Some("does not respond".to_owned());
+        }
+    };
+    if let Some(impairment) = &report.impairment {
+        return Some(format!("is unhealthy ({impairment})"));
+    }
+    let Some(primary) = primary.filter(|primary| report.primary == primary.primary) else {
+        return Some("is not connected to a working primary".to_owned());
+    };
+    // Async writes are acknowledged before they commit, so the whole log counts.
+    let last = primary.profile.log.last;
+    let is_behind = report.is_filling
+        || report.profile.log.lacks(last)
+        || report.durable.is_some_and(|durable| durable < last.index);
+    is_behind.then(|| LAGGING.to_owned())
+}
