@@ -344,3 +344,137 @@ tests:
             exp_annotations:
               summary: 2 messages of news cannot be moved to the dead-letter queue
               description: The dead-letter queue is full or unavailable. Raise its capacity or redrive its messages.
+
+  - name: QuartetGroupLeaderless fires only while the condition lasts
+    interval: 1m
+    input_series:
+      - series: raft_groups_leaderless{service="broker",instance="a"}
+        values: 0x1 1x2 0x5
+    alert_rule_test:
+      - { eval_time: 2m30s, alertname: QuartetGroupLeaderless }
+      - eval_time: 4m
+        alertname: QuartetGroupLeaderless
+        exp_alerts:
+          - exp_labels: { severity: page, service: broker }
+            exp_annotations:
+              summary: Raft groups of the broker have no leader
+              description: "These groups accept no writes. `quartet doctor` names them. Start or reconnect a majority of their replicas."
+      - { eval_time: 6m, alertname: QuartetGroupLeaderless }
+
+  - name: QuartetGroupCorrupt fires only while the condition lasts
+    interval: 1m
+    input_series:
+      - series: raft_groups_corrupt{service="broker",instance="a"}
+        values: 0x1 1x2 0x5
+    alert_rule_test:
+      - { eval_time: 2m30s, alertname: QuartetGroupCorrupt }
+      - eval_time: 4m
+        alertname: QuartetGroupCorrupt
+        exp_alerts:
+          - exp_labels: { severity: page, service: broker }
+            exp_annotations:
+              summary: Raft groups of the broker have a corrupt replica
+              description: "`quartet doctor` names them. See docs/operations/corruption.md."
+      - { eval_time: 6m, alertname: QuartetGroupCorrupt }
+
+  - name: QuartetReplicaNoPrimary fires only while the condition lasts
+    interval: 1m
+    input_series:
+      - series: replica_has_primary{service="replica",instance="a"}
+        values: 1x1 0x2 1x5
+    alert_rule_test:
+      - { eval_time: 2m30s, alertname: QuartetReplicaNoPrimary }
+      - eval_time: 4m
+        alertname: QuartetReplicaNoPrimary
+        exp_alerts:
+          - exp_labels: { severity: page, service: replica, instance: a }
+            exp_annotations:
+              summary: The replica node at a has no primary
+              description: "Check GET /readyz on the node. With manual failover, run `quartet replica promote`."
+      - { eval_time: 6m, alertname: QuartetReplicaNoPrimary }
+
+  - name: QuartetNodeStalled fires only while the condition lasts
+    interval: 1m
+    input_series:
+      - series: node_stalled{service="coordinator",instance="a",cause="disk"}
+        values: 0x1 1x2 0x5
+    alert_rule_test:
+      - { eval_time: 2m30s, alertname: QuartetNodeStalled }
+      - eval_time: 4m
+        alertname: QuartetNodeStalled
+        exp_alerts:
+          - exp_labels: { severity: page, service: coordinator, instance: a, cause: disk }
+            exp_annotations:
+              summary: coordinator at a is stalled (disk)
+              description: "GET /readyz on the node has the reason. The node rejoins by itself when the cause ends."
+      - { eval_time: 6m, alertname: QuartetNodeStalled }
+
+  - name: QuartetDamageNotRepaired fires only while the condition lasts
+    interval: 1m
+    input_series:
+      - series: storage_damaged_files{service="broker",instance="a"}
+        values: 0x1 1x11 0x5
+    alert_rule_test:
+      - { eval_time: 11m30s, alertname: QuartetDamageNotRepaired }
+      - eval_time: 13m
+        alertname: QuartetDamageNotRepaired
+        exp_alerts:
+          - exp_labels: { severity: page, service: broker, instance: a }
+            exp_annotations:
+              summary: broker at a cannot repair damaged files
+              description: "GET /readyz?verbose on the node names them. See docs/operations/corruption.md."
+      - { eval_time: 15m, alertname: QuartetDamageNotRepaired }
+
+  - name: QuartetGroupUnderReplicated fires only while the condition lasts
+    interval: 1m
+    input_series:
+      - series: raft_groups_under_replicated{service="broker",instance="a"}
+        values: 0x1 1x11 0x5
+      - series: replica_members_out_of_sync{service="replica",instance="a"}
+        values: 0x1 1x11 0x5
+    alert_rule_test:
+      - { eval_time: 11m30s, alertname: QuartetGroupUnderReplicated }
+      - eval_time: 13m
+        alertname: QuartetGroupUnderReplicated
+        exp_alerts:
+          - exp_labels: { severity: ticket, service: broker }
+            exp_annotations:
+              summary: Groups of the broker service are under-replicated
+              description: "A replica is down or behind, so another failure may stop writes. Run `quartet doctor`, and postpone maintenance."
+          - exp_labels: { severity: ticket, service: replica }
+            exp_annotations:
+              summary: Groups of the replica service are under-replicated
+              description: "A replica is down or behind, so another failure may stop writes. Run `quartet doctor`, and postpone maintenance."
+      - { eval_time: 15m, alertname: QuartetGroupUnderReplicated }
+
+  - name: QuartetJobStalled fires only while the condition lasts
+    interval: 1m
+    input_series:
+      - series: background_jobs_stalled{service="coordinator",instance="a",name="compaction"}
+        values: 0x1 1x6 0x5
+    alert_rule_test:
+      - { eval_time: 6m30s, alertname: QuartetJobStalled }
+      - eval_time: 8m
+        alertname: QuartetJobStalled
+        exp_alerts:
+          - exp_labels: { severity: ticket, service: coordinator, instance: a, name: compaction }
+            exp_annotations:
+              summary: The job compaction at a makes no progress
+              description: "GET /readyz?verbose on the node shows the job's object and its last error."
+      - { eval_time: 10m, alertname: QuartetJobStalled }
+
+  - name: QuartetDamageFound fires for an hour
+    interval: 1m
+    input_series:
+      - series: storage_damage_found_total{service="broker",instance="a"}
+        values: 0x1 1x70
+    alert_rule_test:
+      - { eval_time: 1m30s, alertname: QuartetDamageFound }
+      - eval_time: 3m
+        alertname: QuartetDamageFound
+        exp_alerts:
+          - exp_labels: { severity: ticket, service: broker, instance: a }
+            exp_annotations:
+              summary: broker at a has found damaged files
+              description: "Even if the node has repaired them, its disk may be failing. Check or replace the disk."
+      - { eval_time: 65m, alertname: QuartetDamageFound }

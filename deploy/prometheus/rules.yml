@@ -98,6 +98,72 @@ groups:
           summary: "{{ $labels.instance }} holds {{ $value }} writes that were discarded in a failover"
           description: "These writes had not reached a quorum, as can happen with ack=async or semi. List them with GET /v1/replication/discarded."
 
+  # Several nodes report the same group, so the group rules take the maximum. QuartetNoLeader covers the coordinator.
+  - name: quartet-degraded
+    rules:
+      - alert: QuartetGroupLeaderless
+        expr: max by (service) (raft_groups_leaderless{service!="coordinator"}) > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "Raft groups of the {{ $labels.service }} have no leader"
+          description: "These groups accept no writes. `quartet doctor` names them. Start or reconnect a majority of their replicas."
+
+      - alert: QuartetGroupCorrupt
+        expr: max by (service) (raft_groups_corrupt) > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "Raft groups of the {{ $labels.service }} have a corrupt replica"
+          description: "`quartet doctor` names them. See docs/operations/corruption.md."
+
+      - alert: QuartetReplicaNoPrimary
+        expr: replica_has_primary == 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "The replica node at {{ $labels.instance }} has no primary"
+          description: "Check GET /readyz on the node. With manual failover, run `quartet replica promote`."
+
+      - alert: QuartetNodeStalled
+        expr: node_stalled > 0
+        for: 1m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.service }} at {{ $labels.instance }} is stalled ({{ $labels.cause }})"
+          description: "GET /readyz on the node has the reason. The node rejoins by itself when the cause ends."
+
+      - alert: QuartetDamageNotRepaired
+        expr: storage_damaged_files > 0
+        for: 10m
+        labels: { severity: page }
+        annotations:
+          summary: "{{ $labels.service }} at {{ $labels.instance }} cannot repair damaged files"
+          description: "GET /readyz?verbose on the node names them. See docs/operations/corruption.md."
+
+      - alert: QuartetGroupUnderReplicated
+        expr: max by (service) (raft_groups_under_replicated or replica_members_out_of_sync) > 0
+        for: 10m
+        labels: { severity: ticket }
+        annotations:
+          summary: "Groups of the {{ $labels.service }} service are under-replicated"
+          description: "A replica is down or behind, so another failure may stop writes. Run `quartet doctor`, and postpone maintenance."
+
+      - alert: QuartetJobStalled
+        expr: background_jobs_stalled > 0
+        for: 5m
+        labels: { severity: ticket }
+        annotations:
+          summary: "The job {{ $labels.name }} at {{ $labels.instance }} makes no progress"
+          description: "GET /readyz?verbose on the node shows the job's object and its last error."
+
+      - alert: QuartetDamageFound
+        expr: increase(storage_damage_found_total[1h]) > 0
+        labels: { severity: ticket }
+        annotations:
+          summary: "{{ $labels.service }} at {{ $labels.instance }} has found damaged files"
+          description: "Even if the node has repaired them, its disk may be failing. Check or replace the disk."
+
   # Only the leader of a queue or partition reports its backlog. The rules aggregate over the brokers, so that an alert
   # continues when the leader changes.
   - name: quartet-backlog

@@ -2,6 +2,7 @@
 
 pub(crate) mod conflicts;
 pub(crate) mod gateway;
+mod groups;
 pub(crate) mod nodes;
 pub(crate) mod services;
 

@@ -22,9 +22,12 @@ pub(crate) fn check_nodes(
         .collect();
     let mut findings = Vec::new();
     let mut versions = BTreeSet::new();
+    let mut checks = Vec::new();
     for report in nodes.reports.iter().filter(|it| it.target.endpoint.is_some()) {
         let url = &report.target.url;
         findings.extend(check_readiness(url, &report.readiness, &conflicts));
+        let service = report.target.service;
+        checks.extend(report.readiness.checks.iter().map(|it| (service, url.as_str(), it)));
         if unauthenticated.contains(url) {
             findings.push(Finding::warning(
                 format!("{url} accepts unauthenticated requests"),
@@ -33,6 +36,7 @@ pub(crate) fn check_nodes(
         }
         versions.extend(report.version.as_deref());
     }
+    findings.extend(super::groups::check_groups(&checks));
     if versions.len() > 1 {
         let problem =
             format!("nodes run different versions: {}", Vec::from_iter(versions).join(", "));
@@ -56,20 +60,43 @@ fn check_readiness(node: &str, readiness: &Readiness, conflicts: &[&str]) -> Vec
     let is_listed = |check: &Check| {
         conflicts.iter().any(|it| check.reason.as_ref().is_some_and(|reason| reason.contains(it)))
     };
-    let failed = readiness.checks.iter().filter(|check| !check.ok && !is_listed(check));
+    let failed = readiness
+        .checks
+        .iter()
+        .filter(|check| !check.ok && !is_listed(check) && !check.is_about_groups());
     let finding = |Check { name, reason, notice, .. }: &Check| {
         let problem = format!("{node}, {name}: {}", reason.as_deref().unwrap_or_default());
         if let Some(kind) = conflict_kind(&problem) {
             return Finding::error(problem, kind.remedy());
         }
-        let remedy = "Fix the reported cause; the node's log has details.";
+        let remedy = remedy(name);
         match name.as_str() {
-            "coordinator_watch" => Finding::error(problem, STALE_REMEDY),
+            "coordinator_watch" | "damage" | "jobs" => Finding::error(problem, remedy),
             _ if *notice => Finding::warning(problem, remedy),
             _ => Finding::error(problem, remedy),
         }
     };
     failed.map(finding).collect()
+}
+
+fn remedy(check: &str) -> &'static str {
+    match check {
+        "caught_up" => {
+            "Wait before you stop another broker. cluster.move_mib_per_second limits the rate."
+        }
+        "coordinator_watch" => STALE_REMEDY,
+        "damage" => {
+            "Check the disk. If the damage is not repaired, see docs/operations/corruption.md."
+        }
+        "disk" => "Free space on the disk, or repair it. The node recovers by itself.",
+        "jobs" => {
+            "Fix the reported cause; the job retries by itself. Restart the node if it hangs."
+        }
+        "quorum" => {
+            "Check that a majority of the members runs and can reach this node in both directions."
+        }
+        _ => "Fix the reported cause; the node's log has details.",
+    }
 }
 
 #[cfg(test)]
@@ -80,17 +107,20 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejections_and_stale_gateway_data_are_errors_with_their_own_remedy() {
+    fn rejections_stalled_jobs_and_stale_data_are_errors_with_their_own_remedy() {
         let notice =
             |name, reason| json!({ "name": name, "ok": false, "reason": reason, "notice": true });
         let checks = json!({ "checks": [
             notice("clusters", "broker http://b: conflicting cluster: listed"),
             notice("coordinator_watch", "stale since noon"),
+            notice("groups_corrupt", "reported once for all nodes"),
+            notice("jobs", "compaction hangs"),
             notice("registration", "duplicate node name: gateway-1"),
         ] });
         let readiness = serde_json::from_value(checks).unwrap();
         let expected = [
             Finding::error("g, coordinator_watch: stale since noon", STALE_REMEDY),
+            Finding::error("g, jobs: compaction hangs", remedy("jobs")),
             Finding::error(
                 "g, registration: duplicate node name: gateway-1",
                 RejectionKind::DuplicateName.remedy(),

@@ -96,6 +96,8 @@ pub(crate) struct Metrics {
     lag_entries: Family<Gauge>,
     index: Family<Gauge>,
     epoch: Gauge,
+    has_primary: Gauge,
+    out_of_sync: Gauge,
     unapplied_entries: Gauge,
     fsyncs: Counter,
     log_bytes: Gauge,
@@ -134,6 +136,15 @@ impl Metrics {
                 &["of"],
             ),
             epoch: registry.gauge("replica_epoch", "Current epoch of this node"),
+            has_primary: registry.gauge(
+                "replica_has_primary",
+                "1 if this node is the primary or is connected to it, otherwise 0",
+            ),
+            out_of_sync: registry.gauge(
+                "replica_members_out_of_sync",
+                "Members that are disconnected from this primary or lag by more than \
+                 replication.ready_max_lag_ms",
+            ),
             unapplied_entries: registry.gauge(
                 "replica_unapplied_entries",
                 "Log entries that are durable but not yet applied to the storage engine",
@@ -184,6 +195,15 @@ impl Metrics {
         let is_replica = matches!(view.role_state, RoleState::Replica { .. });
         let own = is_replica.then(|| ([&*replica.shared.node], or_nan(view.lag_ms(now_ms))));
         let followers = replica.replicas(&view, now_ms);
+        let has_primary = matches!(
+            view.role_state,
+            RoleState::Primary { fenced_by: None, .. } | RoleState::Replica { connected: true, .. }
+        );
+        self.has_primary.set_count(has_primary.into());
+        let max_ms = replica.shared.config.replication.ready_max_lag_ms;
+        let out_of_sync =
+            followers.iter().filter(|it| !it.connected || it.lag_ms.is_none_or(|ms| ms > max_ms));
+        self.out_of_sync.set_count(out_of_sync.count() as u64);
         let lag_ms = followers.iter().map(|it| ([it.node.as_str()], or_nan(it.lag_ms)));
         self.lag_ms.set_all(lag_ms.chain(own), Overflow::Max);
         let lag_entries = followers.iter().map(|it| ([it.node.as_str()], or_nan(it.lag_entries)));

@@ -190,7 +190,7 @@ fn degradation(report: &NodeReport, member: Option<&Member<'_>>) -> Option<Strin
 }
 
 fn failed_check(readiness: &Readiness) -> Option<String> {
-    let check = readiness.checks.iter().find(|check| !check.ok)?;
+    let check = readiness.checks.iter().find(|check| !check.ok && !check.is_about_groups())?;
     Some(format!("{}: {}", check.name, check.reason.as_deref().unwrap_or("failed")))
 }
 
