@@ -12,7 +12,7 @@ use api::replica::{Verification, VerifiedNode};
 use chassis::problem::chain;
 use futures_util::future::join_all;
 use replication::divergence::{DigestReport, Finding, assess};
-use replication::{Hash, MemberId, Position};
+use replication::{Hash, Index, MemberId, Position};
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
@@ -23,6 +23,7 @@ use crate::encoding::{from_wire, to_wire};
 use crate::peer::fetch::{FetchRequest, fetch};
 use crate::peer::rpc::{MemberOp, MemberReply, MemberRequest, Members};
 use crate::peer::{PeerConnector, PeerError, hash_at};
+use crate::repair::segments;
 use crate::replica::{ReplicaHandle, Shared};
 use crate::store::engine::Engine;
 use crate::store::engine::generations::{Generations, InstalledSnapshot};
@@ -94,6 +95,17 @@ impl DivergenceChecker {
         let operation = request.operation;
         let (at, count) = match operation {
             MemberOp::Digest { at, count } => (at, count),
+            MemberOp::Entries { from, through } => {
+                // Positions identify entries only within one history.
+                let view = self.replica.view();
+                let last = Index(through).min(view.visible.index);
+                let history = request.sender.and_then(|sender| sender.log.history);
+                if history != view.history() || !(1..=last.0).contains(&from) {
+                    return MemberReply::Entries(Vec::new());
+                }
+                let wal = self.replica.shared.log.wal().clone();
+                return segments::serve(wal, Index(from)..=last).await;
+            }
             MemberOp::Compare => {
                 self.check_requested.notify_one();
                 return MemberReply::Done;
@@ -236,11 +248,11 @@ impl DivergenceChecker {
 
     /// Replaces the local state with a snapshot from one of `sources`.
     async fn repair(&self, sources: &[MemberId], last: &mut LastActions) {
+        self.switch_over(sources).await;
         let now = self.replica.shared.clock.now();
         if last.rebuilt.is_some_and(|at| now < at + REBUILD_INTERVAL) {
             return;
         }
-        self.switch_over(sources).await;
         for source in sources {
             let name = self.members.name(*source);
             match self.rebuild(*source).await {

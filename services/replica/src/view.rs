@@ -256,6 +256,17 @@ impl View {
         }
     }
 
+    /// Returns whether a replica has a stream from its primary, or a primary has streams to a
+    /// majority. A stream closes when either direction is idle.
+    pub(crate) fn is_connected(&self) -> bool {
+        match &self.role_state {
+            RoleState::Primary { replicas, .. } => {
+                replicas.iter().filter(|(_, it)| it.connected).count() >= replicas.len().div_ceil(2)
+            }
+            RoleState::Replica { connected, .. } => *connected,
+        }
+    }
+
     /// Returns the indexes that each replica has acknowledged.
     pub(crate) fn confirmed(&self) -> Vec<Confirmed> {
         let RoleState::Primary { replicas, .. } = &self.role_state else { return Vec::new() };

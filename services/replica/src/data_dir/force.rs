@@ -13,7 +13,7 @@ use std::sync::Arc;
 use chassis::{Context, StartError};
 use replication::{Epoch, Hash, Head, Index, Position};
 
-use super::recovery::{Survivor, open_survivor};
+use super::recovery::{Survivor, open_survivor, reset_durably};
 use super::{
     DataDir, DirectoryError, FENCED_BY, FORCED, PEER_URLS, PREVIOUS_MEMBERS, list, membership,
 };
@@ -165,17 +165,9 @@ fn force(mut dir: DataDir, config: &Settings, now_seconds: u64) -> Result<DataDi
 
 /// Makes the log continue after `position`, durably.
 fn restart_log(log: &Log, position: Position) -> Result<(), StartError> {
-    const FAILED: &str = "cannot reset the WAL for the new history";
     let writes = vec![
         log::reset_after(position.index, consensus::Term(position.epoch.0), false),
         log::hard_state(position.epoch, position.index, true),
     ];
-    let token = log.wal().submit(writes).map_err(|error| StartError::with_source(FAILED, error))?;
-    let mut durable = log.wal().durable();
-    let written = durable.wait_for(|it| it.token >= token || it.failed.is_some());
-    let written = tokio::runtime::Handle::current().block_on(written);
-    match written.map_err(|closed| StartError::with_source(FAILED, closed))?.failed.clone() {
-        Some(error) => Err(StartError::with_source(FAILED, error)),
-        None => Ok(()),
-    }
+    reset_durably(log, writes)
 }

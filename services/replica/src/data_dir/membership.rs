@@ -7,9 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{
-    Contents, DataDir, DirectoryError, FOLLOW, LOG_CREATED, PREVIOUS_MEMBERS, UNVERIFIED, list,
-};
+use super::{Contents, DataDir, DirectoryError, FOLLOW, PREVIOUS_MEMBERS, list};
 use crate::config::{Role, Settings};
 
 /// Names of the configured members and of this node.
@@ -71,7 +69,7 @@ pub(super) fn begin_change(
     }
     // Neither a follower nor a node that ran alone knows what the group has acknowledged.
     if was_follower || (recorded.len() == 1 && config.replication.elects()) {
-        data_dir.set(LOG_CREATED, Some(UNVERIFIED.to_owned()));
+        data_dir.mark_unverified();
     }
     if was_follower || data_dir.is_changing_members() || configured.len() == 1 {
         data_dir.set(PREVIOUS_MEMBERS, None);

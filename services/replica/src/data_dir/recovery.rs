@@ -46,13 +46,16 @@ pub(crate) fn open_survivor(config: &Settings) -> Result<Survivor, StartError> {
 }
 
 /// Opens the WAL and the engine. A corrupt engine is replaced with an empty one if the log is
-/// complete or if this node `can_resync` from another member.
+/// complete or if this node can resync. A WAL that has lost writes opens only if the node
+/// `has_peers`.
 pub(crate) fn open_stores(
     config: &Settings,
-    can_resync: bool,
+    has_peers: bool,
 ) -> Result<(Log, Generations, Store), StartError> {
     let dir = &config.base.data_dir;
-    let opened = Wal::open(Arc::new(RealFileSystem), &dir.join("log"), storage::Config::default());
+    let can_resync = has_peers && config.replication.may_follow();
+    let open = if has_peers { Wal::open_for_repair } else { Wal::open };
+    let opened = open(Arc::new(RealFileSystem), &dir.join("log"), storage::Config::default());
     let (wal, recovery) = opened.map_err(StartError::from_error)?;
     if let Some(torn) = recovery.torn {
         tracing::info!(%torn, "truncated a torn WAL tail; no acknowledged write was lost");
@@ -136,10 +139,20 @@ fn mark_empty(log: &Log, state: GroupState, role: Role) -> Result<GroupState, St
 
 /// Empties the log, continues it after `last`, and marks it as incomplete.
 fn reset(log: &Log, last: Index, epoch: consensus::Term) -> Result<(), StartError> {
-    let reset = log::reset_after(last, epoch, true);
-    let failed = |error| StartError::with_source("cannot reset the WAL", error);
-    log.wal().submit(vec![reset]).map_err(failed)?;
-    Ok(())
+    reset_durably(log, vec![log::reset_after(last, epoch, true)])
+}
+
+/// Submits the writes of a reset, and blocks until the WAL's readers see them.
+pub(super) fn reset_durably(log: &Log, writes: Vec<storage::Write>) -> Result<(), StartError> {
+    const FAILED: &str = "cannot reset the WAL";
+    let token = log.wal().submit(writes).map_err(|error| StartError::with_source(FAILED, error))?;
+    let mut durable = log.wal().durable();
+    let written = durable.wait_for(|it| it.token >= token || it.failed.is_some());
+    let written = tokio::runtime::Handle::current().block_on(written);
+    match written.map_err(|closed| StartError::with_source(FAILED, closed))?.failed.clone() {
+        Some(error) => Err(StartError::with_source(FAILED, error)),
+        None => Ok(()),
+    }
 }
 
 fn empty_group() -> GroupState {

@@ -48,6 +48,8 @@ pub(crate) enum Input {
     /// Another member's snapshot replaces the local state. `log_pin` retains the entries that it
     /// lacks.
     Rebuilt { installed: Box<InstalledSnapshot>, log_pin: LogPin },
+    /// The log is damaged up to this index, and no member has a copy.
+    UnreadableLog { through: Index },
     /// Requests a role change at the end of the iteration.
     Role(RoleChange),
 }

@@ -38,7 +38,7 @@ use crate::log::pins::{LogPin, LogPins};
 use crate::log::tail_cache::TailCache;
 use crate::log::{self, GROUP, Log};
 use crate::store::apply::{
-    ApplyResult, ApplyTask, ApplyThread, BATCH_MAX, DigestHistory, limit_changes,
+    ApplyActivity, ApplyResult, ApplyTask, ApplyThread, BATCH_MAX, DigestHistory, limit_changes,
 };
 use crate::store::disk_space::DiskSpace;
 use crate::store::engine::generations::Generations;
@@ -139,6 +139,10 @@ pub(crate) struct Driver {
 }
 
 impl Driver {
+    pub(crate) fn apply_activity(&self) -> ApplyActivity {
+        self.apply.activity.clone()
+    }
+
     /// Runs until `stop` is cancelled, or until the log or the engine fails.
     pub(crate) async fn run(mut self, stop: CancellationToken) -> Result<()> {
         let mut ticks = tokio::time::interval(maintenance::TICK_INTERVAL);
@@ -236,6 +240,7 @@ impl Driver {
             Input::Rebuilt { installed, log_pin } => {
                 return self.handle_rebuilt(*installed, log_pin);
             }
+            Input::UnreadableLog { through } => return self.compact_unreadable(through),
             Input::Role(change) => self.roles.changes.push(change),
         }
         Ok(())

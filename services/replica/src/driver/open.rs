@@ -49,7 +49,7 @@ pub(crate) fn open(
 ) -> Result<(Driver, DriverHandle), StartError> {
     let is_alone = config.replication.others(&node).is_empty();
     let can_resync = config.replication.may_follow() && !is_alone;
-    let (log, generations, engine) = open_stores(&config, can_resync)?;
+    let (log, generations, engine) = open_stores(&config, !is_alone)?;
     let applied = engine.applied();
     let state = reconcile(&log, &applied, if can_resync { Role::Replica } else { Role::Primary })?;
     let (mut recovered, tail) = replay(&log, &applied, &state)?;
@@ -60,7 +60,16 @@ pub(crate) fn open(
         last_role: last_role(&state.hard_state),
         owned_slots: owned_slots(&engine),
     };
+    let has_lost_writes = log.wal().lost_writes().is_some();
+    if has_lost_writes {
+        dir.mark_unverified();
+    }
     recovered.is_filling |= dir.adopt(&config, &contents)?;
+    // The WAL keeps its own record of the loss until the manifest has one.
+    if has_lost_writes && !dir.is_modified() {
+        let failed = |error| StartError::with_source("cannot record the repair of the WAL", error);
+        log.wal().clear_lost_writes().map_err(failed)?;
+    }
     // In a group, an election or the survey decides whether this node becomes the primary.
     let core = if is_alone && !config.replication.may_follow() {
         Core::Primary(Primary::start(0, recovered, nonce()))

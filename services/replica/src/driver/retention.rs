@@ -105,9 +105,23 @@ impl Driver {
         let (growth, now_ms) = (&self.maintenance.growth, self.time.local_ms());
         let through = growth.compactable(&self.config.store, needed, now_ms);
         let through = through.max(self.compactable_for_space(needed));
-        let Some(through) = through.map(|through| through.min(self.maintenance.persisted)) else {
+        self.compact_through(through.unwrap_or_default().min(self.maintenance.persisted))
+    }
+
+    /// Compacts unreadable entries if an intact engine has them on disk. The caller retries.
+    pub(super) fn compact_unreadable(&mut self, through: Index) -> Result<()> {
+        if self.quarantine.is_some() || self.is_unrecoverable {
             return Ok(());
-        };
+        }
+        if through > self.maintenance.persisted {
+            self.checkpoint(true);
+            return Ok(());
+        }
+        tracing::warn!(%through, "compacting damaged log entries; the stored state has their writes");
+        self.compact_through(through)
+    }
+
+    fn compact_through(&mut self, through: Index) -> Result<()> {
         if through < self.maintenance.first || through == Index::ZERO {
             return Ok(());
         }

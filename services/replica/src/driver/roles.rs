@@ -25,7 +25,7 @@ pub(crate) enum RoleChange {
     Switchover(Switchover),
     /// Become the static primary in an epoch after this one. The reply is false if the caller must retry.
     Appoint { after: Epoch, reply: oneshot::Sender<bool> },
-    /// Stop being the static primary.
+    /// Stop being the primary.
     StepDown,
     /// A member has promised this epoch. A primary of an older epoch steps down.
     Observe(Epoch),

@@ -22,7 +22,6 @@ use replication::{Entry, Index, Position};
 use serde::Deserialize;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
-use tokio_util::sync::CancellationToken;
 
 use super::input::{self, parameter, request_deadline};
 use super::item::text_or_base64;
@@ -47,7 +46,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(5);
 /// Time for which the log stays pinned after the client disconnects.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(super) fn router() -> Router<(ReplicaHandle, CancellationToken)> {
+pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new().route(CHANGES, get(changes))
 }
 
@@ -91,11 +90,11 @@ pub(super) struct ChangesQuery {
             description = "`compacted`: the log does not reach back to this position. Start from \
                            the `snapshot`."),
         (status = 503, body = ProblemDetails,
-            description = "This node did not reach the position before the deadline.")
+            description = "This node is stalled, or did not reach the position before the deadline.")
     )
 )]
 pub(super) async fn changes(
-    State((replica, draining)): State<(ReplicaHandle, CancellationToken)>,
+    State(replica): State<ReplicaHandle>,
     Query(query): Query<ChangesQuery>,
     parts: Parts,
 ) -> Result<Response> {
@@ -105,6 +104,7 @@ pub(super) async fn changes(
     let from =
         last.or(query.from).map(|from| sharding::local_position(&replica, from)).transpose()?;
     let deadline = request_deadline(&replica, &parts);
+    replica.shared.progress.check()?;
     if let Some(expected) = &query.cluster_id {
         check_cluster(&replica, expected)?;
     }
@@ -129,7 +129,7 @@ pub(super) async fn changes(
         skipped_bytes: 0,
         ready: VecDeque::from([checkpoint(start)]),
     };
-    Ok(sse::response(feed.chunks(), &draining))
+    Ok(sse::response(feed.chunks(), &replica.shared.progress.serving()))
 }
 
 /// Checks the identity of the history. A group that is re-created empty reuses its positions.

@@ -119,13 +119,17 @@ pub(super) async fn forward_to(
     node: &str,
     body: Bytes,
 ) -> Result<Response> {
-    let reply = send(call, forward, node, body).await?;
+    send(call, forward, node, body).await.map(to_response)
+}
+
+/// Converts another node's reply to a response.
+pub(super) fn to_response(reply: Reply) -> Response {
     let mut response = Response::new(Body::from(reply.body));
     *response.status_mut() = reply.status;
     for (name, value) in response_headers(&reply.headers) {
         response.headers_mut().insert(name, value.clone());
     }
-    Ok(response)
+    response
 }
 
 /// Forwards a request to `node`.

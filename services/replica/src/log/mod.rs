@@ -5,6 +5,8 @@ pub(crate) mod lag_history;
 pub(crate) mod pins;
 pub(crate) mod tail_cache;
 
+use std::time::Duration;
+
 use replication::{Entry, Epoch, Hash, Head, Index, Position};
 use storage::{FileSystem as _, RealFileSystem, Wal, Write};
 
@@ -14,6 +16,10 @@ use crate::blocking;
 pub(crate) const GROUP: consensus::GroupId = consensus::GroupId(1);
 /// Size of one read when the log is scanned.
 pub(crate) const READ_BYTES: usize = 4 * 1024 * 1024;
+
+/// Interval and number of the polls with which a read waits for the repair of a segment.
+const REPAIR_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const REPAIR_POLLS: u32 = 50;
 
 /// A failure to read log entries.
 #[derive(Debug, thiserror::Error)]
@@ -45,7 +51,9 @@ impl Log {
     /// Reads consecutive entries starting at `from`: at least one, or none if `from` is outside the
     /// log. Blocks on the disk unless the entries are cached.
     pub(crate) fn read(&self, from: Index, max_bytes: usize) -> Result<Vec<Entry>, LogError> {
-        match self.wal.read(GROUP, from, max_bytes) {
+        // A repair may need the calling thread, so this read does not wait for one.
+        let rest = from.max(Index(1))..=Index(u64::MAX - 1);
+        match self.wal.try_read_ranges(GROUP, &[rest], max_bytes) {
             Ok(records) => decode(from, records),
             Err(storage::ReadError::UnknownGroup { .. }) => Ok(Vec::new()),
             Err(error) => Err(error.into()),
@@ -57,7 +65,8 @@ impl Log {
         decode(from, self.wal.cached(GROUP, from, max_bytes)?).ok()
     }
 
-    /// Like [`Self::read`], but on a blocking thread if the disk is needed.
+    /// Like [`Self::read`], but on a blocking thread if the disk is needed. It waits for the repair
+    /// of a damaged entry.
     pub(crate) async fn fetch(
         &self,
         from: Index,
@@ -66,8 +75,20 @@ impl Log {
         if let Some(entries) = self.cached(from, max_bytes).filter(|entries| !entries.is_empty()) {
             return Ok(entries);
         }
-        let log = self.clone();
-        blocking::run(move || log.read(from, max_bytes)).await
+        let read = || {
+            let log = self.clone();
+            blocking::run(move || log.read(from, max_bytes))
+        };
+        if let Ok(entries) = read().await {
+            return Ok(entries);
+        }
+        for _ in 0..REPAIR_POLLS {
+            if self.wal.damaged_segments().is_empty() {
+                break;
+            }
+            tokio::time::sleep(REPAIR_POLL_INTERVAL).await;
+        }
+        read().await
     }
 
     /// Returns the history hash at `index`. `applied` is the engine's head, whose entry may have

@@ -4,6 +4,7 @@ pub(crate) mod connect;
 pub(crate) mod fetch;
 pub(crate) mod install;
 
+mod pause;
 mod process;
 pub(crate) mod report;
 pub(crate) mod rpc;

@@ -1,6 +1,7 @@
 //! Self-descriptions that members exchange. They travel as JSON, and fields are only ever added.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use futures_util::Stream;
 use futures_util::stream::FuturesUnordered;
@@ -8,7 +9,7 @@ use replication::{Epoch, Epochs, Hash, Index, MemberId, Position};
 use serde::{Deserialize, Serialize};
 
 use super::Process;
-use super::rpc::{MemberReply, Members};
+use super::rpc::{MemberReply, Members, REQUEST_TIMEOUT};
 use crate::config::{Replication, Role};
 use crate::view::{View, position_at};
 
@@ -103,6 +104,10 @@ pub(crate) struct Report {
     pub(crate) rejection: Option<String>,
     /// The requester's `peer_url` in this node's configuration.
     pub(crate) requester_url: Option<String>,
+    /// The reason why the group should not rely on the node. 0.1.0 does not send it.
+    pub(crate) impairment: Option<String>,
+    /// The last locally durable entry. 0.1.0 does not send it.
+    pub(crate) durable: Option<Index>,
 }
 
 /// Outcome of a survey request to one member.
@@ -133,8 +138,8 @@ impl Reply {
 }
 
 /// Requests the report of one member.
-pub(crate) async fn query(members: &Members, member: MemberId) -> Reply {
-    match members.request_report(member).await {
+pub(crate) async fn query(members: &Members, member: MemberId, timeout: Duration) -> Reply {
+    match members.request_report(member, timeout).await {
         Ok(MemberReply::Report(report)) => {
             if report.node == members.name(member) && report.group == members.group {
                 Reply::Report(report)
@@ -149,6 +154,7 @@ pub(crate) async fn query(members: &Members, member: MemberId) -> Reply {
 
 /// Requests the reports of all other members concurrently, and yields them as they arrive.
 pub(crate) fn query_all(members: &Members) -> impl Stream<Item = (MemberId, Reply)> + Unpin {
-    let request = move |member| async move { (member, query(members, member).await) };
+    let request =
+        move |member| async move { (member, query(members, member, REQUEST_TIMEOUT).await) };
     members.all().map(request).collect::<FuturesUnordered<_>>()
 }

@@ -17,6 +17,7 @@ use tokio_util::task::TaskTracker;
 
 use super::Process;
 use super::connect::PeerConnector;
+use super::pause::retry_after_pause;
 use super::report::{LogSummary, Profile, Report};
 use crate::config::{Member, Replication};
 use crate::forward::http_client;
@@ -25,7 +26,7 @@ use crate::view::View;
 /// Path on the peer listener.
 pub(crate) const RPC_PATH: &str = "/peer/v1/ask";
 /// Timeout of a request that needs at most one disk write.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of a full scan. It equals the services' default request timeout.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(120);
 
@@ -66,6 +67,8 @@ pub(crate) enum MemberOp {
     Digest { at: Position, count: bool },
     /// Starts a divergence check, because the member's digest differs from the majority's.
     Compare,
+    /// Returns log entries for a repair. Release 0.1.0 rejects it.
+    Entries { from: u64, through: u64 },
 }
 
 impl MemberOp {
@@ -94,6 +97,9 @@ pub(crate) enum MemberReply {
         /// Its log may lack entries that it has acknowledged.
         #[serde(default)]
         filling: bool,
+        /// Its disk is stalled or full, or its state is quarantined.
+        #[serde(default)]
+        impaired: bool,
     },
     /// The member has promised, and its log ends at `last`.
     Promised {
@@ -111,6 +117,8 @@ pub(crate) enum MemberReply {
     Digest { digest: Sum, history: Hash, adds_up: Option<bool> },
     /// The reply to a request with `wants_report`.
     Report(Box<Report>),
+    /// The epoch and the base64 payload of consecutive entries, from the first requested one on.
+    Entries(Vec<(u64, String)>),
 }
 
 /// RPC clients for the other members, indexed by `MemberId`.
@@ -213,10 +221,11 @@ impl Members {
     pub(crate) async fn request_report(
         &self,
         member: MemberId,
+        timeout: Duration,
     ) -> Result<MemberReply, client::Error> {
         let request =
             MemberRequest { wants_report: true, ..self.request(member, MemberOp::Status) };
-        self.send(member, &request, REQUEST_TIMEOUT).await
+        retry_after_pause(|| self.send(member, &request, timeout)).await
     }
 
     /// Notifies all members that this node has become the primary.

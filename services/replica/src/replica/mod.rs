@@ -9,12 +9,14 @@ pub(crate) mod read;
 pub(crate) mod read_limits;
 pub(crate) mod ready;
 mod slots;
+pub(crate) mod stalls;
 pub(crate) mod status;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
+use chassis::progress::Progress;
 use replication::ack::count;
 use replication::slots::GroupTag;
 use replication::{AckLevel, Index, Position};
@@ -73,6 +75,7 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     pub(crate) disk: DiskSpace,
     pub(crate) discarded: Discarded,
+    pub(crate) progress: Progress,
     pub(crate) promotion: Promotion,
     pub(crate) survey: Survey,
     /// Present with `failover = "lease"`.

@@ -2,6 +2,7 @@
 //! apply lag but does not delay acknowledgements.
 
 use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::mpsc::{Receiver, SyncSender, TrySendError, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -104,9 +105,20 @@ impl DigestHistory {
     }
 }
 
+/// The number of the write that the apply thread is executing, or 0. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct ApplyActivity(Arc<AtomicU64>);
+
+impl ApplyActivity {
+    pub(crate) fn current_write(&self) -> Option<u64> {
+        Some(self.0.load(Ordering::Relaxed)).filter(|number| *number != 0)
+    }
+}
+
 /// Handle to the apply thread. Dropping it joins the thread, which releases the engine. Drop the
 /// result receiver first, because the thread may be blocked on it.
 pub(crate) struct ApplyThread {
+    pub(crate) activity: ApplyActivity,
     tasks: Option<SyncSender<ApplyTask>>,
     thread: Option<std::thread::JoinHandle<()>>,
 }
@@ -135,9 +147,11 @@ impl ApplyThread {
         let (persisted, is_corrupt) = (Index::ZERO, false);
         let worker =
             ApplyWorker { engine, digests, results, disk, replay, through, persisted, is_corrupt };
-        let thread =
-            std::thread::Builder::new().name("apply".into()).spawn(move || worker.run(&inbox))?;
-        Ok((Self { tasks: Some(tasks), thread: Some(thread) }, result))
+        let activity = ApplyActivity::default();
+        let reported = activity.clone();
+        let run = move || worker.run(&inbox, &reported);
+        let thread = std::thread::Builder::new().name("apply".into()).spawn(run)?;
+        Ok((Self { activity, tasks: Some(tasks), thread: Some(thread) }, result))
     }
 
     /// Queues a task, or returns it if the queue is full.
@@ -167,8 +181,8 @@ struct ApplyWorker {
 }
 
 impl ApplyWorker {
-    fn run(mut self, inbox: &Receiver<ApplyTask>) {
-        while let Ok(task) = inbox.recv() {
+    fn run(mut self, inbox: &Receiver<ApplyTask>, activity: &ApplyActivity) {
+        for (task, number) in inbox.iter().zip(1..) {
             if let ApplyTask::Switch(engine) | ApplyTask::Rebuilt(engine) = &task {
                 self.digests.reset(&**engine);
                 self.engine = Arc::clone(engine);
@@ -178,7 +192,12 @@ impl ApplyWorker {
                 self.through = if is_behind { self.through } else { at };
                 self.persisted = at;
             }
+            // The duration of a rebuild depends on the size of the log.
+            if !matches!(task, ApplyTask::Rebuilt(_)) {
+                activity.0.store(number, Ordering::Relaxed);
+            }
             let Some(result) = self.perform(&task) else { return };
+            activity.0.store(0, Ordering::Relaxed);
             let failed = matches!(result, ApplyResult::Failed(_));
             if self.results.blocking_send(result).is_err() || failed {
                 return;

@@ -25,6 +25,7 @@ impl Survey {
         let requester = members.find(|member| member.name == request.from);
         report.requester_url = requester.map(|member| member.peer_url.clone());
         report.rejection = rejection;
+        self.add_condition(&mut report);
         Some(MemberReply::Report(Box::new(report)))
     }
 
@@ -68,9 +69,9 @@ impl Survey {
                  with a new one"
             ));
         }
-        // Non-member followers request digests and reports, too.
+        // Non-member followers request digests, entries and reports, too.
         let acts_as_member = match request.operation {
-            MemberOp::Digest { .. } | MemberOp::Compare => false,
+            MemberOp::Digest { .. } | MemberOp::Compare | MemberOp::Entries { .. } => false,
             _ if request.wants_report => {
                 request.sender.as_ref().is_some_and(|sender| sender.members.contains(from))
             }
@@ -127,8 +128,8 @@ impl Survey {
         if self.state().instances.get(&member) == Some(&process.instance) {
             return false;
         }
-        let reply = tokio::time::timeout(PROBE_TIMEOUT, query(&members, member)).await.ok();
-        let found = reply.and_then(|reply| Some(reply.report()?.profile.process.instance));
+        let reply = query(&members, member, PROBE_TIMEOUT).await;
+        let found = reply.report().map(|report| report.profile.process.instance);
         let url = members.peer_url(member);
         let was_rejected = self.state().duplicates.get(&member) == Some(&process.instance);
         let is_duplicate = match found {

@@ -73,7 +73,7 @@ pub(super) enum Objection {
     #[error("this node is configured as the primary but cannot form a majority: {0}")]
     Rejected(String),
     #[error(
-        "this node is configured as the primary, but its data directory is a copy or an \
+        "this node is configured as the primary, but its data directory is a copy, damaged or an \
          incomplete resync and may lack acknowledged writes; it is waiting for {0} to compare \
          logs. Start these members. If they are permanently lost, remove them from \
          replication.members or use --force-new-cluster"

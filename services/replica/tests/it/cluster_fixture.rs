@@ -172,6 +172,14 @@ impl Cluster {
         self.start_node(node, self.config(node), options).await
     }
 
+    /// Starts a node that scrubs its files every second.
+    pub(crate) async fn run_scrubbing(&mut self, node: usize) {
+        let mut options = Options::of::<Config>();
+        let settings = serde_json::json!({ "scrub": { "interval_seconds": 1 } });
+        options.extensions = options.extensions.with_service(&settings);
+        self.start_node(node, self.config(node), options).await.expect("the node starts");
+    }
+
     async fn start_node(
         &mut self,
         node: usize,

@@ -40,17 +40,21 @@ fn newest_journal(state: &Path) -> PathBuf {
     journals.max().expect("a journal")
 }
 
-/// Flips a bit of `value` in an engine table of a stopped node.
-fn corrupt_table(dir: &Path, value: &str) {
+/// Moves the records of a stopped node into tables, and returns their directory.
+pub(crate) fn flush_tables(dir: &Path) -> PathBuf {
     let current = std::fs::read_to_string(dir.join("state/CURRENT")).expect("CURRENT is readable");
     let state = dir.join("state").join(current);
     let database = Database::builder(&state).open().expect("the store is not in use");
     let keyspace =
         database.keyspace("state", KeyspaceCreateOptions::default).expect("the data exists");
     keyspace.rotate_memtable_and_wait().expect("the memtable is flushed");
-    drop((keyspace, database));
+    state.join("keyspaces/1/tables")
+}
+
+/// Flips a bit of `value` in an engine table of a stopped node.
+fn corrupt_table(dir: &Path, value: &str) {
     let mut flipped = false;
-    for table in std::fs::read_dir(state.join("keyspaces/1/tables")).expect("there are tables") {
+    for table in std::fs::read_dir(flush_tables(dir)).expect("there are tables") {
         let table = table.expect("a table").path();
         let mut bytes = std::fs::read(&table).expect("the table is readable");
         if let Some(at) = bytes.windows(value.len()).position(|found| found == value.as_bytes()) {
@@ -218,9 +222,9 @@ async fn quarantined_node_serves_nothing_until_rebuilt_even_after_restart() {
 
 /// The value to corrupt. In a table it is in a different block from everything else that a node
 /// reads.
-const TARGET_VALUE: &str = "a value that is found in a table";
+pub(crate) const TARGET_VALUE: &str = "a value that is found in a table";
 
-async fn write_blocks(url: &str) {
+pub(crate) async fn write_blocks(url: &str) {
     let large = || (0..50_000).map(|_| rand::random_range('!'..='~')).collect::<String>();
     for (key, value) in [("a", large()), ("damaged", TARGET_VALUE.to_owned()), ("e", large())] {
         let put = send(http().put(format!("{url}/v1/kv/{key}")).body(value)).await;

@@ -16,17 +16,17 @@ use crate::support::{http, send, send_expiring, send_unacknowledged};
 const PRIMARY_KEY: &str = "quartet/replication/main/primary";
 
 /// Lease TTL in seconds for tests that wait for a multiple of it.
-const SHORT_TTL: u64 = 2;
+pub(crate) const SHORT_TTL: u64 = 2;
 /// Lease TTL in seconds for tests in which the lease must stay valid while the machine stalls.
 const LONG_TTL: u64 = 8;
 
-async fn start(ttl_seconds: u64) -> (Cluster, FakeEtcd) {
+pub(crate) async fn start(ttl_seconds: u64) -> (Cluster, FakeEtcd) {
     let (mut cluster, etcd) = prepare(ttl_seconds).await;
     cluster.launch().await;
     (cluster, etcd)
 }
 
-async fn prepare(ttl_seconds: u64) -> (Cluster, FakeEtcd) {
+pub(crate) async fn prepare(ttl_seconds: u64) -> (Cluster, FakeEtcd) {
     let etcd = FakeEtcd::start().await;
     let url = etcd.url.clone();
     let cluster = Cluster::prepare(3, move |config| {
@@ -37,7 +37,7 @@ async fn prepare(ttl_seconds: u64) -> (Cluster, FakeEtcd) {
     (cluster.await, etcd)
 }
 
-fn number(name: &str) -> usize {
+pub(crate) fn number(name: &str) -> usize {
     name.trim_start_matches("replica-").parse::<usize>().expect("replica-<number>") - 1
 }
 
@@ -46,7 +46,7 @@ fn name(node: usize) -> String {
 }
 
 /// Returns the name of the node that holds the primary lease.
-fn lease_holder(etcd: &FakeEtcd) -> Option<String> {
+pub(crate) fn lease_holder(etcd: &FakeEtcd) -> Option<String> {
     let value: Value = serde_json::from_str(&etcd.get(PRIMARY_KEY)?).unwrap();
     Some(value["node"].as_str().unwrap().to_owned())
 }
@@ -60,7 +60,7 @@ fn isolate(etcd: &FakeEtcd, node: &str) {
 }
 
 /// Waits for a primary that holds a valid lease, and returns its index.
-async fn primary(cluster: &Cluster, etcd: &FakeEtcd) -> usize {
+pub(crate) async fn primary(cluster: &Cluster, etcd: &FakeEtcd) -> usize {
     eventually("the primary holds the lease", async || {
         let holder = number(&lease_holder(etcd)?);
         let is_running = cluster.nodes[holder].is_some();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use chassis::clock::Clock;
+use chassis::progress::{Cause, Progress};
 use chassis::{Context, StartError};
 use replication::Epoch;
 use tokio::sync::watch;
@@ -20,6 +21,9 @@ use crate::view::{RoleState, View};
 const PROMOTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Rounds to wait for a more up-to-date member to campaign by itself.
 const YIELD_ROUNDS: u32 = 3;
+/// Time for which a primary that lost its majority campaigns only on request. A node that can
+/// dial the members but cannot be dialed would otherwise win again.
+const RESIGNATION_PAUSE: Duration = Duration::from_secs(30);
 
 /// The state of this node, as it concerns the lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,6 +66,11 @@ pub(crate) struct LeaseTask {
     no_primary_since: Option<Instant>,
     /// Rounds in which a more up-to-date member did not campaign.
     yielded_rounds: u32,
+    progress: Progress,
+    /// The time at which this task first observed the current epoch as its primary.
+    primary_since: Option<(Epoch, Instant)>,
+    /// The end of the [`RESIGNATION_PAUSE`].
+    resigned_until: Option<Instant>,
 }
 
 impl LeaseTask {
@@ -102,6 +111,9 @@ impl LeaseTask {
             epoch,
             no_primary_since: None,
             yielded_rounds: 0,
+            progress: context.progress().clone(),
+            primary_since: None,
+            resigned_until: None,
         };
         Ok(Some((task, Lease { state: lease })))
     }
@@ -116,10 +128,15 @@ impl LeaseTask {
         loop {
             let node_state = NodeState::of(&self.view.borrow());
             let (observed, pause) = match node_state {
+                NodeState::Primary if self.has_lost_majority() => self.resign().await,
+                _ if self.progress.is_stalled_by(Cause::Disk) => self.abstain().await,
+                NodeState::NoPrimary if self.resigned_until > Some(self.clock.now()) => {
+                    self.abstain().await
+                }
                 NodeState::Primary => self.lead().await,
                 NodeState::Following => self.follow().await,
                 NodeState::NoPrimary => self.seek().await,
-                NodeState::Halted => (None, self.key.timing.ttl),
+                NodeState::Halted => self.abstain().await,
             };
             self.wait(node_state, observed, pause).await;
         }
@@ -160,6 +177,31 @@ impl LeaseTask {
             RoleState::Primary { replicas, .. } => replicas.iter().any(|(_, it)| !it.connected),
             RoleState::Replica { .. } => false,
         }
+    }
+
+    /// A stall may date from before the election, so a new primary first gets time to connect.
+    fn has_lost_majority(&mut self) -> bool {
+        let (view, now) = (self.view.borrow(), self.clock.now());
+        self.primary_since.take_if(|(epoch, _)| *epoch != view.epoch);
+        let (_, since) = *self.primary_since.get_or_insert((view.epoch, now));
+        !view.is_connected()
+            && now >= since + 2 * self.key.timing.ttl
+            && self.progress.is_stalled_by(Cause::Quorum)
+    }
+
+    /// Steps down, like a Raft leader with CheckQuorum. This also releases a connected minority.
+    async fn resign(&mut self) -> (Option<KeyState>, Duration) {
+        tracing::warn!("primary has no majority; stepping down and releasing the lease");
+        self.promotion.step_down();
+        self.resigned_until = Some(self.clock.now() + RESIGNATION_PAUSE);
+        self.abstain().await
+    }
+
+    /// Leaves the lease to the other members.
+    async fn abstain(&mut self) -> (Option<KeyState>, Duration) {
+        self.release().await;
+        self.no_primary_since = None;
+        (None, self.key.timing.renew_interval())
     }
 
     /// Renews the lease, or takes it once it is free.
@@ -216,6 +258,7 @@ impl LeaseTask {
     }
 
     fn reset_search(&mut self) {
+        self.resigned_until = None;
         self.epoch = self.view.borrow().epoch;
         self.no_primary_since = None;
         self.yielded_rounds = 0;

@@ -7,6 +7,7 @@
 mod candidacy;
 mod election;
 mod epoch_recovery;
+mod handover;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -25,6 +26,7 @@ use crate::view::{RoleState, View};
 
 use candidacy::CampaignState;
 pub(crate) use election::ElectionOutlook;
+pub(crate) use handover::DiskHealth;
 
 type Result<T, E = PromotionError> = std::result::Result<T, E>;
 
@@ -68,6 +70,8 @@ pub(crate) enum PromotionError {
     AlreadyPrimary(String),
     #[error("no other member could take over: {0}")]
     NoSuccessor(String),
+    #[error("this node did not persist the new epoch in time; retry, or promote another member")]
+    SlowDisk,
     #[error("the node is shutting down; retry on another node")]
     Stopped,
 }
@@ -84,6 +88,8 @@ struct MemberStatus {
     runs: bool,
     /// It is connected to a primary.
     follows: bool,
+    /// It could not serve writes as the primary.
+    is_impaired: bool,
 }
 
 /// This node's role in elections. Clones share it.
@@ -101,6 +107,7 @@ pub(crate) struct Promotion {
     /// Counts the elections that this node has won.
     promotions: Counter,
     pending: epoch_recovery::PendingMembers,
+    disk: DiskHealth,
 }
 
 impl Promotion {
@@ -110,6 +117,7 @@ impl Promotion {
         view: watch::Receiver<Arc<View>>,
         clock: Clock,
         promotions: Counter,
+        disk: DiskHealth,
     ) -> Self {
         let announcements = watch::Sender::new(None);
         let pending = epoch_recovery::pending(&members, view.borrow().is_filling);
@@ -124,6 +132,7 @@ impl Promotion {
             announcements,
             promotions,
             pending,
+            disk,
         }
     }
 
@@ -192,7 +201,7 @@ impl Promotion {
             _ => (),
         }
         let mut statuses = self.poll_members().await;
-        statuses.sort_by_key(|status| std::cmp::Reverse(status.last));
+        statuses.sort_by_key(|status| (status.is_impaired, std::cmp::Reverse(status.last)));
         statuses.retain(|status| to.is_none_or(|to| self.members.name(status.member) == to));
         let mut reason = "no candidate responded".to_owned();
         for status in statuses {
@@ -246,7 +255,7 @@ impl Promotion {
             let Ok(Some((member, reply))) = timeout(limit, replies.recv()).await else {
                 return statuses;
             };
-            if let MemberReply::Status { epoch, last, leads, follows, runs, filling: is_filling } =
+            if let MemberReply::Status { epoch, last, leads, follows, runs, filling, impaired } =
                 reply
             {
                 let (epoch, last) = (Epoch(epoch), from_wire(last));
@@ -254,10 +263,11 @@ impl Promotion {
                     member,
                     epoch,
                     last,
-                    is_filling,
+                    is_filling: filling,
                     leads,
                     runs,
                     follows,
+                    is_impaired: impaired,
                 });
             }
         }
@@ -301,7 +311,8 @@ impl Promotion {
         let mut newest = newest.max(self.view.borrow().epoch);
         for _ in 0..ATTEMPTS {
             let epoch = newest.next();
-            let own = match self.promise(epoch).await? {
+            let promised = timeout_at(deadline.into(), self.promise(epoch)).await;
+            let own = match promised.map_err(|_elapsed| PromotionError::SlowDisk)?? {
                 Ok(own) => own,
                 Err(newer) => {
                     newest = newer;
@@ -392,6 +403,19 @@ impl Promotion {
         self.inbox.send(Input::Role(change)).await.map_err(|_| PromotionError::Stopped)
     }
 
+    /// Gives up the primary role, unless the driver is overloaded or has stopped.
+    pub(crate) fn step_down(&self) {
+        let _ = self.inbox.try_send(Input::Role(RoleChange::StepDown));
+    }
+
+    /// Pauses writes until the candidate `to` has all of them.
+    async fn pause_for(&self, to: String, deadline: Instant) -> Result<(), String> {
+        let (reply, done) = oneshot::channel();
+        let change = RoleChange::Switchover(Switchover { to, deadline, reply });
+        self.change(change).await.map_err(|error| error.to_string())?;
+        done.await.map_err(|_| "the candidate did not catch up with the primary in time".to_owned())
+    }
+
     /// Handles an election request from another member.
     pub(crate) async fn handle_request(&self, request: MemberRequest) -> MemberReply {
         let failed = |detail: String| MemberReply::Failed { detail };
@@ -412,7 +436,9 @@ impl Promotion {
                 let leads = matches!(view.role_state, RoleState::Primary { .. });
                 let follows = matches!(view.role_state, RoleState::Replica { connected: true, .. });
                 let (last, filling) = (to_wire(view.visible), view.is_filling);
-                MemberReply::Status { epoch: view.epoch.0, last, leads, follows, runs, filling }
+                let impaired = self.disk.is_impaired() || view.failure().is_some();
+                let epoch = view.epoch.0;
+                MemberReply::Status { epoch, last, leads, follows, runs, filling, impaired }
             }
             MemberOp::Promise { epoch } => match self.promise(Epoch(epoch)).await {
                 Ok(Ok(PromiseReply { last, is_filling })) => {
@@ -422,16 +448,12 @@ impl Promotion {
                 Err(error) => failed(error.to_string()),
             },
             MemberOp::Switchover { wait_ms } => {
-                let (reply, done) = oneshot::channel();
-                let switchover =
-                    Switchover { to: request.from, deadline: deadline(wait_ms), reply };
-                match self.change(RoleChange::Switchover(switchover)).await {
-                    Ok(()) if done.await.is_ok() => MemberReply::Done,
-                    Ok(()) => {
-                        failed("the candidate did not catch up with the primary in time".to_owned())
-                    }
-                    Err(error) => failed(error.to_string()),
-                }
+                let limit = Duration::from_millis(wait_ms);
+                let paused = tokio::select! {
+                    paused = self.pause_for(request.from.clone(), deadline(wait_ms)) => paused,
+                    () = self.disk_blocks_switchover(&request.from, limit) => Ok(()),
+                };
+                paused.map_or_else(failed, |()| MemberReply::Done)
             }
             MemberOp::Lead { wait_ms } => match self.promote(deadline(wait_ms)).await {
                 Ok(_) => MemberReply::Done,
@@ -441,7 +463,7 @@ impl Promotion {
                 self.announcements.send_replace(Some(request.from.into()));
                 MemberReply::Done
             }
-            MemberOp::Digest { .. } | MemberOp::Compare => {
+            MemberOp::Digest { .. } | MemberOp::Compare | MemberOp::Entries { .. } => {
                 failed("the request is not an election request".to_owned())
             }
         }

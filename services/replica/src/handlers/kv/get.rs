@@ -9,11 +9,12 @@ use chassis::problem::Problem;
 use http::{StatusCode, header};
 use replication::command::{Record, Space};
 
+use super::fallback::read_elsewhere;
 use super::response::{count_read, new_response, quoted, set, set_read_headers};
 use super::spans;
 use crate::config::Role;
 use crate::encoding::to_wire;
-use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
+use crate::handlers::forward::{forward_to_primary, is_replica, to_response, with_retries};
 use crate::handlers::input::{self, Call, Key, OwnedParts, ReadQuery};
 use crate::handlers::openapi::{ReadHeaders, ReadProblems};
 use crate::handlers::{Result, sharding};
@@ -97,7 +98,12 @@ async fn get_local(
     let read = span.instrument(replica.get(&Space::User.key(&key.0), freshness, deadline)).await;
     let found = count_read(replica, freshness, read.map_err(Problem::from));
     spans::finish(span, &found);
-    let found = found?;
+    let found = match found {
+        Ok(found) => found,
+        Err(problem) => {
+            return Box::pin(read_elsewhere(call, freshness, problem)).await.map(to_response);
+        }
+    };
     let mut response = match &found.value {
         None => {
             let name = input::encode(&key.0);

@@ -8,12 +8,13 @@ use chassis::extract::{Json, Query};
 use replication::command::Space;
 use serde::Deserialize;
 
+use super::fallback::read_elsewhere;
 use super::merged_list;
 use super::page::read_page;
 use super::response::{SLOTS, set, set_read_headers};
 use crate::forward::Forwarder;
 use crate::handlers::Result;
-use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
+use crate::handlers::forward::{forward_to_primary, is_replica, to_response, with_retries};
 use crate::handlers::input::{self, Call, OwnedParts, ReadQuery, parameter, raw_parameter};
 use crate::handlers::openapi::{PageResponse, ReadHeaders, ReadProblems};
 use crate::replica::ReplicaHandle;
@@ -79,7 +80,12 @@ pub(crate) async fn list(
 }
 
 async fn list_local(call: Call<'_>, range: Range, freshness: Freshness) -> Result<Response> {
-    let (page, found, covered) = read_page(call, range, freshness).await?;
+    let (page, found, covered) = match read_page(call, range, freshness).await {
+        Ok(listed) => listed,
+        Err(problem) => {
+            return Box::pin(read_elsewhere(call, freshness, problem)).await.map(to_response);
+        }
+    };
     let mut response = Json(page).into_response();
     set_read_headers(call.replica, &found, &call.parts.headers, response.headers_mut());
     if let Some(covered) = covered {

@@ -16,6 +16,7 @@ use http::HeaderValue;
 use replication::Position;
 use replication::slots::{Slot, SlotSet};
 
+use super::fallback::read_elsewhere;
 use super::page::read_page;
 use super::response::{SESSION, set, set_read_headers};
 use crate::encoding::{percent_decode, to_wire};
@@ -116,14 +117,22 @@ async fn part(
 ) -> Result<GroupPage> {
     let Call { replica, parts, .. } = call;
     if is_local(replica, groups, group, freshness.is_strong()) {
-        let (page, found, covered) = read_page(call, range.clone(), freshness).await?;
+        let (page, found, covered) = match read_page(call, range.clone(), freshness).await {
+            Ok(listed) => listed,
+            Err(problem) => {
+                return remote_part(&Box::pin(read_elsewhere(call, freshness, problem)).await?);
+            }
+        };
         let session = sharding::session(replica, &parts.headers, found.position);
         let session_tokens = tokens(&session)?;
         let (lag_ms, committed) = (found.lag_ms, found.committed);
         let (covered, found) = (covered.unwrap_or_default(), Some(found));
         return Ok(GroupPage { page, covered, session_tokens, lag_ms, committed, found });
     }
-    let reply = send_to_primary(call, groups, group).await?;
+    remote_part(&send_to_primary(call, groups, group).await?)
+}
+
+fn remote_part(reply: &Reply) -> Result<GroupPage> {
     let page = reply.json().map_err(|error| Problem::internal(&error))?;
     let covered = reply.header(headers::SLOTS).and_then(|slots| slots.parse().ok());
     let session_tokens = tokens(reply.header(headers::SESSION).unwrap_or_default())?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod batch;
 pub(crate) mod delete_prefix;
+mod fallback;
 pub(crate) mod get;
 pub(crate) mod list;
 mod merged_list;

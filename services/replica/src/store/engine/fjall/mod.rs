@@ -21,7 +21,10 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use fjall::config::PartitioningPolicy;
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode, Readable};
+use fjall::{
+    AbstractTree as _, Database, Keyspace, KeyspaceCreateOptions, OwnedWriteBatch, PersistMode,
+    Readable,
+};
 use replication::Position;
 use replication::command::{Record, Space};
 use replication::digest::{Digest, Sum};
@@ -31,7 +34,7 @@ use self::garbage::Garbage;
 use self::reclaim::Compaction;
 use super::{
     Applied, Batch, DecodedEntry, Engine, EngineError, NetChange, Records, Result, Snapshot,
-    io_error, journal, memtables,
+    TableFile, io_error, journal, memtables,
 };
 
 const META: &[u8] = b"m";
@@ -353,6 +356,16 @@ impl Engine for Store {
             self.restart(Compaction::Background)?;
         }
         if is_paused { Ok(()) } else { self.trim_journal() }
+    }
+
+    fn tables(&self) -> Vec<TableFile> {
+        let Ok(opened) = self.writer() else { return Vec::new() };
+        let version = opened.keyspace.tree.current_version();
+        let files = version.iter_tables().map(|table| TableFile {
+            path: table.path.to_path_buf(),
+            checksum: table.checksum().into_u128(),
+        });
+        files.collect()
     }
 
     fn collect_garbage(&self) -> Result<()> {

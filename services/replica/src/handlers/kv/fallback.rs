@@ -1,0 +1,58 @@
+//! Serves a read from another member while the local state is corrupt or being rebuilt.
+
+use api::problem::Code;
+use bytes::Bytes;
+use chassis::problem::Problem;
+use client::http::Reply;
+use tokio::time::timeout_at;
+
+use crate::config::Role;
+use crate::forward::Forwarder;
+use crate::handlers::Result;
+use crate::handlers::forward::send;
+use crate::handlers::input::Call;
+use crate::replica::read::Freshness;
+
+/// Retries a read that has failed here with `problem`. Returns `problem` if it is not a local fault,
+/// or if no other member can serve the read.
+pub(super) async fn read_elsewhere(
+    call: Call<'_>,
+    freshness: Freshness,
+    problem: Problem,
+) -> Result<Reply> {
+    let Call { replica, parts, deadline } = call;
+    let mut members = replica.names();
+    let is_late = replica.shared.clock.now() >= deadline;
+    if problem.code() != Code::Unavailable || members.is_empty() || is_late {
+        return Err(problem);
+    }
+    if freshness.is_strong() || Forwarder::is_forwarded(&parts.headers) {
+        return Err(after_switchover(call).await.unwrap_or(problem));
+    }
+    let primary = replica.primary_name();
+    members.sort_by_key(|member| Some(member) != primary.as_ref());
+    while !members.is_empty() {
+        // A member that hangs must leave time for the others.
+        let now = replica.shared.clock.now();
+        let deadline = now + deadline.saturating_duration_since(now) / members.len() as u32;
+        let member = members.remove(0);
+        match send(Call { deadline, ..call }, &replica.shared.forward, &member, Bytes::new()).await
+        {
+            Err(error) if !matches!(error.code(), Code::KeyNotFound | Code::HistoryLost) => (),
+            result => return result,
+        }
+    }
+    Err(problem)
+}
+
+/// Waits for the switchover with which an elected primary starts its repair. Returns a problem that
+/// makes the first hop retry on the successor.
+async fn after_switchover(Call { replica, deadline, .. }: Call<'_>) -> Option<Problem> {
+    if !replica.shared.promotion.elects() || replica.view().role != Role::Primary {
+        return None;
+    }
+    let mut views = replica.shared.view.clone();
+    let demoted = views.wait_for(|view| view.role == Role::Replica);
+    timeout_at(deadline.into(), demoted).await.ok()?.ok()?;
+    Some(crate::replica::read::ReadError::NoPrimary.into())
+}
