@@ -209,6 +209,7 @@ impl Cluster {
             cluster.until(node, "/v1/cluster", |view| all_up(view, count)).await;
             // This request fails until the broker has caught up with the catalog.
             cluster.until(node, "/v1/cluster/groups", |_| true).await;
+            cluster.request(node, Method::GET, "/readyz/caught_up").send_when_available().await;
         }
         cluster
     }
