@@ -7,6 +7,7 @@
 
 mod admission;
 mod diagnosis;
+mod safe_to_stop;
 mod static_primary;
 mod task;
 
@@ -46,6 +47,7 @@ struct State {
     duplicates: BTreeMap<MemberId, u64>,
     replaces: BTreeSet<String>,
     findings: Findings,
+    health: Option<chassis::health::Health>,
 }
 
 /// Conclusions from the latest round.
@@ -159,6 +161,8 @@ impl Survey {
             objection: state.findings.objection.clone(),
             rejection: None,
             requester_url: None,
+            impairment: None,
+            durable: None,
         }
     }
 }
