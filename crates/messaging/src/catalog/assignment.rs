@@ -65,14 +65,14 @@ pub(crate) fn choose(
 }
 
 /// Returns true if another broker of `beside` is in the zone of `node`.
-pub(crate) fn shares_zone(brokers: &Brokers, beside: &[NodeId], node: NodeId) -> bool {
-    let zone = zone(brokers, node);
-    beside.iter().any(|other| *other != node && self::zone(brokers, *other) == zone)
+fn shares_zone(brokers: &Brokers, beside: &[NodeId], node: NodeId) -> bool {
+    zone_peers(brokers, beside, node) > 0
 }
 
-pub(crate) fn zones(brokers: &Brokers, nodes: &[NodeId]) -> usize {
-    let first = |at: &usize| !shares_zone(brokers, &nodes[..*at], nodes[*at]);
-    (0..nodes.len()).filter(first).count()
+/// Counts the other brokers of `beside` that are in the zone of `node`.
+pub(crate) fn zone_peers(brokers: &Brokers, beside: &[NodeId], node: NodeId) -> usize {
+    let zone = zone(brokers, node);
+    beside.iter().filter(|other| **other != node && self::zone(brokers, **other) == zone).count()
 }
 
 fn zone(brokers: &Brokers, node: NodeId) -> &str {
@@ -116,7 +116,6 @@ mod tests {
         let brokers = brokers(&["a", "a", "a", "b", "c"]);
         let placement = placed(&brokers, 3).unwrap();
         assert_eq!(placement.founders, [NodeId(1), NodeId(4), NodeId(5)]);
-        assert_eq!(zones(&brokers, &placement.founders), 3);
     }
 
     #[test]

@@ -13,7 +13,7 @@
 //!
 //! 1. Move replicas that are corrupt, or on brokers that are draining or down for too long.
 //! 2. Add or remove replicas to match the replication factor.
-//! 3. Spread each group's replicas over zones.
+//! 3. Spread each group's replicas evenly over zones.
 //! 4. Balance replica counts without reducing zone diversity.
 //! 5. Balance leadership.
 //!

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use consensus::{GroupId, NodeId};
 
 use super::{leader_balance, replica_balance};
-use crate::catalog::assignment::{choose, shares_zone, target, zones};
-use crate::catalog::{BrokerEntry, Brokers, Catalog, CatalogCommand, Load, Placement};
+use crate::catalog::assignment::{choose, target, zone_peers};
+use crate::catalog::{BrokerEntry, Brokers, COMEBACK_MS, Catalog, CatalogCommand, Load, Placement};
 use crate::ids::Millis;
 
 /// The concurrency limits and timeouts of the planner.
@@ -58,7 +58,7 @@ pub fn plan(catalog: &Catalog, clock: &PlannerClock, limits: PlanLimits) -> Vec<
     let mut plan = Plan::new(catalog, clock, limits);
     plan.cancel_stuck_moves();
     plan.evacuate();
-    let is_stable = plan.is_stable();
+    let is_stable = plan.is_stable_for(limits.settle_ms);
     if is_stable {
         plan.resize();
         plan.spread_over_zones();
@@ -127,10 +127,16 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns true if no broker came up recently, so missing brokers are unlikely to be starting.
-    fn is_stable(&self) -> bool {
+    fn is_stable_for(&self, duration_ms: u64) -> bool {
         let latest = self.brokers().values().filter(|broker| broker.up).map(|b| b.since_ms).max();
         let latest = latest.unwrap_or(0).max(self.clock.leading_since_ms);
-        latest.saturating_add(self.limits.settle_ms) <= self.clock.now_ms
+        latest.saturating_add(duration_ms) <= self.clock.now_ms
+    }
+
+    /// Returns true if the group lacks replicas while brokers are joining. Moving it off a broker
+    /// would keep it from gaining a replica there for [`COMEBACK_MS`].
+    pub(super) fn is_growing(&self, placement: &Placement) -> bool {
+        placement.replicas.len() < placement.wanted.into() && !self.is_stable_for(COMEBACK_MS)
     }
 
     /// Returns the broker's downtime, limited to this planner's time as leader.
@@ -245,7 +251,7 @@ impl<'a> Plan<'a> {
         }
     }
 
-    /// Chooses the broker for another replica of the group.
+    /// Chooses the broker for another replica of the group, in a zone with the fewest of them.
     fn spare(
         &self,
         group: GroupId,
@@ -254,8 +260,13 @@ impl<'a> Plan<'a> {
     ) -> Option<NodeId> {
         let remaining = placement.nodes().filter(|node| Some(*node) != instead_of);
         let beside: Vec<_> = remaining.collect();
-        let can_host = |node, _: &BrokerEntry| self.can_host(group, placement, node);
-        choose(self.brokers(), &self.load, &beside, can_host)
+        let peers = |node| zone_peers(self.brokers(), &beside, node);
+        let can_host = |node| self.can_host(group, placement, node);
+        let fewest =
+            self.brokers().keys().copied().filter(|node| can_host(*node)).map(peers).min()?;
+        choose(self.brokers(), &self.load, &beside, |node, _| {
+            can_host(node) && peers(node) == fewest
+        })
     }
 
     /// Adds or removes replicas to match the replication factor.
@@ -282,13 +293,13 @@ impl<'a> Plan<'a> {
         let nodes: Vec<_> = placement.nodes().collect();
         nodes.iter().copied().max_by_key(|node| {
             let bad = !self.is_up(placement, *node) || !self.is_in_service(*node);
-            let same_zone = shares_zone(self.brokers(), &nodes, *node);
+            let same_zone = zone_peers(self.brokers(), &nodes, *node);
             let share = self.load.of(*node);
             (bad, same_zone, share.replicas, *node != placement.preferred, *node)
         })
     }
 
-    /// Moves replicas that share a zone to an unused zone.
+    /// Moves replicas from a group's fullest zone to one that has at least two fewer.
     fn spread_over_zones(&mut self) {
         let first = self.brokers().values().next().map(|broker| &broker.announced.zone);
         if self.brokers().values().all(|broker| Some(&broker.announced.zone) == first) {
@@ -299,19 +310,15 @@ impl<'a> Plan<'a> {
                 return;
             }
             let nodes: Vec<_> = placement.nodes().collect();
-            let same_zone = nodes.iter().copied();
-            let same_zone = same_zone.filter(|node| shares_zone(self.brokers(), &nodes, *node));
-            let same_zone = same_zone.max_by_key(|node| (self.load.of(*node).replicas, *node));
-            let Some(remove) = same_zone else { continue };
-            let remaining: Vec<_> = nodes.iter().copied().filter(|node| *node != remove).collect();
-            let free = |node, _: &BrokerEntry| {
-                self.can_host(group, placement, node)
-                    && !shares_zone(self.brokers(), &remaining, node)
-            };
-            let Some(add) = choose(self.brokers(), &self.load, &remaining, free) else { continue };
-            let after = [&remaining[..], &[add]].concat();
-            if zones(self.brokers(), &after) > zones(self.brokers(), &nodes) {
-                self.start_move(group, placement, Some(add), Some(remove));
+            let peers = |node| zone_peers(self.brokers(), &nodes, node);
+            let fullest = nodes
+                .iter()
+                .copied()
+                .max_by_key(|node| (peers(*node), self.load.of(*node).replicas, *node));
+            let Some(remove) = fullest.filter(|node| peers(*node) > 0) else { continue };
+            let add = self.spare(group, placement, Some(remove));
+            if add.is_some_and(|add| peers(add) < peers(remove)) {
+                self.start_move(group, placement, add, Some(remove));
             }
         }
     }

@@ -8,7 +8,7 @@ use consensus::{GroupId, NodeId};
 
 use super::plan::Plan;
 use crate::catalog::Placement;
-use crate::catalog::assignment::zones;
+use crate::catalog::assignment::zone_peers;
 
 /// Plans moves from fuller brokers to emptier ones.
 pub(super) fn balance(plan: &mut Plan<'_>) {
@@ -34,7 +34,7 @@ fn pass(plan: &mut Plan<'_>, brokers_in_service: &[NodeId], helps: impl Fn(u32, 
         if plan.is_full() || !possible {
             return;
         }
-        if plan.is_planned(group) {
+        if plan.is_planned(group) || plan.is_growing(placement) {
             continue;
         }
         let Some((from, to)) = choose_move(plan, brokers_in_service, group, placement, &helps)
@@ -77,11 +77,9 @@ fn choose_move(
         let emptier = plan.load.of(*node).replicas;
         emptier + 2 <= fuller && helps(fuller, emptier) && plan.can_host(group, placement, *node)
     });
-    let zones_now = zones(plan.brokers(), &nodes);
-    let keeps_zones = |to: &NodeId| {
-        let after = nodes.iter().map(|node| if *node == from { *to } else { *node });
-        zones_now <= zones(plan.brokers(), &after.collect::<Vec<_>>())
-    };
+    let remaining: Vec<_> = nodes.iter().copied().filter(|node| *node != from).collect();
+    let peers = |node| zone_peers(plan.brokers(), &remaining, node);
+    let keeps_zones = |to: &NodeId| peers(*to) <= peers(from);
     let to = emptier.filter(keeps_zones).min_by_key(load)?;
     Some((from, to))
 }

@@ -145,6 +145,12 @@ impl Cluster {
             let zones: BTreeSet<_> = nodes.iter().map(|node| node.0 % self.zones).collect();
             let all: BTreeSet<_> = active_brokers.iter().map(|node| node.0 % self.zones).collect();
             prop_assert_eq!(zones.len(), nodes.len().min(all.len()), "{:?}", nodes);
+            let in_zone_of = |node: &NodeId| {
+                nodes.iter().filter(|it| it.0 % self.zones == node.0 % self.zones).count()
+            };
+            let fullest = nodes.iter().map(in_zone_of).max().unwrap();
+            let mut spare = active_brokers.iter().filter(|node| !nodes.contains(node));
+            prop_assert!(spare.all(|node| fullest <= in_zone_of(node) + 1), "{nodes:?}");
         }
         if self.zones == 1 {
             prop_assert!(self.imbalance(|load, node| load.of(node).replicas) <= 1);
@@ -154,6 +160,29 @@ impl Cluster {
         prop_assert_eq!(restored.load(), self.catalog.load());
         Ok(())
     }
+}
+
+#[test]
+fn five_replicas_in_three_zones_leave_no_zone_with_majority() {
+    let mut cluster = Cluster::new(4, 3);
+    cluster.announce(7);
+    cluster.put(0, &[5]);
+    cluster.announce(5);
+    cluster.settle(5).unwrap();
+    let placement = cluster.catalog.groups().values().next().unwrap();
+    assert_eq!(placement.nodes().filter(|node| node.0 % 3 == 1).count(), 2);
+}
+
+#[test]
+fn under_replicated_groups_are_not_rebalanced_while_brokers_join() {
+    let mut cluster = Cluster::new(1, 1);
+    cluster.put(0, &[3; 4]);
+    cluster.announce(2);
+    cluster.now += PlanLimits::default().settle_ms;
+    cluster.round().unwrap();
+    assert_eq!(cluster.moves, 0);
+    cluster.settle(4).unwrap();
+    assert_eq!(cluster.moves, 2);
 }
 
 fn copies() -> impl Strategy<Value = Vec<u8>> {

@@ -1,5 +1,5 @@
 //! The placement planner, which runs on the catalog leader. It marks brokers up or down, plans
-//! replica moves and promotes catalog voters.
+//! replica moves and chooses the catalog's voters.
 //!
 //! Each command is proposed in the term in which its input was observed, and names the state that
 //! it was planned for.
@@ -9,13 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use chassis::jobs::Job;
-use consensus::{NodeId, Status, Term};
-use messaging::catalog::{CATALOG, Catalog, CatalogCommand};
+use consensus::{Change, NodeId, Status, Term};
+use messaging::catalog::{Catalog, CatalogCommand};
 use messaging::ids::Millis;
 use messaging::placement::{PlanLimits, PlannerClock, plan};
-use raft_node::MemberRequest;
+use raft_node::MemberInfo;
 use tokio::time::Instant;
 
+use super::voters::{self, Candidate, Rank};
 use crate::config;
 use crate::error::AdminError;
 use crate::route::Router;
@@ -25,8 +26,6 @@ const TICK_INTERVAL: Duration = Duration::from_millis(500);
 const REPLAN_INTERVAL: Duration = Duration::from_secs(2);
 /// A broker that is unreachable for this long is marked down.
 const DOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// Maximum number of voters in the catalog's Raft group.
-const MAX_VOTERS: usize = 5;
 
 /// Plans the placement of replicas while this broker leads the catalog.
 pub(crate) struct Planner {
@@ -90,12 +89,13 @@ impl Planner {
         }
         let status = catalog.status().await.map_err(|_| crate::error::LogError::Stopped)?;
         let state = self.router.node.local_catalog().await?;
+        // First, while `status` is current.
+        self.update_voters(&state, &status).await;
         self.update_liveness(&state, &status).await?;
         for command in super::lost::cleanup(&state, &status.membership) {
             self.propose(&command).await?;
         }
         self.plan(&state).await?;
-        self.promote_learner(&state, &status).await;
         Ok(())
     }
 
@@ -158,28 +158,61 @@ impl Planner {
         Ok(())
     }
 
-    /// Promotes a caught-up learner while the catalog has too few voters.
-    async fn promote_learner(&self, state: &Catalog, status: &Status) {
-        let members = &status.membership;
-        let up = state.brokers().values().filter(|broker| broker.up).count();
-        let target_voters = up.saturating_sub(1 - up % 2).min(MAX_VOTERS);
-        if members.is_joint() || target_voters <= members.voters.len() {
+    /// Promotes and demotes catalog members in one joint membership change.
+    async fn update_voters(&self, state: &Catalog, status: &Status) {
+        let (members, me) = (&status.membership, self.router.node.id());
+        let is_reachable = |node: &&NodeId| {
+            **node == me || status.peers.iter().any(|peer| peer.node == **node && peer.reachable)
+        };
+        let info = |node: &NodeId| members.info.get(node).cloned().unwrap_or_default();
+        // A voter that rebuilds its replica is promoted again automatically.
+        let is_rebuilding =
+            |node| MemberInfo::decode(&info(node)).is_some_and(|info| info.is_to_vote);
+        if members.is_joint() || members.learners.iter().filter(is_reachable).any(is_rebuilding) {
             return;
         }
-        let is_caught_up = |node: &&NodeId| {
-            let peer = status.peers.iter().find(|peer| peer.node == **node);
-            let is_up = state.brokers().get(*node).is_some_and(|broker| broker.up);
-            is_up && peer.is_some_and(|peer| peer.reachable && status.commit <= peer.matched)
-        };
-        if let Some(node) = members.learners.iter().find(is_caught_up) {
-            let members = self.router.node.groups.members(CATALOG);
-            match members.change(&MemberRequest::Promote { node: *node }).await {
-                Ok(_) => tracing::info!(
-                    broker = self.router.name_of(*node),
-                    "promoted a broker to catalog voter"
-                ),
-                Err(error) => tracing::debug!(%error, "promotion to catalog voter postponed"),
+        let candidates = members.members().into_iter();
+        let candidates = candidates.filter_map(|node| self.candidate(state, status, node));
+        let up = state.brokers().values().filter(|broker| broker.up).count();
+        let voters = voters::choose(candidates.collect(), up);
+        let promoted = voters.iter().filter(|node| !members.is_voter(**node));
+        let mut changes: Vec<_> = promoted.map(|&node| Change::Promote { node }).collect();
+        for &node in members.voters.iter().filter(|node| !voters.contains(node)) {
+            // The zone of a voter is unknown until it has registered.
+            if !members.voters.iter().all(|voter| state.brokers().contains_key(voter)) {
+                return;
             }
+            changes
+                .extend([Change::Remove { node }, Change::AddLearner { node, info: info(&node) }]);
         }
+        if changes.is_empty() || 2 * voters.iter().filter(is_reachable).count() <= voters.len() {
+            return;
+        }
+        let voters: Vec<_> = voters.into_iter().map(|node| self.router.name_of(node)).collect();
+        match self.router.node.catalog.change(status.term, changes).await {
+            Ok(Ok(_)) => tracing::info!(?voters, "changed the catalog voters"),
+            refused => tracing::debug!(?refused, "change of the catalog voters postponed"),
+        }
+    }
+
+    /// Ranks a catalog member. Returns `None` for a learner that must not be promoted.
+    fn candidate<'a>(
+        &self,
+        state: &'a Catalog,
+        status: &Status,
+        node: NodeId,
+    ) -> Option<Candidate<'a>> {
+        let (broker, now) = (state.brokers().get(&node), self.router.node.now_ms());
+        let is_leaving = broker.is_some_and(|broker| {
+            broker.draining || broker.down_for(now) >= Some(self.limits.replace_after_ms)
+        });
+        let rank = match status.membership.is_voter(node) {
+            true if node == self.router.node.id() => Rank::Leader,
+            true if is_leaving => Rank::LeavingVoter,
+            true => Rank::Voter,
+            false if broker?.up && !is_leaving => Rank::Learner,
+            false => return None,
+        };
+        Some(Candidate { node, zone: broker.map_or("", |broker| &broker.announced.zone), rank })
     }
 }
