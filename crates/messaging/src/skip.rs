@@ -1,7 +1,8 @@
 //! The command that moves a group's offsets and ids past those of a lost history.
 //!
 //! A restore and a forced recovery append one [`SkipIds`] to the log of each partition, queue and
-//! stream group, before the group accepts a write. No other cluster writes this command.
+//! stream group, before the group accepts a write. A broker also proposes it for a topic or
+//! stream that reuses the name of a deleted one.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

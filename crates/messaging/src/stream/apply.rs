@@ -255,6 +255,9 @@ impl Streams {
         self.timers.set(path, None);
         let Some(stream) = self.state.streams.remove(path) else { return false };
         self.touched.push(path.clone());
+        if stream.tail.bytes > 0 {
+            self.deleted.insert(path.as_str());
+        }
         self.state.pieces -= stream.pieces.len() as u64;
         for piece in &stream.pieces {
             self.live.remove(*piece.indexes().start(), *piece.indexes().end());

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 /// like the positions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Position {
-    /// Appends before it, plus the numbers that restores and forced recoveries have skipped.
+    /// Appends before it, plus the numbers that its group has skipped.
     pub appends: u64,
     /// Bytes before it, as they are stored.
     pub bytes: u64,

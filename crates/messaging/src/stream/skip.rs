@@ -1,13 +1,35 @@
-//! The gap that a restore or forced recovery leaves in the positions of streams.
+//! The gap that a restore, a forced recovery or a re-created stream leaves in stream positions.
 //!
 //! Only the append number skips. The byte count stays that of the stored content.
 
 use std::sync::Arc;
 
-use super::{Position, Stream, StreamDone, StreamRejection, StreamReply, Streams};
+use consensus::GroupId;
+
+use super::{Position, Stream, StreamDone, StreamPath, StreamRejection, StreamReply, Streams};
+use crate::catalog::Catalog;
+use crate::deleted_names::DeletedNames;
+use crate::ids::Millis;
 use crate::skip::Skip;
 
+/// Re-created streams cause no skip above this append number, which must fit in 16 digits. A group
+/// reaches it after more than a million skips.
+const MAX_FIRST_APPEND: u64 = 9_000_000_000_000_000;
+
 impl Streams {
+    /// Returns true if `group`, whose state this is, must skip ids before it creates a stream at
+    /// `path`, because clients may hold positions of an earlier stream there.
+    #[must_use]
+    pub fn needs_gap(&self, group: GroupId, path: &StreamPath, now: Millis) -> bool {
+        if self.get(path, now).is_some() || self.first_append > MAX_FIRST_APPEND {
+            return false;
+        }
+        let has_expired = self.state.streams.contains_key(path);
+        has_expired
+            || self.deleted.may_contain(path.as_str())
+            || self.first_append == 0 && Catalog::follows_lost_history(group)
+    }
+
     /// Applies an entry that is not a [`StreamCommand`](super::StreamCommand).
     ///
     /// Streams that are created later also start after the gap, because the lost history may have
@@ -25,6 +47,7 @@ impl Streams {
             }
             state.streams.insert(path, stream);
         }
+        self.deleted = DeletedNames::default();
         // No client waits for this reply.
         Ok(StreamDone::Expired(0))
     }
@@ -67,6 +90,24 @@ mod tests {
 
     fn at(appends: u64, bytes: u64) -> Position {
         Position { appends, bytes }
+    }
+
+    #[test]
+    fn deleted_path_needs_gap_until_next_skip_also_after_snapshot() {
+        let needs_gap = |streams: &Streams, path: &str| {
+            streams.needs_gap(GroupId(2), &path.parse().unwrap(), 1)
+        };
+        let delete = StreamCommand::Delete { path: "a".parse().unwrap() };
+        let mut streams = Streams::default();
+        for index in [1, 4] {
+            streams.apply(Index(index), &create("a", false)).unwrap();
+            streams.apply(Index(index + 1), &frame::encode_with(1, &delete, &[])).unwrap();
+            let snapshot = std::mem::take(&mut streams).snapshot()();
+            streams.restore(&snapshot).unwrap();
+            assert!(needs_gap(&streams, "a") && !needs_gap(&streams, "b"));
+            streams.apply(Index(index + 2), &SkipIds::payload(1, 1)).unwrap();
+            assert!(!needs_gap(&streams, "a"));
+        }
     }
 
     #[test]

@@ -4,18 +4,22 @@
 //! next leader completes the work.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use messaging::config::Start;
 use messaging::ids::SubscriptionId;
 use messaging::partition::PartitionCommand;
 use messaging::queue::QueueCommand;
+use messaging::skip::SkipIds;
 use messaging::subscription::Position;
+use raft_node::ProposeError;
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::upgrade;
-use crate::directory::{PartitionHandle, QueueHandle};
+use crate::directory::{InitialGap, PartitionHandle, QueueHandle};
 use crate::error::{LogError, MessageError};
-use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
+use crate::route::{GroupHandle, OnFullDisk, Op, OpContext, OpKind, Router, RunsOn};
 use crate::storage::log;
 use crate::storage::state_machine::{PartitionMachine, QueueMachine};
 
@@ -46,6 +50,7 @@ pub(crate) struct ConfigurePartition {
 impl Op for ConfigurePartition {
     const KIND: OpKind = OpKind::ConfigurePartition;
     const RUNS_ON: RunsOn = RunsOn::Leader;
+    const IDEMPOTENT: bool = true;
     type On = PartitionHandle;
     type Reply = ();
 
@@ -90,6 +95,11 @@ pub(crate) async fn configure_partition(
         (machine.state.version(), versions, machine.state.is_upgraded())
     };
     let (version, applied, is_upgraded) = group.local(query).await?;
+    if version == 0
+        && let Some(gap) = &partition.initial_gap
+    {
+        gap.skipped.get_or_try_init(|| skip_ids(ctx)).await?;
+    }
     if !is_upgraded && !entry.subscriptions.is_empty() {
         upgrade::propose(ctx).await?;
     }
@@ -117,6 +127,28 @@ pub(crate) async fn configure_partition(
     for id in applied.into_keys().filter(is_deleted) {
         ctx.propose(&PartitionCommand::DeleteSubscription { id }, OnFullDisk::Allow).await?;
     }
+    Ok(())
+}
+
+/// Moves a group's offsets past those of a deleted topic or stream, so that an old cursor precedes
+/// every new message. Does nothing while a broker runs the 0.1.0 preview, which lacks the command.
+pub(crate) async fn skip_ids<H: GroupHandle>(ctx: &OpContext<H>) -> Result<(), MessageError> {
+    let payload = SkipIds::payload(ctx.node().now_ms(), ctx.node().time.wall_ms());
+    match ctx.group.propose_freeing(payload).await {
+        Ok(_) | Err(ProposeError::Outdated { .. }) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// Waits until the partition has skipped its initial gap, which a publish must not overtake.
+pub(crate) async fn confirm_gap(
+    router: &Arc<Router>,
+    partition: &Arc<PartitionHandle>,
+    gap: &InitialGap,
+) -> Result<(), MessageError> {
+    // A leader that has the partition also has its topic, so any revision will do.
+    router.run(partition, ConfigurePartition { revision: 0 }).await?;
+    gap.is_confirmed.store(true, Ordering::Relaxed);
     Ok(())
 }
 

@@ -23,8 +23,8 @@ use super::catalog_startup::START_BYTES;
 use crate::admission::BatchAdmission;
 use crate::backup::Sessions;
 use crate::directory::{
-    AnyGroup, Directory, GroupRoute, LocalReplica, PartitionHandle, QueueHandle, ReplicaFault,
-    StreamsHandle, SubscriptionHandle, TopicHandle, WaitQueue,
+    AnyGroup, Directory, GroupRoute, InitialGap, LocalReplica, PartitionHandle, QueueHandle,
+    ReplicaFault, StreamsHandle, SubscriptionHandle, TopicHandle, WaitQueue,
 };
 use crate::error::AdminError;
 use crate::maintenance::{PartitionMaintenance, QueueMaintenance};
@@ -215,7 +215,16 @@ impl Reconciler {
                 let placement = catalog.groups().get(id)?.clone();
                 let route = Arc::new(GroupRoute::new(*id, me, placement));
                 let (topic, returned) = (name.clone(), Arc::default());
-                Some(Arc::new(PartitionHandle { route, topic, number, returned }))
+                let is_reused =
+                    catalog.was_topic_deleted(name) || Catalog::follows_lost_history(*id);
+                Some(Arc::new(PartitionHandle {
+                    route,
+                    topic,
+                    number,
+                    returned,
+                    down_since: None.into(),
+                    initial_gap: is_reused.then(InitialGap::default),
+                }))
             });
             let partition = partition.expect("every partition in the catalog has a placement");
             directory.groups.insert(*id, AnyGroup::Partition(partition.clone()));

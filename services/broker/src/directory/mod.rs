@@ -14,7 +14,8 @@ use imbl::OrdMap;
 use messaging::catalog::{Placement, QueueEntry, StreamsEntry, SubscriptionEntry, Topic};
 use messaging::dispatch::LeasedMessage;
 use messaging::ids::{Epoch, Name, SubscriptionId};
-use tokio::sync::Semaphore;
+use tokio::sync::{OnceCell, Semaphore};
+use tokio::time::Instant;
 
 use crate::admission::BatchAdmission;
 use crate::error::{MessageError, NotFound};
@@ -88,6 +89,19 @@ pub(crate) struct PartitionHandle {
     pub(crate) number: u32,
     /// Undelivered messages that the maintenance task must release.
     pub(crate) returned: Arc<ReturnedDeliveries<DeliveryScope>>,
+    /// The time at which this broker noticed that the partition is down, while it is.
+    pub(crate) down_since: Mutex<Option<Instant>>,
+    /// Present if clients may hold offsets of an earlier topic of the same name.
+    pub(crate) initial_gap: Option<InitialGap>,
+}
+
+/// The progress of a partition that must skip offsets before its first message.
+#[derive(Debug, Default)]
+pub(crate) struct InitialGap {
+    /// Set once this broker has skipped them as the leader.
+    pub(crate) skipped: OnceCell<()>,
+    /// Set once this broker knows that a leader has configured the partition.
+    pub(crate) is_confirmed: AtomicBool,
 }
 
 /// The scope of a lease: the subscription, its generation and the leader's epoch.

@@ -117,6 +117,8 @@ async fn delete(
     request_body = SeekRequest,
     responses(
         (status = 200, body = Sought, description = "The new positions."),
+        (status = 416, description = "`range-not-satisfiable`: the cursor is beyond the end of a \
+            partition."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`")))]
 async fn seek(
     State(broker): State<Arc<Broker>>,

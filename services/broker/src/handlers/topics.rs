@@ -17,6 +17,8 @@ use super::placement::placements;
 use super::{age_seconds, put_status, settings};
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
+use crate::error::MessageError;
+use crate::topics::stats::PartitionStats;
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
@@ -53,6 +55,8 @@ async fn put(
 /// Get a topic
 ///
 /// Returns the settings, partition statistics, subscription names and replica placement.
+/// `partition_stats`, `messages` and `bytes` omit partitions that are down. If all are down, the
+/// request fails.
 #[utoipa::path(get, path = "/v1/topics/{topic}", tag = "topics", params(TopicParam),
     responses(
         (status = 200, body = TopicView, description = "The topic."),
@@ -65,6 +69,8 @@ async fn show(
 }
 
 /// List topics
+///
+/// `partition_stats`, `messages` and `bytes` omit partitions that are down.
 #[utoipa::path(get, path = "/v1/topics", tag = "topics",
     responses(
         (status = 200, body = TopicList, description = "All topics, ordered by name."),
@@ -72,8 +78,13 @@ async fn show(
             description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
 async fn list(State(broker): State<Arc<Broker>>) -> Result<Json<TopicList>, Problem> {
     let mut topics = Vec::new();
-    for topic in broker.node.complete_directory()?.topics.values() {
-        topics.push(describe(&broker, topic).await?);
+    let directory = broker.node.complete_directory()?;
+    // Starts the grace periods of all failed partitions together.
+    for partition in directory.topics.values().flat_map(|topic| &topic.partitions) {
+        broker.router.is_down(partition);
+    }
+    for topic in directory.topics.values() {
+        topics.push(describe(&broker, topic, broker.topics.topic_stats(topic).await)?);
     }
     Ok(Json(TopicList { topics }))
 }
@@ -111,22 +122,30 @@ pub(super) fn command(
 
 pub(super) async fn view(broker: &Broker, topic: &Name) -> Result<TopicView, Problem> {
     let topic = broker.node.directory().topic(topic)?;
-    let mut view = describe(broker, &topic).await?;
+    let mut stats = broker.topics.topic_stats(&topic).await;
+    if stats.iter().all(Result::is_err)
+        && let Some(Err(error)) = stats.pop()
+    {
+        return Err(error.into());
+    }
+    let mut view = describe(broker, &topic, stats)?;
     view.placement = placements(broker, topic.partitions.iter().map(|one| one.route.id)).await?;
     view.oldest_age_seconds = age_seconds(broker, broker.topics.oldest_ms(&topic).await);
     Ok(view)
 }
 
-async fn describe(broker: &Broker, topic: &TopicHandle) -> Result<TopicView, Problem> {
-    let partitions = broker.topics.topic_stats(topic).await?;
-    let stats = (0..).zip(&partitions).map(|(partition, stats)| PartitionView {
-        partition,
-        earliest: stats.earliest,
-        next: stats.next,
-        messages: stats.messages,
-        bytes: stats.bytes,
-    });
-    let partition_stats: Vec<_> = stats.collect();
+fn describe(
+    broker: &Broker,
+    topic: &TopicHandle,
+    stats: Vec<Result<PartitionStats, MessageError>>,
+) -> Result<TopicView, Problem> {
+    let mut partition_stats = Vec::new();
+    for (partition, stats) in (0..).zip(stats) {
+        if !stats.as_ref().is_err_and(MessageError::is_outage) {
+            let PartitionStats { earliest, next, messages, bytes } = stats?;
+            partition_stats.push(PartitionView { partition, earliest, next, messages, bytes });
+        }
+    }
     Ok(TopicView {
         name: topic.name.to_string(),
         partitions: topic.partition_count(),

@@ -120,6 +120,29 @@ impl Router {
         }
     }
 
+    /// Like [`Self::run`], but makes only one attempt per replica, or one on the local replica.
+    pub(crate) async fn try_replicas<O: Op>(
+        self: &Arc<Self>,
+        on: &Arc<O::On>,
+        op: &O,
+        mut recorder: impl Recorder,
+    ) -> Result<O::Reply, MessageError> {
+        let route = on.route();
+        let is_remote = || matches!(route.resolve(), Ok(RouteTarget::Remote));
+        let mut attempt = 0;
+        loop {
+            let outcome = self.try_once(on, op, (), attempt, &mut recorder).await;
+            attempt += 1;
+            match outcome {
+                Err(error)
+                    if error.is_retryable()
+                        && is_remote()
+                        && attempt < route.candidates().len() => {}
+                outcome => return outcome.map_err(|error| error.in_group(|| route.title())),
+            }
+        }
+    }
+
     /// Makes one attempt to execute an operation. `attempt` counts the earlier attempts.
     pub(crate) async fn try_once<S, O: Op<S>>(
         self: &Arc<Self>,
@@ -196,7 +219,7 @@ impl Router {
     }
 
     /// Fails a request for a lost group immediately.
-    fn check_not_lost(&self, placement: &Placement) -> Result<(), LogError> {
+    pub(crate) fn check_not_lost(&self, placement: &Placement) -> Result<(), LogError> {
         if !self.is_lost(placement) {
             return Ok(());
         }

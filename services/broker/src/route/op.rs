@@ -118,6 +118,7 @@ pub(crate) enum OpKind {
     Backup,
     RecoverReplica,
     PauseQuery,
+    PrepareStream,
 }
 
 /// The replica that can execute an operation.

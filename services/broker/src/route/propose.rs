@@ -53,7 +53,7 @@ pub(crate) struct Propose<H> {
 }
 
 impl<H> Propose<H> {
-    fn new(payload: Bytes, reclaims_space: bool) -> Self {
+    pub(crate) fn new(payload: Bytes, reclaims_space: bool) -> Self {
         Self { payload, reclaims_space, on: std::marker::PhantomData }
     }
 }

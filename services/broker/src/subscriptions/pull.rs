@@ -1,7 +1,8 @@
 //! Pull: leases messages of a subscription from the leaders of all its partitions.
 //!
 //! A pull queries the partitions in rotating order. If all are empty, it long-polls them for a
-//! change. That long poll leases nothing, so cancelling it is harmless.
+//! change. That long poll leases nothing, so cancelling it is harmless. Partitions that are down
+//! are skipped, so a pull fails only if none responds.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -29,6 +30,7 @@ use crate::storage::log::{
     record_bytes,
 };
 use crate::storage::state_machine::PartitionMachine;
+use crate::topics::outage::{self, Grace};
 use crate::trace::{self, Destination};
 
 /// A message of a subscription that is leased to a consumer.
@@ -96,7 +98,7 @@ impl MessageSource for SubscriptionSource {
     async fn poll(&mut self) -> Result<PollResult<PulledMessage>, MessageError> {
         let start = self.router.node.clock.now();
         let mut result = PollResult::default();
-        let mut bytes = 0;
+        let (mut bytes, mut skipped) = (0, 0);
         for number in self.subscription.order(self.topic.partition_count()) {
             let remaining = self.options.max - result.messages.len();
             if remaining == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
@@ -107,7 +109,12 @@ impl MessageSource for SubscriptionSource {
                 (self.subscription.entry.id, self.options.ack_timeout_ms);
             let per_group = PerGroup::Many;
             let pull = PullPartition { subscription, max: remaining, ack_timeout_ms, per_group };
-            match self.router.run(partition, pull).await {
+            let may_skip = skipped + 1 < self.topic.partitions.len();
+            let reply = match may_skip {
+                true => self.router.run_unless_down(partition, pull, Grace::Transfer).await,
+                false => self.router.run(partition, pull).await,
+            };
+            match reply {
                 Ok(None) => return Err(self.not_found().into()),
                 Ok(Some(reply)) => {
                     self.seen[number as usize] = reply.seen;
@@ -117,6 +124,7 @@ impl MessageSource for SubscriptionSource {
                         reply.due_in_ms.map(|due| self.router.node.now_ms().saturating_add(due));
                     result.next_due = result.next_due.into_iter().chain(due).min();
                 }
+                Err(error) if may_skip && error.is_outage() => skipped += 1,
                 // The messages of the other partitions are delivered, and the next pull gets the
                 // error.
                 Err(_) if !result.messages.is_empty() => break,
@@ -139,6 +147,7 @@ impl MessageSource for SubscriptionSource {
             let (router, request) =
                 (&self.router, WaitForMessages { seen: *seen, wait_ms: POLL_TIMEOUT_MS });
             Box::pin(async move {
+                outage::recovered(partition).await;
                 if router.run(partition, request).await.is_err() {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }

@@ -10,7 +10,7 @@ use crate::catalog::configure::position;
 use crate::directory::PartitionHandle;
 use crate::error::{LogError, MessageError, NotFound};
 use crate::route::{OnFullDisk, Op, OpContext, OpKind, RunsOn};
-use crate::topics::read::ReadPosition;
+use crate::topics::read::{Locate, ReadPosition};
 
 impl Subscriptions {
     /// Moves a subscription and returns its new position in each partition.
@@ -23,8 +23,15 @@ impl Subscriptions {
         let topic = self.node.directory().topic(topic)?;
         let id = topic.subscription(name)?.entry.id;
         if let ReadPosition::Offsets(offsets) = to {
-            for (number, _) in offsets {
-                topic.partition(*number)?;
+            // A cursor beyond the end is from another history, and would skip the whole backlog.
+            for &(partition, offset) in offsets {
+                let next = self
+                    .router
+                    .run(topic.partition(partition)?, Locate { from: Start::Latest })
+                    .await?;
+                if offset > next {
+                    return Err(MessageError::OffsetOutOfRange { offset, next, partition });
+                }
             }
         }
         let mut positions = Vec::with_capacity(topic.partitions.len());

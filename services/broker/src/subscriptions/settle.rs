@@ -40,23 +40,26 @@ impl Subscriptions {
         let destination = Destination::subscription(&topic.name, &subscription.name);
         let mut span = trace::settle(action.name(), destination, ids.len());
         let (is_recorded, mut lookups) = (span.recorded().is_some(), Vec::new());
-        let settles =
-            topic.partitions.iter().filter_map(|partition| {
-                let is_local =
-                    |ack: &AckId| ack.group == partition.route.id.0 && ack.subscription == id.0;
-                let matching: Vec<(usize, AckId)> = selected(ids, is_local).collect();
-                if matching.is_empty() {
-                    return None;
+        let count = ids.len();
+        let settles = topic.partitions.iter().filter_map(|partition| {
+            let is_local =
+                |ack: &AckId| ack.group == partition.route.id.0 && ack.subscription == id.0;
+            let matching: Vec<(usize, AckId)> = selected(ids, is_local).collect();
+            if matching.is_empty() {
+                return None;
+            }
+            let ids = only_ids(&matching);
+            let op = SettleMessages { subscription: id, ids, action: action.clone() };
+            if is_recorded {
+                lookups.extend(op.links(&self.node, partition));
+            }
+            Some(async move {
+                if matching.len() < count {
+                    self.router.wait_until_up(partition).await?;
                 }
-                let ids = only_ids(&matching);
-                let op = SettleMessages { subscription: id, ids, action: action.clone() };
-                if is_recorded {
-                    lookups.extend(op.links(&self.node, partition));
-                }
-                Some(async move {
-                    Ok::<_, MessageError>((matching, self.router.run(partition, op).await?))
-                })
-            });
+                Ok::<_, MessageError>((matching, self.router.run(partition, op).await?))
+            })
+        });
         // Concurrently, so that all partitions share an fsync.
         let settles = span.instrument(join_all(settles));
         let (links, settled) = span_links::alongside(lookups, settles).await;

@@ -12,6 +12,7 @@ use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
 use crate::storage::log::{self, Locations};
 use crate::storage::state_machine::PartitionMachine;
+use crate::topics::outage::Grace;
 
 /// The statistics of a subscription, in one partition or summed over all.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -59,7 +60,10 @@ impl Subscriptions {
     ) -> Result<SubscriptionStats, MessageError> {
         let id = topic.subscription(name)?.entry.id;
         let query = SubscriptionStatsQuery { id };
-        let queries = topic.partitions.iter().map(|partition| self.router.run(partition, query));
+        let queries = topic
+            .partitions
+            .iter()
+            .map(|partition| self.router.run_unless_down(partition, query, Grace::Failover));
         let mut sum = SubscriptionStats::default();
         for reply in join_all(queries).await {
             sum.add(&reply?.unwrap_or_default());

@@ -22,7 +22,7 @@ impl Topics {
         check_keys(topic, &messages)?;
         let partitions = topic.partition_count();
         let keyless = dedup_key.map_or_else(
-            || topic.peek_next_partition(),
+            || self.first_up(topic, topic.peek_next_partition()),
             |text| partition_for_key(text, partitions),
         );
         check_retention_of(topic, &messages, keyless)?;

@@ -2,6 +2,7 @@
 
 mod dry_run;
 pub(crate) mod fanout;
+pub(crate) mod outage;
 pub(crate) mod publish;
 pub(crate) mod read;
 pub(crate) mod stats;

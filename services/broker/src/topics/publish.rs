@@ -1,5 +1,7 @@
 //! Publish: splits a batch by partition and proposes one command to each.
 
+use std::sync::atomic::Ordering;
+
 use futures_util::future::join_all;
 use messaging::frame::{self, Records};
 use messaging::ids::{Offset, stable_hash};
@@ -11,11 +13,12 @@ use sha2::{Digest as _, Sha256};
 use telemetry::trace::TraceContext;
 
 use super::Topics;
-use crate::directory::TopicHandle;
+use crate::catalog::configure::confirm_gap;
+use crate::directory::{RouteTarget, TopicHandle};
 use crate::encoding::message::{Creator, NewMessage};
-use crate::error::{LogError, MessageError};
-use crate::route::Deduplication;
+use crate::error::{LogError, MessageError, NotFound};
 use crate::route::served_by::ServedBy;
+use crate::route::{Deduplication, OnFullDisk, Propose, ROUTE_TIMEOUT};
 use crate::trace;
 
 /// A batch for one topic.
@@ -47,6 +50,15 @@ pub(crate) struct Appended {
     pub partition: u32,
     pub first: u64,
     pub count: u64,
+}
+
+/// The handling of an append that its partition does not accept.
+#[derive(Clone, Copy, Debug)]
+enum Retry {
+    /// Wait for the partition.
+    Here(Deduplication),
+    /// Fail early, because the caller tries another partition.
+    Elsewhere,
 }
 
 impl Topics {
@@ -90,9 +102,12 @@ impl Topics {
         // A retry must reach the partition that remembers its producer or idempotency key.
         let dedup_key = id.or(idempotency_key.as_deref());
         let keyless = dedup_key.map_or_else(
-            || topic.next_partition(),
+            || self.next_partition(topic),
             |text| partition_for_key(text, topic.partition_count()),
         );
+        let is_unpinned = topic.partitions.len() > 1
+            && dedup_key.is_none()
+            && messages.iter().all(|message| message.key.is_none());
         let parts = split(topic, messages, keyless, creator);
         parts.iter().try_for_each(|part| check_retention(topic, part.records.len()))?;
         if producer.is_some() && parts.len() != 1 {
@@ -121,8 +136,13 @@ impl Topics {
             (partition, frame::encode(now, &command, &records))
         });
         if is_single_partition && let Some((partition, payload)) = payloads.next() {
-            let (appended, repeated) =
-                self.append_to(topic, partition, payload, deduplication, served_by).await?;
+            let (appended, repeated) = match is_unpinned {
+                true => self.append_to_any(topic, partition, payload, served_by).await?,
+                false => {
+                    self.append_to(topic, partition, payload, Retry::Here(deduplication), served_by)
+                        .await?
+                }
+            };
             // The partition no longer remembers the result of an old duplicate.
             let has_result = appended.count > 0;
             return Ok((if has_result { vec![appended] } else { Vec::new() }, repeated));
@@ -130,6 +150,63 @@ impl Topics {
         // Boxed, to keep the future of a publish to one partition small.
         let appends = self.append_to_each(topic, payloads.collect(), deduplication, served_by);
         Ok((Box::pin(appends).await?, None))
+    }
+
+    /// Returns the next partition in round-robin order that is not down, or any if all are.
+    fn next_partition(&self, topic: &TopicHandle) -> u32 {
+        let first = topic.next_partition();
+        let chosen = self.first_up(topic, first);
+        // Skipped partitions use up their turns, so that the others get equal shares.
+        for _ in 0..(chosen + topic.partition_count() - first) % topic.partition_count() {
+            topic.next_partition();
+        }
+        chosen
+    }
+
+    /// Returns the first partition from `first` on that is not down, or `first` if all are.
+    pub(super) fn first_up(&self, topic: &TopicHandle, first: u32) -> u32 {
+        let count = topic.partition_count();
+        let is_up =
+            |number: &u32| count == 1 || !self.router.is_down(&topic.partitions[*number as usize]);
+        (first..count).chain(0..first).find(is_up).unwrap_or(first)
+    }
+
+    /// Appends to `partition`, or to another one if the messages were certainly not stored there.
+    async fn append_to_any(
+        &self,
+        topic: &TopicHandle,
+        mut partition: u32,
+        payload: bytes::Bytes,
+        served_by: &mut ServedBy,
+    ) -> Result<(Appended, Option<u64>), MessageError> {
+        let until = self.node.clock.now() + ROUTE_TIMEOUT;
+        loop {
+            let error = match self
+                .append_to(topic, partition, payload.clone(), Retry::Elsewhere, served_by)
+                .await
+            {
+                Ok(appended) => return Ok(appended),
+                Err(error) => error,
+            };
+            let failed = topic.partition(partition)?;
+            if error.is_outage() || matches!(error, MessageError::Log(LogError::Indeterminate, _)) {
+                self.router.mark_down(failed);
+            }
+            if !error.is_outage() {
+                return Err(error);
+            }
+            if failed.route.deleted.is_cancelled() {
+                return Err(NotFound::Topic(topic.name.clone()).into());
+            }
+            partition = self.next_partition(topic);
+            let (next, now) = (topic.partition(partition)?, self.node.clock.now());
+            // One attempt can take the whole timeout, so a healthy partition gets a second period.
+            let limit = if self.router.is_down(next) { until } else { until + ROUTE_TIMEOUT };
+            if now >= limit || self.node.stop.is_cancelled() {
+                return Err(error);
+            }
+            Box::pin(next.route.wait_for_leader_change()).await;
+        }
     }
 
     /// Appends to several partitions concurrently.
@@ -142,8 +219,18 @@ impl Topics {
     ) -> Result<Vec<Appended>, MessageError> {
         let appends = payloads.into_iter().map(|(partition, payload)| async move {
             let mut served_by = ServedBy::None;
-            let result =
-                self.append_to(topic, partition, payload, deduplication, &mut served_by).await;
+            let append = async {
+                self.router.wait_until_up(topic.partition(partition)?).await?;
+                self.append_to(
+                    topic,
+                    partition,
+                    payload,
+                    Retry::Here(deduplication),
+                    &mut served_by,
+                )
+                .await
+            };
+            let result = append.await;
             (result, served_by)
         });
         let results = join_all(appends).await.into_iter().map(|(result, part_served_by)| {
@@ -167,7 +254,7 @@ impl Topics {
         topic: &TopicHandle,
         partition: u32,
         payload: bytes::Bytes,
-        deduplication: Deduplication,
+        retry: Retry,
         served_by: &mut ServedBy,
     ) -> Result<(Appended, Option<u64>), MessageError> {
         let handle = topic.partition(partition)?;
@@ -176,7 +263,24 @@ impl Topics {
             first: published.first.0,
             count: published.count,
         };
-        match self.router.propose_messages(handle, payload, deduplication, served_by).await? {
+        if let Some(gap) = &handle.initial_gap
+            && !gap.is_confirmed.load(Ordering::Relaxed)
+        {
+            Box::pin(confirm_gap(&self.router, handle, gap)).await?;
+        }
+        let reply = match retry {
+            Retry::Here(deduplication) => {
+                self.router.propose_messages(handle, payload, deduplication, served_by).await
+            }
+            Retry::Elsewhere if matches!(handle.route.resolve(), Ok(RouteTarget::Remote)) => {
+                Box::pin(self.router.try_replicas(handle, &Propose::new(payload, false), served_by))
+                    .await
+            }
+            Retry::Elsewhere => {
+                self.router.propose(handle, payload, OnFullDisk::Reject, served_by).await
+            }
+        };
+        match reply? {
             PartitionReply::Published(published) => Ok((appended(published), None)),
             PartitionReply::Repeated { result, highest } => {
                 let result = result.unwrap_or(Published { first: Offset(0), count: 0 });

@@ -5,6 +5,7 @@ use messaging::ids::Millis;
 use serde::{Deserialize, Serialize};
 
 use super::Topics;
+use super::outage::Grace;
 use crate::directory::{PartitionHandle, TopicHandle};
 use crate::error::MessageError;
 use crate::route::{Op, OpContext, OpKind, RunsOn};
@@ -25,19 +26,19 @@ impl Topics {
     pub(crate) async fn topic_stats(
         &self,
         topic: &TopicHandle,
-    ) -> Result<Vec<PartitionStats>, MessageError> {
-        let queries = topic
-            .partitions
-            .iter()
-            .map(|partition| self.router.run(partition, PartitionStatsQuery));
-        join_all(queries).await.into_iter().collect()
+    ) -> Vec<Result<PartitionStats, MessageError>> {
+        let queries = topic.partitions.iter().map(|partition| {
+            self.router.run_unless_down(partition, PartitionStatsQuery, Grace::Failover)
+        });
+        join_all(queries).await
     }
 
     /// Returns the publish time of a topic's oldest message. Also returns `None` if a partition
     /// fails, because older releases do not support [`OldestMessageQuery`].
     pub(crate) async fn oldest_ms(&self, topic: &TopicHandle) -> Option<Millis> {
-        let queries =
-            topic.partitions.iter().map(|partition| self.router.run(partition, OldestMessageQuery));
+        let queries = topic.partitions.iter().map(|partition| {
+            self.router.run_unless_down(partition, OldestMessageQuery, Grace::Failover)
+        });
         let oldest: Result<Vec<_>, _> = join_all(queries).await.into_iter().collect();
         oldest.ok()?.into_iter().flatten().min()
     }

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use consensus::GroupId;
 use futures_util::stream::{self, BoxStream, SelectAll};
 use futures_util::{StreamExt as _, TryStreamExt as _};
 use messaging::config::Start;
@@ -17,7 +18,7 @@ use super::Topics;
 use crate::directory::Directory;
 use crate::error::{MessageError, NotFound};
 use crate::topics::fanout::{PartitionEvents, TopicSubscriber};
-use crate::topics::read::ReadPosition;
+use crate::topics::read::{ReadMode, ReadPosition};
 
 /// Maximum number of topics per subscriber.
 pub(crate) const MAX_TOPICS: usize = 1_000;
@@ -42,6 +43,8 @@ pub(crate) struct WildcardSubscriber {
     topics: SelectAll<BoxStream<'static, Result<TopicEvents, MessageError>>>,
     /// The positions by topic, as recorded by [`Self::advance`].
     positions: BTreeMap<Name, Positions>,
+    /// The first partition of each topic, which tells it from a successor of the same name.
+    groups: BTreeMap<Name, GroupId>,
     partitions: usize,
 }
 
@@ -64,6 +67,7 @@ impl Topics {
             directory,
             topics: SelectAll::new(),
             positions: BTreeMap::new(),
+            groups: BTreeMap::new(),
             partitions: 0,
         };
         let start_of = |name: &Name| match resumed.map(|resumed| resumed.get(name)) {
@@ -88,7 +92,8 @@ impl WildcardSubscriber {
                         return Err(crate::error::LogError::Stopped.into());
                     }
                     let now = self.directory.borrow_and_update().clone();
-                    self.positions.retain(|name, _| now.topics.contains_key(name));
+                    self.groups.retain(|_, group| now.groups.contains_key(group));
+                    self.positions.retain(|name, _| self.groups.contains_key(name));
                     self.follow(&now, |_| ReadPosition::Start(Start::Earliest)).await?;
                 }
             }
@@ -128,12 +133,21 @@ impl WildcardSubscriber {
         let open = |name: Name| {
             let (source, from) = (source.clone(), start_of(&name));
             async move {
-                let reader = match source.reader(&name, None, &from, 1).await {
+                let reader = match source.reader(&name, None, &from, ReadMode::Live).await {
                     // The topic was re-created, so it is read from its start.
                     Err(
                         MessageError::OffsetOutOfRange { .. }
                         | MessageError::NotFound(NotFound::Partition { .. }),
-                    ) => source.reader(&name, None, &ReadPosition::Start(Start::Earliest), 1).await,
+                    ) => {
+                        source
+                            .reader(
+                                &name,
+                                None,
+                                &ReadPosition::Start(Start::Earliest),
+                                ReadMode::Live,
+                            )
+                            .await
+                    }
                     reader => reader,
                 };
                 reader.map(|it| (name, it))
@@ -147,6 +161,7 @@ impl WildcardSubscriber {
         });
         for (name, reader) in existing.try_collect::<Vec<_>>().await? {
             self.positions.insert(name.clone(), reader.positions().collect());
+            self.groups.insert(name.clone(), reader.topic.partitions[0].route.id);
             self.topics.push(topic_events(name, self.source.subscribe(&reader)?));
         }
         let followed = self.positions.keys().filter_map(|name| directory.topics.get(name));

@@ -9,6 +9,13 @@ use crate::catalog::{Catalog, ChangedItem, MAX_FORGOTTEN, Placement};
 const ID_GAP: u64 = 1_000_000;
 
 impl Catalog {
+    /// Returns true if `group` may have been created after a restore or forced recovery. The lost
+    /// history may then have had a resource of the same name.
+    #[must_use]
+    pub const fn follows_lost_history(group: GroupId) -> bool {
+        group.0 > ID_GAP
+    }
+
     /// Removes every broker but `survivor`. This is not a command: the caller stores the result as
     /// a snapshot.
     ///

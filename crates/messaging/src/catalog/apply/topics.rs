@@ -79,6 +79,7 @@ impl Catalog {
             return Err(CatalogRejection::NoTopic(name));
         };
         topic.partitions.iter().for_each(|group| self.delete_group(*group));
+        self.deleted_topics.insert(name.as_str());
         self.touch(ChangedItem::Topic(name));
         Ok(Changed::Deleted)
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::StreamExt as _;
 use futures_util::stream::{self, BoxStream, SelectAll};
+use messaging::config::Start;
 use tokio::sync::watch;
 
 use super::Fanout;
@@ -14,7 +15,7 @@ use super::tail::{Tail, TailRead};
 use crate::directory::{Directory, PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::storage::log::record_bytes;
-use crate::topics::read::{ReadMessage, ReadPage, Reader};
+use crate::topics::read::{Locate, ReadMessage, ReadPage, Reader};
 
 /// Maximum number of messages in a page that a lagging subscriber reads from the log.
 const PAGE_MESSAGES: usize = 100;
@@ -32,6 +33,11 @@ pub(crate) struct PartitionEvents {
 }
 
 impl PartitionEvents {
+    /// Returns the partition's start offset if this update has no events and only reports that.
+    pub(crate) fn resolved_start(&self) -> Option<u64> {
+        self.batch.range_from(0).is_empty().then(|| self.batch.end())
+    }
+
     /// Limits the range to `limit` messages, if there is a limit.
     pub(crate) fn truncate(&mut self, limit: Option<u32>) {
         let limit = limit.map_or(usize::MAX, |limit| limit as usize);
@@ -59,7 +65,9 @@ impl TopicSubscriber {
         let mut updates = SelectAll::new();
         for (number, offset) in reader.positions() {
             let partition = reader.topic.partition(number)?;
-            updates.push(PartitionSubscriber::new(fanout, partition, offset).into_stream());
+            let mut subscriber = PartitionSubscriber::new(fanout, partition, offset);
+            subscriber.deferred = reader.deferred(number);
+            updates.push(subscriber.into_stream());
         }
         if reader.includes_new_partitions {
             let directory = fanout.router.node.directory.subscribe();
@@ -117,13 +125,15 @@ struct PartitionSubscriber {
     offset: u64,
     /// Messages to request with the next page, estimated from the sizes in the last one.
     page_len: usize,
+    /// The start that is still to be resolved, because the partition was down.
+    deferred: Option<Start>,
 }
 
 impl PartitionSubscriber {
     fn new(fanout: &Arc<Fanout>, partition: &Arc<PartitionHandle>, offset: u64) -> Self {
         let (tail, changes) = fanout.tail(partition);
         let (fanout, partition) = (fanout.clone(), partition.clone());
-        Self { fanout, partition, tail, changes, offset, page_len: 1 }
+        Self { fanout, partition, tail, changes, offset, page_len: 1, deferred: None }
     }
 
     fn into_stream(self) -> BoxStream<'static, Result<SubscriberUpdate, MessageError>> {
@@ -138,6 +148,11 @@ impl PartitionSubscriber {
     }
 
     async fn next(&mut self) -> Result<PartitionEvents, MessageError> {
+        if let Some(start) = self.deferred.take() {
+            self.offset = Box::pin(self.resolve(start)).await?;
+            let batch = EventBatch::new(Vec::new(), self.offset, |_| String::new());
+            return Ok(self.events(Arc::new(batch), 0..0));
+        }
         loop {
             // Marked before the read, so that no later change is missed.
             self.changes.mark_unchanged();
@@ -166,6 +181,18 @@ impl PartitionSubscriber {
                 TailRead::Stopped => return Err(LogError::Stopped.into()),
             }
         }
+    }
+
+    /// Waits for the partition, and returns the offset of `start`.
+    async fn resolve(&self, start: Start) -> Result<u64, MessageError> {
+        let locate =
+            |from| self.fanout.router.run_until_available(&self.partition, Locate { from });
+        let Start::Offset(offset) = start else { return locate(start).await };
+        let (next, partition) = (locate(Start::Latest).await?, self.partition.number);
+        if offset > next {
+            return Err(MessageError::OffsetOutOfRange { offset, next, partition });
+        }
+        Ok(offset)
     }
 
     fn events(&self, batch: Arc<EventBatch>, range: Range<usize>) -> PartitionEvents {

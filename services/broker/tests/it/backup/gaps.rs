@@ -4,6 +4,7 @@ use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
 use super::{download, payloads, start_restored};
+use crate::recreated;
 use crate::server::{Broker, data, read};
 use crate::sse::subscribe;
 use crate::webhook_receiver::{Endpoint, OK};
@@ -96,6 +97,18 @@ async fn reader_with_offset_from_lost_history_gets_every_new_message() {
         restored.stop().await;
         lost = new;
     }
+}
+
+#[tokio::test]
+async fn position_in_topic_or_stream_that_backup_lacks_reads_successor_from_start() {
+    let broker = Broker::start().await;
+    let backup = download(&broker).await;
+    let lost = recreated::create(&broker).await;
+    broker.stop().await;
+    let restored = start_restored(&backup).await;
+    recreated::create(&restored).await;
+    recreated::assert_restarts(&restored, lost).await;
+    restored.stop().await;
 }
 
 /// Restores a backup that has `a`, a gap and `b`, and checks the state across both gaps.
