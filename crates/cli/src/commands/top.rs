@@ -87,9 +87,13 @@ impl Sample {
             let (name, stats) = (&queue.name, &queue.stats);
             [(format!("in/{name}"), stats.sent), (format!("out/{name}"), stats.acked)]
         });
-        let topics = self.topics.iter().flat_map(|list| &list.topics).map(|topic| {
-            let published = topic.partition_stats.iter().map(|partition| partition.next).sum();
-            (format!("topic/{}", topic.name), published)
+        let topics = self.topics.iter().flat_map(|list| &list.topics);
+        let topics =
+            topics.filter(|topic| topic.partition_stats.len() >= topic.partitions as usize);
+        let topics = topics.map(|topic| {
+            let published: u64 = topic.partition_stats.iter().map(|partition| partition.next).sum();
+            // Offsets can be near 2^51, and the sum must stay exact as an `f64`.
+            (format!("topic/{}", topic.name), published % (1 << 52))
         });
         endpoints.chain(queues).chain(topics).map(|(key, count)| (key, count as f64)).collect()
     }
@@ -151,11 +155,15 @@ impl Sample {
 }
 
 /// Returns the per-second rate of each counter. Omits a counter that decreased, because it was
-/// reset.
+/// reset, or that jumped, because its topic skipped offsets.
 fn rates(before: &Sample, now: &Sample) -> Counts {
+    const MAX_INCREASE: f64 = 4e9;
     let (previous, seconds) = (before.counts(), (now.at - before.at).as_secs_f64());
     let rates = now.counts().into_iter().filter_map(|(key, count)| {
-        let before = previous.get(&key).copied().filter(|before| *before <= count)?;
+        let before = previous
+            .get(&key)
+            .copied()
+            .filter(|before| (0.0..MAX_INCREASE).contains(&(count - before)))?;
         Some((key, (count - before) / seconds))
     });
     rates.collect()

@@ -177,6 +177,7 @@ async fn list(session: &Session, request: Request<TopicList>) -> anyhow::Result<
         .column("BYTES", |topic| topic.bytes)
         .column("SUBSCRIPTIONS", |topic| topic.subscriptions.join(", "))
         .print();
+    list.topics.iter().for_each(note_partitions_down);
     Ok(())
 }
 
@@ -195,7 +196,15 @@ fn show(session: &Session, response: &Response<TopicView>) -> anyhow::Result<()>
         .column("BYTES", |stats| stats.bytes)
         .print();
     print_placement(&topic.placement);
+    note_partitions_down(&topic);
     Ok(())
+}
+
+fn note_partitions_down(topic: &TopicView) {
+    let (name, up, all) = (&topic.name, topic.partition_stats.len(), topic.partitions as usize);
+    if up < all {
+        crate::output::note!("topic {name}: counted {up} of {all} partitions; the others are down");
+    }
 }
 
 async fn publish(session: &Session, request: Request<Vec<Appended>>) -> anyhow::Result<()> {

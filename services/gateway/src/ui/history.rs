@@ -11,6 +11,8 @@ const RETENTION: Duration = Duration::from_mins(10);
 const MIN_SAMPLE_INTERVAL: Duration = Duration::from_millis(900);
 /// The window over which a rate is averaged.
 const RATE_WINDOW_SECONDS: f64 = 10.0;
+/// A larger increase between two samples is a gap in the offsets of a topic.
+const MAX_INCREASE: f64 = 4e9;
 /// Maximum number of series. Exceeding it clears the history.
 const MAX_SERIES: usize = 4_096;
 
@@ -67,13 +69,17 @@ impl Series {
         self.intervals(counter).map(|it| (it.to, it.increase / (it.to - it.from))).collect()
     }
 
-    /// Omits intervals in which the counter decreased. An object was deleted or a node lagged, so
-    /// the real increase is unknown.
+    /// Omits intervals in which the counter decreased or jumped. An object was deleted or created,
+    /// or a node lagged, so the real increase is unknown.
     fn intervals(&self, counter: usize) -> impl Iterator<Item = Interval> {
         self.0.windows(2).filter_map(move |pair| {
             let [(from, before), (to, after)] = pair else { return None };
             let increase = after[counter] - before[counter];
-            (increase >= 0.0 && to > from).then_some(Interval { from: *from, to: *to, increase })
+            ((0.0..MAX_INCREASE).contains(&increase) && to > from).then_some(Interval {
+                from: *from,
+                to: *to,
+                increase,
+            })
         })
     }
 }
@@ -102,6 +108,7 @@ mod tests {
         let series = record(104, 330.0);
         assert_eq!(series.rate(0), Some(20.0));
         assert_eq!(series.rates(0).len(), 3);
+        assert_eq!(record(106, 1.8e15).rate(0), Some(20.0), "a gap in the offsets does not count");
         assert_eq!(record(3_000, 40.0).values(0).len(), 1, "old samples expire");
     }
 

@@ -208,11 +208,20 @@ fn page_of(name: &str) -> String {
     format!("/ui/topics/{}", encode(name))
 }
 
+/// Sums the next offsets of all partitions. Offsets can be near 2^51, so the sum wraps at 2^52 to
+/// stay exact as an `f64`.
+pub(super) fn offset_sum(topics: &[TopicView]) -> u64 {
+    let partitions = topics.iter().flat_map(|topic| &topic.partition_stats);
+    partitions.map(|partition| partition.next).fold(0, u64::wrapping_add) % (1 << 52)
+}
+
 impl Dashboard {
     /// Samples the total number of messages published to a topic.
     fn topic_series(&self, topic: &TopicView) -> Series {
-        let next: u64 = topic.partition_stats.iter().map(|partition| partition.next).sum();
-        let name = format!("topic/{}/{}", topic.name, topic.created_at);
+        let next = offset_sum(std::slice::from_ref(topic));
+        // Partitions that are down are missing from the sum.
+        let name =
+            format!("topic/{}/{}/{}", topic.name, topic.created_at, topic.partition_stats.len());
         self.history.record(&name, self.clock.now(), &[next as f64])
     }
 }

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use crate::ui::context::PageContext;
 use crate::ui::history::Series;
-use crate::ui::topics::path_of;
+use crate::ui::topics::{offset_sum, path_of};
 use crate::ui::traffic::{CLIENT_ERRORS, REQUESTS, SERVER_ERRORS};
 use crate::ui::{NODE_TIMEOUT, chart, format};
 
@@ -60,9 +60,9 @@ async fn totals(context: &PageContext, survey: &Survey) -> MessageTotals {
         acked += queue.stats.acked;
         backlog += queue.stats.messages;
     }
-    published +=
-        topics.topics.iter().flat_map(|it| &it.partition_stats).map(|it| it.next).sum::<u64>();
-    let published = Some(published);
+    let is_complete =
+        topics.topics.iter().all(|it| it.partition_stats.len() >= it.partitions as usize);
+    let published = is_complete.then(|| published + offset_sum(&topics.topics));
     let Ok(Some(lists)) = tokio::time::timeout(NODE_TIMEOUT, subscriptions(context, topics)).await
     else {
         return MessageTotals { published, ..MessageTotals::default() };
