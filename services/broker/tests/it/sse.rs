@@ -255,7 +255,7 @@ async fn durable_stream_readers_continue_when_broker_is_killed() {
         let append = append.header("producer-id", "p").header("producer-epoch", "0");
         send_idempotent(append.header("producer-seq", "0")).await;
     }
-    let reading = readers.into_iter().map(async |mut reader| {
+    let reading = readers.into_iter().map(|mut reader| async move {
         let mut text = String::new();
         while !text.contains("data:1;") {
             let chunk = reader.chunk().await.unwrap().expect("the stream stays open");
