@@ -24,7 +24,7 @@ async fn corrupt_broker_log_is_reported() {
     let broker = Node::start("broker").await;
     ok(broker.put("/v1/topics/t").json(&json!({}))).await;
     for number in 0..WRITES {
-        ok(broker.post("/v1/topics/t/messages").json(&format!("message {number}"))).await;
+        ok(broker.post("/v1/topics/t/messages").json(&format!("{VALUE} {number}"))).await;
     }
     check(broker).await;
 }
@@ -124,13 +124,14 @@ async fn assert_reported(node: &mut Node, file: &Path) {
     assert!(after.contains(|c: char| c.is_ascii_digit()), "no offset: {line}");
 }
 
-/// Flips a bit in the middle of the written part of the log.
+/// Flips a bit of a value in the middle of the written part of the log.
 fn corrupt(directory: &Path) -> PathBuf {
     let file = largest_log_file(directory);
     let mut bytes = fs::read(&file).unwrap();
     let written = written(&bytes);
-    // Skip the zeros that pad frames.
-    let at = (written / 2..written).find(|&at| bytes[at] != 0).expect("the last byte is not zero");
+    // Damage to padding or to the empty batch of an idle WAL would lose nothing.
+    let is_value = |at: &usize| bytes[*at..].starts_with(VALUE.as_bytes());
+    let at = (written / 2..written).find(is_value).expect("the log contains the value");
     bytes[at] ^= 0x10;
     fs::write(&file, bytes).unwrap();
     file
