@@ -97,15 +97,8 @@ where
         let _ = app.ready.set(builder.ready(router, None, &OpenApi::default()));
         for Socket { listener, .. } in sockets? {
             let settings = builder.listen_settings(peer_tls.clone());
-            let app = Arc::clone(&app);
-            listen::spawn(
-                &context.tasks,
-                listener,
-                Purpose::Peers,
-                app,
-                settings,
-                shutdown.clone(),
-            );
+            let (app, shutdown) = (Arc::clone(&app), shutdown.clone());
+            listen::spawn(&context.tasks, listener, Purpose::Peers, app, settings, shutdown);
         }
         Ok::<(), StartError>(())
     };
