@@ -39,6 +39,10 @@ pub fn flip(file: &Path, draw: impl FnOnce(usize) -> usize) -> usize {
     let mut handle = fs::File::options().read(true).write(true).open(file).expect("the file opens");
     let mut bytes = Vec::new();
     handle.read_to_end(&mut bytes).expect("the file is readable");
+    // Drop whole blocks first, because a bytewise search takes seconds in a debug build.
+    while bytes.ends_with(&[0; 4096]) {
+        bytes.truncate(bytes.len() - 4096);
+    }
     let written = bytes.iter().rposition(|byte| *byte != 0).expect("the file is not empty") + 1;
     let from = draw(written);
     let at = (from..written).find(|at| bytes[*at] != 0).expect("the last byte is not zero");

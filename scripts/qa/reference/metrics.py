@@ -15,7 +15,7 @@ appears after its first observation. [Monitoring](../operations/monitoring.md) d
 HEADINGS = {
     "telemetry": "All services",
     "raft-node": "Raft (coordinator and broker)",
-    "chassis": "Registration (all services) and write-ahead log (coordinator and broker)",
+    "chassis": "Registration, health, background jobs and storage",
     "coordinator": "Coordinator",
     "broker": "Broker",
     "replica": "Replica",

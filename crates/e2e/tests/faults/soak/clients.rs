@@ -27,9 +27,9 @@ use crate::record::{Completion, Recorder};
 pub(super) const COMPACTED_TOPIC: &str = "/v1/topics/compacted";
 /// A topic with a short retention, which receives the large messages.
 pub(super) const BULK_TOPIC: &str = "/v1/topics/bulk";
-const THINK_DELAY: Duration = Duration::from_millis(300);
+const THINK_DELAY: Duration = Duration::from_millis(400);
 const CLIENT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Fills a WAL segment in about a minute and a half.
+/// Fills a WAL segment in about two minutes.
 const BULK_BYTES: usize = 256 << 10;
 
 pub(super) struct Clients {

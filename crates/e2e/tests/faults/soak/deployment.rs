@@ -11,6 +11,7 @@ use crate::network::{Kind, MEMBERS};
 
 /// The number of the gateway, which follows the nodes of the stateful services.
 pub(super) const GATEWAY: usize = 3 * MEMBERS;
+const SCRUB: &str = "scrub = { interval_seconds = 10, mib_per_second = 32 }\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Service {
@@ -55,7 +56,7 @@ pub(super) async fn prepare(directory: &Path) -> Cluster {
     // 0.1.0 has no scrub, and rejects its settings.
     let has_scrub = run(Command::new(program("quartet-broker")).arg("--help")).contains("salvage");
     let settings = |locations: &[Location], node| {
-        let scrub = if has_scrub && node != GATEWAY { "scrub.interval_seconds = 10\n" } else { "" };
+        let scrub = if has_scrub && node != GATEWAY { SCRUB } else { "" };
         format!("{scrub}{}", settings(directory, locations, node))
     };
     let mut cluster = Cluster::with_settings(Kind::Cuttable, &services, settings).await;

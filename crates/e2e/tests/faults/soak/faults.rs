@@ -11,6 +11,7 @@ use super::Soak;
 use super::clients::{COMPACTED_TOPIC, bulk_request};
 use super::deployment::{Service, sync_delay_file};
 use super::http::{fails_with, readiness, require, text, until};
+use super::resources::metrics;
 use crate::nemesis;
 use crate::network::Link;
 
@@ -163,7 +164,19 @@ impl Soak {
     }
 
     async fn rot(&mut self, node: usize) {
-        let (segment, _) = self.flip_bit(node);
+        let endpoint = self.clients.endpoints[node].clone();
+        let found = async || metrics(&endpoint, ["storage_damage_found_total"]).await;
+        let before = until("the node reports its scrub", found).await;
+        let (mut segment, _) = self.flip_bit(node);
+        until("the scrub finds the damage", async || {
+            let is_trimmed = !segment.exists();
+            let is_found = found().await? > before;
+            if is_trimmed && !is_found {
+                (segment, _) = self.flip_bit(node);
+            }
+            require(is_found, segment.display())
+        })
+        .await;
         until("the damaged segment is replaced", async || require(!segment.exists(), "it exists"))
             .await;
     }

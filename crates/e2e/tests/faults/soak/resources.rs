@@ -57,7 +57,7 @@ async fn measure(endpoint: &Endpoint, data_dir: &Path) -> Result<[u64; 3], Strin
 }
 
 /// Returns the first sample of each metric.
-async fn metrics<const N: usize>(
+pub(super) async fn metrics<const N: usize>(
     endpoint: &Endpoint,
     names: [&str; N],
 ) -> Result<[u64; N], String> {
