@@ -15,6 +15,8 @@ pub(crate) fn register(
     coordinator: &Coordinator,
 ) -> Check {
     let health = &context.health;
+    // The `disk` check below replaces the one that this registers.
+    chassis::wal_metrics::observe(groups.wal(), &context.metrics, health);
     let handle = coordinator.clone();
     health.probe("leader", move || match handle.has_leader() {
         false => Err("no leader: this node cannot reach a quorum of members".into()),

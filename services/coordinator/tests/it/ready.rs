@@ -48,6 +48,7 @@ async fn metrics_count_keys_leases_and_requests() {
         ("coordinator_leases", 1.0),
         ("coordinator_requests_remembered", 1.0),
         ("coordinator_places_waiting", 0.0),
+        ("storage_rewritten_bytes_total", 0.0),
     ] {
         // The store's metrics reflect the last published state, which may lag.
         eventually(&format!("{name} is {expected}"), async || {
