@@ -9,8 +9,16 @@ use http::request::Parts;
 use telemetry::trace::{self, Value};
 
 /// Routes that every service has.
-const COMMON: &[&str] =
-    &["/", "/docs", "/livez", "/metrics", "/openapi.json", "/readyz", "/version"];
+const COMMON: &[&str] = &[
+    "/",
+    "/docs",
+    "/livez",
+    "/metrics",
+    "/openapi.json",
+    "/readyz",
+    "/v1/node/safe-to-stop",
+    "/version",
+];
 
 /// Cluster membership routes of the coordinator and the broker.
 const CLUSTER: &[&str] =
