@@ -11,6 +11,8 @@ use crate::ids::stable_hash;
 
 /// Maximum number of names. A full set contains every name, so it has no false negatives.
 const MAX_NAMES: usize = 16_384;
+/// Precedes the set. A new version of the whole snapshot would prevent a rollback to 0.1.0.
+const FORMAT_VERSION: u8 = 1;
 
 /// A bounded set of name hashes.
 #[derive(Clone, Debug, Default)]
@@ -31,13 +33,21 @@ impl DeletedNames {
 /// An empty set takes no bytes.
 impl Serialize for DeletedNames {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        if self.0.is_empty() { serializer.serialize_unit() } else { self.0.serialize(serializer) }
+        if self.0.is_empty() {
+            serializer.serialize_unit()
+        } else {
+            (FORMAT_VERSION, &self.0).serialize(serializer)
+        }
     }
 }
 
 impl<'de> Deserialize<'de> for DeletedNames {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        Ok(Self(OrdSet::deserialize(deserializer).unwrap_or_default()))
+        match <(u8, OrdSet<u64>)>::deserialize(deserializer) {
+            Ok((FORMAT_VERSION, hashes)) => Ok(Self(hashes)),
+            // The snapshot ends here, or a later release wrote it.
+            _ => Ok(Self::default()),
+        }
     }
 }
 
@@ -45,6 +55,9 @@ impl<'de> Deserialize<'de> for DeletedNames {
 mod tests {
     use super::*;
     use crate::snapshot::{VERSION, decode, encode};
+
+    /// The set of the name `a`.
+    const VERSION_1: [u8; 12] = [1, 1, 205, 196, 230, 200, 225, 155, 220, 192, 237, 1];
 
     #[test]
     fn snapshot_is_compatible_with_release_without_deleted_names() {
@@ -54,6 +67,7 @@ mod tests {
 
         names.insert("a");
         let snapshot = encode(VERSION, &(state, names));
+        assert_eq!(snapshot[released.len()..], VERSION_1);
         assert_eq!(decode::<u8>(&snapshot).unwrap(), 7);
         let (_, names): (u8, DeletedNames) = decode(&snapshot).unwrap();
         assert!(names.may_contain("a") && !names.may_contain("b"));
