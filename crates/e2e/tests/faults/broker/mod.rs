@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, Endpoint};
 use crate::load::Intensity;
+use crate::member::WAIT_TIMEOUT;
 use crate::network::{Kind, MEMBERS, around, between};
 use crate::record::{Evidence, Recorder};
 use load::Load;
@@ -246,8 +247,11 @@ async fn read(endpoint: &Endpoint, partition: u32) -> Partition {
         let from = stored.keys().next_back().map_or(0, |last| last + 1);
         let path = format!("{TOPIC}/messages?partition={partition}&from={from}&limit=500");
         let messages = eventually("the partition is readable", || async {
-            let page = get(endpoint, &path).await;
-            page["messages"].as_array().cloned().ok_or(page)
+            // On a busy machine, a full page takes longer than the timeout of other requests.
+            let request = endpoint.request(Method::GET, &path).timeout(WAIT_TIMEOUT / 2);
+            let page = async { request.send().await?.json::<Value>().await };
+            let page = page.await.map_err(|error| format!("{error:?}"))?;
+            page["messages"].as_array().cloned().ok_or_else(|| page.to_string())
         })
         .await;
         if messages.is_empty() {
