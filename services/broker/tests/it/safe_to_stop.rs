@@ -42,7 +42,12 @@ async fn returning_broker_is_ready_only_with_the_messages_that_it_missed() {
     until(&cluster, 0, "/metrics", "raft_groups_under_replicated 2").await;
 
     cluster.nodes[2].start().await;
-    until(&cluster, 0, "/metrics", "raft_groups_under_replicated 1").await;
+    // Only the leader of a group knows that a replica lags, and either broker may lead.
+    eventually("only the partition is under-replicated", async || {
+        let responses = [get(&cluster, 0, "/metrics").await, get(&cluster, 1, "/metrics").await];
+        responses.iter().any(|(_, text)| text.contains("raft_groups_under_replicated 1"))
+    })
+    .await;
     until(&cluster, 0, SAFE_TO_STOP, "topic `t` needs this node: b3 is catching up").await;
     until(&cluster, 2, "/readyz", "1 of 1 replicas are catching up").await;
     // A deleted group no longer counts.
