@@ -195,7 +195,7 @@ impl Link {
                 let next = timeout(keepalive, peer.outbox.take(connection, frame_bytes));
                 let bytes = match next.await {
                     Ok(frame) => encode(&peer, frame?, &watermarks),
-                    Err(_elapsed) => Bytes::from_static(&wire::KEEPALIVE),
+                    Err(_elapsed) => encode_keepalive(&watermarks),
                 };
                 Some((bytes, (peer, watermarks, Some(connection))))
             })
@@ -244,6 +244,14 @@ struct OpenStream {
     /// Starts the flow of frames for the given connection number.
     start: oneshot::Sender<u64>,
     response: IncomingBody,
+}
+
+/// Two followers exchange nothing but keepalives, so these carry the watermark too. Otherwise only
+/// the leader could detect that a follower was rolled back.
+fn encode_keepalive(watermarks: &Watermarks) -> Bytes {
+    let mut bytes = BytesMut::new();
+    wire::encode_with(&PeerFrame::default(), watermarks.progress(), &mut bytes);
+    bytes.freeze()
 }
 
 fn encode(peer: &Peer, mut frame: PeerFrame, watermarks: &Watermarks) -> Bytes {

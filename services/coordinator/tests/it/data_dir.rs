@@ -7,6 +7,7 @@ use chassis::clock::Clock;
 use chassis::testing::{Running, start_where_configured, try_start};
 use coordinator::Config;
 use futures_util::future::join_all;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use testkit::{VirtualTime, copy_dir, eventually, free_address};
 
@@ -73,6 +74,18 @@ impl Node {
             .await;
         }
         self.put("key").await;
+    }
+
+    /// Returns the report that this node gives to the peer with the ID `node`.
+    async fn history(&self, node: &Value) -> Value {
+        let url = format!("http://{}/peer/v1/history", self.config.base.peer_listen);
+        let query = json!({ "node": node, "is_rolled_back": false });
+        reqwest::Client::new().post(url).json(&query).send().await.unwrap().json().await.unwrap()
+    }
+
+    async fn is_leader(&self) -> bool {
+        let metrics = reqwest::get(format!("http://{}/metrics", self.config.base.listen));
+        metrics.await.unwrap().text().await.unwrap().contains("\nraft_groups_led 1")
     }
 
     async fn until_has_key(&self, key: &str) {
@@ -200,15 +213,27 @@ async fn contradicting_configuration_is_rejected_and_own_configuration_still_sta
 #[tokio::test(flavor = "multi_thread")]
 async fn older_copy_elects_no_leader_that_lacks_acknowledged_write() {
     let root = tempfile::tempdir().unwrap();
-    let [mut first, mut second, mut third] = cluster(&root).await;
+    let mut nodes = cluster(&root).await;
+    let leader = eventually("a node leads", async || {
+        join_all(nodes.iter().map(Node::is_leader)).await.iter().position(|is_leader| *is_leader)
+    })
+    .await;
+    nodes.rotate_left(leader);
+    let [mut first, mut second, mut third] = nodes;
     second.stop().await;
     let older = second.copy("older");
     second.start().await;
-    // Only the first two nodes get this write, but the third has seen the second advance.
-    for key in ["a", "b", "c"] {
-        second.put(key).await;
-        third.until_has_key(key).await;
+    // The first change may only be that of the restart.
+    let id = second.history(&json!(1)).await["node"].take();
+    for _ in 0..2 {
+        let previous = third.history(&id).await["watermark"].take();
+        eventually("one follower sees the other advance", async || {
+            second.put("key").await;
+            third.history(&id).await["watermark"] != previous
+        })
+        .await;
     }
+    // Only the first two nodes get this write.
     third.stop().await;
     first.put("acknowledged").await;
     first.stop().await;
@@ -217,7 +242,8 @@ async fn older_copy_elects_no_leader_that_lacks_acknowledged_write() {
     third.start().await;
     second.config = older.clone();
     let revive = async {
-        until_response_contains(&older, "/readyz?verbose", "members [n1]").await;
+        let awaited = format!("members [{}]", first.config.base.node);
+        until_response_contains(&older, "/readyz?verbose", &awaited).await;
         first.start().await;
     };
     tokio::join!(second.start(), revive);
@@ -244,10 +270,8 @@ async fn copied_foreign_or_wiped_directory_stops_only_that_node() {
     foreign.base.data_dir = other[2].dir().to_owned();
     // The cluster counts as running once it has a leader.
     first.put("second").await;
-    let peer = format!("http://{}/peer/v1/history", first.config.base.peer_listen);
     eventually("the node has a leader", async || {
-        let query = reqwest::Client::new().post(&peer).body(r#"{"node":1,"is_rolled_back":false}"#);
-        query.send().await.unwrap().text().await.unwrap().contains(r#""has_leader":true"#)
+        first.history(&json!(1)).await.to_string().contains(r#""has_leader":true"#)
     })
     .await;
     assert_start_fails(foreign, "does not belong to the running cluster").await;

@@ -97,7 +97,8 @@ impl Hello {
     }
 }
 
-/// An empty frame.
+/// An empty frame, which is the keepalive of a node that announces no watermark.
+#[cfg(test)]
 pub(super) const KEEPALIVE: [u8; HEADER] = [0; HEADER];
 
 /// Appends a frame's bytes.
