@@ -110,7 +110,9 @@ impl PeerOps {
             unix_ms: time.wall_ms(),
             cluster_ms: Some(time.now_ms()),
             is_new: time.is_new(),
-            is_impaired: wal.disk_full || wal.last_fsync > self.router.election_timeout,
+            is_impaired: wal.disk_full
+                || wal.last_fsync > self.router.election_timeout
+                || self.router.node.progress.is_stalled_by(chassis::progress::Cause::Disk),
         }
     }
 

@@ -42,6 +42,8 @@ mod salvage;
 #[cfg(test)]
 mod security;
 #[cfg(test)]
+mod stalled_partition;
+#[cfg(test)]
 mod trace;
 #[cfg(test)]
 mod upgrade;

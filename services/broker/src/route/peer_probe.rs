@@ -41,7 +41,7 @@ pub(crate) struct TimeResponse {
     /// See [`Clocks::is_new`].
     #[serde(default)]
     pub(crate) is_new: bool,
-    /// Its disk is full or slow, so it would soon give up any leadership that it received.
+    /// Its disk is full, slow or stalled, so it would soon give up any leadership that it received.
     #[serde(default)]
     pub(crate) is_impaired: bool,
 }

@@ -142,6 +142,13 @@ impl Router {
         Err(MessageError::from(error).in_group(|| route.title()))
     }
 
+    /// Returns true if the partition's only replica is on a peer whose disk is full, slow or stalled.
+    /// It still serves reads, so it is not down, and no other broker can take it over.
+    pub(super) fn is_impaired(&self, partition: &PartitionHandle) -> bool {
+        let placement = partition.route.placement();
+        placement.replicas.len() == 1 && self.peers.is_impaired(placement.replicas[0].node)
+    }
+
     fn lacks_leader(&self, partition: &PartitionHandle) -> bool {
         match partition.route.resolve() {
             Ok(RouteTarget::Leader { .. }) => false,

@@ -163,12 +163,17 @@ impl Topics {
         chosen
     }
 
-    /// Returns the first partition from `first` on that is not down, or `first` if all are.
+    /// Returns the first partition from `first` on that is not down, or `first` if all are. One
+    /// with an impaired disk is the last choice.
     pub(super) fn first_up(&self, topic: &TopicHandle, first: u32) -> u32 {
         let count = topic.partition_count();
-        let is_up =
-            |number: &u32| count == 1 || !self.router.is_down(&topic.partitions[*number as usize]);
-        (first..count).chain(0..first).find(is_up).unwrap_or(first)
+        if count == 1 {
+            return first;
+        }
+        let partition = |number: &u32| &topic.partitions[*number as usize];
+        let up = || (first..count).chain(0..first).filter(|it| !self.router.is_down(partition(it)));
+        let healthy = up().find(|it| !self.router.is_impaired(partition(it)));
+        healthy.or_else(|| up().next()).unwrap_or(first)
     }
 
     /// Appends to `partition`, or to another one if the messages were certainly not stored there.
