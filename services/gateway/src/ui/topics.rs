@@ -46,7 +46,7 @@ pub(super) async fn list(context: PageContext, flash: Flash) -> Result<Response,
                 @for (topic, series) in rows {
                     tr data-testid={ "topic-" (topic.name) } {
                         td { a href=(page_of(&topic.name)) { (topic.name) } }
-                        td.number { (topic.partitions) }
+                        td.number { (topic.partitions) (partitions_down(topic)) }
                         td.number { (format::count(topic.messages)) }
                         td.number { (format::bytes(topic.bytes)) }
                         td.number { (format::rate(series.rate(0))) }
@@ -118,7 +118,7 @@ pub(super) async fn detail(
 fn partitions(topic: &TopicView, series: &Series) -> Markup {
     html! {
         dl {
-            (format::fact("Messages", &html! { (format::count(topic.messages)) " (" (format::bytes(topic.bytes)) ")" }))
+            (format::fact("Messages", &html! { (format::count(topic.messages)) " (" (format::bytes(topic.bytes)) ")" (partitions_down(topic)) }))
             (format::fact("Oldest", &html! { (format::maybe(topic.oldest_age_seconds, format::seconds)) }))
         }
         table {
@@ -141,6 +141,12 @@ fn partitions(topic: &TopicView, series: &Series) -> Markup {
         }
         (chart::over_time("Messages per second", &[("published", series.rates(0))]))
     }
+}
+
+/// Marks the totals of a topic as incomplete if they omit partitions.
+fn partitions_down(topic: &TopicView) -> Markup {
+    let down = (topic.partitions as usize).saturating_sub(topic.partition_stats.len());
+    html! { @if down > 0 { " " span.bad { (down) " of " (topic.partitions) " partitions down" } } }
 }
 
 fn subscription_table(mut list: SubscriptionList) -> Markup {

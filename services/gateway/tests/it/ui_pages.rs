@@ -40,6 +40,22 @@ async fn topic_pages_list_every_message_once_newest_first() {
     }
 }
 
+#[tokio::test]
+async fn topic_pages_mark_totals_that_omit_partitions() {
+    let backend = Backend::start(|received| {
+        let stats = json!([{ "partition": 0, "earliest": 0, "next": 0, "messages": 0, "bytes": 0 }]);
+        let topic = json!({ "name": "t", "partitions": 3, "replicas": 1, "retention": {}, "created_at": "",
+            "subscriptions": [], "messages": 0, "bytes": 0, "partition_stats": stats });
+        let is_list = received.request_line().contains("/v1/topics ");
+        Reply::ok(&if is_list { json!({ "topics": [topic] }) } else { topic }.to_string())
+    })
+    .await;
+    let gateway = gateway(&[&backend]).await;
+    for path in ["/ui/topics", "/ui/topics/t"] {
+        assert!(text(&gateway, path).await.contains("2 of 3 partitions down"), "{path}");
+    }
+}
+
 /// Follows the links to older messages and returns the numbers on all pages.
 async fn shown_messages(backend: &Backend) -> Vec<u32> {
     let gateway = gateway(&[backend]).await;
