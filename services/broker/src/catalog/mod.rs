@@ -148,8 +148,11 @@ impl CatalogAdmin {
         };
         let applied = Box::pin(self.write_catalog(&write)).await?;
         self.node.wait_for_revision(applied.revision).await?;
-        self.configure_groups(&write.command, applied.revision).await?;
-        Ok(applied.changed)
+        match self.configure_groups(&write.command, applied.revision).await {
+            Ok(()) => Ok(applied.changed),
+            Err(error) if error.is_outage() => Err(AdminError::Incomplete(error)),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Waits until the groups that `command` affects have applied the new settings.

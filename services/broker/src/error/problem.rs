@@ -60,6 +60,7 @@ impl From<AdminError> for Problem {
         let rejection = match error {
             AdminError::Log(error) => return log_problem(&error, "catalog: "),
             AdminError::Group(error) => return error.into(),
+            AdminError::Incomplete(_) => return Self::from_error(Code::Indeterminate, &error),
             AdminError::Rejected(rejection) => return Self::new(rejection.code, rejection.detail),
             AdminError::Stale | AdminError::Outdated { .. } | AdminError::QueueType(_) => {
                 return Self::from_error(Code::Conflict, &error);

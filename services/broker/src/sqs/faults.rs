@@ -53,7 +53,7 @@ impl From<AdminError> for Fault {
     fn from(error: AdminError) -> Self {
         let rejection = match error {
             AdminError::Log(error) => return Self::from_log(&error, "catalog: "),
-            AdminError::Group(error) => return error.into(),
+            AdminError::Group(error) | AdminError::Incomplete(error) => return error.into(),
             AdminError::QueueType(error) => return Self::new(Code::InvalidAttributeValue, error),
             AdminError::Overloaded
             | AdminError::Member(_)

@@ -55,6 +55,10 @@ async fn topic_is_served_by_remaining_partitions_while_one_is_down() {
     let rest = format!("{MESSAGES}?from={}", page["next"].as_str().unwrap());
     problem(get(&rest).send().await.unwrap(), 503).await;
     problem(get(SUBSCRIPTION).send().await.unwrap(), 503).await;
+    // The catalog stores the change, so the response must not claim that nothing was applied.
+    let put = cluster.request(via, Method::PUT, &format!("{SUBSCRIPTION}2")).json(&json!({}));
+    problem(put.send().await.unwrap(), 504).await;
+    assert_eq!(count(&cluster.get(via, TOPIC).await["subscriptions"]), 2);
     assert_eq!(count(&cluster.get(via, "/v1/topics").await["topics"][0]["partition_stats"]), 2);
 
     cluster.nodes[host].start().await;
