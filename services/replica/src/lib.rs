@@ -141,7 +141,7 @@ async fn start_service(mut context: Context<Settings>) -> Result<Service, StartE
     let checker = DivergenceChecker::new(&replica, members, generations, connector);
     spawn_until_stop(&context, checker.clone().run());
     if replica.shared.groups.is_some() {
-        spawn_until_stop(&context, migration::import::run(replica.clone()).untraced());
+        jobs.spawn("slot_migration", |job| migration::import::run(replica.clone(), job).untraced());
     }
     jobs.spawn("compaction", |job| {
         replica::compaction::run(replica.clone(), context.tasks.clone(), job)

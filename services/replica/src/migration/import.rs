@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::{Bytes, BytesMut};
+use chassis::jobs::Job;
 use chassis::problem::chain;
 use client::http::{Path, Streaming};
 use http::Method;
@@ -93,8 +94,22 @@ enum Work {
 }
 
 /// Runs on every node of a sharded store. Only a primary finds work.
-pub(crate) async fn run(replica: ReplicaHandle) {
+pub(crate) async fn run(replica: ReplicaHandle, job: Job) {
     let Some(groups) = replica.shared.groups.clone() else { return };
+    tokio::join!(migrate(&replica, &groups), report(&groups, &job));
+}
+
+/// Reports the outcome of the last step as a pass of the job. An import can take hours, but each of
+/// its steps has a timeout.
+async fn report(groups: &Groups, job: &Job) {
+    loop {
+        tokio::time::sleep(POLL_INTERVAL * POLLS_PER_REFRESH).await;
+        job.start();
+        job.finish(&groups.progress().and_then(|progress| progress.problem).map_or(Ok(()), Err));
+    }
+}
+
+async fn migrate(replica: &ReplicaHandle, groups: &Groups) {
     let mut polls = 0;
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -107,12 +122,12 @@ pub(crate) async fn run(replica: ReplicaHandle) {
             groups.refresh().await;
         }
         polls += 1;
-        let Some(work) = next_work(&view, &groups) else {
+        let Some(work) = next_work(&view, groups) else {
             // A former primary's errors are obsolete.
             groups.set_progress(None);
             continue;
         };
-        execute(&replica, &groups, work).await;
+        execute(replica, groups, work).await;
     }
 }
 

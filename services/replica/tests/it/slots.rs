@@ -453,6 +453,12 @@ async fn former_primary_reports_no_stale_problem() {
     let former = a.primary().await;
     eventually("the primary reports the missing group", async || problem(former).await.is_string())
         .await;
+    eventually("the job reports failures", async || {
+        let metrics = send(http().get(a.url(former, "/metrics"))).await;
+        let series = r#"background_job_failures_total{name="slot_migration"} "#;
+        metrics.text().lines().any(|line| line.strip_prefix(series).is_some_and(|it| it != "0"))
+    })
+    .await;
     a.promote((former + 1) % 3).await;
     b.launch().await;
     eventually("the slot table is initialized", async || counts(&b).await == [1024, 0]).await;
