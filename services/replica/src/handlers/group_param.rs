@@ -1,5 +1,6 @@
 //! Middleware for `?group=`: proxies a request to another replication group.
 
+use api::headers::EVENT_STREAM;
 use axum::body::Body;
 use axum::extract::{FromRequest as _, Request, State};
 use axum::middleware::Next;
@@ -47,7 +48,15 @@ pub(super) async fn route_to_group(
             response.headers_mut().insert(name, value.clone());
         }
     }
-    *response.body_mut() = Body::from_stream(chunks(reply).take_until(draining.cancelled_owned()));
+    // A stall ends a proxied change feed like a local one. A download may finish.
+    let is_feed = reply.headers.get(header::CONTENT_TYPE).is_some_and(|it| it == EVENT_STREAM);
+    let end = if is_feed {
+        replica.shared.progress.check()?;
+        replica.shared.progress.serving()
+    } else {
+        draining
+    };
+    *response.body_mut() = Body::from_stream(chunks(reply).take_until(end.cancelled_owned()));
     Ok(response)
 }
 

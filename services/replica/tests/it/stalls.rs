@@ -19,6 +19,14 @@ async fn open_feed(cluster: &Cluster, node: usize) -> reqwest::Response {
     .await
 }
 
+/// Makes the disk probe fail until the returned file is removed.
+fn break_disk(cluster: &Cluster, node: usize) -> std::path::PathBuf {
+    let (probe, link) = (cluster.dir(node).join("disk-probe"), cluster.dir(node).join("link"));
+    std::os::unix::fs::symlink("missing/file", &link).unwrap();
+    std::fs::rename(link, &probe).unwrap();
+    probe
+}
+
 async fn write(cluster: &Cluster, node: usize) {
     send_until_ok(http().put(cluster.url(node, "/v1/kv/key")).body("1")).await;
 }
@@ -28,9 +36,7 @@ async fn idle_primary_with_broken_disk_is_replaced_and_rejoins() {
     let (cluster, etcd) = start(SHORT_TTL).await;
     let old = primary(&cluster, &etcd).await;
     let feed = open_feed(&cluster, old).await;
-    let (probe, link) = (cluster.dir(old).join("disk-probe"), cluster.dir(old).join("link"));
-    std::os::unix::fs::symlink("missing/file", &link).unwrap();
-    std::fs::rename(link, &probe).unwrap();
+    let probe = break_disk(&cluster, old);
 
     until_fails(&cluster, old, "disk").await;
     assert!(feed.text().await.unwrap().contains("reconnect"));
@@ -98,4 +104,20 @@ async fn static_primary_without_quorum_is_unready_and_returning_member_has_caugh
     cluster.ready(1).await;
     assert_eq!(cluster.get(1, "3").await.status, 200);
     cluster.ready(0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn stalled_node_ends_and_rejects_feeds_of_other_groups() {
+    let [a, _b] = crate::slots::start(1, replica::Failover::Static).await;
+    let open = || http().get(a.url(0, "/v1/changes?group=b")).send();
+    let feed = open().await.unwrap().error_for_status().unwrap();
+    let probe = break_disk(&a, 0);
+
+    until_fails(&a, 0, "disk").await;
+    feed.text().await.unwrap();
+    assert_eq!(open().await.unwrap().status(), 503);
+
+    std::fs::remove_file(probe).unwrap();
+    a.ready(0).await;
+    assert_eq!(open().await.unwrap().status(), 200);
 }
