@@ -151,3 +151,19 @@ async fn read_that_finds_corrupt_table_is_served_by_another_member() {
     cluster.peer[0].set(testkit::Link::Open);
     until_repaired(&cluster, 1).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn state_without_keyspace_file_is_rebuilt_and_its_tables_are_not_deleted() {
+    for keyspace in ["0", "1"] {
+        let mut cluster = Cluster::start(1, |_| ()).await;
+        write_blocks(&cluster.url(0, "")).await;
+        cluster.kill(0).await;
+        let tables = flush_tables(&cluster.dir(0));
+        let keyspaces = cluster.dir(0).join("state/state-1/keyspaces");
+        std::fs::remove_file(keyspaces.join(keyspace).join("current")).unwrap();
+        cluster.run(0).await;
+        cluster.ready(0).await;
+        assert_eq!(cluster.get(0, "damaged").await.text(), TARGET_VALUE);
+        locate(&tables);
+    }
+}

@@ -85,6 +85,8 @@ pub(crate) enum EngineError {
     Fjall(#[from] ::fjall::Error),
     #[error("the storage engine contains a malformed record")]
     Malformed(#[from] postcard::Error),
+    #[error("the storage engine's file {} is missing", .0.display())]
+    MissingFile(std::path::PathBuf),
     #[error("the storage engine is reopening after the disk was full; retry shortly")]
     Reopening,
     #[error("cannot replay the log into the storage engine: {0}")]
@@ -114,7 +116,7 @@ impl EngineError {
 
         use ::fjall::{Error, LsmError};
         match self {
-            Self::Malformed(_) => true,
+            Self::Malformed(_) | Self::MissingFile(_) => true,
             // This concerns a table, because the journal is read only at startup.
             Self::Fjall(Error::Storage(LsmError::Io(error))) => {
                 let is_bad_sector = error.raw_os_error() == Some(Errno::IO.raw_os_error());

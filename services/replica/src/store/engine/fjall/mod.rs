@@ -100,6 +100,21 @@ fn keyspace_options() -> KeyspaceCreateOptions {
         .index_block_partitioning_policy(below_level_0())
 }
 
+/// Fails if a keyspace has tables but has lost its file `current`. fjall would take it for an
+/// unfinished keyspace and delete the tables.
+fn check_keyspaces(dir: &Path) -> Result<()> {
+    // fjall reports a directory that cannot be listed.
+    let list = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
+    for keyspace in list(dir.join("keyspaces")).map(|entry| entry.path()) {
+        let current = keyspace.join("current");
+        let is_missing = matches!(current.try_exists(), Ok(false));
+        if is_missing && list(keyspace.join("tables")).next().is_some() {
+            return Err(EngineError::MissingFile(current));
+        }
+    }
+    Ok(())
+}
+
 impl OpenDatabase {
     /// Opens the database and reads its metadata.
     fn new(
@@ -108,6 +123,7 @@ impl OpenDatabase {
         cache_bytes: u64,
         compaction: Compaction,
     ) -> Result<(Self, Metadata)> {
+        check_keyspaces(dir)?;
         // Stay within the descriptors that connections leave free. fjall's default is 900.
         let open_tables = (client::descriptors::limit() / 16).clamp(10, 900);
         let open = || {
