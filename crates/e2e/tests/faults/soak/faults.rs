@@ -1,7 +1,7 @@
 //! The faults of one node, and what the service must do while they last.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use reqwest::Method;
@@ -50,6 +50,7 @@ pub(super) const FAULTS: [(&str, Fault); 12] = [
 ];
 
 const SLOW_SYNC_MS: u32 = 300;
+const BLOCK_BYTES: usize = 4096;
 
 impl Soak {
     /// Injects a fault and removes it again. Does not wait for `node` to recover.
@@ -155,24 +156,45 @@ impl Soak {
         self.cluster.disk(node).clear();
     }
 
-    fn flip_bit(&mut self, node: usize) -> (PathBuf, usize) {
-        let mut segments = e2e::segments(&self.cluster.members[node].data_dir());
-        let segment = segments.pop().expect("the node has a segment");
-        let offset = e2e::flip(&segment, |written| self.rng.index(written));
+    /// Returns the segment that `node` appends to, and an offset below which it holds log data.
+    ///
+    /// A recycled segment has stale bytes after its last batch, where a flipped bit is no damage.
+    async fn active_segment(&self, node: usize) -> (PathBuf, usize) {
+        let data_dir = self.cluster.members[node].data_dir();
+        until("the node appends to a segment", async || {
+            let modified =
+                |segment: &PathBuf| fs::metadata(segment).and_then(|it| it.modified()).ok();
+            let segment = e2e::segments(&data_dir).into_iter().max_by_key(modified);
+            let segment = segment.ok_or("the node has no segment")?;
+            let read = || fs::read(&segment).map_err(|error| error.to_string());
+            let before = read()?;
+            sleep(Duration::from_millis(500)).await;
+            let after = read()?;
+            let mut blocks = before.chunks(BLOCK_BYTES).zip(after.chunks(BLOCK_BYTES));
+            let changed = blocks.rposition(|(old, new)| old != new).filter(|block| *block > 0);
+            Ok((segment, changed.ok_or("the segment is unchanged")? * BLOCK_BYTES))
+        })
+        .await
+    }
+
+    fn flip_bit(&mut self, segment: &Path, end: usize) -> usize {
+        let offset = e2e::flip(segment, |written| self.rng.index(end.min(written)));
         println!("  byte {offset} of {}", segment.display());
-        (segment, offset)
+        offset
     }
 
     async fn rot(&mut self, node: usize) {
         let endpoint = self.clients.endpoints[node].clone();
         let found = async || metrics(&endpoint, ["storage_damage_found_total"]).await;
         let before = until("the node reports its scrub", found).await;
-        let (mut segment, _) = self.flip_bit(node);
+        let (mut segment, mut end) = self.active_segment(node).await;
+        self.flip_bit(&segment, end);
         until("the scrub finds the damage", async || {
             let is_trimmed = !segment.exists();
             let is_found = found().await? > before;
             if is_trimmed && !is_found {
-                (segment, _) = self.flip_bit(node);
+                (segment, end) = self.active_segment(node).await;
+                self.flip_bit(&segment, end);
             }
             require(is_found, segment.display())
         })
@@ -190,10 +212,13 @@ impl Soak {
         if has_lagging_peer {
             self.cluster.members[lagging].kill().await;
             self.await_writes(service, service.peers_of(lagging)).await;
+        }
+        let (segment, end) = self.active_segment(node).await;
+        if has_lagging_peer {
             self.cluster.members[intact].kill().await;
         }
         self.cluster.members[node].kill().await;
-        let (segment, offset) = self.flip_bit(node);
+        let offset = self.flip_bit(&segment, end);
         if has_lagging_peer {
             let file = File::options().write(true).open(segment);
             file.and_then(|file| file.set_len(offset as u64)).expect("the segment is shortened");
