@@ -50,6 +50,7 @@ pub(super) const FAULTS: [(&str, Fault); 12] = [
 ];
 
 const SLOW_SYNC_MS: u32 = 300;
+/// The unit in which two copies of a segment are compared.
 const BLOCK_BYTES: usize = 4096;
 
 impl Soak {
@@ -159,6 +160,7 @@ impl Soak {
     /// Returns the segment that `node` appends to, and an offset below which it holds log data.
     ///
     /// A recycled segment has stale bytes after its last batch, where a flipped bit is no damage.
+    /// The last block that changes between two reads therefore marks the end of the log data.
     async fn active_segment(&self, node: usize) -> (PathBuf, usize) {
         let data_dir = self.cluster.members[node].data_dir();
         until("the node appends to a segment", async || {
@@ -177,6 +179,7 @@ impl Soak {
         .await
     }
 
+    /// Flips a bit in the log data, which reaches at least to `end`, and returns its offset.
     fn flip_bit(&mut self, segment: &Path, end: usize) -> usize {
         let offset = e2e::flip(segment, |written| self.rng.index(end.min(written)));
         println!("  byte {offset} of {}", segment.display());
