@@ -387,7 +387,9 @@ async fn leader_applies_own_size_limit_to_forwarded_proposal() {
 /// Covers the member lifecycle: add, join, promote, transfer leadership, remove.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_slot_belongs_to_first_claimant() {
-    let (nodes, _dirs) = trio(|config| config).await;
+    // A leader that is deposed while it removes itself cannot learn the outcome.
+    let stable = |config| Config { election_ms: LONG_ELECTION_MS, ..config };
+    let (nodes, _dirs) = trio(stable).await;
     nodes[0].write("first").await;
     let resources = NodeResources::new().await;
     let tasks = TaskTracker::new();
@@ -419,7 +421,7 @@ async fn member_slot_belongs_to_first_claimant() {
     let rejected = join(&wiped, &tasks, |_| ()).await.unwrap_err();
     assert!(rejected.to_string().contains("a different data directory"), "{rejected}");
 
-    let config = resources.config();
+    let config = stable(resources.config());
     let (mut new, _dir) = Node::open(resources, config).await;
     assert_eq!((new.node(), new.host.groups.was_added()), (node, true));
     new.start(Journal::default(), Membership::default()).await;
