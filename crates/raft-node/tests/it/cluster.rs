@@ -387,7 +387,8 @@ async fn leader_applies_own_size_limit_to_forwarded_proposal() {
 /// Covers the member lifecycle: add, join, promote, transfer leadership, remove.
 #[tokio::test(flavor = "multi_thread")]
 async fn member_slot_belongs_to_first_claimant() {
-    // A leader that is deposed while it removes itself cannot learn the outcome.
+    // The long timeout prevents elections on a busy machine. A leader that is deposed while it
+    // removes itself reports an indeterminate outcome.
     let stable = |config| Config { election_ms: LONG_ELECTION_MS, ..config };
     let (nodes, _dirs) = trio(stable).await;
     nodes[0].write("first").await;
