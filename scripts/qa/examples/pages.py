@@ -6,7 +6,9 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
-DIRECTIVE = re.compile(r"<!-- (run|until|varies): (.+) -->")
+from qa.examples.links import anchor
+
+DIRECTIVE = re.compile(r"<!-- (run|until|varies|include): (.+) -->")
 HEREDOC = re.compile(r"<<-?\s*['\"]?(\w+)['\"]?")
 
 
@@ -50,9 +52,23 @@ def parse(path: Path) -> Page:
             kind, argument = directive.groups()
             if kind == "varies":
                 page.varying += argument.replace(",", " ").split()
+            elif kind == "include":
+                page.examples += [Example(command, index, hidden=True) for command in included(path.parent, argument)]
             else:
                 page.examples.append(Example(argument, index, hidden=True, retried=kind == "until"))
     return page
+
+
+def included(directory: Path, link: str) -> list[str]:
+    """Returns the commands of the first `console` block under the heading that a link `PAGE#ANCHOR` names."""
+    file, _, name = link.partition("#")
+    path = directory / file
+    page = Page(path, path.read_text(encoding="utf-8").splitlines())
+    for index, line in enumerate(page.lines):
+        if (heading := re.match(r"#+ (.+)", line)) and anchor(heading[1]) == name:
+            start = page.lines.index("```console", index) + 1
+            return [example.command for example in parse_session(page, start, page.lines.index("```", start))]
+    raise ValueError(f"cannot include {link}: {path} has no such heading")
 
 
 def parse_session(page: Page, index: int, end: int) -> list[Example]:
