@@ -11,6 +11,7 @@
 //! - [`problem`]: error responses (RFC 9457) and their stable codes.
 //! - [`headers`]: header names and media types.
 //! - [`auth`]: roles and the token file.
+//! - [`address`]: validation of hosts, ports and URLs.
 //! - `extensible`: the released and the latest form of responses that gained fields.
 //!
 //! **Invariant:** this crate is pure data. It uses no clock, I/O, async runtime or HTTP library.
@@ -19,6 +20,7 @@
 
 mod extensible;
 
+pub mod address;
 pub mod auth;
 pub mod headers;
 pub mod problem;
