@@ -3,11 +3,11 @@
 import tomllib
 from pathlib import Path
 
-from qa import ROOT, SERVICES, rust_source
-from qa.reference import markdown, settings
+from qa import ROOT, rust_source
+from qa.reference import markdown
 
 INTRODUCTION = """
-These limits are compiled into the programs. The last section lists the limits that a setting can change. The
+These limits are compiled into the programs. [Configuration](configuration.md) has those that a setting can change. The
 [SQS guide](../guides/broker/sqs.md) lists the limits of that protocol.
 """
 SCALES = {
@@ -25,19 +25,6 @@ def format_value(value: int, unit: str) -> str:
     return f"{value:,} {unit}"
 
 
-def configurable() -> str:
-    defaults: dict[str, dict[str, str]] = {}
-    for service in SERVICES:
-        for setting in settings.parse(service):
-            name = setting.key.rpartition(".")[2]
-            if name.startswith(("max_", "quota")) and not name.endswith("_seconds"):
-                defaults.setdefault(setting.key, {})[service] = setting.default
-    rows = [
-        (f"`{key}`", *(values.get(service, "") for service in SERVICES)) for key, values in sorted(defaults.items())
-    ]
-    return markdown.table(("Setting", *(service.capitalize() for service in SERVICES)), rows)
-
-
 def page() -> str:
     listed = tomllib.loads((Path(__file__).parent / "limits.toml").read_text(encoding="utf-8"))
     text = markdown.header("Limits", "the source", INTRODUCTION)
@@ -48,5 +35,4 @@ def page() -> str:
             for name, (unit, description) in constants.items()
         ]
         text += f"\n## {heading}\n\n" + markdown.table(("Limit", "Maximum"), rows)
-    text += "\n## Configurable limits\n\n[Configuration](configuration.md) describes these defaults.\n\n"
-    return text + configurable()
+    return text

@@ -1,7 +1,8 @@
 """The configuration reference. A test of each service keeps its default file equal to the code."""
 
+from collections import Counter
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from itertools import groupby
 
 from qa import ROOT, SERVICES
@@ -26,9 +27,6 @@ unknown setting in a file or flag is an error; an unknown `QUARTET_*` variable i
 `quartet-SERVICE check-config` runs the checks of a start, including those of referenced files, and prints each value
 with its source. It cannot detect a port or data directory that is in use, or corrupt data. Use `--other-host` to
 validate a configuration whose files and addresses belong to another machine.
-
-To connect services to each other, set `coordinator.endpoints`; see
-[Deploy services individually](../operations/deployment.md).
 """
 
 
@@ -62,23 +60,53 @@ def parse(service: str) -> list[Setting]:
     return settings
 
 
-def sections(settings: Iterable[Setting]) -> str:
+def sections(settings: Iterable[Setting], service: str, described: dict[tuple[str, str], str]) -> str:
+    """Formats settings. `described` maps each row to the first service that has it, so that others can refer to it."""
     text = ""
     for (section, description), group in groupby(
         settings, lambda setting: (setting.section, setting.section_description)
     ):
+        rows = []
+        repeated: dict[str, list[str]] = {}
+        for item in group:
+            first = described.setdefault((item.key, item.default + item.description), service)
+            if first == service:
+                rows.append((f"`{item.key}`", item.default, item.description))
+            else:
+                repeated.setdefault(first, []).append(f"`{item.key}`")
         if section:
-            text += f"\n### `[{section}]`\n\n{description}\n"
-        rows = [(f"`{item.key}`", f"`{item.default}`", item.description) for item in group]
-        text += "\n" + markdown.table(("Setting", "Default", "Description"), rows)
+            text += f"\n### `[{section}]`\n" + (f"\n{description}\n" if rows else "")
+        if rows:
+            text += "\n" + markdown.table(("Setting", "Default", "Description"), rows)
+        for first, keys in repeated.items():
+            text += f"\nAs for the [{first}](#{first}): {', '.join(keys)}.\n"
     return text
 
 
-def page() -> str:
-    by_service = {service: parse(service) for service in SERVICES}
-    common = [s for s in by_service["broker"] if all(s in other for other in by_service.values())]
-    text = markdown.header("Configuration", "deploy/config", INTRODUCTION)
-    text += "\n## All services\n" + sections(common)
+def common(by_service: dict[str, list[Setting]]) -> list[Setting]:
+    """Returns the settings that have the same meaning in every service, with the default of each if they differ."""
+    variants: dict[tuple[str, str], dict[str, Setting]] = {}
     for service, settings in by_service.items():
-        text += f"\n## {service.capitalize()}\n" + sections(s for s in settings if s not in common)
+        for setting in settings:
+            variants.setdefault((setting.key, setting.description), {})[service] = setting
+    merged = []
+    for variant in variants.values():
+        if len(variant) == len(SERVICES):
+            usual, count = Counter(setting.default for setting in variant.values()).most_common(1)[0]
+            defaults = [usual] if count > 1 else []
+            defaults += [f"{name}: {item.default}" for name, item in variant.items() if item.default not in defaults]
+            merged.append(replace(variant["broker"], default=", ".join(defaults)))
+    return merged
+
+
+def page() -> str:
+    by_service = {service: [replace(s, default=f"`{s.default}`") for s in parse(service)] for service in SERVICES}
+    shared = common(by_service)
+    keys = {setting.key for setting in shared}
+    text = markdown.header("Configuration", "deploy/config", INTRODUCTION)
+    text += "\n## All services\n" + sections(shared, "all", {})
+    described: dict[tuple[str, str], str] = {}
+    for service, settings in by_service.items():
+        own = (setting for setting in settings if setting.key not in keys)
+        text += f"\n## {service.capitalize()}\n" + sections(own, service, described)
     return text
