@@ -128,7 +128,7 @@ pub(super) fn check_content_type(headers: &HeaderMap) -> Result<(), Problem> {
 }
 
 /// Rejects an array, which serde would accept as the fields of a struct in order.
-fn check_object(body: &[u8]) -> Result<(), Problem> {
+pub(super) fn check_object(body: &[u8]) -> Result<(), Problem> {
     match strip_bom(body).iter().find(|byte| !byte.is_ascii_whitespace()) {
         Some(b'[') => {
             let detail = "expected a JSON object with named fields, but got an array";

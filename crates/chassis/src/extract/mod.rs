@@ -7,6 +7,7 @@ mod decode;
 mod json;
 mod merge_patch;
 mod params;
+mod replacement;
 
 pub use crate::text_file::strip_bom;
 pub use body::{Body, HeadersAndBody, unreadable};
@@ -14,6 +15,7 @@ pub use decode::decode_json;
 pub use json::{Json, JsonBytes, OneOrMany};
 pub use merge_patch::MergePatch;
 pub use params::{Path, Query};
+pub use replacement::Replacement;
 
 pub(crate) use body::{BodyError, MaxBody, read, read_body, too_large};
 pub(crate) use decode::readable;
