@@ -26,6 +26,7 @@ use crate::commands::top::TopArgs;
 use crate::commands::topic::TopicCommand;
 use crate::commands::trace::TraceArgs;
 use crate::demo::DemoArgs;
+use crate::experiment::Experiment;
 use crate::http::CertificateArgs;
 use crate::output::Output;
 use crate::url;
@@ -107,6 +108,9 @@ pub(crate) enum Command {
     /// restarts it. The totals that the workers stored are then compared with totals computed
     /// directly from the input. Exits with 1 if they differ.
     Demo(DemoArgs),
+    /// Show CAP, eventual consistency or FLP as a timeline.
+    #[command(subcommand)]
+    Experiment(Experiment),
     /// Read and write keys in the coordinator or the replica service.
     Kv(KvArgs),
     /// Manage topics, and publish and read messages.

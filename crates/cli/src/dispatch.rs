@@ -13,6 +13,7 @@ use crate::commands::{
     raw_request, replica, rpc, safe_to_stop, service, sub, token, top, topic, trace,
 };
 use crate::demo;
+use crate::experiment;
 use crate::http::Http;
 use crate::output::{self, Output};
 
@@ -34,6 +35,7 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         }
         Command::Status(data) => status::run(&Cluster::new(&data.data, port_offset)?, output).await,
         Command::Demo(args) => demo::run(args, port_offset).await,
+        Command::Experiment(name) => experiment::run(name, port_offset).await,
         Command::Kv(args) => kv::run(&session()?, args).await,
         Command::Topic(command) => topic::run(&session()?, command).await,
         Command::Sub(command) => sub::run(&session()?, command).await,
@@ -78,7 +80,11 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
 fn ineffective_flags(Args { global, certificate, command }: &Args) -> Vec<&'static str> {
     let prints_no_data = matches!(
         command,
-        Command::Down { .. } | Command::Demo(_) | Command::Completion { .. } | Command::Man { .. }
+        Command::Down { .. }
+            | Command::Demo(_)
+            | Command::Experiment(_)
+            | Command::Completion { .. }
+            | Command::Man { .. }
     );
     let is_local = prints_no_data
         || matches!(

@@ -14,7 +14,7 @@
 //! - `dispatch`: runs the parsed command.
 //! - `args`: the top level of the command line.
 //! - `commands`: the API commands, one module per noun, each with its flags.
-//! - `demo`: `quartet demo`.
+//! - `demo`, `experiment`: `quartet demo` and `quartet experiment`.
 //! - [`cluster`]: the local cluster of `quartet up`, `down` and `status`.
 //! - `http`: HTTP clients and the formatting of their errors.
 //! - [`output`]: tables, JSON and diagnostics.
@@ -44,6 +44,7 @@ mod commands;
 
 mod demo;
 mod dispatch;
+mod experiment;
 
 use std::process::ExitCode;
 

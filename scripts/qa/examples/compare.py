@@ -12,6 +12,7 @@ VOLATILE = [
     (r"\w{3}, \d\d \w{3} \d{4} \d\d:\d\d:\d\d GMT", "<time>"),
     (r"\b[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}\b", "<id>"),
     (r"\b([0-9a-f]{16,}|\d{10,})\b", "<id>"),
+    (r"(?m)^\d+\.\d+ s ", "<elapsed> "),
     (r"/tmp/[\w./-]+", "<path>"),
     # jq 1.6 prints 30.0 as 30, and later versions keep the fraction.
     (r"(?<=\d)\.0(?=[,}\]]|\n|$)", ""),

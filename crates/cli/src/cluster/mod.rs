@@ -7,6 +7,7 @@
 //! only while its command line names this cluster's configuration file or start script.
 
 pub(crate) mod banner;
+pub(crate) mod cleanup;
 pub mod config;
 pub(crate) mod consul;
 pub(crate) mod down;

@@ -144,13 +144,18 @@ pub(crate) async fn stop(cluster: &Cluster, node: Node, pid: Pid) -> anyhow::Res
 
 /// Simulates a crash: sends SIGKILL and waits for the process to exit.
 pub(crate) async fn kill(cluster: &Cluster, node: Node) -> anyhow::Result<()> {
-    let pid = running(cluster, node)
-        .with_context(|| format!("cannot kill {}: it is not running", node.name()))?;
-    signal(node, pid, Signal::KILL)?;
+    send(cluster, node, Signal::KILL)?;
     if !wait_for_exit(cluster, node).await {
         bail!("{} is still running after SIGKILL", node.name());
     }
     Ok(())
+}
+
+/// Sends a signal to a running node, such as SIGSTOP to pause it.
+pub(crate) fn send(cluster: &Cluster, node: Node, kind: Signal) -> anyhow::Result<()> {
+    let pid = running(cluster, node)
+        .with_context(|| format!("cannot signal {}: it is not running", node.name()))?;
+    signal(node, pid, kind)
 }
 
 fn signal(node: Node, pid: Pid, signal: Signal) -> anyhow::Result<()> {

@@ -13,7 +13,6 @@
 //! updated by one compare-and-set.
 //! **Invariant:** a message is acknowledged only after it is counted and its job, if any, is sent.
 
-mod cleanup;
 mod csv_input;
 mod expected;
 mod flights;
@@ -43,7 +42,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::cluster::banner::{JAEGER_OTLP, JAEGER_UI};
 use crate::cluster::plan::OtlpArgs;
-use crate::cluster::{Cluster, Node, Service, down, up};
+use crate::cluster::{Cluster, Node, Service, cleanup, down, up};
 use crate::http::Http;
 use crate::output::{count, note};
 use retry::send_with_retry;

@@ -1,4 +1,4 @@
-//! Ensures that the demo's servers stop however the demo ends.
+//! Ensures that a temporary cluster stops however the command that started it ends.
 
 use std::io::Write;
 use std::os::unix::process::CommandExt;
@@ -8,12 +8,12 @@ use anyhow::Context;
 use futures_util::future::select_all;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::cluster::Cluster;
+use super::Cluster;
 
 /// Installs handlers for the signals that would end the process, and returns a future that
 /// completes when one arrives. The handlers stay installed, so a second Ctrl-C cannot interrupt
 /// the shutdown.
-pub(super) fn interruption() -> anyhow::Result<impl Future<Output = ()>> {
+pub(crate) fn interruption() -> anyhow::Result<impl Future<Output = ()>> {
     let kinds = [
         SignalKind::interrupt(),
         SignalKind::terminate(),
@@ -29,10 +29,10 @@ pub(super) fn interruption() -> anyhow::Result<impl Future<Output = ()>> {
 
 /// A process that runs `quartet down` if this one ends without calling [`Watchdog::dismiss`], as
 /// it does on SIGKILL. It waits on a pipe, which the kernel closes when this process ends.
-pub(super) struct Watchdog(Child);
+pub(crate) struct Watchdog(Child);
 
 impl Watchdog {
-    pub(super) fn start(cluster: &Cluster) -> anyhow::Result<Self> {
+    pub(crate) fn start(cluster: &Cluster) -> anyhow::Result<Self> {
         let own =
             std::env::current_exe().context("cannot determine the path of this executable")?;
         Command::new("/bin/sh")
@@ -41,14 +41,14 @@ impl Watchdog {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(Stdio::null())
-            // A signal to the demo's process group must not reach it.
+            // A signal to the command's process group must not reach it.
             .process_group(0)
             .spawn()
             .map(Self)
             .context("cannot start the watchdog process")
     }
 
-    pub(super) fn dismiss(mut self) {
+    pub(crate) fn dismiss(mut self) {
         // These fail only if the watchdog has already exited.
         if let Some(mut pipe) = self.0.stdin.take() {
             let _ = pipe.write_all(b"\n");
