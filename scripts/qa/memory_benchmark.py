@@ -137,7 +137,7 @@ class Client:
 
 
 def limit_mib(service: str) -> int:
-    manifest = (ROOT / f"deploy/kubernetes/base/{service}.yaml").read_text()
+    manifest = (ROOT / f"deploy/kubernetes/base/{service}/{service}.yaml").read_text()
     amount, unit = re.findall(r"limits: \{ memory: (\d+)([MG])i \}", manifest)[0]
     return int(amount) * (1024 if unit == "G" else 1)
 

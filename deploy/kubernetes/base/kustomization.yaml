@@ -3,21 +3,17 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: quartet
-resources:
-  - namespace.yaml
-  - coordinator.yaml
-  - broker.yaml
-  - replica.yaml
-  - gateway.yaml
-  - network.yaml
+resources: [namespace.yaml, coordinator, broker, replica, gateway]
 labels:
   - pairs: { app.kubernetes.io/part-of: quartet }
+# These settings replace the standalone ones, and connect the services through the coordinators.
 configMapGenerator:
-  - name: quartet-coordinator
-    files: [config.toml=coordinator.toml]
   - name: quartet-broker
+    behavior: replace
     files: [config.toml=broker.toml]
   - name: quartet-replica
+    behavior: replace
     files: [config.toml=replica.toml]
   - name: quartet-gateway
+    behavior: replace
     files: [config.toml=gateway.toml]

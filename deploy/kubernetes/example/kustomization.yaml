@@ -2,15 +2,22 @@
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 namespace: quartet
+# To deploy one service alone, name its directory instead, such as ../base/broker.
 resources: [../base]
+# To export traces and to serve Consul's API, uncomment these lines.
+# components: [../components/otlp, ../components/consul]
+# configMapGenerator:
+#   - name: quartet-otlp
+#     literals: [OTEL_EXPORTER_OTLP_ENDPOINT=http://jaeger.monitoring:4318]
 images:
   - { name: quartet-coordinator, newName: registry.example.com/quartet-coordinator, newTag: latest }
   - { name: quartet-broker, newName: registry.example.com/quartet-broker, newTag: latest }
   - { name: quartet-replica, newName: registry.example.com/quartet-replica, newTag: latest }
   - { name: quartet-gateway, newName: registry.example.com/quartet-gateway, newTag: latest }
-replicas:
-  - { name: gateway, count: 3 }
 patches:
+  - target: { kind: Deployment, name: gateway }
+    patch: |
+      - { op: replace, path: /spec/replicas, value: 3 }
   - target: { kind: StatefulSet }
     patch: |
       - op: add

@@ -2,40 +2,51 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: coordinator
-  labels: { app.kubernetes.io/name: coordinator }
+  name: broker
+  labels: { app.kubernetes.io/name: broker }
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: { app.kubernetes.io/name: coordinator }
+  selector: { app.kubernetes.io/name: broker }
   ports:
-    - { name: http, port: 2379 }
-    - { name: peers, port: 2380 }
+    - { name: http, port: 7070 }
+    - { name: peers, port: 7071 }
+---
+# Client Service. It sends requests only to ready pods.
+apiVersion: v1
+kind: Service
+metadata:
+  name: broker-client
+  labels: { app.kubernetes.io/name: broker }
+spec:
+  selector: { app.kubernetes.io/name: broker }
+  ports:
+    - { name: http, port: 7070 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: coordinator
+  name: broker
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: { app.kubernetes.io/name: coordinator }
+    matchLabels: { app.kubernetes.io/name: broker }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: coordinator
-  labels: { app.kubernetes.io/name: coordinator }
+  name: broker
+  labels: { app.kubernetes.io/name: broker }
 spec:
-  serviceName: coordinator
+  serviceName: broker
   replicas: 3
   # With ordered startup, the first pod would wait for a quorum forever and block the others.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: { app.kubernetes.io/name: coordinator }
+    matchLabels: { app.kubernetes.io/name: broker }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: coordinator }
+      labels: { app.kubernetes.io/name: broker }
     spec:
       automountServiceAccountToken: false
       # A Service named `quartet-*` would inject QUARTET_* variables that look like settings.
@@ -53,28 +64,28 @@ spec:
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
-            matchLabels: { app.kubernetes.io/name: coordinator }
+            matchLabels: { app.kubernetes.io/name: broker }
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: { app.kubernetes.io/name: coordinator }
+            matchLabels: { app.kubernetes.io/name: broker }
       containers:
-        - name: coordinator
-          image: quartet-coordinator
+        - name: broker
+          image: quartet-broker
           args: [--config, /etc/quartet/config.toml]
           env:
             - name: QUARTET_NODE
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            - { name: QUARTET_LISTEN, value: "0.0.0.0:2379" }
-            - { name: QUARTET_PEER_LISTEN, value: "0.0.0.0:2380" }
+            - { name: QUARTET_LISTEN, value: "0.0.0.0:7070" }
+            - { name: QUARTET_PEER_LISTEN, value: "0.0.0.0:7071" }
             # Qualified with the namespace, so that clients in other namespaces can resolve it.
-            - { name: QUARTET_ADVERTISE, value: "$(QUARTET_NODE).coordinator.$(POD_NAMESPACE).svc:2379" }
+            - { name: QUARTET_ADVERTISE, value: "$(QUARTET_NODE).broker.$(POD_NAMESPACE).svc:7070" }
           ports:
-            - { name: http, containerPort: 2379 }
-            - { name: peers, containerPort: 2380 }
+            - { name: http, containerPort: 7070 }
+            - { name: peers, containerPort: 7071 }
           # Checks only the process, so that losing the quorum does not restart pods.
           livenessProbe:
             httpGet: { path: /livez, port: http }
@@ -88,8 +99,7 @@ spec:
             periodSeconds: 2
           resources:
             requests: { cpu: 250m, memory: 256Mi }
-            # Must exceed 1.5 times quota_bytes (2 GiB) plus limits.max_buffered_bytes.
-            limits: { memory: 4Gi }
+            limits: { memory: 2Gi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -100,7 +110,7 @@ spec:
             - { name: tokens, mountPath: /etc/quartet/tokens }
       volumes:
         - name: config
-          configMap: { name: quartet-coordinator }
+          configMap: { name: quartet-broker }
         - name: tokens
           secret: { secretName: quartet-tokens }
   volumeClaimTemplates:
@@ -109,4 +119,4 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: { storage: 10Gi }
+          requests: { storage: 50Gi }

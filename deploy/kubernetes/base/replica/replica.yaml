@@ -2,40 +2,51 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: broker
-  labels: { app.kubernetes.io/name: broker }
+  name: replica
+  labels: { app.kubernetes.io/name: replica }
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: { app.kubernetes.io/name: broker }
+  selector: { app.kubernetes.io/name: replica }
   ports:
-    - { name: http, port: 7070 }
-    - { name: peers, port: 7071 }
+    - { name: http, port: 6300 }
+    - { name: peers, port: 6301 }
+---
+# Client Service. It sends requests only to ready pods.
+apiVersion: v1
+kind: Service
+metadata:
+  name: replica-client
+  labels: { app.kubernetes.io/name: replica }
+spec:
+  selector: { app.kubernetes.io/name: replica }
+  ports:
+    - { name: http, port: 6300 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: broker
+  name: replica
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: { app.kubernetes.io/name: broker }
+    matchLabels: { app.kubernetes.io/name: replica }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: broker
-  labels: { app.kubernetes.io/name: broker }
+  name: replica
+  labels: { app.kubernetes.io/name: replica }
 spec:
-  serviceName: broker
+  serviceName: replica
   replicas: 3
   # With ordered startup, the first pod would wait for a quorum forever and block the others.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: { app.kubernetes.io/name: broker }
+    matchLabels: { app.kubernetes.io/name: replica }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: broker }
+      labels: { app.kubernetes.io/name: replica }
     spec:
       automountServiceAccountToken: false
       # A Service named `quartet-*` would inject QUARTET_* variables that look like settings.
@@ -53,28 +64,28 @@ spec:
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
-            matchLabels: { app.kubernetes.io/name: broker }
+            matchLabels: { app.kubernetes.io/name: replica }
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: { app.kubernetes.io/name: broker }
+            matchLabels: { app.kubernetes.io/name: replica }
       containers:
-        - name: broker
-          image: quartet-broker
+        - name: replica
+          image: quartet-replica
           args: [--config, /etc/quartet/config.toml]
           env:
             - name: QUARTET_NODE
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            - { name: QUARTET_LISTEN, value: "0.0.0.0:7070" }
-            - { name: QUARTET_PEER_LISTEN, value: "0.0.0.0:7071" }
+            - { name: QUARTET_LISTEN, value: "0.0.0.0:6300" }
+            - { name: QUARTET_PEER_LISTEN, value: "0.0.0.0:6301" }
             # Qualified with the namespace, so that clients in other namespaces can resolve it.
-            - { name: QUARTET_ADVERTISE, value: "$(QUARTET_NODE).broker.$(POD_NAMESPACE).svc:7070" }
+            - { name: QUARTET_ADVERTISE, value: "$(QUARTET_NODE).replica.$(POD_NAMESPACE).svc:6300" }
           ports:
-            - { name: http, containerPort: 7070 }
-            - { name: peers, containerPort: 7071 }
+            - { name: http, containerPort: 6300 }
+            - { name: peers, containerPort: 6301 }
           # Checks only the process, so that losing the quorum does not restart pods.
           livenessProbe:
             httpGet: { path: /livez, port: http }
@@ -99,7 +110,7 @@ spec:
             - { name: tokens, mountPath: /etc/quartet/tokens }
       volumes:
         - name: config
-          configMap: { name: quartet-broker }
+          configMap: { name: quartet-replica }
         - name: tokens
           secret: { secretName: quartet-tokens }
   volumeClaimTemplates:

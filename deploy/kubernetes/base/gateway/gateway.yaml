@@ -1,3 +1,4 @@
+# The gateway has no NetworkPolicy and accepts all traffic.
 apiVersion: v1
 kind: Service
 metadata:
@@ -79,11 +80,14 @@ spec:
             # Availability history and cached routes. The gateway starts normally without them.
             - { name: data, mountPath: /data }
             - { name: config, mountPath: /etc/quartet/config.toml, subPath: config.toml }
+            - { name: routes, mountPath: /etc/quartet/routes }
             - { name: tokens, mountPath: /etc/quartet/tokens }
       volumes:
         - name: data
           emptyDir: {}
         - name: config
           configMap: { name: quartet-gateway }
+        - name: routes
+          configMap: { name: quartet-gateway-routes }
         - name: tokens
           secret: { secretName: quartet-tokens }

@@ -2,40 +2,51 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: replica
-  labels: { app.kubernetes.io/name: replica }
+  name: coordinator
+  labels: { app.kubernetes.io/name: coordinator }
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: { app.kubernetes.io/name: replica }
+  selector: { app.kubernetes.io/name: coordinator }
   ports:
-    - { name: http, port: 6300 }
-    - { name: peers, port: 6301 }
+    - { name: http, port: 2379 }
+    - { name: peers, port: 2380 }
+---
+# Client Service. It sends requests only to ready pods.
+apiVersion: v1
+kind: Service
+metadata:
+  name: coordinator-client
+  labels: { app.kubernetes.io/name: coordinator }
+spec:
+  selector: { app.kubernetes.io/name: coordinator }
+  ports:
+    - { name: http, port: 2379 }
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
-  name: replica
+  name: coordinator
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: { app.kubernetes.io/name: replica }
+    matchLabels: { app.kubernetes.io/name: coordinator }
 ---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
-  name: replica
-  labels: { app.kubernetes.io/name: replica }
+  name: coordinator
+  labels: { app.kubernetes.io/name: coordinator }
 spec:
-  serviceName: replica
+  serviceName: coordinator
   replicas: 3
   # With ordered startup, the first pod would wait for a quorum forever and block the others.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: { app.kubernetes.io/name: replica }
+    matchLabels: { app.kubernetes.io/name: coordinator }
   template:
     metadata:
-      labels: { app.kubernetes.io/name: replica }
+      labels: { app.kubernetes.io/name: coordinator }
     spec:
       automountServiceAccountToken: false
       # A Service named `quartet-*` would inject QUARTET_* variables that look like settings.
@@ -53,28 +64,28 @@ spec:
           topologyKey: kubernetes.io/hostname
           whenUnsatisfiable: DoNotSchedule
           labelSelector:
-            matchLabels: { app.kubernetes.io/name: replica }
+            matchLabels: { app.kubernetes.io/name: coordinator }
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
           whenUnsatisfiable: ScheduleAnyway
           labelSelector:
-            matchLabels: { app.kubernetes.io/name: replica }
+            matchLabels: { app.kubernetes.io/name: coordinator }
       containers:
-        - name: replica
-          image: quartet-replica
+        - name: coordinator
+          image: quartet-coordinator
           args: [--config, /etc/quartet/config.toml]
           env:
             - name: QUARTET_NODE
               valueFrom: { fieldRef: { fieldPath: metadata.name } }
             - name: POD_NAMESPACE
               valueFrom: { fieldRef: { fieldPath: metadata.namespace } }
-            - { name: QUARTET_LISTEN, value: "0.0.0.0:6300" }
-            - { name: QUARTET_PEER_LISTEN, value: "0.0.0.0:6301" }
+            - { name: QUARTET_LISTEN, value: "0.0.0.0:2379" }
+            - { name: QUARTET_PEER_LISTEN, value: "0.0.0.0:2380" }
             # Qualified with the namespace, so that clients in other namespaces can resolve it.
-            - { name: QUARTET_ADVERTISE, value: "$(QUARTET_NODE).replica.$(POD_NAMESPACE).svc:6300" }
+            - { name: QUARTET_ADVERTISE, value: "$(QUARTET_NODE).coordinator.$(POD_NAMESPACE).svc:2379" }
           ports:
-            - { name: http, containerPort: 6300 }
-            - { name: peers, containerPort: 6301 }
+            - { name: http, containerPort: 2379 }
+            - { name: peers, containerPort: 2380 }
           # Checks only the process, so that losing the quorum does not restart pods.
           livenessProbe:
             httpGet: { path: /livez, port: http }
@@ -88,7 +99,8 @@ spec:
             periodSeconds: 2
           resources:
             requests: { cpu: 250m, memory: 256Mi }
-            limits: { memory: 2Gi }
+            # Must exceed 1.5 times quota_bytes (2 GiB) plus limits.max_buffered_bytes.
+            limits: { memory: 4Gi }
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -99,7 +111,7 @@ spec:
             - { name: tokens, mountPath: /etc/quartet/tokens }
       volumes:
         - name: config
-          configMap: { name: quartet-replica }
+          configMap: { name: quartet-coordinator }
         - name: tokens
           secret: { secretName: quartet-tokens }
   volumeClaimTemplates:
@@ -108,4 +120,4 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources:
-          requests: { storage: 50Gi }
+          requests: { storage: 10Gi }

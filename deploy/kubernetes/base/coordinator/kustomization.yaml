@@ -1,0 +1,11 @@
+# Three coordinators. They need no other service.
+# Create the namespace and the Secret `quartet-tokens` first; see docs/operations/containers.md.
+apiVersion: kustomize.config.k8s.io/v1beta1
+kind: Kustomization
+namespace: quartet
+resources: [coordinator.yaml, network.yaml]
+labels:
+  - pairs: { app.kubernetes.io/part-of: quartet }
+configMapGenerator:
+  - name: quartet-coordinator
+    files: [config.toml]
