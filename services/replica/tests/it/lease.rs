@@ -7,7 +7,7 @@ use std::time::Duration;
 use replica::Failover;
 use reqwest::StatusCode;
 use serde_json::{Value, json};
-use testkit::{FakeEtcd, Link, eventually};
+use testkit::{FakeEtcd, Link, Relay, eventually};
 use tokio_util::task::TaskTracker;
 
 use crate::cluster_fixture::Cluster;
@@ -349,4 +349,26 @@ async fn non_member_follower_takes_no_part_in_lease_failover() {
     .await;
     assert_ne!(lease_holder(&etcd), Some(name(follower)));
     assert_eq!(cluster.status(follower).await["role"], "replica");
+}
+
+#[tokio::test]
+async fn lease_is_acquired_and_renewed_if_two_round_trips_exceed_request_timeout() {
+    let etcd = FakeEtcd::start().await;
+    let relay = Relay::start(Some(&etcd.url)).await;
+    // The request timeout is 500 ms.
+    relay.set(Link::SlowResponses(Duration::from_millis(300)));
+    let url = relay.url.clone();
+    let cluster = Cluster::start(3, move |config| {
+        config.replication.failover = Failover::Lease;
+        config.replication.coordinator = vec![url.clone()];
+        config.replication.lease_ttl_seconds = SHORT_TTL;
+    })
+    .await;
+    let primary = primary(&cluster, &etcd).await;
+    let mut previous = None;
+    eventually("a renewal extends the validity", async || {
+        let left_ms = cluster.status(primary).await["lease"]["certain_ms"].as_u64();
+        std::mem::replace(&mut previous, left_ms).is_some_and(|before| left_ms > Some(before))
+    })
+    .await;
 }

@@ -56,11 +56,8 @@ pub(super) struct LeaseKey {
 
 impl LeaseKey {
     pub(super) async fn read(&self) -> Result<KeyState, client::Error> {
-        self.with_timeout(self.fetch()).await
-    }
-
-    async fn fetch(&self) -> Result<KeyState, client::Error> {
-        let mut range = self.etcd.range(&RangeRequest::key(&*self.name)).await?;
+        let request = RangeRequest::key(&*self.name);
+        let mut range = self.with_timeout(self.etcd.range(&request)).await?;
         let kv = range.kvs.pop().unwrap_or_default();
         let holder = (kv.mod_revision != 0).then(|| {
             let holder = serde_json::from_slice(&kv.value);
@@ -77,36 +74,32 @@ impl LeaseKey {
     ) -> Result<Option<HeldLease>, client::Error> {
         let requested_at = self.clock.now();
         let value = serde_json::to_vec(&self.holder).map(Bytes::from).unwrap_or_default();
-        let take = async {
-            let lease = self.etcd.grant(self.timing.ttl).await?;
-            let put = PutRequest::new(&*self.name, value).lease(lease.id);
-            let txn = TxnRequest {
-                compare: vec![Compare::unchanged(&*self.name, observed.mod_revision)],
-                success: vec![TxnOp::Put(put)],
-                failure: Vec::new(),
-            };
-            let taken = self.etcd.txn(&txn).await?.succeeded;
-            let until = LeaseTiming::valid_until(requested_at, lease.ttl);
-            Ok(taken.then_some(HeldLease {
-                id: lease.id,
-                validity: Validity { from: requested_at, until },
-            }))
+        let lease = self.with_timeout(self.etcd.grant(self.timing.ttl)).await?;
+        let put = PutRequest::new(&*self.name, value).lease(lease.id);
+        let txn = TxnRequest {
+            compare: vec![Compare::unchanged(&*self.name, observed.mod_revision)],
+            success: vec![TxnOp::Put(put)],
+            failure: Vec::new(),
         };
-        self.with_timeout(take).await
+        let taken = self.with_timeout(self.etcd.txn(&txn)).await?.succeeded;
+        let until = LeaseTiming::valid_until(requested_at, lease.ttl);
+        Ok(taken.then_some(HeldLease {
+            id: lease.id,
+            validity: Validity { from: requested_at, until },
+        }))
     }
 
     /// Renews the lease. Returns `None` if it has expired or another node has taken the key.
     pub(super) async fn renew(&self, held: HeldLease) -> Result<Option<HeldLease>, client::Error> {
         let requested_at = self.clock.now();
-        let renew = async {
-            let Some(ttl) = self.etcd.keepalive(held.id).await? else { return Ok(None) };
-            // A lease outlives its key, so check the key too.
-            let observed = self.fetch().await?;
-            let validity =
-                Validity { until: LeaseTiming::valid_until(requested_at, ttl), ..held.validity };
-            Ok((observed.lease == held.id).then_some(HeldLease { validity, ..held }))
-        };
-        self.with_timeout(renew).await
+        // A lease outlives its key, so check the key too. The order does not matter: a node that
+        // takes the key after this read waits for a whole TTL, which outlasts the validity.
+        let (ttl, observed) =
+            tokio::join!(self.with_timeout(self.etcd.keepalive(held.id)), self.read());
+        let Some(ttl) = ttl? else { return Ok(None) };
+        let validity =
+            Validity { until: LeaseTiming::valid_until(requested_at, ttl), ..held.validity };
+        Ok((observed?.lease == held.id).then_some(HeldLease { validity, ..held }))
     }
 
     /// Revokes the lease, so that the next primary need not wait for its expiry.
@@ -132,7 +125,7 @@ impl LeaseKey {
         }
     }
 
-    /// Limits a call to a fraction of the TTL, which leaves time to try another coordinator node.
+    /// Limits one round trip to a fraction of the TTL, which leaves time to try another coordinator node.
     async fn with_timeout<T>(
         &self,
         call: impl Future<Output = Result<T, client::Error>>,
