@@ -301,20 +301,24 @@ impl Settings {
              replication.lease_ttl_seconds; otherwise replicas treat an idle primary as failed"
                 .to_owned());
         }
-        if let Some(url) = self.replication.coordinator.iter().find(|url| !is_base_url(url)) {
-            return Err(format!(
-                "replication.coordinator: `{url}` is invalid; use http://host:port or https://host:port"
-            ));
+        for url in &self.replication.coordinator {
+            check_base_url(url)
+                .map_err(|cause| format!("replication.coordinator: `{url}` {cause}"))?;
         }
         Ok(())
     }
 }
 
-/// Returns whether both the HTTP client and the peer connector, which parse URLs differently, accept `url`.
-fn is_base_url(url: &str) -> bool {
+/// Checks that both the HTTP client and the peer connector, which parse URLs differently, accept
+/// `url`. The error continues a sentence about it.
+fn check_base_url(url: &str) -> Result<(), String> {
+    const REMEDY: &str = "use http://host:port or https://host:port";
+    api::address::check_url(url).map_err(|cause| format!("is invalid ({cause}); {REMEDY}"))?;
     let client = |url| client::http::Client::new(client::http::Config::default(), [url]);
-    url.parse::<http::Uri>().is_ok_and(|uri| uri.scheme().is_some())
-        && url.parse().is_ok_and(|url| client(url).is_ok())
+    match url.parse::<http::Uri>().is_ok() && url.parse().is_ok_and(|url| client(url).is_ok()) {
+        true => Ok(()),
+        false => Err(format!("is invalid; {REMEDY}")),
+    }
 }
 
 impl ServiceSettings for Settings {
@@ -502,12 +506,9 @@ fn validate_members(setting: &str, members: &[Member]) -> Result<(), String> {
             ));
         }
         for (field, url) in [("url", url), ("peer_url", peer_url)] {
-            if !is_base_url(url) {
-                return Err(format!(
-                    "{setting}: {field} = \"{url}\" of member `{name}` is invalid; use \
-                     http://host:port or https://host:port"
-                ));
-            }
+            check_base_url(url).map_err(|cause| {
+                format!("{setting}: {field} = \"{url}\" of member `{name}` {cause}")
+            })?;
         }
     }
     Ok(())
