@@ -14,6 +14,7 @@
 //! - `driver`: the task that runs the replication core.
 //! - `salvage`, `data_dir`, `restore`: offline repair, startup, crash recovery and restore.
 //! - `peer`, `forward`: RPC between members, and request forwarding.
+//! - `update`: the read-modify-write operations that the driver runs.
 //! - `view`, `write`: the state that the driver publishes, and the writes that it accepts.
 //! - `store`, `log`: the key-value state and the replication log.
 //! - `config_facade`: the released [`Config`], which [`start()`] converts into the settings.
@@ -54,6 +55,7 @@ mod store;
 mod stream;
 mod survey;
 mod time;
+mod update;
 mod view;
 mod write;
 

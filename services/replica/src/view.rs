@@ -124,7 +124,7 @@ impl Range {
     }
 }
 
-/// Records in key order, and whether more follow.
+/// The records of a read, and whether more follow.
 #[derive(Debug, Default)]
 pub(crate) struct Page {
     pub(crate) records: Vec<(Bytes, Record)>,
@@ -211,6 +211,34 @@ impl View {
             Some((index, record)) => Ok((record.cloned(), Some(index))),
             None => Ok((self.engine.get(key)?, None)),
         }
+    }
+
+    /// Reads those of `keys` that are live at `now_ms`, consistent at the returned position. The
+    /// page is incomplete if their values exceed `max_bytes`.
+    pub(crate) fn get_many(
+        &self,
+        keys: Vec<Bytes>,
+        max_bytes: usize,
+        now_ms: u64,
+    ) -> Result<(Page, Position), EngineError> {
+        let snapshot = self.engine.snapshot()?;
+        let at = snapshot.applied().head.position;
+        let (mut page, mut bytes) = (Page::default(), 0);
+        for key in keys {
+            let record = match self.overlay.get(&key, self.visible.index) {
+                // The engine may have overtaken the overlay, and then takes precedence.
+                Some((index, record)) if index > at.index => record.cloned(),
+                Some(_) | None => snapshot.get(&key)?,
+            };
+            let Some(record) = record.filter(|record| record.is_live(now_ms)) else { continue };
+            bytes += record.value.len();
+            if bytes > max_bytes {
+                page.more = true;
+                break;
+            }
+            page.records.push((key, record));
+        }
+        Ok((page, at.max(self.visible)))
     }
 
     /// Lists the records of `range` that are live at `now_ms`, consistent at the returned position.

@@ -1,9 +1,10 @@
 //! A write, its path back to the client, and its outcomes.
 
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
-use replication::command::Change;
+use replication::command::{Change, Record};
 use replication::slots::{self, Slot};
 use replication::{AckLevel, Epoch, Position};
 use tokio::sync::oneshot;
@@ -12,11 +13,61 @@ use tokio::sync::oneshot;
 #[derive(Clone, Debug)]
 pub(crate) struct Write {
     pub(crate) compares: Vec<(Bytes, Condition)>,
-    pub(crate) changes: Vec<Change>,
+    pub(crate) action: Action,
     pub(crate) request: Option<IdempotentRequest>,
     pub(crate) ack: AckLevel,
     /// The hash slot of all its keys, in a sharded store.
     pub(crate) slot: Option<Slot>,
+}
+
+/// The source of a write's changes.
+#[derive(Clone, Debug)]
+pub(crate) enum Action {
+    /// Changes that do not depend on the current state.
+    Apply(Vec<Change>),
+    /// Changes that the primary computes.
+    Run(Arc<dyn Procedure>),
+}
+
+impl Action {
+    /// Returns the keys that the action may change.
+    pub(crate) fn keys(&self) -> impl Iterator<Item = &Bytes> {
+        let (changes, declared): (&[Change], &[Bytes]) = match self {
+            Self::Apply(changes) => (changes, &[]),
+            Self::Run(procedure) => (&[], procedure.keys()),
+        };
+        let changed = changes.iter().map(|change| match change {
+            Change::Put { key, .. } | Change::Delete { key } => key,
+        });
+        changed.chain(declared)
+    }
+}
+
+/// A read-modify-write operation.
+///
+/// The primary runs it between two writes, against all appended entries, durable or not. Procedures
+/// on one key therefore never conflict, and share an fsync. Only the effects are logged, as an
+/// ordinary write. The reply, which may be a rejection, is withheld until the state that produced it
+/// has reached the write's ack level.
+pub(crate) trait Procedure: fmt::Debug + Send + Sync {
+    /// Returns the operation's name for its span.
+    fn name(&self) -> &'static str;
+
+    /// Returns the keys that it accesses, which select the hash slot.
+    fn keys(&self) -> &[Bytes];
+
+    /// Computes the effects. It blocks the driver, and they must fit in one log entry.
+    fn run(&self, lookup: &mut Lookup<'_>, now_ms: u64) -> Result<Effects, WriteError>;
+}
+
+/// Returns the live record of a key.
+pub(crate) type Lookup<'a> = dyn FnMut(&[u8]) -> Result<Option<Record>, WriteError> + 'a;
+
+/// The result of a [`Procedure`].
+pub(crate) struct Effects {
+    pub(crate) changes: Vec<Change>,
+    /// The result for the client. An idempotency record stores it, so its format must be stable.
+    pub(crate) reply: Bytes,
 }
 
 /// A precondition on a key's version.
@@ -81,15 +132,23 @@ impl WriteResponder {
     }
 }
 
-/// The result to report once the ack level is reached.
+/// The result to report once the ack level is reached. `reply` is that of a [`Procedure`], and
+/// otherwise empty.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Outcome {
     /// The write is in the log. `replayed` marks the recorded result of a retried request.
-    Written { replayed: bool },
+    Written { replayed: bool, reply: Bytes },
     /// A retry of a write that another group executed before the slot moved here.
-    Moved { first: Position },
+    Moved { first: Position, reply: Bytes },
+    /// A procedure changed nothing, and no entry was logged.
+    Unchanged { reply: Bytes },
     /// A condition failed on a version that is as durable as the ack level requires.
     Failed { key: Bytes, version: Option<Position> },
+}
+
+impl Outcome {
+    /// The outcome of a new entry without a reply.
+    pub(crate) const WRITTEN: Self = Self::Written { replayed: false, reply: Bytes::new() };
 }
 
 /// The end of the wait for acknowledgements.
@@ -177,9 +236,11 @@ pub(crate) enum WriteError {
 }
 
 /// The result of a successful write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct WriteReceipt {
     pub(crate) position: Position,
     pub(crate) acked_by: u32,
     pub(crate) replayed: bool,
+    /// The reply of a [`Procedure`]; otherwise empty.
+    pub(crate) reply: Bytes,
 }

@@ -3,6 +3,7 @@
 //! Under `/v1/kv/{key}`, a value is the raw request or response body. In JSON, a value is a string
 //! if it is UTF-8, and is otherwise in `value_base64`. Keys in JSON are percent-encoded.
 
+mod operations;
 mod replication;
 mod slots;
 
@@ -14,6 +15,10 @@ use utoipa::ToSchema;
 use utoipa::openapi::RefOr;
 use utoipa::openapi::schema::{ObjectBuilder, Schema, Type};
 
+pub use operations::{
+    BATCH_GET, BatchGetRequest, BatchGetResponse, INCREMENT, IncrementRequest, IncrementResponse,
+    TTL, TTL_HEADER, TtlRequest,
+};
 pub use replication::{
     DemoteRequest, DigestResponse, DiscardedWrites, FollowerStatus, LeaseStatus, PrimaryStatus,
     PromoteRequest, Promoted, ReplicaStatus, ReplicationStatus, Resyncs, Verification,
@@ -167,8 +172,8 @@ impl AckLevel {
 }
 
 /// Consistency level of a read. `eventual`: the node's local state. `bounded`: at most `max_lag_ms`
-/// behind the primary. `session`: at least as new as the `x-session` token. `strong`: linearizable,
-/// served by the primary.
+/// behind the primary. `session`: at least as new as the `x-session` token. `strong`, or its synonym
+/// `linearizable`: the latest committed state, served by the primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Consistency {
@@ -179,6 +184,7 @@ pub enum Consistency {
     /// At least as new as the token in `x-session`.
     Session,
     /// Linearizable: the latest committed state, served by the primary.
+    #[serde(alias = "linearizable")]
     Strong,
 }
 
@@ -247,7 +253,7 @@ pub struct PrefixDeleted {
 pub struct Page {
     /// Keys and their values, in byte order of the keys.
     pub items: Vec<Item>,
-    /// Cursor of the next page, to pass as `start`; omitted on the last page. It needs no URL
+    /// Start of the next page, to pass as `start`; omitted on the last page. It needs no URL
     /// encoding.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,

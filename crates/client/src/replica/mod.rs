@@ -3,17 +3,21 @@
 mod requests;
 mod session;
 
+use std::collections::HashMap;
+
 use api::headers;
 use api::replica::{
-    AckLevel, BatchRequest, Consistency, DigestResponse, Page, Position, ReplicationStatus, Role,
-    Written,
+    AckLevel, BatchRequest, Consistency, DigestResponse, IncrementRequest, IncrementResponse, Item,
+    Page, Position, ReplicationStatus, Role, Written,
 };
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, ETAG};
 use percent_encoding::percent_decode_str;
 
 use crate::http::{Client, Events, Reply};
-use crate::request::{KeyRead, Request, RequestFactory, Response};
+use crate::request::{KeyRead, KeyWrite, Request, RequestFactory, Response};
 use crate::{Error, Outcome};
 use session::Session;
 
@@ -145,6 +149,71 @@ impl Replica {
         }
     }
 
+    /// Reads up to 1,024 keys, from one consistent view per replication group. The result has one
+    /// element for each of `keys`, which is `None` if that key does not exist.
+    ///
+    /// # Errors
+    ///
+    /// Returns `too-large` if the values exceed 4 MiB in total. See also [`Replica::get`].
+    pub async fn get_many(
+        &self,
+        keys: &[impl AsRef<[u8]>],
+        options: &ReadOptions,
+    ) -> Result<Vec<Option<Value>>, Error> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+        let response = self.send(options.add_to(self.requests().get_many(keys))).await?;
+        let read = Freshness::from_reply(response.reply());
+        let mut values = HashMap::new();
+        for item in response.parse()?.items {
+            values.insert(decode_key(&item.key), Value::from_item(item, read.clone())?);
+        }
+        Ok(keys.iter().map(|key| values.get(key.as_ref()).cloned()).collect())
+    }
+
+    /// Atomically adds `by` to the integer in a key. A missing key counts as 0 and gets the TTL in
+    /// `options`; an existing key keeps its TTL.
+    ///
+    /// With an idempotency key in `options`, the client also retries after an unknown outcome.
+    ///
+    /// # Errors
+    ///
+    /// Returns `conflict` if the value is not a signed 64-bit decimal integer or the sum overflows.
+    /// See also [`Replica::put`].
+    pub async fn increment(
+        &self,
+        key: &[u8],
+        by: i64,
+        options: &WriteOptions,
+    ) -> Result<IncrementResponse, Error> {
+        if options.content_type.is_some() {
+            return Err(Error::invalid("an increment cannot set a content type"));
+        }
+        let request =
+            self.requests().increment(key, &IncrementRequest::new(by, options.ttl_seconds));
+        self.send(options.add_without_ttl(request)).await?.parse()
+    }
+
+    /// Sets the TTL of a key, or removes it with `None`. The key keeps its value and gets a new
+    /// version.
+    ///
+    /// # Errors
+    ///
+    /// Returns `key-not-found` if the key does not exist. See also [`Replica::put`].
+    pub async fn set_ttl(
+        &self,
+        key: &[u8],
+        ttl_seconds: Option<u64>,
+        options: &WriteOptions,
+    ) -> Result<Written, Error> {
+        if options.content_type.is_some() || options.ttl_seconds.is_some() {
+            let detail = "the options of a TTL change cannot have `content_type` or `ttl_seconds`";
+            return Err(Error::invalid(detail));
+        }
+        self.send(options.add_without_ttl(self.requests().set_ttl(key, ttl_seconds))).await?.parse()
+    }
+
     /// Deletes a key.
     ///
     /// # Errors
@@ -230,9 +299,12 @@ impl Replica {
 
 impl WriteOptions {
     fn add_to(&self, request: Request<Written>) -> Request<Written> {
+        self.add_without_ttl(request).ttl_seconds(self.ttl_seconds)
+    }
+
+    fn add_without_ttl<T: KeyWrite>(&self, request: Request<T>) -> Request<T> {
         let request = request
             .ack_level(self.ack.map(AckLevel::as_str))
-            .ttl_seconds(self.ttl_seconds)
             .idempotency_key(self.idempotency_key.as_deref());
         match self.condition {
             Condition::None => request,
@@ -262,15 +334,34 @@ impl Value {
             value: reply.body.clone(),
             version,
             content_type: reply.header(CONTENT_TYPE.as_str()).map(str::to_owned),
-            read: Freshness {
-                lag_ms: reply.header(headers::LAG_MS).and_then(|lag| lag.parse().ok()),
-                served_by: reply.header(headers::SERVED_BY).map(str::to_owned),
-                role: match reply.header(headers::ROLE) {
-                    Some("primary") => Some(Role::Primary),
-                    Some("replica") => Some(Role::Replica),
-                    _ => None,
-                },
-            },
+            read: Freshness::from_reply(reply),
         })
+    }
+
+    fn from_item(item: Item, read: Freshness) -> Result<Self, Error> {
+        let value = match item.value_base64 {
+            Some(encoded) => STANDARD.decode(encoded).map_err(|error| {
+                Error::invalid_response("the response has an invalid `value_base64`").because(error)
+            })?,
+            None => item.value.unwrap_or_default().into_bytes(),
+        };
+        // A read of one key reports the same default.
+        let content_type =
+            item.content_type.or_else(|| Some("application/octet-stream".to_owned()));
+        Ok(Self { value: value.into(), version: item.version, content_type, read })
+    }
+}
+
+impl Freshness {
+    fn from_reply(reply: &Reply) -> Self {
+        Self {
+            lag_ms: reply.header(headers::LAG_MS).and_then(|lag| lag.parse().ok()),
+            served_by: reply.header(headers::SERVED_BY).map(str::to_owned),
+            role: match reply.header(headers::ROLE) {
+                Some("primary") => Some(Role::Primary),
+                Some("replica") => Some(Role::Replica),
+                _ => None,
+            },
+        }
     }
 }

@@ -1,15 +1,20 @@
 //! The routes of the replica service as prepared requests.
 
 use api::replica::{
-    self as wire, BatchRequest, DemoteRequest, DigestResponse, DiscardedWrites, MoveSlots,
-    MovingSlots, Page, Position, PrefixDeleted, PromoteRequest, Promoted, ReplicationStatus,
-    SlotTable, Verification, Written,
+    self as wire, BatchGetRequest, BatchGetResponse, BatchRequest, DemoteRequest, DigestResponse,
+    DiscardedWrites, IncrementRequest, IncrementResponse, MoveSlots, MovingSlots, Page, Position,
+    PrefixDeleted, PromoteRequest, Promoted, ReplicationStatus, SlotTable, TtlRequest,
+    Verification, Written,
 };
 use bytes::Bytes;
 use http::Method;
+use resilience::retry::Repeat;
 
-use crate::http::{Events, Streaming};
-use crate::request::{Opaque, Request, RequestFactory};
+use crate::http::{Events, Streaming, encode_key};
+use crate::request::{KeyRead, KeyWrite, Opaque, Request, RequestFactory};
+
+impl KeyRead for BatchGetResponse {}
+impl KeyWrite for IncrementResponse {}
 
 /// Builds the requests of the replica service. See [`crate::request`].
 ///
@@ -25,6 +30,12 @@ impl ReplicaRequests {
         self.0.key(Method::GET, wire::KEY, key)
     }
 
+    /// Reads several keys, from one consistent view per replication group.
+    pub fn get_many(&self, keys: &[impl AsRef<[u8]>]) -> Request<BatchGetResponse> {
+        let body = BatchGetRequest::new(keys.iter().map(|key| encode_key(key.as_ref())).collect());
+        self.0.post(wire::BATCH_GET, &[]).json(&body).map(|call| call.repeat(Repeat::Safe))
+    }
+
     /// Writes a key. The content type is stored with the value.
     pub fn put(&self, key: &[u8], content_type: &str, value: impl Into<Bytes>) -> Request<Written> {
         self.0.key(Method::PUT, wire::KEY, key).body(content_type, value)
@@ -33,6 +44,19 @@ impl ReplicaRequests {
     /// Writes a key with an empty value and no content type.
     pub fn put_empty(&self, key: &[u8]) -> Request<Written> {
         self.0.key(Method::PUT, wire::KEY, key)
+    }
+
+    /// Atomically adds to the integer in a key.
+    pub fn increment(&self, key: &[u8], request: &IncrementRequest) -> Request<IncrementResponse> {
+        self.0.key(Method::POST, wire::INCREMENT, key).json(request)
+    }
+
+    /// Sets the TTL of an existing key, or removes it with `None`.
+    pub fn set_ttl(&self, key: &[u8], ttl_seconds: Option<u64>) -> Request<Written> {
+        match ttl_seconds {
+            Some(ttl) => self.0.key(Method::POST, wire::TTL, key).json(&TtlRequest::new(ttl)),
+            None => self.0.key(Method::DELETE, wire::TTL, key),
+        }
     }
 
     /// Deletes a key.

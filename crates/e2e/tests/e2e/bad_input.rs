@@ -55,6 +55,8 @@ const JSON_ENDPOINTS: &[(&str, &str, &str)] = &[
     ("broker", "POST", "/v1/queues/q/nack"),
     ("broker", "POST", "/v1/queues/q/extend"),
     ("replica", "POST", "/v1/batch"),
+    ("replica", "POST", "/v1/batch/get"),
+    ("replica", "POST", "/v1/ttl/k"),
     ("gateway", "POST", "/v1/rpc"),
     ("gateway", "PUT", "/v1/methods/m"),
     ("gateway", "PUT", "/v1/routes/r"),

@@ -3,8 +3,8 @@
 
 use api::auth::Role::{Admin, Read, Write};
 use api::replica::{
-    BATCH, CHANGES, DEMOTE, DIGEST, DISCARDED, KEY, KEYS, MOVE_SLOTS, PROMOTE, REPLICATION, SLOTS,
-    SNAPSHOT, VERIFY,
+    BATCH, BATCH_GET, CHANGES, DEMOTE, DIGEST, DISCARDED, INCREMENT, KEY, KEYS, MOVE_SLOTS,
+    PROMOTE, REPLICATION, SLOTS, SNAPSHOT, TTL, VERIFY,
 };
 use chassis::auth::Need::{All, Below, Known, Named};
 use chassis::auth::{Rule, rule};
@@ -12,8 +12,11 @@ use chassis::auth::{Rule, rule};
 pub(super) const RULES: &[Rule] = &[
     rule(KEY, Named(Read), Named(Write)),
     rule(KEYS, Below(Read, "prefix"), Below(Write, "prefix")),
+    rule(INCREMENT, Named(Write), Named(Write)),
+    rule(TTL, Named(Write), Named(Write)),
     // The keys are in the body.
     rule(BATCH, Known, Known),
+    rule(BATCH_GET, Known, Known),
     rule(CHANGES, Below(Read, "prefix"), Below(Read, "prefix")),
     // Clients need it to route their requests.
     rule(SLOTS, Known, All(Admin)),

@@ -20,7 +20,8 @@ use crate::store::engine::DecodedEntry;
 use crate::store::idempotency::{self, RecordedOutcome};
 use crate::view::{RoleState, position_at};
 use crate::write::{
-    AcceptedWrite, AckOutcome, IdempotentRequest, LogRejection, Outcome, Write, WriteError,
+    AcceptedWrite, AckOutcome, Action, Effects, IdempotentRequest, LogRejection, Outcome, Write,
+    WriteError,
 };
 
 #[derive(Default)]
@@ -177,8 +178,7 @@ impl Driver {
                 return Ok(AcceptedWrite { position, outcome });
             }
         }
-        let position = self.append_write(write, now_ms)?;
-        Ok(AcceptedWrite { position, outcome: Outcome::Written { replayed: false } })
+        self.execute(write, now_ms)
     }
 
     /// Returns the recorded outcome of a retried request.
@@ -191,8 +191,10 @@ impl Driver {
         let is_foreign = slots::is_foreign(first.version);
         let outcome = match RecordedOutcome::read(first, fingerprint) {
             RecordedOutcome::Mismatch => return Err(WriteError::IdempotencyMismatch),
-            RecordedOutcome::Written if is_foreign => Outcome::Moved { first: first.version },
-            RecordedOutcome::Written => Outcome::Written { replayed: true },
+            RecordedOutcome::Written(reply) if is_foreign => {
+                Outcome::Moved { first: first.version, reply }
+            }
+            RecordedOutcome::Written(reply) => Outcome::Written { replayed: true, reply },
             RecordedOutcome::Rejected(idempotency::FailedCondition { condition, version }) => {
                 let key = write.compares.get(condition).map(|(key, _)| key.clone());
                 Outcome::Failed { key: key.unwrap_or_default(), version }
@@ -253,13 +255,25 @@ impl Driver {
         Ok(record.filter(|record| record.is_live(now_ms)))
     }
 
-    fn append_write(&mut self, write: Write, now_ms: u64) -> Result<Position, WriteError> {
-        let Write { mut changes, request, slot, .. } = write;
-        let record = |it: IdempotentRequest| {
-            self.idempotency_record(&it, slots::request(it.fingerprint, slot), now_ms)
+    /// Computes and appends the changes of a write whose conditions hold.
+    fn execute(&mut self, write: Write, now_ms: u64) -> Result<AcceptedWrite, WriteError> {
+        let Effects { mut changes, reply } = match write.action {
+            Action::Apply(changes) => Effects { changes, reply: Bytes::new() },
+            Action::Run(procedure) => {
+                procedure.run(&mut |key| self.current(key, now_ms), now_ms)?
+            }
         };
-        changes.extend(request.map(record));
-        self.append_changes(changes)
+        if let Some(request) = &write.request {
+            let value = idempotency::encode_result(request.fingerprint, write.slot, &reply);
+            changes.push(self.idempotency_record(request, value, now_ms));
+        }
+        if changes.is_empty() {
+            // The reply may depend on any appended entry.
+            let position = self.core.head().position;
+            return Ok(AcceptedWrite { position, outcome: Outcome::Unchanged { reply } });
+        }
+        let position = self.append_changes(changes)?;
+        Ok(AcceptedWrite { position, outcome: Outcome::Written { replayed: false, reply } })
     }
 
     /// Builds the put that stores a request's outcome for the idempotency window.
@@ -285,7 +299,7 @@ impl Driver {
             None => self.append_command(Command::Begin).map_err(write_error)?,
         };
         self.as_primary.barrier = Some(position);
-        Ok(AcceptedWrite { position, outcome: Outcome::Written { replayed: false } })
+        Ok(AcceptedWrite { position, outcome: Outcome::WRITTEN })
     }
 
     /// Appends a command to the core. It reaches the WAL at the end of this iteration.

@@ -190,7 +190,7 @@ impl Driver {
                 }
                 let until_ms = now_ms + FENCE_TIMEOUT_MS;
                 slots.fences.raise(Fence { token, to, slots: fenced, until_ms, epoch }, now_ms)?;
-                return Ok(AcceptedWrite { position: head, outcome: WRITTEN });
+                return Ok(AcceptedWrite { position: head, outcome: Outcome::WRITTEN });
             }
             SlotCommand::Records { import_id, records } => {
                 return self.move_records(&table, import_id, records);
@@ -243,11 +243,9 @@ impl Driver {
 
     fn log_command(&mut self, command: Command) -> Result<AcceptedWrite, WriteError> {
         let position = self.append_command(command).map_err(write_error)?;
-        Ok(AcceptedWrite { position, outcome: WRITTEN })
+        Ok(AcceptedWrite { position, outcome: Outcome::WRITTEN })
     }
 }
-
-const WRITTEN: Outcome = Outcome::Written { replayed: false };
 
 #[cfg(test)]
 mod tests {

@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use api::problem::Code;
 use chassis::clock::Clock;
 use chassis::{Context, StartError};
 use client::TlsConfig;
@@ -137,6 +138,22 @@ impl Groups {
     /// Returns the last known primary of `group`.
     pub(crate) fn primary(&self, group: &str) -> Option<String> {
         self.lock().get(group)?.primary.clone()
+    }
+
+    /// Returns the node that receives requests for `group`: its primary, or else any member. An
+    /// unknown primary is looked up first, because a replica rejects a forwarded write.
+    pub(crate) async fn target(&self, group: &Group) -> Option<String> {
+        if self.primary(&group.name).is_none() {
+            self.refresh().await;
+        }
+        self.primary(&group.name).or_else(|| group.forward.any().map(str::to_owned))
+    }
+
+    /// Forgets the primary of `group` if a request to it failed in a way that suggests a failover.
+    pub(crate) fn on_failure(&self, group: &Group, code: Code) {
+        if code == Code::Fenced || (code.status() >= 500 && code != Code::SlotMoving) {
+            self.forget_primary(&group.name);
+        }
     }
 
     pub(crate) fn tags(&self) -> impl Iterator<Item = GroupTag> {

@@ -81,7 +81,7 @@ pub(super) struct ChangesQuery {
             description = "Position of the last event received. Takes precedence over `from`.")
     ),
     responses(
-        (status = 200, content_type = "text/event-stream",
+        (status = 200, content_type = "text/event-stream", body = String,
             description = "An SSE stream of `change` events. The `data` of each is a ChangeEvent."),
         (status = 409, body = ProblemDetails,
             description = "`history-lost`: the position was discarded in a failover. \

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use api::headers;
 use api::problem::Code;
-use api::replica::{KEY, KEYS};
+use api::replica::TTL_HEADER;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
@@ -13,15 +13,17 @@ use client::http::{Path, Reply};
 use http::{HeaderMap, HeaderName, HeaderValue, header};
 
 use super::Result;
-use super::input::{Call, Key, invalid};
+use super::input::{Call, Key, invalid, key_route};
 use super::problem::forwarded_problem;
 use crate::config::{Failover, Role};
 use crate::forward::{ForwardedRequest, Forwarder};
+use crate::groups::Group;
+use crate::groups::rpc::GroupError;
 use crate::replica::ReplicaHandle;
 use crate::view::RoleState;
 
 /// Response headers that are passed back to the client.
-const RESPONSE_HEADERS: [&str; 10] = [
+const RESPONSE_HEADERS: [&str; 11] = [
     "content-type",
     "etag",
     "retry-after",
@@ -32,6 +34,7 @@ const RESPONSE_HEADERS: [&str; 10] = [
     headers::SERVED_BY,
     headers::ROLE,
     headers::NODE,
+    TTL_HEADER,
 ];
 
 pub(super) fn is_replica(replica: &ReplicaHandle) -> bool {
@@ -87,7 +90,7 @@ pub(super) async fn forward_to_primary(call: Call<'_>, body: Bytes) -> Result<Re
     let Some(primary) = primary.filter(|_| !Forwarder::is_forwarded(&parts.headers)) else {
         return Err(Problem::new(Code::NoLeader, without_primary(replica)));
     };
-    forward_to(call, &replica.shared.forward, &primary, body).await
+    send(call, &replica.shared.forward, &primary, body).await.map(to_response)
 }
 
 fn without_primary(replica: &ReplicaHandle) -> String {
@@ -112,14 +115,17 @@ pub(super) fn advice(replica: &ReplicaHandle) -> &'static str {
     }
 }
 
-/// Forwards a request to `node` and converts its reply to a response.
-pub(super) async fn forward_to(
-    call: Call<'_>,
-    forward: &Forwarder,
-    node: &str,
-    body: Bytes,
-) -> Result<Response> {
-    send(call, forward, node, body).await.map(to_response)
+/// Forwards a request to the primary of a group in a sharded store.
+pub(super) async fn send_to_group(call: Call<'_>, group: &Group, body: Bytes) -> Result<Reply> {
+    let groups = call.replica.shared.groups.as_ref();
+    let groups = groups.ok_or_else(|| GroupError::NoGroup(group.name.clone()))?;
+    let node = match group.name == groups.me() {
+        true => call.replica.primary_name().or_else(|| group.forward.any().map(str::to_owned)),
+        false => groups.target(group).await,
+    };
+    let node = node.ok_or_else(|| GroupError::NoPrimary(group.name.clone()))?;
+    let reply = send(call, &group.forward, &node, body).await;
+    reply.inspect_err(|problem| groups.on_failure(group, problem.code()))
 }
 
 /// Converts another node's reply to a response.
@@ -150,10 +156,8 @@ pub(super) async fn send(
 
 /// Builds the path for the next hop. URL normalization would drop `.` and `..` from a key.
 fn path(path: &str) -> Result<Path> {
-    let Some(key) = path.strip_prefix(KEYS).and_then(|key| key.strip_prefix('/')) else {
-        return Ok(Path::encoded(path));
-    };
-    Path::key(KEY, &Key::parse(key)?.0).map_err(|error| invalid(&error.detail))
+    let Some((route, key)) = key_route(path) else { return Ok(Path::encoded(path)) };
+    Path::key(route, &Key::parse(key)?.0).map_err(|error| invalid(&error.detail))
 }
 
 fn response_headers(headers: &HeaderMap) -> impl Iterator<Item = (HeaderName, &HeaderValue)> {

@@ -64,14 +64,13 @@ pub(super) async fn route_to_group(
 async fn send(call: Call<'_>, groups: &Groups, group: &Group, body: Bytes) -> Result<Streaming> {
     let Call { replica, parts, .. } = call;
     let attempt = || async {
-        let primary = groups.primary(&group.name);
-        let no_primary = || GroupError::NoPrimary(group.name.clone());
-        let node = primary.as_deref().or_else(|| group.forward.any()).ok_or_else(no_primary)?;
+        let node = groups.target(group).await;
+        let node = node.ok_or_else(|| GroupError::NoPrimary(group.name.clone()))?;
         let request = ForwardedRequest::new(parts, Path::encoded(parts.uri.path()), body.clone());
         let left = call.deadline.saturating_duration_since(replica.shared.clock.now());
-        let result = group.forward.stream(node, request, left).await;
-        let result = result.inspect_err(|_| groups.forget_primary(&group.name));
-        result.map_err(|error| forwarded_problem(error, advice(replica)))
+        let result = group.forward.stream(&node, request, left).await;
+        let result = result.map_err(|error| forwarded_problem(error, advice(replica)));
+        result.inspect_err(|problem| groups.on_failure(group, problem.code()))
     };
     with_retries(call, attempt).await
 }

@@ -7,8 +7,8 @@ use std::time::Instant;
 use api::headers;
 use api::problem::Code;
 use api::replica::{
-    AckLevel as WireAck, Consistency, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_TTL_SECONDS,
-    MAX_VALUE_BYTES, Position as WirePosition,
+    AckLevel as WireAck, Consistency, INCREMENT, KEY, MAX_KEY_BYTES, MAX_NAME_BYTES, MAX_PAGE,
+    MAX_TTL_SECONDS, MAX_VALUE_BYTES, Position as WirePosition, TTL,
 };
 use axum::extract::FromRequestParts;
 use bytes::Bytes;
@@ -56,11 +56,17 @@ impl<S: Sync> FromRequestParts<S> for Key {
     type Rejection = Problem;
 
     async fn from_request_parts(parts: &mut Parts, _state: &S) -> Result<Self> {
-        // axum's path parameters are text, but a key is bytes. Strip only one slash, because a key
-        // may start with more.
-        let path = parts.uri.path().strip_prefix(api::replica::KEYS).unwrap_or_default();
-        Self::parse(path.strip_prefix('/').unwrap_or_default())
+        // axum's path parameters are text, but a key is bytes.
+        Self::parse(key_route(parts.uri.path()).map_or("", |(_, key)| key))
     }
+}
+
+/// Splits a path that ends in a key into its route and the encoded key, which may start with `/`.
+pub(super) fn key_route(path: &str) -> Option<(&'static str, &str)> {
+    [KEY, INCREMENT, TTL].into_iter().find_map(|route| {
+        let key = path.strip_prefix(route.strip_suffix("{*key}")?)?;
+        (!key.is_empty()).then_some((route, key))
+    })
 }
 
 /// Moves the `Parts` out of a request, whereas axum's extractor clones every header. It must follow
@@ -110,6 +116,23 @@ pub(super) fn from_cursor(cursor: &[u8]) -> Result<Vec<u8>> {
         return Err(invalid("`start` exceeds the key limit of 1024 bytes"));
     }
     Ok(key)
+}
+
+/// Decodes the `cursor` of a list. It replaces the list's `older` paging parameter, which must then
+/// be absent. An empty cursor selects the first page.
+pub(super) fn list_position(cursor: Option<&str>, older: Option<&str>) -> Result<Option<Vec<u8>>> {
+    match (cursor.filter(|cursor| !cursor.is_empty()), older) {
+        (Some(_), Some(older)) => Err(invalid(&format!("set `cursor` or `{older}`, not both"))),
+        (cursor, _) => cursor.map(chassis::paging::decode).transpose(),
+    }
+}
+
+/// Validates the `limit` of a list.
+pub(super) fn page_limit(limit: usize) -> Result<usize> {
+    match limit {
+        1..=MAX_PAGE => Ok(limit),
+        _ => Err(invalid(&format!("limit must be between 1 and {MAX_PAGE}"))),
+    }
 }
 
 /// The query of a write.
@@ -297,12 +320,17 @@ pub(super) fn content_type(headers: &HeaderMap) -> Result<Option<String>> {
 
 /// Converts a TTL in seconds to an expiry time in milliseconds since 1970.
 pub(super) fn expires_at_ms(ttl: Option<u64>, now_ms: u64) -> Result<Option<u64>> {
+    Ok(ttl_ms(ttl)?.map(|ttl_ms| now_ms + ttl_ms))
+}
+
+/// Validates a TTL in seconds and converts it to milliseconds.
+pub(super) fn ttl_ms(ttl: Option<u64>) -> Result<Option<u64>> {
     match ttl {
         None => Ok(None),
-        Some(ttl @ 1..=MAX_TTL_SECONDS) => Ok(Some(now_ms + ttl * 1000)),
+        Some(ttl @ 1..=MAX_TTL_SECONDS) => Ok(Some(ttl * 1000)),
         Some(ttl) => Err(invalid(&format!(
-            "ttl_seconds must be between 1 and {MAX_TTL_SECONDS}, not {ttl}; omit it for a key \
-             that does not expire"
+            "ttl_seconds must be between 1 and {MAX_TTL_SECONDS}, not {ttl}; for a key that does not \
+             expire, omit it or send DELETE /v1/ttl/{{key}}"
         ))),
     }
 }

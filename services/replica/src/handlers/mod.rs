@@ -18,7 +18,7 @@ mod snapshot;
 mod verify;
 
 use api::problem::ProblemDetails;
-use api::replica::{AckLevel, ChangeEvent, Consistency, Item, Page, Written};
+use api::replica::{AckLevel, ChangeEvent, Consistency, DiscardedWrites, Item, Page, Written};
 use axum::Router;
 use chassis::FastPath;
 use chassis::problem::Problem;
@@ -107,6 +107,10 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         kv::list::list,
         kv::delete_prefix::by_query,
         kv::batch::batch,
+        kv::batch_get::batch_get,
+        kv::update::increment,
+        kv::update::set_ttl,
+        kv::update::remove_ttl,
         changes::changes,
         replication::replication,
         replication::promote,
@@ -122,6 +126,7 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
         AckLevel,
         ChangeEvent,
         Consistency,
+        DiscardedWrites,
         Item,
         openapi::Deleted,
         Page,

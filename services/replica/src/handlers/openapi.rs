@@ -2,21 +2,27 @@
 #![expect(dead_code, reason = "these types are described but never constructed")]
 
 use api::problem::ProblemDetails;
-use api::replica::{Page, PrefixDeleted, Written};
+use api::replica::{Page, Position, PrefixDeleted, Written};
+use chassis::paging::Paged;
+use utoipa::PartialSchema as _;
 use utoipa::openapi::{OpenApi, RefOr, Required, Schema};
 
 /// Adds what the derive macros cannot express.
 pub(super) fn complete(document: &mut OpenApi) {
     // `Option<T>` would describe a body that may be `null`, not one that may be omitted.
-    for path in [api::replica::PROMOTE, api::replica::DEMOTE] {
+    for path in [api::replica::PROMOTE, api::replica::DEMOTE, "/v1/increment/{key}"] {
         let post = document.paths.paths.get_mut(path).and_then(|item| item.post.as_mut());
         if let Some(RefOr::T(body)) = post.and_then(|post| post.request_body.as_mut()) {
             body.required = Some(Required::False);
         }
     }
+    let Some(schemas) = document.components.as_mut().map(|all| &mut all.schemas) else { return };
+    if let Some(RefOr::T(Schema::Object(consistency))) = schemas.get_mut("Consistency") {
+        consistency.enum_values.get_or_insert_default().push("linearizable".into());
+    }
+    schemas.insert("Compare".to_owned(), FlatCompare::schema());
     // The tag of an enum has no doc comment.
-    let operation = document.components.as_mut().and_then(|all| all.schemas.get_mut("Operation"));
-    let Some(RefOr::T(Schema::OneOf(operation))) = operation else { return };
+    let Some(RefOr::T(Schema::OneOf(operation))) = schemas.get_mut("Operation") else { return };
     for variant in &mut operation.items {
         if let RefOr::T(Schema::Object(variant)) = variant
             && let Some(RefOr::T(Schema::Object(tag))) = variant.properties.get_mut("op")
@@ -24,6 +30,34 @@ pub(super) fn complete(document: &mut OpenApi) {
             tag.description = Some("Kind of operation.".to_owned());
         }
     }
+}
+
+// Client generators cannot combine an object with a flattened enum, as `Compare` does.
+/// A condition on one key. Set exactly one of `version` and `exists`.
+#[derive(utoipa::ToSchema)]
+struct FlatCompare {
+    /// The key, percent-encoded as in a URL.
+    key: String,
+    /// The key must have exactly this version.
+    #[schema(nullable = false)]
+    version: Option<Position>,
+    /// The key must exist (`true`) or must not exist (`false`).
+    #[schema(nullable = false)]
+    exists: Option<bool>,
+}
+
+/// Arbitrary bytes.
+#[derive(utoipa::ToSchema)]
+#[schema(value_type = String, format = Binary)]
+pub(super) struct Binary(Vec<u8>);
+
+/// The key in a path.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Path)]
+pub(super) struct KeyParameter {
+    /// The key: 1 to 1,024 bytes, percent-encoded. Slashes need no encoding.
+    #[param(example = "color")]
+    key: String,
 }
 
 /// The `group` parameter, which a middleware removes before the handler runs.
@@ -47,11 +81,28 @@ pub(super) struct WriteHeaders {
     #[param(rename = "if-none-match")]
     if_none_match: Option<String>,
     /// Unique request ID of 1 to 255 bytes. A retry with the same ID returns the first result (a
-    /// success or 412) on any node, also after a failover or restart. After any other response, the
-    /// retry is executed.
+    /// success, or a rejection because of the key's state) on any node, also after a failover or
+    /// restart. After any other response, the retry is executed.
     #[param(rename = "idempotency-key")]
     idempotency_key: Option<String>,
+    /// Session token from an earlier response, which the token in this response includes.
+    #[param(rename = "x-session")]
+    session: Option<String>,
 }
+
+/// The session of a write that has no conditional headers.
+#[derive(utoipa::IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(super) struct SessionHeader {
+    /// Session token from an earlier response, which the token in this response includes.
+    #[param(rename = "x-session")]
+    session: Option<String>,
+}
+
+/// The `If-Match` or `If-None-Match` condition failed. `version` is the key's current version.
+#[derive(utoipa::IntoResponses)]
+#[response(status = 412)]
+pub(super) struct ConditionProblem(ProblemDetails);
 
 /// Request headers of a read.
 #[derive(utoipa::IntoParams)]
@@ -156,4 +207,4 @@ pub(super) enum ReadProblems {
     ("x-served-by" = String, description = "Name of the node that served the read."),
     ("x-role" = String, description = "Role of that node: `primary` or `replica`.")
 ))]
-pub(super) struct PageResponse(Page);
+pub(super) struct PageResponse(#[to_schema] Paged<Page>);

@@ -2,7 +2,7 @@
 
 use api::problem::ProblemDetails;
 use api::replica::{
-    DEMOTE, DISCARDED, DemoteRequest, DiscardedWrites, PROMOTE, Position as WirePosition,
+    DEMOTE, DISCARDED, DemoteRequest, DiscardedWrites, MAX_PAGE, PROMOTE, Position as WirePosition,
     PromoteRequest, Promoted, REPLICATION,
 };
 use axum::Router;
@@ -10,6 +10,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use chassis::extract::{Json, Query};
+use chassis::paging::{self, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{get, post};
 use http::request::Parts;
@@ -19,14 +20,11 @@ use serde::Deserialize;
 use super::Result;
 use super::changes::changes_under;
 use super::forward::{forward_to_primary, is_replica, should_retry, wait_before_retry};
-use super::input::{Call, request_deadline};
+use super::input::{self, Call, request_deadline};
 use super::openapi::GroupParameter;
 use crate::encoding::{from_wire, to_wire};
 use crate::replica::ReplicaHandle;
 use crate::replica::status::ReplicationStatusResponse;
-
-/// Entries on one page of discarded writes.
-const PAGE: usize = 1000;
 
 pub(super) fn router() -> Router<ReplicaHandle> {
     Router::new()
@@ -128,11 +126,15 @@ pub(super) async fn demote(
     Ok(Json(Promoted { node }).into_response())
 }
 
-#[derive(Clone, Copy, Debug, Deserialize, utoipa::IntoParams)]
+#[derive(Clone, Debug, Deserialize, utoipa::IntoParams)]
 #[serde(deny_unknown_fields)]
 #[into_params(parameter_in = Query)]
 pub(super) struct DiscardedQuery {
-    /// The `next` cursor of the previous page. Default: start with the oldest entry.
+    /// Maximum number of log positions, 1 to 1,000. Default: 1,000.
+    limit: Option<usize>,
+    /// The `cursor` of the previous page. Default: start with the oldest entry.
+    cursor: Option<String>,
+    /// Instead of `cursor`: a position to start after, such as the previous page's `next`.
     after: Option<WirePosition>,
 }
 
@@ -145,20 +147,29 @@ pub(super) struct DiscardedQuery {
 #[utoipa::path(
     get, path = "/v1/replication/discarded", tag = "replication", params(DiscardedQuery, GroupParameter),
     responses(
-        (status = 200, body = DiscardedWrites, description = "One page of discarded writes."),
-        (status = 400, body = ProblemDetails, description = "`after` is not a valid position.")
+        (status = 200, body = Paged<DiscardedWrites>, description = "One page of discarded writes."),
+        (status = 400, body = ProblemDetails, description = "A parameter is invalid.")
     )
 )]
 pub(super) async fn discarded(
     State(replica): State<ReplicaHandle>,
     Query(query): Query<DiscardedQuery>,
-) -> Result<Json<DiscardedWrites>> {
+) -> Result<Json<Paged<DiscardedWrites>>> {
+    let limit = input::page_limit(query.limit.unwrap_or(MAX_PAGE))?;
+    let after = match input::list_position(query.cursor.as_deref(), query.after.and(Some("after")))?
+    {
+        Some(text) => {
+            Some(String::from_utf8_lossy(&text).parse().map_err(|_| paging::invalid_cursor())?)
+        }
+        None => query.after,
+    };
     let files = replica.shared.discarded.clone();
-    let after = query.after.map(from_wire);
-    let read = replica.shared.read_limits.discarded(move || files.page(after, PAGE)).await;
+    let after = after.map(from_wire);
+    let read = replica.shared.read_limits.discarded(move || files.page(after, limit)).await;
     let page = read.map_err(|error| Problem::internal(&error))?;
     let skew = replica.shared.time.skew();
     let items = page.entries.iter().filter_map(|entry| changes_under(entry, b"", skew)).collect();
     let next = page.next.map(to_wire);
-    Ok(Json(DiscardedWrites { items, next }))
+    let cursor = next.map(|next| paging::encode(next.text().as_bytes()));
+    Ok(Json(Paged::new(DiscardedWrites { items, next }, cursor)))
 }

@@ -10,14 +10,14 @@ use bytes::Bytes;
 use chassis::problem::Problem;
 use http::HeaderMap;
 use replication::Position;
-use replication::command::Change;
 use replication::slots::{GroupTag, Slot, SlotSet, Table, is_foreign};
 
 use super::Result;
-use super::forward::forward_to;
+use super::forward::{send_to_group, to_response};
 use super::input::{self, Call, encode};
 use crate::encoding::{from_wire, to_wire};
 use crate::forward::Forwarder;
+use crate::groups::Group;
 use crate::replica::ReplicaHandle;
 use crate::write::{Condition, Write};
 
@@ -29,25 +29,25 @@ pub(super) fn slot(replica: &ReplicaHandle, key: &[u8]) -> Option<Slot> {
 /// Sets the single slot of a write, and converts its conditions to stored versions.
 pub(super) fn prepare(replica: &ReplicaHandle, mut write: Write) -> Result<Write> {
     let Some(tag) = replica.tag() else { return Ok(write) };
-    let changed = write.changes.iter().map(|change| match change {
-        Change::Put { key, .. } | Change::Delete { key } => key,
-    });
-    let mut keys = changed.chain(write.compares.iter().map(|(key, _)| key));
-    // Skip the key space byte.
-    let slot_of = |key: &Bytes| Slot::of(key.get(1..).unwrap_or_default());
-    let first = keys.next();
-    write.slot = first.map(slot_of);
-    if let Some(first) = first
-        && let Some(other) = keys.find(|key| Some(slot_of(key)) != write.slot)
-    {
-        return Err(cross_slot(&first[1..], &other[1..]));
-    }
+    write.slot = common_slot(&write)?;
     for (_, condition) in &mut write.compares {
         if let Condition::AnyOf(versions) | Condition::NoneOf(versions) = condition {
             to_stored_versions(Some(tag), versions);
         }
     }
     Ok(write)
+}
+
+fn common_slot(write: &Write) -> Result<Option<Slot>> {
+    let keys = write.action.keys().chain(write.compares.iter().map(|(key, _)| key));
+    // Skip the key space byte.
+    let mut keys = keys.map(|key| key.get(1..).unwrap_or_default());
+    let Some(first) = keys.next() else { return Ok(None) };
+    let slot = Slot::of(first);
+    match keys.find(|key| Slot::of(key) != slot) {
+        Some(other) => Err(cross_slot(first, other)),
+        None => Ok(Some(slot)),
+    }
 }
 
 fn cross_slot(first: &[u8], other: &[u8]) -> Problem {
@@ -135,35 +135,35 @@ pub(super) async fn forward_to_owner(
     slot: Option<Slot>,
     body: &(dyn Fn() -> Bytes + Sync),
 ) -> Option<Result<Response>> {
-    let Call { replica, parts, .. } = call;
-    let (groups, slot) = (replica.shared.groups.as_ref()?, slot?);
-    let table = replica.view().slots.clone()?;
-    if table.owns(slot) {
-        return None;
+    match other_owner(call, slot?).transpose()? {
+        Ok(group) => Some(Box::pin(send_to_group(call, group, body())).await.map(to_response)),
+        Err(problem) => Some(Err(problem)),
     }
-    let moving = |detail: String| {
-        Some(Err(Problem::new(Code::SlotMoving, detail).with("slot", slot.number())))
+}
+
+/// Returns the group that owns `slot`, or `None` if that is this group.
+pub(super) fn other_owner(call: Call<'_>, slot: Slot) -> Result<Option<&Group>> {
+    let Call { replica, parts, .. } = call;
+    let view = replica.view();
+    let (Some(groups), Some(table)) = (&replica.shared.groups, &view.slots) else {
+        return Ok(None);
     };
+    if table.owns(slot) {
+        return Ok(None);
+    }
+    let number = slot.number();
+    let moving = |detail: String| Err(Problem::new(Code::SlotMoving, detail).with("slot", number));
     if Forwarder::is_forwarded(&parts.headers) {
-        let (number, me) = (slot.number(), groups.me());
+        let me = groups.me();
         return moving(format!("group `{me}` does not currently own slot {number}; retry shortly"));
     }
-    let Some(holder) = groups.holder(slot, &table) else {
-        let number = slot.number();
+    let Some(holder) = groups.holder(slot, table) else {
         return moving(format!(
             "no group is known to own slot {number}; check GET /v1/slots and retry"
         ));
     };
     // If the owner is this group, this node's table is only stale.
-    let group = groups.get(&holder).filter(|group| group.name != groups.me())?;
-    let primary = groups.primary(&holder);
-    let node = primary.as_deref().or_else(|| group.forward.any())?;
-    let request = Box::pin(forward_to(call, &group.forward, node, body()));
-    let result = request.await;
-    if matches!(&result, Err(problem) if problem.code() == Code::NoLeader) {
-        groups.forget_primary(&holder);
-    }
-    Some(result)
+    Ok(groups.get(&holder).filter(|group| group.name != groups.me()))
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
 use super::Result;
-use super::input::request_deadline;
+use super::input::{invalid, request_deadline};
 use super::item::{in_wall_time, item};
 use super::openapi::GroupParameter;
 use crate::blocking;
@@ -89,6 +89,11 @@ pub(super) async fn snapshot(
     Query(query): Query<SnapshotQuery>,
     parts: Parts,
 ) -> Result<Response> {
+    if let Some(level) = query.consistency.filter(|it| query.stale && *it != Consistency::Eventual)
+    {
+        let level = level.as_str();
+        return Err(invalid(&format!("stale=true contradicts consistency={level}; remove one")));
+    }
     let is_stale = query.stale || query.consistency == Some(Consistency::Eventual);
     if !is_stale {
         let caught_up = replica.catch_up(&parts.headers, request_deadline(&replica, &parts)).await;

@@ -179,12 +179,18 @@ impl ReplicaHandle {
             }
         };
         match accepted.outcome.clone() {
-            Outcome::Written { replayed } => Ok(WriteReceipt { position, acked_by, replayed }),
-            Outcome::Moved { first } => {
-                Ok(WriteReceipt { position: first, acked_by, replayed: true })
+            Outcome::Written { replayed, reply } => {
+                Ok(WriteReceipt { position, acked_by, replayed, reply })
+            }
+            Outcome::Moved { first, reply } => {
+                Ok(WriteReceipt { position: first, acked_by, replayed: true, reply })
+            }
+            Outcome::Unchanged { reply } => {
+                self.confirm_rejection(ack, deadline).await?;
+                Ok(WriteReceipt { position, acked_by, replayed: false, reply })
             }
             Outcome::Failed { key, version } => {
-                self.confirm_failed_condition(ack, deadline).await?;
+                self.confirm_rejection(ack, deadline).await?;
                 let version = version.map(|version| self.client_version(version));
                 Err(WriteError::Precondition { key, version })
             }
@@ -225,13 +231,9 @@ impl ReplicaHandle {
         }
     }
 
-    /// Confirms the leadership after a failed condition, which might hold on a newer primary.
+    /// Confirms the leadership after rejecting a write that a newer primary might accept.
     /// Nothing was written, so on `NoPrimary` the handler can forward the request.
-    async fn confirm_failed_condition(
-        &self,
-        ack: AckLevel,
-        deadline: Instant,
-    ) -> Result<(), WriteError> {
+    async fn confirm_rejection(&self, ack: AckLevel, deadline: Instant) -> Result<(), WriteError> {
         let is_leader = match ack {
             AckLevel::Async | AckLevel::Semi => self.has_no_successor(),
             AckLevel::Quorum | AckLevel::All => !self.shared.promotion.elects(),

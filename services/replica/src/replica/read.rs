@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use bytes::Bytes;
 use chassis::problem::chain;
 use replication::command::Record;
 use replication::consistency::{Session, session};
@@ -131,9 +132,31 @@ impl ReplicaHandle {
         freshness: Freshness,
         deadline: Instant,
     ) -> Result<ReadResult<Page>, ReadError> {
+        self.read_page(move |view, now_ms| view.list(&range, now_ms), freshness, deadline).await
+    }
+
+    /// Reads several keys, consistent at one position. See [`View::get_many`].
+    pub(crate) async fn get_many(
+        &self,
+        keys: Vec<Bytes>,
+        max_bytes: usize,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<ReadResult<Page>, ReadError> {
+        let read = move |view: &View, now_ms| view.get_many(keys, max_bytes, now_ms);
+        self.read_page(read, freshness, deadline).await
+    }
+
+    /// Runs `read` on a blocking thread, with a view that satisfies `freshness` and the group time.
+    async fn read_page(
+        &self,
+        read: impl FnOnce(&View, u64) -> Result<(Page, Position), EngineError> + Send + 'static,
+        freshness: Freshness,
+        deadline: Instant,
+    ) -> Result<ReadResult<Page>, ReadError> {
         let view = self.wait_for_freshness(freshness, deadline).await?;
         let (pinned, now_ms) = (Arc::clone(&view), self.now_ms());
-        let listed = self.shared.read_limits.page(move || pinned.list(&range, now_ms)).await;
+        let listed = self.shared.read_limits.page(move || read(&pinned, now_ms)).await;
         let (page, position) = listed.map_err(|error| self.read_error(&view.engine, error))?;
         if freshness.is_strong() {
             // The values stay in memory for as long as the quorum takes.

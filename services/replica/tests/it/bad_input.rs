@@ -39,6 +39,11 @@ fn cases() -> Vec<Case> {
         get("/v1/kv?limit=ten"),
         get("/v1/kv?prefix=%f"),
         get(&format!("/v1/kv?start={long}")),
+        get("/v1/kv?cursor=a"),
+        get("/v1/kv?cursor=YzFh&start=a"),
+        get("/v1/replication/discarded?cursor=YzFh"),
+        get("/v1/replication/discarded?limit=0"),
+        get("/v1/snapshot?stale=true&consistency=strong"),
         get("/v1/digest?at=now"),
         get("/v1/changes?from=yesterday"),
         with(Method::GET, "x-session", "7"),
@@ -97,6 +102,27 @@ fn batches() -> Vec<Case> {
     ]
 }
 
+fn operations() -> Vec<Case> {
+    let post = |path: &str, body: &str, code: &'static str| {
+        (Method::POST, path.to_owned(), vec![], body.as_bytes().to_vec(), code)
+    };
+    let many = serde_json::json!({ "keys": vec!["k"; 1025] }).to_string();
+    vec![
+        post("/v1/increment/a", r#"{"by":1.5}"#, "invalid-json"),
+        post("/v1/increment/a", r#"{"by":9223372036854775808}"#, "invalid-json"),
+        post("/v1/increment/a", r#"{"delta":2}"#, "invalid-json"),
+        post("/v1/increment/a", "2", "invalid-json"),
+        post("/v1/increment/a", r#"{"ttl_seconds":0}"#, "invalid-request"),
+        post("/v1/increment/%zz", "", "invalid-request"),
+        post("/v1/ttl/a", "{}", "invalid-json"),
+        post("/v1/ttl/a", r#"{"ttl_seconds":18446744073709551615}"#, "invalid-request"),
+        post("/v1/batch/get", r#"{"keys":[]}"#, "invalid-request"),
+        post("/v1/batch/get", r#"{"keys":[""]}"#, "invalid-request"),
+        post("/v1/batch/get", r#"{"keys":["%"]}"#, "invalid-request"),
+        post("/v1/batch/get", &many, "invalid-json"),
+    ]
+}
+
 /// A batch has per-key conditions, so it rejects conditional headers.
 fn conditional(header: &'static str) -> Case {
     let body = br#"{"operations":[{"op":"delete","key":"a"}]}"#.to_vec();
@@ -108,7 +134,9 @@ fn conditional(header: &'static str) -> Case {
 async fn invalid_request_returns_4xx_problem_with_expected_code() {
     let dir = tempfile::tempdir().unwrap();
     let node = start_standalone(dir.path()).await;
-    for (method, path, headers, body, code) in cases().into_iter().chain(batches()) {
+    for (method, path, headers, body, code) in
+        cases().into_iter().chain(batches()).chain(operations())
+    {
         let shown = format!("{method} {path:.80} {headers:.80?}");
         let mut request = http().request(method, format!("{}{path}", node.url)).body(body);
         for (name, value) in headers {

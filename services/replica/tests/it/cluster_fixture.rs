@@ -15,6 +15,9 @@ use tokio::runtime::{Handle, RuntimeFlavor};
 
 use crate::support::{self, BufferedResponse, http, send, send_expiring, send_until_ok};
 
+/// The token of the fixture's status requests, for a test that enables authentication.
+pub(crate) const ADMIN_TOKEN: &str = "admin";
+
 /// The nodes of one group. The first is configured as the primary.
 ///
 /// On a current-thread runtime the nodes run on [`VirtualTime`], so that a stalled machine expires
@@ -234,7 +237,7 @@ impl Cluster {
     }
 
     pub(crate) async fn status(&self, node: usize) -> Value {
-        send(http().get(self.url(node, "/v1/replication"))).await.json()
+        send(http().get(self.url(node, "/v1/replication")).bearer_auth(ADMIN_TOKEN)).await.json()
     }
 
     fn running(&self) -> impl Iterator<Item = usize> {
@@ -297,7 +300,8 @@ impl Cluster {
         let path = format!("/v1/digest?at={}", ends.iter().max().expect("a node is running"));
         let mut digests = Vec::new();
         for node in self.running() {
-            let response = send_expiring(http().get(self.url(node, &path))).await;
+            let response =
+                send_expiring(http().get(self.url(node, &path)).bearer_auth(ADMIN_TOKEN)).await;
             if response.status != 200 {
                 return Err(format!("{}: {}", name(node), response.text()));
             }

@@ -13,7 +13,7 @@ use crate::cluster_fixture::Cluster;
 use crate::support::{BufferedResponse, config, http, send};
 
 /// Starts a standalone node with a clock that the test controls.
-async fn node(dir: &std::path::Path, clock: &Clock) -> Running<Config> {
+pub(crate) async fn node(dir: &std::path::Path, clock: &Clock) -> Running<Config> {
     let mut config = config(dir);
     // Deadlines start from this clock but expire in real time, so they must cover the whole test.
     config.replication.wait_timeout_ms = 600_000;

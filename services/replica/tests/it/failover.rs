@@ -115,6 +115,14 @@ async fn unreplicated_writes_of_former_primary_are_listed_as_discarded() {
     assert_eq!((&changes(0)[0]["op"], &changes(0)[0]["value"]), (&json!("put"), &json!("2")));
     assert_eq!(changes(1), json!([{"op": "delete", "key": "kept"}]));
     assert_eq!(changes(2), json!(null));
+    let mut cursor = Some(String::new());
+    for item in discarded["items"].as_array().unwrap() {
+        let path = format!("/v1/replication/discarded?limit=1&cursor={}", cursor.unwrap());
+        let page = send(http().get(cluster.url(old, &path))).await.json();
+        assert_eq!(page["items"], json!([item]));
+        cursor = page["cursor"].as_str().map(str::to_owned);
+    }
+    assert_eq!(cursor, None);
     cluster.kill(next).await;
     cluster.run(next).await;
     eventually("a primary accepts writes again", async || {

@@ -17,7 +17,7 @@ async fn get_returns_value_with_content_type_and_version() {
     assert_eq!(put.header("etag"), format!("\"{version}\""));
     assert_eq!(put.json()["version"], version);
 
-    for consistency in ["eventual", "strong", "bounded&max_lag_ms=0"] {
+    for consistency in ["eventual", "strong", "linearizable", "bounded&max_lag_ms=0"] {
         let get = send(http().get(format!("{url}?consistency={consistency}"))).await;
         assert_eq!((get.status, get.text()), (StatusCode::OK, "blue"), "{get:?}");
         assert_eq!(get.header("content-type"), "text/plain");
@@ -53,6 +53,10 @@ async fn preconditions_compare_versions() {
     assert_eq!(second.status, StatusCode::OK, "{second:?}");
     let stale = put("if-match", first.header("etag").into()).await;
     assert_eq!(stale.status, StatusCode::PRECONDITION_FAILED);
+    for (written, status) in [(first, 412), (second, 200)] {
+        let get = send(http().get(&url).header("if-match", written.header("etag"))).await;
+        assert_eq!(get.status, status, "{get:?}");
+    }
     node.stop().await;
 }
 
@@ -189,28 +193,29 @@ pub(crate) async fn check_pages(writer: &str, reader: &str) {
     }
     for (prefix, limit, keys) in sets {
         let list = format!("{reader}/v1/kv?prefix={prefix}&limit={limit}");
-        for encoded in [true, false] {
-            let values = listed(&list, encoded, keys.len()).await;
-            assert_eq!(values, keys, "{prefix}, encoded: {encoded}");
+        for (field, encoded) in [("next", true), ("next", false), ("cursor", true)] {
+            let values = listed(&list, field, encoded, keys.len()).await;
+            assert_eq!(values, keys, "{prefix}, {field}, encoded: {encoded}");
         }
     }
 }
 
 /// Returns the values on all pages. Fails if there are more than `max_keys`.
-async fn listed(list: &str, encoded: bool, max_keys: usize) -> Vec<String> {
+async fn listed(list: &str, field: &str, encoded: bool, max_keys: usize) -> Vec<String> {
+    let parameter = if field == "next" { "start" } else { field };
     let (mut values, mut next) = (Vec::new(), None::<String>);
     loop {
         let start = match &next {
             Some(next) if encoded => next.bytes().map(|byte| format!("%{byte:02X}")).collect(),
             other => other.clone().unwrap_or_default(),
         };
-        let page = send(http().get(format!("{list}&start={start}"))).await;
+        let page = send(http().get(format!("{list}&{parameter}={start}"))).await;
         assert_eq!(page.status, StatusCode::OK, "{page:?}");
         let page = page.json();
         let items = page["items"].as_array().unwrap().iter();
         values.extend(items.map(|item| item["value"].as_str().unwrap().to_owned()));
         assert!(values.len() <= max_keys, "pagination must end: {values:?}");
-        let Some(start) = page["next"].as_str() else { return values };
+        let Some(start) = page[field].as_str() else { return values };
         assert_ne!(next.as_deref(), Some(start), "the cursor must advance: {values:?}");
         next = Some(start.to_owned());
     }

@@ -5,6 +5,7 @@
 mod authorization;
 mod backup;
 mod bad_input;
+mod batch_get;
 mod catch_up;
 mod changes;
 mod cluster_fixture;
@@ -31,3 +32,4 @@ mod static_primary;
 mod streams;
 mod support;
 mod trace;
+mod updates;

@@ -55,7 +55,7 @@ async fn counts(cluster: &Cluster) -> Vec<u64> {
 }
 
 /// Returns the group that owns `key`.
-async fn owner_of(cluster: &Cluster, key: &str) -> String {
+pub(crate) async fn owner_of(cluster: &Cluster, key: &str) -> String {
     let slot = send(http().get(cluster.url(0, &format!("/v1/slots?key={key}")))).await.json();
     slot["group"].as_str().expect("a group").to_owned()
 }

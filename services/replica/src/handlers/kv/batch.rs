@@ -17,13 +17,14 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderValue, header};
 use replication::command::{Change, Space};
 
-use super::write::{execute, idempotent_request};
+use super::response::json_body;
+use super::write::{WriteCall, execute, idempotent_request};
 use crate::encoding::{from_wire, ndjson};
 use crate::handlers::Result;
 use crate::handlers::input::{self, Call, Key, WriteQuery};
-use crate::handlers::openapi::{WriteProblems, WrittenResponse};
+use crate::handlers::openapi::{SessionHeader, WriteProblems, WrittenResponse};
 use crate::replica::ReplicaHandle;
-use crate::write::{Condition, Write};
+use crate::write::{Action, Condition, Write};
 
 /// Apply an atomic batch
 ///
@@ -50,7 +51,8 @@ use crate::write::{Condition, Write};
             description = "Acknowledgement level. Default: `quorum`."),
         ("idempotency-key" = Option<String>, Header,
             description = "Unique request ID of 1 to 255 bytes. A retry with the same ID returns \
-                           the first result.")
+                           the first result."),
+        SessionHeader
     ),
     responses(
         WrittenResponse, WriteProblems,
@@ -80,8 +82,7 @@ pub(crate) async fn batch(
     }
     // Forwarding and fingerprints use the canonical JSON. It is built lazily, because most batches
     // need neither and it costs as much as parsing.
-    let body =
-        || -> Bytes { serde_json::to_vec(&batch).expect("a batch is always serializable").into() };
+    let body = || json_body(&batch);
     if is_ndjson(&parts.headers) {
         parts.headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     }
@@ -91,13 +92,13 @@ pub(crate) async fn batch(
     authorize(&Caller::of(&parts.extensions), &batch)?;
     let write = Write {
         compares: batch.compares.iter().map(compare).collect::<Result<_, _>>()?,
-        changes: changes(&batch.operations, now_ms)?,
+        action: Action::Apply(changes(&batch.operations, now_ms)?),
         request: idempotent_request(&parts, &[b"batch", &content])?,
         ack: input::level(query.ack),
         slot: None,
     };
     let call = Call::new(&replica, &parts);
-    execute(call, write, query, &body).await
+    execute(WriteCall::new(call, query.ack, &body), write).await
 }
 
 /// A batch, extracted from JSON or NDJSON.

@@ -27,14 +27,16 @@ use super::merged_list::{self, is_local};
 use super::response::{SESSION, SLOTS, set};
 use crate::forward::Forwarder;
 use crate::groups::{Group, Groups};
-use crate::handlers::forward::{forward_to_primary, is_replica, should_retry, wait_before_retry};
+use crate::handlers::forward::{
+    forward_to_primary, is_replica, send_to_group, should_retry, wait_before_retry,
+};
 use crate::handlers::input::{self, Call, OwnedParts};
-use crate::handlers::openapi::WriteProblems;
+use crate::handlers::openapi::{SessionHeader, WriteProblems};
 use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::Freshness;
 use crate::view::Range;
-use crate::write::{Write, WriteError};
+use crate::write::{Action, Write, WriteError};
 
 /// Maximum number of concurrent writes. A sharded store needs one write per hash slot of a page.
 const CONCURRENCY: usize = 64;
@@ -61,7 +63,7 @@ pub(crate) struct PrefixQuery {
 /// step, the response is 504 `indeterminate`; send the request again to delete the rest.
 #[utoipa::path(
     delete, path = "/v1/kv", tag = "kv", operation_id = "delete_prefix",
-    params(PrefixQuery),
+    params(PrefixQuery, SessionHeader),
     responses(
         (status = 200, body = PrefixDeleted, description = "All keys with the prefix are deleted."),
         WriteProblems
@@ -159,7 +161,7 @@ impl Deletion<'_> {
         if is_local(self.call.replica, groups, group, true) {
             return self.on_primary().await;
         }
-        let reply = merged_list::send_to_primary(self.call, groups, group).await?;
+        let reply = send_to_group(self.call, group, Bytes::new()).await?;
         let result: PrefixDeleted = reply.json().map_err(|error| Problem::internal(&error))?;
         self.deleted += result.deleted;
         let covered = reply.header(headers::SLOTS).and_then(|slots| slots.parse().ok());
@@ -208,8 +210,8 @@ impl Deletion<'_> {
         let mut writes = Vec::new();
         for (slot, changes) in by_slot {
             let count = changes.len() as u64;
-            let ack = input::level(ack);
-            let write = Write { compares: Vec::new(), changes, request: None, ack, slot };
+            let (ack, action) = (input::level(ack), Action::Apply(changes));
+            let write = Write { compares: Vec::new(), action, request: None, ack, slot };
             writes.push(async move { (slot, count, replica.write(write, deadline).await) });
         }
         let mut results = stream::iter(writes).buffer_unordered(CONCURRENCY);

@@ -19,6 +19,7 @@ pub(super) async fn read_elsewhere(
     call: Call<'_>,
     freshness: Freshness,
     problem: Problem,
+    body: Bytes,
 ) -> Result<Reply> {
     let Call { replica, parts, deadline } = call;
     let mut members = replica.names();
@@ -36,7 +37,7 @@ pub(super) async fn read_elsewhere(
         let now = replica.shared.clock.now();
         let deadline = now + deadline.saturating_duration_since(now) / members.len() as u32;
         let member = members.remove(0);
-        match send(Call { deadline, ..call }, &replica.shared.forward, &member, Bytes::new()).await
+        match send(Call { deadline, ..call }, &replica.shared.forward, &member, body.clone()).await
         {
             Err(error) if !matches!(error.code(), Code::KeyNotFound | Code::HistoryLost) => (),
             result => return result,

@@ -1,12 +1,13 @@
 //! `GET /v1/kv/{key}`, including conditional requests.
 
 use api::problem::{Code, ProblemDetails};
+use api::replica::TTL_HEADER;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
 use bytes::Bytes;
 use chassis::extract::Query;
 use chassis::problem::Problem;
-use http::{StatusCode, header};
+use http::{HeaderName, StatusCode, header};
 use replication::command::{Record, Space};
 
 use super::fallback::read_elsewhere;
@@ -16,10 +17,11 @@ use crate::config::Role;
 use crate::encoding::to_wire;
 use crate::handlers::forward::{forward_to_primary, is_replica, to_response, with_retries};
 use crate::handlers::input::{self, Call, Key, OwnedParts, ReadQuery};
-use crate::handlers::openapi::{ReadHeaders, ReadProblems};
+use crate::handlers::openapi::{Binary, ConditionProblem, KeyParameter, ReadHeaders, ReadProblems};
 use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::Freshness;
+use crate::write::WriteError;
 
 /// Get a key
 ///
@@ -27,18 +29,21 @@ use crate::replica::read::Freshness;
 #[utoipa::path(
     get, path = "/v1/kv/{key}", tag = "kv",
     params(
-        ("key" = String, Path,
-            description = "The key: 1 to 1,024 bytes, percent-encoded. Slashes need no encoding.",
-            example = "color"),
-        ReadQuery, ReadHeaders,
+        KeyParameter, ReadQuery, ReadHeaders,
+        ("if-match" = Option<String>, Header,
+            description = "Respond with 412 unless the key has one of these versions."),
         ("if-none-match" = Option<String>, Header,
             description = "Respond with 304 if the key still has one of these versions.")
     ),
     responses(
-        (status = 200, body = String, content_type = "*/*",
+        (status = 200,
+            content((inline(Binary) = "application/octet-stream"), (inline(Binary) = "*/*")),
             description = "The value, with the content type that it was written with.",
          headers(
             ("etag" = String, description = "Version of the key."),
+            ("x-ttl-seconds" = u64,
+                description = "Remaining time to live, rounded up; omitted if the key has none. A \
+                               put keeps it only if it is sent back as `ttl_seconds`."),
             ("x-session" = String,
                 description = "Session token. Send it with later reads so that they never see an \
                                older state."),
@@ -55,7 +60,7 @@ use crate::replica::read::Freshness;
         (status = 404, body = ProblemDetails,
             description = "The key does not exist on the serving node. The session and lag \
                            headers are set as for 200."),
-        ReadProblems
+        ReadProblems, ConditionProblem
     )
 )]
 pub(crate) async fn get(
@@ -65,11 +70,17 @@ pub(crate) async fn get(
     OwnedParts(parts): OwnedParts,
 ) -> Result<Response> {
     let freshness = query.freshness(&parts.headers, replica.tag())?;
-    let mut cached = input::tags(&parts.headers, &header::IF_NONE_MATCH)?;
-    cached
-        .iter_mut()
-        .flatten()
-        .for_each(|versions| sharding::to_stored_versions(replica.tag(), versions));
+    let versions = |name| -> Result<EntityTags> {
+        let mut tags = input::tags(&parts.headers, &name)?;
+        if let Some(Some(versions)) = &mut tags {
+            sharding::to_stored_versions(replica.tag(), versions);
+        }
+        Ok(tags)
+    };
+    let conditions = ReadConditions {
+        if_match: versions(header::IF_MATCH)?,
+        if_none_match: versions(header::IF_NONE_MATCH)?,
+    };
     let call = Call::new(&replica, &parts);
     let slot = sharding::slot(&replica, &key.0);
     let attempt = || async {
@@ -78,20 +89,25 @@ pub(crate) async fn get(
             None if freshness.is_strong() && is_replica(&replica) => {
                 Box::pin(forward_to_primary(call, Bytes::new())).await
             }
-            None => get_local(call, &key, freshness, &cached).await,
+            None => get_local(call, &key, freshness, &conditions).await,
         }
     };
     with_retries(call, attempt).await
 }
 
-/// The versions in `If-None-Match`; `Some(None)` is `*`.
-type CachedVersions = Option<Option<Vec<replication::Position>>>;
+/// The versions in a conditional header, if it is sent; `Some(None)` is `*`.
+type EntityTags = Option<Option<Vec<replication::Position>>>;
+
+struct ReadConditions {
+    if_match: EntityTags,
+    if_none_match: EntityTags,
+}
 
 async fn get_local(
     call: Call<'_>,
     key: &Key,
     freshness: Freshness,
-    cached: &CachedVersions,
+    conditions: &ReadConditions,
 ) -> Result<Response> {
     let Call { replica, parts, deadline } = call;
     let span = spans::read(replica, "GET", &key.0);
@@ -101,7 +117,9 @@ async fn get_local(
     let found = match found {
         Ok(found) => found,
         Err(problem) => {
-            return Box::pin(read_elsewhere(call, freshness, problem)).await.map(to_response);
+            return Box::pin(read_elsewhere(call, freshness, problem, Bytes::new()))
+                .await
+                .map(to_response);
         }
     };
     let mut response = match &found.value {
@@ -115,7 +133,12 @@ async fn get_local(
             };
             Problem::new(Code::KeyNotFound, detail).into_response()
         }
-        Some(record) if is_cached(cached.as_ref(), record) => {
+        Some(record) if matches(&conditions.if_match, record) == Some(false) => {
+            let version = Some(replica.client_version(record.version));
+            let key = Space::User.key(&key.0);
+            Problem::from(WriteError::Precondition { key, version }).into_response()
+        }
+        Some(record) if matches(&conditions.if_none_match, record) == Some(true) => {
             with_etag(replica, StatusCode::NOT_MODIFIED.into_response(), record)
         }
         Some(record) => value(replica, record),
@@ -124,8 +147,9 @@ async fn get_local(
     Ok(response)
 }
 
-fn is_cached(cached: Option<&Option<Vec<replication::Position>>>, record: &Record) -> bool {
-    cached.is_some_and(|tags| tags.as_ref().is_none_or(|tags| tags.contains(&record.version)))
+/// Returns whether `tags` match the record, or `None` if the header was not sent.
+fn matches(tags: &EntityTags, record: &Record) -> Option<bool> {
+    tags.as_ref().map(|tags| tags.as_ref().is_none_or(|tags| tags.contains(&record.version)))
 }
 
 fn value(replica: &ReplicaHandle, record: &Record) -> Response {
@@ -136,6 +160,10 @@ fn value(replica: &ReplicaHandle, record: &Record) -> Response {
         header::CONTENT_TYPE,
         content_type.unwrap_or("application/octet-stream").to_owned(),
     );
+    if let Some(expires_at_ms) = record.expires_at_ms {
+        let seconds = expires_at_ms.saturating_sub(replica.now_ms()).div_ceil(1000).max(1);
+        response.headers_mut().insert(HeaderName::from_static(TTL_HEADER), seconds.into());
+    }
     with_etag(replica, response, record)
 }
 

@@ -1,16 +1,16 @@
 //! `GET /v1/kv`: paginated listing of keys.
 
-use api::replica::{Consistency, DEFAULT_PAGE, MAX_BATCH_BYTES, MAX_PAGE};
+use api::replica::{Consistency, DEFAULT_PAGE, MAX_BATCH_BYTES, MAX_KEY_BYTES};
 use axum::extract::State;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use bytes::Bytes;
-use chassis::extract::{Json, Query};
+use chassis::extract::Query;
 use replication::command::Space;
 use serde::Deserialize;
 
 use super::fallback::read_elsewhere;
 use super::merged_list;
-use super::page::read_page;
+use super::page::{page_response, read_page};
 use super::response::{SLOTS, set, set_read_headers};
 use crate::forward::Forwarder;
 use crate::handlers::Result;
@@ -28,7 +28,9 @@ use crate::view::Range;
 pub(crate) struct ListQuery {
     /// List only keys with this prefix. Default: all keys.
     prefix: String,
-    /// The `next` cursor of the previous page, or any key to start after (write `~` as `~7E`).
+    /// The `cursor` of the previous page.
+    cursor: Option<String>,
+    /// Instead of `cursor`: a key to start after (write `~` as `~7E`), or the previous page's `next`.
     start: Option<String>,
     /// Maximum number of keys, 1 to 1,000. Default: 100. A page also ends at 4 MiB of keys and
     /// values.
@@ -83,10 +85,12 @@ async fn list_local(call: Call<'_>, range: Range, freshness: Freshness) -> Resul
     let (page, found, covered) = match read_page(call, range, freshness).await {
         Ok(listed) => listed,
         Err(problem) => {
-            return Box::pin(read_elsewhere(call, freshness, problem)).await.map(to_response);
+            return Box::pin(read_elsewhere(call, freshness, problem, Bytes::new()))
+                .await
+                .map(to_response);
         }
     };
-    let mut response = Json(page).into_response();
+    let mut response = page_response(page)?;
     set_read_headers(call.replica, &found, &call.parts.headers, response.headers_mut());
     if let Some(covered) = covered {
         set(response.headers_mut(), SLOTS, covered.to_string());
@@ -95,12 +99,15 @@ async fn list_local(call: Call<'_>, range: Range, freshness: Freshness) -> Resul
 }
 
 fn range(query: &ListQuery, raw: &str) -> Result<Range> {
-    let limit = query.limit.unwrap_or(DEFAULT_PAGE);
-    if !(1..=MAX_PAGE).contains(&limit) {
-        return Err(input::invalid(&format!("limit must be between 1 and {MAX_PAGE}")));
-    }
+    let limit = input::page_limit(query.limit.unwrap_or(DEFAULT_PAGE))?;
     let prefix = Space::User.key(&parameter(raw, "prefix")?.unwrap_or_default());
-    let start = raw_parameter(raw, "start")?.as_deref().map(input::from_cursor).transpose()?;
+    let start = raw_parameter(raw, "start")?.filter(|start| !start.is_empty());
+    let start =
+        match input::list_position(query.cursor.as_deref(), start.as_ref().and(Some("start")))? {
+            Some(key) if key.len() > MAX_KEY_BYTES => return Err(chassis::paging::invalid_cursor()),
+            Some(key) => Some(key),
+            None => start.as_deref().map(input::from_cursor).transpose()?,
+        };
     let start = match start {
         // A cursor before the prefix starts at the prefix.
         Some(after) if prefix <= Space::User.key(&after) => {

@@ -6,9 +6,8 @@ use std::collections::BTreeMap;
 use api::headers;
 use api::problem::Code;
 use api::replica::{Item, MAX_BATCH_BYTES, Page};
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use bytes::Bytes;
-use chassis::extract::Json;
 use chassis::problem::Problem;
 use client::http::Reply;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
@@ -17,21 +16,20 @@ use replication::Position;
 use replication::slots::{Slot, SlotSet};
 
 use super::fallback::read_elsewhere;
-use super::page::read_page;
+use super::page::{page_response, read_page};
 use super::response::{SESSION, set, set_read_headers};
 use crate::encoding::{percent_decode, to_wire};
-use crate::groups::rpc::GroupError;
 use crate::groups::{Group, Groups};
 use crate::handlers::Result;
-use crate::handlers::forward::{is_replica, send};
+use crate::handlers::forward::{is_replica, send_to_group};
 use crate::handlers::input::{self, Call};
 use crate::handlers::sharding::{self, join};
 use crate::replica::ReplicaHandle;
 use crate::replica::read::{Freshness, ReadResult};
 use crate::view::Range;
 
-/// Groups whose pages are in flight concurrently for one request.
-const CONCURRENT_GROUPS: usize = 8;
+/// Groups whose reads are in flight concurrently for one request.
+pub(super) const CONCURRENT_GROUPS: usize = 8;
 
 /// One group's page.
 struct GroupPage {
@@ -84,7 +82,7 @@ pub(super) async fn list(
     let own = ReadResult { lag_ms, committed, ..own };
     let mut page = merge(pages, range.limit).ok_or_else(unowned_slots)?;
     page.position = to_wire(own.position);
-    let mut response = Json(page).into_response();
+    let mut response = page_response(page)?;
     set_read_headers(replica, &own, &parts.headers, response.headers_mut());
     set(response.headers_mut(), SESSION, join(groups.tags(), session_tokens));
     Ok(response)
@@ -120,7 +118,9 @@ async fn part(
         let (page, found, covered) = match read_page(call, range.clone(), freshness).await {
             Ok(listed) => listed,
             Err(problem) => {
-                return remote_part(&Box::pin(read_elsewhere(call, freshness, problem)).await?);
+                return remote_part(
+                    &Box::pin(read_elsewhere(call, freshness, problem, Bytes::new())).await?,
+                );
             }
         };
         let session = sharding::session(replica, &parts.headers, found.position);
@@ -129,7 +129,7 @@ async fn part(
         let (covered, found) = (covered.unwrap_or_default(), Some(found));
         return Ok(GroupPage { page, covered, session_tokens, lag_ms, committed, found });
     }
-    remote_part(&send_to_primary(call, groups, group).await?)
+    remote_part(&send_to_group(call, group, Bytes::new()).await?)
 }
 
 fn remote_part(reply: &Reply) -> Result<GroupPage> {
@@ -150,23 +150,6 @@ pub(super) fn is_local(
     needs_primary: bool,
 ) -> bool {
     group.name == groups.me() && !(needs_primary && is_replica(replica))
-}
-
-/// Forwards a request without a body to the primary of `group`.
-pub(super) async fn send_to_primary(
-    call: Call<'_>,
-    groups: &Groups,
-    group: &Group,
-) -> Result<Reply> {
-    let primary = match group.name == groups.me() {
-        true => call.replica.primary_name(),
-        false => groups.primary(&group.name),
-    };
-    let node = primary.as_deref().or_else(|| group.forward.any());
-    let unknown = || Problem::from(GroupError::NoPrimary(group.name.clone()));
-    let node = node.ok_or_else(unknown)?;
-    let reply = send(call, &group.forward, node, Bytes::new()).await;
-    reply.inspect_err(|_| groups.forget_primary(&group.name))
 }
 
 /// Parses the `x-session` header of a group's response.

@@ -1,6 +1,7 @@
-//! The key-value API: `/v1/kv` and `/v1/batch`.
+//! The key-value API: `/v1/kv`, `/v1/increment`, `/v1/ttl` and `/v1/batch`.
 
 pub(crate) mod batch;
+pub(crate) mod batch_get;
 pub(crate) mod delete_prefix;
 mod fallback;
 pub(crate) mod get;
@@ -9,12 +10,13 @@ mod merged_list;
 mod page;
 mod response;
 mod spans;
+pub(crate) mod update;
 pub(crate) mod write;
 
-use api::replica::{BATCH, KEY, KEYS};
+use api::replica::{BATCH, BATCH_GET, INCREMENT, KEY, KEYS, TTL};
 use chassis::RouteTable;
 use chassis::problem::Problem;
-use chassis::routing::{MethodRouterExt as _, delete as on_delete, get as on_get};
+use chassis::routing::{MethodRouterExt as _, delete as on_delete, get as on_get, post};
 use http::Method;
 
 use super::input;
@@ -31,6 +33,9 @@ pub(super) fn routes() -> RouteTable<ReplicaHandle> {
         .fast(&Method::PUT, KEY, write::put)
         .route(KEY, on_delete(write::delete))
         .fast(&Method::POST, BATCH, batch::batch)
+        .route(BATCH_GET, post(batch_get::batch_get))
+        .route(INCREMENT, post(update::increment))
+        .route(TTL, post(update::set_ttl).or_delete(update::remove_ttl))
 }
 
 async fn no_key() -> Problem {

@@ -1,6 +1,9 @@
 //! Reads one page of keys from this node and converts it to its API form.
 
 use api::replica::{Item, Page};
+use axum::response::{IntoResponse as _, Response};
+use chassis::extract::Json;
+use chassis::paging::{self, Paged};
 use chassis::problem::Problem;
 use replication::slots::SlotSet;
 
@@ -15,6 +18,12 @@ use crate::view::Range;
 
 /// A page, the state of the node that read it, and in a sharded store the slots that it covers.
 pub(super) type Listed = (Page, ReadResult<()>, Option<SlotSet>);
+
+/// Builds the response for a page, with the `cursor` that corresponds to its `next`.
+pub(super) fn page_response(page: Page) -> Result<Response> {
+    let last = page.next.as_ref().map(|next| input::from_cursor(next.as_bytes())).transpose()?;
+    Ok(Json(Paged::new(page, last.map(|key| paging::encode(&key)))).into_response())
+}
 
 /// Reads a page of this group's keys.
 pub(super) async fn read_page(

@@ -19,14 +19,19 @@ pub(super) const ACKED_BY: HeaderName = HeaderName::from_static(headers::ACKED_B
 pub(super) const SERVED_BY: HeaderName = HeaderName::from_static(headers::SERVED_BY);
 pub(super) const ROLE: HeaderName = HeaderName::from_static(headers::ROLE);
 pub(super) const SLOTS: HeaderName = HeaderName::from_static(headers::SLOTS);
-const COMMITTED: HeaderName = HeaderName::from_static(headers::COMMITTED);
-const LAG_MS: HeaderName = HeaderName::from_static(headers::LAG_MS);
+pub(super) const COMMITTED: HeaderName = HeaderName::from_static(headers::COMMITTED);
+pub(super) const LAG_MS: HeaderName = HeaderName::from_static(headers::LAG_MS);
 
 /// Creates a response with capacity for all its headers.
 pub(super) fn new_response(body: impl Into<axum::body::Body>) -> Response {
     let mut response = Response::new(body.into());
     response.headers_mut().reserve(HEADERS);
     response
+}
+
+/// Encodes a wire type as JSON.
+pub(super) fn json_body(value: &impl serde::Serialize) -> Bytes {
+    serde_json::to_vec(value).expect("a wire type is always serializable").into()
 }
 
 /// Formats a version as an entity tag.

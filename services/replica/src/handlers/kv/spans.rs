@@ -4,15 +4,16 @@ use api::problem::Code;
 use api::replica::AckLevel;
 use chassis::operation_span::{KEY, OperationSpan};
 use http::Method;
-use replication::command::Change;
 use telemetry::trace::{self, Span, Value};
 
 use crate::handlers::Result;
 use crate::handlers::input::encode;
 use crate::replica::ReplicaHandle;
-use crate::write::Write;
+use crate::write::{Action, Write};
 
-/// The span of a put, a delete or a batch on the primary.
+const BATCH_SIZE: &str = "db.operation.batch.size";
+
+/// The span of a write on the primary.
 pub(super) fn write(
     replica: &ReplicaHandle,
     method: &Method,
@@ -20,18 +21,17 @@ pub(super) fn write(
     ack: AckLevel,
 ) -> OperationSpan {
     OperationSpan::child(|| {
-        let name = match *method {
-            Method::PUT => "PUT",
-            Method::DELETE => "DELETE",
+        let name = match (&write.action, method) {
+            (Action::Run(procedure), _) => procedure.name(),
+            (_, &Method::PUT) => "PUT",
+            (_, &Method::DELETE) => "DELETE",
             _ => "BATCH",
         };
         let span = operation(replica, name).attr("quartet.ack", ack.as_str());
-        match &write.changes[..] {
+        match (write.action.keys().next(), write.action.keys().count()) {
             // The first byte of a stored key is its space.
-            [Change::Put { key, .. } | Change::Delete { key }] => {
-                with_key(span, key.get(1..).unwrap_or_default())
-            }
-            changes => span.attr("db.operation.batch.size", changes.len()),
+            (Some(key), 1) => with_key(span, key.get(1..).unwrap_or_default()),
+            (_, count) => span.attr(BATCH_SIZE, count),
         }
     })
 }
@@ -41,15 +41,25 @@ pub(super) fn read(replica: &ReplicaHandle, name: &'static str, key: &[u8]) -> O
     OperationSpan::child(|| with_key(operation(replica, name), key))
 }
 
+/// The span of a read of `count` keys.
+pub(super) fn batch_get(replica: &ReplicaHandle, count: usize) -> OperationSpan {
+    OperationSpan::child(|| operation(replica, "BATCH GET").attr(BATCH_SIZE, count))
+}
+
 /// Ends a span with the outcome of its operation.
 pub(super) fn finish<T>(span: OperationSpan, result: &Result<T>) {
-    match result {
-        Ok(_) => span.succeed(),
-        // The detail of this problem quotes the key.
-        Err(problem) if problem.code() == Code::PreconditionFailed && !trace::records_keys() => {
+    let Err(problem) = result else { return span.succeed() };
+    match problem.code() {
+        // As for a read, a missing key is a result.
+        Code::KeyNotFound => span.succeed(),
+        // The details of these problems quote the key.
+        Code::PreconditionFailed if !trace::records_keys() => {
             span.fail(problem.code(), "a condition on a key's version failed");
         }
-        Err(problem) => span.fail(problem.code(), &problem.details().detail),
+        Code::Conflict if !trace::records_keys() => {
+            span.fail(problem.code(), "the key's value cannot be incremented");
+        }
+        code => span.fail(code, &problem.details().detail),
     }
 }
 

@@ -1,26 +1,30 @@
-//! `PUT` and `DELETE /v1/kv/{key}`, and the write path that batches share.
+//! `PUT` and `DELETE /v1/kv/{key}`, and the path that all writes share.
 
-use api::problem::ProblemDetails;
-use api::replica::Written as WireWritten;
+use api::replica::{AckLevel, Written};
 use axum::extract::State;
 use axum::response::Response;
 use bytes::Bytes;
 use chassis::extract::{Body, Query};
 use chassis::problem::Problem;
 use http::request::Parts;
-use http::{HeaderMap, HeaderValue, header};
+use http::{HeaderValue, header};
 use replication::command::{Change, Space};
 use replication::history::fingerprint;
 
-use super::response::{ACKED_BY, ROLE, SESSION, new_response, quoted, set, set_served_by};
+use super::response::{
+    ACKED_BY, ROLE, SESSION, json_body, new_response, quoted, set, set_served_by,
+};
 use super::{delete_prefix, spans};
 use crate::encoding::to_wire;
 use crate::handlers::forward::{forward_to_primary, is_replica, with_retries};
 use crate::handlers::input::{self, Call, DeleteQuery, Key, OwnedParts, WriteQuery};
-use crate::handlers::openapi::{DeletedResponse, WriteHeaders, WriteProblems, WrittenResponse};
+use crate::handlers::openapi::{
+    Binary, ConditionProblem, DeletedResponse, KeyParameter, WriteHeaders, WriteProblems,
+    WrittenResponse,
+};
 use crate::handlers::{Result, sharding};
 use crate::replica::ReplicaHandle;
-use crate::write::{IdempotentRequest, Write, WriteReceipt};
+use crate::write::{Action, IdempotentRequest, Write, WriteReceipt};
 
 /// Put a key
 ///
@@ -29,21 +33,11 @@ use crate::write::{IdempotentRequest, Write, WriteReceipt};
 #[utoipa::path(
     put, path = "/v1/kv/{key}", tag = "kv",
     request_body(
-        content((String = "text/plain", example = "blue"), (Vec<u8> = "application/octet-stream")),
+        content = inline(Binary), content_type = "application/octet-stream",
         description = "The value: up to 4 MiB of any content type, stored byte for byte."
     ),
-    params(
-        ("key" = String, Path,
-            description = "The key: 1 to 1,024 bytes, percent-encoded. Slashes need no encoding.",
-            example = "color"),
-        WriteQuery, WriteHeaders
-    ),
-    responses(
-        WrittenResponse, WriteProblems,
-        (status = 412, body = ProblemDetails,
-            description = "The `If-Match` or `If-None-Match` condition failed. `version` is the \
-                           key's current version.")
-    )
+    params(KeyParameter, WriteQuery, WriteHeaders),
+    responses(WrittenResponse, WriteProblems, ConditionProblem)
 )]
 pub(crate) async fn put(
     State(replica): State<ReplicaHandle>,
@@ -62,8 +56,8 @@ pub(crate) async fn put(
     let request =
         idempotent_request(&parts, &[b"put", &key.0, &value, type_text.as_bytes(), &ttl])?;
     let change = Change::Put { key: full, value: value.clone(), content_type, expires_at_ms };
-    let write = single_key_write(&parts, query, &key, change, request)?;
-    execute(call, write, query, &|| value.clone()).await
+    let write = single_key_write(&parts, query.ack, &key, Action::Apply(vec![change]), request)?;
+    execute(WriteCall::new(call, query.ack, &|| value.clone()), write).await
 }
 
 /// Delete a key
@@ -73,21 +67,14 @@ pub(crate) async fn put(
 #[utoipa::path(
     delete, path = "/v1/kv/{key}", tag = "kv",
     params(
-        ("key" = String, Path,
-            description = "The key: 1 to 1,024 bytes, percent-encoded. Slashes need no encoding.",
-            example = "color"),
-        ("ack" = Option<api::replica::AckLevel>, Query,
+        KeyParameter,
+        ("ack" = Option<AckLevel>, Query,
             description = "Acknowledgement level. Default: `quorum`."),
         ("prefix" = Option<bool>, Query,
             description = "Delete every key that starts with `key`. Default: false."),
         WriteHeaders
     ),
-    responses(
-        DeletedResponse, WriteProblems,
-        (status = 412, body = ProblemDetails,
-            description = "The `If-Match` or `If-None-Match` condition failed. `version` is the \
-                           key's current version.")
-    )
+    responses(DeletedResponse, WriteProblems, ConditionProblem)
 )]
 pub(crate) async fn delete(
     State(replica): State<ReplicaHandle>,
@@ -103,29 +90,28 @@ pub(crate) async fn delete(
     if query.prefix {
         return Box::pin(delete_prefix::delete(&replica, &parts, &key.0, query.ack)).await;
     }
-    let query = WriteQuery { ack: query.ack, ttl_seconds: None };
     let call = Call::new(&replica, &parts);
     let change = Change::Delete { key: Space::User.key(&key.0) };
     let request = idempotent_request(&parts, &[b"delete", &key.0])?;
-    let write = single_key_write(&parts, query, &key, change, request)?;
-    execute(call, write, query, &Bytes::new).await
+    let write = single_key_write(&parts, query.ack, &key, Action::Apply(vec![change]), request)?;
+    execute(WriteCall::new(call, query.ack, &Bytes::new), write).await
 }
 
 /// A write of one key, with the conditions of its headers.
-fn single_key_write(
+pub(super) fn single_key_write(
     parts: &Parts,
-    query: WriteQuery,
+    ack: AckLevel,
     key: &Key,
-    change: Change,
+    action: Action,
     request: Option<IdempotentRequest>,
 ) -> Result<Write> {
     let conditions = input::conditions(&parts.headers)?;
     let compare = |condition| (Space::User.key(&key.0), condition);
     Ok(Write {
         compares: conditions.into_iter().map(compare).collect(),
-        changes: vec![change],
+        action,
         request,
-        ack: input::level(query.ack),
+        ack: input::level(ack),
         slot: None,
     })
 }
@@ -147,13 +133,29 @@ pub(super) fn idempotent_request(
     Ok(Some(IdempotentRequest { key: Space::Request.key(&name), fingerprint }))
 }
 
+/// Builds the response body from the result of a write and the reply of its procedure.
+type Render<'a> = dyn Fn(Written, &[u8]) -> Result<Bytes> + Sync + 'a;
+
+/// The HTTP side of a write.
+#[derive(Clone, Copy)]
+pub(super) struct WriteCall<'a> {
+    pub(super) call: Call<'a>,
+    pub(super) ack: AckLevel,
+    /// Builds the request body for forwarding.
+    pub(super) body: &'a (dyn Fn() -> Bytes + Sync),
+    pub(super) render: &'a Render<'a>,
+}
+
+impl<'a> WriteCall<'a> {
+    /// Creates the call of a write without a procedure.
+    pub(super) fn new(call: Call<'a>, ack: AckLevel, body: &'a (dyn Fn() -> Bytes + Sync)) -> Self {
+        Self { call, ack, body, render: &|written, _| Ok(json_body(&written)) }
+    }
+}
+
 /// Executes a write here, or forwards it to the primary that owns its slot.
-pub(super) async fn execute(
-    call: Call<'_>,
-    write: Write,
-    query: WriteQuery,
-    body: &(dyn Fn() -> Bytes + Sync),
-) -> Result<Response> {
+pub(super) async fn execute(request: WriteCall<'_>, write: Write) -> Result<Response> {
+    let WriteCall { call, body, .. } = request;
     let write = sharding::prepare(call.replica, write)?;
     // The forwarding futures are boxed, to keep this one small for local writes.
     let attempt = || async {
@@ -165,55 +167,44 @@ pub(super) async fn execute(
         if is_replica(call.replica) {
             return Box::pin(forward_to_primary(call, body())).await;
         }
-        write_local(call, &write, query).await
+        write_local(request, &write).await
     };
     with_retries(call, attempt).await
 }
 
-async fn write_local(call: Call<'_>, write: &Write, query: WriteQuery) -> Result<Response> {
-    let Call { replica, parts, deadline } = call;
+async fn write_local(request: WriteCall<'_>, write: &Write) -> Result<Response> {
+    let WriteCall { call: Call { replica, parts, deadline }, ack, .. } = request;
     let started = replica.shared.clock.now();
-    let mut span = spans::write(replica, &parts.method, write, query.ack);
+    let mut span = spans::write(replica, &parts.method, write, ack);
     let written = span.instrument(replica.write(write.clone(), deadline)).await;
-    let written = written.map_err(Problem::from);
-    let metrics = &replica.shared.metrics.writes;
-    let error = written.as_ref().err().map(|problem| problem.code().as_str());
-    metrics.count(query.ack, error);
-    let seconds = (replica.shared.clock.now() - started).as_secs_f64();
-    metrics.observe_latency(query.ack, seconds, telemetry::trace::current());
     if let (Some(span), Ok(written)) = (span.recorded(), &written) {
         span.set("quartet.quorum.acks", written.acked_by);
     }
-    spans::finish(span, &written);
-    Ok(write_response(replica, query, written?, &parts.headers))
+    let response = written.map_err(Problem::from).and_then(|it| write_response(request, &it));
+    let metrics = &replica.shared.metrics.writes;
+    metrics.count(ack, response.as_ref().err().map(|problem| problem.code().as_str()));
+    let seconds = (replica.shared.clock.now() - started).as_secs_f64();
+    metrics.observe_latency(ack, seconds, telemetry::trace::current());
+    spans::finish(span, &response);
+    response
 }
 
-fn write_response(
-    replica: &ReplicaHandle,
-    query: WriteQuery,
-    written: WriteReceipt,
-    request: &HeaderMap,
-) -> Response {
+fn write_response(request: WriteCall<'_>, written: &WriteReceipt) -> Result<Response> {
+    let WriteCall { call: Call { replica, parts, .. }, ack, render, .. } = request;
     let version = to_wire(replica.client_version(written.position));
-    let body = WireWritten {
-        version,
-        acked_by: written.acked_by,
-        ack: query.ack,
-        replayed: written.replayed,
-    };
-    let mut response =
-        new_response(serde_json::to_vec(&body).expect("a write result is always serializable"));
+    let body = Written { version, acked_by: written.acked_by, ack, replayed: written.replayed };
+    let mut response = new_response(render(body, &written.reply)?);
     let headers = response.headers_mut();
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
     let etag = quoted(&version.text());
     let session = match replica.tag() {
         None => etag.slice(1..etag.len() - 1),
-        Some(_) => sharding::session(replica, request, written.position).into(),
+        Some(_) => sharding::session(replica, &parts.headers, written.position).into(),
     };
     set(headers, header::ETAG, etag);
     set(headers, SESSION, session);
     headers.insert(ACKED_BY, written.acked_by.into());
     set_served_by(headers, replica);
     headers.insert(ROLE, HeaderValue::from_static("primary"));
-    response
+    Ok(response)
 }

@@ -425,6 +425,11 @@ impl Snapshot for StoreSnapshot {
         self.root
     }
 
+    fn get(&self, key: &Bytes) -> Result<Option<Record>> {
+        let stored = self.snapshot.get(&self.opened.keyspace, key)?;
+        Ok(stored.map(|bytes| postcard::from_bytes(&bytes)).transpose()?)
+    }
+
     fn records(&self, start: Bound<Bytes>) -> Records<'_> {
         let spaces = [Space::Slots, Space::Request, Space::User];
         let records = spaces.into_iter().flat_map(move |space| {
