@@ -42,8 +42,8 @@ pub struct KeyPage {
     pub revision: u64,
     /// The keys on this page.
     pub kvs: Vec<KeyValue>,
-    /// Present if more keys follow. Pass it as `start` to get the next page; it is already
-    /// percent-encoded.
+    /// First key of the next page, already percent-encoded for `start`. Present if more keys
+    /// follow. Prefer `cursor`, which may pass through a URL encoder.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<String>,
 }

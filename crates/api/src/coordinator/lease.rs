@@ -91,7 +91,7 @@ pub struct Lease {
 /// All leases.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
 pub struct LeaseList {
-    /// The leases, ordered by expiry time, earliest first.
+    /// The leases, ordered by expiry time, or by ID in a page.
     pub leases: Vec<Lease>,
 }
 

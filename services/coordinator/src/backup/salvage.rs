@@ -12,7 +12,7 @@ use storage::OfflineGroup;
 
 use super::restore::Restore;
 use crate::state_machine::{GROUP, apply_entry};
-use crate::store::{Command, KeyRange, Op, Reply, Store};
+use crate::store::{Command, KeyRange, LoggedCommand, Op, Reply, Store};
 
 /// The data directory of a stopped coordinator.
 pub(crate) struct CoordinatorData(OfflineNode);
@@ -126,7 +126,7 @@ impl Replay {
 
 /// Names the keys that a transaction writes if its conditions hold.
 fn written_keys(payload: &[u8]) -> Vec<String> {
-    let command = Command::decode_with_author(payload).map(|(_, _, command)| match command {
+    let command = LoggedCommand::decode(payload).map(|logged| match logged.command {
         Command::Once { command, .. } => *command,
         command => command,
     });

@@ -274,7 +274,7 @@ impl Coordinator {
     /// Prepares one change. With an idempotency key in `request`, it is applied at most once.
     #[must_use]
     pub const fn once(&self, request: Option<Request>) -> Change<'_> {
-        Change { coordinator: self, request }
+        Change { coordinator: self, request, ttl_seconds: None }
     }
 
     /// Runs a transaction that has passed [`Txn::check`] or its etcd counterpart.
@@ -377,7 +377,7 @@ impl Coordinator {
     }
 
     async fn propose(&self, command: Command) -> Result<Reply, Failure> {
-        self.execute(command).await.map(|outcome| outcome.reply)
+        self.execute(command, None).await.map(|outcome| outcome.reply)
     }
 
     /// Waits until a Raft snapshot and the allocator have released enough compacted values.
@@ -390,7 +390,12 @@ impl Coordinator {
         tokio::time::timeout(MEMORY_TIMEOUT, released).await.map_err(|_elapsed| Failure::Overloaded)
     }
 
-    async fn execute(&self, command: Command) -> Result<Outcome, Failure> {
+    /// `ttl_seconds` applies to the keys that a transaction puts.
+    async fn execute(
+        &self,
+        command: Command,
+        ttl_seconds: Option<u64>,
+    ) -> Result<Outcome, Failure> {
         if self.inner.shared_store.is_over_memory_limit()
             && command.is_txn()
             && !command.is_freeing()
@@ -411,7 +416,7 @@ impl Coordinator {
             Subject::Certificate(_) | Subject::Anonymous => Author::Anonymous,
         };
         loop {
-            let outcome = self.submit(&command, author).await;
+            let outcome = self.submit(&command, author, ttl_seconds).await;
             match (&outcome, &self.subject, author) {
                 // Authentication was enabled before the command was applied, so it changed nothing.
                 (
@@ -425,7 +430,12 @@ impl Coordinator {
     }
 
     /// Proposes a command and waits until it has been applied.
-    async fn submit(&self, command: &Command, author: Author<'_>) -> Result<Outcome, Failure> {
+    async fn submit(
+        &self,
+        command: &Command,
+        author: Author<'_>,
+        ttl_seconds: Option<u64>,
+    ) -> Result<Outcome, Failure> {
         // A compaction makes the surcharge obsolete, and it would keep the NOSPACE alarm raised.
         let surcharge = if command.is_compaction() { 0 } else { self.surcharge_bytes() };
         let stamp = self.stamp(surcharge);
@@ -435,8 +445,11 @@ impl Coordinator {
             false => SpaceUse::Little,
         };
         let span = trace::command(command);
-        let outcome =
-            span.instrument(self.replicate(command.encode_with_author(stamp, author), space)).await;
+        let encoded = match ttl_seconds {
+            None => command.encode_with_author(stamp, author),
+            Some(seconds) => command.encode_with_ttl(stamp, author, seconds),
+        };
+        let outcome = span.instrument(self.replicate(encoded, space)).await;
         trace::finish(
             span,
             outcome.as_ref().map(|outcome| &outcome.reply).map_err(|failure| *failure),
@@ -497,6 +510,7 @@ enum SpaceUse {
 pub struct Change<'a> {
     coordinator: &'a Coordinator,
     request: Option<Request>,
+    ttl_seconds: Option<u64>,
 }
 
 impl<'a> Change<'a> {
@@ -504,6 +518,11 @@ impl<'a> Change<'a> {
     #[must_use]
     pub const fn coordinator(&self) -> &'a Coordinator {
         self.coordinator
+    }
+
+    /// Gives the keys that a transaction puts a TTL. Every member must support that.
+    pub(crate) fn with_ttl(self, ttl_seconds: Option<u64>) -> Self {
+        Self { ttl_seconds, ..self }
     }
 
     /// Runs a transaction that has passed [`Txn::check`]. A read-only one takes no log entry, and a
@@ -616,7 +635,7 @@ impl<'a> Change<'a> {
             Some(request) => Command::Once { request, command: Box::new(command) },
             None => command,
         };
-        match self.coordinator.execute(command).await? {
+        match self.coordinator.execute(command, self.ttl_seconds).await? {
             Outcome { reply: Reply::NotRepeated(error), .. } => Err(error.into()),
             outcome => Ok(outcome),
         }

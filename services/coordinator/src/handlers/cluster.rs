@@ -5,6 +5,7 @@ use api::coordinator::{
     TransferRequest, Transferred,
 };
 use axum::Router;
+use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use chassis::extract::{Json, MergePatch, Path, Query};
 use chassis::problem::Problem;
@@ -13,6 +14,7 @@ use consensus::{NodeId, Status};
 use raft_node::{Changed, MemberError, MemberInfo, MemberList, MemberRequest, Members};
 use serde::Deserialize;
 
+use super::params::Params;
 use super::{App, Authenticated, member_start};
 use crate::error::ToProblem;
 
@@ -29,13 +31,23 @@ pub(super) fn router() -> Router<App> {
 ///
 /// Reports this node's local view, so it also works while the cluster has no leader.
 #[utoipa::path(get, path = "/v1/cluster", tag = "cluster",
+    params(
+        ("consistency" = Option<String>, Query,
+            description = "`serializable` (default), or `linearizable` or `strong` to catch up with \
+            the leader first."),
+    ),
     responses(
         (status = 200, body = Cluster,
             description = "The members, the leader and the size of the store."),
     ))]
-pub(super) async fn show(Authenticated(app): Authenticated) -> Result<Json<Cluster>, Problem> {
+pub(super) async fn show(
+    Authenticated(app): Authenticated,
+    RawQuery(query): RawQuery,
+) -> Result<Json<Cluster>, Problem> {
     let coordinator = app.coordinator();
-    let store = app.read(true).await?;
+    let params = Params::parse_known(query.as_deref(), &["consistency"])?;
+    let is_local = params.is_serializable()? || params.bytes("consistency").is_none();
+    let store = app.read(is_local).await?;
     let status = coordinator.status().await?;
     let members = list(&app, &status);
     let leader = members.iter().find(|member| member.role == MemberRole::Leader);

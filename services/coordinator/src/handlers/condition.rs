@@ -34,14 +34,6 @@ impl Condition {
         }
     }
 
-    /// Returns true if `If-None-Match` names the current revision.
-    pub(super) fn is_unchanged(headers: &HeaderMap, current: Revision) -> bool {
-        match tag(headers, header::IF_NONE_MATCH) {
-            Ok(Some(Tag::Revision(revision))) => revision == current,
-            Ok(Some(Tag::Any) | None) | Err(_) => false,
-        }
-    }
-
     pub(super) fn compares(self, key: &Bytes) -> Vec<Compare> {
         let compare = |relation, revision: u64| Compare {
             range: KeyRange::One(key.clone()),
@@ -56,6 +48,22 @@ impl Condition {
             Self::NotAt(revision) => vec![compare(Relation::NotEqual, revision.0)],
         }
     }
+}
+
+/// Evaluates a condition of a read: true if its list of entity tags has `*` or the `current`
+/// revision, and `None` without the header. Proxies weaken tags, so `W/` is ignored.
+pub(super) fn names_revision(
+    headers: &HeaderMap,
+    name: HeaderName,
+    current: Revision,
+) -> Option<bool> {
+    let mut values = headers.get_all(name).into_iter().peekable();
+    values.peek()?;
+    let mut tags = values.flat_map(|value| value.to_str().unwrap_or_default().split(','));
+    Some(tags.any(|tag| {
+        let tag = tag.trim();
+        tag == "*" || tag.trim_start_matches("W/").trim_matches('"').parse() == Ok(current.0)
+    }))
 }
 
 enum Tag {

@@ -5,17 +5,21 @@ use api::coordinator::{
     RESIGN, Released, ResignRequest, Text, VacantEvent,
 };
 use axum::Router;
+use axum::extract::RawQuery;
 use axum::response::Response;
 use chassis::deadline::Deadline;
 use chassis::extract::{Json, Path};
+use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{get, post};
 use chassis::sse;
 
 use super::idempotency::{IdempotencyKey, Idempotent};
-use super::json_body::JsonBody;
-use super::openapi_parts::{ElectionPath, IdempotencyMismatch};
-use super::params::invalid;
+use super::openapi_parts::{
+    AlwaysLinearizable, ConsistencyQuery, ElectionPath, IdempotencyMismatch,
+};
+use super::paging::{LIST_PARAMS, PageRequest};
+use super::params::{Params, check_consistency, invalid};
 use super::watch::json;
 use super::{App, Authenticated, quorum_loss, wait_queue, wire};
 use crate::locks::election_observer::{Observation, Observer};
@@ -73,22 +77,25 @@ pub(super) async fn campaign(
 
 /// Get an election
 #[utoipa::path(get, path = "/v1/elections/{name}", tag = "elections",
-    params(ElectionPath),
+    params(ElectionPath, PageQuery, ConsistencyQuery),
     responses(
-        (status = 200, body = Election, description = "The leader and the waiting candidates."),
+        (status = 200, body = Paged<Election>,
+            description = "The leader and the waiting candidates."),
     ))]
 pub(super) async fn show(
     Authenticated(app): Authenticated,
     Path(name): Path<String>,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
+    let params = Params::parse_known(query.as_deref(), LIST_PARAMS)?;
+    let page = PageRequest::parse(&params)?;
     let key = wait_queue::name(&name)?;
-    let store = app.snapshot_to_read(&waiter_keys(&key)).await?;
-    let election = name.clone();
-    let mut candidates =
-        store.mvcc.scan_wait_queue(&key).map(move |record| candidate(&election, &record));
-    let leader = candidates.next();
+    let store = app.read_range(&params, &waiter_keys(&key)).await?;
+    let mut queue = store.mvcc.scan_wait_queue(&key);
+    let (leader, election) = (queue.next().map(|record| candidate(&name, &record)), name.clone());
     let head = Election { revision: store.revision().0, leader, candidates: Vec::new(), name };
-    Ok(JsonBody::ending_with_list(&head, candidates).into_response(&app, store.revision()))
+    let body = page.wait_queue_body(&head, queue, move |record| candidate(&election, &record));
+    Ok(body.into_response(&app, store.revision()))
 }
 
 fn candidate(name: &str, record: &Record) -> Candidate {
@@ -105,16 +112,18 @@ fn candidate(name: &str, record: &Record) -> Candidate {
 ///
 /// Streams the current leader and then every change as server-sent events.
 #[utoipa::path(get, path = "/v1/elections/{name}/observe", tag = "elections",
-    params(ElectionPath),
+    params(ElectionPath, AlwaysLinearizable),
     responses(
-        (status = 200, content_type = "text/event-stream",
+        (status = 200, body = String, content_type = "text/event-stream",
             description = "`leader` events carry a `Candidate`. `vacant` reports that there is no \
             leader. `error` ends the stream when the node has lost the quorum."),
     ))]
 pub(super) async fn observe(
     Authenticated(app): Authenticated,
     Path(name): Path<String>,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
+    check_consistency(query.as_deref())?;
     quorum_loss::check(&app)?;
     let observer = Observer::open(app.coordinator(), wait_queue::name(&name)?).await?;
     let events = futures_util::stream::unfold((observer, name), async |(mut observer, name)| {

@@ -19,16 +19,6 @@ const RECORD_BYTES: usize = 100;
 pub(super) struct JsonBody(ChunkedBody);
 
 impl JsonBody {
-    /// Encodes `head`, whose last field is an empty list, with `items` in that list.
-    pub(super) fn ending_with_list(
-        head: &impl Serialize,
-        items: impl Iterator<Item: Serialize> + Send + 'static,
-    ) -> Self {
-        let mut body = Self::default();
-        body.unclosed(head, "]}").items(items).text("]}");
-        body
-    }
-
     /// Appends JSON text.
     pub(super) fn text(&mut self, text: &str) -> &mut Self {
         self.0.push(text.into());
@@ -178,7 +168,8 @@ pub(super) fn sample_txn() -> (TxnResult, RangeReads) {
     let nested = txn(vec![read("1", 2, false), read("x", 0, false), Op::Txn(txn(vec![]))]);
     let mut ops = vec![read("2", 1, false), read("", 0, true), Op::Txn(nested)];
     ops.extend([put("1".into()), put("new".into()), delete("22"), delete("x")]);
-    match store.apply_with(Author::Node, stamp, Command::Txn(txn(ops)), &mut reads) {
+    let logged = crate::store::LoggedCommand::new(Author::Node, stamp, Command::Txn(txn(ops)));
+    match store.apply_logged(logged, &mut reads) {
         Reply::Txn(Ok(result)) => (result, reads),
         reply => panic!("{reply:?}"),
     }

@@ -1,23 +1,25 @@
 //! `/v1/kv`: reads and writes keys, with raw values as bodies.
 
-use api::coordinator::{DeleteReply, KeyPage, PutReply, REVISION_HEADER};
+use api::coordinator::{DeleteReply, KeyPage, KeyValue, PutReply, REVISION_HEADER};
 use api::problem::Code;
 use axum::body::Body;
 use axum::extract::{FromRequest as _, Request};
 use axum::http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use chassis::paging::{self, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, delete, get};
 use chassis::{RouteTable, extract};
 use serde::Serialize;
 
-use super::condition::Condition;
+use super::condition::{Condition, names_revision};
 use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
-use super::openapi_parts::{IdempotencyMismatch, KeyPath};
+use super::openapi_parts::{Binary, ConsistencyQuery, IdempotencyMismatch, KeyPath};
+use super::paging::cursor;
 use super::params::{Params, encode, invalid, key, quoted};
-use super::wire::{key_value, lease_id};
+use super::wire::{key_value, lease_or_ttl};
 use super::{App, Authenticated};
 use crate::coordinator::Change;
 use crate::error::ToProblem as _;
@@ -51,16 +53,23 @@ pub(super) fn routes() -> RouteTable<App> {
             description = "Return the value and its metadata as JSON. Default: false."),
         ("revision" = Option<u64>, Query,
             description = "Read at this revision. Default: the latest."),
-        ("consistency" = Option<String>, Query,
-            description = "`linearizable` (default), or `serializable` to read this node's local \
-            state, which may be stale."),
+        ConsistencyQuery,
+        ("If-Match" = Option<String>, Header,
+            description = "Return 412 unless the key has this mod revision."),
         ("If-None-Match" = Option<String>, Header,
             description = "Return 304 if the key still has this mod revision."),
     ),
     responses(
-        (status = 200, description = "The value, or a `KeyValue` with `meta=true`."),
+        // Generated clients would decode every value as JSON if `application/json` were listed.
+        (status = 200, description = "The value, or a `KeyValue` in JSON with `meta=true`.",
+            content(
+                (inline(Binary) = "application/octet-stream"),
+                (String = "text/plain"),
+                (KeyValue = "*/*"),
+            )),
         (status = 304, description = "The key has not changed."),
         (status = 404, description = "`key-not-found`: the key does not exist."),
+        (status = 412, description = "`precondition-failed`: the key has another mod revision."),
         (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
         (status = 416, description = "The revision does not exist yet."),
     ))]
@@ -73,7 +82,7 @@ pub(super) async fn read(
     let (meta, revision) = (params.flag("meta")?, revision(&params)?);
     let range = KeyRange::One(key.clone());
     crate::trace::read(&range);
-    let store = app.read(is_serializable(&params)?).await?;
+    let store = app.read(params.is_serializable()?).await?;
     app.coordinator().may_read(&store, &range)?;
     app.coordinator().metrics().ranges.inc();
     store.mvcc.check_revision(revision).map_err(|error| error.problem())?;
@@ -88,7 +97,10 @@ pub(super) async fn read(
         return Ok(([(REVISION_HEADER, store.revision().to_string())], problem).into_response());
     };
     let response = KvResponse { store_revision: store.revision(), etag: Some(record.mod_revision) };
-    if Condition::is_unchanged(request.headers(), record.mod_revision) {
+    if names_revision(request.headers(), header::IF_MATCH, record.mod_revision) == Some(false) {
+        return Err(precondition_failed(&key, Some(record.mod_revision)));
+    }
+    if names_revision(request.headers(), header::IF_NONE_MATCH, record.mod_revision) == Some(true) {
         return Ok(response.empty(StatusCode::NOT_MODIFIED));
     }
     if meta {
@@ -101,13 +113,16 @@ pub(super) async fn read(
 ///
 /// Stores the request body unchanged as the value. Use `If-Match` for compare-and-swap.
 #[utoipa::path(put, path = "/v1/kv/{key}", tag = "kv",
-    request_body(content = String, content_type = "application/octet-stream",
+    request_body(content = inline(Binary), content_type = "application/octet-stream",
         description = "The value: any bytes, at most `max_request_bytes` (default 1.5 MiB).",
         example = "blue"),
     params(
         KeyPath,
         ("lease" = Option<String>, Query,
             description = "ID of the lease to attach the key to. Default: none."),
+        ("ttl_seconds" = Option<u64>, Query,
+            description = "Delete the key after this many seconds, 1 to 9,000,000,000, unless it \
+            is written again. Cannot be combined with `lease`. Default: never."),
         ("If-Match" = Option<String>, Header,
             description = "Apply only if the key has this mod revision, or with `*` only if it \
             exists."),
@@ -120,6 +135,7 @@ pub(super) async fn read(
         (status = 200, body = PutReply, description = "The key was replaced."),
         (status = 201, body = PutReply, description = "The key was created."),
         (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
+        (status = 409, description = "`conflict`: a member is too old to support `ttl_seconds`."),
         (status = 412,
             description = "`precondition-failed`: `current_revision` has the mod revision, or 0 \
             for a missing key."),
@@ -132,15 +148,16 @@ pub(super) async fn write(
     request: Request,
 ) -> Result<Response, Problem> {
     let key = key(request.uri())?;
-    let params = Params::parse(request.uri().query(), &["lease"])?;
-    let lease = lease_id(params.number("lease")?)?;
+    let params = Params::parse(request.uri().query(), &["lease", "ttl_seconds"])?;
+    let (lease, ttl_seconds) =
+        lease_or_ttl(params.number("lease")?, params.number("ttl_seconds")?)?;
     let condition = Condition::from_headers(request.headers())?;
     let Idempotent(idempotency, extract::Body(body)) =
         Idempotent::from_request(request, &app).await?;
     app.check_len(body.len())?;
     let put = Put { key: key.clone(), value: Some(body), lease: Some(lease), previous: false };
-    let result =
-        conditional(app.coordinator().once(idempotency), &key, condition, Op::Put(put)).await?;
+    let change = app.coordinator().once(idempotency).with_ttl(ttl_seconds);
+    let result = conditional(change, &key, condition, Op::Put(put)).await?;
     let Some(OpResult::Put { record, .. }) = result.results.first() else {
         unreachable!("a put operation returns a put result")
     };
@@ -167,6 +184,8 @@ pub(super) async fn write(
         ("If-Match" = Option<String>, Header,
             description = "Apply only if the key has this mod revision, or with `*` only if it \
             exists."),
+        ("If-None-Match" = Option<String>, Header,
+            description = "Apply only if the key does not have this mod revision."),
         IdempotencyKey,
     ),
     responses(
@@ -223,8 +242,12 @@ async fn conditional(
         Some(OpResult::Range(range)) => range.records.first().map(|record| record.mod_revision),
         _ => None,
     };
+    Err(precondition_failed(key, current))
+}
+
+fn precondition_failed(key: &Bytes, current: Option<Revision>) -> Problem {
     let key = quoted(key);
-    Err(match current {
+    match current {
         Some(revision) => {
             let detail =
                 format!("precondition failed: key {key} exists with mod revision {revision}");
@@ -234,7 +257,7 @@ async fn conditional(
             let detail = format!("precondition failed: key {key} does not exist");
             Problem::new(Code::PreconditionFailed, detail).with("current_revision", 0)
         }
-    })
+    }
 }
 
 /// List keys
@@ -245,18 +268,17 @@ async fn conditional(
         ("prefix" = Option<String>, Query,
             description = "List only keys with this prefix. Default: all keys."),
         ("start" = Option<String>, Query,
-            description = "First key of the page: the `next` value of the previous page."),
+            description = "List only keys from this one on."),
+        ("cursor" = Option<String>, Query, description = "The `cursor` of the previous page."),
         ("limit" = Option<u64>, Query,
             description = "Maximum number of keys, 1 to 10,000. Default: 100."),
         ("keys_only" = Option<bool>, Query, description = "Omit the values. Default: false."),
         ("revision" = Option<u64>, Query,
             description = "Read at this revision. Default: the latest."),
-        ("consistency" = Option<String>, Query,
-            description = "`linearizable` (default), or `serializable` to read this node's local \
-            state, which may be stale."),
+        ConsistencyQuery,
     ),
     responses(
-        (status = 200, body = KeyPage, description = "One page of keys."),
+        (status = 200, body = Paged<KeyPage>, description = "One page of keys."),
         (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
         (status = 416, description = "The revision does not exist yet."),
     ))]
@@ -264,15 +286,17 @@ pub(super) async fn list(
     Authenticated(app): Authenticated,
     request: Request,
 ) -> Result<Response, Problem> {
-    const KNOWN: &[&str] = &["prefix", "start", "limit", "keys_only", "revision", "consistency"];
+    const KNOWN: &[&str] =
+        &["prefix", "start", "cursor", "limit", "keys_only", "revision", "consistency"];
     let params = Params::parse(request.uri().query(), KNOWN)?;
     let (revision, keys_only) = (revision(&params)?, params.flag("keys_only")?);
     let keys @ 1..=PAGE_MAX = params.number("limit")?.unwrap_or(DEFAULT_PAGE_KEYS) else {
         return Err(invalid(format!("limit must be between 1 and {PAGE_MAX}")));
     };
-    let range = page_range(params.bytes("prefix").unwrap_or_default(), params.bytes("start"));
+    let start = params.bytes("start").max(cursor(&params)?);
+    let range = KeyRange::prefix(params.bytes("prefix").unwrap_or_default()).starting_at(start);
     crate::trace::read(&range);
-    let store = app.read(is_serializable(&params)?).await?;
+    let store = app.read(params.is_serializable()?).await?;
     app.coordinator().may_read(&store, &range)?;
     app.coordinator().metrics().ranges.inc();
     let limit = PageLimit { keys, bytes: MAX_PAGE_BYTES };
@@ -285,20 +309,11 @@ pub(super) async fn list(
     body.unclosed(&reply, "]}").items(kvs).text("]");
     if let Some(next) = page.next {
         body.text(r#","next":"#).value(&encode(&next));
+        body.text(r#","cursor":"#).value(&paging::encode(&next));
     }
     body.text("}");
     let store_revision = [(REVISION, HeaderValue::from(store.revision().0))];
     Ok((store_revision, body.into_response(&app, store.revision())).into_response())
-}
-
-/// Returns the keys with `prefix` from `start` on.
-fn page_range(prefix: Bytes, start: Option<Bytes>) -> KeyRange {
-    let all = KeyRange::prefix(prefix);
-    let Some(start) = start.filter(|start| start > all.start()) else { return all };
-    match all {
-        KeyRange::Between { end, .. } => KeyRange::Between { start, end },
-        KeyRange::From(_) | KeyRange::One(_) => KeyRange::From(start),
-    }
 }
 
 fn revision(params: &Params) -> Result<Option<Revision>, Problem> {
@@ -306,10 +321,6 @@ fn revision(params: &Params) -> Result<Option<Revision>, Problem> {
         Some(0) => Err(invalid("revision must be at least 1; omit it to read the latest revision")),
         revision => Ok(revision.map(Revision)),
     }
-}
-
-fn is_serializable(params: &Params) -> Result<bool, Problem> {
-    Ok(params.choice("consistency", &["linearizable", "serializable"])? == "serializable")
 }
 
 /// Builds a response with the store's revision in `x-revision` and the key's mod revision in

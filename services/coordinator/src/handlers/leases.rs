@@ -4,19 +4,21 @@ use api::coordinator::{
     Lease, LeaseGrantRequest, LeaseId as WireLeaseId, LeaseList, LeaseRevoked, Text,
 };
 use axum::Router;
+use axum::extract::RawQuery;
 use axum::http::StatusCode;
 use axum::response::Response;
 use chassis::extract::{Body, Json, Path};
+use chassis::paging::{PageQuery, Paged, invalid_cursor};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, post, put};
 
 use super::idempotency::{IdempotencyKey, Idempotent};
-use super::json_body::JsonBody;
-use super::openapi_parts::{IdempotencyMismatch, LeasePath};
-use super::params::{invalid, quoted};
+use super::openapi_parts::{ConsistencyQuery, IdempotencyMismatch, LeasePath, RenewalKey};
+use super::paging::{LIST_PARAMS, PageRequest};
+use super::params::{Params, invalid, quoted};
 use super::{App, Authenticated, wire};
 use crate::error::ToProblem as _;
-use crate::store::{LeaseId, LeaseNotFound, MAX_TTL_SECONDS};
+use crate::store::{self, LeaseId, LeaseNotFound, MAX_TTL_SECONDS, Store};
 
 pub(super) fn router() -> Router<App> {
     Router::new()
@@ -49,44 +51,67 @@ pub(super) async fn grant(
 }
 
 /// List leases
+///
+/// The complete list is ordered by expiry time. Pages are ordered by ID, which renewals do not
+/// change.
 #[utoipa::path(get, path = "/v1/leases", tag = "leases",
+    params(PageQuery, ConsistencyQuery),
     responses(
-        (status = 200, body = LeaseList, description = "All leases, ordered by expiry time."),
+        (status = 200, body = Paged<LeaseList>, description = "The leases."),
     ))]
-pub(super) async fn list(Authenticated(app): Authenticated) -> Result<Response, Problem> {
-    let store = app.coordinator().snapshot().await?;
+pub(super) async fn list(
+    Authenticated(app): Authenticated,
+    RawQuery(query): RawQuery,
+) -> Result<Response, Problem> {
+    let params = Params::parse_known(query.as_deref(), LIST_PARAMS)?;
+    let page = PageRequest::parse(&params)?;
+    let start = match &page.start {
+        Some(start) => i64::from_be_bytes(start[..].try_into().map_err(|_| invalid_cursor())?),
+        None => i64::MIN,
+    };
+    let store = app.read(params.is_serializable()?).await?;
     let now_ms = app.coordinator().now_ms();
-    let leases = store.leases.to_iter_by_deadline().map(move |lease| wire::lease(&lease, now_ms));
+    let leases: Box<dyn Iterator<Item = store::Lease> + Send> = match page.is_whole_list() {
+        true => Box::new(store.leases.to_iter_by_deadline()),
+        false => Box::new(store.leases.to_iter_from(LeaseId(start))),
+    };
+    let position = |lease: &store::Lease| lease.id.0.to_be_bytes().to_vec();
     let head = LeaseList { leases: Vec::new() };
-    Ok(JsonBody::ending_with_list(&head, leases).into_response(&app, store.revision()))
+    let body = page.body(&head, leases, position, move |lease| wire::lease(&lease, now_ms));
+    Ok(body.into_response(&app, store.revision()))
 }
 
 /// Get a lease
 #[utoipa::path(get, path = "/v1/leases/{id}", tag = "leases",
-    params(LeasePath),
+    params(LeasePath, PageQuery, ConsistencyQuery),
     responses(
-        (status = 200, body = Lease,
+        (status = 200, body = Paged<Lease>,
             description = "The lease with its remaining time and its keys."),
         (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
     ))]
 pub(super) async fn show(
     Authenticated(app): Authenticated,
     Path(id): Path<String>,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     let id = parse(&id)?;
-    let store = app.coordinator().snapshot().await?;
+    let params = Params::parse_known(query.as_deref(), LIST_PARAMS)?;
+    let page = PageRequest::parse(&params)?;
+    let store = app.read(params.is_serializable()?).await?;
     let lease = store.leases.get(id).ok_or_else(|| LeaseNotFound(id).problem())?;
     app.may_read_lease_keys(&store, lease)?;
     let head = Lease { keys: Some(Vec::new()), ..wire::lease(lease, app.coordinator().now_ms()) };
-    let keys = lease.keys.clone().into_iter().map(|key| Text::from_bytes(&key));
-    Ok(JsonBody::ending_with_list(&head, keys).into_response(&app, store.revision()))
+    let start = page.start.clone().unwrap_or_default();
+    let keys = lease.keys.clone().into_iter().skip_while(move |key| *key < start);
+    let body = page.body(&head, keys, |key| key.to_vec(), |key| Text::from_bytes(&key));
+    Ok(body.into_response(&app, store.revision()))
 }
 
 /// Renew a lease
 ///
-/// Resets the remaining time to the full TTL. `POST` is accepted as well.
+/// Resets the remaining time to the full TTL.
 #[utoipa::path(put, path = "/v1/leases/{id}/keepalive", tag = "leases",
-    params(LeasePath),
+    params(LeasePath, RenewalKey),
     responses(
         (status = 200, body = Lease, description = "The renewed lease."),
         (status = 404, description = "`lease-not-found`: the lease does not exist or has expired."),
@@ -94,9 +119,32 @@ pub(super) async fn show(
 pub(super) async fn keep_alive(
     Authenticated(app): Authenticated,
     Path(id): Path<String>,
+    Body(body): Body,
 ) -> Result<Json<Lease>, Problem> {
-    let lease = app.coordinator().keep_alive(parse(&id)?).await?;
+    let id = parse(&id)?;
+    check_ttl_unchanged(&app, &body, |_| Some(id)).await?;
+    let lease = app.coordinator().keep_alive(id).await?;
     Ok(Json(wire::renewed(&lease)))
+}
+
+/// Rejects a renewal whose body asks for another TTL than the lease has. Any other body is ignored.
+pub(super) async fn check_ttl_unchanged(
+    app: &App,
+    body: &[u8],
+    lease: impl FnOnce(&Store) -> Option<LeaseId>,
+) -> Result<(), Problem> {
+    #[derive(serde::Deserialize)]
+    struct Renewal {
+        ttl_seconds: serde_json::Number,
+    }
+    let Ok(Renewal { ttl_seconds }) = serde_json::from_slice(body) else { return Ok(()) };
+    let store = app.coordinator().snapshot().await?;
+    match lease(&store).and_then(|id| store.leases.get(id)) {
+        Some(lease) if ttl_seconds.as_u64() != Some(lease.ttl_seconds) => Err(invalid(
+            "a renewal cannot change ttl_seconds; omit it, or grant a new lease or register again",
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Revoke a lease

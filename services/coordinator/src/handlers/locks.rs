@@ -1,5 +1,7 @@
 //! `/v1/locks`: distributed locks with fencing tokens.
 
+use std::sync::Arc;
+
 use api::coordinator::{
     LOCK, LeaseId as WireLeaseId, Lock, LockPlace, LockRequest, LockState, Released,
 };
@@ -9,12 +11,13 @@ use axum::response::Response;
 use bytes::Bytes;
 use chassis::deadline::Deadline;
 use chassis::extract::{Body, Json, Path};
+use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, post};
 
 use super::idempotency::{IdempotencyKey, Idempotent};
-use super::json_body::JsonBody;
-use super::openapi_parts::{IdempotencyMismatch, LockPath};
+use super::openapi_parts::{ConsistencyQuery, IdempotencyMismatch, LockPath};
+use super::paging::{LIST_PARAMS, PageRequest};
 use super::params::{Params, invalid};
 use super::{App, Authenticated, wait_queue, wire};
 use crate::store::{Enqueue, Record, Store, waiter_keys};
@@ -58,8 +61,8 @@ pub(super) async fn acquire(
     let (lease, ttl_seconds) = wait_queue::lease(lease, ttl_seconds)?;
     let limit = wait_queue::wait_limit(wait_seconds, deadline)?;
     let value = Bytes::from(owner.clone());
-    let enqueue =
-        Enqueue { name: wait_queue::name(&name)?, value, lease, ttl_seconds, replace: false };
+    let replace = !owner.is_empty();
+    let enqueue = Enqueue { name: wait_queue::name(&name)?, value, lease, ttl_seconds, replace };
     let acquired = app.wait_queue().acquire(idempotency, enqueue, limit).await;
     let waiter = acquired.map_err(|error| wait_queue::problem("lock", &name, &error))?.waiter;
     let owner = if owner.is_empty() { waiter.lease.to_string() } else { owner };
@@ -69,25 +72,26 @@ pub(super) async fn acquire(
 
 /// Get a lock
 #[utoipa::path(get, path = "/v1/locks/{name}", tag = "locks",
-    params(LockPath),
+    params(LockPath, PageQuery, ConsistencyQuery),
     responses(
-        (status = 200, body = LockState, description = "The holder and the waiters."),
+        (status = 200, body = Paged<LockState>, description = "The holder and the waiters."),
     ))]
 pub(super) async fn show(
     Authenticated(app): Authenticated,
     Path(name): Path<String>,
+    RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
+    let params = Params::parse_known(query.as_deref(), LIST_PARAMS)?;
+    let page = PageRequest::parse(&params)?;
     let key = wait_queue::name(&name)?;
-    let store = app.snapshot_to_read(&waiter_keys(&key)).await?;
+    let store = app.read_range(&params, &waiter_keys(&key)).await?;
     let now_ms = app.coordinator().now_ms();
     let revision = store.revision();
-    let mut waiters = store
-        .mvcc
-        .scan_wait_queue(&key)
-        .map(move |record| describe_waiter(&store, &record, now_ms));
-    let head =
-        LockState { name, revision: revision.0, holder: waiters.next(), waiters: Vec::new() };
-    Ok(JsonBody::ending_with_list(&head, waiters).into_response(&app, revision))
+    let mut queue = store.mvcc.scan_wait_queue(&key);
+    let describe = move |record: Arc<Record>| describe_waiter(&store, &record, now_ms);
+    let holder = queue.next().map(&describe);
+    let head = LockState { name, revision: revision.0, holder, waiters: Vec::new() };
+    Ok(page.wait_queue_body(&head, queue, describe).into_response(&app, revision))
 }
 
 fn describe_waiter(store: &Store, record: &Record, now_ms: u64) -> LockPlace {

@@ -19,6 +19,7 @@ mod locks;
 mod member_start;
 mod object_limit;
 mod openapi_parts;
+mod paging;
 mod params;
 pub(crate) mod peers;
 
@@ -36,8 +37,10 @@ mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::coordinator::latest::Instance;
-use api::coordinator::{Candidate, Op, OpResult, WatchEvent};
+use api::coordinator::latest::{Instance, ServiceInstances};
+use api::coordinator::{
+    Candidate, Election, KeyPage, LeaseList, LockState, Op, OpResult, ServiceList, WatchEvent,
+};
 use api::etcd::EncodedEvent;
 use api::problem::Code;
 use axum::Router;
@@ -66,6 +69,7 @@ use crate::watch::cache::WatchCache;
 use caller::Authenticated;
 use event_cache::EventCache;
 use host_cors::Access;
+use params::Params;
 
 /// The etcd release that `/v3` emulates. Clients parse both versions for feature detection.
 const ETCD_VERSION: &str = "3.5.21";
@@ -239,6 +243,13 @@ impl App {
         Ok(store)
     }
 
+    /// Returns a snapshot with the `consistency` in `params` if the caller may read `range`.
+    async fn read_range(&self, params: &Params, range: &KeyRange) -> Result<Snapshot, Problem> {
+        let store = self.read(params.is_serializable()?).await?;
+        self.coordinator.may_read(&store, range)?;
+        Ok(store)
+    }
+
     /// Fails unless the caller may read every key of a lease.
     fn may_read_lease_keys(&self, store: &Store, lease: &Lease) -> Result<(), Failure> {
         lease
@@ -355,12 +366,32 @@ pub(crate) fn monitoring_routes(app: App) -> Router {
         snapshot::snapshot,
         version::version,
     ),
-    components(schemas(Candidate, Instance, Op, OpResult, WatchEvent))
+    components(schemas(
+        Candidate,
+        Election,
+        Instance,
+        KeyPage,
+        LeaseList,
+        LockState,
+        Op,
+        OpResult,
+        ServiceInstances,
+        ServiceList,
+        WatchEvent,
+    ))
 )]
 struct Document;
 
 pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     let mut document = Document::openapi();
+    // Renewals accept POST as well as PUT.
+    for path in [api::coordinator::LEASE_KEEPALIVE, api::coordinator::INSTANCE_HEARTBEAT] {
+        let Some(item) = document.paths.paths.get_mut(path) else { continue };
+        item.post = item.put.clone().map(|mut operation| {
+            operation.operation_id = operation.operation_id.map(|id| format!("{id}_post"));
+            operation
+        });
+    }
     document.merge(etcd::document());
     document.merge(chassis::safe_to_stop::openapi());
     document

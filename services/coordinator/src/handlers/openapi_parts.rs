@@ -4,7 +4,12 @@
 
 #![expect(dead_code, reason = "the types only describe; handlers parse the requests themselves")]
 
-use utoipa::{IntoParams, IntoResponses};
+use utoipa::{IntoParams, IntoResponses, ToSchema};
+
+/// Raw bytes.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+pub(super) struct Binary(Vec<u8>);
 
 #[derive(IntoParams)]
 #[into_params(parameter_in = Path)]
@@ -59,6 +64,36 @@ pub(super) struct InstancePath {
 pub(super) struct TagQuery {
     /// Include only instances with this tag. Repeat it to require several tags.
     tag: Option<Vec<String>>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct HealthyQuery {
+    /// Include only instances with the status `passing`. Default: false.
+    healthy: Option<bool>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ConsistencyQuery {
+    /// `linearizable` (default) or its synonym `strong`, or `serializable` to read this node's
+    /// local state, which may be stale.
+    consistency: Option<String>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct AlwaysLinearizable {
+    /// `linearizable`, `strong` or `serializable`. The result is linearizable in each case.
+    consistency: Option<String>,
+}
+
+#[derive(IntoParams)]
+#[into_params(parameter_in = Header)]
+pub(super) struct RenewalKey {
+    /// Optional, because a renewal is safe to retry. Every request renews the TTL.
+    #[param(rename = "Idempotency-Key", nullable = false)]
+    key: Option<String>,
 }
 
 /// `idempotency-mismatch`: the key was used for a different request.

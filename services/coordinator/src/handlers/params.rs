@@ -45,6 +45,11 @@ impl Params {
         Ok(Self(params))
     }
 
+    /// As [`parse`](Self::parse), for a route that has always ignored unknown parameters.
+    pub(super) fn parse_known(query: Option<&str>, known: &[&str]) -> Result<Self, Problem> {
+        Self::parse(Some(&retain_known(query, known)), known)
+    }
+
     /// As [`parse`](Self::parse), and also returns the values of `repeatable`, which may be given
     /// any number of times. It must be among `allowed`.
     pub(super) fn parse_with_list(
@@ -83,13 +88,27 @@ impl Params {
         })
     }
 
-    /// Parses one of `choices`. The first is the default.
-    pub(super) fn choice<'a>(&self, name: &str, choices: &[&'a str]) -> Result<&'a str, Problem> {
-        let Some(value) = self.0.get(name) else { return Ok(choices[0]) };
-        choices.iter().find(|choice| choice.as_bytes() == value).copied().ok_or_else(|| {
-            invalid(format!("the parameter `{name}` must be one of {}", choices.join(", ")))
-        })
+    /// Parses `consistency`. `strong` is the replica service's name for `linearizable`.
+    pub(super) fn is_serializable(&self) -> Result<bool, Problem> {
+        match self.0.get("consistency").map(|value| &value[..]) {
+            None | Some(b"linearizable" | b"strong") => Ok(false),
+            Some(b"serializable") => Ok(true),
+            Some(_) => Err(invalid(
+                "the parameter `consistency` must be one of linearizable, strong, serializable",
+            )),
+        }
     }
+}
+
+/// Validates `consistency` on a route that is always linearizable, which satisfies every level.
+pub(super) fn check_consistency(query: Option<&str>) -> Result<(), Problem> {
+    Params::parse_known(query, &["consistency"])?.is_serializable().map(drop)
+}
+
+/// Returns the query without the parameters that are not in `known`.
+pub(super) fn retain_known(query: Option<&str>, known: &[&str]) -> String {
+    let is_known = |pair: &&str| pair.split('=').next().is_some_and(|name| known.contains(&name));
+    query.unwrap_or_default().split('&').filter(is_known).collect::<Vec<_>>().join("&")
 }
 
 fn list(allowed: &[&str]) -> String {

@@ -2,7 +2,7 @@
 
 use api::coordinator::latest::{CheckRequest, Instance, RegisterRequest, ServiceInstances};
 use api::coordinator::{
-    DeleteReply, InstanceStatus, MAX_NAME_BYTES, Registered, ServiceList, ServiceSummary,
+    Check, DeleteReply, InstanceStatus, MAX_NAME_BYTES, Registered, ServiceList, ServiceSummary,
     TargetGroup,
 };
 use api::problem::Code;
@@ -11,7 +11,8 @@ use axum::extract::RawQuery;
 use axum::http::HeaderMap;
 use axum::response::Response;
 use bytes::Bytes;
-use chassis::extract::{Body, Json, MergePatch, Path};
+use chassis::extract::{Body, Json, MergePatch, Path, Replacement};
+use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, put};
 use chassis::sse::Event;
@@ -19,18 +20,22 @@ use chassis::sse::Event;
 use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::JsonBody;
 use super::openapi_parts::{
-    IdempotencyMismatch, InstanceNotFound, InstancePath, ServicePath, TagQuery,
+    ConsistencyQuery, HealthyQuery, IdempotencyMismatch, InstanceNotFound, InstancePath,
+    RenewalKey, ServicePath, TagQuery,
 };
-use super::params::{Params, invalid};
+use super::paging::PageRequest;
+use super::params::{Params, invalid, retain_known};
 use super::watch::{self, SseWatch};
-use super::{App, Authenticated, wire};
+use super::{App, Authenticated, leases, wire};
 use crate::error::ToProblem as _;
 use crate::registry::{self, InstanceName, RegistryError, has_tags};
-use crate::store::{self, KeyRange, Record, WatchFilter};
+use crate::store::{self, KeyRange, Record, Store, WatchFilter};
 use crate::watch::cache::{Encoding, WatchSpec};
 
 /// Compare-and-swap attempts of one `PATCH` before it reports a conflict.
 const MAX_UPDATE_ATTEMPTS: usize = 100;
+
+const LIST_PARAMS: &[&str] = &["healthy", "tag", "limit", "cursor", "consistency"];
 
 pub(super) fn router() -> Router<App> {
     Router::new()
@@ -47,22 +52,36 @@ pub(super) fn router() -> Router<App> {
 
 /// List services
 #[utoipa::path(get, path = "/v1/services", tag = "services",
-    params(TagQuery),
+    params(HealthyQuery, TagQuery, PageQuery, ConsistencyQuery),
     responses(
-        (status = 200, body = ServiceList, description = "Every service with its instance counts."),
+        (status = 200, body = Paged<ServiceList>,
+            description = "The services with their instance counts."),
     ))]
 pub(super) async fn list(
     Authenticated(app): Authenticated,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
     // Other parameters are ignored, for compatibility.
-    let pairs = query.as_deref().unwrap_or_default().split('&');
-    let pairs: Vec<_> = pairs.filter(|pair| pair.split('=').next() == Some("tag")).collect();
-    let (_, tags) = params_and_tags(Some(&pairs.join("&")), &["tag"])?;
-    let store = app.snapshot_to_read(&registry::keys_of(None)).await?;
+    let query = retain_known(query.as_deref(), LIST_PARAMS);
+    let (params, tags) = params_and_tags(Some(&query), LIST_PARAMS)?;
+    let (page, range) = (PageRequest::parse(&params)?, registry::keys_of(None));
+    let (filter, store) = (filter(&params, tags)?, app.read_range(&params, &range).await?);
     let head = ServiceList { revision: store.revision().0, services: Vec::new() };
-    let services = summaries(registry::instances(&store, None, tags));
-    Ok(JsonBody::ending_with_list(&head, services).into_response(&app, store.revision()))
+    let instances = registry::instances(&store, range.starting_at(page.start.clone()));
+    let position = |it: &ServiceSummary| registry::keys_of(Some(&it.service)).start().to_vec();
+    let body = page.body(&head, summaries(instances.filter(filter)), position, |it| it);
+    Ok(body.into_response(&app, store.revision()))
+}
+
+/// Returns the predicate for the parameters `healthy` and `tag`.
+fn filter(
+    params: &Params,
+    tags: Vec<String>,
+) -> Result<impl Fn(&Instance) -> bool + Send + use<>, Problem> {
+    let healthy = params.flag("healthy")?;
+    Ok(move |it: &Instance| {
+        has_tags(it, &tags) && (!healthy || it.status == InstanceStatus::Passing)
+    })
 }
 
 /// Counts the instances of each service. Those of one service are consecutive.
@@ -94,14 +113,9 @@ fn params_and_tags(
 
 /// List the instances of a service
 #[utoipa::path(get, path = "/v1/services/{service}", tag = "services",
-    params(
-        ServicePath,
-        ("healthy" = Option<bool>, Query,
-            description = "Return only instances with the status `passing`. Default: false."),
-        TagQuery,
-    ),
+    params(ServicePath, HealthyQuery, TagQuery, PageQuery, ConsistencyQuery),
     responses(
-        (status = 200, body = ServiceInstances,
+        (status = 200, body = Paged<ServiceInstances>,
             description = "The instances. The list is empty for an unknown service."),
     ))]
 pub(super) async fn show(
@@ -109,14 +123,16 @@ pub(super) async fn show(
     Path(service): Path<String>,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    let (params, tags) = params_and_tags(query.as_deref(), &["healthy", "tag"])?;
-    let healthy = params.flag("healthy")?;
+    let (params, tags) = params_and_tags(query.as_deref(), LIST_PARAMS)?;
     let service = name("service", service)?;
-    let store = app.snapshot_to_read(&registry::keys_of(Some(&service))).await?;
-    let instances = registry::instances(&store, Some(&service), tags)
-        .filter(move |instance| !healthy || instance.status == InstanceStatus::Passing);
+    let (page, range) = (PageRequest::parse(&params)?, registry::keys_of(Some(&service)));
+    let (filter, store) = (filter(&params, tags)?, app.read_range(&params, &range).await?);
+    let prefix = range.start().clone();
+    let position = move |it: &Instance| [&prefix[..], it.instance.as_bytes()].concat();
+    let instances =
+        registry::instances(&store, range.starting_at(page.start.clone())).filter(filter);
     let head = ServiceInstances { service, revision: store.revision().0, instances: Vec::new() };
-    Ok(JsonBody::ending_with_list(&head, instances).into_response(&app, store.revision()))
+    Ok(page.body(&head, instances, position, |it| it).into_response(&app, store.revision()))
 }
 
 /// List Prometheus scrape targets
@@ -127,7 +143,9 @@ pub(super) async fn show(
     params(
         ("service" = Option<String>, Query,
             description = "Return only instances of this service. Default: all services."),
+        HealthyQuery,
         TagQuery,
+        ConsistencyQuery,
     ),
     responses(
         (status = 200, body = Vec<TargetGroup>, description = "One target group per instance."),
@@ -136,12 +154,14 @@ pub(super) async fn targets(
     Authenticated(app): Authenticated,
     RawQuery(query): RawQuery,
 ) -> Result<Response, Problem> {
-    let (params, tags) = params_and_tags(query.as_deref(), &["service", "tag"])?;
+    let (params, tags) =
+        params_and_tags(query.as_deref(), &["service", "healthy", "tag", "consistency"])?;
     let service =
         params.bytes("service").map(|service| String::from_utf8_lossy(&service).into_owned());
     let service = service.map(|service| name("service", service)).transpose()?;
-    let store = app.snapshot_to_read(&registry::keys_of(service.as_deref())).await?;
-    let instances = registry::instances(&store, service.as_deref(), tags);
+    let range = registry::keys_of(service.as_deref());
+    let (filter, store) = (filter(&params, tags)?, app.read_range(&params, &range).await?);
+    let instances = registry::instances(&store, range).filter(filter);
     let mut body = JsonBody::default();
     body.text("[").items(instances.map(target)).text("]");
     Ok(body.into_response(&app, store.revision()))
@@ -162,7 +182,7 @@ fn target(instance: Instance) -> TargetGroup {
 
 /// Get an instance
 #[utoipa::path(get, path = "/v1/services/{service}/{instance}", tag = "services",
-    params(ServicePath, InstancePath),
+    params(ServicePath, InstancePath, ConsistencyQuery),
     responses(
         (status = 200, body = Instance, description = "The registration and its health."),
         InstanceNotFound,
@@ -170,10 +190,12 @@ fn target(instance: Instance) -> TargetGroup {
 pub(super) async fn one(
     Authenticated(app): Authenticated,
     Path((service, instance)): Path<(String, String)>,
+    RawQuery(query): RawQuery,
 ) -> Result<Json<Instance>, Problem> {
+    let params = Params::parse_known(query.as_deref(), &["consistency"])?;
     let name = instance_name(service, instance)?;
     let key = name.key();
-    let store = app.snapshot_to_read(&KeyRange::One(key.clone())).await?;
+    let store = app.read_range(&params, &KeyRange::One(key.clone())).await?;
     let found = store.mvcc.get(&key).and_then(|record| registry::instance(record));
     found.map(Json).ok_or_else(|| name.not_found().into())
 }
@@ -181,6 +203,7 @@ pub(super) async fn one(
 /// Register an instance
 ///
 /// Creates the registration or replaces it completely. Use `PATCH` to change individual fields.
+/// The body may be an edited `Instance`, whose read-only fields are ignored.
 /// The instance keeps its health if its address, port and the target of its check stay the same.
 #[utoipa::path(put, path = "/v1/services/{service}/{instance}", tag = "services",
     request_body = RegisterRequest,
@@ -195,12 +218,37 @@ pub(super) async fn one(
 pub(super) async fn register(
     Authenticated(app): Authenticated,
     Path((service, instance)): Path<(String, String)>,
-    Idempotent(idempotency, Json(body)): Idempotent<Json<RegisterRequest>>,
+    Idempotent(idempotency, body): Idempotent<Replacement>,
 ) -> Result<Json<Registered>, Problem> {
     let name = instance_name(service, instance)?;
-    validate(&app, &body)?;
+    let mut body = registration(&name, &body)?;
+    validate(&app, &mut body)?;
     let entry = registry::register(app.coordinator().once(idempotency), &name, &body).await?;
     Ok(Json(registered(name, entry, registry::ttl_seconds(&body))))
+}
+
+/// Decodes a [`RegisterRequest`], or an [`Instance`] as `GET` returns it.
+fn registration(name: &InstanceName, body: &Replacement) -> Result<RegisterRequest, Problem> {
+    #[derive(serde::Deserialize)]
+    struct ProbeField {
+        probe: Option<serde_json::Map<String, serde_json::Value>>,
+    }
+    let identity = [("service", name.service.as_str()), ("instance", name.instance.as_str())];
+    let other_fields = ["status", "reason", "lease", "revision", "probe"];
+    let mut request: RegisterRequest = body.settings(&identity, &other_fields)?;
+    let ProbeField { probe: Some(fields) } = body.settings(&[], &[])? else { return Ok(request) };
+    let check = request.check.take().ok_or_else(|| {
+        invalid("`probe` has settings of a check, but `check` is missing; send both or neither")
+    })?;
+    let (check, in_check) = check.into_parts();
+    let (rest, probe) = serde_json::from_value::<CheckRequest>(fields.into())
+        .map_err(|error| invalid(format!("probe: {error}")))?
+        .into_parts();
+    if rest != Check::default() || in_check.is_some() && in_check != probe {
+        return Err(invalid("`probe` conflicts with `check`; move its fields into `check`"));
+    }
+    request.check = Some(CheckRequest::from_parts(check, probe));
+    Ok(request)
 }
 
 /// Update an instance
@@ -236,8 +284,8 @@ pub(super) async fn update(
         // The store copies what it changes for as long as a snapshot is held.
         drop(store);
         let current = registry::instance(&record).ok_or_else(|| name.not_found())?;
-        let new = patch.apply(&registry::request_of(current.clone()))?;
-        validate(&app, &new)?;
+        let mut new = patch.apply(&registry::request_of(current.clone()))?;
+        validate(&app, &mut new)?;
         if let Some(entry) = registry::try_update(coordinator, &record, &current, &new).await? {
             return Ok(Json(registered(name, entry, registry::ttl_seconds(&new))));
         }
@@ -264,9 +312,9 @@ impl From<RegistryError> for Problem {
 
 /// Send a heartbeat
 ///
-/// Renews the registration of an instance that has a TTL check. `POST` is accepted as well.
+/// Renews the registration of an instance that has a TTL check.
 #[utoipa::path(put, path = "/v1/services/{service}/{instance}/heartbeat", tag = "services",
-    params(ServicePath, InstancePath),
+    params(ServicePath, InstancePath, RenewalKey),
     responses(
         (status = 200, body = Registered, description = "The registration was renewed."),
         InstanceNotFound,
@@ -275,8 +323,11 @@ impl From<RegistryError> for Problem {
 pub(super) async fn heartbeat(
     Authenticated(app): Authenticated,
     Path((service, instance)): Path<(String, String)>,
+    Body(body): Body,
 ) -> Result<Json<Registered>, Problem> {
     let name = instance_name(service, instance)?;
+    let lease = |store: &Store| store.mvcc.get(&name.key()).map(|record| record.lease);
+    leases::check_ttl_unchanged(&app, &body, lease).await?;
     let (entry, ttl_seconds) = registry::heartbeat(app.coordinator(), &name).await?;
     Ok(Json(registered(name, entry, Some(ttl_seconds))))
 }
@@ -313,7 +364,7 @@ pub(super) async fn deregister(
             description = "Resume after this revision. Overrides `from_revision`."),
     ),
     responses(
-        (status = 200, content_type = "text/event-stream",
+        (status = 200, body = String, content_type = "text/event-stream",
             description = "`put` events carry an `Instance`. `delete` events carry `service`, \
             `instance` and `revision`. `error` ends the stream when the node has lost the quorum."),
         (status = 410, description = "`compacted`: the revision is older than `oldest_revision`."),
@@ -392,42 +443,8 @@ fn name(kind: &str, name: String) -> Result<String, Problem> {
     Err(invalid(detail))
 }
 
-fn validate(app: &App, request: &RegisterRequest) -> Result<(), Problem> {
-    let RegisterRequest { address, port, tags, meta, check } = request;
-    let usable = |c: char| !c.is_control() && !c.is_whitespace() && c != '/';
-    if !(1..=255).contains(&address.len()) || !address.chars().all(usable) {
-        return Err(invalid("address must be a host name or an IP address"));
-    }
-    if *port == 0 {
-        return Err(invalid("port must be between 1 and 65535"));
-    }
-    if let Some(check) = check {
-        validate_check(check).map_err(invalid)?;
-        registry::probe_definition(request).map_err(invalid)?;
-    }
+fn validate(app: &App, request: &mut RegisterRequest) -> Result<(), Problem> {
+    registry::validate(request).map_err(invalid)?;
+    let RegisterRequest { tags, meta, .. } = &*request;
     app.check_len(tags.iter().chain(meta.keys()).chain(meta.values()).map(String::len).sum())
-}
-
-fn validate_check(check: &CheckRequest) -> Result<(), &'static str> {
-    let targets = [&check.http, &check.tcp, &check.grpc].into_iter().flatten();
-    if targets.count() + usize::from(check.ttl_seconds.is_some()) != 1 {
-        return Err("check must have exactly one of `ttl_seconds`, `http`, `tcp` and `grpc`");
-    }
-    if check.grpc_tls && check.grpc.is_none() {
-        return Err("check.grpc_tls applies only to a gRPC check; remove it or use check.grpc");
-    }
-    if check.tls_skip_verify && check.http.is_none() && !check.grpc_tls {
-        return Err(
-            "check.tls_skip_verify applies only to check.http and check.grpc_tls; remove it",
-        );
-    }
-    match (check.ttl_seconds, check.interval_seconds) {
-        (Some(1..=86_400), None) | (None, None | Some(1..=3600)) => Ok(()),
-        (Some(1..=86_400), Some(_)) => Err(
-            "check.interval_seconds applies only to an HTTP, TCP or gRPC check; remove it or use \
-             check.http",
-        ),
-        (Some(_), _) => Err("check.ttl_seconds must be between 1 and 86400"),
-        (None, Some(_)) => Err("check.interval_seconds must be between 1 and 3600"),
-    }
 }

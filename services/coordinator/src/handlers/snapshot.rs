@@ -11,7 +11,8 @@ use chassis::problem::Problem;
 use chassis::routing::get;
 use futures_util::{Stream, StreamExt as _, TryStreamExt as _};
 
-use super::params::Params;
+use super::openapi_parts::{Binary, ConsistencyQuery};
+use super::params::{Params, invalid};
 use super::{App, Authenticated};
 use crate::backup::source::{self, Freshness};
 use crate::backup::{Backup, BackupStartError, Chunk, Interrupted, Padding};
@@ -38,11 +39,10 @@ pub(super) fn router() -> Router<App> {
         ("stale" = Option<bool>, Query,
             description = "Return this node's own state without contacting other members. It may \
             lack acknowledged writes. Default: false."),
-        ("consistency" = Option<String>, Query,
-            description = "`linearizable` (default), or `serializable`, which means `stale=true`."),
+        ConsistencyQuery,
     ),
     responses(
-        (status = 200, content_type = "application/octet-stream",
+        (status = 200, body = inline(Binary), content_type = "application/octet-stream",
             description = "The backup. `x-revision` has its revision."),
         (status = 503, description = "`no-leader`: this node cannot reach a quorum, and either the \
             request is not for a stale backup or the node has no data. `overloaded`: this node is \
@@ -88,13 +88,12 @@ pub(super) fn chunks(
 
 /// Reads `stale` and `consistency`. Other parameters are ignored, for compatibility.
 pub(super) fn freshness(query: Option<&str>) -> Result<Freshness, Problem> {
-    const KNOWN: [&str; 2] = ["stale", "consistency"];
-    let is_known = |pair: &&str| pair.split('=').next().is_some_and(|name| KNOWN.contains(&name));
-    let known: Vec<_> = query.unwrap_or_default().split('&').filter(is_known).collect();
-    let params = Params::parse(Some(&known.join("&")), &KNOWN)?;
-    let consistency = params.choice("consistency", &["linearizable", "serializable"])?;
-    let is_stale = params.flag("stale")? || consistency == "serializable";
-    Ok(if is_stale { Freshness::Stale } else { Freshness::Linearizable })
+    let params = Params::parse_known(query, &["stale", "consistency"])?;
+    let (is_stale, is_serializable) = (params.flag("stale")?, params.is_serializable()?);
+    if is_stale && !is_serializable && params.bytes("consistency").is_some() {
+        return Err(invalid("stale=true contradicts a linearizable `consistency`; send only one"));
+    }
+    Ok(if is_stale || is_serializable { Freshness::Stale } else { Freshness::Linearizable })
 }
 
 impl From<BackupStartError> for Problem {

@@ -2,6 +2,7 @@
 
 use api::coordinator::{CompactReply, CompactRequest, REVISION_HEADER, TxnReply, TxnRequest};
 use axum::Router;
+use axum::extract::RawQuery;
 use axum::response::{IntoResponse, Response};
 use chassis::RouteTable;
 use chassis::extract::Json;
@@ -12,8 +13,8 @@ use http::Method;
 use super::idempotency::{IdempotencyKey, Idempotent};
 use super::json_body::{self, JsonBody};
 use super::object_limit::ObjectLimit;
-use super::openapi_parts::IdempotencyMismatch;
-use super::params::invalid;
+use super::openapi_parts::{AlwaysLinearizable, IdempotencyMismatch};
+use super::params::{check_consistency, invalid};
 use super::{App, Authenticated, wire};
 use crate::error::ToProblem as _;
 use crate::store::Revision;
@@ -32,7 +33,7 @@ pub(super) fn compaction_router() -> Router<App> {
 /// revision.
 #[utoipa::path(post, path = "/v1/txn", tag = "kv",
     request_body = TxnRequest,
-    params(IdempotencyKey),
+    params(AlwaysLinearizable, IdempotencyKey),
     responses(
         (status = 200, body = TxnReply, description = "The results of the branch that ran."),
         (status = 400,
@@ -47,8 +48,10 @@ pub(super) fn compaction_router() -> Router<App> {
     ))]
 pub(super) async fn txn(
     Authenticated(app): Authenticated,
+    RawQuery(query): RawQuery,
     Idempotent(idempotency, ObjectLimit(Json(request))): Idempotent<ObjectLimit<Json<TxnRequest>>>,
 ) -> Result<Response, Problem> {
+    check_consistency(query.as_deref())?;
     if request == TxnRequest::default() {
         return Err(invalid(
             "the transaction is empty; set at least one of `if`, `then` and `else`",

@@ -11,9 +11,7 @@ use super::params::{invalid, quoted};
 use super::{App, wire};
 use crate::error::ToProblem as _;
 use crate::locks::wait_queue::{AcquireError, WaitLimit};
-use crate::store::{
-    Delete, KeyRange, LeaseId, MAX_TTL_SECONDS, Op, OpResult, Request, Revision, Txn, waiter_key,
-};
+use crate::store::{Delete, KeyRange, LeaseId, Op, OpResult, Request, Revision, Txn, waiter_key};
 
 /// The default TTL of a lease that the server grants for a waiter.
 const DEFAULT_TTL_SECONDS: u64 = 60;
@@ -35,16 +33,8 @@ pub(super) fn lease(
     lease: Option<api::coordinator::LeaseId>,
     ttl_seconds: Option<u64>,
 ) -> Result<(LeaseId, u64), Problem> {
-    match (lease, ttl_seconds) {
-        (Some(_), Some(_)) => Err(invalid(
-            "send either `lease` or `ttl_seconds`, not both: an existing lease has its own TTL",
-        )),
-        (lease, None) => Ok((wire::lease_id(lease.map(|lease| lease.0))?, DEFAULT_TTL_SECONDS)),
-        (None, Some(ttl @ 1..=MAX_TTL_SECONDS)) => Ok((LeaseId::NONE, ttl)),
-        (None, Some(_)) => {
-            Err(invalid(format!("ttl_seconds must be between 1 and {MAX_TTL_SECONDS}")))
-        }
-    }
+    let (lease, ttl_seconds) = wire::lease_or_ttl(lease.map(|lease| lease.0), ttl_seconds)?;
+    Ok((lease, ttl_seconds.unwrap_or(DEFAULT_TTL_SECONDS)))
 }
 
 pub(super) fn wait_limit(

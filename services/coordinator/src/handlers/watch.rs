@@ -48,7 +48,7 @@ pub(super) fn router() -> Router<App> {
             description = "Resume after this revision. Overrides `from_revision`."),
     ),
     responses(
-        (status = 200, content_type = "text/event-stream",
+        (status = 200, body = String, content_type = "text/event-stream",
             description = "`put` and `delete` events carry a `WatchEvent`, and `bookmark` reports \
             progress. `compacted`, `denied` and `error` end the stream. `error` carries problem \
             details with the code `no-leader`: the node has lost the quorum."),

@@ -7,8 +7,8 @@ use chassis::problem::Problem;
 use super::json_body::{Brackets, JsonBody};
 use super::params::{check_key, invalid};
 use crate::store::{
-    Compare, Delete, KeyRange, Lease, LeaseId, Op, OpResult, Operand, Put, RangeQuery, RangeReads,
-    RangeRecords, Record, Relation, Txn, TxnResult,
+    Compare, Delete, KeyRange, Lease, LeaseId, MAX_TTL_SECONDS, Op, OpResult, Operand, Put,
+    RangeQuery, RangeReads, RangeRecords, Record, Relation, Txn, TxnResult,
 };
 
 pub(super) fn key_value(record: &Record, keys_only: bool) -> KeyValue {
@@ -32,6 +32,22 @@ pub(super) fn lease_id(id: Option<i64>) -> Result<LeaseId, Problem> {
     match id {
         Some(0) => Err(invalid("0 is not a valid lease ID; use another ID or omit it")),
         id => Ok(id.map_or(LeaseId::NONE, LeaseId)),
+    }
+}
+
+/// Validates the two ways to limit the lifetime of a key, of which a request may use one.
+pub(super) fn lease_or_ttl(
+    lease: Option<i64>,
+    ttl_seconds: Option<u64>,
+) -> Result<(LeaseId, Option<u64>), Problem> {
+    match (lease, ttl_seconds) {
+        (Some(_), Some(_)) => Err(invalid(
+            "send either `lease` or `ttl_seconds`, not both: an existing lease has its own TTL",
+        )),
+        (_, None | Some(1..=MAX_TTL_SECONDS)) => Ok((lease_id(lease)?, ttl_seconds)),
+        (None, Some(_)) => {
+            Err(invalid(format!("ttl_seconds must be between 1 and {MAX_TTL_SECONDS}")))
+        }
     }
 }
 

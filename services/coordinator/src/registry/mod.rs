@@ -5,9 +5,11 @@
 
 mod probe;
 mod update;
+mod validate;
 
 pub(crate) use probe::probe_definition;
 pub(crate) use update::try_update;
+pub(crate) use validate::validate;
 
 use api::coordinator::latest::{CheckRequest, Instance, Probe, RegisterRequest};
 use api::coordinator::{InstanceStatus, InstanceValue, SERVICE_PREFIX};
@@ -113,14 +115,12 @@ pub(crate) fn ttl_seconds(request: &RegisterRequest) -> Option<u64> {
     request.check.as_ref()?.ttl_seconds
 }
 
-/// Returns the instances of one service, or of all, that have all of `tags`, in key order.
+/// Returns the instances in a part of the registry, in key order.
 pub(crate) fn instances(
     store: &Store,
-    service: Option<&str>,
-    tags: Vec<String>,
+    range: KeyRange,
 ) -> impl Iterator<Item = Instance> + Send + use<> {
-    let records = RangeScan::new(&store.mvcc, RangeQuery::of(keys_of(service)));
-    records.filter_map(|record| instance(&record)).filter(move |found| has_tags(found, &tags))
+    RangeScan::new(&store.mvcc, RangeQuery::of(range)).filter_map(|record| instance(&record))
 }
 
 pub(crate) fn has_tags(instance: &Instance, tags: &[String]) -> bool {

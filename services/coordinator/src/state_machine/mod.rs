@@ -18,7 +18,9 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::store::consul::{ConsulCommand, ConsulError, ConsulReply};
-use crate::store::{Command, DecodeError, RangeReads, Reply, Snapshot, SnapshotError, Store};
+use crate::store::{
+    Command, DecodeError, LoggedCommand, RangeReads, Reply, Snapshot, SnapshotError, Store,
+};
 use freed::FreedMemory;
 use pins::Pins;
 
@@ -277,11 +279,10 @@ pub(crate) fn apply_entry(
         let consul = Some(store.apply_consul(author, stamp, command));
         return Outcome { reply: Reply::Done, reads, consul };
     }
-    let (stamp, author, command) =
-        expect_decoded(Command::decode_with_author(&entry.payload), entry);
-    prepare(&command, store);
-    store.enter_term(entry.term.0, stamp);
-    Outcome { reply: store.apply_with(author, stamp, command, &mut reads), reads, consul: None }
+    let logged = expect_decoded(LoggedCommand::decode(&entry.payload), entry);
+    prepare(&logged.command, store);
+    store.enter_term(entry.term.0, logged.stamp);
+    Outcome { reply: store.apply_logged(logged, &mut reads), reads, consul: None }
 }
 
 /// Skipping an undecodable entry would diverge from the members that can decode it.

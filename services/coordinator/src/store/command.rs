@@ -7,7 +7,8 @@
 //! Each command is written with the oldest version that applies it correctly, and is proposed only
 //! if every member supports that version. Version 5 has the layout of version 2. No command has
 //! version 3 or 4: see `bootstrap::SALT_VERSION` and `config::OWNER`. Version 6 is that of
-//! [`ConsulCommand`](super::consul::ConsulCommand), which has a layout of its own.
+//! [`ConsulCommand`](super::consul::ConsulCommand), which has a layout of its own, as has
+//! version 7, a put with a TTL (see `key_ttl`).
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -118,7 +119,7 @@ pub enum DecodeError {
 
 impl Command {
     /// The newest version that this code writes and applies.
-    pub const VERSION: u8 = super::consul::VERSION;
+    pub const VERSION: u8 = super::key_ttl::VERSION;
 
     /// Returns the operation name for spans and metrics.
     #[must_use]
@@ -247,7 +248,7 @@ impl Command {
                 .map(|(stamp, caller, command)| (stamp, caller, Self::upgraded(command)))
                 .map_err(DecodeError::Malformed),
             Some((&VERSION, body)) => postcard::from_bytes(body).map_err(DecodeError::Malformed),
-            Some((&Self::VERSION, _)) => {
+            Some((&(super::consul::VERSION | super::key_ttl::VERSION), _)) => {
                 Err(DecodeError::Malformed(postcard::Error::DeserializeBadEnum))
             }
             Some((version, _)) => Err(DecodeError::Version(*version)),

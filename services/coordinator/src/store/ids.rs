@@ -76,6 +76,15 @@ impl KeyRange {
         }
     }
 
+    /// Returns the part of a prefix range from `start` on.
+    pub(crate) fn starting_at(self, start: Option<Bytes>) -> Self {
+        let Some(start) = start.filter(|start| start > self.start()) else { return self };
+        match self {
+            Self::Between { end, .. } => Self::Between { start, end },
+            Self::From(_) | Self::One(_) => Self::From(start),
+        }
+    }
+
     /// Converts etcd's `key` and `range_end`: an empty end selects one key, and `\0` has no end.
     pub(crate) fn with_etcd_end(key: Bytes, range_end: Bytes) -> Self {
         match &range_end[..] {

@@ -6,6 +6,8 @@
 //! **Invariant:** a lease never expires before its TTL has passed since the last acknowledged grant
 //! or keepalive.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
 use serde::{Deserialize, Serialize};
@@ -105,6 +107,19 @@ impl Leases {
     pub(crate) fn to_iter_by_deadline(&self) -> impl Iterator<Item = Lease> + Send + use<> {
         let by_id = self.by_id.clone();
         self.by_deadline.clone().into_iter().filter_map(move |(_, id)| by_id.get(&id).cloned())
+    }
+
+    /// Returns the leases from `start` on, in ID order.
+    pub(crate) fn to_iter_from(
+        &self,
+        start: LeaseId,
+    ) -> impl Iterator<Item = Lease> + Send + use<> {
+        let (by_id, mut from) = (self.by_id.clone(), Bound::Included(start));
+        std::iter::from_fn(move || {
+            let (id, lease) = by_id.range((from, Bound::Unbounded)).next()?;
+            from = Bound::Excluded(*id);
+            Some(lease.clone())
+        })
     }
 
     /// The estimated memory of the leases.

@@ -23,6 +23,7 @@ mod ids;
 mod import;
 mod key;
 mod key_counts;
+mod key_ttl;
 mod lease;
 mod log;
 mod mvcc;
@@ -60,6 +61,7 @@ pub use idempotency::{
 };
 pub use ids::{KeyRange, LeaseId, Revision};
 pub use key::Key;
+pub(crate) use key_ttl::LoggedCommand;
 pub use lease::{GrantError, Lease, LeaseNotFound, LeaseSeen, Leases, MAX_TTL_SECONDS};
 pub(crate) use mvcc::record_cost;
 pub use mvcc::{Mvcc, Record, RevisionError};
@@ -132,6 +134,7 @@ struct Execution<'a> {
     stamp: Stamp,
     /// The time since the previous command.
     paused_ms: u64,
+    ttl_seconds: Option<u64>,
     reads: &'a mut RangeReads,
 }
 
@@ -203,25 +206,25 @@ impl Store {
 
     /// Authorizes a command for `caller` and applies it.
     pub fn apply_for(&mut self, caller: Caller, stamp: Stamp, command: Command) -> Reply {
-        self.apply_with(caller.into(), stamp, command, &mut RangeReads::collecting())
+        let logged = LoggedCommand::new(caller.into(), stamp, command);
+        self.apply_logged(logged, &mut RangeReads::collecting())
     }
 
     /// As [`apply_for`](Self::apply_for). `reads` decides which range reads are deferred, which
     /// does not affect the state.
-    pub(crate) fn apply_with(
+    pub(crate) fn apply_logged(
         &mut self,
-        author: Author<'_>,
-        stamp: Stamp,
-        command: Command,
+        logged: LoggedCommand<'_>,
         reads: &mut RangeReads,
     ) -> Reply {
+        let LoggedCommand { stamp, author, command, ttl_seconds } = logged;
         let paused_ms = stamp.now_ms.saturating_sub(self.now_ms);
         self.now_ms = self.now_ms.max(stamp.now_ms);
         if let Err(denied) = self.authorize(author, &command) {
             return Reply::Denied(denied);
         }
         self.auth.record_use(author, self.now_ms);
-        let execution = Execution { stamp, paused_ms, reads };
+        let execution = Execution { stamp, paused_ms, ttl_seconds, reads };
         let mut reply = match command {
             Command::Once { request, command } => self.execute_once(execution, request, *command),
             command => self.execute(execution, command),
@@ -250,7 +253,10 @@ impl Store {
     fn execute(&mut self, execution: Execution<'_>, command: Command) -> Reply {
         let Execution { stamp, paused_ms, .. } = execution;
         match command {
-            Command::Txn(txn) => Reply::Txn(self.run(&txn, stamp.quota_bytes, execution.reads)),
+            Command::Txn(txn) => Reply::Txn(match execution.ttl_seconds {
+                None => self.run(&txn, stamp.quota_bytes, execution.reads),
+                Some(ttl) => self.run_with_ttl(txn, ttl, stamp.quota_bytes, execution.reads),
+            }),
             Command::Compact { revision } => Reply::Compact(self.compact(revision)),
             Command::Grant { id, ttl_seconds } => {
                 Reply::Grant(self.grant(id, ttl_seconds, stamp.quota_bytes))

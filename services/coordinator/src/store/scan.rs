@@ -311,7 +311,8 @@ mod tests {
         let (mut collecting, mut reads) = (store(1000), RangeReads::deferring());
         let mut deferring = collecting.clone();
         let expected = collecting.apply(STAMP, command.clone());
-        let reply = deferring.apply_with(Author::Node, STAMP, command, &mut reads);
+        let logged = crate::store::LoggedCommand::new(Author::Node, STAMP, command);
+        let reply = deferring.apply_logged(logged, &mut reads);
         assert!(deferring.encode() == collecting.encode());
         assert_eq!((reads.complete, reads.deferred.len()), (8, 5));
 

@@ -222,7 +222,7 @@ impl Store {
         Plan { succeeded, steps }
     }
 
-    fn holds(&self, compare: &Compare) -> bool {
+    pub(super) fn holds(&self, compare: &Compare) -> bool {
         let mut records = self.mvcc.scan(&compare.range, None).peekable();
         if records.peek().is_some() {
             return records.all(|record| compare.holds_for(Some(record)));

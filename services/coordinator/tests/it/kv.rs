@@ -69,8 +69,26 @@ async fn matching_if_none_match_returns_304() {
     let read = |etag: &'static str| {
         server.send(server.request("GET", "/v1/kv/k").header("if-none-match", etag))
     };
-    assert_eq!(read("\"2\"").await.status, 304);
+    for etag in ["\"2\"", "*", "\"1\", W/\"2\""] {
+        assert_eq!(read(etag).await.status, 304, "{etag}");
+    }
     assert_eq!(read("\"1\"").await.status, 200);
+}
+
+#[tokio::test]
+async fn read_honours_if_match_and_strong_consistency() {
+    let server = Server::start().await;
+    server.put("/v1/kv/k", "v").await;
+    let read = |etag: &'static str| {
+        server.send(server.request("GET", "/v1/kv/k?consistency=strong").header("if-match", etag))
+    };
+    assert_eq!(read("\"2\"").await.text(), "v");
+    read("\"1\"").await.assert_problem(412, "precondition-failed");
+    assert_eq!(server.get("/v1/snapshot?consistency=strong").await.status, 200);
+    server
+        .get("/v1/snapshot?consistency=strong&stale")
+        .await
+        .assert_problem(400, "invalid-request");
 }
 
 #[tokio::test]

@@ -97,3 +97,57 @@ async fn etcd_keepalive_responds_to_each_request_in_stream() {
     let left = server.post("/v3/lease/timetolive", json!({ "ID": 9 })).await.json();
     assert_eq!(left["TTL"], "-1");
 }
+
+#[tokio::test]
+async fn put_with_ttl_expires_after_restart_and_is_extended_by_next_put() {
+    let mut server = Server::start().await;
+    assert_eq!(server.put("/v1/kv/k?ttl_seconds=10", "v").await.status, 201);
+    server.clock.advance(Duration::from_secs(8));
+    assert_eq!(server.put("/v1/kv/k?ttl_seconds=10", "w").await.status, 200);
+    server.restart().await;
+    server.clock.advance(Duration::from_secs(9));
+    assert_eq!(server.get("/v1/kv/k").await.text(), "w");
+    server.clock.advance(Duration::from_secs(1));
+    server.until("/v1/kv/k", |response| response.status == 404).await;
+}
+
+#[tokio::test]
+async fn put_with_ttl_leaves_no_unused_lease() {
+    let server = Server::start().await;
+    let leases = async || server.get("/v1/leases").await.json()["leases"].clone();
+    let put = |name, value| {
+        server.send(server.request("PUT", "/v1/kv/k?ttl_seconds=60").header(name, value).body("v"))
+    };
+    put("if-match", "*").await.assert_problem(412, "precondition-failed");
+    for query in ["ttl_seconds=0", "ttl_seconds=9000000001", "ttl_seconds=5&lease=7"] {
+        server.put(&format!("/v1/kv/k?{query}"), "v").await.assert_problem(400, "invalid-request");
+    }
+    assert_eq!(leases().await, json!([]));
+
+    assert_eq!(put("if-none-match", "*").await.status, 201);
+    let replaced = put("idempotency-key", "once").await.json();
+    let lease = server.get("/v1/kv/k?meta=true").await.json()["lease"].clone();
+    assert_eq!(put("idempotency-key", "once").await.json(), replaced);
+    put("if-none-match", "*").await.assert_problem(412, "precondition-failed");
+    assert_eq!(leases().await, json!([{"id": lease, "ttl_seconds": 60, "remaining_seconds": 60}]));
+
+    for method in ["PUT", "DELETE"] {
+        assert_eq!(put("if-match", "*").await.status, 200);
+        server.call(method, "/v1/kv/k", "").await;
+        assert_eq!(leases().await, json!([]), "{method}");
+    }
+}
+
+#[tokio::test]
+async fn renewal_with_another_ttl_is_rejected() {
+    let server = Server::start().await;
+    let keepalive = format!("/v1/leases/{}/keepalive", grant(&server, 10).await);
+    server.put("/v1/services/a/b", r#"{"address":"h","port":1,"check":{"ttl_seconds":10}}"#).await;
+    for path in [keepalive.as_str(), "/v1/services/a/b/heartbeat"] {
+        assert_eq!(server.post(path, json!({ "ttl_seconds": 10 })).await.status, 200);
+        server
+            .post(path, json!({ "ttl_seconds": 20 }))
+            .await
+            .assert_problem(400, "invalid-request");
+    }
+}

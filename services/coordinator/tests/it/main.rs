@@ -34,6 +34,7 @@ mod maintenance;
 mod members;
 mod migrate;
 mod model;
+mod paging;
 mod patch;
 mod pki;
 mod process;

@@ -186,3 +186,62 @@ async fn client_watch_reports_existing_and_changed_instances_of_one_service() {
         assert_eq!((event.event.as_str(), &data["instance"]), (name, &json!(instance)));
     }
 }
+
+#[tokio::test]
+async fn instance_from_get_can_be_edited_and_put_back() {
+    let (server, path) = (Server::start().await, "/v1/services/web/w");
+    let settings = |instance: &serde_json::Value| {
+        ["address", "port", "tags", "meta", "check", "probe", "lease"]
+            .map(|it| instance[it].clone())
+    };
+    let grpc = json!({ "grpc": "/shop.Cart", "grpc_tls": true, "interval_seconds": 60 });
+    for check in [json!(null), json!({ "ttl_seconds": 60 }), json!({ "tcp": "" }), grpc] {
+        let request =
+            json!({ "address": "127.0.0.1", "port": testkit::free_port(), "check": check });
+        server.put(path, &request.to_string()).await;
+        let mut instance = server.get(path).await.json();
+        instance["tags"] = json!(["edited"]);
+        let replaced = server.put(path, &instance.to_string()).await;
+        assert_eq!(replaced.status, 200, "{}", replaced.text());
+        assert_eq!(settings(&server.get(path).await.json()), settings(&instance));
+    }
+    let instance = server.get(path).await.json();
+    for (field, value) in [
+        ("instance", json!("other")),
+        ("tag", json!("a")),
+        ("probe", json!({ "grcp": "" })),
+        ("check", json!(null)),
+        ("check", json!({ "tcp": "" })),
+    ] {
+        let mut edited = instance.clone();
+        edited[field] = value;
+        let rejected = server.put(path, &edited.to_string()).await;
+        assert!(rejected.status == 400 && rejected.text().contains(field), "{}", rejected.text());
+    }
+}
+
+#[tokio::test]
+async fn unusable_address_is_corrected_or_rejected_with_its_cause() {
+    let (server, path) = (Server::start().await, "/v1/services/web/w");
+    for (address, target) in [("h:80", "h:80"), ("[::1]:80", "[::1]:80"), ("::1", "[::1]:80")] {
+        server.put(path, &json!({ "address": address, "port": 80 }).to_string()).await;
+        assert_eq!(server.get("/v1/targets").await.json()[0]["targets"], json!([target]));
+    }
+    for (address, check, cause) in [
+        ("h:81", json!(null), "includes the port 81"),
+        ("http://h", json!(null), "scheme"),
+        ("10.0.0.256", json!(null), "host name or an IP address"),
+        ("h", json!({ "http": "http://h:99999/" }), "check.http"),
+        ("h", json!({ "http": "http://h:0/" }), "check.http: the port"),
+        ("h", json!({ "tcp": "a..b:1" }), "check.tcp: the host"),
+    ] {
+        let request = json!({ "address": address, "port": 80, "check": check }).to_string();
+        for method in ["PUT", "PATCH"] {
+            let rejected = server.call(method, path, &request).await;
+            assert!(rejected.status == 400 && rejected.text().contains(cause), "{request}");
+        }
+    }
+    // Older releases stored such addresses.
+    server.put("/v1/kv/quartet/services/web/w", r#"{"address":"h:81","port":80}"#).await;
+    assert_eq!(server.get(path).await.json()["address"], "h:81");
+}

@@ -151,13 +151,19 @@ fn parse_service(fields: Fields<'_>, name: String) -> Result<Service, Problem> {
             ServiceAddress { address: fields.text("Address")?, port: fields.small_number("Port")? },
         ))
     });
-    let address = parse_address(fields, "service")?;
+    let (address, port) = (parse_address(fields, "service")?, fields.small_number("Port")?);
+    // Without a Port, some clients use the whole Address as the endpoint.
+    if port != 0 && api::address::split(&address).is_ok_and(|(_, port)| port.is_some()) {
+        return Err(bad_request(
+            "Invalid service address: it includes a port; send only the host in Address",
+        ));
+    }
     Ok(Service {
         id,
         name,
         is_address_implied: address.is_empty(),
         address,
-        port: fields.small_number("Port")?,
+        port,
         tags: fields.texts("Tags")?.unwrap_or_default(),
         meta: parse_meta(fields, "Meta")?,
         tagged_addresses: tagged.collect::<Result<_, Problem>>()?,

@@ -140,5 +140,13 @@ const JSON: &str = "application/json";
 fn add_prefix(name: &str, schema: RefOr<Schema>) -> (String, RefOr<Schema>) {
     let text = serde_json::to_string(&schema).unwrap_or_default();
     let text = text.replace(SCHEMAS, &format!("{SCHEMAS}{SCHEMA_PREFIX}"));
-    (format!("{SCHEMA_PREFIX}{name}"), serde_json::from_str(&text).unwrap_or(schema))
+    let mut schema = serde_json::from_str(&text).unwrap_or(schema);
+    // oapi-codegen declares a type `…Response` for each operation, which would collide.
+    if let (RefOr::T(Schema::Object(object)), Some(stem)) =
+        (&mut schema, name.strip_suffix("Response"))
+    {
+        let go_name = ("x-go-name", format!("{SCHEMA_PREFIX}{stem}Reply"));
+        object.extensions = Some([go_name].into_iter().collect());
+    }
+    (format!("{SCHEMA_PREFIX}{name}"), schema)
 }

@@ -29,6 +29,7 @@ async fn bad_request_gets_status_and_plain_text() {
         ("PUT session/create", r#"{"Checks":["\u001b[2J"]}"#, 400, "Missing check '\u{fffd}[2J'"),
         ("PUT agent/service/register", "{", 400, "Request decode failed"),
         ("PUT agent/service/register", r#"{"Name":"a","Port":"1"}"#, 400, "Port must be"),
+        ("PUT agent/service/register", r#"{"Name":"a","Address":"h:1","Port":1}"#, 400, "a port"),
         ("PUT agent/service/register", r#"{"Name":"a/b"}"#, 400, "Invalid service name"),
         ("PUT agent/service/register", r#"{"Name":"a","Kind":"connect-proxy"}"#, 501, "Connect"),
         (
