@@ -1,7 +1,8 @@
-//! `quartet replica`: replication, failover, batches, snapshots and sharding. Single keys are
-//! handled by `quartet kv --store replica`.
+//! `quartet replica`: replication, failover, batches, counters, snapshots and sharding. Puts, deletes
+//! and listings are handled by `quartet kv --store replica`.
 
 mod batch;
+mod keys;
 mod sharded_snapshot;
 mod snapshot;
 mod status;
@@ -39,6 +40,12 @@ pub(crate) enum ReplicaCommand {
     ///
     /// Example: quartet replica batch --put a=1 --delete b --absent a
     Batch(batch::BatchArgs),
+    /// Read several keys from one consistent view.
+    Get(keys::GetArgs),
+    /// Atomically add to the integer in a key, and print the sum. A missing key counts as 0.
+    Increment(keys::IncrementArgs),
+    /// Set or remove the TTL of a key without changing its value.
+    Ttl(keys::TtlArgs),
     /// Stream committed changes.
     Changes {
         /// Start after this log position; 0:0 is the start of the log. Default: only new changes.
@@ -144,6 +151,9 @@ pub(crate) async fn run(session: &Session, command: ReplicaCommand) -> anyhow::R
             Ok(())
         }
         ReplicaCommand::Batch(args) => batch::run(session, args).await,
+        ReplicaCommand::Get(args) => keys::get(session, args).await,
+        ReplicaCommand::Increment(args) => keys::increment(session, args).await,
+        ReplicaCommand::Ttl(args) => keys::ttl(session, args).await,
         ReplicaCommand::Changes { from, prefix, max } => {
             let request = replica.changes(from, prefix.as_deref().map(str::as_bytes));
             changes(session, request, max.unwrap_or(u64::MAX)).await
