@@ -7,6 +7,7 @@
 //! - [`broker`], [`coordinator`], [`gateway`], [`replica`]: routes, bodies and limits of each
 //!   native API.
 //! - [`node`]: routes that the stateful services share.
+//! - [`plan`]: dry runs of changes to the resources of the broker and the gateway.
 //! - [`etcd`]: messages of the etcd-compatible JSON API.
 //! - [`problem`]: error responses (RFC 9457) and their stable codes.
 //! - [`headers`]: header names and media types.
@@ -30,4 +31,5 @@ pub mod coordinator;
 pub mod etcd;
 pub mod gateway;
 pub mod node;
+pub mod plan;
 pub mod replica;

@@ -18,6 +18,7 @@ const OPEN: [(&str, &str); 3] =
 /// Paths that are authorized by the names in the request, not by the path.
 const AUTHORIZED_BY_CONTENT: [(&str, &str); 12] = [
     ("broker", "/"),
+    ("broker", "/v1/plan"),
     ("replica", "/v1/batch"),
     ("replica", "/v1/batch/get"),
     ("replica", "/v1/slots"),

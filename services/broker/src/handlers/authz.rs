@@ -56,6 +56,8 @@ pub(crate) const RULES: &[Rule] = &[
     // The SQS handlers authorize the queue, which the body names.
     rule("/", Known, Known),
     rule("/{account}/{queue}", Known, Known),
+    // The handler authorizes each resource that the body names.
+    rule(api::plan::PLAN, Known, Known),
     rule(CLUSTER, All(Read), All(Admin)),
     rule(CLUSTER_GROUPS, All(Read), All(Admin)),
     rule(api::node::SAFE_TO_STOP, All(Read), All(Admin)),

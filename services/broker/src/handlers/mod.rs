@@ -16,6 +16,7 @@ mod messages;
 mod node_header;
 mod patch;
 pub(crate) mod peers;
+mod plan;
 mod queues;
 mod redrives;
 mod request_reply;
@@ -76,6 +77,7 @@ pub(crate) fn public(broker: Arc<Broker>) -> (Router, FastPath) {
         .merge(webhooks::router())
         .merge(queues::router())
         .merge(patch::router())
+        .merge(plan::router())
         .merge(redrives::router())
         .merge(request_reply::router())
         .merge(consume::router())
@@ -106,6 +108,7 @@ pub(crate) fn openapi() -> OpenApi {
     document.merge(webhooks::Api::openapi());
     document.merge(queues::Api::openapi());
     document.merge(patch::Api::openapi());
+    document.merge(plan::Api::openapi());
     document.merge(redrives::Api::openapi());
     document.merge(request_reply::Api::openapi());
     document.merge(consume::Api::openapi());
