@@ -43,7 +43,7 @@ const shot = (page, name) => page.screenshot({ path: `${process.env.PICTURES}/${
 const signal = (node, name) => process.kill(Number(readFileSync(`${process.env.DATA}/run/${node}.pid`, "utf8")), name);
 const isDown = (page, node) => page.locator(`[data-testid="node-${node}"] .unreachable`).waitFor({ state: "attached" });
 const hasCount = (page, ...expected) => page.waitForFunction(([selector, count]) => document.querySelectorAll(selector).length === count, expected);
-const PAGES = ["", "/topics", "/topics/orders", "/queues", "/queues/jobs", "/store", "/keys", "/leases", "/locks", "/routes", "/methods", "/services", "/upstreams"];
+const PAGES = ["", "/topics", "/topics/orders", "/queues", "/queues/jobs", "/store", "/keys", "/leases", "/locks", "/routes", "/routes/shop", "/methods", "/services", "/upstreams"];
 
 // Runs in the browser. Lists the SVG labels that a line crosses, that overlap, or that are cut off.
 function layoutFaults() {
@@ -84,7 +84,8 @@ try {
   await send("PUT", `${broker}/v1/topics/orders`, { partitions: 2, retention: { seconds: 3600 } });
   const coordinator = `${base}/coordinator/v1`;
   await send("PUT", `${base}/v1/routes/shop`, {
-    match: { path_prefix: "/shop", headers: { "x-key": "hunter2" } }, endpoints: [broker], strip_prefix: true, policy: { retries: 1 },
+    match: { path_prefix: "/shop", headers: { "x-key": "hunter2" } }, endpoints: [broker], policy: { retries: 1 },
+    rewrite: { path_prefix: "/<img/src=x>", request_headers: { set: { authorization: "hunter2" } } },
   });
   await send("PUT", `${base}/v1/routes/old`, { match: { host: "old.example" }, redirect: { host: "new.example" } });
   await send("PUT", `${base}/v1/methods/queue`, { service: "broker", path: "/v1/queues/{name}", http_method: "GET" });
@@ -158,6 +159,16 @@ try {
       assert.match(await page.locator("main").innerText(), expected);
       assert.doesNotMatch(await page.content(), /hunter2/);
     }
+  });
+
+  await step("a queue shows its settings, and a route its details as text", async () => {
+    await page.goto(`${base}/ui/queues/jobs`);
+    assert.match(await page.locator("#settings").innerText(), /Dead-letter queue\s+dead\s+Ack deadline\s+30 s\s+Max deliveries\s+1\s/);
+    await page.goto(`${base}/ui/routes`);
+    await page.getByRole("link", { name: "shop" }).click();
+    assert.match(await page.locator("#definition").innerText(), /policy\.retries\s+1\s+[^]*rewrite\.path_prefix\s+\/<img\/src=x>/);
+    assert.match(await page.locator("#endpoints").innerText(), /reachable/);
+    assert.doesNotMatch(await page.content(), /hunter2/);
   });
 
   await step("every page fits a desktop and a phone, and no line crosses a label", async () => {

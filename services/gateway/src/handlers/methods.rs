@@ -4,7 +4,8 @@ use api::gateway::{MethodList, MethodSpec, MethodView, Name};
 use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
-use chassis::extract::{Json, MergePatch, Path};
+use chassis::extract::{Json, MergePatch, Path, Query, Replacement};
+use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get};
 use http::StatusCode;
@@ -26,18 +27,22 @@ pub(super) fn router() -> Router<super::State> {
     get,
     path = "/v1/methods",
     tag = "rpc",
+    params(PageQuery),
     responses(
-        (status = 200, description = "All methods", body = MethodList),
+        (status = 200, description = "The methods", body = Paged<MethodList>),
     )
 )]
 pub(super) async fn list(
     State(methods): State<Registry<MethodSpec>>,
-) -> Result<Json<MethodList>, Problem> {
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Paged<MethodList>>, Problem> {
     let documents = methods.loaded().await?;
     let registered =
         documents.entries.iter().map(|(name, spec)| registered(name.clone(), spec.clone()));
-    let methods = Builtin::ALL.into_iter().map(built_in).chain(registered).collect();
-    Ok(Json(MethodList { methods, refused: documents.invalid.clone() }))
+    let mut methods: Vec<_> = Builtin::ALL.into_iter().map(built_in).chain(registered).collect();
+    let key = |method: &MethodView| format!("{}{}", u8::from(!method.built_in), method.name);
+    let cursor = page.page(&mut methods, key)?;
+    Ok(Json(Paged::new(MethodList { methods, refused: documents.invalid.clone() }, cursor)))
 }
 
 /// Get an RPC method
@@ -77,7 +82,7 @@ pub(super) async fn get_one(
     ),
     request_body(
         content = MethodSpec,
-        description = "The complete definition of the method",
+        description = "The complete definition of the method, or an edited response to `GET`",
         example = json!({"service": "pricing", "path": "/v1/price/{sku}", "http_method": "GET"})
     ),
     responses(
@@ -91,9 +96,10 @@ pub(super) async fn get_one(
 pub(super) async fn put(
     State(methods): State<Registry<MethodSpec>>,
     Path(name): Path<Name>,
-    Json(spec): Json<MethodSpec>,
+    body: Replacement,
 ) -> Result<(StatusCode, Json<MethodView>), Problem> {
     reject_built_in(&name)?;
+    let spec: MethodSpec = body.settings(&[("name", name.as_str())], &["built_in", "summary"])?;
     let status = methods.put(&name, &spec).await?.into();
     Ok((status, Json(registered(name.into(), spec))))
 }
@@ -155,7 +161,7 @@ pub(super) async fn delete(
     delete_document(&methods, &name, not_found).await
 }
 
-fn reject_built_in(name: &Name) -> Result<(), Problem> {
+pub(super) fn reject_built_in(name: &Name) -> Result<(), Problem> {
     if Builtin::find(name.as_str()).is_none() {
         return Ok(());
     }

@@ -1,13 +1,17 @@
 //! The gateway's own HTTP API, and the dispatch of all other requests to the proxy.
 
 mod methods;
+mod openapi;
+mod plan;
 mod routes;
 mod rpc;
 mod upstreams;
 
 use std::sync::Arc;
 
-use api::gateway::{MethodSpec, Name, RouteSpec};
+use api::gateway::{
+    AvailabilityList, MethodList, MethodSpec, Name, RouteList, RouteSpec, ServiceList, UpstreamList,
+};
 use axum::Router;
 use axum::extract::{FromRef, Request};
 use axum::response::IntoResponse;
@@ -19,6 +23,7 @@ use http::StatusCode;
 use tokio::sync::watch;
 use utoipa::OpenApi;
 
+use self::openapi::ForGenerators;
 use crate::access_log::Logger;
 use crate::availability::Availability;
 use crate::gateway::Gateway;
@@ -56,6 +61,7 @@ pub(crate) fn router(state: State) -> Router {
         .merge(rpc::router())
         .merge(methods::router())
         .merge(routes::router())
+        .merge(plan::router())
         .merge(upstreams::router())
         // Only reserved paths without a handler get here. The proxy responds with `route-not-found`.
         .route_service("/{*path}", Edge::new(state.gateway.clone()))
@@ -140,6 +146,8 @@ async fn delete_document<T: Document>(
         (name = "rpc", description = "Synchronous and asynchronous RPC calls, and method registration"),
         (name = "upstreams", description = "Endpoint health, service discovery and availability"),
     ),
+    modifiers(&ForGenerators),
+    components(schemas(AvailabilityList, MethodList, RouteList, ServiceList, UpstreamList)),
     paths(
         rpc::call,
         rpc::answer,
@@ -153,6 +161,7 @@ async fn delete_document<T: Document>(
         routes::put,
         routes::patch,
         routes::delete,
+        plan::plan,
         upstreams::upstreams,
         upstreams::services,
         upstreams::availability,

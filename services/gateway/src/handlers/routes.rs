@@ -6,7 +6,8 @@ use api::gateway::{Name, RouteList, RouteSource, RouteSpec, RouteView};
 use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
-use chassis::extract::{Json, MergePatch, Path};
+use chassis::extract::{Json, MergePatch, Path, Query, Replacement};
+use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get};
 use http::StatusCode;
@@ -27,14 +28,16 @@ pub(super) fn router() -> Router<super::State> {
     get,
     path = "/v1/routes",
     tag = "routes",
+    params(PageQuery),
     responses(
-        (status = 200, description = "All routes", body = RouteList),
+        (status = 200, description = "The routes, sorted by name", body = Paged<RouteList>),
     )
 )]
 pub(super) async fn list(
     State(routes): State<Registry<RouteSpec>>,
     State(file): State<RoutesFileWatch>,
-) -> Result<Json<RouteList>, Problem> {
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Paged<RouteList>>, Problem> {
     let documents = routes.loaded().await?;
     let file = file.0.borrow().clone();
     let view = |source| {
@@ -46,8 +49,9 @@ pub(super) async fn list(
     let all = stored.chain(file.routes.iter().map(view(RouteSource::File)));
     // A route in the file overrides a stored route of the same name.
     let by_name: BTreeMap<String, RouteView> = all.collect();
-    let invalid = documents.invalid.clone();
-    Ok(Json(RouteList { routes: by_name.into_values().collect(), refused: invalid }))
+    let mut routes: Vec<_> = by_name.into_values().collect();
+    let cursor = page.page(&mut routes, |route| route.name.clone())?;
+    Ok(Json(Paged::new(RouteList { routes, refused: documents.invalid.clone() }, cursor)))
 }
 
 /// Get a route
@@ -89,7 +93,7 @@ pub(super) async fn get_one(
     ),
     request_body(
         content = RouteSpec,
-        description = "The complete definition of the route",
+        description = "The complete definition of the route, or an edited response to `GET`",
         example = json!({
             "match": {"path_prefix": "/shop"},
             "endpoints": ["http://127.0.0.1:9000"],
@@ -108,8 +112,9 @@ pub(super) async fn put(
     State(routes): State<Registry<RouteSpec>>,
     State(file): State<RoutesFileWatch>,
     Path(name): Path<Name>,
-    Json(spec): Json<RouteSpec>,
+    body: Replacement,
 ) -> Result<(StatusCode, Json<RouteView>), Problem> {
+    let spec: RouteSpec = body.settings(&[("name", name.as_str())], &["source"])?;
     file.reject_if_defined(&name)?;
     let status = routes.put(&name, &spec).await?.into();
     let source = RouteSource::Coordinator;
@@ -178,7 +183,7 @@ pub(super) async fn delete(
 
 impl RoutesFileWatch {
     /// Rejects a write to a route that the file defines, because the file would override it.
-    fn reject_if_defined(&self, name: &Name) -> Result<(), Problem> {
+    pub(super) fn reject_if_defined(&self, name: &Name) -> Result<(), Problem> {
         if !self.0.borrow().routes.contains_key(name.as_str()) {
             return Ok(());
         }

@@ -3,7 +3,9 @@
 use api::gateway::{AvailabilityList, InstanceView, ServiceList, ServiceView, UpstreamList};
 use axum::Router;
 use axum::extract::State;
-use chassis::extract::Json;
+use chassis::extract::{Json, Query};
+use chassis::paging::{PageQuery, Paged};
+use chassis::problem::Problem;
 use chassis::routing::get;
 use client::etcd::{Instance, Services};
 
@@ -27,10 +29,16 @@ pub(super) fn router() -> Router<super::State> {
     get,
     path = "/v1/upstreams",
     tag = "upstreams",
-    responses((status = 200, description = "All upstreams", body = UpstreamList))
+    params(PageQuery),
+    responses((status = 200, description = "The upstreams", body = Paged<UpstreamList>))
 )]
-pub(super) async fn upstreams(State(gateway): State<Gateway>) -> Json<UpstreamList> {
-    Json(gateway.upstreams().view())
+pub(super) async fn upstreams(
+    State(gateway): State<Gateway>,
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Paged<UpstreamList>>, Problem> {
+    let mut list = gateway.upstreams().view();
+    let cursor = page.page(&mut list.upstreams, |upstream| upstream.service.clone())?;
+    Ok(Json(Paged::new(list, cursor)))
 }
 
 /// List registered services
@@ -41,13 +49,17 @@ pub(super) async fn upstreams(State(gateway): State<Gateway>) -> Json<UpstreamLi
     get,
     path = "/v1/services",
     tag = "upstreams",
-    responses((status = 200, description = "All registered services", body = ServiceList))
+    params(PageQuery),
+    responses((status = 200, description = "The registered services", body = Paged<ServiceList>))
 )]
 pub(super) async fn services(
     State(ServicesWatch(registered)): State<ServicesWatch>,
-) -> Json<ServiceList> {
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Paged<ServiceList>>, Problem> {
     let registry = registered.map(|watch| watch.borrow().clone()).unwrap_or_default();
-    Json(list(&registry))
+    let mut list = list(&registry);
+    let cursor = page.page(&mut list.services, |service| service.service.clone())?;
+    Ok(Json(Paged::new(list, cursor)))
 }
 
 /// Get availability statistics
@@ -58,12 +70,16 @@ pub(super) async fn services(
     get,
     path = "/v1/availability",
     tag = "upstreams",
-    responses((status = 200, description = "Statistics per service", body = AvailabilityList))
+    params(PageQuery),
+    responses((status = 200, description = "Statistics per service", body = Paged<AvailabilityList>))
 )]
 pub(super) async fn availability(
     State(availability): State<Availability>,
-) -> Json<AvailabilityList> {
-    Json(AvailabilityList { services: availability.view() })
+    Query(page): Query<PageQuery>,
+) -> Result<Json<Paged<AvailabilityList>>, Problem> {
+    let mut services = availability.view();
+    let cursor = page.page(&mut services, |service| service.service.clone())?;
+    Ok(Json(Paged::new(AvailabilityList { services }, cursor)))
 }
 
 fn list(registry: &Services) -> ServiceList {

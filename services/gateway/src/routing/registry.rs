@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::Name;
+use api::plan::PlanResult;
 use api::problem::Code;
 use chassis::extract::MergePatch;
 use chassis::problem::Problem;
@@ -19,7 +20,7 @@ use client::etcd::{Compare, DeleteRequest, Etcd, Mirror, PutRequest, Snapshot, T
 use http::StatusCode;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde_json::Value;
+use serde_json::{Value, json};
 use telemetry::metrics::Gauge;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -217,6 +218,17 @@ impl<T: Document> Registry<T> {
         Ok(if existed { PutOutcome::Replaced } else { PutOutcome::Created })
     }
 
+    /// Returns a private copy of the documents. Fails if a write could not reach the coordinator.
+    pub(crate) async fn draft(&self) -> Result<Draft<T>, RegistryError> {
+        let mut draft = Draft { stored: self.current(), written: BTreeMap::new(), capacity: None };
+        if let Some(etcd) = &self.etcd {
+            Box::pin(etcd.get(self.prefix.as_bytes())).await.map_err(not_applied)?;
+            draft.stored = self.loaded().await?;
+            draft.capacity = Some(MAX_DOCUMENTS.saturating_sub(draft.stored.entries.len()));
+        }
+        Ok(draft)
+    }
+
     /// Applies a merge patch atomically and returns the result, or `None` if the document does not
     /// exist. After a concurrent write, the patch is applied again to the new version.
     pub(crate) async fn patch(
@@ -273,6 +285,31 @@ impl<T: Document> Registry<T> {
                 "the coordinator stored a change, but its watch event has not arrived"
             );
         }
+    }
+}
+
+/// A copy of a [`Registry`] whose writes are checked but not stored.
+pub(crate) struct Draft<T> {
+    stored: Arc<Documents<T>>,
+    written: BTreeMap<String, T>,
+    /// Number of documents that can be added; `None` without a coordinator.
+    capacity: Option<usize>,
+}
+
+impl<T: Document> Draft<T> {
+    /// Returns the effect that [`Registry::put`] would have.
+    pub(crate) fn put(&mut self, name: &Name, document: T) -> Result<PlanResult, RegistryError> {
+        let before = self.written.get(name.as_str()).or(self.stored.entries.get(name.as_str()));
+        // A stored document needs no write, even if it predates a stricter check.
+        if before != Some(&document) {
+            document.check_new().map_err(RegistryError::Invalid)?;
+        }
+        let capacity = self.capacity.ok_or(RegistryError::NoCoordinator)?;
+        let left = capacity.checked_sub(usize::from(before.is_none()));
+        self.capacity = Some(left.ok_or(RegistryError::TooMany)?);
+        let result = PlanResult::accepted(before.map(|it| json!(it)).as_ref(), &json!(document));
+        self.written.insert(name.to_string(), document);
+        Ok(result)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use api::address::{self, InvalidAddress};
 use api::gateway::{
     Balance, BreakerSpec, Cors, HeaderChanges, MAX_ENDPOINTS, MAX_FIELDS, MAX_PATH_BYTES,
     MAX_RETRIES, MAX_SHARES, MAX_TIMEOUT_MS, MAX_WEIGHT, Protocol, RateKey, Redirect, Rewrite,
@@ -26,6 +27,8 @@ pub(crate) enum InvalidRoute {
     TooManyEndpoints,
     #[error(transparent)]
     Endpoint(#[from] InvalidEndpoint),
+    #[error("{field}: invalid address `{text}`: {cause}")]
+    Address { field: &'static str, text: String, cause: InvalidAddress },
     #[error("match needs a `host` or a `path_prefix`; use the prefix `/` to match all requests")]
     MatchesAll,
     #[error("match.host must be a host name without a port, optionally starting with `*.`")]
@@ -98,8 +101,28 @@ impl Document for RouteSpec {
     }
 
     fn check_new(&self) -> Result<(), String> {
-        check(self).and_then(|()| has_effect(self)).map_err(|error| error.to_string())
+        let checked = check(self).and_then(|()| check_addresses(self));
+        checked.and_then(|()| has_effect(self)).map_err(|error| error.to_string())
     }
+}
+
+/// Rejects hosts and ports that cannot exist. Applies only to new routes, because the other endpoints
+/// of an existing one must keep working.
+fn check_addresses(spec: &RouteSpec) -> Result<(), InvalidRoute> {
+    let rewritten = spec.rewrite.as_ref().and_then(|rewrite| rewrite.host.as_ref());
+    let redirected = spec.redirect.as_ref().and_then(|redirect| redirect.host.as_ref());
+    let endpoints = spec.endpoints.iter().map(|url| ("endpoints", Some(url)));
+    let others =
+        [("dns", spec.dns.as_ref()), ("rewrite.host", rewritten), ("redirect.host", redirected)];
+    for (field, text) in endpoints.chain(others) {
+        let Some(text) = text else { continue };
+        let checked = match text.contains("://") {
+            true => address::check_url(text),
+            false => address::split(text).map(drop),
+        };
+        checked.map_err(|cause| InvalidRoute::Address { field, text: text.clone(), cause })?;
+    }
+    Ok(())
 }
 
 /// Rejects fields that would have no effect. Applies only to new routes, because existing ones may
@@ -114,6 +137,11 @@ pub(crate) fn has_effect(spec: &RouteSpec) -> Result<(), InvalidRoute> {
     let is_hashed = policy.balance == Some(Balance::ConsistentHash);
     let shortest = breaker.open_min_ms.unwrap_or_default();
     let rules = [
+        (
+            spec.matches.headers.values().any(|value| value.trim_ascii() != value),
+            "match.headers",
+            "with whitespace around a value, which HTTP removes from every request",
+        ),
         (!has_own && spec.health_path.is_some(), "health_path", SHARED),
         (!has_own && spec.protocol != Protocol::default(), "protocol", SHARED),
         (is_redirect && *policy != RoutePolicy::default(), "policy", REDIRECT),

@@ -157,7 +157,7 @@ impl PageContext {
         path: &str,
         definition: Payload,
     ) -> Result<FormOutcome, Problem> {
-        match self.request(service, Method::GET, path, Payload::default()).await {
+        match self.request(service, Method::GET, path, Payload::default()).untraced().await {
             Ok(_) => Ok(FormOutcome::Exists),
             Err(problem) if problem.details().status == StatusCode::NOT_FOUND => {
                 self.request(service, Method::PUT, path, definition).await?;

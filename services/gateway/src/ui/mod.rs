@@ -105,6 +105,10 @@ impl Dashboard {
         data: DataSources,
     ) -> Result<Self, StartError> {
         let config = &context.config;
+        let jaeger = config.jaeger_url.trim_end_matches('/');
+        // A browser would take the host of `host:port` for a scheme.
+        let has_port = api::address::split(jaeger).is_ok_and(|(_, port)| port.is_some());
+        let jaeger = format!("{}{jaeger}", if has_port { "http://" } else { "" });
         let dashboard = Self {
             data,
             history: History::default(),
@@ -112,7 +116,7 @@ impl Dashboard {
             fetcher: Fetcher::new(trust, NODE_TIMEOUT),
             metrics: context.metrics.clone(),
             health: context.health.clone(),
-            jaeger: config.jaeger_url.trim_end_matches('/').into(),
+            jaeger: jaeger.into(),
             node: context.node.as_str().into(),
             clock: context.clock.clone(),
         };
@@ -143,6 +147,7 @@ pub(crate) fn router(dashboard: Dashboard) -> Router {
         .route("/ui/leases", get(coordinator::leases::page))
         .route("/ui/locks", get(coordinator::locks::page))
         .route("/ui/routes", get(routes::routes))
+        .route("/ui/routes/{route}", get(routes::detail))
         .route("/ui/methods", get(routes::methods))
         .route("/ui/services", get(services::page))
         .route("/ui/nodes/forget", post(overview::forget))

@@ -1,7 +1,7 @@
 //! The queue pages: statistics, waiting messages, and forms to send, redrive and purge.
 
 use api::broker::latest::{QueueList, QueueView};
-use api::broker::{Peeked, Purged, Redriven};
+use api::broker::{Overflow, Peeked, Purged, QueueSpec, Redriven, Retry};
 use api::headers::PRIORITY;
 use axum::response::Response;
 use chassis::extract::Path;
@@ -85,6 +85,7 @@ pub(super) async fn detail(
     let main = html! {
         h1 { "Queue " (queue.name) }
         (live("depth", "Statistics", &statistics(&queue, &series)))
+        (live("settings", "Settings", &settings(&queue.config)))
         (live("waiting", "Messages in delivery order", &messages))
         h2 { "Actions" }
         (forms(&queue))
@@ -113,9 +114,6 @@ fn statistics(queue: &QueueView, series: &Series) -> Markup {
             @if let Some(term) = queue.placement.as_ref().and_then(|group| group.term) {
                 (format::fact("Term", &html! { (term) }))
             }
-            @if let Some(dead) = &queue.config.dead_letter {
-                (format::fact("Dead-letter queue", &html! { a href={ "/ui/queues/" (encode(dead)) } { (dead) } }))
-            }
         }
         @if stats.by_priority.len() > 1 {
             table {
@@ -134,6 +132,51 @@ fn statistics(queue: &QueueView, series: &Series) -> Markup {
             (chart::over_time("Messages", &[("all", series.values(MESSAGES))]))
             (chart::over_time("Messages per second", &[("sent", series.rates(SENT)), ("acked", series.rates(ACKED))]))
         }
+    }
+}
+
+/// Shows exact values, unlike the statistics.
+fn settings(spec: &QueueSpec) -> Markup {
+    let seconds = |seconds: f64| format!("{seconds} s");
+    let limit = |limit: Option<String>| limit.unwrap_or_else(|| "unlimited".to_owned());
+    let overflow = match spec.overflow.unwrap_or_default() {
+        Overflow::Reject => "reject",
+        Overflow::DropOldest => "drop oldest",
+    };
+    let facts = [
+        ("Ack deadline", format::maybe(spec.ack_deadline_seconds, seconds)),
+        ("Max deliveries", limit(spec.max_deliveries.map(|it| format::count(it.into())))),
+        ("Retry backoff", format::maybe(spec.retry.as_ref(), backoff)),
+        ("Message TTL", limit(spec.message_ttl_seconds.map(seconds))),
+        ("Delay", format::maybe(spec.delay_ms, |ms| format!("{ms} ms"))),
+        ("Deduplication window", format::maybe(spec.dedup_window_seconds, seconds)),
+        ("Capacity (messages)", limit(spec.capacity.messages.map(format::count))),
+        ("Capacity (bytes)", limit(spec.capacity.bytes.map(format::count))),
+        ("Overflow", overflow.to_owned()),
+        ("Max in flight", limit(spec.max_in_flight.map(format::count))),
+        ("Max priority", format::maybe(spec.max_priority, |it| it.to_string())),
+        ("FIFO", if spec.fifo { "yes" } else { "no" }.to_owned()),
+        ("Replicas", format::maybe(spec.replicas, |it| it.to_string())),
+    ];
+    let dead_letter = html! {
+        @match &spec.dead_letter {
+            Some(dead) => { a href=(page_of(dead)) { (dead) } }
+            None => { "none" }
+        }
+    };
+    html! {
+        dl {
+            (format::fact("Dead-letter queue", &dead_letter))
+            @for (name, value) in &facts { (format::fact(name, &html! { (value) })) }
+        }
+    }
+}
+
+fn backoff(Retry { initial_ms, max_ms, delays_ms }: &Retry) -> String {
+    match (&delays_ms[..], initial_ms) {
+        ([], 0) => "none".to_owned(),
+        ([], _) => format!("{initial_ms} ms, doubling up to {max_ms} ms"),
+        _ => delays_ms.iter().map(|ms| format!("{ms} ms")).collect::<Vec<_>>().join(", "),
     }
 }
 

@@ -4,21 +4,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::auth::Role;
 use api::gateway::{Balance, MethodSpec, Redirect, RouteSpec};
+use api::problem::Code;
 use axum::response::Response;
-use chassis::extract::Query;
+use chassis::extract::{Path, Query};
 use chassis::problem::Problem;
 use maud::{Markup, html};
+use serde_json::{Value, json};
 
 use super::context::PageContext;
 use super::format::{self, Tone};
 use super::page::{Flash, live, outdated_copy, render_page};
 use super::pager::Pager;
 use super::reachability::{self, ProbedUpstream};
-use super::redact;
 use super::traffic::{REQUESTS, SERVER_ERRORS};
+use super::{redact, upstreams};
 use crate::routing::registry::Documents;
 use crate::routing::table::{Route, route_upstream};
 use crate::rpc::builtin::Builtin;
+use crate::rpc::template::encode;
 
 pub(super) async fn routes(
     context: PageContext,
@@ -49,7 +52,7 @@ pub(super) async fn routes(
                         @let counts = requests.get(name).copied().unwrap_or_default();
                         @let series = dashboard.history.record(&format!("route/{name}"), dashboard.clock.now(), &counts);
                         tr data-testid={ "route-" (name) } {
-                            td { (name) }
+                            td { a href={ "/ui/routes/" (encode(name)) } { (name) } }
                             td.wide { (conditions(spec)) }
                             td { (target(spec)) }
                             td { @if spec.redirect.is_some() { "–" } @else { (endpoints(&upstreams, &upstream_of(route))) } }
@@ -66,6 +69,56 @@ pub(super) async fn routes(
     };
     let main = html! { h1 { "Routes" } (live("routes", "Routes in matching order", &content)) };
     Ok(render_page("Routes", &flash, &main))
+}
+
+pub(super) async fn detail(
+    context: PageContext,
+    Path(name): Path<String>,
+    flash: Flash,
+) -> Result<Response, Problem> {
+    context.caller.may_all(Role::Read)?;
+    let table = context.gateway.shared.table.load_full();
+    let route = table.routes().iter().find(|route| route.name() == name).ok_or_else(|| {
+        Problem::new(Code::RouteNotFound, format!("route `{name}` does not exist"))
+    })?;
+    let spec = route.spec();
+    let is_in_file = context.dashboard.data.routes_file.borrow().routes.contains_key(&name);
+    let others = spec.policy.split.iter().map(|share| &share.service);
+    let others = others.chain(spec.policy.mirror.iter().map(|mirror| &mirror.service));
+    let names = others.map(ToString::to_string).chain([upstream_of(route)]).collect();
+    let probed = probe(&context, names).await;
+    let definition = html! {
+        dl {
+            (format::fact("Match", &conditions(spec)))
+            (format::fact("Target", &target(spec)))
+            (format::fact("Source", &html! { (if is_in_file { "file" } else { "coordinator" }) }))
+        }
+        table {
+            thead { tr { th { "Setting" } th { "Value" } } }
+            tbody { (setting_rows("", &json!(spec))) }
+        }
+        p.quiet { "Other settings have their defaults. Header values are hidden." }
+    };
+    let main = html! {
+        h1 { "Route " (name) }
+        (live("definition", "Definition", &definition))
+        @if spec.redirect.is_none() { (live("endpoints", "Endpoints", &upstreams::endpoints(&probed))) }
+    };
+    Ok(render_page(&format!("Routes: {name}"), &flash, &main))
+}
+
+/// Renders one table row for each value below `path`, under its name in the API.
+fn setting_rows(path: &str, value: &Value) -> Markup {
+    let is_header = path.starts_with(".match.headers.") || path.contains("_headers.set.");
+    let text = match value {
+        Value::Object(settings) => {
+            return html! { @for (name, value) in settings { (setting_rows(&format!("{path}.{name}"), value)) } };
+        }
+        _ if is_header => redact::HIDDEN.to_owned(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    html! { tr { td { code { (path.trim_start_matches('.')) } } td { code.data { (text) } } } }
 }
 
 pub(super) async fn methods(

@@ -27,7 +27,7 @@ pub(super) async fn page(context: PageContext, flash: Flash) -> Result<Response,
     Ok(render_page("Upstreams", &flash, &main))
 }
 
-fn endpoints(upstreams: &[ProbedUpstream]) -> Markup {
+pub(super) fn endpoints(upstreams: &[ProbedUpstream]) -> Markup {
     html! {
         table {
             thead {

@@ -41,6 +41,9 @@ pub(crate) fn parse_url(url: &str) -> Result<Address, InvalidEndpoint> {
     if url.len() > api::gateway::MAX_PATH_BYTES {
         return Err(invalid("the URL is too long"));
     }
+    if !url.contains("://") {
+        return Err(invalid("the scheme is missing"));
+    }
     let uri: http::Uri = url.parse().map_err(|_| invalid("not a valid URL"))?;
     let (is_secure, default_port) = match uri.scheme_str() {
         Some("http") => (false, 80),

@@ -1,4 +1,4 @@
-//! `PATCH` on routes and methods, and through the proxy.
+//! Editing and listing routes and methods, and `PATCH` through the proxy.
 
 use chassis::testing::Running;
 use futures_util::future::join_all;
@@ -18,6 +18,10 @@ async fn send(gateway: &Running<Config>, method: Method, path: &str, body: Value
     let request = request.header("content-type", format!("application/{kind}"));
     let response = request.body(body.to_string()).send().await.unwrap();
     (response.status().as_u16(), response.json().await.unwrap())
+}
+
+async fn read(gateway: &Running<Config>, path: &str) -> Value {
+    http().get(format!("{}{path}", gateway.url)).send().await.unwrap().json().await.unwrap()
 }
 
 fn route() -> Value {
@@ -43,6 +47,88 @@ async fn route_patch_keeps_other_fields_and_put_replaces() {
     assert_eq!(read.json::<Value>().await.unwrap(), expected);
     let (_, replaced) = send(&gateway, Method::PUT, ROUTE, route()).await;
     assert_eq!(replaced["policy"], route()["policy"]);
+}
+
+#[tokio::test]
+async fn edited_response_to_get_is_accepted_by_put() {
+    let etcd = FakeEtcd::start().await;
+    let gateway = gateway(&etcd).await;
+    let method = json!({"service": "shop", "path": "/p"});
+    for (path, spec) in [(ROUTE, route()), ("/v1/methods/price", method)] {
+        send(&gateway, Method::PUT, path, spec).await;
+        let mut view = read(&gateway, path).await;
+        view["service"] = json!("other");
+        assert_eq!(send(&gateway, Method::PUT, path, view.clone()).await, (200, view.clone()));
+        assert_eq!(send(&gateway, Method::PUT, &format!("{path}2"), view).await.0, 400);
+    }
+}
+
+#[tokio::test]
+async fn openapi_views_have_typed_settings() {
+    let gateway = crate::support::gateway(&[]).await;
+    let schemas = &read(&gateway, "/openapi.json").await["components"]["schemas"];
+    for view in ["RouteView", "MethodView"] {
+        let properties = &schemas[view]["properties"];
+        assert!(properties["name"].is_object() && properties["service"].is_object(), "{view}");
+    }
+    let client = &schemas["RateKey"]["oneOf"][1];
+    assert_eq!(client["enum"], json!(["client"]));
+    assert_eq!(client["x-enum-varnames"], json!(["RateKeyClient"]));
+}
+
+#[tokio::test]
+async fn route_that_can_never_work_is_rejected_with_cause() {
+    let etcd = FakeEtcd::start().await;
+    let gateway = gateway(&etcd).await;
+    for (field, value, cause) in [
+        ("endpoints", json!(["shop:9000"]), "the scheme is missing"),
+        ("endpoints", json!(["grpc://shop:9000"]), "must be `http` or `https`"),
+        ("rewrite", json!({"host": "shop:99999"}), "from 1 to 65535"),
+        ("endpoints", json!(["http://10.0.0.256:80"]), "invalid address"),
+        ("match", json!({"host": "a", "headers": {"x-tier": "gold "}}), "whitespace"),
+    ] {
+        let mut route = json!({"match": {"host": "a"}, "endpoints": ["http://shop:9000"]});
+        route[field] = value;
+        let (status, problem) = send(&gateway, Method::PUT, ROUTE, route).await;
+        assert!(status == 400 && problem["detail"].as_str().unwrap().contains(cause), "{problem}");
+    }
+}
+
+#[tokio::test]
+async fn pages_of_every_list_have_each_item_once() {
+    let etcd = FakeEtcd::start().await;
+    let gateway = gateway(&etcd).await;
+    for name in ["a", "z"] {
+        etcd.register(name, "1", "http://127.0.0.1:9");
+        send(&gateway, Method::PUT, &format!("/v1/routes/{name}"), route()).await;
+        let method = json!({"service": name, "path": "/p"});
+        send(&gateway, Method::PUT, &format!("/v1/methods/{name}"), method).await;
+    }
+    for (list, field, key) in [
+        ("routes", "routes", "name"),
+        ("methods", "methods", "name"),
+        ("services", "services", "service"),
+        ("upstreams", "upstreams", "service"),
+        ("availability", "services", "service"),
+    ] {
+        let names = |page: &Value| -> Vec<Value> {
+            page[field].as_array().unwrap().iter().map(|item| item[key].clone()).collect()
+        };
+        let path = format!("/v1/{list}");
+        let complete = async || {
+            let all = names(&read(&gateway, &path).await);
+            Some(all).filter(|all| all.contains(&json!("a")) && all.contains(&json!("z")))
+        };
+        let all = eventually("the list is complete", complete).await;
+        let (mut paged, mut cursor) = (Vec::new(), Some(String::new()));
+        while let Some(after) = cursor {
+            let page = read(&gateway, &format!("{path}?limit=1&cursor={after}")).await;
+            assert_eq!(names(&page).len(), 1, "{page}");
+            paged.extend(names(&page));
+            cursor = page["cursor"].as_str().map(str::to_owned);
+        }
+        assert_eq!(paged, all, "{list}");
+    }
 }
 
 #[tokio::test]

@@ -1,5 +1,8 @@
 //! A client for the broker's queues that hold asynchronous calls.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
 use api::broker::{Deliveries, Delivery, Peeked, PeekedMessage, Sent};
 use api::headers::{CORRELATION_ID, DEDUP_ID};
 use api::problem::Code;
@@ -11,6 +14,7 @@ use resilience::retry::Repeat;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
+use telemetry::trace::WithContext as _;
 
 use super::{CALLBACKS, CALLS, RESULTS, TTL_SECONDS};
 use crate::gateway::{Gateway, OutboundRequest};
@@ -35,6 +39,8 @@ pub(super) struct Broker {
     gateway: Gateway,
     /// The gateway's service token.
     token: Option<HeaderValue>,
+    /// The queues have been seen to exist.
+    has_queues: Arc<AtomicBool>,
 }
 
 /// The message attributes of a call and of its result.
@@ -51,7 +57,7 @@ struct QueueMissing;
 
 impl Broker {
     pub(super) fn new(gateway: Gateway, token: Option<HeaderValue>) -> Self {
-        Self { gateway, token }
+        Self { gateway, token, has_queues: Arc::default() }
     }
 
     /// Stores a message once for each id, and returns false for a duplicate. Creates the queues if
@@ -78,7 +84,7 @@ impl Broker {
             }
         }
         let send = || self.request::<Sent>(Method::POST, &path, headers.clone(), body.clone());
-        let mut sent = send().await?;
+        let mut sent = if self.has_queues().await? { send().await? } else { Err(QueueMissing) };
         if sent.is_err() {
             self.create_queues().await?;
             sent = send().await?;
@@ -92,6 +98,9 @@ impl Broker {
         queue: &str,
         id: &str,
     ) -> Result<Option<PeekedMessage>, Problem> {
+        if !self.has_queues().await? {
+            return Ok(None);
+        }
         let path = format!("/v1/queues/{queue}/peek?correlation_id={id}");
         let peeked =
             self.request::<Peeked>(Method::GET, &path, HeaderMap::new(), Bytes::new()).await?;
@@ -137,6 +146,20 @@ impl Broker {
         let settled =
             self.request::<Ignored>(Method::POST, &path, HeaderMap::new(), body.into()).await?;
         settled.map(drop).map_err(|QueueMissing| queue_deleted(queue))
+    }
+
+    /// Checks outside the caller's trace whether the queues exist. They do not until the first call,
+    /// and that 404 must not appear as a failed span.
+    async fn has_queues(&self) -> Result<bool, Problem> {
+        if self.has_queues.load(Relaxed) {
+            return Ok(true);
+        }
+        // This queue is created last.
+        let path = format!("/v1/queues/{CALLS}/peek?correlation_id=none");
+        let peek = self.request::<Ignored>(Method::GET, &path, HeaderMap::new(), Bytes::new());
+        let exists = peek.untraced().await?.is_ok();
+        self.has_queues.fetch_or(exists, Relaxed);
+        Ok(exists)
     }
 
     async fn create_queues(&self) -> Result<(), Problem> {

@@ -126,6 +126,7 @@ impl AsyncCalls {
             sign::parse(secret).map_err(|error| invalid("callback_secret", &error))?;
         }
         let url = callbacks::url(callback).map_err(|reason| invalid("callback", &reason))?;
+        api::address::check_url(url.as_str()).map_err(|error| invalid("callback", &error))?;
         self.webhook_client.check(&url).map_err(|error| invalid("callback", &error))
     }
 
