@@ -1,14 +1,17 @@
 //! The top level of the command line. Doc comments on clap types are the `--help` text.
 
+use std::ffi::OsString;
 use std::path::PathBuf;
 
-use clap::{Parser, Subcommand};
+use clap::{ArgAction, Parser, Subcommand};
 
 use crate::cluster::plan::OtlpArgs;
 use crate::cluster::{Cluster, Node, Service};
 use crate::commands::bench::BenchArgs;
 use crate::commands::broker::BrokerCommand;
 use crate::commands::coordinator::CoordinatorCommand;
+use crate::commands::definitions::apply::ApplyArgs;
+use crate::commands::definitions::export::ExportArgs;
 use crate::commands::election::ElectionCommand;
 use crate::commands::gateway::{MethodCommand, RouteCommand};
 use crate::commands::kv::KvArgs;
@@ -34,8 +37,8 @@ use crate::url;
 /// Command-line client for Quartet: coordinator, broker, replica and gateway.
 ///
 /// Runs a local cluster and calls the HTTP APIs of the four services. Commands connect to the local
-/// cluster unless --endpoint is given. Data goes to stdout and diagnostics to stderr. The exit
-/// code is 0 on success, 1 on failure and 2 for invalid arguments.
+/// cluster unless --endpoint or QUARTET_ENDPOINT is given. Data goes to stdout and diagnostics to
+/// stderr. The exit code is 0 on success, 1 on failure and 2 for invalid arguments.
 #[derive(Debug, Parser)]
 #[command(name = "quartet", version, propagate_version = true)]
 pub(crate) struct Args {
@@ -49,6 +52,25 @@ pub(crate) struct Args {
     pub(crate) certificate: CertificateArgs,
 }
 
+impl Args {
+    /// Parses a command line, or exits. Repeated `--endpoint` flags are joined with commas.
+    pub(crate) fn from_line(line: &[OsString]) -> Self {
+        let mut args = Self::parse_from(line);
+        // clap keeps the flags of only one level, so `--endpoint a queue ls --endpoint b` loses `a`.
+        let mut words = line.iter().filter_map(|word| word.to_str()).take_while(|it| *it != "--");
+        let mut lists = Vec::new();
+        while let Some(word) = words.next() {
+            let value =
+                if word == "--endpoint" { words.next() } else { word.strip_prefix("--endpoint=") };
+            lists.extend(value.and_then(|value| url::endpoint_list(value).ok()));
+        }
+        if let Some(endpoint) = &mut args.global.endpoint {
+            *endpoint = lists.join(",");
+        }
+        args
+    }
+}
+
 /// Flags that every command accepts, including those of `quartet-bench`.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Global options")]
@@ -57,9 +79,10 @@ pub struct GlobalArgs {
     #[arg(long, short, global = true, value_enum, default_value = "table", value_name = "FORMAT")]
     pub output: Output,
 
-    /// Base URL of the service, such as http://host:7070, or http://host:8080/broker through a
-    /// gateway. Default: the first node of the local cluster.
-    #[arg(long, global = true, value_name = "URL", value_parser = url::endpoint)]
+    /// URL of a node or a gateway, such as host:7070. With several (repeated or comma-separated),
+    /// commands fail over. Default: QUARTET_ENDPOINT, or else the local cluster.
+    #[arg(long, global = true, value_name = "URL", action = ArgAction::Append,
+          value_parser = url::endpoint_list)]
     pub endpoint: Option<String>,
 
     /// Bearer token, as created by `quartet token new`.
@@ -154,6 +177,15 @@ pub(crate) enum Command {
     /// Manage the gateway's routes.
     #[command(subcommand)]
     Route(RouteCommand),
+    /// Print all queues, topics, subscriptions, routes and methods as TOML or JSON.
+    ///
+    /// Messages, positions and webhook secrets are not exported.
+    Export(ExportArgs),
+    /// Create or update the queues, topics, subscriptions, routes and methods of a file.
+    ///
+    /// The services check the whole file before the first write. Omitted settings take their
+    /// defaults, as with PUT. Resources that the file does not name are kept.
+    Apply(ApplyArgs),
     /// Show live request, queue and topic rates, read through the gateway.
     Top(TopArgs),
     /// Check the cluster for common problems and suggest fixes.
@@ -251,6 +283,14 @@ mod tests {
             }
             commands.extend(command.get_subcommands().cloned());
         }
+    }
+
+    #[test]
+    fn repeated_and_comma_separated_endpoints_are_joined() {
+        let line = ["quartet", "--endpoint", "a:1/, b:2,", "top", "--endpoint=https://c"];
+        let args = Args::from_line(&line.map(OsString::from));
+        assert_eq!(args.global.endpoint.unwrap(), "http://a:1,http://b:2,https://c");
+        assert!(Args::try_parse_from(["quartet", "top", "--endpoint", " ,"]).is_err());
     }
 
     #[test]

@@ -3,19 +3,22 @@
 use std::ffi::OsStr;
 use std::path::Path;
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 use clap::CommandFactory;
 
 use crate::args::{Args, Command, GlobalArgs, UpArgs};
 use crate::cluster::{Cluster, consul, down, status, up};
+use crate::commands::definitions::{apply, export};
+use crate::commands::replica::ReplicaCommand;
 use crate::commands::{
     Session, bench, broker, coordinator, doctor, election, gateway, kv, lease, lock, queue,
     raw_request, replica, rpc, safe_to_stop, service, sub, token, top, topic, trace,
 };
-use crate::demo;
+use crate::endpoints::Endpoints;
 use crate::experiment;
 use crate::http::Http;
 use crate::output::{self, Output};
+use crate::{demo, url};
 
 /// Executes the parsed command line.
 pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
@@ -24,10 +27,12 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
     let Args { global, certificate, command } = args;
     let GlobalArgs { output, endpoint, token, ca_file, port_offset } = global;
-    let session = || {
-        let http = Http::new(token.as_deref(), ca_file.as_deref(), &certificate)?;
-        Session::new(http, output, endpoint, port_offset)
+    let http = || Http::new(token.as_deref(), ca_file.as_deref(), &certificate);
+    let endpoints = match calls_service(&command) {
+        true => connect(&http()?, endpoint, &command).await?,
+        false => Endpoints::unprobed(split(endpoint.as_deref())),
     };
+    let session = || Session::new(http()?, output, endpoints, port_offset);
     match command {
         Command::Up(args) => up(args, port_offset, output).await,
         Command::Down { data, wipe } => {
@@ -50,6 +55,8 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
         Command::Rpc(args) => rpc::run(&session()?, args).await,
         Command::Method(command) => gateway::method(&session()?, command).await,
         Command::Route(command) => gateway::route(&session()?, command).await,
+        Command::Export(args) => export::run(&session()?, args).await,
+        Command::Apply(args) => apply::run(&session()?, args).await,
         Command::Api(args) => raw_request::run(&session()?, args).await,
         Command::Availability => gateway::availability(&session()?).await,
         Command::Top(args) => top::run(&session()?, args).await,
@@ -76,21 +83,66 @@ pub(crate) async fn run(args: Args) -> anyhow::Result<()> {
     }
 }
 
-/// Returns the global flags that were given although the command does not use them.
-fn ineffective_flags(Args { global, certificate, command }: &Args) -> Vec<&'static str> {
-    let prints_no_data = matches!(
+/// Returns true if the command sends its requests to any healthy node of a service.
+const fn calls_service(command: &Command) -> bool {
+    !is_local(command)
+        && !matches!(
+            command,
+            Command::SafeToStop(_)
+                | Command::Trace(_)
+                | Command::Replica(ReplicaCommand::Restore { .. })
+        )
+}
+
+const fn prints_no_data(command: &Command) -> bool {
+    matches!(
         command,
         Command::Down { .. }
             | Command::Demo(_)
             | Command::Experiment(_)
             | Command::Completion { .. }
             | Command::Man { .. }
-    );
-    let is_local = prints_no_data
+    )
+}
+
+const fn is_local(command: &Command) -> bool {
+    prints_no_data(command)
         || matches!(
             command,
             Command::Up(_) | Command::Status(_) | Command::Token(_) | Command::Bench(_)
-        );
+        )
+}
+
+/// Probes the endpoints of `--endpoint`, or else those of `QUARTET_ENDPOINT`.
+async fn connect(
+    http: &Http,
+    mut list: Option<String>,
+    command: &Command,
+) -> anyhow::Result<Endpoints> {
+    // Not read by clap, which would fail local commands too if the value were invalid or empty.
+    let variable = std::env::var_os("QUARTET_ENDPOINT").unwrap_or_default();
+    let variable = variable.to_string_lossy();
+    if list.is_none() && !variable.trim().is_empty() {
+        let parsed = url::endpoint_list(&variable).map_err(anyhow::Error::msg);
+        list = Some(parsed.context("QUARTET_ENDPOINT is invalid")?);
+    }
+    let endpoints = Endpoints::connect(http, split(list.as_deref())).await?;
+    let promotes_receiver =
+        matches!(command, Command::Replica(ReplicaCommand::Promote { node: None }));
+    ensure!(
+        !(promotes_receiver && endpoints.is_balanced()),
+        "name the node to promote, because any node could receive this request"
+    );
+    Ok(endpoints)
+}
+
+fn split(list: Option<&str>) -> Vec<String> {
+    list.into_iter().flat_map(|list| list.split(',')).map(str::to_owned).collect()
+}
+
+/// Returns the global flags that were given although the command does not use them.
+fn ineffective_flags(Args { global, certificate, command }: &Args) -> Vec<&'static str> {
+    let is_local = is_local(command);
     // An environment variable applies to all commands of a shell, so it causes no warning.
     let is_flag = |value: Option<&OsStr>, variable| {
         value.is_some() && value != std::env::var_os(variable).as_deref()
@@ -105,7 +157,7 @@ fn ineffective_flags(Args { global, certificate, command }: &Args) -> Vec<&'stat
         ("--ca-file", is_local && is_flag(ca_file, "QUARTET_CA_FILE")),
         ("--cert-file", is_local && is_flag(cert_file, "QUARTET_CERT_FILE")),
         ("--key-file", is_local && is_flag(key_file, "QUARTET_KEY_FILE")),
-        ("--output", prints_no_data && global.output == Output::Json),
+        ("--output", prints_no_data(command) && global.output == Output::Json),
     ];
     flags.into_iter().filter_map(|(flag, is_ineffective)| is_ineffective.then_some(flag)).collect()
 }

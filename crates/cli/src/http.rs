@@ -1,4 +1,4 @@
-//! The HTTP clients of the CLI, and the text of their errors. Requests are never retried here.
+//! The HTTP clients of the CLI, and the text of their errors.
 //!
 //! Commands build their requests with the typed clients and pass them to [`send`] or [`fetch`].
 //! The untyped [`Http::call`] is for `quartet api`, health probes and Jaeger.
@@ -15,14 +15,16 @@ use client::TlsConfig;
 use client::http::{Call, Client, Config, Path, Query, Reply};
 use client::request as typed;
 use http::HeaderValue;
+use resilience::balance::Strategy;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tokio::sync::watch;
 
 /// Default request timeout; long polls set their own. It exceeds the services' own timeouts, whose
 /// errors name a cause.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-const UNEXPECTED_RESPONSE: &str =
+pub(crate) const UNEXPECTED_RESPONSE: &str =
     "unexpected response; check that the endpoint is the right service";
 
 /// A cache of HTTP clients, one per base URL. Clones share the cache.
@@ -147,6 +149,19 @@ impl Http {
         let client = Client::new(self.config(), [base])?;
         clients.insert(url.to_owned(), client.clone());
         Ok(client)
+    }
+
+    /// Returns a client that stays with one of the base URLs in `source` until it fails. A request
+    /// that is safe to retry gets up to `attempts` attempts.
+    pub(crate) fn failover_client(
+        &self,
+        source: watch::Receiver<Arc<Vec<client::Url>>>,
+        attempts: usize,
+    ) -> Result<Client, HttpError> {
+        let mut config = Config { strategy: Strategy::Affinity(0), ..self.config() };
+        config.retry.retries_max = u32::try_from(attempts - 1).unwrap_or(u32::MAX);
+        config.budget.floor_per_second = u32::MAX;
+        Ok(Client::following(config, source)?)
     }
 
     /// Returns a fetcher for [`diagnosis`] with the same token, CAs and timeout.

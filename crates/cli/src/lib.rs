@@ -5,7 +5,7 @@
 //! else to stderr, and the exit code is 1 on failure. `lock -- COMMAND` exits as its command does.
 //!
 //! Commands connect directly to their service, so they work with any subset of the four running;
-//! `--endpoint http://gateway:8080/broker` goes through a gateway instead.
+//! `--endpoint` names other nodes, or gateways.
 //!
 //! # Modules
 //!
@@ -15,6 +15,7 @@
 //! - `args`: the top level of the command line.
 //! - `commands`: the API commands, one module per noun, each with its flags.
 //! - `demo`, `experiment`: `quartet demo` and `quartet experiment`.
+//! - `endpoints`: identification of the user's endpoints, and failover between them.
 //! - [`cluster`]: the local cluster of `quartet up`, `down` and `status`.
 //! - `http`: HTTP clients and the formatting of their errors.
 //! - [`output`]: tables, JSON and diagnostics.
@@ -25,14 +26,15 @@
 //!
 //! # Invariants
 //!
-//! - Commands report the first failure and do not retry. Only the demo, `safe-to-stop --wait` and
-//!   the lease keepalive of `lock -- COMMAND` retry, and only requests that are safe to retry.
+//! - With one endpoint, commands report the first failure, except for the demo, `safe-to-stop --wait`
+//!   and lease keepalives. With several, they fail over. Only safe requests are ever retried.
 //! - The demo's expected totals come from a pass over the input rows that shares no code with the
 //!   services and workers.
 
 mod args;
 pub mod output;
 
+mod endpoints;
 mod exit;
 mod http;
 mod program;
@@ -48,15 +50,13 @@ mod experiment;
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
 pub use args::GlobalArgs;
 
 /// Parses the command line and executes the command.
 #[must_use]
 pub fn run() -> ExitCode {
     let line = commands::bench::forward_help(std::env::args_os().collect());
-    block_on(dispatch::run(args::Args::parse_from(line)))
+    block_on(dispatch::run(args::Args::from_line(&line)))
 }
 
 /// Runs a command on a new Tokio runtime. An error is printed with all its causes.

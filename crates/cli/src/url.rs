@@ -75,7 +75,14 @@ pub(crate) fn split(url: &str) -> Result<(&str, &str, &str), String> {
     Ok((origin, path, query))
 }
 
-/// Parses `--endpoint` into a base URL without a trailing slash. The scheme defaults to `http`.
+/// Parses endpoints that are separated by commas or whitespace, and joins them with commas.
+pub(crate) fn endpoint_list(text: &str) -> Result<String, String> {
+    let items = text.split(|c: char| c == ',' || c.is_whitespace()).filter(|it| !it.is_empty());
+    let urls = items.map(endpoint).collect::<Result<Vec<_>, _>>()?;
+    if urls.is_empty() { Err("expected a URL or host:port".to_owned()) } else { Ok(urls.join(",")) }
+}
+
+/// Parses one endpoint into a base URL without a trailing slash. The scheme defaults to `http`.
 pub(crate) fn endpoint(text: &str) -> Result<String, String> {
     let full = if text.contains("://") { text.to_owned() } else { format!("http://{text}") };
     let url = client::Url::parse(&full).map_err(|error| format!("not a URL: {error}"))?;

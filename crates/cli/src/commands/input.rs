@@ -83,7 +83,7 @@ fn json(bytes: &[u8]) -> anyhow::Result<Value> {
     Ok(serde_json::from_str(text(bytes)?)?)
 }
 
-fn text(bytes: &[u8]) -> anyhow::Result<&str> {
+pub(crate) fn text(bytes: &[u8]) -> anyhow::Result<&str> {
     if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
         bail!("it is encoded as UTF-16; save it as UTF-8");
     }

@@ -3,6 +3,7 @@
 pub(crate) mod bench;
 pub(crate) mod broker;
 pub(crate) mod coordinator;
+pub(crate) mod definitions;
 pub(crate) mod doctor;
 pub(crate) mod election;
 pub(crate) mod gateway;
@@ -39,14 +40,15 @@ use serde::de::DeserializeOwned;
 
 use self::input::{content_type, json_argument, pair, payload};
 use crate::cluster::{Cluster, Node, Service};
+use crate::endpoints::Endpoints;
 use crate::http::{self, Http};
 use crate::output::{Output, say};
 
-/// The context of an API command: its HTTP clients, endpoint and output format.
+/// The context of an API command: its HTTP clients, endpoints and output format.
 pub(crate) struct Session {
     pub(crate) http: Http,
     pub(crate) output: Output,
-    endpoint: Option<String>,
+    pub(crate) endpoints: Endpoints,
     /// The local cluster, which provides the default ports and locates the service executables.
     pub(crate) local: Cluster,
 }
@@ -55,24 +57,31 @@ impl Session {
     pub(crate) fn new(
         http: Http,
         output: Output,
-        endpoint: Option<String>,
+        endpoints: Endpoints,
         port_offset: u16,
     ) -> anyhow::Result<Self> {
         // The data directory is a placeholder: no API command reads it.
         let local = Cluster::new(Path::new("data"), port_offset)?;
-        Ok(Self { http, output, endpoint, local })
+        Ok(Self { http, output, endpoints, local })
     }
 
-    /// Returns the URL of `path` at `--endpoint`, or else at the service's first local node.
+    /// Returns the URL of `path` at the best endpoint, or else at the service's first local node.
     pub(crate) fn url(&self, service: Service, path: &str) -> String {
-        match &self.endpoint {
-            Some(endpoint) => format!("{endpoint}{path}"),
-            None => self.local.url(Node { service, number: 1 }) + path,
-        }
+        let local = || self.local.url(Node { service, number: 1 });
+        self.endpoints.base_url(service).unwrap_or_else(local) + path
     }
 
     fn client(&self, service: Service) -> anyhow::Result<client::http::Client> {
-        Ok(self.http.client(&self.url(service, ""))?)
+        self.endpoints.require(service)?;
+        self.unchecked_client(service)
+    }
+
+    /// Like [`Self::client`], even if the endpoints are a different service.
+    fn unchecked_client(&self, service: Service) -> anyhow::Result<client::http::Client> {
+        match self.endpoints.client(service) {
+            Some(client) => Ok(client),
+            None => Ok(self.http.client(&self.url(service, ""))?),
+        }
     }
 
     pub(crate) fn broker(&self) -> anyhow::Result<BrokerRequests> {
@@ -147,8 +156,8 @@ mod tests {
 
     #[test]
     fn endpoint_flag_overrides_local_service() {
-        let endpoint = Some("http://gateway:8080/broker".to_owned());
-        let session = Session::new(Http::default(), Output::Table, endpoint, 0).unwrap();
+        let endpoints = Endpoints::unprobed(vec!["http://gateway:8080/broker".to_owned()]);
+        let session = Session::new(Http::default(), Output::Table, endpoints, 0).unwrap();
         let url = session.url(Service::Broker, "/v1/topics");
         assert_eq!(url, "http://gateway:8080/broker/v1/topics");
     }

@@ -1,5 +1,7 @@
 //! `quartet api`: sends an arbitrary HTTP request to a service.
 
+use client::http::{Path, Query};
+
 use super::Session;
 use super::input::{content_type, pair, payload, without_bom};
 use crate::cluster::Service;
@@ -36,7 +38,11 @@ pub(crate) async fn run(session: &Session, args: ApiArgs) -> anyhow::Result<()> 
     let mut headers = args.headers;
     let given = headers.iter().position(|(name, _)| name.eq_ignore_ascii_case("content-type"));
     let media_type = given.filter(|_| body.is_some()).map(|at| headers.remove(at).1);
-    let mut call = session.http.call(args.method, &session.url(args.service, &path))?;
+    let url = session.url(args.service, &path);
+    crate::url::split(&url).map_err(anyhow::Error::msg)?;
+    let (path, query) = path.split_once('?').unwrap_or((&path, ""));
+    let client = session.unchecked_client(args.service)?;
+    let mut call = client.call(args.method.parse()?, Path::encoded(path)).query(Query::raw(query));
     for (name, value) in headers {
         call = call.header(&name, value.trim());
     }

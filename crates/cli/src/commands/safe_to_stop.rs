@@ -1,6 +1,6 @@
 //! `quartet safe-to-stop`: asks one node whether it can stop without causing an outage.
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{bail, ensure};
 use api::node::{SAFE_TO_STOP, SafeToStopResponse};
 use tokio::time::{Duration, Instant};
 
@@ -28,8 +28,10 @@ pub(crate) struct SafeToStopArgs {
 }
 
 pub(crate) async fn run(session: &Session, args: SafeToStopArgs) -> anyhow::Result<()> {
-    let node = args.url.as_deref().xor(session.endpoint.as_deref());
-    let node = node.context("give the node's URL either as an argument or with --endpoint")?;
+    let urls: Vec<_> = args.url.into_iter().chain(session.endpoints.urls()).collect();
+    let [node] = &urls[..] else {
+        bail!("give the URL of one node, either as an argument or with --endpoint")
+    };
     let (origin, path, _) = url::split(node).map_err(anyhow::Error::msg)?;
     ensure!(
         path.trim_matches('/').is_empty(),

@@ -56,7 +56,7 @@ pub(crate) enum RouteCommand {
 }
 
 /// Warns about definitions in the coordinator that the gateway has rejected.
-fn warn_rejected(rejected: &BTreeMap<String, String>) {
+pub(super) fn warn_rejected(rejected: &BTreeMap<String, String>) {
     for (name, reason) in rejected {
         note!("warning: the gateway ignores the stored definition of {name}: {reason}");
     }

@@ -1,7 +1,9 @@
 //! The `quartet` CLI against real services.
 
+mod apply;
 mod consul;
 mod demo;
+mod endpoints;
 mod literal;
 mod lock;
 mod responses;
@@ -46,7 +48,7 @@ impl Cluster {
     fn command(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new(binary("quartet"));
         command.args(["--port-offset", &self.offset]).args(arguments);
-        command.env_remove("OTEL_EXPORTER_OTLP_ENDPOINT");
+        command.env_remove("OTEL_EXPORTER_OTLP_ENDPOINT").env_remove("QUARTET_ENDPOINT");
         command
     }
 

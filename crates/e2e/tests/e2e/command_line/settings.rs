@@ -107,7 +107,7 @@ fn server_without_patch_receives_merged_settings() {
         [("PATCH", 405), ("GET", 200), ("PUT", 200)]
             .map(|(method, status)| respond(&listener, method, status, view))
     });
-    Cluster::new().line(&format!("--endpoint {endpoint} queue create q --capacity 20"));
+    Cluster::new().line(&format!("--endpoint {endpoint}/broker queue create q --capacity 20"));
     let [patch, _, put] = server.join().unwrap();
     assert_eq!(patch, json!({ "capacity": { "messages": 20 } }));
     assert_eq!(put, json!({ "fifo": true, "capacity": { "messages": 20, "bytes": 99 } }));
@@ -118,7 +118,7 @@ fn respond(listener: &TcpListener, method: &str, status: u16, body: &str) -> Val
     let mut stream = BufReader::new(listener.accept().unwrap().0);
     let lines = stream.by_ref().lines().map(Result::unwrap);
     let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
-    assert_eq!(head[0], format!("{method} /v1/queues/q HTTP/1.1"));
+    assert_eq!(head[0], format!("{method} /broker/v1/queues/q HTTP/1.1"));
     let length = head.iter().find_map(|line| line.strip_prefix("content-length: "));
     let mut request = vec![0; length.map_or(0, |length| length.parse().unwrap())];
     stream.read_exact(&mut request).unwrap();

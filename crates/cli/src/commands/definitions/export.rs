@@ -1,0 +1,136 @@
+//! `quartet export`: prints the definitions of all resources.
+
+use anyhow::Context as _;
+use api::broker::REPLY_QUEUE;
+use client::request::Request;
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+use super::{DATA_SCHEMA, Kind, diff};
+use crate::cluster::Service;
+use crate::commands::Session;
+use crate::commands::gateway::warn_rejected;
+use crate::commands::settings::{except, only};
+use crate::http;
+use crate::output::{self, Output, note};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct ExportArgs {
+    /// Export only the resources of this service. Default: both, or only the broker's if the
+    /// endpoints are brokers.
+    #[arg(long, value_name = "SERVICE", value_parser = ["broker", "gateway"])]
+    only: Option<String>,
+}
+
+/// The exported document.
+#[derive(Default)]
+struct Document(Map<String, Value>);
+
+pub(crate) async fn run(session: &Session, args: ExportArgs) -> anyhow::Result<()> {
+    let is_wanted = |service: Service| args.only.as_ref().is_none_or(|it| it == service.name());
+    let mut document = Document::default();
+    if is_wanted(Service::Broker) {
+        document.add_broker(session).await.context(failure("broker", "gateway"))?;
+    }
+    if args.only.is_none() && !session.endpoints.may_serve(Service::Gateway) {
+        note!("warning: routes and methods are not exported, because no endpoint is a gateway");
+    } else if is_wanted(Service::Gateway) {
+        document.add_gateway(session).await.context(failure("gateway", "broker"))?;
+    }
+    match session.output {
+        Output::Json => session.output.json(&document.0),
+        Output::Table => document.into_toml().map(|text| output::bytes(text.as_bytes())),
+    }
+}
+
+fn failure(service: &str, other: &str) -> String {
+    format!("cannot export from the {service} (skip it with --only {other})")
+}
+
+/// Returns the items of a list as untyped JSON, which keeps the settings of a newer server.
+async fn list<T>(request: Request<T>, kind: &Kind) -> anyhow::Result<Vec<Value>> {
+    let mut list = http::json_value(&http::send(request).await?)?;
+    warn_rejected(&Deserialize::deserialize(&list["refused"]).unwrap_or_default());
+    let items = list.get_mut(kind.section).and_then(Value::as_array_mut);
+    items.map(std::mem::take).context(http::UNEXPECTED_RESPONSE)
+}
+
+fn name_of(view: &Value) -> &str {
+    view["name"].as_str().unwrap_or_default()
+}
+
+impl Document {
+    async fn add_broker(&mut self, session: &Session) -> anyhow::Result<()> {
+        let broker = session.broker()?;
+        let brokers = http::fetch(broker.cluster()).await?.cluster.brokers.len() as u64;
+        // The default number of replicas may exceed the number of brokers, but an explicit one not.
+        let portable = |settings: Value| match settings["replicas"].as_u64() > Some(brokers) {
+            true => except(settings, &["replicas"]),
+            false => settings,
+        };
+        for queue in list(broker.queues(), &Kind::QUEUE).await? {
+            let name = name_of(&queue);
+            // The services create their internal queues themselves.
+            if name != REPLY_QUEUE && !name.starts_with("quartet.rpc") {
+                self.add(&Kind::QUEUE, &[name], portable(queue["config"].clone()));
+            }
+        }
+        for topic in list(broker.topics(), &Kind::TOPIC).await? {
+            let name = name_of(&topic);
+            let settings = ["partitions", "replicas", "retention", "compact_by_key"];
+            self.add(&Kind::TOPIC, &[name], portable(only(topic.clone(), &settings)));
+            if topic["subscriptions"] == json!([]) {
+                continue;
+            }
+            for view in list(broker.subscriptions(name), &Kind::SUBSCRIPTION).await? {
+                self.add(&Kind::SUBSCRIPTION, &[name, name_of(&view)], view["config"].clone());
+            }
+        }
+        Ok(())
+    }
+
+    /// Omits built-in methods and the routes of the gateway's routes file, which no client can write.
+    async fn add_gateway(&mut self, session: &Session) -> anyhow::Result<()> {
+        let gateway = session.gateway()?;
+        let routes = list(gateway.routes(), &Kind::ROUTE).await?;
+        for route in routes.iter().filter(|route| route["source"] != "file") {
+            self.add(&Kind::ROUTE, &[name_of(route)], except(route.clone(), &["name", "source"]));
+        }
+        let methods = list(gateway.methods(), &Kind::METHOD).await?;
+        for method in methods.iter().filter(|method| method["built_in"] != true) {
+            let settings = except(method.clone(), &["name", "built_in"]);
+            self.add(&Kind::METHOD, &[name_of(method)], settings);
+        }
+        Ok(())
+    }
+
+    fn add(&mut self, kind: &Kind, names: &[&str], mut settings: Value) {
+        for (path, value) in diff::flatten(&settings) {
+            if diff::is_secret(&path, value) {
+                let (kind, name) = (kind.name, names.join("/"));
+                note!("warning: {path} of {kind} {name} may be a credential; protect the export");
+            }
+        }
+        for name in ["retention", "policy"] {
+            if settings[name] == json!({}) {
+                settings = except(settings, &[name]);
+            }
+        }
+        let section = self.0.entry(kind.section).or_insert(Value::Null);
+        *names.iter().fold(section, |table, name| &mut table[*name]) = settings;
+    }
+
+    /// Formats the sections in dependency order.
+    fn into_toml(mut self) -> anyhow::Result<String> {
+        let methods = self.0.get_mut(Kind::METHOD.section).and_then(Value::as_object_mut);
+        let methods = methods.into_iter().flat_map(Map::values_mut);
+        for schema in methods.filter_map(|method| method.get_mut(DATA_SCHEMA)) {
+            if schema.to_string().contains("null") {
+                *schema = schema.to_string().into();
+            }
+        }
+        let sections = Kind::ALL.into_iter().filter_map(|kind| self.0.remove_entry(kind.section));
+        let sections = sections.map(|section| toml::to_string(&Map::from_iter([section])));
+        Ok(sections.collect::<Result<Vec<_>, _>>()?.join("\n"))
+    }
+}

@@ -1,0 +1,95 @@
+//! `quartet export` and `quartet apply`: queues, topics, subscriptions, routes and methods as a file.
+//!
+//! **Invariant:** `apply` writes nothing until the broker and the gateway have accepted the plan of
+//! the whole file, so the CLI duplicates none of their validation.
+
+pub(crate) mod apply;
+pub(crate) mod export;
+
+mod diff;
+mod file;
+mod order;
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use api::{broker, gateway};
+use serde_json::Value;
+
+use crate::cluster::Service;
+
+/// A kind of resource.
+#[derive(Debug, PartialEq, Eq)]
+struct Kind {
+    name: &'static str,
+    /// The top-level table of the file.
+    section: &'static str,
+    service: Service,
+    /// The route of one resource.
+    route: &'static str,
+}
+
+impl Kind {
+    const QUEUE: Self = Self::new("queue", "queues", Service::Broker, broker::QUEUE);
+    const TOPIC: Self = Self::new("topic", "topics", Service::Broker, broker::TOPIC);
+    const SUBSCRIPTION: Self =
+        Self::new("subscription", "subscriptions", Service::Broker, broker::SUBSCRIPTION);
+    const ROUTE: Self = Self::new("route", "routes", Service::Gateway, gateway::ROUTE);
+    const METHOD: Self = Self::new("method", "methods", Service::Gateway, gateway::METHOD);
+
+    /// All kinds. A resource refers only to its own kind and to earlier ones.
+    const ALL: [&'static Self; 5] =
+        [&Self::QUEUE, &Self::TOPIC, &Self::SUBSCRIPTION, &Self::ROUTE, &Self::METHOD];
+
+    const fn new(
+        name: &'static str,
+        section: &'static str,
+        service: Service,
+        route: &'static str,
+    ) -> Self {
+        Self { name, section, service, route }
+    }
+}
+
+/// The setting that may be given as a JSON text, because TOML has no `null`.
+const DATA_SCHEMA: &str = "data_schema";
+
+/// One resource of a file.
+#[derive(Clone, Debug)]
+struct Definition {
+    kind: &'static Kind,
+    /// For a subscription, `TOPIC/NAME`.
+    name: String,
+    settings: Value,
+    line: usize,
+    /// The line of each setting, by its dotted path.
+    lines: BTreeMap<String, usize>,
+}
+
+impl Definition {
+    fn dead_letter_queue(&self) -> Option<&str> {
+        let name = self.settings["dead_letter"].as_str()?;
+        Some(name.strip_prefix("queue/").unwrap_or(name))
+    }
+
+    fn refers_to(&self, other: &Self) -> bool {
+        let topic = self.name.split_once('/').map(|(topic, _)| topic);
+        *other.kind == Kind::QUEUE && self.dead_letter_queue() == Some(&*other.name)
+            || *other.kind == Kind::TOPIC && topic == Some(&*other.name)
+    }
+
+    /// Returns the line of the first setting that an error message names, or else of the resource.
+    fn line_of(&self, message: &str) -> usize {
+        let is_word = |c: char| c.is_alphanumeric() || "_-.".contains(c);
+        let words = message.split(|c| !is_word(c)).map(|word| word.trim_end_matches('.'));
+        let line = |word: &str| self.lines.get(word).or(self.lines.get(&word.replace('-', "_")));
+        // The list of valid fields after "expected" says nothing about the error's location.
+        words.take_while(|word| *word != "expected").find_map(line).map_or(self.line, |line| *line)
+    }
+}
+
+impl fmt::Display for Definition {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind.name, self.name)
+    }
+}

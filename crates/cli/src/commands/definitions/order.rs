@@ -1,0 +1,53 @@
+//! Orders queues so that each follows its dead-letter queue.
+
+use std::collections::BTreeMap;
+
+use super::{Definition, Kind};
+use crate::commands::settings::except;
+
+/// The definitions in the order of their writes.
+pub(super) struct WriteOrder {
+    /// One queue of each dead-letter cycle, without its `dead_letter`. Unless that queue exists, it
+    /// must be created like this first.
+    pub(super) cycle_starts: Vec<Definition>,
+    pub(super) definitions: Vec<Definition>,
+}
+
+/// Orders definitions that are already sorted by kind.
+pub(super) fn sort(definitions: Vec<Definition>) -> WriteOrder {
+    let (queues, others): (Vec<_>, Vec<_>) =
+        definitions.into_iter().partition(|it| *it.kind == Kind::QUEUE);
+    let mut pending: BTreeMap<_, _> = queues.into_iter().map(|it| (it.name.clone(), it)).collect();
+    let mut order = WriteOrder { cycle_starts: Vec::new(), definitions: Vec::new() };
+    while let Some((_, first)) = pending.pop_first() {
+        let mut chain = vec![first];
+        let target = |chain: &[Definition]| chain.last()?.dead_letter_queue().map(str::to_owned);
+        while let Some(next) = target(&chain).and_then(|name| pending.remove(&name)) {
+            chain.push(next);
+        }
+        if let Some(start) = target(&chain).and_then(|name| chain.iter().find(|it| it.name == name))
+        {
+            let settings = except(start.settings.clone(), &["dead_letter"]);
+            order.cycle_starts.push(Definition { settings, ..start.clone() });
+        }
+        order.definitions.extend(chain.into_iter().rev());
+    }
+    order.definitions.extend(others);
+    order
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn queue_follows_its_dead_letter_queue_and_cycle_is_broken() {
+        let text = "[topics.t]\n[queues]\na.dead_letter = 'queue/c'\nb.dead_letter = 'a'\nc = {}\n\
+                    x.dead_letter = 'y'\ny.dead_letter = 'z'\nz.dead_letter = 'y'";
+        let order = sort(super::super::file::parse(text).unwrap());
+        let names = |list: &[Definition]| list.iter().map(|it| &*it.name).collect::<String>();
+        assert_eq!(names(&order.definitions), "cabzyxt");
+        assert_eq!(names(&order.cycle_starts), "y");
+        assert_eq!(order.cycle_starts[0].dead_letter_queue(), None);
+    }
+}

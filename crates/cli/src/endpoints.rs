@@ -1,0 +1,259 @@
+//! The endpoints that the user named: which service each one is, and which of them respond.
+//!
+//! A probe precedes the first request. A write that was sent to a hanging node has an unknown
+//! outcome and cannot be retried, so such a node must be found without sending it the write.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{bail, ensure};
+use api::problem::Code;
+use client::Url;
+use client::http::Client;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout_at};
+
+use crate::cluster::Service;
+use crate::http::Http;
+
+/// Time for which the other endpoints are awaited after a node has identified itself.
+const GRACE_PERIOD: Duration = Duration::from_millis(500);
+/// Interval between probes while a command runs.
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The result of a probe, best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Health {
+    Ready,
+    NotReady,
+    /// It responds, but not as a running Quartet node.
+    Unidentified,
+    Unresponsive,
+}
+
+#[derive(Clone, Debug)]
+struct Endpoint {
+    url: String,
+    /// `None` until a probe or the path of the URL identifies the service.
+    service: Option<Service>,
+    health: Health,
+}
+
+/// The endpoints of a command. Empty if it uses the local cluster.
+pub(crate) struct Endpoints {
+    current: watch::Receiver<Vec<Endpoint>>,
+    /// Clients that fail over. Empty unless there are several endpoints.
+    clients: BTreeMap<Service, Client>,
+}
+
+impl Endpoints {
+    /// Takes the URLs as they are, without sending a request.
+    pub(crate) fn unprobed(urls: Vec<String>) -> Self {
+        let endpoints = urls.into_iter().map(Endpoint::new).collect();
+        Self { current: watch::channel(endpoints).1, clients: BTreeMap::new() }
+    }
+
+    /// Probes the endpoints, and keeps probing if there are several. Fails if none responds.
+    pub(crate) async fn connect(http: &Http, urls: Vec<String>) -> anyhow::Result<Self> {
+        // A single URL with a path leaves nothing to choose, and a gateway's own URL has none.
+        let has_path = |url: &String| crate::url::split(url).is_ok_and(|it| !it.1.is_empty());
+        if urls.len() <= 1 && urls.iter().all(has_path) {
+            return Ok(Self::unprobed(urls));
+        }
+        let mut endpoints: Vec<_> = urls.into_iter().map(Endpoint::new).collect();
+        let failures = probe_all(http, &mut endpoints).await;
+        ensure!(failures.len() < endpoints.len(), "{}", failures.join("\n"));
+        let (publish, current) = watch::channel(endpoints.clone());
+        let (mut clients, mut lists) = (BTreeMap::new(), Vec::new());
+        if endpoints.len() == 1 {
+            return Ok(Self { current, clients });
+        }
+        for service in Service::ALL {
+            let (list, source) = watch::channel(base_urls(&endpoints, service));
+            clients.insert(service, http.failover_client(source, endpoints.len())?);
+            lists.push((service, list));
+        }
+        let http = http.clone();
+        #[expect(clippy::disallowed_methods, reason = "the task ends with the command's runtime")]
+        tokio::spawn(async move {
+            loop {
+                tokio::time::sleep(PROBE_INTERVAL).await;
+                probe_all(&http, &mut endpoints).await;
+                for (service, list) in &lists {
+                    list.send_replace(base_urls(&endpoints, *service));
+                }
+                publish.send_replace(endpoints.clone());
+            }
+        });
+        Ok(Self { current, clients })
+    }
+
+    /// Returns the URLs as the user gave them.
+    pub(crate) fn urls(&self) -> Vec<String> {
+        self.current.borrow().iter().map(|endpoint| endpoint.url.clone()).collect()
+    }
+
+    /// Returns the best base URL for `service`, or `None` without endpoints.
+    pub(crate) fn base_url(&self, service: Service) -> Option<String> {
+        select(&self.current.borrow(), service).into_iter().next()
+    }
+
+    /// Returns a client that fails over, if there are several endpoints.
+    pub(crate) fn client(&self, service: Service) -> Option<Client> {
+        self.clients.get(&service).cloned()
+    }
+
+    /// Returns false if every endpoint is known to be a different service.
+    pub(crate) fn may_serve(&self, service: Service) -> bool {
+        let endpoints = self.current.borrow();
+        endpoints.is_empty() || endpoints.iter().any(|it| it.base_url(service).is_some())
+    }
+
+    /// Fails unless a request for `service` can reach it. Several services share paths such as
+    /// `/v1/cluster`, so the wrong one could execute the request.
+    pub(crate) fn require(&self, service: Service) -> anyhow::Result<()> {
+        // `quartet kv` works with either store, whatever `--store` says.
+        let stores = [Service::Coordinator, Service::Replica];
+        let is_store = stores.contains(&service) && stores.iter().any(|it| self.may_serve(*it));
+        if is_store || self.may_serve(service) {
+            return Ok(());
+        }
+        let Endpoint { url, service: found, .. } = self.current.borrow()[0].clone();
+        bail!(
+            "{url} is a {}, but this command needs the {}; pass the URL of a gateway with \
+             --endpoint or QUARTET_ENDPOINT",
+            found.map_or("different service", Service::name),
+            service.name()
+        )
+    }
+
+    /// Returns true if the user cannot know which node receives a request.
+    pub(crate) fn is_balanced(&self) -> bool {
+        let endpoints = self.current.borrow();
+        endpoints.len() > 1 || endpoints.iter().any(|it| it.service == Some(Service::Gateway))
+    }
+}
+
+impl Endpoint {
+    fn new(url: String) -> Self {
+        let path = crate::url::split(&url).map_or("", |(_, path, _)| path);
+        let service = path.rsplit_once('/').and_then(|(_, name)| service_named(name));
+        Self { url, service, health: Health::Unresponsive }
+    }
+
+    /// Returns the URL under which this endpoint may offer `service`.
+    fn base_url(&self, service: Service) -> Option<String> {
+        match self.service {
+            Some(own) if own == service => Some(self.url.clone()),
+            Some(Service::Gateway) => Some(format!("{}/{}", self.url, service.name())),
+            Some(_) => None,
+            None => Some(self.url.clone()),
+        }
+    }
+}
+
+fn service_named(name: &str) -> Option<Service> {
+    Service::ALL.into_iter().find(|service| service.name() == name)
+}
+
+/// Returns the base URLs of the healthiest endpoints that may offer `service`. If none does, the
+/// healthiest of all are used as they are.
+fn select(endpoints: &[Endpoint], service: Service) -> Vec<String> {
+    let mut candidates: Vec<_> =
+        endpoints.iter().filter_map(|it| Some((it.health, it.base_url(service)?))).collect();
+    if candidates.is_empty() {
+        candidates = endpoints.iter().map(|it| (it.health, it.url.clone())).collect();
+    }
+    let best = candidates.iter().map(|(health, _)| *health).min();
+    candidates.into_iter().filter(|(health, _)| Some(*health) == best).map(|it| it.1).collect()
+}
+
+fn base_urls(endpoints: &[Endpoint], service: Service) -> Arc<Vec<Url>> {
+    Arc::new(select(endpoints, service).iter().filter_map(|url| url.parse().ok()).collect())
+}
+
+/// Updates the endpoints from concurrent probes, and returns the errors of those that failed.
+async fn probe_all(http: &Http, endpoints: &mut [Endpoint]) -> Vec<String> {
+    let has_choice = endpoints.len() > 1;
+    let mut probes = FuturesUnordered::new();
+    for (index, endpoint) in endpoints.iter_mut().enumerate() {
+        endpoint.health = Health::Unresponsive;
+        let url = endpoint.url.clone();
+        probes.push(async move { (index, probe(http, &url, has_choice).await) });
+    }
+    let (mut failures, mut deadline) = (Vec::new(), None);
+    loop {
+        let next = match deadline {
+            Some(deadline) => timeout_at(deadline, probes.next()).await.unwrap_or_default(),
+            None => probes.next().await,
+        };
+        match next {
+            Some((index, Ok((service, health)))) => {
+                let endpoint = &mut endpoints[index];
+                (endpoint.service, endpoint.health) = (service.or(endpoint.service), health);
+                deadline = deadline.or_else(|| service.map(|_| Instant::now() + GRACE_PERIOD));
+            }
+            Some((_, Err(failure))) => failures.push(failure),
+            None => return failures,
+        }
+    }
+}
+
+/// Identifies the service at `url`. Readiness matters only if there is a choice of endpoints.
+async fn probe(
+    http: &Http,
+    url: &str,
+    has_choice: bool,
+) -> Result<(Option<Service>, Health), String> {
+    let client = http.client(url).map_err(|error| error.to_string())?;
+    let get = |path: &'static str| client.call(::http::Method::GET, path).send();
+    let version: Value = match get("/version").await {
+        Ok(reply) => reply.json().unwrap_or_default(),
+        Err(error) if error.status.is_some() => Value::Null,
+        Err(error) if error.known_code() == Some(Code::Indeterminate) => {
+            return Err(format!("{url} does not respond, so the request was not sent"));
+        }
+        Err(error) => return Err(error.to_string()),
+    };
+    let name = version["service"].as_str().and_then(|name| name.strip_prefix("quartet-"));
+    let service = name.and_then(service_named);
+    let health = match service {
+        None => Health::Unidentified,
+        Some(_) if has_choice && get("/readyz").await.is_err() => Health::NotReady,
+        Some(_) => Health::Ready,
+    };
+    Ok((service, health))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn healthiest_endpoints_of_service_are_selected() {
+        let endpoint = |url: &str, service, health| Endpoint { url: url.into(), service, health };
+        let endpoints = [
+            endpoint("hung", None, Health::Unresponsive),
+            endpoint("leaderless", Some(Service::Broker), Health::NotReady),
+            endpoint("coordinator", Some(Service::Coordinator), Health::Ready),
+            endpoint("gw", Some(Service::Gateway), Health::Ready),
+        ];
+        assert_eq!(select(&endpoints, Service::Broker), ["gw/broker"]);
+        assert_eq!(select(&endpoints, Service::Coordinator), ["coordinator", "gw/coordinator"]);
+        assert_eq!(select(&endpoints, Service::Gateway), ["gw"]);
+        assert_eq!(select(&endpoints[..3], Service::Broker), ["leaderless"]);
+        assert_eq!(select(&endpoints[..3], Service::Replica), ["hung"]);
+    }
+
+    #[test]
+    fn gateway_prefix_names_service() {
+        let endpoints = Endpoints::unprobed(vec!["http://gw:8080/broker".to_owned()]);
+        assert_eq!(endpoints.base_url(Service::Broker).unwrap(), "http://gw:8080/broker");
+        assert!(endpoints.require(Service::Coordinator).is_err());
+        assert!(Endpoints::unprobed(vec!["http://broker".to_owned()]).may_serve(Service::Gateway));
+    }
+}

@@ -1,0 +1,120 @@
+//! `quartet export` and `quartet apply`.
+
+use std::fs::File;
+
+use super::Cluster;
+use crate::node::Node;
+
+const SECRET: &str = "whsec_MDEyMzQ1Njc4OTAxMjM0NTY3ODkwMTIz";
+
+/// Every reference points to a later definition, and `ping` and `pong` form a cycle.
+const SHOP: &str = r#"
+[subscriptions."shop.orders".billing]
+dead_letter = "jobs"
+filter.region.prefix = "eu"
+push = { url = "https://billing.invalid/hook", secret = "SECRET" }
+
+[topics."shop.orders"]
+partitions = 2
+
+[queues]
+jobs = { dead_letter = "ping", capacity.bytes = 18446744073709551615 }
+ping.dead_letter = "pong"
+pong.dead_letter = "ping"
+
+[routes.shop]
+match.path_prefix = "/shop"
+service = "shop"
+rewrite.request_headers.set.authorization = "hunter2"
+
+[methods.price]
+service = "shop"
+path = "/price/{sku}"
+data_schema = '{"properties": {"sku": {"enum": ["a", null]}}}'
+"#;
+
+impl Cluster {
+    fn file(&self, text: &str) -> String {
+        let path = self.data().join("shop.toml");
+        std::fs::write(&path, text.replace("SECRET", SECRET)).unwrap();
+        path.to_str().unwrap().to_owned()
+    }
+
+    fn apply(&self, text: &str, flags: &[&str]) -> String {
+        self.ok(&[&["apply", "-f", &self.file(text)], flags].concat())
+    }
+}
+
+fn start() -> Cluster {
+    let cluster = Cluster::start(&["--only", "coordinator,broker,gateway"]);
+    cluster.until(&["export", "--endpoint", &format!("127.0.0.1:{}", cluster.port(8080))]);
+    cluster
+}
+
+#[test]
+fn export_is_applied_as_no_op_and_recreates_everything() {
+    let cluster = start();
+    let planned = cluster.apply(SHOP, &["--dry-run"]);
+    assert!(planned.contains("create topic shop.orders\n  + partitions = 2\n"), "{planned}");
+    assert_eq!(cluster.ok(&["export"]), "");
+    let applied = cluster.apply(SHOP, &[]);
+    assert!(!applied.contains(SECRET) && !applied.contains("hunter2"), "{applied}");
+
+    let exported = cluster.ok(&["export"]);
+    assert!(!exported.contains("whsec_"), "{exported}");
+    let json = cluster.ok(&["export", "--output", "json"]);
+    // The last one shows that the others have kept the secret.
+    for text in [&exported, &json, SHOP] {
+        assert_eq!(cluster.apply(text, &[]), "0 created, 0 updated, 7 unchanged\n", "{text}");
+    }
+    let edited = exported.replace("partitions = 2", "partitions = 3").replace("/hook", "/v2");
+    let changes = cluster.apply(&edited, &[]);
+    assert!(changes.contains("update topic shop.orders\n  ~ partitions = 2 -> 3\n"), "{changes}");
+    let restored = SHOP.replace("partitions = 2", "").replace("/hook", "/v2");
+    assert_eq!(cluster.apply(&restored, &[]), "0 created, 0 updated, 7 unchanged\n");
+
+    let empty = start();
+    let stdin = File::open(empty.file(&exported)).unwrap();
+    let output = empty.command(&["apply", "-f", "-"]).stdin(stdin).output().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("rotate-secret shop.orders billing"));
+    assert_eq!(empty.ok(&["export"]), exported);
+}
+
+#[test]
+fn bad_file_changes_nothing_and_names_resource_and_line() {
+    let cluster = start();
+    cluster.apply("[topics.t]\npartitions = 2", &[]);
+    let before = cluster.ok(&["export"]);
+    for (definition, expected) in [
+        ("[queues.z]\nfifo = true\nretry.typo = 1", "4: queue z: invalid field `retry.typo`"),
+        ("[queues.z]\nmax_deliveries = 0", "3: queue z: max_deliveries must be"),
+        ("[queues.z]\ndead_letter = 'gone'", "3: queue z: dead-letter queue `gone` does not"),
+        ("[queues.z]\nreplicas = 5", "3: queue z: 5 replicas require"),
+        ("[topics.t]\npartitions = 1", "3: topic t: topic `t` has 2 partitions"),
+        ("[topics.u]\npartitions = 0\n[subscriptions.u.s]", "3: topic u: partitions must be"),
+        ("[subscriptions.gone.s]", "2: subscription gone/s: topic `gone` does not exist"),
+        ("[routes.r]\nmatch.host = 'a'\nendpoints = ['a:1']", "4: route r: endpoints: invalid"),
+        ("[methods.echo]\nservice = 's'\npath = '/'", "2: method echo: method `echo` is built in"),
+    ] {
+        let file = cluster.file(&format!("[queues.a]\n{definition}"));
+        let error = cluster.error(&["apply", "-f", &file]);
+        assert!(error.contains(&format!("toml:{expected}")), "{error}");
+        assert!(error.contains("has 1 error"), "{error}");
+    }
+    assert_eq!(cluster.ok(&["export"]), before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn missing_permission_is_found_before_first_write() {
+    let cli = Cluster::new();
+    let tokens = cli.data().join("tokens.toml");
+    let new = ["token", "new", "team", "--role", "admin", "--prefix", "a", "--file"];
+    let token = cli.ok(&[&new[..], &[tokens.to_str().unwrap()]].concat());
+    let broker = Node::start_with("broker", &format!("[auth]\ntokens_file = {tokens:?}")).await;
+    let (url, file) = (broker.url(""), cli.file("[queues.a]\n[queues.b]"));
+    let error = cli.error(&["--endpoint", &url, "--token", token.trim(), "apply", "-f", &file]);
+    assert!(error.contains("toml:2: queue b: token `team`"), "{error}");
+    let queue = broker.get("/v1/queues/a").bearer_auth(token.trim()).send().await.unwrap();
+    assert_eq!(queue.status(), 404);
+}

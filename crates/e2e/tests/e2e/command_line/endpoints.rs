@@ -1,0 +1,67 @@
+//! Several endpoints, and a gateway's URL as the endpoint of every service.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+use axum::Router;
+use axum::http::{Method, StatusCode};
+use axum::routing::get;
+use serde_json::json;
+use testkit::{Link, Relay, free_address};
+
+use super::Cluster;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn commands_reach_every_service_past_dead_and_hanging_endpoints() {
+    let cluster = Cluster::start(&[]);
+    let [gateway, broker] = [8080, 7070].map(|port| format!("127.0.0.1:{}", cluster.port(port)));
+    for service in ["coordinator", "broker", "replica"] {
+        cluster.until(&["--endpoint", &gateway, "api", service, "GET", "/readyz"]);
+    }
+    let hanging = Relay::start(Some(&gateway)).await;
+    hanging.set(Link::Paused);
+    let list = format!("{}, {}, {broker}/,{gateway}", free_address(), hanging.url);
+    let elsewhere = Cluster::new();
+    for line in [
+        "queue create jobs",
+        "queue send jobs 1",
+        "kv --store replica put a 1",
+        "service register web 1 127.0.0.1 9",
+        "route ls",
+    ] {
+        let mut command = elsewhere.command(&line.split(' ').collect::<Vec<_>>());
+        let output = command.env("QUARTET_ENDPOINT", &list).output().unwrap();
+        assert!(output.status.success(), "{line}: {output:?}");
+    }
+    assert_eq!(cluster.json(&["queue", "show", "jobs"])["stats"]["sent"], 1);
+    assert_eq!(cluster.ok(&["kv", "--store", "replica", "get", "a"]).trim(), "1");
+
+    let error = cluster.error(&["--endpoint", &broker, "coordinator", "ls"]);
+    assert!(error.contains("is a broker, but this command needs the coordinator"), "{error}");
+    let error = cluster.error(&["--endpoint", &gateway, "replica", "promote"]);
+    assert!(error.contains("name the node"), "{error}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_safe_request_is_retried_after_unknown_outcome() {
+    let requests = Arc::new([AtomicUsize::new(0), AtomicUsize::new(0)]);
+    let counts = Arc::clone(&requests);
+    let time_out = move |method: Method| async move {
+        counts[usize::from(method == Method::POST)].fetch_add(1, SeqCst);
+        (StatusCode::GATEWAY_TIMEOUT, json!({ "code": "indeterminate" }).to_string())
+    };
+    let broker = Router::new()
+        .route("/version", get(async || json!({ "service": "quartet-broker" }).to_string()))
+        .route("/readyz", get(async || "ok"))
+        .fallback(time_out);
+    let (mut servers, mut flags) = (tokio::task::JoinSet::new(), Vec::new());
+    for _ in 0..2 {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        flags.push(format!("--endpoint={}", listener.local_addr().unwrap()));
+        servers.spawn(axum::serve(listener, broker.clone()).into_future());
+    }
+    let cli = Cluster::new();
+    cli.error(&[&flags[0], &flags[1], "queue", "show", "jobs"]);
+    cli.error(&[&flags[0], &flags[1], "queue", "send", "jobs", "1"]);
+    assert_eq!(requests.each_ref().map(|count| count.load(SeqCst)), [2, 1]);
+}
