@@ -123,7 +123,7 @@ async fn connection_over_address_limit_is_reported_as_429() {
 async fn aborted_upload_with_compatible_error_format_is_reported_as_499() {
     let mut fixture = Fixture::start(Limits::default()).await;
     drop(fixture.send("POST /echo HTTP/1.1\r\nx-teapot: 1\r\ncontent-length: 9\r\n\r\npart").await);
-    assert!(fixture.check(499, Some(Code::Cancelled)).await.failed);
+    assert!(!fixture.check(499, Some(Code::Cancelled)).await.failed);
 }
 
 #[tokio::test]

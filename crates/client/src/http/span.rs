@@ -1,8 +1,11 @@
 //! The span of one attempt, and trace context propagation.
 
+use api::problem::Code;
 use http::HeaderMap;
 use http::header::CONTENT_TYPE;
-use telemetry::trace::{ActiveSpan, current, inject, inject_untraced, records_keys, redact_path};
+use telemetry::trace::{
+    ActiveSpan, PROBLEM_CODE, current, inject, inject_untraced, records_keys, redact_path,
+};
 use url::{Position, Url};
 
 use super::attempt::AttemptResponse;
@@ -36,7 +39,13 @@ pub(super) fn finish(
             if let Some(status) = error.status {
                 span.set("http.response.status_code", status.as_u16());
             }
-            span.fail_with_problem(&error.code, status_message(error, endpoint));
+            // These are regular results of a read, a compare-and-set and a wait for a lock.
+            match error.known_code() {
+                Some(Code::KeyNotFound | Code::PreconditionFailed | Code::Held) => {
+                    span.set(PROBLEM_CODE, &*error.code);
+                }
+                _ => span.fail_with_problem(&error.code, status_message(error, endpoint)),
+            }
         }
     }
 }

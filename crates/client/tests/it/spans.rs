@@ -36,7 +36,11 @@ async fn url_attribute_omits_key_and_query_values() {
 async fn failed_span_has_problem_code_and_only_server_error_detail() {
     for (response, code, message) in [
         (problem(507, "disk-full"), "disk-full", "because"),
-        (problem(404, "key-not-found"), "key-not-found", "the server responded with 404 Not Found"),
+        (
+            problem(404, "lease-not-found"),
+            "lease-not-found",
+            "the server responded with 404 Not Found",
+        ),
         (
             respond_with(502, "", "secret"),
             "bad-gateway",
@@ -47,6 +51,15 @@ async fn failed_span_has_problem_code_and_only_server_error_detail() {
         let span = client_span(client(&[&peer]).call(Method::POST, "/x").send()).await;
         assert_eq!(span.attributes["quartet.problem.code"], code);
         assert_eq!(span.attributes["otel.status_description"], format!("{code}: {message}"));
+    }
+}
+
+#[tokio::test]
+async fn missing_key_false_condition_and_held_lock_do_not_fail_span() {
+    for (status, code) in [(404, "key-not-found"), (412, "precondition-failed"), (409, "held")] {
+        let peer = ScriptedServer::start([problem(status, code)]).await;
+        let span = client_span(client(&[&peer]).call(Method::POST, "/x").send()).await;
+        assert_eq!((span.failed, &*span.attributes["quartet.problem.code"]), (false, code));
     }
 }
 

@@ -57,7 +57,8 @@ impl Measurement {
         }
         if let Some(mut span) = self.span.take() {
             span.set("http.response.status_code", CANCELLED_STATUS);
-            span.fail_with_problem(CANCELLED_CODE, "the connection closed before the response");
+            // Not a failure of the server: a consumer that stops closes its idle long polls.
+            span.set(trace::PROBLEM_CODE, CANCELLED_CODE);
         }
     }
 }

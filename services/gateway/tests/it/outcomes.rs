@@ -140,7 +140,7 @@ async fn disconnect_before_response_is_reported_as_499() {
         drop(fixture.hold(request).await);
         let (line, span) = fixture.check(index, 499, Some("cancelled")).await;
         assert_eq!(line["route"], "shop");
-        assert_eq!((span.failed, &*span.attributes["error.type"]), (true, "cancelled"));
+        assert_eq!((span.failed, &*span.attributes["quartet.problem.code"]), (false, "cancelled"));
     }
 }
 
