@@ -4,7 +4,8 @@ use std::borrow::Cow;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Path segments after which the rest of a path is a key, or the name of a lock or an election.
-const KEY_MARKERS: [&str; 3] = ["/v1/kv/", "/v1/locks/", "/v1/elections/"];
+const KEY_MARKERS: [&str; 5] =
+    ["/v1/kv/", "/v1/increment/", "/v1/ttl/", "/v1/locks/", "/v1/elections/"];
 
 static RECORDS_KEYS: AtomicBool = AtomicBool::new(false);
 
