@@ -29,6 +29,9 @@
 //!
 //! - [`broker`], [`coordinator`], [`gateway`], [`replica`]: typed clients of the native APIs. They
 //!   work directly and through the gateway's prefix (`http://host:8080/broker`).
+//! - [`app`]: clients from the environment, tracing and a shutdown signal for an application. Its
+//!   building blocks are [`broker::Consumer`], [`broker::Producer`], [`coordinator::Contender`],
+//!   [`coordinator::Registration`] and [`coordinator::PrefixWatch`].
 //! - [`request`]: the same operations as prepared requests, with more options.
 //! - [`etcd`]: the etcd v3 JSON client and service discovery, for the coordinator or a real etcd.
 //! - [`http`]: the client under all of these, with a concurrency limit, retries, load balancing and
@@ -37,7 +40,8 @@
 //! - [`peer`]: raw HTTP/1.1 connections between the nodes of a cluster.
 //! - [`descriptors`]: the file descriptor budget of a service's connections.
 //! - Private: `transport` (connection pools), `tls`, `any_certificate`, `ssrf` (address filter),
-//!   `span` (tracing), `error` and `compat` (deprecated names).
+//!   `span` (tracing), `outage` (retry loops), `scan` (paging), `update` (read-modify-write),
+//!   `error` and `compat` (deprecated names).
 //!
 //! # Contract
 //!
@@ -57,10 +61,13 @@
 mod any_certificate;
 mod compat;
 mod error;
+mod outage;
+mod scan;
 mod span;
 mod ssrf;
 mod tls;
 mod transport;
+mod update;
 
 pub mod descriptors;
 pub mod http;
@@ -69,6 +76,7 @@ pub mod webhook;
 
 pub mod etcd;
 
+pub mod app;
 pub mod broker;
 pub mod coordinator;
 pub mod gateway;
@@ -89,3 +97,9 @@ pub fn idempotency_key() -> String {
 
 /// Re-exported because clients are created from URLs.
 pub use url::Url;
+
+/// Re-exported because their types appear in this crate's signatures.
+pub use {api, bytes::Bytes, telemetry, tokio_util::sync::CancellationToken};
+
+/// The error of a handler or a job. `?` converts any error to it.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;

@@ -122,6 +122,11 @@ pub(crate) fn find_cause<E: Error + 'static>(error: &reqwest::Error) -> Option<&
     causes(error).find_map(|cause| cause.downcast_ref())
 }
 
+/// Returns true if the server's certificate was rejected, which no retry changes.
+pub(crate) fn is_certificate_error(error: &(dyn Error + 'static)) -> bool {
+    causes(error).any(|it| matches!(it.downcast_ref(), Some(rustls::Error::InvalidCertificate(_))))
+}
+
 /// Returns the message of the innermost cause, such as `Connection refused`.
 pub(crate) fn root_cause(error: &reqwest::Error) -> String {
     causes(error).last().map(ToString::to_string).unwrap_or_default()

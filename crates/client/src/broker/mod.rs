@@ -4,6 +4,8 @@
 //! key, it is never retried once it may have arrived. Acks are always retried: an ack ID names one
 //! delivery, so a second ack changes nothing and returns `unknown`.
 
+mod consumer;
+mod producer;
 mod queues;
 mod requests;
 mod settle;
@@ -19,6 +21,8 @@ use crate::Error;
 use crate::http::Client;
 use crate::request::{Request, RequestFactory};
 
+pub use consumer::{Consumer, Message};
+pub use producer::{MessagePosition, Producer};
 pub use queues::SendOptions;
 pub use requests::BrokerRequests;
 pub use settle::Source;

@@ -6,6 +6,7 @@ use http::header::ETAG;
 
 use super::Coordinator;
 use crate::Error;
+use crate::outage::{RETRY_LIMIT, retry};
 use crate::request::{KeyRead, KeyWrite, Request};
 
 /// The precondition of a write.
@@ -126,6 +127,18 @@ impl Coordinator {
     /// Returns `compacted` if the requested revision has been compacted.
     pub async fn list(&self, prefix: &[u8], options: &ListOptions) -> Result<KeyPage, Error> {
         self.requests().list(prefix, options).fetch().await
+    }
+
+    /// Lists a page despite an outage. Also returns the options of the next page, if there is one.
+    pub(crate) async fn list_page(
+        &self,
+        prefix: &[u8],
+        options: ListOptions,
+    ) -> Result<(KeyPage, Option<ListOptions>), Error> {
+        let mut page = retry(RETRY_LIMIT, || self.list(prefix, &options)).await?;
+        let revision = Some(page.revision);
+        let next = page.next.take().map(|it| ListOptions { start: Some(it), revision, ..options });
+        Ok((page, next))
     }
 
     /// Runs a transaction. It is never retried once it may have been applied.

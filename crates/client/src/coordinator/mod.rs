@@ -3,9 +3,14 @@
 //! Quartet's own services use [`crate::etcd`] instead, so that a real etcd can replace the
 //! coordinator.
 
+mod contender;
 mod kv;
 mod leases;
+mod lock_guard;
 mod locks;
+mod prefix_watch;
+mod registration;
+mod renewal;
 mod requests;
 mod watch;
 
@@ -19,7 +24,11 @@ use crate::Error;
 use crate::http::{Client, Events, Path, Query};
 use crate::request::RequestFactory;
 
+pub use contender::Contender;
 pub use kv::{Condition, GetOptions, ListOptions, Value};
+pub use lock_guard::LockGuard;
+pub use prefix_watch::{Change, PrefixWatch, SnapshotCause};
+pub use registration::{Registration, RegistrationGuard};
 pub use requests::CoordinatorRequests;
 pub use watch::{Watch, WatchItem};
 

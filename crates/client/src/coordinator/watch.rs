@@ -1,12 +1,13 @@
 //! Watches: streams of key changes, optionally starting at a past revision.
 
 use api::coordinator::{BookmarkEvent, CompactedEvent, WATCH, WatchEvent};
+use api::headers;
 use api::problem::Code;
 use http::Method;
 use serde::de::DeserializeOwned;
 
 use super::Coordinator;
-use crate::http::{Event, Events, Query};
+use crate::http::{Call, Event, Events, Query};
 use crate::{Error, Outcome};
 
 /// One item of a watch stream.
@@ -22,22 +23,45 @@ pub enum WatchItem {
 
 /// A watch that resumes after its last revision when the connection breaks.
 #[derive(Debug)]
-pub struct Watch(Events);
+pub struct Watch {
+    events: Events,
+    progress: Option<RevisionProgress>,
+}
+
+/// The delivered part of the latest revision. After a disconnect within a revision, the coordinator
+/// sends all of it again.
+#[derive(Debug)]
+struct RevisionProgress {
+    /// Marks the start of a replay, because a key changes at most once per revision.
+    first: WatchEvent,
+    delivered: u64,
+    /// Events received since the revision last started.
+    received: u64,
+}
 
 impl Watch {
+    async fn open(call: Call) -> Result<Self, Error> {
+        Ok(Self { events: Events::open(call).await?.failing_over(), progress: None })
+    }
+
     /// Waits for the next item, and reconnects if necessary.
     ///
     /// # Errors
     ///
-    /// Returns `compacted` if the watch has fallen behind compaction: read the keys again, then
-    /// watch from the revision of that read. Returns `no-leader` or a connection error if the node
+    /// Returns `compacted` if the watch has fallen behind compaction or a restore has undone its
+    /// position; [`Coordinator::follow`] handles that. Returns `no-leader` or a connection error if the node
     /// has lost the quorum and no endpoint can resume the watch; the next call tries again.
     pub async fn next(&mut self) -> Result<WatchItem, Error> {
         loop {
-            let event = self.0.next().await?;
+            let event = self.events.next().await?;
             match &*event.event {
-                "put" => return Ok(WatchItem::Put(parse_event(&event)?)),
-                "delete" => return Ok(WatchItem::Delete(parse_event(&event)?)),
+                name @ ("put" | "delete") => {
+                    let change = parse_event(&event)?;
+                    if self.is_new(&change) {
+                        let item = if name == "put" { WatchItem::Put } else { WatchItem::Delete };
+                        return Ok(item(change));
+                    }
+                }
                 "bookmark" => {
                     let BookmarkEvent { revision } = parse_event(&event)?;
                     return Ok(WatchItem::Bookmark { revision });
@@ -51,7 +75,25 @@ impl Watch {
 
     /// Returns the underlying SSE stream, for example to read its last event ID.
     pub const fn events(&mut self) -> &mut Events {
-        &mut self.0
+        &mut self.events
+    }
+
+    /// Records a change, and returns false if it has already been delivered.
+    fn is_new(&mut self, change: &WatchEvent) -> bool {
+        match &mut self.progress {
+            Some(progress) if progress.first.revision == change.revision => {
+                progress.received =
+                    if progress.first == *change { 1 } else { progress.received + 1 };
+                let is_new = progress.received > progress.delivered;
+                progress.delivered += u64::from(is_new);
+                is_new
+            }
+            progress => {
+                *progress =
+                    Some(RevisionProgress { first: change.clone(), delivered: 1, received: 1 });
+                true
+            }
+        }
     }
 }
 
@@ -96,9 +138,19 @@ impl Coordinator {
         self.open_watch(Query::new().bytes("prefix", prefix), from_revision).await
     }
 
+    /// Watches the changes after a revision that the caller has seen. Unlike `from_revision`, which
+    /// may be in the future, this fails with `compacted` if a restore has undone the revision.
+    pub(super) async fn watch_prefix_after(
+        &self,
+        prefix: &[u8],
+        seen: u64,
+    ) -> Result<Watch, Error> {
+        let call = self.http.call(Method::GET, WATCH).query(Query::new().bytes("prefix", prefix));
+        Watch::open(call.header(headers::LAST_EVENT_ID, &seen.to_string())).await
+    }
+
     async fn open_watch(&self, query: Query, from_revision: Option<u64>) -> Result<Watch, Error> {
         let query = query.maybe("from_revision", from_revision);
-        let events = Events::open(self.http.call(Method::GET, WATCH).query(query)).await?;
-        Ok(Watch(events.failing_over()))
+        Watch::open(self.http.call(Method::GET, WATCH).query(query)).await
     }
 }

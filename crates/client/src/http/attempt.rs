@@ -25,7 +25,7 @@ use super::failure::{AttemptError, Feedback};
 use super::path::request_url;
 use super::{Call, span};
 use crate::Outcome;
-use crate::transport::error_type;
+use crate::transport::{error_type, is_certificate_error};
 
 /// The part of the response that an attempt reads.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -165,7 +165,11 @@ impl ActiveCall {
                 if !error.is_builder() {
                     measurement.failed(error_type(&error));
                 }
-                return Err(AttemptError::transport(base, error));
+                let has_tried_all =
+                    retries as usize + 1 >= shared.endpoints.snapshot().iter().count();
+                let is_final = has_tried_all && is_certificate_error(&error);
+                let error = AttemptError::transport(base, error);
+                return Err(if is_final { error.without_retry() } else { error });
             }
             Err(_) => {
                 measurement.failed("timeout");

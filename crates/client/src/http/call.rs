@@ -147,6 +147,11 @@ impl Call {
         self
     }
 
+    /// Returns true if executing the request twice has the same effect as executing it once.
+    pub(crate) fn is_idempotent(&self) -> bool {
+        self.repeat.unwrap_or_else(|| Repeat::of(&self.method, &self.headers)) == Repeat::Safe
+    }
+
     /// Sends the request and reads the whole response.
     ///
     /// # Errors

@@ -54,6 +54,10 @@ impl AttemptError {
         Self::new(error, Failure::Final, None)
     }
 
+    pub(super) fn without_retry(self) -> Self {
+        Self { failure: Failure::Final, ..self }
+    }
+
     pub(super) fn deadline_expired() -> Self {
         let detail = "the deadline expired before the request was sent";
         Self::not_retryable(Error::local(Code::DeadlineExceeded, Outcome::NotDone, detail))

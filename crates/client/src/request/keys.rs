@@ -73,7 +73,7 @@ impl<T: KeyWrite> Request<T> {
         self.parameter("ack", level)
     }
 
-    /// Deletes the key after this many seconds (replica only).
+    /// Deletes the key after this many seconds.
     pub fn ttl_seconds(self, seconds: Option<u64>) -> Self {
         self.parameter("ttl_seconds", seconds)
     }

@@ -27,8 +27,9 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::Error;
 use crate::http::{Call, Events, Query, Reply, Streaming};
+use crate::outage::{is_outage, retry_if};
+use crate::{Error, Outcome};
 
 pub(crate) use factory::RequestFactory;
 pub use keys::{KeyRead, KeyWrite};
@@ -77,6 +78,20 @@ impl<T> Request<T> {
     pub async fn send(self) -> Result<Response<T>, Error> {
         let reply = self.into_call()?.send().await?;
         Ok(Response { reply, body: PhantomData })
+    }
+
+    /// Like [`Request::send`], but outlasts an outage: it retries for `limit` after the first
+    /// failure. A request that is not idempotent is retried only while it certainly had no effect.
+    ///
+    /// # Errors
+    ///
+    /// Returns the first permanent error, or the last one at the limit.
+    pub async fn send_with_retry(&self, limit: Duration) -> Result<Response<T>, Error> {
+        let is_idempotent = self.call.as_ref().is_ok_and(Call::is_idempotent);
+        let is_retryable = |error: &Error| {
+            is_outage(error) && (is_idempotent || error.outcome == Outcome::NotDone)
+        };
+        retry_if(limit, is_retryable, || self.clone().send()).await
     }
 
     pub(crate) async fn fetch(self) -> Result<T, Error>

@@ -14,6 +14,8 @@ mod etcd;
 #[cfg(test)]
 mod live;
 #[cfg(test)]
+mod outage;
+#[cfg(test)]
 mod outcome;
 #[cfg(test)]
 mod requests;

@@ -1,9 +1,13 @@
 //! The typed clients against the real services.
 
 mod broker;
+mod consumer;
 mod coordinator;
 mod gateway;
+mod guards;
+mod producer;
 mod replica;
+mod stores;
 
 async fn with_timeout<T>(description: &str, future: impl Future<Output = T>) -> T {
     let done = tokio::time::timeout(testkit::TIMEOUT, future).await;

@@ -1,0 +1,185 @@
+//! The loop of one handler slot: pull, run the handler while extending the deadline, and settle.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use api::broker::{
+    AckOutcome, Delivery, ExtendRequest, MAX_REASON_BYTES, NackRequest, PullRequest, Settled,
+};
+use api::headers;
+use futures_util::future::BoxFuture;
+use resilience::retry::Backoff;
+use telemetry::trace::{ActiveSpan, InSpan as _, Span, WithContext as _};
+use tokio::sync::Semaphore;
+use tokio::task::JoinError;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
+
+use super::message::Message;
+use super::origin::Origin;
+use crate::outage::{RETRY_LIMIT, is_outage, retry_if};
+use crate::request::Request;
+use crate::{BoxError, Error};
+
+/// Duration of a long poll. A shutdown waits for it, because the response of a cancelled pull can
+/// already carry messages, which would stay leased and count as a failed delivery.
+const WAIT_SECONDS: f64 = 2.0;
+/// Keeps a message that always fails from being redelivered in a tight loop.
+const NACK_BACKOFF: Backoff =
+    Backoff { base: Duration::from_millis(100), cap: Duration::from_secs(10) };
+
+pub(super) type Handler =
+    Box<dyn FnMut(Vec<Message>) -> BoxFuture<'static, Result<(), BoxError>> + Send>;
+
+/// The state that the workers of a consumer share.
+pub(super) struct Workers {
+    pub(super) origin: Arc<Origin>,
+    pub(super) ack_deadline: Duration,
+    pub(super) batch_size: u32,
+    /// The source is known to redeliver a nacked message immediately.
+    pub(super) has_no_backoff: bool,
+    pub(super) pulls: Semaphore,
+    pub(super) stop: CancellationToken,
+}
+
+impl Workers {
+    /// Runs one worker. If it fails, the others stop too.
+    pub(super) async fn run(&self, mut handler: Handler) -> Result<(), Error> {
+        let _stop_others = self.stop.clone().drop_guard();
+        while !self.stop.is_cancelled() {
+            let deliveries = self.pull().untraced().await?;
+            if deliveries.is_empty() {
+                continue;
+            }
+            let ack_ids = deliveries.iter().map(|delivery| delivery.ack_id.clone()).collect();
+            if self.stop.is_cancelled() {
+                let body = NackRequest { ack_ids, failed: Some(false), ..NackRequest::default() };
+                let release = self.origin.requests.nack(self.origin.source(), &body);
+                return settle(release).untraced().await;
+            }
+            self.process(deliveries, ack_ids, &mut handler).await?;
+        }
+        Ok(())
+    }
+
+    async fn pull(&self) -> Result<Vec<Delivery>, Error> {
+        let _permit = self.pulls.acquire().await;
+        if self.stop.is_cancelled() {
+            return Ok(Vec::new());
+        }
+        let body = PullRequest {
+            max: Some(self.batch_size),
+            wait_seconds: Some(WAIT_SECONDS),
+            ack_deadline_seconds: Some(self.ack_deadline.as_secs_f64()),
+            ack_ids: Vec::new(),
+        };
+        let pull = self.origin.requests.pull(self.origin.source(), &body);
+        // The messages of a lost response are redelivered after their deadline.
+        let is_retryable = |error: &Error| is_outage(error) && !self.stop.is_cancelled();
+        match retry_if(Duration::MAX, is_retryable, || pull.clone().fetch()).await {
+            Ok(pulled) => Ok(pulled.messages),
+            Err(error) if is_outage(&error) => Ok(Vec::new()),
+            Err(error) => Err(error),
+        }
+    }
+
+    #[expect(clippy::disallowed_methods, reason = "the worker awaits the task or aborts it")]
+    async fn process(
+        &self,
+        deliveries: Vec<Delivery>,
+        ack_ids: Vec<String>,
+        handler: &mut Handler,
+    ) -> Result<(), Error> {
+        let (requests, source) = (&self.origin.requests, self.origin.source());
+        let attempt = deliveries.iter().map(|delivery| delivery.delivery).max().unwrap_or(1);
+        let message = |delivery| Message { delivery, origin: Arc::clone(&self.origin) };
+        let messages: Vec<Message> = deliveries.into_iter().map(message).collect();
+        let mut span = self.span(&messages);
+        let mut task = AbortOnDropHandle::new(tokio::spawn(handler(messages).in_span(&span)));
+        let result = tokio::select! {
+            result = &mut task => result,
+            () = self.extend(ack_ids.clone()).untraced() => task.await,
+        };
+        let mut reason = match result {
+            Ok(Ok(())) => return settle(requests.ack(source, ack_ids)).in_span(&span).await,
+            Ok(Err(error)) => error.to_string(),
+            Err(error) => panic_message(error),
+        };
+        // The reason can quote the payload, so it stays out of the span.
+        span.fail_with("handler_failed", "the handler failed");
+        let destination = &self.origin.destination;
+        tracing::warn!(%destination, attempt, %reason, "handler failed; nacking the message");
+        reason.truncate(reason.floor_char_boundary(MAX_REASON_BYTES));
+        let delay = NACK_BACKOFF.ceiling(attempt.saturating_sub(1));
+        let delay_ms = u64::try_from(delay.as_millis()).ok().filter(|_| self.has_no_backoff);
+        let body = NackRequest { ack_ids, delay_ms, failed: None, reason: Some(reason) };
+        settle(requests.nack(source, &body)).in_span(&span).await
+    }
+
+    /// Extends deliveries 3 times per deadline. Returns when none is left to extend.
+    async fn extend(&self, mut ack_ids: Vec<String>) {
+        let interval = self.ack_deadline / 3;
+        while !ack_ids.is_empty() {
+            sleep(interval).await;
+            let ack_deadline_seconds = Some(self.ack_deadline.as_secs_f64());
+            let body = ExtendRequest { ack_ids, ack_deadline_seconds };
+            let extend = self.origin.requests.extend(self.origin.source(), &body);
+            let extend = extend.timeout(interval.max(Duration::from_secs(1)));
+            let response = extend.send_with_retry(Duration::MAX).await;
+            let results = match response.and_then(|response| response.parse()) {
+                Ok(settled) => settled.results.into_iter(),
+                Err(error) => return tracing::warn!(%error, "cannot extend the ack deadline"),
+            };
+            ack_ids =
+                results.filter(|it| it.result == AckOutcome::Ok).map(|it| it.ack_id).collect();
+        }
+    }
+
+    /// Starts the `process` span of the OpenTelemetry messaging conventions.
+    fn span(&self, messages: &[Message]) -> ActiveSpan {
+        let mut span = Span::consumer("process");
+        let attribute = |name| Some(messages.first()?.attributes.get(name)?.as_str());
+        if let Some(parent) = attribute(headers::TRACEPARENT) {
+            span = span.remote_parent(parent, attribute(headers::TRACESTATE));
+        }
+        span = span
+            .subject(&self.origin.destination)
+            .attr("messaging.system", "quartet")
+            .attr("messaging.operation.name", "process")
+            .attr("messaging.operation.type", "process")
+            .attr("messaging.destination.name", self.origin.destination.as_str());
+        if let Some(name) = &self.origin.subscription {
+            span = span.attr("messaging.destination.subscription.name", name.as_str());
+        }
+        span = match messages {
+            [message] => span.attr("messaging.message.id", message.id.as_str()),
+            _ => span.attr("messaging.batch.message_count", messages.len()),
+        };
+        messages.iter().skip(1).filter_map(Message::trace_context).fold(span, Span::link).start()
+    }
+}
+
+/// Sends an ack or a nack. If an outage outlasts the retries, the deadline redelivers the messages.
+async fn settle(request: Request<Settled>) -> Result<(), Error> {
+    match request.send_with_retry(RETRY_LIMIT).await {
+        Ok(response) => {
+            if response.parse()?.results.iter().any(|it| it.result == AckOutcome::Late) {
+                tracing::warn!("a delivery expired before it was settled; it is redelivered");
+            }
+        }
+        Err(error) if is_outage(&error) => {
+            tracing::warn!(%error, "cannot settle a delivery; it may be redelivered");
+        }
+        Err(error) => return Err(error),
+    }
+    Ok(())
+}
+
+fn panic_message(error: JoinError) -> String {
+    let panic = error.try_into_panic().ok();
+    let text = panic.as_deref().and_then(|panic| {
+        panic.downcast_ref::<String>().map(String::as_str).or(panic.downcast_ref::<&str>().copied())
+    });
+    format!("the handler panicked: {}", text.unwrap_or("no message"))
+}
