@@ -3,7 +3,7 @@
 use anyhow::{Context as _, bail};
 use api::replica::Written;
 use clap::Subcommand;
-use client::coordinator::{ListOptions, Watch};
+use client::coordinator::{ListOptions, Watch, WatchItem};
 use client::http::Reply;
 use client::request::{KeyRead, KeyWrite, Request};
 use serde_json::{Value, json};
@@ -98,8 +98,8 @@ struct PutArgs {
     if_match: Option<String>,
     #[command(flatten)]
     write_options: WriteOptions,
-    /// Delete the key after this many seconds (replica only).
-    #[arg(long, value_name = "SECONDS")]
+    /// Delete the key after this many seconds.
+    #[arg(long, value_name = "SECONDS", conflicts_with = "lease")]
     ttl_seconds: Option<u64>,
     /// Attach the key to this lease (coordinator only).
     #[arg(long, value_name = "ID")]
@@ -128,7 +128,7 @@ struct ListArgs {
 #[derive(Debug, clap::Args)]
 struct ReadOptions {
     /// Read consistency. Coordinator: linearizable (default) or serializable. Replica: eventual
-    /// (default), bounded, session or strong.
+    /// (default), bounded, session or strong. Strong and linearizable are synonyms.
     #[arg(long, value_name = "LEVEL")]
     consistency: Option<String>,
     /// Maximum replication lag of the node that serves the read, in milliseconds (replica only).
@@ -256,23 +256,22 @@ async fn put(session: &Session, store: Store, args: &PutArgs) -> anyhow::Result<
 
 /// Prints a line for each change; with `--output json`, the coordinator's own event.
 async fn watch(session: &Session, mut watch: Watch, max: u64) -> anyhow::Result<()> {
-    let events = watch.events();
     let mut printed = 0;
     while printed < max {
-        let event = events.next().await.context("the watch failed")?;
-        if !matches!(&*event.event, "put" | "delete") {
-            continue;
-        }
+        let (kind, change) = match watch.next().await.context("the watch failed")? {
+            WatchItem::Put(change) => ("put", change),
+            WatchItem::Delete(change) => ("delete", change),
+            WatchItem::Bookmark { .. } => continue,
+        };
         printed += 1;
         if session.output == Output::Json {
-            say!("{}", event.data);
+            say!("{}", serde_json::to_string(&change)?);
             continue;
         }
-        let change: Value = serde_json::from_str(&event.data)?;
+        let change = serde_json::to_value(change)?;
         let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-        let value = if event.event == "put" { text(&change["value"]) } else { String::new() };
-        let line =
-            format!("{}  {}  {}  {value}", change["revision"], event.event, text(&change["key"]));
+        let value = if kind == "put" { text(&change["value"]) } else { String::new() };
+        let line = format!("{}  {kind}  {}  {value}", change["revision"], text(&change["key"]));
         output::event(line.trim_end());
     }
     Ok(())
@@ -293,9 +292,10 @@ pub(super) async fn write_replica(
     Ok(())
 }
 
-const METADATA_HEADERS: [&str; 8] = [
+const METADATA_HEADERS: [&str; 9] = [
     "etag",
     "content-type",
+    "x-ttl-seconds",
     "x-session",
     "x-lag-ms",
     "x-committed",

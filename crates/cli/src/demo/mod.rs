@@ -20,7 +20,6 @@ mod ledger;
 mod outage;
 mod publish;
 mod report;
-mod retry;
 mod verify;
 mod workers;
 
@@ -32,7 +31,8 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow, bail};
 use api::broker::{QueueSpec, SubscriptionSpec, TopicSpec};
-use client::broker::{Broker, BrokerRequests};
+use client::app::Clients;
+use client::broker::{Broker, Producer};
 use client::replica::Replica;
 use futures_util::FutureExt;
 use indicatif::{ProgressBar, ProgressStyle};
@@ -45,7 +45,6 @@ use crate::cluster::plan::OtlpArgs;
 use crate::cluster::{Cluster, Node, Service, cleanup, down, up};
 use crate::http::Http;
 use crate::output::{count, note};
-use retry::send_with_retry;
 
 const TOPIC: &str = "flights";
 const SUBSCRIPTION: &str = "totals";
@@ -53,6 +52,8 @@ const QUEUE: &str = "late-departures";
 const PARTITIONS: u32 = 4;
 /// Short, so that messages in flight during the crash are redelivered soon.
 const ACK_DEADLINE_SECONDS: f64 = 5.0;
+/// Longer than a broker restart. A longer outage fails the demo.
+const RETRY_LIMIT: Duration = Duration::from_secs(45);
 /// After the last publish, the demo fails if the backlog does not shrink for this long.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -89,9 +90,9 @@ pub(crate) struct DemoArgs {
 pub(crate) struct Demo {
     http: Http,
     cluster: Cluster,
-    /// The broker, through the gateway.
-    broker: BrokerRequests,
-    ledger: ledger::Ledger,
+    broker: Broker,
+    producer: Producer,
+    replica: Replica,
     published: AtomicU64,
     redelivered: AtomicU64,
     progress: ProgressBar,
@@ -172,15 +173,14 @@ async fn replay(
     for (_, mut child) in children {
         reaper.spawn(async move { child.wait().await });
     }
-    let http = Http::default();
-    let gateway = cluster.url(GATEWAY);
-    let broker = Broker::new(http.client(&format!("{gateway}/broker"))?);
-    let replica = Replica::new(http.client(&format!("{gateway}/replica"))?);
+    let Clients { broker, replica, .. } =
+        Clients::from_variables(|name| (name == "QUARTET_ENDPOINT").then(|| cluster.url(GATEWAY)))?;
     let demo = Arc::new(Demo {
-        ledger: ledger::Ledger::new(replica.requests()),
-        http,
+        http: Http::default(),
         cluster: cluster.clone(),
-        broker: broker.requests(),
+        producer: broker.producer(),
+        broker,
+        replica,
         published: AtomicU64::new(0),
         redelivered: AtomicU64::new(0),
         progress: progress_bar(total),
@@ -233,20 +233,25 @@ async fn prepare(demo: &Demo) -> anyhow::Result<()> {
         max_deliveries,
         ..QueueSpec::default()
     };
-    send_with_retry(&demo.broker.topic(TOPIC).put(&topic)).await?;
-    send_with_retry(&demo.broker.subscription(TOPIC, SUBSCRIPTION).put(&subscription)).await?;
-    send_with_retry(&demo.broker.queue(QUEUE).put(&queue)).await?;
+    let broker = demo.broker.requests();
+    broker.topic(TOPIC).put(&topic).send_with_retry(RETRY_LIMIT).await?;
+    broker
+        .subscription(TOPIC, SUBSCRIPTION)
+        .put(&subscription)
+        .send_with_retry(RETRY_LIMIT)
+        .await?;
+    broker.queue(QUEUE).put(&queue).send_with_retry(RETRY_LIMIT).await?;
     Ok(())
 }
 
 /// Waits until the subscription and the queue are empty.
 async fn drain(demo: &Demo) -> anyhow::Result<()> {
-    let subscription = demo.broker.subscription(TOPIC, SUBSCRIPTION).get();
-    let queue = demo.broker.queue(QUEUE).get();
+    let subscription = demo.broker.requests().subscription(TOPIC, SUBSCRIPTION).get();
+    let queue = demo.broker.requests().queue(QUEUE).get();
     let (mut smallest, mut deadline) = (u64::MAX, Instant::now());
     loop {
-        let view = send_with_retry(&subscription).await?.parse()?;
-        let jobs = send_with_retry(&queue).await?.parse()?;
+        let view = subscription.send_with_retry(RETRY_LIMIT).await?.parse()?;
+        let jobs = queue.send_with_retry(RETRY_LIMIT).await?.parse()?;
         let backlog =
             view.stats.lag + view.stats.in_flight + view.stats.retrying + jobs.stats.messages;
         if backlog == 0 {

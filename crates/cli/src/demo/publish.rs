@@ -11,8 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::Instant;
 
 use super::flights::Flight;
-use super::retry::send_with_retry;
-use super::{Demo, TOPIC};
+use super::{Demo, RETRY_LIMIT, TOPIC};
 
 /// Limits the number of connections if the input has many carriers.
 const MAX_PUBLISHERS: usize = 32;
@@ -56,8 +55,9 @@ async fn publish_in_order(demo: &Demo, flights: Vec<Flight>) -> anyhow::Result<P
         let start = Instant::now();
         // With the idempotency key, a retry after a lost response does not publish the flight twice.
         let payload = Payload::json(&flight)?.idempotency_key(format!("flight-{}", flight.line));
-        let request = demo.broker.publish(TOPIC, Some(&flight.carrier), payload);
-        let response = send_with_retry(&request)
+        let request = demo.broker.requests().publish(TOPIC, Some(&flight.carrier), payload);
+        let response = request
+            .send_with_retry(RETRY_LIMIT)
             .await
             .with_context(|| format!("cannot publish the flight on line {}", flight.line))?;
         published.latencies.push(start.elapsed());

@@ -4,41 +4,38 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use anyhow::Context;
-use api::broker::{Delivery, PullRequest, SendLine};
-use client::broker::Source;
-use serde_json::value::to_raw_value;
+use client::broker::{Message, Payload, SendOptions, Source};
+use futures_util::future::try_join_all;
+use telemetry::trace::{TraceContext, WithContext as _};
 use tokio::task::JoinSet;
 
 use super::flights::{Flight, LATE_MINUTES};
-use super::ledger::Item;
-use super::retry::send_with_retry;
+use super::ledger::{Account, Item};
 use super::{Demo, QUEUE, SUBSCRIPTION, TOPIC, key};
+use crate::output::note;
 
 const SUBSCRIPTION_WORKERS: usize = 3;
 const QUEUE_WORKERS: usize = 2;
-/// Maximum number of messages per pull.
+/// Maximum number of messages per handler call.
 const BATCH_SIZE: u32 = 64;
-/// Long-poll duration of a pull.
-const WAIT_SECONDS: f64 = 1.0;
 
-/// Spawns the workers, which run until `demo.done` is cancelled.
+/// Spawns the consumers, which run until `demo.done` is cancelled.
 pub(crate) fn spawn(demo: &Arc<Demo>) -> JoinSet<anyhow::Result<()>> {
-    let mut workers = JoinSet::new();
-    for _ in 0..SUBSCRIPTION_WORKERS {
-        let demo = Arc::clone(demo);
-        workers.spawn(async move {
-            let source = Source::Subscription { topic: TOPIC, name: SUBSCRIPTION };
-            run(&demo, source, Stage::Flights).await.context("a subscription worker failed")
-        });
+    let subscription = Source::Subscription { topic: TOPIC, name: SUBSCRIPTION };
+    let mut consumers = JoinSet::new();
+    for (source, workers, stage) in [
+        (subscription, SUBSCRIPTION_WORKERS, Stage::Flights),
+        (Source::Queue(QUEUE), QUEUE_WORKERS, Stage::Jobs),
+    ] {
+        let consumer = demo.broker.consumer(source).concurrency(workers);
+        let (demo, done) = (Arc::clone(demo), demo.done.clone());
+        let handler = move |messages: Vec<Message>| async move {
+            let result = process(&demo, &messages, stage).await;
+            Ok(result.inspect_err(|error| note!("warning: {error:#}; retrying"))?)
+        };
+        consumers.spawn(async move { Ok(consumer.run_batches(&done, BATCH_SIZE, handler).await?) });
     }
-    for _ in 0..QUEUE_WORKERS {
-        let demo = Arc::clone(demo);
-        workers.spawn(async move {
-            run(&demo, Source::Queue(QUEUE), Stage::Jobs).await.context("a queue worker failed")
-        });
-    }
-    workers
+    consumers
 }
 
 /// The pipeline stage of a worker: flights from the subscription, or jobs from the queue.
@@ -48,65 +45,36 @@ enum Stage {
     Jobs,
 }
 
-async fn run(demo: &Demo, source: Source<'_>, stage: Stage) -> anyhow::Result<()> {
-    let request = PullRequest {
-        max: Some(BATCH_SIZE),
-        wait_seconds: Some(WAIT_SECONDS),
-        ..PullRequest::default()
-    };
-    let pull = demo.broker.pull(source, &request);
-    while !demo.done.is_cancelled() {
-        // If a response is lost, its messages are redelivered after their ack deadline.
-        let pulled = tokio::select! {
-            pulled = send_with_retry(&pull) => pulled?,
-            () = demo.done.cancelled() => return Ok(()),
-        };
-        let pulled = pulled.parse().context("cannot parse a delivery")?;
-        if pulled.messages.is_empty() {
-            continue;
-        }
-        let redelivered = pulled.messages.iter().filter(|message| message.delivery > 1).count();
-        demo.redelivered.fetch_add(redelivered as u64, Ordering::Relaxed);
-        let batch = parse(&pulled.messages)?;
-        if let Stage::Flights = stage {
-            enqueue(demo, &batch).await?;
-        }
-        count(demo, &batch, stage).await?;
-        let ack_ids = pulled.messages.into_iter().map(|message| message.ack_id).collect();
-        // Late or unknown ack IDs are harmless: those messages are redelivered and deduplicated.
-        send_with_retry(&demo.broker.ack(source, ack_ids)).await?;
-    }
-    Ok(())
-}
-
 /// A flight and the trace of its message.
-type TracedFlight = (Flight, Option<String>);
+type TracedFlight = (Flight, TraceContext);
 
-fn parse(messages: &[Delivery]) -> anyhow::Result<Vec<TracedFlight>> {
-    messages
-        .iter()
-        .map(|message| {
-            let data = message.data.as_deref().context("a message has no data")?;
-            let flight = serde_json::from_str(data.get()).context("a message is not a flight")?;
-            Ok((flight, message.attributes.get("traceparent").cloned()))
-        })
-        .collect()
+async fn process(demo: &Demo, messages: &[Message], stage: Stage) -> anyhow::Result<()> {
+    let redelivered = messages.iter().filter(|message| message.delivery > 1).count();
+    demo.redelivered.fetch_add(redelivered as u64, Ordering::Relaxed);
+    let mut batch: Vec<TracedFlight> = Vec::new();
+    for message in messages {
+        batch.push((message.json()?, message.trace_context().unwrap_or_else(TraceContext::random)));
+    }
+    if let Stage::Flights = stage {
+        let mut jobs = Vec::new();
+        for (flight, trace) in &batch {
+            jobs.push(enqueue(demo, flight).with_context(*trace));
+        }
+        try_join_all(jobs).await?;
+    }
+    count(demo, &batch, stage).await
 }
 
-/// Sends a job for each late departure. The queue deduplicates jobs by flight within its window;
+/// Sends a job if the departure was late. The queue deduplicates jobs by flight within its window;
 /// after that, the ledger still counts each flight once.
-async fn enqueue(demo: &Demo, batch: &[TracedFlight]) -> anyhow::Result<()> {
-    for (flight, trace) in batch {
-        let Some(minutes) = flight.late() else { continue };
-        let job = SendLine {
-            data: Some(to_raw_value(flight)?),
-            priority: Some(priority(minutes)),
-            dedup_id: Some(format!("flight-{}", flight.line)),
-            ..SendLine::default()
-        };
-        let request = demo.broker.send_batch(QUEUE, &[job]).traceparent(trace.as_deref());
-        send_with_retry(&request).await.context("cannot send a job")?;
-    }
+async fn enqueue(demo: &Demo, flight: &Flight) -> anyhow::Result<()> {
+    let Some(minutes) = flight.late() else { return Ok(()) };
+    let options = SendOptions {
+        priority: Some(priority(minutes)),
+        dedup_id: Some(format!("flight-{}", flight.line)),
+        ..SendOptions::default()
+    };
+    demo.producer.send(QUEUE, Payload::json(flight)?, &options).await?;
     Ok(())
 }
 
@@ -120,22 +88,21 @@ async fn count(demo: &Demo, batch: &[TracedFlight], stage: Stage) -> anyhow::Res
         Stage::Flights => "flights",
         Stage::Jobs => "late",
     };
-    let mut by_carrier: BTreeMap<&str, (Vec<Item>, Option<&str>)> = BTreeMap::new();
+    let mut by_carrier: BTreeMap<&str, (Vec<Item>, TraceContext)> = BTreeMap::new();
     for (flight, trace) in batch {
         let adds = match stage {
             Stage::Flights => vec![("flights", 1), ("cancelled", i64::from(flight.cancelled()))],
             Stage::Jobs => vec![("late", 1), ("late_minutes", flight.late().unwrap_or_default())],
         };
-        let (items, latest) = by_carrier.entry(&flight.carrier).or_default();
+        let (items, latest) = by_carrier.entry(&flight.carrier).or_insert((Vec::new(), *trace));
         items.push(Item { number: flight.number, adds });
         // A write that covers several messages can join only one of their traces.
-        *latest = trace.as_deref().or(*latest);
+        *latest = *trace;
     }
     for (carrier, (items, trace)) in by_carrier {
-        demo.ledger
-            .count(&key(kind, carrier), &items, trace)
-            .await
-            .context("cannot update the totals")?;
+        let key = key(kind, carrier);
+        let update = demo.replica.update_json(key.as_bytes(), |it: &mut Account| it.count(&items));
+        update.with_context(trace).await?;
     }
     Ok(())
 }
