@@ -174,7 +174,8 @@ impl Store for TypedReplica<'_> {
             Error::invalid_response("the response has no valid version in its ETag header")
                 .because(error)
         })?;
-        let ttl_seconds = reply.header("x-ttl-seconds").and_then(|ttl| ttl.parse::<u64>().ok());
+        let ttl_seconds =
+            reply.header(api::replica::TTL_HEADER).and_then(|ttl| ttl.parse::<u64>().ok());
         let options = WriteOptions {
             condition: Condition::Version(version),
             ttl_seconds: ttl_seconds.map(|ttl| ttl.max(1)),

@@ -63,6 +63,7 @@ async fn replica_update_is_atomic_and_scan_crosses_pages() {
     assert_eq!(replica.update(b"text", append).await.unwrap(), "ab");
     let response = replica.requests().get(b"text").send().await.unwrap();
     assert_eq!(response.reply().header("content-type"), Some("text/plain"));
+    assert!(response.reply().header(api::replica::TTL_HEADER).is_some());
 
     for chunk in keys().chunks(100) {
         let put = |key: &String| json!({"op": "put", "key": client::http::encode_key(key.as_bytes()), "value": "v"});
