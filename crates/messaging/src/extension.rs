@@ -7,6 +7,8 @@
 //! * a change of a queue's TTL applies to the messages that the queue already holds;
 //! * a subscription counts the messages that it loses unsettled, and accepts redriven dead letters;
 //! * the group writes snapshot version 7.
+//!
+//! Entry version 8 adds [`ExtensionCommand::Purge`].
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -17,7 +19,7 @@ use crate::ids::{MessageId, Millis, Offset, SubscriptionId};
 /// Replaces the variant index, so that no state machine's own command decodes from the entry.
 const TAG: u8 = 126;
 
-/// A command of entry version 7. The order of the variants is part of the log format.
+/// A command of entry version 7 or later. The order of the variants is part of the log format.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum ExtensionCommand {
@@ -28,6 +30,36 @@ pub enum ExtensionCommand {
     /// The reply is [`Published`](crate::partition::PartitionReply::Published). Its `count` is the
     /// number of leading dead letters that the subscription has accepted, now or earlier.
     Redrive(Redrive),
+    /// Removes the oldest messages of a partition. A compacted partition removes a limited number
+    /// per entry, so the leader proposes the command until none is left.
+    ///
+    /// The reply is [`Published`](crate::partition::PartitionReply::Published), with the offset of
+    /// the oldest remaining message and the number of removed messages.
+    Purge(Purge),
+}
+
+/// The first message that a purge keeps. The state machine does not know the sizes and times of
+/// single messages, so the leader reads them from the log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Purge {
+    /// Its offset.
+    pub before: Offset,
+    /// The total size of the removed messages in the [span](crate::partition::Span) of the last one.
+    pub span_bytes: u64,
+    /// Its publish time, or that of the previous message if it was not published yet.
+    pub at_ms: Millis,
+}
+
+impl Purge {
+    /// The entry version that introduced this command.
+    pub const VERSION: u8 = 8;
+
+    /// A purge without sizes and times, which suffices for a compacted partition.
+    #[must_use]
+    pub const fn before(before: Offset) -> Self {
+        Self { before, span_bytes: 0, at_ms: 0 }
+    }
 }
 
 /// Dead letters of one subscription and partition.
@@ -62,7 +94,10 @@ struct Tagged<C> {
 
 impl frame::Command for Tagged<&ExtensionCommand> {
     fn since(&self) -> u8 {
-        ExtensionCommand::VERSION
+        match self.command {
+            ExtensionCommand::Upgrade | ExtensionCommand::Redrive(_) => ExtensionCommand::VERSION,
+            ExtensionCommand::Purge(_) => Purge::VERSION,
+        }
     }
 }
 

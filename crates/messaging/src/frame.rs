@@ -24,7 +24,7 @@ use crate::ids::Millis;
 
 /// The newest version of commands that this code writes and applies. No command has version 5,
 /// which brokers announced for a peer protocol feature.
-pub const VERSION: u8 = 7;
+pub const VERSION: u8 = 8;
 /// The oldest entry version that this release reads.
 pub const OLDEST: u8 = 3;
 /// Length of the version and the stamp.

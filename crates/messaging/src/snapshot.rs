@@ -13,6 +13,8 @@ pub(crate) const WITH_MORE: u8 = VERSION + 1;
 pub(crate) const WITH_GAPS: u8 = 6;
 /// A queue or partition that has applied an [`ExtensionCommand`](crate::extension::ExtensionCommand).
 pub(crate) const EXTENDED: u8 = 7;
+/// A partition whose oldest span is partly purged: the purged prefix, then an [`EXTENDED`] snapshot.
+pub(crate) const PURGED: u8 = 8;
 
 pub(crate) fn encode(version: u8, state: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(state, vec![version]).expect("encoding state into a Vec cannot fail")
@@ -49,7 +51,7 @@ pub enum SnapshotError {
     /// The snapshot version is not supported.
     #[error(
         "unsupported snapshot version {version}: this release reads versions {VERSION} to \
-         {EXTENDED}; run the release that wrote the data directory"
+         {PURGED}; run the release that wrote the data directory"
     )]
     Version {
         /// The version of the snapshot.

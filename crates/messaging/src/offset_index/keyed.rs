@@ -218,6 +218,14 @@ impl Keyed {
         std::iter::from_fn(|| self.take_one(now, retention)).take(MAX_REMOVALS_PER_ENTRY).collect()
     }
 
+    /// Removes a bounded number of the messages below `offset`, oldest first. Returns their offsets.
+    pub(crate) fn take_before(&mut self, offset: Offset) -> Vec<u64> {
+        let below = self.messages.by_offset.range(..offset.0).map(|(offset, _)| *offset);
+        let mut removed: Vec<_> = below.take(MAX_REMOVALS_PER_ENTRY).collect();
+        removed.retain(|offset| self.remove(*offset));
+        removed
+    }
+
     /// Returns the time at which an idle partition needs a trim.
     pub(crate) fn next_due(&self, retention: Retention) -> Option<Millis> {
         if retention.bytes.is_some_and(|max| self.bytes > max) {

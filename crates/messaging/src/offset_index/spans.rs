@@ -4,6 +4,9 @@
 //! need 16,000 spans. A reader finds a message by counting through its span's publishes in the log.
 //! A publish that appended nothing (a duplicate) closes the span, so every publish within a span
 //! counts.
+//!
+//! A purge can end within a span. That span stays whole, so that counting still works, and a reader
+//! must skip its messages below [`Spans::earliest`].
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -59,6 +62,20 @@ pub struct Spans {
     /// The skipped offsets between `earliest` and `next`, ascending. Derived from the spans.
     #[serde(skip)]
     gaps: Vec<Range<u64>>,
+    /// Snapshot version 8 stores it before the state of the partition.
+    #[serde(skip)]
+    pub(crate) purged: Option<PurgedPrefix>,
+}
+
+/// The messages of the oldest span that a purge has removed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct PurgedPrefix {
+    /// The offset of the first remaining message.
+    pub(crate) end: Offset,
+    /// The total size of the removed messages.
+    pub(crate) bytes: u64,
+    /// The publish time of the first remaining message.
+    pub(crate) end_ms: Millis,
 }
 
 /// One publish.
@@ -81,7 +98,8 @@ impl Spans {
     /// Offset of the oldest message.
     #[must_use]
     pub fn earliest(&self) -> Offset {
-        self.spans.front().map_or(self.next, |span| span.first)
+        let first = self.spans.front().map_or(self.next, |span| span.first);
+        self.purged.map_or(first, |prefix| prefix.end)
     }
 
     /// Offset of the next message.
@@ -93,7 +111,7 @@ impl Spans {
     /// Bytes of all messages.
     #[must_use]
     pub fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes - self.purged.map_or(0, |prefix| prefix.bytes)
     }
 
     /// Returns the number of spans.
@@ -157,7 +175,7 @@ impl Spans {
     /// Returns the publish time of the oldest message.
     #[must_use]
     pub fn oldest_ms(&self) -> Option<Millis> {
-        self.spans.front().map(|span| span.first_ms)
+        self.spans.front().map(|span| self.purged.map_or(span.first_ms, |prefix| prefix.end_ms))
     }
 
     /// Returns an upper bound on the publish time of the message at `offset`.
@@ -220,9 +238,25 @@ impl Spans {
 
     /// Replaces each span with the parts of it that `split` returns.
     pub(crate) fn split_each(&mut self, split: impl FnMut(Span) -> Vec<Span>) {
+        let purged = self.purged.take();
         self.spans = self.spans.drain(..).flat_map(split).collect();
         self.bytes = self.spans.iter().map(|span| span.bytes).sum();
         self.skip_to(self.next);
+        if let Some(prefix) = purged {
+            self.purge(prefix);
+        }
+    }
+
+    /// Removes the messages below `prefix.end`, which must not be below [`Self::earliest`].
+    pub(crate) fn purge(&mut self, prefix: PurgedPrefix) {
+        self.trim(|span, _| span.end() <= prefix.end.0);
+        let oldest = self.spans.front().filter(|span| span.first < prefix.end);
+        // A salvage may have shortened the span.
+        self.purged = oldest.map(|span| PurgedPrefix {
+            bytes: prefix.bytes.min(span.bytes),
+            end_ms: prefix.end_ms.max(span.first_ms),
+            ..prefix
+        });
     }
 
     pub(crate) fn gaps(&self) -> &[Range<u64>] {
@@ -238,12 +272,13 @@ impl Spans {
     /// Removes the oldest span while `drop` returns true for it and the total size in bytes.
     pub(crate) fn trim(&mut self, mut drop: impl FnMut(&Span, u64) -> bool) {
         while let Some(span) = self.spans.front()
-            && drop(span, self.bytes)
+            && drop(span, self.bytes())
         {
             self.bytes -= span.bytes;
             let end = span.end();
             self.gaps.retain(|gap| gap.start > end);
             self.spans.pop_front();
+            self.purged = None;
         }
     }
 }

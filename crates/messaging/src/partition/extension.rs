@@ -53,6 +53,7 @@ impl Partition {
             ExtensionCommand::Redrive(redrive) => {
                 extension.redrive(state, &redrive, index, records)
             }
+            ExtensionCommand::Purge(purge) => self.purge(purge),
         }
     }
 }

@@ -8,6 +8,7 @@ mod apply;
 mod export;
 mod extension;
 mod producers;
+mod purge;
 mod salvage;
 mod skip;
 mod snapshot;
@@ -245,6 +246,12 @@ impl Partition {
             Some(keyed) => keyed.from(Offset(0)).next().map(|(_, record)| record.at_ms),
             None => self.state.spans.oldest_ms(),
         }
+    }
+
+    /// Returns true if there is a message at or after `offset`.
+    #[must_use]
+    pub fn has_messages_from(&self, offset: Offset) -> bool {
+        self.published_by(offset).is_some()
     }
 
     /// Returns an upper bound on the publish time of the first message at or after `offset`.

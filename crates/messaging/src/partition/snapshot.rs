@@ -7,7 +7,7 @@ use serde::{Serialize, Serializer};
 use super::{Extension, Partition, State};
 use crate::ids::SubscriptionId;
 use crate::offset_index::keyed::Messages;
-use crate::snapshot::{self, EXTENDED, SnapshotError, VERSION, WITH_GAPS, WITH_MORE};
+use crate::snapshot::{self, EXTENDED, PURGED, SnapshotError, VERSION, WITH_GAPS, WITH_MORE};
 use crate::subscription::SubscriptionExtension;
 
 /// The replicated state of a partition. It serializes with a leading version byte.
@@ -40,8 +40,11 @@ impl Serialize for PartitionSnapshot {
                 let subscriptions = state.subscriptions.iter();
                 let subscriptions: BTreeMap<_, _> =
                     subscriptions.map(|(id, subscription)| (id, &subscription.extension)).collect();
-                (EXTENDED, state, keyed, has_skipped, extension, subscriptions)
-                    .serialize(serializer)
+                let extended = (EXTENDED, state, keyed, has_skipped, extension, subscriptions);
+                match state.spans.purged {
+                    Some(prefix) => (PURGED, prefix, extended).serialize(serializer),
+                    None => extended.serialize(serializer),
+                }
             }
             (None, _) if *has_skipped => (WITH_GAPS, state, keyed).serialize(serializer),
             (None, Some(keyed)) => (WITH_MORE, state, keyed).serialize(serializer),
@@ -52,6 +55,15 @@ impl Serialize for PartitionSnapshot {
 
 impl PartitionSnapshot {
     pub(super) fn decode(bytes: &[u8]) -> Result<Self, SnapshotError> {
+        let Some(bytes) = bytes.strip_prefix(&[PURGED]) else { return Self::decode_state(bytes) };
+        let (prefix, bytes) = postcard::take_from_bytes(bytes)
+            .map_err(|source| SnapshotError::Malformed { source })?;
+        let mut snapshot = Self::decode_state(bytes)?;
+        snapshot.state.spans.purge(prefix);
+        Ok(snapshot)
+    }
+
+    fn decode_state(bytes: &[u8]) -> Result<Self, SnapshotError> {
         let extended: Option<(State, _, _, _, SubscriptionExtensions)> =
             snapshot::decode_version(EXTENDED, bytes)?;
         if let Some((mut state, keyed, has_skipped, extension, mut subscriptions)) = extended {

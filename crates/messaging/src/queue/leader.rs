@@ -136,11 +136,30 @@ impl Queue {
     /// leasing them.
     #[must_use]
     pub fn peek(&self, max: usize) -> Vec<(MessageId, u32, QueuedMessage)> {
-        let describe = |id| {
-            let stored = self.state.table.get(id)?.stored();
-            Some((MessageId(id), self.dispatcher.attempts(id), stored))
+        self.dispatcher.upcoming().take(max).filter_map(|id| self.peek_at(id)).collect()
+    }
+
+    /// Like [`Self::peek`], but continues after the message `last`, which had this `priority`.
+    /// O(messages before it).
+    #[must_use]
+    pub fn peek_after(
+        &self,
+        priority: u8,
+        last: MessageId,
+        max: usize,
+    ) -> Vec<(MessageId, u32, QueuedMessage)> {
+        // Groups change the order, so priorities and ids are compared only if `last` is gone.
+        let skipped = self.dispatcher.upcoming().position(|id| id == last.0).map(|at| at + 1);
+        let upcoming = self.dispatcher.upcoming().skip(skipped.unwrap_or(0));
+        let is_earlier = |(id, _, stored): &(MessageId, u32, QueuedMessage)| {
+            skipped.is_none() && (priority, id.0) < (stored.priority, last.0)
         };
-        self.dispatcher.upcoming().take(max).filter_map(describe).collect()
+        upcoming.filter_map(|id| self.peek_at(id)).skip_while(is_earlier).take(max).collect()
+    }
+
+    fn peek_at(&self, id: u64) -> Option<(MessageId, u32, QueuedMessage)> {
+        let stored = self.state.table.get(id)?.stored();
+        Some((MessageId(id), self.dispatcher.attempts(id), stored))
     }
 
     /// Reserves up to `max` messages for a redrive. `group` selects dead letters by source, like

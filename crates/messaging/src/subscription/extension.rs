@@ -31,7 +31,7 @@ pub struct DropCounters {
     pub retention: u64,
     /// Superseded messages and old tombstones that compaction removed.
     pub compaction: u64,
-    /// Messages that a seek skipped.
+    /// Messages that a seek skipped or a purge removed.
     pub seek: u64,
 }
 

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use consensus::Index;
 use messaging::config::{Retention, SubscriptionConfig};
 use messaging::dispatch::PerGroup;
-use messaging::extension::{DeadLetter, ExtensionCommand, Redrive};
+use messaging::extension::{DeadLetter, ExtensionCommand, Purge, Redrive};
 use messaging::frame::{self, Envelope, RecordSize, Records};
 use messaging::ids::{Epoch, MessageId, Millis, Offset, SubscriptionId};
 use messaging::partition::keyed::SUPERSEDED_MS;
@@ -84,6 +84,16 @@ impl Group {
         let redrive = Redrive { subscription: ID, queue_group: 9, letters: letters.collect() };
         match self.apply(&ExtensionCommand::Redrive(redrive).payload(self.now, &records)) {
             PartitionReply::Published(accepted) => accepted.count,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    /// Purges a partition whose messages are all in one span. Returns the number of removed messages.
+    fn purge(&mut self, before: u64) -> u64 {
+        let mut purge = Purge::before(Offset(before));
+        purge.span_bytes = before * records(1).len() as u64;
+        match self.apply(&ExtensionCommand::Purge(purge).payload(self.now, &Records::default())) {
+            PartitionReply::Published(purged) => purged.count,
             other => panic!("{other:?}"),
         }
     }
@@ -253,4 +263,52 @@ fn export_keeps_message_that_was_redriven_and_dead_lettered_during_backup() {
     assert_eq!(entries.unwrap(), [entry..=entry]);
     group.restore(&snapshot);
     assert_eq!(group.pull(ID), [id]);
+}
+
+#[test]
+fn purge_entry_has_stable_encoding_and_needs_version_8() {
+    let mut purge = Purge::before(Offset(3));
+    (purge.span_bytes, purge.at_ms) = (4, 5);
+    let payload = ExtensionCommand::Purge(purge).payload(2, &Records::default());
+    assert_eq!(payload[..], [8, 2, 0, 0, 0, 0, 0, 0, 0, 126, 2, 3, 4, 5]);
+    assert_eq!(frame::needed(&payload), 8);
+}
+
+#[test]
+fn purge_within_span_survives_snapshot_and_ends_with_retention() {
+    let size = records(1).len() as u64;
+    let mut group = Group::subscribed(&SubscriptionConfig::default());
+    group.publish(10);
+    assert_eq!(group.pull(ID).len(), 10);
+    group.settle(SettleReason::Acked, 1);
+    assert_eq!([group.purge(3), group.purge(4), group.purge(2)], [3, 1, 0]);
+    assert_eq!(group.partition.snapshot()()[0], 8);
+    group.restart();
+    let partition = &group.partition;
+    assert_eq!((partition.earliest(), partition.messages()), (Offset(4), 6));
+    assert_eq!(partition.bytes(), 6 * size);
+    assert_eq!([group.drops(ID).seek, group.drops(OTHER).seek], [3, 4]);
+    assert_eq!(group.pull(OTHER), [4, 5, 6, 7, 8, 9]);
+
+    // The purged messages do not count toward the limit.
+    group.limit_bytes(6 * size);
+    assert_eq!(group.partition.messages(), 6);
+    group.publish(1);
+    assert_eq!((group.partition.earliest(), group.partition.bytes()), (Offset(10), size));
+    assert_eq!((group.drops(OTHER).retention, group.partition.snapshot()()[0]), (6, 7));
+    assert_eq!((group.purge(99), group.partition.earliest()), (1, Offset(11)));
+    assert_eq!(group.partition.retained(), []);
+}
+
+#[test]
+fn purge_of_compacted_partition_removes_limited_number_per_entry() {
+    let mut group = Group::subscribed(&SubscriptionConfig::default());
+    let bodies = records(10_003);
+    let keyed =
+        |(key, size): (u128, &RecordSize)| KeyedRecord { key: Key(key.to_be_bytes()), size: *size };
+    let records = (0..).zip(&bodies.sizes).map(keyed).collect();
+    let publish = PartitionCommand::PublishKeyed { idempotency_key: None, producer: None, records };
+    group.apply(&frame::encode(0, &publish, &bodies));
+    assert_eq!([group.purge(10_002), group.purge(10_002)], [10_000, 2]);
+    assert_eq!((group.drops(ID).seek, group.pull(ID)), (10_002, vec![10_002]));
 }
