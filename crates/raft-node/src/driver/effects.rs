@@ -66,7 +66,8 @@ impl Driver {
                 self.frame_for(to).messages.push((group, message));
             }
             Effect::Commit { through } => {
-                self.spans.note_committed(group, through);
+                let term_at = |index| self.multi.group(group)?.term_at(index);
+                self.spans.note_committed(group, through, term_at);
                 let waiters = self.waiters.remove(&group).unwrap_or_default();
                 self.send_to_apply(ApplyInput::Commit { group, through, waiters });
             }
@@ -79,7 +80,9 @@ impl Driver {
             Effect::Install { ticket, snapshot } => self.install(group, ticket, snapshot),
             Effect::Leader { term, leader } => {
                 let is_here = leader == Some(self.multi.node());
-                self.spans.note_leadership(group, is_here.then_some(term));
+                if !is_here {
+                    self.spans.note_step_down(group, Some(term));
+                }
                 self.fail_forwards_to_old_leader(group, leader);
                 if let Some(leadership) = self.leadership.get(&group) {
                     let before = leadership.send_replace(Leadership { term, leader, is_here });
@@ -149,7 +152,7 @@ impl Driver {
                 leadership.send_replace(Leadership { term, leader: None, is_here: false });
             }
         }
-        self.spans.note_leadership(group, None);
+        self.spans.note_step_down(group, None);
         self.waiters.remove(&group);
         self.applied.remove(&group);
         self.backfills.remove(&group);

@@ -111,7 +111,18 @@ impl EntrySpans {
     }
 
     /// Ends the spans of committed entries. A member that is slower than the quorum is not an error.
-    pub(super) fn note_committed(&mut self, group: GroupId, through: Index) {
+    /// `term_at` returns the term of an entry in the log.
+    pub(super) fn note_committed(
+        &mut self,
+        group: GroupId,
+        through: Index,
+        term_at: impl Fn(Index) -> Option<Term>,
+    ) {
+        self.fail_appends("a new leader replaced the entry", |append| {
+            append.group == group
+                && append.index <= through
+                && term_at(append.index).is_some_and(|term| term != append.term)
+        });
         self.appends.retain_mut(|append| {
             let is_committed = append.group == group && append.index <= through;
             if is_committed {
@@ -121,10 +132,11 @@ impl EntrySpans {
         });
     }
 
-    /// Fails the spans of earlier terms. `leading` is the term in which this node leads the group.
-    pub(super) fn note_leadership(&mut self, group: GroupId, leading: Option<Term>) {
+    /// Fails the spans of a leader that steps down within its `term`, or whose replica stops. After a
+    /// leadership transfer, which starts a new term, the next leader commits the entries.
+    pub(super) fn note_step_down(&mut self, group: GroupId, term: Option<Term>) {
         self.fail_appends("the leader stepped down before the entry was committed", |append| {
-            append.group == group && Some(append.term) != leading
+            append.group == group && term.is_none_or(|term| term == append.term)
         });
     }
 
@@ -188,4 +200,25 @@ impl Driver {
 
 fn with_position(span: Span, group: GroupId, index: Index) -> Span {
     span.attr("quartet.group", group.0).attr("quartet.index", index.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn append_span_survives_leadership_transfer_unless_entry_is_replaced() {
+        let (recorder, group) = (telemetry::testing::record(), GroupId(1));
+        for (committed_term, fails) in [(Term(1), false), (Term(2), true)] {
+            let span = Span::internal("append").start();
+            let (trace, mut spans) = (span.context().trace_id, EntrySpans::default());
+            let (index, term, started) = (Index(5), Term(1), Instant::now());
+            let (acknowledged, pending) = (Vec::new(), Vec::new());
+            let append = AppendSpan { group, index, term, started, acknowledged, pending, span };
+            spans.appends.push_back(append);
+            spans.note_step_down(group, Some(Term(2)));
+            spans.note_committed(group, index, |_| Some(committed_term));
+            assert_eq!(recorder.trace(trace)[0].failed, fails);
+        }
+    }
 }
