@@ -261,10 +261,9 @@ impl Plan<'_> {
 pub(crate) fn address(url: &str) -> Result<(String, u16), MemberError> {
     let bad = || MemberError::BadUrl { url: url.to_owned() };
     let uri: Uri = url.parse().map_err(|_| bad())?;
-    let is_http = matches!(uri.scheme_str(), Some("http" | "https"));
     let is_bare = matches!(uri.path(), "" | "/") && uri.query().is_none();
     let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or(0));
-    if !is_http || !is_bare || host.is_empty() || port == 0 {
+    if !is_bare || port == 0 || api::address::check_url(url).is_err() {
         return Err(bad());
     }
     Ok((host.to_ascii_lowercase(), port))
