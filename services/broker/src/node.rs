@@ -114,6 +114,17 @@ impl Node {
         Ok(self.catalog.query(|machine| machine.state.clone()).await?)
     }
 
+    /// Fails unless every broker has announced this command version. The catalog then admits no older
+    /// broker again.
+    pub(crate) async fn require_version(&self, version: u8) -> Result<(), AdminError> {
+        let catalog = self.local_catalog().await?;
+        let mut brokers = catalog.brokers().values().map(|broker| &broker.announced);
+        match brokers.find(|broker| broker.version < u32::from(version)) {
+            Some(outdated) => Err(AdminError::Outdated { broker: outdated.name.clone() }),
+            None => Ok(()),
+        }
+    }
+
     /// Commits a cluster management command to the catalog, even if the disk is full.
     pub(crate) async fn manage(&self, command: &CatalogCommand) -> Result<Changed, AdminError> {
         Ok(self.catalog.propose_freeing(self.payload(command)).await?.reply?)

@@ -93,6 +93,7 @@ impl PeerOps {
                 self.run_with::<_, webhooks::PauseQuery>(group, op, self.endpoints.clone()).await
             }
             OpKind::OldestLook => self.run::<topics::stats::OldestMessageQuery>(group, op).await,
+            OpKind::Purge => self.run::<topics::purge::PurgePartition>(group, op).await,
             OpKind::WriteCatalog => self.write_catalog(op).await,
             OpKind::Backup => self.backup(group, op).await,
             OpKind::RecoverReplica => self.recover_replica(group, op).await,
@@ -131,7 +132,7 @@ impl PeerOps {
         let execute = span.instrument(self.router.serve(group, op, state));
         let (links, outcome) = span_links::alongside(Vec::from_iter(lookup), execute).await;
         span_links::link(&mut span, links);
-        trace::finish(span, &outcome);
+        trace::finish_peer_call(span, &outcome);
         if let Err(MessageError::Log(error @ LogError::Unreadable { .. }, _)) = &outcome {
             // The reply cannot carry the file and offset.
             tracing::error!(group = group.0, error = chain(error), "peer request failed");
@@ -143,7 +144,7 @@ impl PeerOps {
         let write: CatalogWrite = wire::decode(write)?;
         let span = peer_span(OpKind::WriteCatalog, CATALOG);
         let outcome = span.instrument(write.execute(&self.catalog)).await;
-        trace::finish(span, &outcome);
+        trace::finish_peer_call(span, &outcome);
         Some(wire::encode_reply(&outcome))
     }
 
@@ -159,7 +160,7 @@ impl PeerOps {
         let request: RecoverReplica = wire::decode(request)?;
         let span = peer_span(OpKind::RecoverReplica, group);
         let outcome = span.instrument(request.execute(&self.router.node, group)).await;
-        trace::finish(span, &outcome);
+        trace::finish_peer_call(span, &outcome);
         Some(wire::encode_reply(&outcome))
     }
 }

@@ -170,3 +170,17 @@ pub(crate) fn finish<T>(span: OperationSpan, result: &Result<T, MessageError>) {
         Err(error) => span.fail(error.code(), error),
     }
 }
+
+/// Ends the span of a peer call. A broker that does not lead or host the group only redirects the
+/// caller, whose own span fails if no broker executes the operation.
+pub(crate) fn finish_peer_call<T>(mut span: OperationSpan, result: &Result<T, MessageError>) {
+    match result {
+        Err(error) if error.is_retryable() => {
+            if let Some(span) = span.recorded() {
+                span.set(trace::PROBLEM_CODE, error.code().as_str());
+            }
+            span.succeed();
+        }
+        _ => finish(span, result),
+    }
+}

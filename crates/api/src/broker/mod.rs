@@ -45,7 +45,10 @@ pub use subscriptions::{
     Condition, DeliveryPause, Retry, SeekRequest, Sought, SubscriptionList, SubscriptionSpec,
     SubscriptionStats, SubscriptionView,
 };
-pub use topics::{PartitionView, Retention, TopicList, TopicSpec, TopicView};
+pub use topics::{
+    PartitionView, Retention, TopicList, TopicPurgeRequest, TopicPurgeResponse, TopicSpec,
+    TopicView,
+};
 pub use webhooks::{
     PushFailing, PushFormat, PushPaused, PushSpec, PushTested, RotateSecretRequest, RotatedSecret,
 };
@@ -80,6 +83,8 @@ pub const TOPICS: &str = "/v1/topics";
 pub const TOPIC: &str = "/v1/topics/{topic}";
 /// Publishes to a topic, or reads it.
 pub const TOPIC_MESSAGES: &str = "/v1/topics/{topic}/messages";
+/// Deletes the oldest messages of a topic.
+pub const TOPIC_PURGE: &str = "/v1/topics/{topic}/purge";
 /// Streams the messages of all topics that match a pattern (SSE).
 pub const SUBJECTS: &str = "/v1/subjects";
 /// The subscriptions of a topic.
@@ -88,6 +93,8 @@ pub const SUBSCRIPTIONS: &str = "/v1/topics/{topic}/subscriptions";
 pub const SUBSCRIPTION: &str = "/v1/topics/{topic}/subscriptions/{name}";
 /// Receives messages from a subscription.
 pub const PULL: &str = "/v1/topics/{topic}/subscriptions/{name}/pull";
+/// A synonym of [`PULL`].
+pub const SUBSCRIPTION_RECEIVE: &str = "/v1/topics/{topic}/subscriptions/{name}/receive";
 /// Acknowledges messages of a subscription.
 pub const SUBSCRIPTION_ACK: &str = "/v1/topics/{topic}/subscriptions/{name}/ack";
 /// Releases messages of a subscription for redelivery.
@@ -110,6 +117,8 @@ pub const QUEUE: &str = "/v1/queues/{queue}";
 pub const QUEUE_MESSAGES: &str = "/v1/queues/{queue}/messages";
 /// Receives messages from a queue.
 pub const RECEIVE: &str = "/v1/queues/{queue}/receive";
+/// A synonym of [`RECEIVE`].
+pub const QUEUE_PULL: &str = "/v1/queues/{queue}/pull";
 /// Acknowledges messages of a queue.
 pub const QUEUE_ACK: &str = "/v1/queues/{queue}/ack";
 /// Releases messages of a queue for redelivery.
@@ -153,6 +162,17 @@ pub const MAX_PARTITIONS: u32 = 64;
 /// Deserializes a payload field so that `null` becomes `Some`: it is a valid JSON payload.
 fn present<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Box<RawValue>>, D::Error> {
     Box::deserialize(deserializer).map(Some)
+}
+
+/// Deserializes a position, in which an offset may be a number as well as a string.
+fn position<'de, D: Deserializer<'de>, T: Deserialize<'de>>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    let value = match serde_json::Value::deserialize(deserializer)? {
+        serde_json::Value::Number(offset) => offset.to_string().into(),
+        other => other,
+    };
+    T::deserialize(value).map_err(serde::de::Error::custom)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use super::{PushFailing, PushPaused, PushSpec};
 pub struct SubscriptionSpec {
     /// Initial position: `earliest`, `latest`, an offset or an RFC 3339 time. Default: `latest`.
     /// Ignored for an existing subscription; use seek to move it.
-    #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(deserialize_with = "super::position", skip_serializing_if = "Option::is_none")]
     pub start: Option<String>,
     /// Time that a consumer has to settle a message before it is redelivered, in seconds, from
     /// 0.001 to 7 days. Default: 30.
@@ -141,7 +141,7 @@ crate::extensible::extensible! {
         /// were settled.
         #[serde(default)]
         pub compacted: u64,
-        /// Total number of unsettled messages that a seek skipped.
+        /// Total number of unsettled messages that a seek skipped or a purge removed.
         #[serde(default)]
         pub skipped: u64,
     }
@@ -188,6 +188,7 @@ impl latest::SubscriptionStats {
 pub struct SeekRequest {
     /// New position: `earliest`, `latest`, an offset (applied to every partition),
     /// `partition:offset,…` or an RFC 3339 time.
+    #[serde(deserialize_with = "super::position")]
     pub to: String,
 }
 

@@ -106,3 +106,33 @@ pub struct TopicList {
     /// The topics, ordered by name.
     pub topics: Vec<TopicView>,
 }
+
+/// Request to delete the oldest messages of a topic.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(example = json!({"partition": 0, "before": "42"}))]
+#[non_exhaustive]
+pub struct TopicPurgeRequest {
+    /// The first position to keep: an offset, `partition:offset,…`, an RFC 3339 time, or `latest`
+    /// to delete all messages. If the topic has several partitions, an offset requires `partition`.
+    #[serde(deserialize_with = "super::position")]
+    pub before: String,
+    /// Purges only this partition. Default: all partitions, or those that `before` lists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub partition: Option<u32>,
+}
+
+impl TopicPurgeRequest {
+    /// Creates a request from its fields.
+    pub fn new(before: impl Into<String>, partition: Option<u32>) -> Self {
+        Self { before: before.into(), partition }
+    }
+}
+
+/// The result of a topic purge.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct TopicPurgeResponse {
+    /// Number of messages removed.
+    pub removed: u64,
+}

@@ -51,7 +51,7 @@ impl Gauges {
             subscription_dropped: registry.gauges(
                 "messaging_quartet_subscription_dropped_messages",
                 "Messages that a subscription has lost unacknowledged since it was created, by \
-                 reason: retention, max_deliveries, compaction or seek",
+                 reason: retention, max_deliveries, compaction or seek (includes topic purges)",
                 &[
                     "messaging_destination_name",
                     "messaging_destination_subscription_name",

@@ -196,7 +196,8 @@ fn positions(machine: &mut PartitionMachine, now: Millis) -> Vec<Position> {
 }
 
 async fn publish_time(group: &Group<PartitionMachine>, offset: Offset) -> Option<Millis> {
-    let locations = group.local(move |machine| Locations::page(machine, offset.0, 1)).await.ok()?;
+    let (_, locations) =
+        group.local(move |machine| Locations::page(machine, offset.0, 1)).await.ok()?;
     log::published_at(group, &locations, offset.0).await.ok()?
 }
 

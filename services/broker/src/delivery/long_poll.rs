@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use crate::directory::{GroupVersion, PartitionHandle, WaitQueue};
 use crate::error::MessageError;
 use crate::node::Node;
-use crate::route::OpContext;
+use crate::route::{OpContext, Router};
 
 /// The maximum time that a request waits for its first message.
 #[derive(Clone, Copy, Debug, Default)]
@@ -90,6 +90,11 @@ impl WaitLimit {
         let remaining = deadline.remaining(now).unwrap_or_default();
         self.wait.min(remaining.saturating_sub(MARGIN))
     }
+
+    /// Returns the time after which a wait that starts now begins no further poll.
+    pub(crate) fn end(self, node: &Node) -> tokio::time::Instant {
+        tokio::time::Instant::now() + self.remaining(node.clock.now())
+    }
 }
 
 /// Retries a long poll on the leader until it returns messages, the wait limit passes or this
@@ -130,7 +135,7 @@ pub(crate) async fn poll_remote<T, F: Future<Output = Result<Vec<T>, MessageErro
 /// Waits in the wait queue for the first messages of `source`. Returns no messages if the wait
 /// limit passes or this broker drains.
 pub(crate) async fn poll_local<S: MessageSource>(
-    node: &Node,
+    router: &Router,
     wait_queue: &WaitQueue,
     mut source: S,
     wait_limit: WaitLimit,
@@ -141,9 +146,13 @@ pub(crate) async fn poll_local<S: MessageSource>(
     let Ok(_permit) = wait_queue.permits.try_acquire() else {
         return Err(MessageError::TooManyWaiting { max: wait_queue.max });
     };
+    let node = &router.node;
+    let end = wait_limit.end(node);
     let poll = async {
-        let _head =
-            wait_queue.head.acquire().await.expect("the wait queue semaphore is never closed");
+        let Ok(head) = tokio::time::timeout_at(end, wait_queue.head.acquire()).await else {
+            return Ok(Vec::new());
+        };
+        let _head = head.expect("the wait queue semaphore is never closed");
         loop {
             let result = source.poll().await?;
             if !result.messages.is_empty() {
@@ -153,13 +162,29 @@ pub(crate) async fn poll_local<S: MessageSource>(
                 Duration::from_millis(due.saturating_sub(node.now_ms()))
             });
             tokio::select! {
+                biased;
+                () = tokio::time::sleep_until(end) => return Ok(Vec::new()),
                 () = source.changed() => (),
                 () = Box::pin(tokio::time::sleep(interval.clamp(MIN_POLL_INTERVAL, MAX_POLL_INTERVAL))) => (),
             }
         }
     };
-    let WaitLimit { wait, deadline } = wait_limit;
     // Boxed, so that the future of a receive without a long poll stays small.
-    let waiting = Box::pin(chassis::long_poll::wait(poll, wait, deadline, &node.draining));
+    run(router, wait_limit, Box::pin(poll)).await
+}
+
+/// Runs a loop of polls that returns by itself after [`WaitLimit::end`].
+///
+/// A poll that is still in flight then gets one election timeout to finish, within the client's
+/// deadline. Cancelling it would abort calls to healthy peers, and lose the messages that they lease
+/// until the ack deadline.
+pub(crate) async fn run<T>(
+    router: &Router,
+    wait_limit: WaitLimit,
+    polls: impl Future<Output = Result<Vec<T>, MessageError>>,
+) -> Result<Vec<T>, MessageError> {
+    let (node, WaitLimit { wait, deadline }) = (&router.node, wait_limit);
+    let wait = wait + router.election_timeout;
+    let waiting = Box::pin(chassis::long_poll::wait(polls, wait, deadline, &node.draining));
     node.unless_stalled(waiting.map(|outcome| outcome.unwrap_or(Ok(Vec::new())))).await
 }

@@ -163,7 +163,7 @@ pub(crate) enum AdminError {
     /// A partition or queue failed while it received its new settings.
     #[error(transparent)]
     Group(#[from] MessageError),
-    /// The catalog has the change, but a group that is down has not received it.
+    /// The catalog or some partitions have the change, but a group that is down has not received it.
     #[error("the change is stored, but it is not in effect everywhere yet; retry the request: {0}")]
     Incomplete(MessageError),
     /// A rejection that is already converted for the client.

@@ -7,9 +7,10 @@ use api::auth::Role::{Admin, Consume, Read, Write};
 use api::broker::{
     CLUSTER, CLUSTER_GROUPS, MEMBER, MEMBER_DRAIN, MEMBER_UNDRAIN, MEMBERS, PEEK, PULL, PURGE,
     PUSH_RESUME, PUSH_ROTATE, PUSH_TEST, QUEUE, QUEUE_ACK, QUEUE_EXTEND, QUEUE_MESSAGES,
-    QUEUE_NACK, QUEUES, RECEIVE, RECOVER, REDRIVE, REDRIVE_TASK, REDRIVES, REPLIES, REQUESTS, SEEK,
-    SNAPSHOT, SUBJECTS, SUBSCRIPTION, SUBSCRIPTION_ACK, SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK,
-    SUBSCRIPTIONS, TOPIC, TOPIC_MESSAGES, TOPICS, TRANSFER,
+    QUEUE_NACK, QUEUE_PULL, QUEUES, RECEIVE, RECOVER, REDRIVE, REDRIVE_TASK, REDRIVES, REPLIES,
+    REQUESTS, SEEK, SNAPSHOT, SUBJECTS, SUBSCRIPTION, SUBSCRIPTION_ACK, SUBSCRIPTION_EXTEND,
+    SUBSCRIPTION_NACK, SUBSCRIPTION_RECEIVE, SUBSCRIPTIONS, TOPIC, TOPIC_MESSAGES, TOPIC_PURGE,
+    TOPICS, TRANSFER,
 };
 use chassis::Caller;
 use chassis::auth::Need::{All, Known, Matching, Named};
@@ -26,16 +27,19 @@ pub(crate) const RULES: &[Rule] = &[
     rule(TOPIC_MESSAGES, Named(Read), Named(Write)),
     rule(QUEUE_MESSAGES, Named(Read), Named(Write)).internal(INTERNAL_QUEUES),
     rule(RECEIVE, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
+    rule(QUEUE_PULL, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(QUEUE_ACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(QUEUE_NACK, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(QUEUE_EXTEND, Named(Consume), Named(Consume)).internal(INTERNAL_QUEUES),
     rule(PULL, Named(Consume), Named(Consume)),
+    rule(SUBSCRIPTION_RECEIVE, Named(Consume), Named(Consume)),
     rule(SUBSCRIPTION_ACK, Named(Consume), Named(Consume)),
     rule(SUBSCRIPTION_NACK, Named(Consume), Named(Consume)),
     rule(SUBSCRIPTION_EXTEND, Named(Consume), Named(Consume)),
     rule(SEEK, Named(Consume), Named(Consume)),
     rule(TOPICS, All(Read), All(Admin)),
     rule(TOPIC, Named(Read), Named(Admin)),
+    rule(TOPIC_PURGE, Named(Admin), Named(Admin)),
     rule(SUBJECTS, Matching(Read, "match"), Matching(Read, "match")),
     rule(SUBSCRIPTIONS, Named(Read), Named(Admin)),
     rule(SUBSCRIPTION, Named(Read), Named(Admin)),

@@ -11,6 +11,7 @@ use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
 use chassis::extract::{Json, Path, Query};
+use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{delete, get, post};
 use consensus::NodeId;
@@ -52,22 +53,28 @@ async fn show(State(broker): State<Arc<Broker>>) -> Result<Json<ClusterResponse>
 #[serde(default, deny_unknown_fields)]
 struct GroupParams {
     node: Option<String>,
+    // `PageQuery` reads these two.
+    #[serde(rename = "limit")]
+    _limit: Option<String>,
+    #[serde(rename = "cursor")]
+    _cursor: Option<String>,
 }
 
 /// List replica placements
 ///
 /// Returns the leader and replicas of every partition, queue and stream group.
 #[utoipa::path(get, path = "/v1/cluster/groups", tag = "cluster",
-    params(
+    params(PageQuery,
         ("node" = Option<String>, Query,
             description = "Lists only groups with a replica on this broker (id or name).")),
     responses(
-        (status = 200, body = Groups, description = "The placements."),
+        (status = 200, body = Paged<Groups>, description = "The placements."),
         (status = 404, description = "`member-not-found`")))]
 async fn groups(
     State(broker): State<Arc<Broker>>,
-    Query(GroupParams { node }): Query<GroupParams>,
-) -> Result<Json<Groups>, Problem> {
+    Query(GroupParams { node, .. }): Query<GroupParams>,
+    Query(query): Query<PageQuery>,
+) -> Result<Json<Paged<Groups>>, Problem> {
     broker.node.complete_directory()?;
     let node = match node {
         Some(node) => Some(broker.cluster.find_broker(&node).await?.node),
@@ -77,8 +84,11 @@ async fn groups(
     let is_selected =
         |placement: &Placement| node.is_none_or(|node| placement.replica(node).is_some());
     let groups = catalog.groups().iter().filter(|(_, placement)| is_selected(placement));
-    let groups = groups.map(|(group, placement)| group_view(&broker, &catalog, *group, placement));
-    Ok(Json(Groups { groups: groups.collect() }))
+    let mut page: Vec<_> = groups.collect();
+    let cursor = query.page(&mut page, |(group, _)| group.0.to_be_bytes())?;
+    let groups =
+        page.into_iter().map(|(id, placement)| group_view(&broker, &catalog, *id, placement));
+    Ok(Json(Paged::new(Groups { groups: groups.collect() }, cursor)))
 }
 
 /// Add a broker
@@ -383,5 +393,8 @@ fn start_command(node: NodeId, members: &MemberList) -> String {
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(show, groups, add, remove, drain, undrain, recover, transfer))]
+#[openapi(
+    paths(show, groups, add, remove, drain, undrain, recover, transfer),
+    components(schemas(Groups))
+)]
 pub(super) struct Api;

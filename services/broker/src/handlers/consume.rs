@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use api::broker::{
     AckOutcome, AckRequest, AckResult, DEFAULT_RECEIVE, Deliveries, Delivery, ExtendRequest,
-    MAX_ACK_IDS, MAX_REASON_BYTES, MAX_RECEIVE, NackRequest, PullRequest, QUEUE_EXTEND, QUEUE_NACK,
-    SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK, Settled,
+    MAX_ACK_IDS, MAX_REASON_BYTES, MAX_RECEIVE, NackRequest, PULL, PullRequest, QUEUE_EXTEND,
+    QUEUE_NACK, QUEUE_PULL, RECEIVE, SUBSCRIPTION_EXTEND, SUBSCRIPTION_NACK, SUBSCRIPTION_RECEIVE,
+    Settled,
 };
 
 use axum::Router;
@@ -18,7 +19,7 @@ use messaging::ack::AckId;
 use messaging::dispatch::Release;
 use messaging::ids::Name;
 
-use super::params::{QueueParam, SubscriptionParam, TopicParam};
+use super::params::{QueueParam, RetryHeader, SubscriptionParam, TopicParam};
 use super::{outgoing, settings};
 use crate::broker::Broker;
 use crate::delivery::long_poll::{ReceiveOptions, WaitLimit};
@@ -77,7 +78,7 @@ pub(super) async fn receive(
 ///
 /// Marks messages as processed. The response is sent after the acks are durable.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/ack", tag = "subscriptions",
-    params(TopicParam, SubscriptionParam),
+    params(TopicParam, SubscriptionParam, RetryHeader),
     request_body = AckRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -94,7 +95,7 @@ pub(super) async fn ack_messages(
 ///
 /// Releases messages for redelivery. By default, the delivery counts as failed.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/nack", tag = "subscriptions",
-    params(TopicParam, SubscriptionParam),
+    params(TopicParam, SubscriptionParam, RetryHeader),
     request_body = NackRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -112,7 +113,7 @@ async fn nack_messages(
 ///
 /// Gives the consumer more time to process messages in flight.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/extend",
-    tag = "subscriptions", params(TopicParam, SubscriptionParam),
+    tag = "subscriptions", params(TopicParam, SubscriptionParam, RetryHeader),
     request_body = ExtendRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -129,7 +130,8 @@ async fn extend_messages(
 /// Acknowledge messages of a queue
 ///
 /// Marks messages as processed. The response is sent after the acks are durable.
-#[utoipa::path(post, path = "/v1/queues/{queue}/ack", tag = "queues", params(QueueParam),
+#[utoipa::path(post, path = "/v1/queues/{queue}/ack", tag = "queues",
+    params(QueueParam, RetryHeader),
     request_body = AckRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -145,7 +147,8 @@ pub(super) async fn ack_jobs(
 /// Nack messages of a queue
 ///
 /// Releases messages for redelivery. By default, the delivery counts as failed.
-#[utoipa::path(post, path = "/v1/queues/{queue}/nack", tag = "queues", params(QueueParam),
+#[utoipa::path(post, path = "/v1/queues/{queue}/nack", tag = "queues",
+    params(QueueParam, RetryHeader),
     request_body = NackRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -162,7 +165,8 @@ async fn nack_jobs(
 /// Extend ack deadlines in a queue
 ///
 /// Gives the consumer more time to process messages in flight.
-#[utoipa::path(post, path = "/v1/queues/{queue}/extend", tag = "queues", params(QueueParam),
+#[utoipa::path(post, path = "/v1/queues/{queue}/extend", tag = "queues",
+    params(QueueParam, RetryHeader),
     request_body = ExtendRequest,
     responses(
         (status = 200, body = Settled, description = "The result for each ack id."),
@@ -346,7 +350,24 @@ fn extend(request: &ExtendRequest) -> Result<SettleAction, Problem> {
     nack_jobs,
     extend_jobs
 ))]
-pub(super) struct Api;
+struct Api;
+
+/// Describes these routes. `pull` and `receive` are synonyms, so each is documented under both names.
+pub(super) fn openapi() -> utoipa::openapi::OpenApi {
+    let mut document = <Api as utoipa::OpenApi>::openapi();
+    let paths = &mut document.paths.paths;
+    for (path, synonym, id) in
+        [(PULL, SUBSCRIPTION_RECEIVE, "receive"), (RECEIVE, QUEUE_PULL, "pull")]
+    {
+        let mut item = paths[path].clone();
+        if let Some(operation) = &mut item.post {
+            operation.operation_id = Some(id.to_owned());
+            operation.description = Some(format!("A synonym of `POST {path}`."));
+        }
+        paths.insert(synonym.to_owned(), item);
+    }
+    document
+}
 
 #[cfg(test)]
 mod tests {

@@ -91,7 +91,15 @@ pub(super) fn jobs(
         let message = NewMessage { body, ..defaults.message };
         return Ok(vec![validate_job(NewJob { message, ..defaults }, limits)?]);
     }
+    let mut is_dedup_id_used = false;
     lines(&body, limits, |line: SendLine| {
+        let uses_dedup_id = line.dedup_id.is_none() && defaults.dedup_id.is_some();
+        if uses_dedup_id && std::mem::replace(&mut is_dedup_id_used, true) {
+            return Err(invalid(
+                "the x-dedup-id header would drop this message as a duplicate of an earlier line; \
+                 set `dedup_id` in each line, or deduplicate the whole batch with Idempotency-Key",
+            ));
+        }
         let (body, content_type) = payload(line.data, line.data_base64, line.content_type)?;
         let key = line.group.or_else(|| defaults.message.key.clone());
         let attributes = merged(&defaults.message.attributes, line.attributes);

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use api::broker::{
-    Appended, DEFAULT_READ, MAX_READ, Message, Messages, PublishLine, TOPIC_MESSAGES,
+    Appended, DEFAULT_READ, MAX_READ, Message, Messages, PublishLine, TOPIC_MESSAGES, WouldPublish,
 };
 use api::headers;
 use axum::Router;
@@ -12,6 +12,7 @@ use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use chassis::deadline::Deadline;
 use chassis::extract::{HeadersAndBody, Json, Path, Query};
+use chassis::paging::{self, Paged};
 use chassis::problem::Problem;
 use chassis::routing::get;
 use chassis::sse::{self, Chunk, Event};
@@ -20,7 +21,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, StatusCode, header};
 use messaging::ids::Name;
 use serde::Deserialize;
 
-use super::params::TopicParam;
+use super::params::{BinaryPayload, JsonPayload, TopicParam};
 use super::{incoming, node_header, position, settings, trace_headers};
 use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
@@ -42,6 +43,15 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 pub(super) struct PublishQuery {
     /// If true, stores nothing and reports where the messages would go. Default: false.
     pub(super) dry_run: bool,
+}
+
+/// An item in the response to a publish that stored nothing.
+#[derive(serde::Serialize, utoipa::ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "utoipa reads only the declaration")]
+enum NotAppended {
+    Duplicate(Appended),
+    DryRun(WouldPublish),
 }
 
 /// Publish messages
@@ -77,12 +87,13 @@ pub(super) struct PublishQuery {
             its epoch and partition, starting at 0.")),
     request_body(content(
         (String = "text/plain", example = "hello"),
-        ("application/octet-stream"),
+        (JsonPayload = "application/json"),
+        (inline(BinaryPayload) = "application/octet-stream"),
         (PublishLine = "application/x-ndjson",
             example = "{\"key\":\"a\",\"data\":{\"total\":42}}\n{\"key\":\"b\",\"data\":7}"))),
     responses(
         (status = 201, body = Vec<Appended>, description = "The appended offsets, per partition."),
-        (status = 200, body = Vec<Object>, description = "A duplicate from an idempotent producer \
+        (status = 200, body = Vec<NotAppended>, description = "A duplicate from an idempotent producer \
             (an array of `Appended`), an empty CloudEvents batch (`[]`), \
             or a dry run (the partition, brokers and subscriptions of \
             each message)."),
@@ -142,8 +153,25 @@ fn publish_response(Receipt { appended, repeated, creator }: Receipt) -> Respons
 struct ReadQuery {
     partition: Option<u32>,
     from: Option<String>,
+    cursor: Option<String>,
     limit: Option<u32>,
     wait_seconds: Option<f64>,
+}
+
+impl ReadQuery {
+    /// Returns the start position: that of `Last-Event-ID`, `cursor` or `from`, in this order.
+    fn position(&self, request: &HeaderMap, default: &str) -> Result<ReadPosition, Problem> {
+        if let Some(id) = sse::last_event_id(request) {
+            return position_after(id);
+        }
+        let Some(cursor) = self.cursor.as_deref().filter(|cursor| !cursor.is_empty()) else {
+            return position::from(self.from.as_deref().unwrap_or(default));
+        };
+        match position::from(&String::from_utf8_lossy(&paging::decode(cursor)?)) {
+            Ok(offsets @ ReadPosition::Offsets(_)) => Ok(offsets),
+            _ => Err(paging::invalid_cursor()),
+        }
+    }
 }
 
 /// Read a topic
@@ -159,14 +187,17 @@ struct ReadQuery {
             RFC 3339 time, an offset (in `partition`, or else in the first partition), or a page's \
             `next` cursor (`partition:offset,…`). Partitions that the cursor omits are read from \
             their start. Default: `earliest` for a page, `latest` for SSE."),
+        ("cursor" = Option<String>, Query, description = "The `cursor` of the previous page, which \
+            has one if more messages follow. Overrides `from`."),
         ("limit" = Option<u32>, Query, description = "Maximum number of messages, 1 to 10,000. \
             Default: 100 for a page, unlimited for SSE."),
         ("wait_seconds" = Option<f64>, Query, description = "Maximum time to wait for the first \
             message of a page, in seconds, 0 to 60. Default: 0."),
         ("last-event-id" = Option<String>, Header,
-            description = "Resumes an SSE stream after the event with this id. Overrides `from`.")),
+            description = "Resumes after the SSE event with this id. Overrides `from` and `cursor`.")),
     responses(
-        (status = 200, body = Messages, description = "One page of messages, or a live stream."),
+        (status = 200, body = Paged<Messages>,
+            description = "One page of messages, or a live stream."),
         (status = 404, description = "`topic-not-found` or `partition-not-found`"),
         (status = 416, description = "`range-not-satisfiable`: the offset is beyond the end of the \
             partition.")))]
@@ -186,7 +217,7 @@ async fn read(
         }
         return live(broker, topic, query, &request).await;
     }
-    let from = position::from(query.from.as_deref().unwrap_or("earliest"))?;
+    let from = query.position(&request, "earliest")?;
     let mut reader =
         broker.topics.reader(&topic, query.partition, &from, ReadMode::Pages(max)).await?;
     let messages = reader.read(WaitLimit { wait, deadline }).await?;
@@ -194,7 +225,10 @@ async fn read(
     let messages: Vec<_> = messages.into_iter().map(|it| it.into_api(broker.node.skew())).collect();
     match accept {
         Accept::Lines => lines(&messages, &next),
-        _ => Ok(Json(Messages { messages, next }).into_response()),
+        _ => {
+            let cursor = reader.has_more.then(|| paging::encode(next.as_bytes()));
+            Ok(Json(Paged::new(Messages { messages, next }, cursor)).into_response())
+        }
     }
 }
 
@@ -205,10 +239,7 @@ async fn live(
     request: &HeaderMap,
 ) -> Result<Response, Problem> {
     broker.node.progress.check()?;
-    let from = match sse::last_event_id(request) {
-        Some(id) => position_after(id)?,
-        None => position::from(query.from.as_deref().unwrap_or("latest"))?,
-    };
+    let from = query.position(request, "latest")?;
     let reader = broker.topics.reader(&topic, query.partition, &from, ReadMode::Live).await?;
     let cursor = SseCursor { offsets: reader.positions().collect() };
     let first = stream::iter([sse::resume_point(cursor.text())]);
@@ -304,5 +335,5 @@ impl Accept {
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(publish, read))]
+#[openapi(paths(publish, read), components(schemas(Messages)))]
 pub(super) struct Api;

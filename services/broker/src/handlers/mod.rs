@@ -15,8 +15,10 @@ mod consume;
 mod messages;
 mod node_header;
 mod patch;
+mod peek;
 pub(crate) mod peers;
 mod plan;
+mod purge;
 mod queues;
 mod redrives;
 mod request_reply;
@@ -31,7 +33,10 @@ mod webhooks;
 
 use std::sync::Arc;
 
-use api::broker::{PULL, QUEUE_ACK, QUEUE_MESSAGES, RECEIVE, SUBSCRIPTION_ACK, TOPIC_MESSAGES};
+use api::broker::{
+    PULL, QUEUE_ACK, QUEUE_MESSAGES, QUEUE_PULL, RECEIVE, SUBSCRIPTION_ACK, SUBSCRIPTION_RECEIVE,
+    TOPIC_MESSAGES,
+};
 use axum::Router;
 use axum::response::IntoResponseParts;
 use chassis::{FastPath, RouteTable};
@@ -78,6 +83,8 @@ pub(crate) fn public(broker: Arc<Broker>) -> (Router, FastPath) {
         .merge(queues::router())
         .merge(patch::router())
         .merge(plan::router())
+        .merge(peek::router())
+        .merge(purge::router())
         .merge(redrives::router())
         .merge(request_reply::router())
         .merge(consume::router())
@@ -95,6 +102,8 @@ pub(crate) fn public(broker: Arc<Broker>) -> (Router, FastPath) {
         .fast(&Method::POST, QUEUE_MESSAGES, WithNodeHeader(queues::send))
         .fast(&Method::POST, RECEIVE, WithNodeHeader(consume::receive))
         .fast(&Method::POST, QUEUE_ACK, WithNodeHeader(consume::ack_jobs))
+        .fast(&Method::POST, SUBSCRIPTION_RECEIVE, WithNodeHeader(consume::pull))
+        .fast(&Method::POST, QUEUE_PULL, WithNodeHeader(consume::receive))
         .merge(router)
         .with_state(broker)
 }
@@ -109,9 +118,11 @@ pub(crate) fn openapi() -> OpenApi {
     document.merge(queues::Api::openapi());
     document.merge(patch::Api::openapi());
     document.merge(plan::Api::openapi());
+    document.merge(peek::Api::openapi());
+    document.merge(purge::Api::openapi());
     document.merge(redrives::Api::openapi());
     document.merge(request_reply::Api::openapi());
-    document.merge(consume::Api::openapi());
+    document.merge(consume::openapi());
     document.merge(sqs::Api::openapi());
     document.merge(streams::Api::openapi());
     document.merge(cluster::Api::openapi());

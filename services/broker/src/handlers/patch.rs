@@ -23,7 +23,7 @@ use messaging::ids::Name;
 use super::authz::may_send_to;
 use super::params::{QueueParam, SubscriptionParam, TopicParam};
 use super::subscriptions::{self, NewSettings};
-use super::{queues, settings, topics};
+use super::{position, queues, settings, topics};
 use crate::broker::Broker;
 use crate::error::{AdminError, NotFound};
 use crate::sqs::check_queue_type;
@@ -93,6 +93,19 @@ async fn patch_subscription(
         // The secret is absent here, which keeps the stored one.
         let stored = settings::subscription_spec(entry);
         let mut spec = patch.apply(&stored)?;
+        // A client may repeat the settings with which it created the subscription.
+        if spec
+            .start
+            .as_deref()
+            .map(position::start)
+            .transpose()?
+            .is_some_and(|it| it != entry.start)
+        {
+            return Err(settings::invalid(format!(
+                "`start` applies only to a new subscription; move this one with POST \
+                 /v1/topics/{topic}/subscriptions/{name}/seek"
+            )));
+        }
         drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());
         let new = NewSettings::validate(&broker, &caller, spec)?;
         generated_secret = new.generated_secret();
@@ -145,21 +158,13 @@ fn patched_queue(
     queue: &QueueEntry,
     patch: &MergePatch,
 ) -> Result<(QueueConfig, Option<u8>), Problem> {
-    // SQS allows an ack deadline of 0, which this API rejects, so the stored value is not validated.
-    let keeps_deadline = patch.document().get("ack_deadline_seconds").is_none();
-    let stored = QueueSpec {
-        replicas: Some(queue.replicas.into()),
-        ack_deadline_seconds: None,
-        ..settings::queue_spec(&queue.config)
-    };
+    let stored =
+        QueueSpec { replicas: Some(queue.replicas.into()), ..settings::queue_spec(&queue.config) };
     let mut spec = patch.apply(&stored)?;
     drop_replaced_retry(stored.retry.as_ref(), spec.retry.as_mut());
     let replicas = settings::replicas(spec.replicas)?;
-    let mut config = settings::queue(spec)?;
+    let mut config = settings::replace_queue(spec, Some(&queue.config))?;
     config.drop_expired = queue.config.drop_expired;
-    if keeps_deadline {
-        config.policy.ack_timeout_ms = queue.config.policy.ack_timeout_ms;
-    }
     Ok((config, replicas))
 }
 

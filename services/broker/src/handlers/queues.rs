@@ -1,53 +1,50 @@
-//! `/v1/queues`: queue administration, send, peek, purge and synchronous redrive.
+//! `/v1/queues`: queue administration, send and synchronous redrive.
 
 use std::sync::Arc;
 
 use api::broker::latest::{QueueList, QueueStats, QueueView};
 use api::broker::{
-    DEFAULT_RECEIVE, MAX_PRIORITY, MAX_RECEIVE, PEEK, PURGE, Peeked, PriorityDepth, Purged, QUEUE,
-    QUEUES, QueueSpec, REDRIVE, RedriveRequest, Redriven, SendLine, Sent, WouldSend,
+    MAX_PRIORITY, PriorityDepth, QUEUE, QUEUES, QueueSpec, REDRIVE, RedriveRequest, Redriven,
+    SendLine, Sent, WouldSend,
 };
 use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse, Response};
 use chassis::Caller;
-use chassis::deadline::Deadline;
-use chassis::extract::{HeadersAndBody, Json, Path, Query};
+use chassis::extract::{HeadersAndBody, Json, Path, Query, Replacement};
+use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
 use http::StatusCode;
 use messaging::catalog::CatalogCommand;
 use messaging::ids::Name;
-use serde::Deserialize;
 
 use super::authz::{may_redrive, may_send_to};
 use super::messages::PublishQuery;
-use super::params::QueueParam;
+use super::params::{BinaryPayload, DeliveryHeaders, JsonPayload, QueueParam};
 use super::placement::placements;
-use super::{age_seconds, incoming, outgoing, put_status, redrives, settings, trace_headers};
+use super::{age_seconds, incoming, put_status, redrives, settings, trace_headers};
 use crate::broker::Broker;
-use crate::delivery::long_poll::WaitLimit;
 use crate::directory::QueueHandle;
 use crate::queues::send::Batch;
-use crate::request_reply::ReplyRetention;
 
 /// Default number of messages that a synchronous redrive examines.
 const DEFAULT_REDRIVE: u32 = 1_000;
 const MAX_REDRIVE: u32 = 10_000;
+/// The fields that `GET` adds to the settings.
+const READ_ONLY: &[&str] = &["created_at", "stats", "placement"];
 
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
         .route(QUEUES, get(list))
         .route(QUEUE, put_method(put).or_get(show).or_delete(delete))
-        .route(PEEK, get(peek))
-        .route(PURGE, post(purge))
         .route(REDRIVE, post(redrive))
 }
 
 /// Create or replace a queue
 ///
 /// Omitted fields take their defaults; use `PATCH` to change individual settings. The exception is
-/// `replicas`, which keeps its value.
+/// `replicas`, which keeps its value. The body may also be an edited response to `GET`.
 #[utoipa::path(put, path = "/v1/queues/{queue}", tag = "queues",
     params(
         ("queue" = String, Path, description = "Queue name: 1 to 80 characters from A-Z, a-z, 0-9, \
@@ -63,11 +60,12 @@ async fn put(
     State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
     caller: Caller,
-    spec: Option<Json<QueueSpec>>,
+    body: Replacement,
 ) -> Result<(StatusCode, Json<QueueView>), Problem> {
-    let Json(spec) = spec.unwrap_or_default();
+    let spec: QueueSpec = body.settings(&[("name", queue.as_str())], READ_ONLY)?;
     let replicas = settings::replicas(spec.replicas)?;
-    let config = settings::queue(spec)?;
+    let stored = broker.node.directory().queue(&queue).ok();
+    let config = settings::replace_queue(spec, stored.as_ref().map(|it| &it.entry.config))?;
     may_send_to(&caller, config.dead_letter.as_ref())?;
     let changed = broker.catalog.put_queue(queue.clone(), config, replicas).await?;
     Ok((put_status(changed), Json(view(&broker, &queue).await?)))
@@ -88,17 +86,23 @@ async fn show(
 }
 
 /// List queues
-#[utoipa::path(get, path = "/v1/queues", tag = "queues",
+#[utoipa::path(get, path = "/v1/queues", tag = "queues", params(PageQuery),
     responses(
-        (status = 200, body = QueueList, description = "All queues, ordered by name."),
+        (status = 200, body = Paged<QueueList>, description = "The queues, ordered by name."),
         (status = 503,
             description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
-async fn list(State(broker): State<Arc<Broker>>) -> Result<Json<QueueList>, Problem> {
+async fn list(
+    State(broker): State<Arc<Broker>>,
+    Query(query): Query<PageQuery>,
+) -> Result<Json<Paged<QueueList>>, Problem> {
     let mut queues = Vec::new();
-    for queue in broker.node.complete_directory()?.queues.values() {
+    let directory = broker.node.complete_directory()?;
+    let mut page: Vec<_> = directory.queues.values().collect();
+    let cursor = query.page(&mut page, |queue| queue.name.to_string())?;
+    for queue in page {
         queues.push(describe(&broker, queue).await?);
     }
-    Ok(Json(QueueList { queues }))
+    Ok(Json(Paged::new(QueueList { queues }, cursor)))
 }
 
 /// Delete a queue
@@ -127,25 +131,17 @@ async fn delete(
 /// remembers the latest 100,000 idempotency keys and 1,000,000 deduplication ids, so both windows
 /// are shorter at high rates.
 #[utoipa::path(post, path = "/v1/queues/{queue}/messages", tag = "queues",
-    params(QueueParam, PublishQuery,
-        ("x-priority" = Option<u8>, Header, description = "Priority, from 0 to the queue's \
-            `max_priority`. Higher priorities are delivered first. Default: 0."),
-        ("x-delay-ms" = Option<u64>, Header, description = "Delay before the first delivery, in \
-            milliseconds, up to 365 days and shorter than the message's and the queue's TTL. \
-            Default: the queue's `delay_ms`."),
+    params(QueueParam, PublishQuery, DeliveryHeaders,
         ("x-ttl-ms" = Option<u64>, Header,
             description = "Time after which the message expires, in milliseconds, up to 365 days."),
-        ("x-dedup-id" = Option<String>, Header, description = "Deduplication id. Another message \
-            with the same id is not stored within the queue's `dedup_window_seconds`."),
         ("x-correlation-id" = Option<String>, Header,
             description = "Correlation id by which a peek can find the message."),
-        ("x-group" = Option<String>, Header, description = "Message group. Messages of one group \
-            are delivered in order, to one consumer at a time."),
         ("idempotency-key" = Option<String>, Header,
             description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes.")),
     request_body(content(
         (String = "text/plain", example = "hello"),
-        ("application/octet-stream"),
+        (JsonPayload = "application/json"),
+        (inline(BinaryPayload) = "application/octet-stream"),
         (SendLine = "application/x-ndjson",
             example = "{\"data\":{\"task\":\"resize\"},\"priority\":5}\n{\"data\":\"cleanup\"}"))),
     responses(
@@ -177,74 +173,6 @@ pub(super) async fn send(
         deduplicated: stored.iter().filter(|reply| reply.duplicate).count() as u64,
     };
     Ok((StatusCode::CREATED, trace_headers(creator), Json(sent)).into_response())
-}
-
-/// The query of [`peek`], whose OpenAPI description explains the parameters.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-struct PeekQuery {
-    limit: Option<u32>,
-    correlation_id: Option<String>,
-    wait_seconds: Option<f64>,
-}
-
-/// Peek at messages
-///
-/// Returns the next messages in delivery order without delivering them or changing any counter.
-/// Messages that wait behind an in-flight message of their group are not included.
-#[utoipa::path(get, path = "/v1/queues/{queue}/peek", tag = "queues",
-    params(QueueParam,
-        ("limit" = Option<u32>, Query,
-            description = "Maximum number of messages, 1 to 1,000. Default: 10."),
-        ("correlation_id" = Option<String>, Query, description = "Returns only the first message \
-            that was sent with this `x-correlation-id`."),
-        ("wait_seconds" = Option<f64>, Query, description = "Maximum time to wait for the message \
-            with `correlation_id`, in seconds, 0 to 60. Default: 0.")),
-    responses(
-        (status = 200, body = Peeked, description = "The messages, possibly none."),
-        (status = 404, description = "`queue-not-found`")))]
-async fn peek(
-    State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
-    Query(query): Query<PeekQuery>,
-    deadline: Option<Deadline>,
-) -> Result<Json<Peeked>, Problem> {
-    let wait = settings::wait(query.wait_seconds)?;
-    let peeked = if let Some(id) = query.correlation_id {
-        let wait_limit = WaitLimit { wait, deadline };
-        let reply = broker.request_reply.await_reply(&queue, &id, wait_limit, ReplyRetention::Keep);
-        Vec::from_iter(reply.await?)
-    } else if wait.is_zero() {
-        let max = settings::count("limit", query.limit, DEFAULT_RECEIVE, MAX_RECEIVE)?;
-        broker.queues.peek(&queue, max).await?
-    } else {
-        let detail =
-            "wait_seconds requires correlation_id in a peek; use receive to wait for any message";
-        return Err(settings::invalid(detail));
-    };
-    let messages = peeked.into_iter().map(|it| outgoing::peeked(it, broker.node.skew()));
-    Ok(Json(Peeked { messages: messages.collect() }))
-}
-
-/// Rejects all query parameters: a client that sends one does not expect a full purge.
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PurgeQuery {}
-
-/// Purge a queue
-///
-/// Removes every message, including those in flight.
-#[utoipa::path(post, path = "/v1/queues/{queue}/purge", tag = "queues", params(QueueParam),
-    responses(
-        (status = 200, body = Purged, description = "The number of removed messages."),
-        (status = 404, description = "`queue-not-found`")))]
-async fn purge(
-    State(broker): State<Arc<Broker>>,
-    Path(queue): Path<Name>,
-    Query(PurgeQuery {}): Query<PurgeQuery>,
-) -> Result<Json<Purged>, Problem> {
-    let removed = broker.queues.purge(&queue).await?;
-    Ok(Json(Purged { removed }))
 }
 
 /// Redrive a batch of dead letters
@@ -322,5 +250,5 @@ async fn describe(broker: &Broker, queue: &Arc<QueueHandle>) -> Result<QueueView
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(put, show, list, delete, send, peek, purge, redrive))]
+#[openapi(paths(put, show, list, delete, send, redrive), components(schemas(QueueList)))]
 pub(super) struct Api;

@@ -9,7 +9,8 @@ use api::broker::{
 use axum::Router;
 use axum::extract::State;
 use chassis::Caller;
-use chassis::extract::{Json, Path};
+use chassis::extract::{Json, Path, Query};
+use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get};
 use http::header::LOCATION;
@@ -74,17 +75,19 @@ async fn begin(
 
 /// List redrive tasks
 #[utoipa::path(get, path = "/v1/queues/{queue}/redrives",
-    tag = "queues", operation_id = "redrives", params(QueueParam),
+    tag = "queues", operation_id = "redrives", params(QueueParam, PageQuery),
     responses(
-        (status = 200, body = RedriveList, description = "The recent tasks, oldest first."),
+        (status = 200, body = Paged<RedriveList>, description = "The recent tasks, oldest first."),
         (status = 404, description = "`queue-not-found`")))]
 async fn list(
     State(broker): State<Arc<Broker>>,
     Path(queue): Path<Name>,
-) -> Result<Json<RedriveList>, Problem> {
-    let (from, tasks) = tasks(&broker, &queue).await?;
+    Query(query): Query<PageQuery>,
+) -> Result<Json<Paged<RedriveList>>, Problem> {
+    let (from, mut tasks) = tasks(&broker, &queue).await?;
+    let cursor = query.page(&mut tasks, |task| task.id.to_be_bytes())?;
     let redrives = tasks.into_iter().map(|task| view(&broker, &from, task)).collect();
-    Ok(Json(RedriveList { redrives }))
+    Ok(Json(Paged::new(RedriveList { redrives }, cursor)))
 }
 
 /// Get a redrive task
@@ -169,5 +172,5 @@ fn view(broker: &Broker, from: &Name, task: MoveTask) -> RedriveView {
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(begin, list, show, cancel))]
+#[openapi(paths(begin, list, show, cancel), components(schemas(RedriveList)))]
 pub(super) struct Api;

@@ -21,7 +21,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use telemetry::trace::TraceContext;
 
-use super::params::QueueParam;
+use super::params::{BinaryPayload, DeliveryHeaders, JsonPayload, QueueParam, RetryHeader};
 use super::{incoming, outgoing, settings};
 use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
@@ -45,7 +45,7 @@ struct RequestQuery {
 /// A retry with the same `Idempotency-Key` and correlation id does not send the request again and
 /// returns the same reply. Keys and correlation ids are scoped to the caller and the queue.
 #[utoipa::path(post, path = "/v1/queues/{queue}/requests", tag = "queues",
-    params(QueueParam,
+    params(QueueParam, DeliveryHeaders,
         ("wait_seconds" = Option<f64>, Query,
             description = "Maximum time to wait for the reply, in seconds, 0 to 60. Default: 30."),
         ("x-correlation-id" = Option<String>, Header, description = "Id with which the reply can \
@@ -56,7 +56,8 @@ struct RequestQuery {
             description = "Deduplicates retries of this request for 5 minutes. Up to 256 bytes.")),
     request_body(content(
         (String = "text/plain", example = "hello"),
-        ("application/octet-stream"))),
+        (JsonPayload = "application/json"),
+        (inline(BinaryPayload) = "application/octet-stream"))),
     responses(
         (status = 200, body = Requested, description = "The reply."),
         (status = 202, body = Requested, description = "No reply has arrived yet. Fetch it from \
@@ -136,7 +137,8 @@ async fn find(
 /// Reply to a request
 ///
 /// Stores the reply and acknowledges the delivered request.
-#[utoipa::path(post, path = "/v1/queues/{queue}/replies", tag = "queues", params(QueueParam),
+#[utoipa::path(post, path = "/v1/queues/{queue}/replies", tag = "queues",
+    params(QueueParam, RetryHeader),
     request_body = ReplyRequest,
     responses(
         (status = 200, body = Replied,

@@ -117,6 +117,9 @@ pub(super) fn subscription(spec: SubscriptionSpec) -> Result<SubscriptionConfig,
     if spec.filter.len() > MAX_CONDITIONS {
         return Err(invalid(format!("filter must have at most {MAX_CONDITIONS} conditions")));
     }
+    if spec.filter.contains_key("") {
+        return Err(invalid("filter has an empty attribute name, which no message can match"));
+    }
     let condition = |condition| match condition {
         Condition::Equals(text) => filter::Condition::Equals(text),
         Condition::Prefix { prefix } => filter::Condition::Prefix(prefix),
@@ -194,6 +197,21 @@ pub(super) fn queue(spec: QueueSpec) -> Result<QueueConfig, Problem> {
              a message: {cause}"
         ))
     })?;
+    Ok(config)
+}
+
+/// Like [`queue`], for a queue that may exist. It can keep an ack deadline of 0, which only the SQS
+/// API sets, so that a `PUT` accepts the response to a `GET`.
+pub(super) fn replace_queue(
+    mut spec: QueueSpec,
+    stored: Option<&QueueConfig>,
+) -> Result<QueueConfig, Problem> {
+    let is_stored = stored.is_some_and(|stored| stored.policy.ack_timeout_ms == 0);
+    let zero = spec.ack_deadline_seconds.take_if(|seconds| is_stored && *seconds == 0.0);
+    let mut config = queue(spec)?;
+    if zero.is_some() {
+        config.policy.ack_timeout_ms = 0;
+    }
     Ok(config)
 }
 

@@ -15,6 +15,7 @@ use chassis::routing::get;
 use http::header::{CACHE_CONTROL, CONTENT_DISPOSITION, CONTENT_TYPE};
 use serde::Deserialize;
 
+use super::params::BinaryPayload;
 use crate::backup::{BackupError, Freshness};
 use crate::broker::Broker;
 
@@ -50,7 +51,7 @@ struct SnapshotParams {
                 quorum is read from the most up-to-date reachable replica, and is left empty if \
                 there is none. Default: `false`.")),
     responses(
-        (status = 200, content_type = "application/octet-stream",
+        (status = 200, content_type = "application/octet-stream", body = inline(BinaryPayload),
             description = "The backup. `x-backup-stale` is `true` if a part of it was read without \
                 a quorum, and `x-backup-missing` counts the groups that were left empty."),
         (status = 503, description = "`no-leader` or `unavailable`: the catalog or another group \

@@ -19,7 +19,7 @@ use messaging::config::Start;
 use messaging::ids::Name;
 use serde::Deserialize;
 
-use super::position;
+use super::{position, settings};
 use crate::broker::Broker;
 use crate::topics::fanout::PartitionEvents;
 use crate::topics::wildcard::{Positions, TopicEvents, WildcardSubscriber};
@@ -61,7 +61,7 @@ struct SubjectsQuery {
         ("last-event-id" = Option<String>, Header,
             description = "Resumes an SSE stream after the event with this id. Overrides `from`.")),
     responses(
-        (status = 200, content_type = "text/event-stream",
+        (status = 200, content_type = "text/event-stream", body = String,
             description = "A live stream of messages.")))]
 async fn listen(
     State(broker): State<Arc<Broker>>,
@@ -70,6 +70,7 @@ async fn listen(
 ) -> Result<Response, Problem> {
     let pattern =
         query.pattern.parse().map_err(|error| Problem::from_error(Code::InvalidRequest, &error))?;
+    settings::count("limit", query.limit, 1, u32::MAX)?;
     let from = position::start(query.from.as_deref().unwrap_or("latest"))?;
     if matches!(from, Start::Offset(_)) {
         let detail = "`from` cannot be an offset, because each topic has its own offsets; use \

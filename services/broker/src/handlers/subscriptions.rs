@@ -7,7 +7,8 @@ use api::broker::{SEEK, SUBSCRIPTION, SUBSCRIPTIONS, SeekRequest, Sought, Subscr
 use axum::Router;
 use axum::extract::State;
 use chassis::Caller;
-use chassis::extract::{Json, Path};
+use chassis::extract::{Json, Path, Query, Replacement};
+use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, post, put as put_method};
 use http::StatusCode;
@@ -21,6 +22,9 @@ use super::{age_seconds, position, put_status, settings, webhooks};
 use crate::broker::Broker;
 use crate::directory::TopicHandle;
 
+/// The fields that `GET` adds to the settings.
+const READ_ONLY: &[&str] = &["created_at", "push_paused", "push_failing", "paused", "stats"];
+
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
         .route(SUBSCRIPTIONS, get(list))
@@ -32,7 +36,8 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 ///
 /// Omitted fields take their defaults; use `PATCH` to change individual settings. An existing
 /// subscription keeps its position and its webhook secret. With `push`, messages are delivered to a
-/// webhook; a generated secret appears only in this response.
+/// webhook; a generated secret appears only in this response. The body may also be an edited
+/// response to `GET`.
 #[utoipa::path(put, path = "/v1/topics/{topic}/subscriptions/{name}", tag = "subscriptions",
     params(TopicParam,
         ("name" = String, Path, description = "Subscription name: 1 to 64 characters from a-z, \
@@ -47,10 +52,10 @@ async fn put(
     State(broker): State<Arc<Broker>>,
     Path((topic, name)): Path<(Name, Name)>,
     caller: Caller,
-    spec: Option<Json<SubscriptionSpec>>,
+    body: Replacement,
 ) -> Result<(StatusCode, Json<SubscriptionView>), Problem> {
     settings::check_name(&name)?;
-    let Json(spec) = spec.unwrap_or_default();
+    let spec = body.settings(&[("topic", topic.as_str()), ("name", name.as_str())], READ_ONLY)?;
     let new = NewSettings::validate(&broker, &caller, spec)?;
     let secret = new.generated_secret();
     let changed = broker.catalog.change(new.into_command(topic.clone(), name.clone())).await?;
@@ -75,21 +80,24 @@ async fn show(
 
 /// List the subscriptions of a topic
 #[utoipa::path(get, path = "/v1/topics/{topic}/subscriptions", tag = "subscriptions",
-    params(TopicParam),
+    params(TopicParam, PageQuery),
     responses(
-        (status = 200, body = SubscriptionList,
+        (status = 200, body = Paged<SubscriptionList>,
             description = "The subscriptions, ordered by name."),
         (status = 404, description = "`topic-not-found`")))]
 async fn list(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
-) -> Result<Json<SubscriptionList>, Problem> {
+    Query(query): Query<PageQuery>,
+) -> Result<Json<Paged<SubscriptionList>>, Problem> {
     let topic = broker.node.complete_directory()?.topic(&topic)?;
     let mut subscriptions = Vec::new();
-    for name in topic.subscriptions.keys() {
+    let mut page: Vec<_> = topic.subscriptions.keys().collect();
+    let cursor = query.page(&mut page, |name| name.as_str().to_owned())?;
+    for name in page {
         subscriptions.push(describe(&broker, &topic, name).await?);
     }
-    Ok(Json(SubscriptionList { subscriptions }))
+    Ok(Json(Paged::new(SubscriptionList { subscriptions }, cursor)))
 }
 
 /// Delete a subscription
@@ -218,5 +226,5 @@ pub(super) async fn describe(
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(put, show, list, delete, seek))]
+#[openapi(paths(put, show, list, delete, seek), components(schemas(SubscriptionList)))]
 pub(super) struct Api;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 use api::broker::{PartitionView, TOPIC, TOPICS, TopicList, TopicSpec, TopicView};
 use axum::Router;
 use axum::extract::State;
-use chassis::extract::{Json, Path};
+use chassis::extract::{Json, Path, Query, Replacement};
+use chassis::paging::{PageQuery, Paged};
 use chassis::problem::Problem;
 use chassis::routing::{MethodRouterExt as _, get, put as put_method};
 use http::StatusCode;
@@ -20,6 +21,17 @@ use crate::directory::TopicHandle;
 use crate::error::MessageError;
 use crate::topics::stats::PartitionStats;
 
+/// The fields that `GET` adds to the settings.
+const READ_ONLY: &[&str] = &[
+    "created_at",
+    "subscriptions",
+    "messages",
+    "bytes",
+    "partition_stats",
+    "oldest_age_seconds",
+    "placement",
+];
+
 pub(super) fn router() -> Router<Arc<Broker>> {
     Router::new()
         .route(TOPICS, get(list))
@@ -29,7 +41,8 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// Create or replace a topic
 ///
 /// Omitted fields take their defaults; use `PATCH` to change individual settings. The exceptions
-/// are `partitions`, `replicas` and `compact_by_key`, which keep their values.
+/// are `partitions`, `replicas` and `compact_by_key`, which keep their values. The body may also be
+/// an edited response to `GET`.
 #[utoipa::path(put, path = "/v1/topics/{topic}", tag = "topics",
     params(
         ("topic" = String, Path, description = "Topic name: 1 to 64 characters from a-z, 0-9, `.`, \
@@ -44,10 +57,10 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 async fn put(
     State(broker): State<Arc<Broker>>,
     Path(topic): Path<Name>,
-    spec: Option<Json<TopicSpec>>,
+    body: Replacement,
 ) -> Result<(StatusCode, Json<TopicView>), Problem> {
     settings::check_name(&topic)?;
-    let Json(spec) = spec.unwrap_or_default();
+    let spec: TopicSpec = body.settings(&[("name", topic.as_str())], READ_ONLY)?;
     let changed = broker.catalog.change(command(&broker, topic.clone(), &spec)?).await?;
     Ok((put_status(changed), Json(view(&broker, &topic).await?)))
 }
@@ -71,22 +84,27 @@ async fn show(
 /// List topics
 ///
 /// `partition_stats`, `messages` and `bytes` omit partitions that are down.
-#[utoipa::path(get, path = "/v1/topics", tag = "topics",
+#[utoipa::path(get, path = "/v1/topics", tag = "topics", params(PageQuery),
     responses(
-        (status = 200, body = TopicList, description = "All topics, ordered by name."),
+        (status = 200, body = Paged<TopicList>, description = "The topics, ordered by name."),
         (status = 503,
             description = "`unavailable`: this broker has not caught up with the catalog yet.")))]
-async fn list(State(broker): State<Arc<Broker>>) -> Result<Json<TopicList>, Problem> {
+async fn list(
+    State(broker): State<Arc<Broker>>,
+    Query(query): Query<PageQuery>,
+) -> Result<Json<Paged<TopicList>>, Problem> {
     let mut topics = Vec::new();
     let directory = broker.node.complete_directory()?;
+    let mut page: Vec<_> = directory.topics.values().collect();
+    let cursor = query.page(&mut page, |topic| topic.name.to_string())?;
     // Starts the grace periods of all failed partitions together.
-    for partition in directory.topics.values().flat_map(|topic| &topic.partitions) {
+    for partition in page.iter().flat_map(|topic| &topic.partitions) {
         broker.router.is_down(partition);
     }
-    for topic in directory.topics.values() {
+    for topic in page {
         topics.push(describe(&broker, topic, broker.topics.topic_stats(topic).await)?);
     }
-    Ok(Json(TopicList { topics }))
+    Ok(Json(Paged::new(TopicList { topics }, cursor)))
 }
 
 /// Delete a topic
@@ -163,5 +181,5 @@ fn describe(
 }
 
 #[derive(utoipa::OpenApi)]
-#[openapi(paths(put, show, list, delete))]
+#[openapi(paths(put, show, list, delete), components(schemas(TopicList)))]
 pub(super) struct Api;

@@ -175,6 +175,7 @@ fn check_url(broker: &Broker, text: &str) -> Result<(), Problem> {
              signature",
         ));
     }
+    api::address::check_url(url.as_str()).map_err(|cause| invalid(format!("push.url: {cause}")))?;
     broker.webhooks.caller.check(&url).map_err(|forbidden| {
         invalid(format!(
             "push.url: {forbidden}; set broker.webhooks.allow_private to allow private addresses"

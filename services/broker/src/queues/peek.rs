@@ -22,21 +22,44 @@ pub(crate) struct StoredMessage {
 }
 
 impl Queues {
-    /// Returns the next messages of a queue in delivery order.
+    /// Returns the next messages of a queue in delivery order, or those that follow `after`.
     pub(crate) async fn peek(
         &self,
         queue: &Name,
         max: usize,
-    ) -> Result<Vec<StoredMessage>, MessageError> {
+        after: Option<PeekPosition>,
+    ) -> Result<PeekReply, MessageError> {
         let queue = self.node.directory().queue(queue)?;
-        self.router.run(&queue, Peek { max }).await
+        self.router.run(&queue, Peek { max, after }).await
     }
+}
+
+/// The last message of a page. Only brokers of [`Self::VERSION`] continue after it.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(crate) struct PeekPosition {
+    pub(crate) priority: u8,
+    pub(crate) id: MessageId,
+}
+
+impl PeekPosition {
+    pub(crate) const VERSION: u8 = 8;
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct PeekReply {
+    pub(crate) messages: Vec<StoredMessage>,
+    /// Must stay last: 0.1.0 does not have it.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    pub(crate) has_more: bool,
 }
 
 /// Reads the next messages on the leader.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct Peek {
     max: usize,
+    /// Must stay last: 0.1.0 does not have it.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    after: Option<PeekPosition>,
 }
 
 impl Op for Peek {
@@ -44,21 +67,27 @@ impl Op for Peek {
     const RUNS_ON: RunsOn = RunsOn::Leader;
     const IDEMPOTENT: bool = true;
     type On = QueueHandle;
-    type Reply = Vec<StoredMessage>;
+    type Reply = PeekReply;
 
-    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<Vec<StoredMessage>, MessageError> {
-        let (now, max) = (ctx.node().now_ms(), self.max);
+    async fn run(self, ctx: OpContext<QueueHandle>) -> Result<PeekReply, MessageError> {
+        let (now, Self { max, after }) = (ctx.node().now_ms(), self);
         let peek = move |machine: &mut QueueMachine| {
             machine.state.advance(now);
-            machine.state.peek(max)
+            match after {
+                Some(last) => machine.state.peek_after(last.priority, last.id, max + 1),
+                None => machine.state.peek(max + 1),
+            }
         };
         let mut peeked = ctx.group.local(peek).await?;
+        let found = peeked.len();
+        peeked.truncate(max);
         peeked.truncate(log::reserve_fitting(&peeked, |(.., stored)| stored.size.total())?);
         let stored: Vec<_> = peeked.iter().map(|(.., stored)| stored).collect();
         let records = log::read_queued(&ctx.group, &stored, &ctx.node().entry_cache).await?;
         ctx.confirm().await?;
         let message =
             |((id, deliveries, stored), record)| StoredMessage { id, deliveries, stored, record };
-        Ok(peeked.into_iter().zip(records).map(message).collect())
+        let has_more = found > peeked.len();
+        Ok(PeekReply { messages: peeked.into_iter().zip(records).map(message).collect(), has_more })
     }
 }

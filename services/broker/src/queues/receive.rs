@@ -76,7 +76,7 @@ impl Op for Receive {
         let (router, wait_queue) = (ctx.router.clone(), ctx.handle.wait_queue.clone());
         let wait_limit = WaitLimit { wait: Duration::from_millis(self.wait_ms), deadline: None };
         let source = QueueSource { ctx, request: self, seen: GroupVersion::default() };
-        long_poll::poll_local(&router.node, &wait_queue, source, wait_limit).await
+        long_poll::poll_local(&router, &wait_queue, source, wait_limit).await
     }
 
     fn wait_ms(&self) -> u64 {

@@ -119,6 +119,7 @@ pub(crate) enum OpKind {
     RecoverReplica,
     PauseQuery,
     PrepareStream,
+    Purge,
 }
 
 /// The replica that can execute an operation.

@@ -6,7 +6,7 @@ use client::http::{Client, Config};
 use client::{TlsConfig, Url};
 use consensus::{GroupId, NodeId};
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::OpKind;
 
@@ -51,6 +51,14 @@ pub(crate) fn encode_reply(reply: &impl Serialize) -> Vec<u8> {
 
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     postcard::from_bytes(bytes).ok()
+}
+
+/// Decodes the last field of a request or reply, which older releases omit and ignore.
+#[expect(clippy::unnecessary_wraps, reason = "serde requires this signature")]
+pub(crate) fn default_if_absent<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(
+    deserializer: D,
+) -> Result<T, D::Error> {
+    Ok(T::deserialize(deserializer).unwrap_or_default())
 }
 
 pub(crate) fn decode_header(bytes: &[u8]) -> Option<(Header, &[u8])> {

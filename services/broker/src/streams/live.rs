@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use messaging::stream::{Lifetime, StreamConfig, StreamPath, StreamRejection};
+use telemetry::trace::WithContext as _;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::Instant;
 
@@ -87,7 +88,8 @@ impl LiveReader {
                 wait_ms: u64::try_from(wait.as_millis()).unwrap_or(u64::MAX).max(1),
             };
             let changed = self.streams.router.run_until_available(&self.group, request);
-            let changed = self.streams.node.unless_stalled(Box::pin(changed));
+            // Untraced, because the timeout routinely cancels the call.
+            let changed = self.streams.node.unless_stalled(Box::pin(changed.untraced()));
             match tokio::time::timeout(remaining, changed).await {
                 Ok(changed) => changed?,
                 Err(_elapsed) => return Ok(WaitOutcome::TimedOut),

@@ -14,6 +14,7 @@ use messaging::frame::Record;
 use messaging::ids::{Millis, Name, SubscriptionId, stable_hash};
 use messaging::subscription::{Pulled, ScannedMessage};
 use serde::{Deserialize, Serialize};
+use telemetry::trace::WithContext as _;
 
 use super::Subscriptions;
 use crate::delivery::guard::DeliveryGuard;
@@ -65,8 +66,12 @@ impl Subscriptions {
             seen: vec![GroupVersion::default(); topic.partitions.len()],
             options,
         };
-        let wait =
-            long_poll::poll_local(&self.node, &subscription.wait_queue, source, options.wait_limit);
+        let wait = long_poll::poll_local(
+            &self.router,
+            &subscription.wait_queue,
+            source,
+            options.wait_limit,
+        );
         let mut pulled: Result<Vec<PulledMessage>, _> = span.instrument(wait).await;
         if matches!(pulled, Err(MessageError::Log(..)))
             && let Err(deleted) = self.node.directory().topic(&topic.name)
@@ -148,7 +153,7 @@ impl MessageSource for SubscriptionSource {
                 (&self.router, WaitForMessages { seen: *seen, wait_ms: POLL_TIMEOUT_MS });
             Box::pin(async move {
                 outage::recovered(partition).await;
-                if router.run(partition, request).await.is_err() {
+                if router.run(partition, request).untraced().await.is_err() {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             })
@@ -209,7 +214,8 @@ impl Op for PullPartition {
     }
 }
 
-/// Long-polls the leader of a partition until it may have new messages.
+/// Long-polls the leader of a partition until it may have new messages. The caller usually cancels
+/// it, so it runs untraced.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct WaitForMessages {
     seen: GroupVersion,

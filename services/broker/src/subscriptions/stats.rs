@@ -4,7 +4,7 @@ use futures_util::future::join_all;
 use messaging::dispatch::Depth;
 use messaging::ids::{Millis, Name, Offset, SubscriptionId};
 use messaging::subscription::{self, DropCounters};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 use super::Subscriptions;
 use crate::directory::{PartitionHandle, TopicHandle};
@@ -25,13 +25,8 @@ pub(crate) struct SubscriptionStats {
     pub oldest_ms: Option<Millis>,
     pub counters: subscription::Counters,
     /// Must stay last: the 0.1.0 preview ends its reply before this field, and ignores it in ours.
-    #[serde(deserialize_with = "zero_if_absent")]
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
     pub drops: DropCounters,
-}
-
-#[expect(clippy::unnecessary_wraps, reason = "serde requires this signature")]
-fn zero_if_absent<'de, D: Deserializer<'de>>(deserializer: D) -> Result<DropCounters, D::Error> {
-    Ok(DropCounters::deserialize(deserializer).unwrap_or_default())
 }
 
 impl SubscriptionStats {
@@ -100,7 +95,7 @@ impl Op for SubscriptionStatsQuery {
                 drops: subscription.drops(),
             };
             let redriven_ms = subscription.oldest_redriven_ms();
-            Some((stats, oldest, Locations::page(machine, oldest, 1), redriven_ms))
+            Some((stats, oldest, Locations::page(machine, oldest, 1).1, redriven_ms))
         };
         let result = ctx.group.local(query).await?;
         ctx.confirm().await?;

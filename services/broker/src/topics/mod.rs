@@ -1,9 +1,10 @@
-//! Topics: publish, paged reads, SSE fan-out and statistics.
+//! Topics: publish, paged reads, SSE fan-out, purge and statistics.
 
 mod dry_run;
 pub(crate) mod fanout;
 pub(crate) mod outage;
 pub(crate) mod publish;
+pub(crate) mod purge;
 pub(crate) mod read;
 pub(crate) mod stats;
 pub(crate) mod wildcard;

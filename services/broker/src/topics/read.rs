@@ -6,8 +6,10 @@ use api::broker::Message;
 use chassis::clock_file::Skew;
 use futures_util::future::join_all;
 use messaging::config::Start;
-use messaging::ids::Name;
+use messaging::ids::{Name, Offset};
 use serde::{Deserialize, Serialize};
+use telemetry::trace::WithContext as _;
+use tokio::time::Instant;
 
 use super::Topics;
 use super::outage::{self, Grace};
@@ -22,6 +24,7 @@ use crate::route::{Op, OpContext, OpKind, Router, RunsOn};
 use crate::storage::log::{
     self, Locations, MAX_RESPONSE_BYTES, PartitionMessage, Selection, record_bytes,
 };
+use crate::storage::state_machine::PartitionMachine;
 
 /// Maximum number of attempts at a page whose messages are all removed between lookup and read.
 const MAX_ATTEMPTS: usize = 5;
@@ -39,6 +42,8 @@ pub(crate) struct Reader {
     first_position: usize,
     /// The error of a partition that the last read skipped because it is down.
     outage: Option<MessageError>,
+    /// False if the last read reached the end of every partition.
+    pub(crate) has_more: bool,
 }
 
 struct Position {
@@ -113,6 +118,7 @@ impl Topics {
             max: if let ReadMode::Pages(max) = mode { max } else { 1 },
             first_position: 0,
             outage: None,
+            has_more: false,
         })
     }
 
@@ -221,6 +227,9 @@ pub(crate) struct ReadPage {
 pub(crate) struct PageReply {
     pub(crate) messages: Vec<PartitionMessage>,
     seen: GroupVersion,
+    /// True if no message follows. Must stay last: 0.1.0 does not have it.
+    #[serde(deserialize_with = "crate::route::wire::default_if_absent")]
+    is_end: bool,
 }
 
 impl Op for ReadPage {
@@ -235,7 +244,8 @@ impl Op for ReadPage {
         let group = &ctx.group;
         let seen = ctx.handle.route.version(group);
         for _ in 0..MAX_ATTEMPTS {
-            let locations = group.query(move |machine| Locations::page(machine, from, max)).await?;
+            let locate = move |machine: &PartitionMachine| Locations::page(machine, from, max);
+            let (from, locations) = group.query(locate).await?;
             let mut count = 0;
             let batch = log::read_batch(group, &locations, |offset| {
                 if offset < from {
@@ -248,14 +258,17 @@ impl Op for ReadPage {
             // An empty page means the end of the partition, so a page that was just removed is
             // retried.
             if !messages.is_empty() || locations.is_empty() {
-                return Ok(PageReply { messages, seen });
+                let next = Offset(messages.last().map_or(from, |last| last.offset + 1));
+                let has_more = group.local(move |machine| machine.state.has_messages_from(next));
+                return Ok(PageReply { messages, seen, is_end: !has_more.await? });
             }
         }
         Err(LogError::Unreadable { source: None }.into())
     }
 }
 
-/// Long-polls any replica of a partition until it may have new messages.
+/// Long-polls any replica of a partition until it may have new messages. The caller usually cancels
+/// it, so it runs untraced.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub(crate) struct WaitForAppend {
     seen: GroupVersion,
@@ -287,9 +300,12 @@ impl MessageSource for Reader {
         let count = self.positions.len();
         let mut read_to = Vec::new();
         let (mut bytes, mut skipped, mut outage) = (0, 0, None);
+        self.has_more = false;
         for step in 0..count {
-            let remaining = self.max - result.messages.len();
-            if remaining == 0 || bytes > MAX_RESPONSE_BYTES / 2 {
+            // After a full page, an empty read only finds out whether more messages follow.
+            let is_too_large = bytes > MAX_RESPONSE_BYTES / 2;
+            let remaining = if is_too_large { 0 } else { self.max - result.messages.len() };
+            if remaining == 0 && self.has_more {
                 break;
             }
             let number = (self.first_position + step) % count;
@@ -297,11 +313,14 @@ impl MessageSource for Reader {
             let page = ReadPage { from: position.offset, max: remaining };
             let (handle, may_skip) =
                 (self.topic.partition(position.partition)?, skipped + 1 < count);
+            let grace = if remaining == 0 { Grace::Transfer } else { Grace::Failover };
             let reply = match may_skip {
-                true => self.router.run_unless_down(handle, page, Grace::Failover).await,
+                true => self.router.run_unless_down(handle, page, grace).await,
                 false => self.router.run(handle, page).await,
             };
+            self.has_more |= !reply.as_ref().is_ok_and(|reply| reply.is_end);
             let reply = match reply {
+                Err(_) if remaining == 0 => break,
                 Err(error) if may_skip && error.is_outage() => {
                     (skipped, outage) = (skipped + 1, Some(error));
                     continue;
@@ -333,7 +352,7 @@ impl MessageSource for Reader {
                 let request = WaitForAppend { seen: position.seen, wait_ms: POLL_TIMEOUT_MS };
                 let Ok(partition) = topic.partition(position.partition) else { return };
                 outage::recovered(partition).await;
-                if router.run(partition, request).await.is_err() {
+                if router.run(partition, request).untraced().await.is_err() {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             })
@@ -343,8 +362,8 @@ impl MessageSource for Reader {
 }
 
 impl Reader {
-    /// Waits for the next messages.
-    async fn next(&mut self) -> Result<Vec<ReadMessage>, MessageError> {
+    /// Waits until `end` for the next messages.
+    async fn next(&mut self, end: Instant) -> Result<Vec<ReadMessage>, MessageError> {
         loop {
             let result = self.poll().await?;
             if !result.messages.is_empty() {
@@ -352,6 +371,8 @@ impl Reader {
             }
             let deleted = self.topic.partitions[0].route.deleted.clone();
             tokio::select! {
+                biased;
+                () = tokio::time::sleep_until(end) => return Ok(Vec::new()),
                 () = self.changed() => (),
                 () = deleted.cancelled() => {
                     return Err(NotFound::Topic(self.topic.name.clone()).into());
@@ -378,11 +399,9 @@ impl Reader {
         if !result.messages.is_empty() || wait_limit.wait.is_zero() {
             return Ok(result.messages);
         }
-        let node = self.router.node.clone();
-        let next = node.unless_stalled(Box::pin(self.next()));
-        let wait =
-            chassis::long_poll::wait(next, wait_limit.wait, wait_limit.deadline, &node.draining);
-        wait.await.unwrap_or(Ok(Vec::new()))
+        let router = self.router.clone();
+        let next = Box::pin(self.next(wait_limit.end(&router.node)));
+        long_poll::run(&router, wait_limit, next).await
     }
 }
 

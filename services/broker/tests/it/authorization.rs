@@ -61,6 +61,7 @@ async fn internal_queue_messages_need_admin_or_internal_prefix() {
         "POST /v1/queues/quartet%2Erpc/messages",
         "POST /v1/queues/quartet.rpc/requests?wait_seconds=0",
         "POST /v1/queues/quartet.rpc/receive",
+        "POST /v1/queues/quartet.rpc/pull",
         "POST /v1/queues/quartet.rpc.callbacks/messages",
         "GET /v1/queues/quartet.rpc.results/peek",
         "GET /v1/queues/quartet.replies/peek",
@@ -105,5 +106,20 @@ async fn redrive_to_source_outside_prefix_is_forbidden() {
     assert_eq!(sqs(&broker, "mine", "StartMessageMoveTask", arn).await, 403);
     assert_eq!(redrive("mine", "mine.jobs/redrive").await, 200);
     assert_eq!(redrive("admin", "mine.dead/redrive").await, 200);
+    broker.stop().await;
+}
+
+#[tokio::test]
+async fn consumer_may_use_both_receive_routes_and_may_not_purge() {
+    let (broker, _file) = start().await;
+    for resource in ["/v1/topics/t", "/v1/topics/t/subscriptions/s", "/v1/queues/q"] {
+        read(send(&broker, "admin", &format!("PUT {resource}"), json!({})).await).await;
+    }
+    for (path, status) in
+        [("queues/q/pull", 200), ("topics/t/subscriptions/s/receive", 200), ("topics/t/purge", 403)]
+    {
+        let request = broker.request(Method::POST, &format!("/v1/{path}")).bearer_auth("plain");
+        assert_eq!(request.send().await.unwrap().status(), status, "{path}");
+    }
     broker.stop().await;
 }

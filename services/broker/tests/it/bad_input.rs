@@ -207,3 +207,36 @@ async fn oversized_or_out_of_range_input_is_rejected() {
     problem(response, 400).await;
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn option_that_cannot_take_effect_is_rejected_with_its_cause() {
+    const SUBSCRIPTION: &str = "/v1/topics/t/subscriptions/s";
+    let broker = Broker::start().await;
+    broker.put("/v1/topics/t", json!({})).await;
+    broker.put(SUBSCRIPTION, json!({ "start": 0 })).await;
+    broker.put("/v1/queues/q", json!({})).await;
+    for (method, path, body, cause) in [
+        (Method::PUT, "/v1/queues/q", json!({ "dead_letter": "queue/q" }), "own dead-letter"),
+        (Method::PUT, SUBSCRIPTION, json!({ "push": { "url": "localhost:80/x" } }), "https://"),
+        (
+            Method::PUT,
+            SUBSCRIPTION,
+            json!({ "push": { "url": "http://localhost:0" } }),
+            "port must be",
+        ),
+        (Method::PUT, SUBSCRIPTION, json!({ "filter": { "": "x" } }), "empty attribute name"),
+        (Method::PATCH, SUBSCRIPTION, json!({ "start": "latest" }), "/seek"),
+    ] {
+        let response = broker.request(method, path).json(&body).send().await.unwrap();
+        let detail = problem(response, 400).await["detail"].to_string();
+        assert!(detail.contains(cause), "{body}: {detail}");
+    }
+    broker.call(Method::PATCH, SUBSCRIPTION, json!({ "start": "0" })).await;
+
+    let headers = [("content-type", "application/x-ndjson"), ("x-dedup-id", "d")];
+    let batch =
+        broker.post_raw("/v1/queues/q/messages", &headers, "{\"data\":1}\n{\"data\":2}").await;
+    assert_eq!(problem(batch, 400).await["line"], 2);
+    assert_eq!(broker.get("/v1/queues/q").await["stats"]["sent"], 0);
+    broker.stop().await;
+}

@@ -31,3 +31,31 @@ async fn every_operation_parameter_and_response_is_described() {
     }
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn every_body_has_schema_and_raw_bodies_are_binary_strings() {
+    let broker = Broker::start().await;
+    let document = broker.get("/openapi.json").await;
+    for (path, item) in entries(&document["paths"]) {
+        for (method, operation) in entries(item) {
+            let responses = entries(&operation["responses"]).map(|(_, response)| response);
+            let bodies = responses.chain([&operation["requestBody"]]);
+            for (media_type, body) in bodies.flat_map(|body| entries(&body["content"])) {
+                let schema = &body["schema"];
+                assert!(schema.is_object(), "{method} {path}: {media_type}");
+                if media_type == "application/octet-stream" {
+                    assert_eq!(
+                        [&schema["type"], &schema["format"]],
+                        ["string", "binary"],
+                        "{path}"
+                    );
+                }
+            }
+        }
+    }
+    for path in ["/v1/queues/{queue}/messages", "/v1/topics/{topic}/messages"] {
+        let content = &document["paths"][path]["post"]["requestBody"]["content"];
+        assert!(content["application/json"].is_object(), "{path}");
+    }
+    broker.stop().await;
+}

@@ -272,3 +272,20 @@ async fn blocked_key_does_not_starve_other_keys() {
     assert_eq!(broker.get(SUBSCRIPTION).await["stats"]["lag"], 1, "`free` is still in flight");
     broker.stop().await;
 }
+
+#[tokio::test]
+async fn pull_and_receive_are_synonyms() {
+    let broker = Broker::start().await;
+    for resource in ["/v1/topics/t", "/v1/topics/t/subscriptions/s", "/v1/queues/q"] {
+        broker.put(resource, json!({})).await;
+    }
+    for (target, source) in
+        [("/v1/topics/t", "/v1/topics/t/subscriptions/s"), ("/v1/queues/q", "/v1/queues/q")]
+    {
+        for verb in ["pull", "receive"] {
+            broker.post(&format!("{target}/messages"), json!(verb)).await;
+            assert_eq!(data(&broker.receive(&format!("{source}/{verb}"), 9, 1.0).await), [verb]);
+        }
+    }
+    broker.stop().await;
+}

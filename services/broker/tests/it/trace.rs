@@ -2,12 +2,13 @@
 
 use broker::Config;
 use chassis::config::Correlation;
+use reqwest::Method;
 use serde_json::json;
 use telemetry::testing::{RecordedSpan, Recorder, record};
 use telemetry::trace::{TraceContext, TraceId};
 use testkit::eventually;
 
-use crate::cluster_fixture::Cluster;
+use crate::cluster_fixture::{Cluster, SendWhenAvailable as _};
 use crate::server::{Broker, read};
 use crate::webhook_receiver::{Endpoint, OK};
 
@@ -200,7 +201,7 @@ async fn forwarded_request_stays_in_same_trace() {
         let received = cluster.post(node, "/v1/queues/q/receive", json!({ "max": 1 })).await;
         let message = &received["messages"][0];
         let created = message["attributes"]["traceparent"].as_str().unwrap().parse().unwrap();
-        let ack = cluster.request(node, reqwest::Method::POST, "/v1/queues/q/ack");
+        let ack = cluster.request(node, Method::POST, "/v1/queues/q/ack");
         let acked = ack.json(&json!({ "ack_ids": [message["ack_id"]] })).send().await.unwrap();
         let is_linked = |spans: &[RecordedSpan]| spans.iter().any(|span| span.links == [created]);
         until_spans(&recorder, trace_of(&acked), is_linked).await;
@@ -216,4 +217,39 @@ async fn forwarded_request_stays_in_same_trace() {
         |node: &&crate::cluster_fixture::Node| members.split(',').any(|name| name == node.name);
     assert!(cluster.nodes.iter().filter(is_member).count() >= 2, "{members}");
     cluster.stop().await;
+}
+
+/// Each broker leads some of the groups, follows others, and has no replica of the rest.
+#[tokio::test(flavor = "multi_thread")]
+async fn healthy_cluster_has_no_failed_span() {
+    const PULL: &str = "/v1/topics/t/subscriptions/s/pull";
+    let recorder = record();
+    let cluster = Cluster::start().await;
+    let call = async |node: usize, method: Method, path: &str, body: serde_json::Value| {
+        let request = cluster.request(node, method, path);
+        let request = if body.is_null() { request } else { request.json(&body) };
+        trace_of(&request.send_when_available().await.error_for_status().unwrap())
+    };
+    // The first requests to new groups wait for their elections.
+    let mut traces = vec![
+        call(0, Method::PUT, "/v1/topics/t", json!({ "partitions": 3, "replicas": 2 })).await,
+        call(1, Method::PUT, "/v1/topics/t/subscriptions/s", json!({})).await,
+        call(2, Method::PUT, "/v1/queues/q", json!({ "replicas": 2 })).await,
+    ];
+    // The shorter wait ends while the first poll of the partitions is in flight.
+    for (node, wait) in (0..3).flat_map(|node| [(node, 0.001), (node, 0.1)]) {
+        let (body, page) = (json!({ "wait_seconds": wait }), "/v1/topics/t/messages?wait_seconds");
+        traces.push(call(node, Method::POST, PULL, body.clone()).await);
+        traces.push(call(node, Method::POST, "/v1/queues/q/receive", body).await);
+        traces.push(call(node, Method::GET, &format!("{page}={wait}"), json!(null)).await);
+    }
+    for node in 0..3 {
+        traces.push(call(node, Method::POST, "/v1/topics/t/messages", json!(node)).await);
+        traces.push(call(node, Method::POST, PULL, json!({ "wait_seconds": 20 })).await);
+    }
+    cluster.stop().await;
+    let spans: Vec<_> = traces.into_iter().flat_map(|trace| recorder.trace(trace)).collect();
+    assert!(spans.iter().any(|span| span.name == "quartet.broker.Peer/Take"));
+    let failed: Vec<_> = spans.iter().filter(|span| span.failed).collect();
+    assert!(failed.is_empty(), "{failed:#?}");
 }

@@ -56,7 +56,9 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 #[utoipa::path(post, path = "/", tag = "sqs",
     params(
         ("x-amz-target" = String, Header,
-            description = "The action, as `AmazonSQS.ACTION`.", example = "AmazonSQS.CreateQueue")),
+            description = "The action, as `AmazonSQS.ACTION`.", example = "AmazonSQS.CreateQueue"),
+        ("x-amzn-trace-id" = Option<String>, Header,
+            description = "The default `AWSTraceHeader` of the messages that are sent.")),
     request_body(content((Object = "application/x-amz-json-1.0",
         example = json!({"QueueName": "jobs"})))),
     responses(

@@ -13,7 +13,7 @@ use super::failure::Failure;
 use super::{PRODUCER_EPOCH, PRODUCER_SEQ, SEQ, offset_headers, request};
 use crate::broker::Broker;
 use crate::error::LogError;
-use crate::handlers::params::StreamParam;
+use crate::handlers::params::{BinaryPayload, JsonPayload, StreamParam};
 use crate::streams::json;
 
 /// Append to a stream
@@ -34,7 +34,8 @@ use crate::streams::json;
             description = "Sequence number of this request in its epoch, starting at 0.")),
     request_body(content(
         (String = "text/plain", example = "hello"),
-        ("application/octet-stream"))),
+        (JsonPayload = "application/json"),
+        (inline(BinaryPayload) = "application/octet-stream"))),
     responses(
         (status = 204, description = "Appended, closed or a duplicate. Headers: \
             `Stream-Next-Offset`, `Stream-Closed`."),

@@ -15,7 +15,7 @@ use super::{offset_headers, request, text};
 use crate::broker::Broker;
 use crate::error::LogError;
 use crate::handlers::base_url;
-use crate::handlers::params::StreamParam;
+use crate::handlers::params::{BinaryPayload, StreamParam};
 use crate::streams::json;
 
 /// The default content type.
@@ -35,7 +35,7 @@ const BYTES: &str = "application/octet-stream";
             description = "If true, creates the stream closed.")),
     request_body(content(
         (String = "text/plain", example = "hello"),
-        ("application/octet-stream"))),
+        (inline(BinaryPayload) = "application/octet-stream"))),
     responses(
         (status = 201, description = "The stream was created. Headers: `Location`, `Content-Type`, \
             `Stream-Next-Offset`."),

@@ -18,7 +18,7 @@ use super::{CURSOR, NO_STORE, TRUE, UP_TO_DATE, cursor, live, offset_headers, te
 use crate::broker::Broker;
 use crate::delivery::long_poll::WaitLimit;
 use crate::directory::StreamsHandle;
-use crate::handlers::params::StreamParam;
+use crate::handlers::params::{BinaryPayload, StreamParam};
 use crate::streams::{Start, StreamView, WaitOutcome, json};
 
 /// Data at an offset is immutable, so caches may serve it.
@@ -39,7 +39,8 @@ const CACHED: HeaderValue =
         ("if-none-match" = Option<String>, Header,
             description = "The `ETag` of an earlier response for the same range.")),
     responses(
-        (status = 200, description = "The data. Headers: `Stream-Next-Offset`, \
+        (status = 200, content_type = "application/octet-stream", body = inline(BinaryPayload),
+            description = "The data, with the stream's content type. Headers: `Stream-Next-Offset`, \
             `Stream-Up-To-Date`, `Stream-Closed`, `Stream-Cursor`, `ETag`."),
         (status = 204, description = "No data arrived before the long poll ended."),
         (status = 304, description = "The range matches `If-None-Match`."),

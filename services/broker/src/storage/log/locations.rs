@@ -29,8 +29,10 @@ pub(crate) enum Locations {
 }
 
 impl Locations {
-    /// Locates up to `max` messages from the offset `from`, limited to the size of one response.
-    pub(crate) fn page(machine: &PartitionMachine, from: u64, max: usize) -> Self {
+    /// Locates up to `max` messages from the offset `from`, limited to the size of one response. Also
+    /// returns the offset at which to start reading, because a span may start with purged messages.
+    pub(crate) fn page(machine: &PartitionMachine, from: u64, max: usize) -> (u64, Self) {
+        let from = from.max(machine.state.earliest().0);
         let mut bytes = 0;
         let mut fits = |more: u64| {
             let is_first = bytes == 0;
@@ -40,7 +42,8 @@ impl Locations {
         if let Some(keyed) = machine.state.keyed() {
             let page = keyed.from(Offset(from)).take(max);
             let page = page.take_while(|(_, location)| fits(location.size.total()));
-            return Self::Single(page.map(|(offset, location)| (offset.0, *location)).collect());
+            let page = page.map(|(offset, location)| (offset.0, *location));
+            return (from, Self::Single(page.collect()));
         }
         let spans = machine.state.spans().from(Offset(from), PAGE_SPANS);
         // Counts messages instead of offsets, because retention and restores leave gaps.
@@ -50,7 +53,7 @@ impl Locations {
             count += span.end() - span.first.0.max(from);
             is_needed && fits(span.bytes)
         });
-        Self::Spans(page.collect())
+        (from, Self::Spans(page.collect()))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -203,7 +206,7 @@ mod tests {
 
     /// Returns the latest body of each key, as a reader from offset 0 sees it.
     async fn read(node: &Incarnation) -> BTreeMap<String, Bytes> {
-        let query = |machine: &PartitionMachine| Locations::page(machine, 0, usize::MAX);
+        let query = |machine: &PartitionMachine| Locations::page(machine, 0, usize::MAX).1;
         let locations = node.group.query(query).await.unwrap();
         let messages = read_published(&node.group, &locations, |_| Selection::Take).await.unwrap();
         let of =

@@ -167,12 +167,15 @@ pub(crate) async fn offset_at(
 ) -> Result<Offset, LogError> {
     let query = move |machine: &PartitionMachine| match machine.state.keyed() {
         Some(keyed) => (None, keyed.since(time)),
-        None => (machine.state.spans().since(time), machine.state.next()),
+        None => match machine.state.spans().since(time) {
+            Some(span) => (Some(span), machine.state.earliest()),
+            None => (None, machine.state.next()),
+        },
     };
     let (span, offset) = group.query(query).await?;
     let Some(span) = span else { return Ok(offset) };
     let messages = read_spans(group, &[span], |_| Selection::Take).await?;
-    let first = messages.iter().find(|message| time <= message.at_ms);
+    let first = messages.iter().find(|it| it.offset >= offset.0 && it.at_ms >= time);
     Ok(first.map_or(Offset(span.end()), |message| Offset(message.offset)))
 }
 

@@ -63,7 +63,10 @@ async fn next(
         let locate = move |machine: &mut PartitionMachine| {
             Locations::page(machine, from.offset, READ_MESSAGES)
         };
-        match group.local(locate).await? {
+        let (offset, locations) = group.local(locate).await?;
+        let from =
+            if offset > from.offset { LogCursor { offset, ..LogCursor::default() } } else { from };
+        match locations {
             locations if locations.is_empty() => route.changed_since(group, seen).await,
             Locations::Spans(spans) => {
                 let (messages, next) = log::read_next(group, &spans[0], from, READ_BYTES).await?;

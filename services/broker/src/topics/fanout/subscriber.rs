@@ -16,6 +16,7 @@ use crate::directory::{Directory, PartitionHandle, TopicHandle};
 use crate::error::{LogError, MessageError, NotFound};
 use crate::storage::log::record_bytes;
 use crate::topics::read::{Locate, ReadMessage, ReadPage, Reader};
+use crate::topics::stats::PartitionStatsQuery;
 
 /// Maximum number of messages in a page that a lagging subscriber reads from the log.
 const PAGE_MESSAGES: usize = 100;
@@ -127,13 +128,24 @@ struct PartitionSubscriber {
     page_len: usize,
     /// The start that is still to be resolved, because the partition was down.
     deferred: Option<Start>,
+    /// Set once no message that was removed before the subscription started can follow.
+    is_past_removed: bool,
 }
 
 impl PartitionSubscriber {
     fn new(fanout: &Arc<Fanout>, partition: &Arc<PartitionHandle>, offset: u64) -> Self {
         let (tail, changes) = fanout.tail(partition);
         let (fanout, partition) = (fanout.clone(), partition.clone());
-        Self { fanout, partition, tail, changes, offset, page_len: 1, deferred: None }
+        Self {
+            fanout,
+            partition,
+            tail,
+            changes,
+            offset,
+            page_len: 1,
+            deferred: None,
+            is_past_removed: false,
+        }
     }
 
     fn into_stream(self) -> BoxStream<'static, Result<SubscriberUpdate, MessageError>> {
@@ -157,6 +169,13 @@ impl PartitionSubscriber {
             // Marked before the read, so that no later change is missed.
             self.changes.mark_unchanged();
             match self.tail.read(self.offset) {
+                // The ring keeps messages that a purge or retention has removed.
+                TailRead::Ring(RingRead::Batch(_)) if !self.is_past_removed => {
+                    let router = &self.fanout.router;
+                    let stats = router.run_until_available(&self.partition, PartitionStatsQuery);
+                    self.offset = self.offset.max(Box::pin(stats).await?.earliest);
+                    self.is_past_removed = true;
+                }
                 TailRead::Ring(RingRead::Batch(batch)) => {
                     let range = batch.range_from(self.offset);
                     self.offset = batch.end();
@@ -165,6 +184,7 @@ impl PartitionSubscriber {
                     }
                 }
                 TailRead::Ring(RingRead::Empty) => {
+                    self.is_past_removed = true;
                     // Cannot fail, because `tail` owns the sender.
                     let _ = self.changes.changed().await;
                 }

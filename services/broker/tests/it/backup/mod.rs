@@ -6,6 +6,7 @@ mod content;
 mod extended;
 mod files;
 mod gaps;
+mod purged;
 
 use std::path::Path;
 use std::process::Command;
