@@ -76,6 +76,18 @@ pub(crate) enum TopicCommand {
         #[arg(long, value_name = "N")]
         max: Option<u64>,
     },
+    /// Delete the messages before a position. Subscriptions continue after them.
+    Purge {
+        /// Topic name.
+        topic: Segment,
+        /// First position to keep: an offset, PARTITION:OFFSET,..., a time such as
+        /// 2026-01-31T12:00:00Z, or latest to delete all messages.
+        #[arg(long, value_name = "POSITION")]
+        before: String,
+        /// Purge only this partition. An offset requires it if the topic has several.
+        #[arg(long, value_name = "N")]
+        partition: Option<u32>,
+    },
     /// Delete a topic with its messages and subscriptions.
     Rm {
         /// Topic name.
@@ -161,6 +173,11 @@ pub(crate) async fn run(session: &Session, command: TopicCommand) -> anyhow::Res
         }
         TopicCommand::Follow { pattern, from, max } => {
             follow(session, broker.stream_matching(&pattern, &from), max.unwrap_or(u64::MAX)).await
+        }
+        TopicCommand::Purge { topic, before, partition } => {
+            let purged = session.call(broker.purge_topic(&topic, partition, &before)).await?;
+            purged.inspect(|purged| say!("purged {}", count(purged.removed, "message")));
+            Ok(())
         }
         TopicCommand::Rm { topic } => {
             session.execute(broker.topic(&topic).delete(), &format!("deleted topic {topic}")).await

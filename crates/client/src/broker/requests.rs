@@ -8,8 +8,8 @@ use api::broker::{
     ClusterResponse, Deliveries, ExtendRequest, Groups, Messages, NackRequest, Peeked, PublishLine,
     PullRequest, Purged, PushTested, QueueSpec, RedriveList, RedriveRequest, RedriveView, Redriven,
     Replied, ReplyRequest, Requested, RotateSecretRequest, RotatedSecret, SeekRequest, SendLine,
-    Sent, Settled, Sought, SubscriptionSpec, TopicList, TopicSpec, TopicView, TransferRequest,
-    Transferred,
+    Sent, Settled, Sought, SubscriptionSpec, TopicList, TopicPurgeRequest, TopicPurgeResponse,
+    TopicSpec, TopicView, TransferRequest, Transferred,
 };
 use api::headers;
 use resilience::retry::Repeat;
@@ -54,6 +54,16 @@ impl BrokerRequests {
     pub fn read(&self, topic: &str, read: &Read) -> Request<Messages> {
         let request = read.add_to(self.0.get(wire::TOPIC_MESSAGES, &[topic]));
         long_poll(request.map(|call| call.accept("application/json")), read.wait_seconds)
+    }
+
+    /// Deletes the messages before a position; see [`TopicPurgeRequest`].
+    pub fn purge_topic(
+        &self,
+        topic: &str,
+        partition: Option<u32>,
+        before: &str,
+    ) -> Request<TopicPurgeResponse> {
+        self.0.post(wire::TOPIC_PURGE, &[topic]).json(&TopicPurgeRequest::new(before, partition))
     }
 
     /// Streams the messages of a topic.

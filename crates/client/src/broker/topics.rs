@@ -2,7 +2,7 @@
 
 use api::broker::{
     Appended, Message, Messages, PublishLine, Sought, SubscriptionList, SubscriptionSpec,
-    SubscriptionView, TopicList, TopicSpec, TopicView,
+    SubscriptionView, TopicList, TopicPurgeResponse, TopicSpec, TopicView,
 };
 
 use super::{Broker, Payload};
@@ -84,6 +84,21 @@ impl Broker {
     /// Returns `topic-not-found` if the topic does not exist.
     pub async fn delete_topic(&self, topic: &str) -> Result<(), Error> {
         self.requests().topic(topic).delete().send().await.map(drop)
+    }
+
+    /// Deletes the messages before a position, in one partition or in all: see
+    /// [`api::broker::TopicPurgeRequest`].
+    ///
+    /// # Errors
+    ///
+    /// Returns `range-not-satisfiable` if an offset is beyond the end of its partition.
+    pub async fn purge_topic(
+        &self,
+        topic: &str,
+        partition: Option<u32>,
+        before: &str,
+    ) -> Result<TopicPurgeResponse, Error> {
+        self.requests().purge_topic(topic, partition, before).fetch().await
     }
 
     /// Publishes one message. `key` selects its partition.
