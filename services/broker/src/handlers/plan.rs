@@ -121,9 +121,10 @@ impl Target {
             Self::Queue(name) => {
                 let spec: QueueSpec = decode_json(json)?;
                 let copies = broker.catalog.replica_request(settings::replicas(spec.replicas)?);
-                let config = settings::queue(spec)?;
+                let current = catalog.queues().get(name);
+                let config = settings::replace_queue(spec, current.map(|it| &it.config))?;
                 may_send_to(caller, config.dead_letter.as_ref())?;
-                if let Some(current) = catalog.queues().get(name) {
+                if let Some(current) = current {
                     check_queue_type(name, &current.config, &config).map_err(AdminError::from)?;
                 }
                 Ok(CatalogCommand::PutQueue { name: name.clone(), config, copies })
