@@ -15,6 +15,7 @@ from qa import ROOT, namespaces
 from qa.examples import links
 from qa.examples.compare import ELLIPSIS, matches
 from qa.examples.pages import Example, Page, parse
+from qa.examples.session import cargo_examples
 from qa.skip import skip
 
 PARALLEL_PAGES = 3
@@ -33,22 +34,31 @@ def runnable(pages: list[Page]) -> list[Page]:
     for page in pages:
         if missing := absent & {word for example in page.examples for word in example.command.split()}:
             skip("test-docs", f"{page.path} needs {' and '.join(sorted(missing))}")
+        elif not cargo_examples().is_dir() and any("$EXAMPLES" in example.command for example in page.examples):
+            skip("test-docs", f"{page.path} needs the Cargo examples in {cargo_examples()}")
         else:
             selected.append(page)
     return selected
 
 
-def check(page: Page, update: bool) -> list[str]:
+def check(page: Page, update: bool, literal: bool) -> list[str]:
     """Runs a page and returns its failures. With `update`, records output that differs."""
-    command = [*namespaces.UNSHARE, sys.executable, "-m", "qa.examples.session", str(page.path)]
+    command = [sys.executable, "-m", "qa.examples.session", str(page.path)]
+    command = [*command, "--literal"] if literal else [*namespaces.UNSHARE, *command]
     session = subprocess.run(command, capture_output=True, text=True, check=False)
     if session.returncode != 0:
         return [f"{page.path}: cannot run the examples: {session.stderr}"]
     results = json.loads(session.stdout)
-    failures: list[str] = []
+    failures = [
+        f"{page.path}: an excerpt differs from {source}:\n{code}"
+        for source, code in page.excerpts
+        if code not in source.read_text(encoding="utf-8")
+    ]
     outdated: list[tuple[Example, list[str]]] = []
     for example, result in zip(page.examples, results, strict=False):
         actual = [line.rstrip() for line in result["output"].rstrip().splitlines()]
+        if literal and not example.hidden:
+            print(f"$ {example.command}", *actual, sep="\n")
         shows_output = any(line.strip() not in ("", ELLIPSIS) for line in example.expected)
         # A command may fail only if the page shows the error that it prints.
         if result["status"] != 0 and not shows_output and not (update and actual):
@@ -82,17 +92,20 @@ def record(page: Page, outdated: list[tuple[Example, list[str]]]) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/test-docs", description=__doc__)
     parser.add_argument("--update", action="store_true", help="write the real output into the pages")
+    parser.add_argument(
+        "--literal", action="store_true", help="also run the blocks that `instead` replaces, and print the session"
+    )
     parser.add_argument("pages", nargs="*", type=Path, help="pages to run (default: run all, and check links)")
     arguments = parser.parse_args()
     paths = arguments.pages or [*ROOT.glob("*.md"), ROOT / "scripts/README.md", *(ROOT / "docs").rglob("*.md")]
-    pages = [page for page in map(parse, paths) if page.examples]
+    pages = [page for path in paths if (page := parse(path, arguments.literal)).examples]
     if not pages:
         print("error: the pages contain no console examples", file=sys.stderr)
         return 1
     # A long page that started last would run alone.
     pages = sorted(runnable(pages), key=lambda page: len(page.examples), reverse=True)
     with ThreadPoolExecutor(PARALLEL_PAGES) as pool:
-        reports = list(pool.map(lambda page: check(page, arguments.update), pages))
+        reports = list(pool.map(lambda page: check(page, arguments.update, arguments.literal), pages))
     failures = [failure for report in reports for failure in report]
     if not arguments.pages:
         failures += [failure for path in paths for failure in links.broken(path)]

@@ -8,7 +8,7 @@ from pathlib import Path
 
 from qa.examples.links import anchor
 
-DIRECTIVE = re.compile(r"<!-- (run|until|varies|include): (.+) -->")
+DIRECTIVE = re.compile(r"<!-- (run|until|varies|include|instead|excerpt): (.+) -->")
 HEREDOC = re.compile(r"<<-?\s*['\"]?(\w+)['\"]?")
 
 
@@ -35,9 +35,12 @@ class Page:
     examples: list[Example] = field(default_factory=list)
     varying: list[str] = field(default_factory=list)
     """JSON fields and headers whose values differ between runs."""
+    excerpts: list[tuple[Path, str]] = field(default_factory=list)
+    """Code blocks, each with the file that it quotes."""
 
 
-def parse(path: Path) -> Page:
+def parse(path: Path, literal: bool = False) -> Page:
+    """With `literal`, `instead` directives are ignored, and the blocks that they replace run."""
     page = Page(path, path.read_text(encoding="utf-8").splitlines())
     index = 0
     while index < len(page.lines):
@@ -52,11 +55,24 @@ def parse(path: Path) -> Page:
             kind, argument = directive.groups()
             if kind == "varies":
                 page.varying += argument.replace(",", " ").split()
+            elif kind == "excerpt":
+                start, end = next_block(page.lines, index)
+                page.excerpts.append((path.parent / argument, "\n".join(page.lines[start:end])))
+            elif kind == "instead":
+                if not literal:
+                    page.examples.append(Example(argument, index, hidden=True))
+                    index = next_block(page.lines, index)[1] + 1
             elif kind == "include":
                 page.examples += [Example(command, index, hidden=True) for command in included(path.parent, argument)]
             else:
                 page.examples.append(Example(argument, index, hidden=True, retried=kind == "until"))
     return page
+
+
+def next_block(lines: list[str], index: int) -> tuple[int, int]:
+    """Returns the range of the lines in the first code block after `index`."""
+    start = next(number for number in range(index, len(lines)) if lines[number].startswith("```")) + 1
+    return start, lines.index("```", start)
 
 
 def included(directory: Path, link: str) -> list[str]:
