@@ -26,8 +26,11 @@ concurrent_step default consul-client "programs consul-client" "Consul's API wit
 concurrent_step default sqs-client programs "The SQS API with boto3" scripts/test-sqs --boto3
 concurrent_step default streams-client "programs npm" "The short form of the Durable Streams conformance suite" \
     scripts/test-streams --short
-step default browser "programs npm chromium" "The dashboard in Chromium" scripts/test-ui
-step default test "$test_tools" "Rust tests, short fault runs, compatibility and the manual's examples" scripts/test
+concurrent_step default python-client programs "A Python client generated from the OpenAPI documents" \
+    scripts/test-openapi --clients python
+step default browser "programs npm chromium openssl certutil" "The dashboard and the TLS recipe in Chromium" \
+    scripts/test-ui
+step default test "$test_tools" "Rust tests, short fault runs, compatibility, the manual and the tutorial" scripts/test
 
 step full systemd "programs systemd" "The systemd units" scripts/check-systemd
 step full manifests "programs kubectl" "The Kubernetes manifests" scripts/check-kubernetes
@@ -35,6 +38,8 @@ step full prometheus "programs prometheus" "Alert rules, scraping and the dashbo
 step full packages "programs optional:gdb" "The tarball and the Debian packages" scripts/test-package --rows 100
 # With a random seed, a change could be rejected for a fault that it did not cause.
 step full openapi programs "The OpenAPI documents, with Schemathesis" env SEED=1 scripts/test-openapi 5
+step full openapi-clients "programs go npm" "Clients generated for Python, TypeScript and Go" \
+    scripts/test-openapi --clients
 step full sqs "programs npm" "All SQS clients" scripts/test-sqs
 step full streams "programs npm" "The Durable Streams conformance suite" scripts/test-streams
 step full etcd-json programs "etcd's JSON API with etcd3gw and tooz" scripts/test-clients
@@ -44,6 +49,8 @@ step full kubernetes "programs go" "kube-apiserver on the coordinator: faults an
 step full differential "programs go" "The differential test against etcd 3.7" scripts/test-etcd --only differential
 step full consul "programs go" "All Consul clients, and the differential test against Consul" scripts/test-consul
 step full patroni "programs postgresql" "A PostgreSQL failover under Patroni, through etcd's API" scripts/test-patroni
+step full tutorial "programs openssl" "The tutorial as written, with the client crate as a Git dependency" \
+    scripts/test-docs --literal docs/tutorial.md
 step full upgrade programs "Rolling upgrades from the latest release" scripts/test-upgrade
 step full semver semver-checks "The public library items of every release" check_semver
 step full long-tests "$test_tools" "Rust tests with all simulation seeds and the long fault runs" scripts/test --long

@@ -57,6 +57,7 @@ provide() {
         programs) export QUARTET_BIN="$bin" ;;
         etcd) debian_program etcd etcd-server ;;
         chromium | debootstrap | faketime | gdb | openssl) debian_program "$1" "$1" ;;
+        certutil) debian_program certutil libnss3-tools ;;
         fault-tools)
             debian_program ip iproute2 && debian_program ps procps && debian_program mount mount &&
                 debian_program mkfs.ext4 e2fsprogs && debian_program fsfreeze util-linux
