@@ -11,7 +11,7 @@ pub const KEY: &str = "quartet.key";
 /// The span of an operation, such as a publish or a transaction.
 ///
 /// End it with [`Self::succeed`] or [`Self::fail`]. If it is dropped first, the operation's future was
-/// cancelled, and the span fails with the problem code `cancelled`.
+/// cancelled, and the span records the problem code `cancelled`, which is not a failure.
 #[derive(Debug)]
 #[must_use = "dropping the span marks it as cancelled"]
 pub struct OperationSpan(Option<ActiveSpan>);
@@ -52,7 +52,8 @@ impl OperationSpan {
         self.0 = None;
     }
 
-    /// Ends the span as failed. `message` must not contain a user's key or value.
+    /// Ends the span with a problem code, and as failed if the code [is a failure](trace::is_failure).
+    /// `message` must not contain a user's key or value.
     pub fn fail(mut self, code: Code, message: impl Display) {
         if let Some(mut span) = self.0.take() {
             span.fail_with_problem(code.as_str(), message);
@@ -63,11 +64,7 @@ impl OperationSpan {
 impl Drop for OperationSpan {
     fn drop(&mut self) {
         if let Some(span) = self.recorded() {
-            span.fail_with_problem(
-                Code::Cancelled.as_str(),
-                "the operation was abandoned because the deadline passed, the client \
-                 disconnected or the node stopped",
-            );
+            span.set(trace::PROBLEM_CODE, Code::Cancelled.as_str());
         }
     }
 }

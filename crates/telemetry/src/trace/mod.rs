@@ -25,7 +25,7 @@ pub use propagate::{
     tracestate,
 };
 pub use sampler::Sampler;
-pub use span::{ActiveSpan, InSpan, MAX_LINKS, PROBLEM_CODE, Span};
+pub use span::{ActiveSpan, InSpan, MAX_LINKS, PROBLEM_CODE, Span, is_failure};
 pub use user_data::{record_keys, records_keys, redact_path};
 pub use value::Value;
 

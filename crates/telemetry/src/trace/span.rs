@@ -262,14 +262,25 @@ impl ActiveSpan {
         }
     }
 
-    /// Marks the span as failed with a problem code, which is also its `error.type`.
+    /// Records a problem code. If it [is a failure](is_failure), marks the span as failed, with the
+    /// code as its `error.type`.
     pub fn fail_with_problem(&mut self, code: &str, message: impl fmt::Display) {
         self.set(PROBLEM_CODE, code);
-        self.fail_with(code, format_args!("{code}: {message}"));
+        if is_failure(code) {
+            self.fail_with(code, format_args!("{code}: {message}"));
+        }
     }
 
     /// Ends the span, as dropping it does.
     pub fn end(self) {}
+}
+
+/// Returns false for the problem codes that are normal results on a healthy cluster: an absent key, a
+/// lost race for a key or a lock, and a client that stops waiting. By OpenTelemetry's conventions for
+/// recording errors, an expected result or a cancellation by the caller is not an error.
+#[must_use]
+pub fn is_failure(code: &str) -> bool {
+    !matches!(code, "key-not-found" | "precondition-failed" | "held" | "cancelled")
 }
 
 impl Drop for ActiveSpan {

@@ -43,7 +43,10 @@ pub(crate) async fn record_error_response(
         message = format!("{message}: {}", problem.detail);
     }
     exchange.span.set(PROBLEM_CODE, code);
-    exchange.span.fail_with(status.as_str(), format_args!("{code}: {message}"));
+    // Only for Quartet's own services does the gateway know which errors are normal results.
+    if telemetry::trace::is_failure(code) || !SERVICES.contains(&upstream) {
+        exchange.span.fail_with(status.as_str(), format_args!("{code}: {message}"));
+    }
     response.extensions_mut().insert(telemetry::Failure::new(code, message));
     peeked
 }

@@ -151,7 +151,7 @@ async fn rpc_error_in_batch_fails_its_span_without_recording_data() {
     let traced = Traced::send(post(&gateway, "/v1/rpc").json(&calls), 4).await;
     let call = |name: &str| traced.spans.iter().find(|span| span.name == name).unwrap();
     assert_eq!((traced.server().failed, call("echo").failed), (false, false));
-    assert_eq!(message(call("kv.get")), "key-not-found: `replica` returned 404 Not Found");
+    assert!(!call("kv.get").failed, "an absent key is a normal result");
     assert_eq!(call("kv.get").attributes["rpc.response.status_code"], "key-not-found");
     assert_eq!(call("GET /v1/kv/{*key}").parent, Some(call("kv.get").context.span_id));
     traced.assert_has_no_secret();

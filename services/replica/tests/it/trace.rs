@@ -50,7 +50,7 @@ async fn write_shows_each_follower_and_fails_only_missing_ones() {
     }
     let (status, spans) = traced(all(&cluster, 0).header("if-none-match", "*")).await;
     assert_eq!(status, 412);
-    assert!(spans.iter().any(|span| span.failed), "{spans:?}");
+    assert!(spans.iter().all(|span| !span.failed), "{spans:?}");
 
     cluster.kill(2).await;
     let (_, spans) = traced(put(cluster.url(0, "/v1/kv/sentinel?ack=quorum"))).await;
