@@ -93,7 +93,7 @@ impl Http {
     ) -> anyhow::Result<Self> {
         let trust =
             ca_file.map(TlsConfig::with_file).transpose().context("cannot load --ca-file")?;
-        let trust = trust.unwrap_or_default();
+        let trust = trust.unwrap_or_default().with_setting_names("--ca-file", Some("--cert-file"));
         let trust = Arc::new(match (&certificate.cert_file, &certificate.key_file) {
             (None, None) => trust,
             (Some(certificate), Some(key)) => trust

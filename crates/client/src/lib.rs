@@ -66,6 +66,7 @@ mod scan;
 mod span;
 mod ssrf;
 mod tls;
+mod tls_remedy;
 mod transport;
 mod update;
 

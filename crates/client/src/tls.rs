@@ -16,6 +16,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::Error;
 use crate::any_certificate::AnyCertificate;
+use crate::tls_remedy::SettingNames;
 
 /// TLS settings of a client. By default it trusts the system's CAs, and [`TlsConfig::with_file`]
 /// adds more. With [`TlsConfig::mutual`], it trusts only the given CAs and presents a client
@@ -26,6 +27,7 @@ pub struct TlsConfig {
     /// The system's CAs are not trusted.
     is_private: bool,
     client_certificate: Option<Arc<ClientCertificate>>,
+    pub(crate) setting_names: Option<SettingNames>,
     /// Built on first use, so that a process that never uses `https` does not load the system's
     /// CAs.
     config: OnceCell<Arc<ClientConfig>>,
@@ -84,6 +86,13 @@ impl TlsConfig {
         Ok(Self { client_certificate, config: OnceCell::new(), ..self })
     }
 
+    /// Names the settings or flags with which the program's user sets the trusted CAs and, if there
+    /// is one, the client certificate. A certificate error then names the one that fixes it.
+    #[must_use]
+    pub fn with_setting_names(self, ca: &'static str, certificate: Option<&'static str>) -> Self {
+        Self { setting_names: Some(SettingNames { ca, certificate }), ..self }
+    }
+
     /// Reloads the client certificate and its key. New connections present the new certificate.
     ///
     /// # Errors
@@ -132,7 +141,13 @@ impl TlsConfig {
             // The clone is cheap: it shares the root certificates and the session cache.
             Arc::make_mut(&mut config).alpn_protocols = vec![protocol.to_vec()];
         }
-        TlsConnector::from(config).connect(name, stream).await
+        TlsConnector::from(config).connect(name, stream).await.map_err(|error| {
+            let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
+            match cause.and_then(|cause| self.setting_names?.remedy(cause)) {
+                Some(remedy) => io::Error::new(error.kind(), format!("{error}; {remedy}")),
+                None => error,
+            }
+        })
     }
 
     async fn build(&self) -> Arc<ClientConfig> {

@@ -19,6 +19,7 @@ use url::Url;
 use crate::descriptors::Priority;
 use crate::ssrf::{AddressPolicy, Resolver};
 use crate::tls::{self, TlsConfig};
+use crate::tls_remedy::SettingNames;
 
 #[derive(Debug)]
 pub(crate) struct TransportConfig {
@@ -73,6 +74,19 @@ impl Transport {
         *request.headers_mut() = headers;
         *request.body_mut() = Some(body.into());
         client.execute(request).await.map_err(reqwest::Error::without_url)
+    }
+
+    /// The names of the TLS settings, if the program has given them.
+    pub(crate) fn setting_names(&self) -> Option<SettingNames> {
+        self.config.tls_config.setting_names
+    }
+
+    /// Describes a failure that a certificate caused, with its remedy. The server has then read no
+    /// request, although TLS 1.3 reports a rejected client certificate only after one was sent.
+    pub(crate) fn certificate_error(&self, error: &reqwest::Error) -> Option<String> {
+        let cause = find_cause(error)?;
+        let remedy = self.setting_names().unwrap_or(SettingNames::LIBRARY).remedy(cause)?;
+        Some(format!("{cause}; {remedy}"))
     }
 
     fn build(&self, tls: ClientConfig) -> Client {

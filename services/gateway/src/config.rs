@@ -313,10 +313,9 @@ impl RetryBudget {
 /// Loads the system's CAs, plus those in `file` unless it is empty. `key` names the setting in
 /// errors.
 pub(crate) fn trust(key: &'static str, file: &str) -> Result<TlsConfig, StartError> {
-    if file.is_empty() {
-        return Ok(TlsConfig::default());
-    }
-    TlsConfig::with_file(Path::new(file)).map_err(|error| StartError::with_source(key, error))
+    let trust = (!file.is_empty()).then(|| TlsConfig::with_file(Path::new(file))).transpose();
+    let trust = trust.map_err(|error| StartError::with_source(key, error))?;
+    Ok(trust.unwrap_or_default().with_setting_names(key, None))
 }
 
 pub(crate) fn open_routes_file(name: &str) -> Result<(RoutesFile, FileContents), StartError> {

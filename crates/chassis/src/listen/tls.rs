@@ -154,7 +154,8 @@ impl ServerTls {
         let stream = accepted.inspect_err(|error| {
             let cause = error.get_ref().and_then(|cause| cause.downcast_ref());
             if let Some(reason @ rustls::Error::InvalidCertificate(_)) = cause {
-                tracing::warn!(%peer, %reason, "rejected a client certificate");
+                let setting = self.files.ca.as_ref().map(|ca| ca.key);
+                tracing::warn!(%peer, %reason, setting, "rejected a client certificate");
             }
         })?;
         if self.files.ca.is_some() {

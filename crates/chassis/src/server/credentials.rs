@@ -27,22 +27,32 @@ impl ClientTls {
         let peer_tls = &info.base.peer_tls;
         let (mut nodes, mut peers) = <(TlsConfig, TlsConfig)>::default();
         if peer_tls.is_on() {
-            let failed = |error| StartError::with_source("peer_tls", error);
-            nodes = TlsConfig::with_file(peer_tls.files().authorities).map_err(failed)?;
-            peers = TlsConfig::mutual(peer_tls.files()).map_err(failed)?;
+            nodes = TlsConfig::with_file(peer_tls.files().authorities)
+                .map_err(|error| StartError::with_source("peer_tls.ca_file", error))?;
+            peers = TlsConfig::mutual(peer_tls.files()).map_err(|error| {
+                StartError::with_source("peer_tls.certificate_file or peer_tls.key_file", error)
+            })?;
         }
+        nodes = nodes.with_setting_names("peer_tls.ca_file", Some("tls.certificate_file"));
+        peers = peers.with_setting_names("peer_tls.ca_file", Some("peer_tls.certificate_file"));
         // The other nodes require a client certificate if this one does.
         if info.base.tls.requires_client_certificate() {
             let (certificate, key) = server_files(info);
-            nodes = (nodes.with_certificate(certificate, key))
-                .map_err(|error| StartError::with_source("tls", error))?;
+            nodes = (nodes.with_certificate(certificate, key)).map_err(|error| {
+                StartError::with_source("tls.certificate_file or tls.key_file", error)
+            })?;
         }
         let mut coordinator = None;
         // Without endpoints, a service may still be given a coordinator in settings of its own.
         if let Some((certificate, key)) = info.base.coordinator.files() {
             let trust = registration::trust(&info.base.coordinator)?
                 .with_certificate(certificate, key)
-                .map_err(|error| StartError::with_source("coordinator.certificate_file", error))?;
+                .map_err(|error| {
+                    StartError::with_source(
+                        "coordinator.certificate_file or coordinator.key_file",
+                        error,
+                    )
+                })?;
             coordinator = Some(Arc::new(trust));
         }
         Ok(Self { nodes: nodes.into(), peers: peers.into(), coordinator })

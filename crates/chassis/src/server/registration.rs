@@ -120,11 +120,12 @@ pub fn coordinator_client<C>(
 
 /// Returns the TLS settings for the coordinator, without a client certificate.
 pub(super) fn trust(settings: &CoordinatorSettings) -> Result<TlsConfig, StartError> {
-    match settings.ca_file.as_str() {
-        "" => Ok(TlsConfig::default()),
+    let trust = match settings.ca_file.as_str() {
+        "" => TlsConfig::default(),
         file => TlsConfig::with_file(Path::new(file))
-            .map_err(|error| StartError::with_source("coordinator.ca_file", error)),
-    }
+            .map_err(|error| StartError::with_source("coordinator.ca_file", error))?,
+    };
+    Ok(trust.with_setting_names("coordinator.ca_file", Some("coordinator.certificate_file")))
 }
 
 fn connect(

@@ -47,6 +47,8 @@ async fn client_connects_only_with_trusted_ca() {
     assert_eq!(response.body, "7");
     let error = call(TlsConfig::default()).await.unwrap_err();
     assert_eq!(error.outcome, client::Outcome::NotDone, "{error:?}");
+    assert!(error.detail.contains("`TlsConfig::with_file`"), "{error:?}");
+    let error = call(TlsConfig::default().with_setting_names("--ca-file", None)).await.unwrap_err();
     assert!(error.detail.contains("`--ca-file`"), "{error:?}");
 }
 

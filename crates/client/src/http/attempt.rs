@@ -168,7 +168,7 @@ impl ActiveCall {
                 let has_tried_all =
                     retries as usize + 1 >= shared.endpoints.snapshot().iter().count();
                 let is_final = has_tried_all && is_certificate_error(&error);
-                let error = AttemptError::transport(base, error);
+                let error = AttemptError::transport(base, &shared.transport, error);
                 return Err(if is_final { error.without_retry() } else { error });
             }
             Err(_) => {
@@ -217,9 +217,9 @@ impl ActiveCall {
     async fn read_body(&self, base: &Url, response: &mut Response) -> Result<Bytes, AttemptError> {
         let max_bytes = self.call.client.shared.config.max_reply_bytes;
         let mut body = BytesMut::new();
-        while let Some(chunk) =
-            response.chunk().await.map_err(|error| AttemptError::transport(base, error))?
-        {
+        let failed =
+            |error| AttemptError::transport(base, &self.call.client.shared.transport, error);
+        while let Some(chunk) = response.chunk().await.map_err(failed)? {
             if chunk.len() > max_bytes - body.len() {
                 return Err(AttemptError::too_large(base, max_bytes));
             }

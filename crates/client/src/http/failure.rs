@@ -11,7 +11,7 @@ use resilience::retry::{Failed, Failure, retry_after};
 use url::Url;
 
 use super::{ErrorFormat, is_from_running_node};
-use crate::transport::{find_cause, root_cause};
+use crate::transport::{Transport, find_cause, root_cause};
 use crate::{Error, Outcome};
 
 #[derive(Debug)]
@@ -81,14 +81,13 @@ impl AttemptError {
     }
 
     /// reqwest returned no response, or an incomplete one.
-    pub(super) fn transport(base: &Url, cause: reqwest::Error) -> Self {
+    pub(super) fn transport(base: &Url, transport: &Transport, cause: reqwest::Error) -> Self {
         if cause.is_builder() {
             let detail = format!("cannot build a valid request URL for {base}");
             return Self::not_retryable(Error::invalid(detail).because(cause));
         }
-        if cause.is_connect() {
-            let error =
-                Error::local(Code::Unavailable, Outcome::NotDone, not_connected(base, &cause));
+        if let Some(detail) = not_connected(base, transport, &cause) {
+            let error = Error::local(Code::Unavailable, Outcome::NotDone, detail);
             return Self::endpoint_failed(error.because(cause), Failure::NotSent);
         }
         let detail = format!(
@@ -173,18 +172,17 @@ fn may_be_endpoint_fault(error: &Error) -> bool {
     matches!(error.known_code(), Some(Code::Overloaded | Code::Unavailable) | None)
 }
 
-/// Explains a failed connection attempt and its remedy.
-fn not_connected(base: &Url, error: &reqwest::Error) -> String {
-    use rustls::{CertificateError::UnknownIssuer, Error::InvalidCertificate};
-    match find_cause::<rustls::Error>(error) {
+/// Explains a failed connection attempt and its remedy. Returns `None` if the server may have read
+/// the request.
+fn not_connected(base: &Url, transport: &Transport, error: &reqwest::Error) -> Option<String> {
+    if let Some(cause) = transport.certificate_error(error) {
+        return Some(format!("TLS certificate verification failed for {base}: {cause}"));
+    }
+    error.is_connect().then(|| match find_cause::<rustls::Error>(error) {
         None => format!(
             "cannot connect to {base}: {}; check that the service is running at this address",
             root_cause(error)
         ),
-        Some(InvalidCertificate(UnknownIssuer)) => format!(
-            "TLS certificate verification failed for {base}: the issuing CA is not trusted; pass \
-             its certificate with `--ca-file`, or set `ca_file` in the service's configuration"
-        ),
         Some(error) => format!("the TLS handshake with {base} failed: {error}"),
-    }
+    })
 }

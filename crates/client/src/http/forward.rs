@@ -116,7 +116,8 @@ impl Forwarder {
             }),
             Ok(Err(error)) => {
                 let outcome = if error.is_connect() { Outcome::NotDone } else { Outcome::Unknown };
-                let detail = format!("{node}: {}", root_cause(&error));
+                let cause = self.transport.certificate_error(&error);
+                let detail = format!("{node}: {}", cause.unwrap_or_else(|| root_cause(&error)));
                 Err((error_type(&error), Error::local(Code::BadGateway, outcome, detail)))
             }
             Err(_elapsed) => {

@@ -142,7 +142,7 @@ impl Caller {
         headers.insert(header::USER_AGENT, HeaderValue::from_static(USER_AGENT));
         headers.insert(header::ACCEPT, HeaderValue::from_static("*/*"));
         let response = self.transport.send(Method::POST, url, headers, body).await;
-        let mut response = response.map_err(|error| call_error(&error, host))?;
+        let mut response = response.map_err(|error| call_error(&error, &self.transport, host))?;
         let (status, retry_after) = (response.status().as_u16(), retry_after(response.headers()));
         let mut body = Vec::new();
         // The status counts even if the body is incomplete.
@@ -155,13 +155,15 @@ impl Caller {
     }
 }
 
-fn call_error(error: &reqwest::Error, host: String) -> CallError {
+fn call_error(error: &reqwest::Error, transport: &Transport, host: String) -> CallError {
     if let Some(forbidden) = find_cause::<Forbidden>(error) {
         return forbidden.clone().into();
     }
     match find_cause::<rustls::Error>(error) {
         Some(invalid @ rustls::Error::InvalidCertificate(_)) => {
-            CallError::Untrusted { host, reason: invalid.to_string() }
+            let explained =
+                transport.setting_names().and_then(|_| transport.certificate_error(error));
+            CallError::Untrusted { host, reason: explained.unwrap_or_else(|| invalid.to_string()) }
         }
         _ if error.is_connect() || error.is_builder() => {
             CallError::NotReached { host, reason: root_cause(error) }
