@@ -1,7 +1,7 @@
 //! The errors of coordinator operations, and their mapping to problem details.
 
 use api::problem::Code;
-use chassis::auth::unauthenticated;
+use chassis::auth::{missing_permission, unauthenticated};
 use chassis::problem::Problem;
 use consensus::NodeId;
 use raft_node::{ProposeError, QueryError};
@@ -96,7 +96,10 @@ impl From<Failure> for Problem {
             Failure::NotRepeated(RepeatError::AnswerTooLarge { revision }) => {
                 return Self::from_error(Code::Conflict, &failure).with("revision", revision.0);
             }
-            Failure::Denied(Denied::Forbidden) => Code::Forbidden,
+            Failure::Denied(Denied::Forbidden) => match missing_permission() {
+                Some(missing) => return Self::new(Code::Forbidden, missing),
+                None => Code::Forbidden,
+            },
             Failure::Denied(
                 Denied::NoToken | Denied::InvalidToken | Denied::NoTokenOfFile | Denied::NotInFile,
             ) => return unauthenticated(failure),

@@ -84,15 +84,16 @@ impl Caller {
     /// 403, naming the missing permission.
     pub fn may_use_internal(&self, role: Role, name: impl AsRef<[u8]>) -> Result<(), Problem> {
         let name = name.as_ref();
-        self.may(role, name)?;
         let matches = |it: &String| is_internal_prefix(it) && name.starts_with(it.as_bytes());
-        if self.has(Role::Admin) || self.prefixes().iter().any(matches) {
+        let may_use = self.has(Role::Admin) || self.prefixes().iter().any(matches);
+        if may_use && self.may(role, name).is_ok() {
             return Ok(());
         }
         Err(forbidden(format!(
-            "`{}` is internal to Quartet, so token `{}` needs the role `admin` or a prefix for it",
-            String::from_utf8_lossy(name),
-            self.name().unwrap_or_default()
+            "`{name}` is internal to Quartet, so token `{}` needs the role `{role}` with the prefix \
+             `{name}`",
+            self.name().unwrap_or_default(),
+            name = String::from_utf8_lossy(name),
         )))
     }
 
@@ -111,6 +112,26 @@ impl Caller {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Like [`Self::may_all`], for a request that the query parameter `parameter` would narrow.
+    pub(super) fn may_unscoped(&self, role: Role, parameter: &str) -> Result<(), Problem> {
+        let token = self.name().unwrap_or_default();
+        if !self.has(role) {
+            return Err(forbidden(format!(
+                "token `{token}` lacks the role `{role}`, for all names or for those that \
+                 `?{parameter}=` selects"
+            )));
+        }
+        if self.prefixes().is_empty() {
+            return Ok(());
+        }
+        let detail = format!(
+            "token `{token}` has the role `{role}` only for the prefixes `{}`; select names within \
+             them with `?{parameter}=`",
+            self.prefixes().join("`, `")
+        );
+        Err(Problem::new(Code::Forbidden, detail))
     }
 
     /// Returns true if the caller has any role for `name`.

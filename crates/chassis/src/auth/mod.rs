@@ -24,10 +24,11 @@ use api::problem::Code;
 use http::header::{self, AUTHORIZATION, WWW_AUTHENTICATE};
 use http::{HeaderMap, HeaderValue, Method, Request};
 
+use crate::budget;
 use crate::clock::Clock;
 use crate::problem::Problem;
 use crate::request_info::peer_address;
-use rules::Requirement;
+use rules::{Names, Requirement};
 
 pub use audit::AuditRecord;
 pub use caller::{Caller, is_internal_prefix};
@@ -115,8 +116,9 @@ impl Authenticator {
             }
             Requirement::Role(role, names) => {
                 match &names {
-                    None => caller.may_all(role)?,
-                    Some(name) => caller.may(role, name)?,
+                    Names::All => caller.may_all(role)?,
+                    Names::Unscoped(parameter) => caller.may_unscoped(role, parameter)?,
+                    Names::Prefix(name) => caller.may(role, name)?,
                 }
                 let token_name = caller.name().unwrap_or_default();
                 (role == Role::Admin)
@@ -142,6 +144,18 @@ impl Authenticator {
         tracing::warn!(?address, "authentication failed: unknown or expired token");
         Ok(())
     }
+}
+
+/// Records what the client of the current request lacks, for an authorization error whose type
+/// cannot carry it. A later call replaces it. Outside a handler, it has no effect.
+pub fn set_missing_permission(description: String) {
+    budget::with_missing_permission(|current| *current = Some(description));
+}
+
+/// Returns what [`set_missing_permission`] last recorded for the current request.
+#[must_use]
+pub fn missing_permission() -> Option<String> {
+    budget::with_missing_permission(|current| current.clone()).flatten()
 }
 
 /// Creates a 401 with a `WWW-Authenticate` challenge.

@@ -92,10 +92,18 @@ pub(super) enum Requirement<'a> {
     Open,
     AnyToken,
     ServiceAuth,
-    /// A role for a name, or for all names if it is `None`.
-    Role(Role, Option<Cow<'a, [u8]>>),
+    Role(Role, Names<'a>),
     /// A role for a name that Quartet itself uses.
     Internal(Role, Cow<'a, [u8]>),
+}
+
+/// The names for which a request needs its role.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Names<'a> {
+    All,
+    /// All names, because the request lacks this query parameter, which would narrow it.
+    Unscoped(&'static str),
+    Prefix(Cow<'a, [u8]>),
 }
 
 /// Resolves the requirement of a request. An unknown path needs authentication before it gets 404.
@@ -110,13 +118,13 @@ pub(super) fn requirement<'a, B>(
     let (uri, method) = (request.uri(), request.method());
     let mut all = SYSTEM_ROUTES.iter().chain(rules).chain(STARTING);
     let rule = all.find(|rule| rule.pattern == pattern || rule.pattern == "*");
-    let Some(rule) = rule else { return Requirement::Role(Role::Admin, None) };
+    let Some(rule) = rule else { return Requirement::Role(Role::Admin, Names::All) };
     let query_value = |parameter| parameter_of(uri.query().unwrap_or_default(), parameter);
     match rule.of(method) {
         Need::Open => Requirement::Open,
         Need::Known => Requirement::AnyToken,
         Need::Own => Requirement::ServiceAuth,
-        Need::All(role) => Requirement::Role(role, None),
+        Need::All(role) => Requirement::Role(role, Names::All),
         Need::Named(role) => {
             let mut name: Option<Cow<'a, [u8]>> = None;
             fast_path::match_path(pattern, uri.path(), |value| {
@@ -126,16 +134,20 @@ pub(super) fn requirement<'a, B>(
                 Some(name) if rule.internal.iter().any(|it| it.as_bytes() == &*name) => {
                     Requirement::Internal(role, name)
                 }
-                name => Requirement::Role(role, name),
+                name => Requirement::Role(role, name.map_or(Names::All, Names::Prefix)),
             }
         }
-        Need::Below(role, parameter) => Requirement::Role(role, query_value(parameter)),
+        Need::Below(role, parameter) => {
+            let prefix = query_value(parameter);
+            Requirement::Role(role, prefix.map_or(Names::Unscoped(parameter), Names::Prefix))
+        }
         Need::Matching(role, parameter) => {
             let literal = |pattern: Cow<'a, [u8]>| {
                 let end = pattern.iter().position(|byte| matches!(byte, b'*' | b'>'));
                 Cow::from(pattern[..end.unwrap_or(pattern.len())].to_vec())
             };
-            Requirement::Role(role, query_value(parameter).map(literal))
+            let prefix = query_value(parameter).map(literal);
+            Requirement::Role(role, prefix.map_or(Names::Unscoped(parameter), Names::Prefix))
         }
     }
 }

@@ -26,7 +26,7 @@ use crate::problem::Problem;
 
 pub use charge::Charge;
 pub(crate) use charge::billable;
-pub(crate) use scope::Scope;
+pub(crate) use scope::{Scope, with_missing_permission};
 pub use scope::{mark_read_only, reserve, reserve_for_write, reserved, try_reserve};
 
 /// Bodies up to this size are not charged, and the limits on connections and requests bound their sum.

@@ -20,6 +20,8 @@ struct Reservation {
     /// The sum of all reservations, including those that are too small to be charged.
     bytes: u64,
     is_read_only: bool,
+    /// See [`crate::auth::set_missing_permission`]. It shares this scope, which every request enters.
+    missing_permission: Option<String>,
 }
 
 impl Reservation {
@@ -39,7 +41,8 @@ pub(crate) struct Scope(Option<Reservation>);
 
 impl Scope {
     pub(crate) fn new(budget: Budget) -> Self {
-        Self(Some(Reservation { charge: Charge::new(budget), bytes: 0, is_read_only: false }))
+        let charge = Charge::new(budget);
+        Self(Some(Reservation { charge, bytes: 0, is_read_only: false, missing_permission: None }))
     }
 
     /// Calls `work` with this scope as the current one.
@@ -77,6 +80,12 @@ impl Scope {
 
 fn with_current<T>(action: impl FnOnce(&mut Reservation) -> T) -> Option<T> {
     CURRENT.with_borrow_mut(|current| current.as_mut().map(action))
+}
+
+pub(crate) fn with_missing_permission<T>(
+    action: impl FnOnce(&mut Option<String>) -> T,
+) -> Option<T> {
+    with_current(|reservation| action(&mut reservation.missing_permission))
 }
 
 pub(super) fn budget() -> Option<Budget> {

@@ -75,6 +75,8 @@ async fn each_route_enforces_its_rule() {
             assert!(!problem.to_string().contains("qt_unknown"), "{problem}");
         }
     }
+    let unscoped = send(&service, Method::GET, "/headers", PREFIXED).await.text().await.unwrap();
+    assert!(unscoped.contains("the prefixes `4`") && unscoped.contains("`?prefix=`"), "{unscoped}");
     // The role `read` does not allow writes.
     assert_eq!(send(&service, Method::POST, "/items/42", READER).await.status(), 403);
     assert_eq!(send(&service, Method::POST, "/items/42", PREFIXED).await.status(), 405);

@@ -40,7 +40,8 @@ pub(crate) fn may_return_dead_letters(
     }
     let detail = format!(
         "cannot redrive `{queue}`: it receives dead letters from outside the token's prefixes; \
-         redrive one of your own source queues, or name a destination"
+         redrive one of your own source queues, name a destination, or use a token with the role \
+         `write` for every source"
     );
     Err(Problem::new(Code::Forbidden, detail))
 }

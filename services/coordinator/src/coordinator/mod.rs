@@ -110,6 +110,15 @@ impl Coordinator {
         self.authorize(store, |identity| store.auth.check(identity, Access::Read, range))
     }
 
+    /// Fails unless the client may read every key of a lease.
+    pub(crate) fn may_read_lease_keys(&self, store: &Store, lease: &Lease) -> Result<(), Failure> {
+        // A lease without keys needs no credentials.
+        if lease.keys.is_empty() {
+            return Ok(());
+        }
+        self.authorize(store, |identity| store.auth.check_lease(identity, Access::Read, lease))
+    }
+
     /// Fails unless the caller may write every key in the range.
     pub fn may_write(&self, store: &Store, range: &KeyRange) -> Result<(), Failure> {
         self.authorize(store, |identity| store.auth.check(identity, Access::Write, range))
@@ -424,6 +433,13 @@ impl Coordinator {
                     Subject::Certificate(name),
                     Author::Anonymous,
                 ) => author = Author::Certificate(name),
+                // The log has denied the command. Checking it again names the missing permission.
+                (Err(Failure::Denied(Denied::Forbidden)), ..) => {
+                    let store = self.recent().await;
+                    let check = |identity: Identity<'_>| store.check_command_as(identity, &command);
+                    let _explained = self.authorize(&store, check);
+                    return Err(Failure::Denied(Denied::Forbidden));
+                }
                 _ => return outcome,
             }
         }

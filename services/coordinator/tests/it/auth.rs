@@ -347,6 +347,24 @@ async fn lease_access_requires_permission_on_its_keys() {
 }
 
 #[tokio::test]
+async fn denial_names_missing_permission_but_no_key_of_lease() {
+    let server = start_with_users().await;
+    let (root, writer) = (token(&server, "root").await, token(&server, "writer").await);
+    call(&server, "", "/v3/lease/grant", json!({ "TTL": 60, "ID": 7 })).await;
+    call(&server, &root, "/v3/kv/put", json!({ "key": b64("x"), "lease": 7 })).await;
+    for (method, path, missing) in [
+        ("PUT", "/v1/kv/r/a", "write permission for `r/a`"),
+        ("GET", "/v1/kv?prefix=w/", "read permission for the prefix `w/`"),
+        ("GET", "/v1/leases/7", "read permission for every key of the lease"),
+        ("DELETE", "/v1/leases/7", "write permission for every key of the lease"),
+        ("DELETE", "/v1/cluster/members/1", "the role `root`"),
+    ] {
+        let problem = native(&server, &writer, method, path, "").await.json();
+        assert_eq!(problem["detail"], format!("user `writer` lacks {missing}"), "{method} {path}");
+    }
+}
+
+#[tokio::test]
 async fn idempotency_key_of_other_user_reveals_nothing() {
     let server = start_with_users().await;
     let root = token(&server, "root").await;

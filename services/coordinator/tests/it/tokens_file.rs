@@ -114,6 +114,19 @@ const OPEN: &[&str] = &[
 ];
 
 #[tokio::test]
+async fn denial_names_narrowest_role() {
+    let (server, _file) = start().await;
+    for (token, line, missing) in [
+        ("short", "PUT /v1/kv/a", "the role `write` for `a`;"),
+        ("short", "GET /v1/kv", "the role `read` for all keys;"),
+        ("plain", "PUT /v1/kv/quartet/routes/r", "`write` with the prefix `quartet/routes/r`;"),
+    ] {
+        let response = send(&server, token, line, &json!({})).await;
+        assert!(response.status == 403 && response.text().contains(missing), "{}", response.text());
+    }
+}
+
+#[tokio::test]
 async fn every_route_rejects_anonymous_client_with_and_without_users() {
     let (server, _file) = start().await;
     let description = server.get("/openapi.json").await.json();

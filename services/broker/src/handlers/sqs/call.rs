@@ -82,7 +82,9 @@ impl Call {
             None if self.is_visible(name) => Ok(()),
             None => Err(Fault::new(
                 Code::AccessDenied,
-                format!("The token does not grant access to queue {name}."),
+                format!(
+                    "The token does not grant access to queue {name}; any role for it suffices."
+                ),
             )),
         }
     }

@@ -2,14 +2,14 @@
 
 use std::sync::Arc;
 
-use super::super::Store;
 use super::super::command::{AlarmKind, Command};
 use super::super::ids::{KeyRange, LeaseId};
 use super::super::txn::{Op, Txn};
 use super::super::wait_queue::waiter_keys;
+use super::super::{Lease, Store};
 use super::permission::{Access, Permission, cover};
 use super::token::TokenDigest;
-use super::{Auth, ROOT};
+use super::{Auth, Needed, ROOT};
 
 /// The client for which the node acts.
 #[derive(Clone, Debug)]
@@ -66,8 +66,7 @@ pub enum Denied {
     )]
     NotInFile,
     #[error(
-        "permission denied; the user or token needs a role that allows this operation on these keys \
-         (to write Quartet's own keys, a token needs the role `admin` or the prefix `quartet/`)"
+        "permission denied; the user or token needs a role that allows this operation on these keys"
     )]
     Forbidden,
     #[error(
@@ -177,12 +176,25 @@ impl Auth {
         access: Access,
         range: &KeyRange,
     ) -> Result<(), Denied> {
-        match identity {
+        let checked = match identity {
             Identity::Unlimited => Ok(()),
             Identity::Anonymous => Err(Denied::NoToken),
             Identity::User(name) => self.check_user(name, access, range),
             Identity::Granted(granted) => granted.check(access, range),
-        }
+        };
+        checked.map_err(|denied| Needed::Keys(access, range).explain(identity, denied))
+    }
+
+    /// Fails unless the client has `access` to every key of a lease.
+    pub(crate) fn check_lease(
+        &self,
+        identity: Identity<'_>,
+        access: Access,
+        lease: &Lease,
+    ) -> Result<(), Denied> {
+        let mut keys = lease.keys.iter();
+        keys.try_for_each(|key| self.check(identity, access, &KeyRange::One(key.clone())))
+            .map_err(|denied| Needed::LeaseKeys(access).explain(identity, denied))
     }
 
     /// Fails unless the client may write at least one key.
@@ -205,7 +217,9 @@ impl Auth {
             Identity::Anonymous => Err(Denied::NoToken),
             Identity::User(name) if self.is_root(name) => Ok(()),
             Identity::Granted(granted) if granted.is_root => Ok(()),
-            Identity::User(_) | Identity::Granted(_) => Err(Denied::Forbidden),
+            Identity::User(_) | Identity::Granted(_) => {
+                Err(Needed::Root.explain(identity, Denied::Forbidden))
+            }
         }
     }
 }
@@ -345,8 +359,6 @@ impl Store {
     /// Requires write access to all keys of the lease, because revoking it deletes them.
     fn authorize_lease(&self, identity: Identity<'_>, id: LeaseId) -> Result<(), Denied> {
         let Some(lease) = self.leases.get(id) else { return Ok(()) };
-        lease.keys.iter().try_for_each(|key| {
-            self.auth.check(identity, Access::Write, &KeyRange::One(key.clone()))
-        })
+        self.auth.check_lease(identity, Access::Write, lease)
     }
 }

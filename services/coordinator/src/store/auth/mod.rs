@@ -9,6 +9,7 @@
 mod authorize;
 mod command;
 mod facade;
+mod missing;
 mod password;
 mod permission;
 mod token;
@@ -22,6 +23,7 @@ pub(crate) use authorize::{Author, Identity, Subject};
 pub use authorize::{Denied, Granted};
 pub use command::{AuthCommand, AuthError};
 pub use facade::{Actor, Caller};
+use missing::Needed;
 pub use password::PasswordHash;
 pub(crate) use password::{BCRYPT_HASH_BYTES, BcryptError};
 pub use permission::{Access, Permission, PermissionKind};
