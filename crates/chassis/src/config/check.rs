@@ -82,12 +82,19 @@ fn check_endpoints(base: &BaseSettings) -> Result<(), String> {
             .to_owned());
     }
     let is_invalid = |url: &&String| !url.starts_with("http://") && !url.starts_with("https://");
-    match base.coordinator.endpoints.iter().find(is_invalid) {
-        Some(url) => {
-            Err(format!("coordinator.endpoints: `{url}` must start with http:// or https://"))
-        }
-        None => Ok(()),
+    if let Some(url) = base.coordinator.endpoints.iter().find(is_invalid) {
+        return Err(format!("coordinator.endpoints: `{url}` must start with http:// or https://"));
     }
+    for url in &base.coordinator.endpoints {
+        api::address::check_url(url)
+            .map_err(|cause| format!("coordinator.endpoints: invalid URL `{url}`: {cause}"))?;
+    }
+    if !base.advertise.is_empty() {
+        api::address::split(&base.advertise).map_err(|cause| {
+            format!("invalid advertise = `{}`: {cause}; use HOST:PORT", base.advertise)
+        })?;
+    }
+    Ok(())
 }
 
 fn check_user(coordinator: &CoordinatorSettings) -> Result<(), String> {

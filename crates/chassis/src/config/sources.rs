@@ -10,13 +10,16 @@ pub(super) const PREFIX: &str = "QUARTET_";
 /// Quartet variables that are not settings: the CLI, scripts and tests read them.
 const NOT_SETTINGS: &[&str] = &[
     "QUARTET_BIN",
+    "QUARTET_BROKER_ENDPOINT",
     "QUARTET_CA_FILE",
     "QUARTET_CERT_FILE",
+    "QUARTET_COORDINATOR_ENDPOINT",
     "QUARTET_KEY_FILE",
     "QUARTET_CONFIG",
     "QUARTET_ENDPOINT",
     "QUARTET_PORT_OFFSET",
     "QUARTET_PROFILE",
+    "QUARTET_REPLICA_ENDPOINT",
     "QUARTET_SIM_SEED",
     "QUARTET_SIM_SEEDS",
     "QUARTET_SIM_STATES",
