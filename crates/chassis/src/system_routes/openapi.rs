@@ -21,6 +21,11 @@ pub(super) fn complete(service: &str, openapi: &OpenApi) -> Value {
     }
     document["info"]["version"] = crate::VERSION.into();
     let components = &mut document["components"];
+    components["schemas"]
+        .as_object_mut()
+        .into_iter()
+        .flat_map(Map::values_mut)
+        .for_each(omit_nulls);
     components["schemas"]["ProblemDetails"] =
         serde_json::to_value(ProblemDetails::schema()).unwrap_or_default();
     let example = ProblemDetails::new(Code::InvalidRequest, "limit must be between 1 and 10000");
@@ -68,13 +73,44 @@ fn add_shared_tag(document: &mut Value) {
     document["tags"] = tags.into();
 }
 
+/// Makes oapi-codegen omit an unset field. By default it sends `null`, which in a merge patch resets
+/// the field.
+fn omit_nulls(schema: &mut Value) {
+    let required = schema["required"].as_array().cloned().unwrap_or_default();
+    let properties = schema.get_mut("properties").and_then(Value::as_object_mut);
+    for (name, property) in properties.into_iter().flatten() {
+        let mut types = property["type"].as_array().into_iter().flatten();
+        let mut variants = property["oneOf"].as_array().into_iter().flatten();
+        let is_nullable = types.any(|it| it == "null") || variants.any(|it| it["type"] == "null");
+        if is_nullable && !required.iter().any(|it| it == name) {
+            property["x-omitempty"] = true.into();
+        }
+    }
+}
+
+/// Removes `null` from the type of a parameter, which can only be absent. For a nullable integer
+/// header, openapi-python-client generates code that raises.
+fn remove_null_type(parameter: &mut Value) {
+    if let Some(kind) = parameter.pointer_mut("/schema/type")
+        && let Some([first, second]) = kind.as_array().map(Vec::as_slice)
+        && second == "null"
+    {
+        *kind = first.clone();
+    }
+}
+
 fn shared_path(path: &str, summary: &str, description: &str) -> Value {
+    let (media_type, kind) = match path {
+        "/version" | "/openapi.json" => ("application/json", "object"),
+        "/docs" => ("text/html", "string"),
+        _ => ("text/plain", "string"),
+    };
     let mut get = json!({
         "tags": [SHARED_TAG],
         "summary": summary,
         "description": description,
         "operationId": path[1..],
-        "responses": { "200": {} },
+        "responses": { "200": { "content": { media_type: { "schema": { "type": kind } } } } },
     });
     if path == "/readyz" {
         get["parameters"] = json!([{
@@ -99,6 +135,8 @@ fn finish(is_native: bool, operation: &mut Value) {
     {
         operation["operationId"] = format!("{tag}_{id}").replace('.', "_").into();
     }
+    let parameters = operation.get_mut("parameters").and_then(Value::as_array_mut);
+    parameters.into_iter().flatten().for_each(remove_null_type);
     let Some(responses) = operation["responses"].as_object_mut() else { return };
     for (status, response) in &mut *responses {
         let Some(response) = response.as_object_mut() else { continue };
@@ -153,6 +191,19 @@ const SHARED: &[(&str, &str, &str)] = &[
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn optional_values_are_described_as_absent_instead_of_null() {
+        let nullable = json!({ "type": ["integer", "null"] });
+        let mut schema =
+            json!({ "required": ["a"], "properties": { "a": nullable, "b": nullable } });
+        omit_nulls(&mut schema);
+        assert_eq!(schema["properties"]["a"], nullable);
+        assert_eq!(schema["properties"]["b"]["x-omitempty"], true);
+        let mut parameter = json!({ "schema": nullable });
+        remove_null_type(&mut parameter);
+        assert_eq!(parameter["schema"]["type"], "integer");
+    }
 
     #[test]
     fn missing_parts_of_document_are_added() {
