@@ -90,6 +90,19 @@ impl<C> Context<C> {
         &self.peers.facilities.listeners
     }
 
+    /// Makes the operations under these path prefixes honour or reject every query parameter and
+    /// header that is an option in HTTP or in any Quartet API. [`Service::openapi`] must declare the
+    /// parameters, the headers and the body that each of them reads.
+    ///
+    /// Call it in the start function; only the first call has an effect.
+    pub fn check_options(&self, prefixes: &'static [&'static str]) {
+        let _ = self.peers.facilities.checked_prefixes.set(prefixes);
+    }
+
+    pub(crate) fn checked_prefixes(&self) -> Option<&'static [&'static str]> {
+        self.peers.facilities.checked_prefixes.get().copied()
+    }
+
     /// TLS settings for the coordinator, if `coordinator.certificate_file` is set.
     pub(crate) fn coordinator_trust(&self) -> Option<Arc<TlsConfig>> {
         self.peers.facilities.coordinator_trust.clone()
@@ -255,6 +268,7 @@ pub(crate) struct Facilities {
     pub(crate) progress: Progress,
     pub(crate) listeners: Listeners,
     pub(crate) coordinator_trust: Option<Arc<TlsConfig>>,
+    pub(crate) checked_prefixes: OnceLock<&'static [&'static str]>,
 }
 
 /// Opens the peer listener early, for a service that needs its peers in order to start.

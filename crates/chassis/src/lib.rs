@@ -13,7 +13,7 @@
 //! | Routing | [`routing`], [`fast_path`], `system_routes` (probes, metrics, API reference) |
 //! | Middleware | `layers`, [`budget`] (body memory), [`deadline`], [`limit_overrides`], [`api_conventions`] |
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
-//! | Requests | [`extract`], `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
+//! | Requests | [`extract`], `options`, `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
 //! | Responses | [`problem`], [`error_formats`], [`grpc`], [`sse`], [`long_poll`], [`paging`] |
 //! | Observability | [`access_log`], [`operation_span`], [`wal_metrics`], [`group_health`], [`jobs`] (background jobs) |
 //! | Stored data | [`scrub`] (background verification), [`offline`] (`verify-data`, `salvage`) |
@@ -62,6 +62,7 @@ pub mod long_poll;
 mod mutex;
 pub mod offline;
 pub mod operation_span;
+mod options;
 pub mod paging;
 pub mod per_ip_limit;
 pub mod problem;

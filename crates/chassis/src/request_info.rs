@@ -35,6 +35,10 @@ pub fn is_body_received(extensions: &http::Extensions) -> bool {
     extensions.get::<RequestInfo>().is_some_and(|info| info.is_body_received)
 }
 
+pub(crate) fn is_fast_path(extensions: &http::Extensions) -> bool {
+    extensions.get::<RequestInfo>().is_some_and(|info| info.route.is_some())
+}
+
 pub(crate) fn has_many_streams(extensions: &http::Extensions) -> bool {
     extensions.get::<RequestInfo>().is_some_and(|info| info.has_many_streams)
 }

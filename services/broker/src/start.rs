@@ -70,6 +70,7 @@ pub(crate) async fn start_service(context: Context<Settings>) -> Result<Service,
     // This comes first, because requests are rejected in these formats during startup.
     handlers::register_error_formats(&context.faces);
     context.bounds.set(handlers::LIMIT_OVERRIDES);
+    context.check_options(&["/v1/", "/streams/"]);
     let webhook_caller = webhooks::caller(&context.config)?;
     // The peer listener opens early, because the catalog's members must talk to each other to start.
     let peer_ops = Arc::new(OnceLock::new());

@@ -66,6 +66,7 @@ pub fn start(context: Context<Config>) -> impl Future<Output = Result<Service, S
 
 async fn start_service(context: Context<Settings>) -> Result<Service, StartError> {
     context.faces.set([(DASHBOARD, ui::error_page as Render)]);
+    context.check_options(&["/v1/"]);
     let config = &context.config;
     let etcd = config.base.coordinator.client(&context)?;
     let (tasks, stop) = (&context.tasks, &context.stop);

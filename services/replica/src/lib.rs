@@ -108,6 +108,7 @@ pub fn start(context: Context<Config>) -> impl Future<Output = Result<Service, S
 }
 
 async fn start_service(mut context: Context<Settings>) -> Result<Service, StartError> {
+    context.check_options(&["/v1/"]);
     let (tasks, trust) = (context.tasks.clone(), Arc::clone(&context.peer_trust));
     let connector = PeerConnector { tasks, trust, process: peer::Process::new(&context.config) };
     // Set before `prepare` narrows the member list, so that old members can still connect and learn

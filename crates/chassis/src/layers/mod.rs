@@ -3,8 +3,8 @@
 //! 1. the access log, the server span, `x-trace-id` and the request metrics (`report`, `telemetry`);
 //! 2. `x-quartet-node`, security headers, and the trace ID and format of problem documents;
 //! 3. the checks of browsers' requests (`browser`), then authentication and authorization (`auth`);
-//! 4. the limit on requests in flight or on long polls (`in_flight`, `long_poll_limit`), and
-//!    the body budget (`meter`);
+//! 4. the limit on requests in flight or on long polls (`in_flight`, `long_poll_limit`),
+//!    the request's options (`options`) and the body budget (`meter`);
 //! 5. the deadline (`timeout`);
 //! 6. sensitive headers, panics and the body limit (`handler`);
 //! 7. the route, or 404, or 405.
@@ -20,6 +20,7 @@ mod handler;
 mod in_flight;
 mod long_poll_limit;
 mod meter;
+mod method_not_allowed;
 mod report;
 mod timeout;
 
@@ -57,6 +58,7 @@ use crate::fast_path::{FastPath, FastRoute, TrustedProxies};
 use crate::forwarded;
 use crate::header_lookup::find_header;
 use crate::limit_overrides::{LimitOverride, LimitOverrides, is_grpc};
+use crate::options::{BodyCheck, Operations, UnreadBody};
 use crate::problem::{self, Problem};
 use crate::request_info;
 use body::BodyLimit;
@@ -105,6 +107,8 @@ pub(crate) struct Middleware {
     browser: Arc<browser::Guard>,
     pub(crate) access_log: AccessLogSlot,
     trusted_proxies: Arc<OnceLock<TrustedProxies>>,
+    /// The operations whose options are checked. Only the client listener has any.
+    pub(crate) operations: Arc<OnceLock<Operations>>,
 }
 
 impl Middleware {
@@ -130,6 +134,7 @@ impl Middleware {
             browser: Arc::new(guard),
             access_log: AccessLogSlot::default(),
             trusted_proxies: Arc::default(),
+            operations: Arc::default(),
         }
     }
 
@@ -149,7 +154,7 @@ impl Middleware {
     }
 
     pub(crate) fn with_conventions(&self, conventions: ConventionsSlot) -> Self {
-        Self { conventions, ..self.clone() }
+        Self { conventions, operations: Arc::default(), ..self.clone() }
     }
 
     /// Derives a middleware without authentication that shares the limit on requests in flight.
@@ -160,8 +165,7 @@ impl Middleware {
 
 /// Wraps `router` in the middleware, and replaces its 404 and 405 fallbacks with problems.
 pub(crate) fn wrap(router: Router, middleware: Arc<Middleware>, server: ServerLayer) -> Router {
-    router
-        .method_not_allowed_fallback(method_not_allowed)
+    method_not_allowed::add_fallback(router)
         .fallback(not_found)
         .layer(layer_fn(move |route| stack(Arc::clone(&middleware), server.observer(), route)))
 }
@@ -172,16 +176,9 @@ async fn not_found(request: Request) -> Problem {
 
 /// `CONNECT` has no path, so no route can supply the `Allow` header.
 fn reject_connect() -> Problem {
-    let detail = "CONNECT is not supported: this server is not a forward proxy";
+    let detail =
+        format!("CONNECT is not allowed: this server is not a forward proxy; use one of {METHODS}");
     Problem::new(Code::MethodNotAllowed, detail).with_header(header::ALLOW, METHODS)
-}
-
-async fn method_not_allowed(request: Request) -> Problem {
-    let method = request.method();
-    let detail = format!(
-        "{method} is not allowed on this path; the `Allow` header lists the methods that are"
-    );
-    Problem::new(Code::MethodNotAllowed, detail)
 }
 
 /// Wraps one route. The stack is a single service because axum boxes the future of each layer.
@@ -284,15 +281,23 @@ struct Admission {
     meter: Meter,
     method: Method,
     permit: RequestPermit,
+    body_check: Option<Box<BodyCheck>>,
 }
 
 /// Runs a handler within the limits of its request.
 async fn run(
     handler: impl Future<Output = Response>,
     admission: Admission,
+    unread: Option<Box<UnreadBody>>,
     middleware: &Middleware,
 ) -> Response {
-    let Admission { deadline, timeout, restart, body_limit, mut meter, method, permit } = admission;
+    let Admission { deadline, timeout, restart, body_limit, mut meter, method, permit, .. } =
+        admission;
+    if let Some(body) = unread
+        && let Err(problem) = Box::pin(body.check(middleware.limits.body_timeout())).await
+    {
+        return problem.into_response();
+    }
     let mut handler = pin!(with_deadline(deadline, handler));
     let mut permit = Some(permit);
     let counted = poll_fn(|cx| {
@@ -358,11 +363,19 @@ impl Middleware {
         F: Future<Output = Result<Response, Infallible>>,
     {
         let (context, admitted) = self.authorize_and_admit(&mut request, responder);
-        let admitted = admitted.map(|admission| {
+        let mut unread = None;
+        let admitted = admitted.map(|mut admission| {
+            let mut fields = None;
+            match admission.as_mut().and_then(|it| it.body_check.take()).map(|check| *check) {
+                Some(BodyCheck::Merge(moved)) => fields = Some(moved),
+                Some(BodyCheck::Unread(body)) => unread = Some(Box::new(body)),
+                None => (),
+            }
             let body_limit = admission.as_ref().and_then(|it| it.body_limit.as_ref());
-            let mut metered = |request| match &admission {
-                Some(admission) => handler(admission.meter.request(request)),
-                None => handler(request),
+            let mut metered = |request| match (&admission, fields.take()) {
+                (Some(it), None) => handler(it.meter.request(request)),
+                (Some(it), Some(fields)) => handler(fields.merge_into(it.meter.request(request))),
+                (None, _) => handler(request),
             };
             (handler::call(&mut metered, request, body_limit), admission)
         });
@@ -371,7 +384,9 @@ impl Middleware {
         // reserve memory for it.
         Box::pin(async move {
             let response = match admitted {
-                Ok((handler, Some(admission))) => run(handler, admission, &middleware).await,
+                Ok((handler, Some(admission))) => {
+                    run(handler, admission, unread, &middleware).await
+                }
                 Ok((probe, None)) => probe.await,
                 Err(problem) => problem.into_response(),
             };
@@ -466,7 +481,13 @@ impl Middleware {
         let timeout = until.map(|until| until.remaining(now).ok_or_else(expired)).transpose()?;
         let peer = request_info::peer_address(request.extensions());
         let address = peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip());
+        // This comes first, because it may take the body.
+        let body_check = match (responder, self.operations.get()) {
+            (Responder::Local, Some(operations)) => operations.check(request)?,
+            _ => None,
+        };
         Ok(Some(Admission {
+            body_check,
             deadline,
             timeout,
             restart: (server_deadline == until)

@@ -32,6 +32,7 @@ use crate::layers::{self, FastPathService, LOOKUP, Middleware, RejectionReporter
 use crate::limit_overrides::LimitOverrides;
 use crate::listen::routes::Routes;
 use crate::listen::{self, App, Ready, ServerTls, Shutdown};
+use crate::options::Operations;
 use crate::problem::Problem;
 use crate::progress::Progress;
 use crate::start_error::StartError;
@@ -116,6 +117,9 @@ where
             break service;
         }
     };
+    if let Some(prefixes) = context.checked_prefixes() {
+        let _ = builder.middleware.operations.set(Operations::new(&service.openapi, prefixes));
+    }
     let _ = public.ready.set(builder.ready(service.public, service.front, &service.openapi));
     builder.finish_named_apps(context.listeners(), named);
     // The service may have opened the peer gate and finished starting in the same poll.
@@ -156,6 +160,7 @@ fn context(
         budget: Budget::new(config.base.limits.max_buffered_bytes, &metrics),
         listeners: Listeners::new(endpoints),
         coordinator_trust: tls.coordinator,
+        checked_prefixes: OnceLock::new(),
     };
     Ok(Context {
         trust: tls.nodes,

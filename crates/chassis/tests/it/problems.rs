@@ -40,6 +40,8 @@ async fn unknown_path_gets_404_and_unknown_method_gets_405_with_allow() {
     let response = check(client.delete(format!("{url}/slow")), "method-not-allowed").await;
     let allow = response.headers()["allow"].to_str().unwrap();
     assert!(allow.contains("GET") && allow.contains("POST"), "{allow}");
+    let detail = response.json::<ProblemDetails>().await.unwrap().detail;
+    assert_eq!(detail, "DELETE is not allowed on this path; use GET, HEAD, POST");
 }
 
 #[tokio::test]

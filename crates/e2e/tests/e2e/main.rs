@@ -36,6 +36,8 @@ mod lost_writes;
 #[cfg(test)]
 mod members;
 #[cfg(test)]
+mod options;
+#[cfg(test)]
 mod rebuild;
 #[cfg(test)]
 mod salvage;

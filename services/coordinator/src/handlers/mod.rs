@@ -252,10 +252,7 @@ impl App {
 
     /// Fails unless the caller may read every key of a lease.
     fn may_read_lease_keys(&self, store: &Store, lease: &Lease) -> Result<(), Failure> {
-        lease
-            .keys
-            .iter()
-            .try_for_each(|key| self.coordinator().may_read(store, &KeyRange::One(key.clone())))
+        self.coordinator().may_read_lease_keys(store, lease)
     }
 
     /// Returns a snapshot of the store: the local one if `serializable`, otherwise a linearizable
@@ -272,6 +269,7 @@ impl App {
 pub(crate) fn register_conventions(context: &Context<Settings>) {
     etcd::register_error_formats(&context.faces, &context.config);
     context.bounds.set(etcd::LIMIT_OVERRIDES);
+    context.check_options(&["/v1/"]);
     context.listeners().set_conventions(crate::consul::LISTENER, consul::CONVENTIONS);
 }
 
