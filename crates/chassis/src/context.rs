@@ -92,7 +92,8 @@ impl<C> Context<C> {
 
     /// Makes the operations under these path prefixes honour or reject every query parameter and
     /// header that is an option in HTTP or in any Quartet API. [`Service::openapi`] must declare the
-    /// parameters, the headers and the body that each of them reads.
+    /// parameters, the headers and the body that each of them reads. The extension
+    /// `x-reads-body` marks an operation that reads a body without documenting one.
     ///
     /// Call it in the start function; only the first call has an effect.
     pub fn check_options(&self, prefixes: &'static [&'static str]) {

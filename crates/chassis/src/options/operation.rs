@@ -95,7 +95,7 @@ impl Operation {
             parameters: declared("query").map(str::to_owned).collect(),
             headers: declared("header").filter_map(|name| name.parse().ok()).collect(),
             fields,
-            reads_body: !spec["requestBody"].is_null(),
+            reads_body: !spec["requestBody"].is_null() || spec["x-reads-body"] == true,
             is_event_stream: !spec["responses"]["200"]["content"][headers::EVENT_STREAM].is_null(),
             service_has_sessions: false,
         }

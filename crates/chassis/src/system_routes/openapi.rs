@@ -79,6 +79,10 @@ fn omit_nulls(schema: &mut Value) {
     let required = schema["required"].as_array().cloned().unwrap_or_default();
     let properties = schema.get_mut("properties").and_then(Value::as_object_mut);
     for (name, property) in properties.into_iter().flatten() {
+        if let Some(property) = property.as_object_mut() {
+            // openapi-typescript would make a field with a default required.
+            property.remove("default");
+        }
         let mut types = property["type"].as_array().into_iter().flatten();
         let mut variants = property["oneOf"].as_array().into_iter().flatten();
         let is_nullable = types.any(|it| it == "null") || variants.any(|it| it["type"] == "null");

@@ -62,7 +62,7 @@ async fn operations(node: &Node) -> Vec<Operation<'_>> {
                 parameters: declared("query"),
                 headers: declared("header"),
                 fields,
-                reads_body: spec["requestBody"].is_object(),
+                reads_body: spec["requestBody"].is_object() || spec["x-reads-body"] == true,
                 is_event_stream: spec["responses"]["200"]["content"]["text/event-stream"]
                     .is_object(),
             });

@@ -385,6 +385,10 @@ pub(crate) fn openapi() -> utoipa::openapi::OpenApi {
     // Renewals accept POST as well as PUT.
     for path in [api::coordinator::LEASE_KEEPALIVE, api::coordinator::INSTANCE_HEARTBEAT] {
         let Some(item) = document.paths.paths.get_mut(path) else { continue };
+        if let Some(put) = &mut item.put {
+            // The handlers check a `ttl_seconds` in the body, which no client needs to send.
+            put.extensions = Some([("x-reads-body", true)].into_iter().collect());
+        }
         item.post = item.put.clone().map(|mut operation| {
             operation.operation_id = operation.operation_id.map(|id| format!("{id}_post"));
             operation
