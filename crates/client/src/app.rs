@@ -137,7 +137,8 @@ fn tls_config(lookup: &impl Fn(&str) -> Option<String>) -> Result<TlsConfig, Err
     const IDENTITY: &str = "QUARTET_CERT_FILE or QUARTET_KEY_FILE";
     let config = lookup("QUARTET_CA_FILE").map(|file| TlsConfig::with_file(Path::new(&file)));
     let config = config.transpose().map_err(|error| invalid("QUARTET_CA_FILE", error))?;
-    let config = config.unwrap_or_default();
+    let config =
+        config.unwrap_or_default().with_setting_names("QUARTET_CA_FILE", Some("QUARTET_CERT_FILE"));
     match (lookup("QUARTET_CERT_FILE"), lookup("QUARTET_KEY_FILE")) {
         (None, None) => Ok(config),
         (Some(certificate), Some(key)) => config
