@@ -16,7 +16,7 @@ use crate::node::{LONG_ELECTION_TIMEOUT, Node, ok, replicas_with_tls, trio_with_
 const OPEN: [(&str, &str); 3] =
     [("coordinator", "/v1/cluster"), ("coordinator", "/version"), ("gateway", "/v1/cluster")];
 /// Paths that are authorized by the names in the request, not by the path.
-const AUTHORIZED_BY_CONTENT: [(&str, &str); 12] = [
+const AUTHORIZED_BY_CONTENT: [(&str, &str); 13] = [
     ("broker", "/"),
     ("broker", "/v1/plan"),
     ("replica", "/v1/batch"),
