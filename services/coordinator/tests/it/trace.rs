@@ -58,3 +58,20 @@ async fn keepalive_is_traced_only_for_sampled_caller() {
         server.send(server.request("POST", path).header("traceparent", caller.text())).await;
     assert_eq!(attribute(&traced, "lease keepalive", "quartet.problem.code"), "lease-not-found");
 }
+
+#[tokio::test]
+async fn contention_and_failed_conditions_fail_no_span() {
+    let _recorder = record();
+    let server = Server::start().await;
+    server.post("/v1/locks/q", json!({})).await;
+    let conditional = server.request("PUT", "/v1/kv/k?ttl_seconds=5").header("if-match", "*");
+    for (response, status) in [
+        (server.post("/v1/locks/q", json!({})).await, 409),
+        (server.post("/v1/elections/q/campaign", json!({})).await, 409),
+        (server.send(conditional).await, 412),
+    ] {
+        let spans = spans_of(&response);
+        assert_eq!(response.status, status);
+        assert!(!spans.is_empty() && spans.iter().all(|span| !span.failed), "{spans:?}");
+    }
+}
