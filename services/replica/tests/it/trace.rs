@@ -1,5 +1,6 @@
 //! Spans of replicated writes.
 
+use replica::Failover;
 use reqwest::RequestBuilder;
 use serde_json::json;
 use telemetry::testing::{RecordedSpan, record};
@@ -7,6 +8,7 @@ use telemetry::trace::TraceContext;
 use testkit::eventually;
 
 use crate::cluster_fixture::Cluster;
+use crate::slots;
 use crate::support::{http, send};
 
 /// Sends a request in a new trace, and returns its status and spans. No span may contain user data.
@@ -66,4 +68,31 @@ async fn write_shows_each_follower_and_fails_only_missing_ones() {
     let write = spans.iter().find(|span| span.attributes.contains_key("quartet.ack")).unwrap();
     assert_eq!(write.attributes["quartet.replication.missing"], third);
     assert_eq!(write.attributes["quartet.problem.code"], "indeterminate");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn healthy_sharded_store_forwards_without_failed_spans() {
+    let _recorder = record();
+    let [_a, mut b] = slots::start(2, Failover::Static).await;
+    // The restart empties the cache of primaries.
+    b.kill(1).await;
+    b.run(1).await;
+    b.ready(1).await;
+    let url = |path: &str| b.url(1, path);
+    for request in [
+        http().get(url("/v1/kv?consistency=strong")),
+        http().post(url("/v1/increment/sentinel")),
+        http().delete(url("/v1/ttl/sentinel")),
+        http().post(url("/v1/batch/get")).json(&json!({ "keys": ["sentinel"] })),
+        http().delete(url("/v1/kv/sentinel?prefix=true")),
+        http().get(url("/v1/changes?group=a")),
+        http().get(url("/v1/replication/verify?group=a")),
+    ] {
+        let caller = TraceContext { sampled: true, ..TraceContext::random() };
+        // The change feed has no end, so only the headers are read.
+        let response = request.header("traceparent", caller.text()).send().await.unwrap();
+        assert_eq!(response.status(), 200, "{response:?}");
+        let spans = record().trace(caller.trace_id);
+        assert!(!spans.is_empty() && spans.iter().all(|span| !span.failed), "{spans:#?}");
+    }
 }

@@ -290,6 +290,7 @@ fn replica_store_is_usable_through_cli() {
     assert_eq!(stale.status.code(), Some(1));
 
     batches(&cluster, token);
+    counters(&cluster);
     snapshots(&cluster);
 }
 
@@ -308,6 +309,17 @@ fn batches(cluster: &Cluster, token: &str) {
     assert_eq!((lines[1][1], lines[2][1], lines[2][3]), ("delete", "put", "2"), "{changes}");
     let only = cluster.ok(&["replica", "changes", "--from", "0:0", "--prefix", "c", "--max", "1"]);
     assert_eq!(only.lines().count(), 1, "{only}");
+}
+
+fn counters(cluster: &Cluster) {
+    assert_eq!(cluster.ok(&["replica", "increment", "n 1", "--by", "-3"]), "-3\n");
+    let get = ["replica", "get", "none", "n 1", "--consistency", "linearizable"];
+    for (argument, expires) in [("600", true), ("--remove", false)] {
+        cluster.ok(&["replica", "ttl", "n 1", argument]);
+        let item = &cluster.json(&get)["items"][0];
+        assert_eq!((item["value"].as_str(), item["expires_at_ms"].is_u64()), (Some("-3"), expires));
+    }
+    cluster.ok(&["kv", "--store", "replica", "del", "n 1"]);
 }
 
 fn snapshots(cluster: &Cluster) {
