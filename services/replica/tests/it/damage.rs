@@ -159,11 +159,12 @@ async fn state_without_keyspace_file_is_rebuilt_and_its_tables_are_not_deleted()
         write_blocks(&cluster.url(0, "")).await;
         cluster.kill(0).await;
         let tables = flush_tables(&cluster.dir(0));
+        let (_, offset) = locate(&tables);
         let keyspaces = cluster.dir(0).join("state/state-1/keyspaces");
         std::fs::remove_file(keyspaces.join(keyspace).join("current")).unwrap();
         cluster.run(0).await;
         cluster.ready(0).await;
         assert_eq!(cluster.get(0, "damaged").await.text(), TARGET_VALUE);
-        locate(&tables);
+        assert_eq!(locate(&tables).1, offset, "the damaged state keeps its tables");
     }
 }

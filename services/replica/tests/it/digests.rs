@@ -224,12 +224,14 @@ async fn quarantined_node_serves_nothing_until_rebuilt_even_after_restart() {
 /// reads.
 pub(crate) const TARGET_VALUE: &str = "a value that is found in a table";
 
+/// Writes [`TARGET_VALUE`] between two large values, and waits until the engine has all three.
 pub(crate) async fn write_blocks(url: &str) {
     let large = || (0..50_000).map(|_| rand::random_range('!'..='~')).collect::<String>();
     for (key, value) in [("a", large()), ("damaged", TARGET_VALUE.to_owned()), ("e", large())] {
         let put = send(http().put(format!("{url}/v1/kv/{key}")).body(value)).await;
         assert_eq!(put.status, StatusCode::OK, "{put:?}");
     }
+    until_applied(url).await;
 }
 
 /// Waits until the whole log is applied to the engine, which neither write responses nor reads
