@@ -4,6 +4,8 @@
 mod cluster;
 #[cfg(test)]
 mod explore;
+#[cfg(test)]
+mod flp;
 #[cfg(all(test, feature = "mutants"))]
 mod mutants;
 #[cfg(test)]
