@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use reqwest::{Method, RequestBuilder};
 use serde_json::{Map, Value, json};
+use testkit::eventually;
 
 use crate::node::{Node, REQUEST_TIMEOUT, ok};
 
@@ -198,4 +199,33 @@ async fn query_options_take_effect_and_meaningless_ones_are_accepted() {
     let cached = broker.get("/v1/queues/q").header("if-none-match", "\"1\"");
     ok(cached.header("range", "bytes=0-1").header("x-correlation-id", "7")).await;
     ok(delete("dry_run=false").header("idempotency-key", "k").body("{}")).await;
+}
+
+/// The gateway adds an idempotency key to every asynchronous call.
+#[tokio::test(flavor = "multi_thread")]
+async fn idempotency_key_fails_neither_receive_nor_asynchronous_purge() {
+    let coordinator = Node::start("coordinator").await;
+    let settings = format!("[coordinator]\nendpoints = [{:?}]\n", coordinator.url(""));
+    let broker = Node::start_with("broker", &settings).await;
+    let gateway = Node::start_with("gateway", &settings).await;
+    ok(broker.put("/v1/queues/q")).await;
+    ok(broker.post("/v1/queues/q/messages").body("job")).await;
+    let with_key = |path: &str| broker.post(path).header("idempotency-key", "k");
+    ok(with_key("/v1/queues/q/receive")).await;
+    assert!(problem(with_key("/v1/queues/q/purge")).await.contains("was not executed"));
+
+    let method = json!({ "service": "broker", "path": "/v1/queues/{queue}/purge" });
+    ok(gateway.put("/v1/methods/purge").json(&method)).await;
+    eventually("the gateway finds the broker", async || {
+        ok(gateway.get("/v1/upstreams")).await.text().await.unwrap().contains(&broker.url(""))
+    })
+    .await;
+    let call = gateway.post("/v1/rpc").header("prefer", "respond-async");
+    let stored = ok(call.json(&json!({ "method": "purge", "data": { "queue": "q" } }))).await;
+    let location = stored.headers()["location"].to_str().unwrap();
+    let result = eventually("the call completes", async || {
+        Some(ok(gateway.get(location)).await).filter(|response| response.status() == 200)
+    });
+    let result: Value = result.await.json().await.unwrap();
+    assert_eq!(result["data"]["removed"], 1, "{result}");
 }

@@ -21,6 +21,7 @@ use messaging::ids::Name;
 use raft_node::{MemberEntry, MemberList};
 use serde::Deserialize;
 
+use super::params::RetryHeader;
 use super::placement::{group_view, name_of};
 use super::settings::invalid;
 use crate::broker::Broker;
@@ -138,7 +139,7 @@ async fn remove(
 ///
 /// Starts moving all replicas to other brokers. `GET /v1/cluster` shows how many remain.
 #[utoipa::path(post, path = "/v1/cluster/members/{id}/drain", tag = "cluster",
-    params(("id" = String, Path, description = "Id or name of the broker.")),
+    params(("id" = String, Path, description = "Id or name of the broker."), RetryHeader),
     responses(
         (status = 200, body = ClusterResponse, description = "The cluster state."),
         (status = 404, description = "`member-not-found`")))]
@@ -153,7 +154,7 @@ async fn drain(
 ///
 /// Allows the broker to host replicas again.
 #[utoipa::path(post, path = "/v1/cluster/members/{id}/undrain", tag = "cluster",
-    params(("id" = String, Path, description = "Id or name of the broker.")),
+    params(("id" = String, Path, description = "Id or name of the broker."), RetryHeader),
     responses(
         (status = 200, body = ClusterResponse, description = "The cluster state."),
         (status = 404, description = "`member-not-found`")))]

@@ -42,7 +42,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// Leases messages to the caller until their ack deadline. A message that is not acknowledged by
 /// then is redelivered. Set `wait_seconds` for a long poll.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/pull", tag = "subscriptions",
-    params(TopicParam, SubscriptionParam),
+    params(TopicParam, SubscriptionParam, RetryHeader),
     request_body = PullRequest,
     responses(
         (status = 200, body = Deliveries, description = "The delivered messages, possibly none."),
@@ -60,7 +60,8 @@ pub(super) async fn pull(
 ///
 /// Leases messages to the caller until their ack deadline. A message that is not acknowledged by
 /// then is redelivered. Set `wait_seconds` for a long poll.
-#[utoipa::path(post, path = "/v1/queues/{queue}/receive", tag = "queues", params(QueueParam),
+#[utoipa::path(post, path = "/v1/queues/{queue}/receive", tag = "queues",
+    params(QueueParam, RetryHeader),
     request_body = PullRequest,
     responses(
         (status = 200, body = Deliveries, description = "The delivered messages, possibly none."),

@@ -69,7 +69,7 @@ pub(super) struct StreamParam {
     path: String,
 }
 
-/// The header of a request that is idempotent by itself.
+/// The header of a request that is safe to repeat.
 #[derive(IntoParams)]
 #[into_params(parameter_in = Header, rename_all = "kebab-case")]
 pub(super) struct RetryHeader {

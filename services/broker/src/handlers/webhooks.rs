@@ -20,7 +20,7 @@ use messaging::catalog::{
 };
 use messaging::ids::Name;
 
-use super::params::{SubscriptionParam, TopicParam};
+use super::params::{RetryHeader, SubscriptionParam, TopicParam};
 use super::settings::{count, invalid, milliseconds, seconds};
 use super::subscriptions::describe;
 use crate::broker::Broker;
@@ -48,7 +48,7 @@ pub(super) fn router() -> Router<Arc<Broker>> {
 /// A webhook is paused when its endpoint returns 410, or after
 /// `broker.webhooks.pause_after_seconds` of failures.
 #[utoipa::path(post, path = "/v1/topics/{topic}/subscriptions/{name}/resume",
-    tag = "subscriptions", params(TopicParam, SubscriptionParam),
+    tag = "subscriptions", params(TopicParam, SubscriptionParam, RetryHeader),
     responses(
         (status = 200, body = SubscriptionView, description = "The subscription."),
         (status = 404, description = "`topic-not-found` or `subscription-not-found`"),

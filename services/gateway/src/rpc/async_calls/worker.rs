@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::broker::Delivery;
+use api::gateway::RpcRequest;
 use api::headers::{IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
 use api::problem::Code;
 use chassis::clock::Clock;
 use chassis::problem::Problem;
 use http::header::AUTHORIZATION;
-use http::{HeaderMap, HeaderName, HeaderValue};
+use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
 use telemetry::trace::{ActiveSpan, InSpan as _, Span, TraceContext, WithContext as _};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio_util::sync::CancellationToken;
@@ -149,8 +150,8 @@ impl AsyncCalls {
         let callback = call.callback.take();
         let reply = match opened {
             Ok(authorization) => {
-                let caller = Caller { headers: headers(&key, authorization), deadline: None };
-                self.with_deadline_extension(delivery, self.rpc.call(call, caller, clock)).await
+                let headers = headers(&key, authorization);
+                self.with_deadline_extension(delivery, self.run(call, headers, clock)).await
             }
             Err(Unverified) if delivery.delivery < UNVERIFIED_DELIVERIES => {
                 return self.broker.release(&delivery.ack_id, UNVERIFIED_DELAY_MS).await;
@@ -167,6 +168,20 @@ impl AsyncCalls {
             self.store_callback(&id, url, secret, &reply.envelope).await?;
         }
         self.broker.settle(CALLS, "ack", &delivery.ack_id).await
+    }
+
+    /// Calls the method. An operation of a Quartet service that cannot deduplicate, such as a purge,
+    /// rejects the idempotency key without running. It is then called without the key.
+    async fn run(&self, call: RpcRequest, mut headers: HeaderMap, clock: &Clock) -> Reply {
+        let (id, method, data) = (call.id.clone(), call.method.clone(), call.data.clone());
+        let caller = Caller { headers: headers.clone(), deadline: None };
+        let reply = self.rpc.call(call, caller, clock).await;
+        if !rejects_key(&reply) {
+            return reply;
+        }
+        headers.remove(IDEMPOTENCY_KEY);
+        let call = RpcRequest { id, method, data, callback: None, callback_secret: None };
+        self.rpc.call(call, Caller { headers, deadline: None }, clock).await
     }
 
     /// Runs `run`, and extends the ack deadline of the delivery until it completes.
@@ -195,6 +210,12 @@ fn headers(key: &str, authorization: Option<HeaderValue>) -> HeaderMap {
     let key = HeaderValue::try_from(key).ok();
     let key = key.map(|key| (HeaderName::from_static(IDEMPOTENCY_KEY), key));
     key.into_iter().chain(authorization.map(|value| (AUTHORIZATION, value))).collect()
+}
+
+fn rejects_key(reply: &Reply) -> bool {
+    let body = reply.envelope.data.as_ref().filter(|_| reply.status == StatusCode::BAD_REQUEST);
+    let problem = body.and_then(|body| serde_json::from_str::<serde_json::Value>(body.get()).ok());
+    problem.is_some_and(|problem| problem["options"] == serde_json::json!([IDEMPOTENCY_KEY]))
 }
 
 /// Starts the span of a delivery, in the trace of the request that stored the message.
