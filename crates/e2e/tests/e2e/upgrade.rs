@@ -106,6 +106,34 @@ async fn broker_upgrade_and_rollback_keep_every_message() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the programs of a release: scripts/test-upgrade"]
+async fn new_log_commands_wait_for_last_member() {
+    let put = |node: &Node| node.put("/v1/kv/key?ttl_seconds=60").body("1");
+    let purge = |node: &Node| node.post("/v1/topics/t/purge").json(&json!({ "before": "latest" }));
+    let cases: [(_, fn(&Node) -> RequestBuilder); 2] = [("coordinator", put), ("broker", purge)];
+    for (service, request) in cases {
+        let mut nodes = start_old(prepared_trio(service, "", ""), &other()).await;
+        if service == "broker" {
+            ok(nodes[0].put("/v1/topics/t").json(&json!({}))).await;
+        }
+        let is_known = request(&nodes[0]).send().await.unwrap().status().is_success();
+        for index in 0..3 {
+            nodes[index].terminate().await;
+            nodes[index].run_as(None);
+            nodes[index].restart().await;
+            let expected = if is_known || index == 2 { 200 } else { 409 };
+            let status = async || request(&nodes[0]).send().await.unwrap().status().as_u16();
+            eventually(&format!("the {service} returns {expected}"), async || {
+                let status = status().await;
+                assert!(status >= 300 || expected == 200, "an old {service} got a new command");
+                (if status < 300 { 200 } else { status }) == expected
+            })
+            .await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the programs of a release: scripts/test-upgrade"]
 async fn replica_upgrade_and_rollback_keep_every_write() {
     let other = other();
     let coordinator = Node::start("coordinator").await;
