@@ -29,13 +29,16 @@ pub(crate) struct PeerOps {
     pub(crate) endpoints: Arc<Endpoints>,
 }
 
+fn undecodable(part: &str) -> Problem {
+    let detail = format!("cannot decode the peer {part}; the brokers may run different releases");
+    Problem::new(Code::InvalidRequest, detail)
+}
+
 impl PeerOps {
     /// Executes an encoded request and returns the encoded reply. An error means that nothing was applied.
     pub(crate) async fn dispatch(&self, body: &[u8]) -> Result<Vec<u8>, Problem> {
         let reject = |detail| Problem::new(Code::InvalidRequest, detail);
-        let (header, op) = wire::decode_header(body).ok_or_else(|| {
-            reject("cannot decode the peer request; the brokers may run different releases")
-        })?;
+        let (header, op) = wire::decode_header(body).ok_or_else(|| undecodable("request"))?;
         self.router.check_header(&header).map_err(reject)?;
         let group = header.group;
         let reply = match header.kind {
@@ -98,9 +101,7 @@ impl PeerOps {
             OpKind::Backup => self.backup(group, op).await,
             OpKind::RecoverReplica => self.recover_replica(group, op).await,
         };
-        reply.ok_or_else(|| {
-            reject("cannot decode the peer operation; the brokers may run different releases")
-        })
+        reply.ok_or_else(|| undecodable("operation"))
     }
 
     /// Returns the reply to a peer's liveness probe.

@@ -109,8 +109,9 @@ async fn broker_upgrade_and_rollback_keep_every_message() {
 async fn new_log_commands_wait_for_last_member() {
     let put = |node: &Node| node.put("/v1/kv/key?ttl_seconds=60").body("1");
     let purge = |node: &Node| node.post("/v1/topics/t/purge").json(&json!({ "before": "latest" }));
-    let cases: [(_, fn(&Node) -> RequestBuilder); 2] = [("coordinator", put), ("broker", purge)];
-    for (service, request) in cases {
+    for (service, request) in
+        [("coordinator", put as fn(&Node) -> RequestBuilder), ("broker", purge)]
+    {
         let mut nodes = start_old(prepared_trio(service, "", ""), &other()).await;
         if service == "broker" {
             ok(nodes[0].put("/v1/topics/t").json(&json!({}))).await;

@@ -28,7 +28,7 @@ struct Node {
 
 enum Content {
     Table(BTreeMap<String, Node>),
-    Array(Vec<Content>),
+    Array(Vec<Self>),
     Scalar(Value),
 }
 
