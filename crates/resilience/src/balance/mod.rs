@@ -25,7 +25,7 @@ pub use affinity::hash_of;
 pub use endpoint::{Endpoint, Member, Picked, Report, Tried};
 pub use outlier::Config as OutlierConfig;
 pub use peak_ewma::{InFlight, Load, LoadConfig, Sample};
-pub use set::{Config, EndpointSet, Endpoints, PickError, Strategy};
+pub use set::{Config, EndpointSet, Endpoints, PickError, Sticky, Strategy};
 
 /// Samples two eligible indices below `count` and returns the one with the lower cost (power of two
 /// choices).

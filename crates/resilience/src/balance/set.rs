@@ -28,6 +28,16 @@ pub enum Strategy {
     Affinity(u64),
 }
 
+/// Session affinity: keeps a client on one endpoint whatever its load, as long as it is healthy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Sticky {
+    /// Consistent hashing of this key, without a bound on the load.
+    Key(u64),
+    /// The endpoint with this [`Member::seed`], which also holds when endpoints are added.
+    Endpoint(u64),
+}
+
 /// Settings of an [`EndpointSet`].
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Config {
@@ -172,6 +182,20 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
     ///
     /// See [`EndpointSet::pick`].
     pub fn pick_by(&self, strategy: Strategy, tried: &Tried) -> Result<Picked<K, V, C>, PickError> {
+        self.pick_sticky(None, strategy, tried)
+    }
+
+    /// Picks the endpoint that `sticky` selects, or one by `strategy` if it selects no usable one.
+    ///
+    /// # Errors
+    ///
+    /// See [`EndpointSet::pick`].
+    pub fn pick_sticky(
+        &self,
+        sticky: Option<Sticky>,
+        strategy: Strategy,
+        tried: &Tried,
+    ) -> Result<Picked<K, V, C>, PickError> {
         let endpoints = self.endpoints.load();
         if endpoints.all.is_empty() {
             return Err(PickError::Empty);
@@ -181,7 +205,7 @@ impl<K: Ord + Clone, V, C: Clock> EndpointSet<K, V, C> {
         // admission. In that case, choose again.
         for _ in 0..=endpoints.all.len() {
             let picker = Picker::new(self, &endpoints, &tried);
-            let Some(index) = picker.choose(strategy, (self.random)()) else { break };
+            let Some(index) = picker.choose(sticky, strategy, (self.random)()) else { break };
             let now = picker.now;
             let endpoint = &endpoints.all[index].endpoint;
             if let Ok(permit) = endpoint.breaker.try_admit_at(now) {
@@ -228,7 +252,7 @@ impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
 
     /// Chooses from the best non-empty tier: local, then not ejected, then untried, then any
     /// endpoint whose breaker admits the call.
-    fn choose(&self, strategy: Strategy, random: u64) -> Option<usize> {
+    fn choose(&self, sticky: Option<Sticky>, strategy: Strategy, random: u64) -> Option<usize> {
         let stats = self.endpoints.iter().map(|endpoint| &endpoint.outlier_stats);
         self.set.outliers.sweep(stats, self.now);
         let local = self.endpoints.is_mixed && self.stays_local(random);
@@ -238,12 +262,29 @@ impl<'a, K: Ord + Clone, V, C: Clock> Picker<'a, K, V, C> {
         let is_usable = |index: usize| {
             (!self.is_ejected(&all[index]) || self.is_panic_mode()) && is_untried(index)
         };
+        if let Some(index) = sticky.and_then(|sticky| self.choose_sticky(sticky, &is_usable)) {
+            return Some(index);
+        }
         let is_near = |index: usize| all[index].is_near && is_usable(index);
         let first = if local { self.choose_from(is_near, strategy, random) } else { None };
         first
             .or_else(|| self.choose_from(is_usable, strategy, random))
             .or_else(|| self.choose_from(is_untried, strategy, random))
             .or_else(|| self.choose_from(admits, strategy, random))
+    }
+
+    /// Ignores zones, so that the gateways of all zones make the same choice.
+    fn choose_sticky(&self, sticky: Sticky, is_usable: &dyn Fn(usize) -> bool) -> Option<usize> {
+        let mut usable = self.endpoints.all.iter().enumerate().filter(|(at, _)| is_usable(*at));
+        match sticky {
+            Sticky::Endpoint(seed) => usable.find(|(_, it)| it.seed == seed).map(|(at, _)| at),
+            Sticky::Key(key) => {
+                let idle = |(at, it): (usize, &Entry<K, V, C>)| {
+                    (at, Candidate { seed: it.seed, weight: it.weight, pending: 0 })
+                };
+                affinity::pick(key, usable.map(idle).collect::<Vec<_>>().into_iter())
+            }
+        }
     }
 
     /// Chooses among the endpoints that are ramping up, for a call that no breaker admits.
