@@ -41,6 +41,14 @@ pub struct Outcome {
     pub code: Option<Code>,
     /// Bytes of the response body that were passed to the connection.
     pub bytes: u64,
-    /// The value of the response's `x-trace-id` header.
+    /// The ID of the request's trace.
     pub trace_id: TraceId,
+    /// The `grpc-status` in the headers or trailers of the response.
+    pub grpc_status: Option<u8>,
+}
+
+impl Outcome {
+    pub(crate) fn problem(code: Code, bytes: u64, trace_id: TraceId) -> Self {
+        Self { status: code.status(), code: Some(code), bytes, trace_id, grpc_status: None }
+    }
 }

@@ -49,7 +49,7 @@ impl ConnectionLimit {
             // A peer forwards the requests of all its clients from one address.
             Purpose::Peers => (Priority::Peer, None, limits.max_connections),
             // Probes and scrapes must succeed while the client listeners are full.
-            Purpose::Named(Listener::METRICS) => (Priority::Client, None, max),
+            Purpose::Named(Listener::METRICS | Listener::ADMIN) => (Priority::Client, None, max),
             _ => (Priority::Client, Some(&*CLIENTS), max),
         };
         let per_ip = PerIpLimit::new(limits.share_of(per_ip_base));

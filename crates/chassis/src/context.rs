@@ -16,6 +16,7 @@ use tokio_util::task::TaskTracker;
 use utoipa::openapi::OpenApi;
 
 use crate::api_conventions::{ApiConventions, ConventionsSlot};
+use crate::auth::{Authenticator, TokenVerifier};
 use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::facade::HasFacade;
@@ -26,6 +27,7 @@ use crate::health::Health;
 use crate::limit_overrides::LimitOverrides;
 use crate::mutex::lock;
 use crate::progress::Progress;
+use crate::proxy::DrainPeriod;
 use crate::start_error::StartError;
 
 /// The settings and shared facilities that a service's start function receives.
@@ -88,6 +90,32 @@ impl<C> Context<C> {
     #[must_use]
     pub fn listeners(&self) -> &Listeners {
         &self.peers.facilities.listeners
+    }
+
+    /// The signals of a graceful shutdown, for a proxy.
+    #[must_use]
+    pub fn drain_period(&self) -> &Arc<DrainPeriod> {
+        &self.peers.facilities.drain
+    }
+
+    /// Changes on each SIGHUP. The service then reopens its log files and reloads its other files.
+    #[must_use]
+    pub fn reload_requests(&self) -> watch::Receiver<()> {
+        self.peers.facilities.reloads.subscribe()
+    }
+
+    pub(crate) fn request_reload(&self) {
+        self.peers.facilities.reloads.send_replace(());
+    }
+
+    /// Checks bearer tokens against `auth.tokens_file`. Returns `None` if that is not set.
+    #[must_use]
+    pub fn token_verifier(&self) -> Option<TokenVerifier> {
+        self.peers.facilities.authenticator.get().cloned().map(TokenVerifier)
+    }
+
+    pub(crate) fn set_authenticator(&self, authenticator: Arc<Authenticator>) {
+        let _ = self.peers.facilities.authenticator.set(authenticator);
     }
 
     /// Makes the operations under these path prefixes honour or reject every query parameter and
@@ -225,11 +253,13 @@ pub struct Listeners {
     pub(crate) endpoints: Vec<Endpoint>,
     routers: Mutex<BTreeMap<&'static str, Router>>,
     conventions: Mutex<BTreeMap<&'static str, ConventionsSlot>>,
+    traffic: Mutex<(Router, FastPath)>,
 }
 
 impl Listeners {
     pub(crate) fn new(endpoints: Vec<Endpoint>) -> Self {
-        Self { endpoints, routers: Mutex::default(), conventions: Mutex::default() }
+        let (routers, conventions, traffic) = Default::default();
+        Self { endpoints, routers, conventions, traffic }
     }
 
     /// Makes the listener `name` follow the conventions of a compatible API. Call it first in the
@@ -246,6 +276,16 @@ impl Listeners {
     /// listener, it responds with 503 until that returns.
     pub fn serve(&self, name: &'static str, router: Router) {
         lock(&self.routers).insert(name, router);
+    }
+
+    /// Sets the routes of the client listener of a service that has a
+    /// [`Listener::ADMIN`](crate::config::Listener::ADMIN).
+    pub fn serve_traffic(&self, router: Router, fast_path: FastPath) {
+        *lock(&self.traffic) = (router, fast_path);
+    }
+
+    pub(crate) fn take_traffic(&self) -> (Router, FastPath) {
+        std::mem::take(&mut lock(&self.traffic))
     }
 
     /// Returns the bound addresses of the listener `name`, with their actual ports.
@@ -270,6 +310,9 @@ pub(crate) struct Facilities {
     pub(crate) listeners: Listeners,
     pub(crate) coordinator_trust: Option<Arc<TlsConfig>>,
     pub(crate) checked_prefixes: OnceLock<&'static [&'static str]>,
+    pub(crate) drain: Arc<DrainPeriod>,
+    pub(crate) reloads: watch::Sender<()>,
+    pub(crate) authenticator: OnceLock<Arc<Authenticator>>,
 }
 
 /// Opens the peer listener early, for a service that needs its peers in order to start.

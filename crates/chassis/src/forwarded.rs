@@ -1,8 +1,10 @@
-//! The URL under which a client reaches this service through a reverse proxy.
+//! The address of a client behind a reverse proxy, and the URL under which it reaches this service.
 //!
-//! A proxy reports it in `X-Forwarded-Proto`, `X-Forwarded-Host` and `X-Forwarded-Prefix`. Like
+//! A proxy reports the URL in `X-Forwarded-Proto`, `X-Forwarded-Host` and `X-Forwarded-Prefix`. Like
 //! `Host`, these headers only shape the URLs in the response to the same request, and are never
 //! used for authorization or routing. Invalid values are ignored.
+
+use std::net::{IpAddr, SocketAddr};
 
 use http::header::{HOST, LOCATION};
 use http::uri::Authority;
@@ -13,6 +15,36 @@ use crate::request_info;
 
 /// The header with the path prefix that a proxy removed from the request.
 pub const PREFIX: &str = "x-forwarded-prefix";
+
+/// Returns the last hop of a request that is not a trusted proxy: `peer`, or an entry of
+/// `X-Forwarded-For`.
+pub fn client_address(
+    headers: &HeaderMap,
+    peer: IpAddr,
+    is_trusted: &dyn Fn(IpAddr) -> bool,
+) -> IpAddr {
+    if !is_trusted(peer) {
+        return peer;
+    }
+    let lines = headers.get_all("x-forwarded-for").iter().rev();
+    let entries = lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b','));
+    let mut client = peer;
+    // Entries to the left of an unparsable one cannot be trusted.
+    for hop in entries.map_while(hop_address) {
+        client = hop;
+        if !is_trusted(hop) {
+            break;
+        }
+    }
+    client
+}
+
+/// Parses an `X-Forwarded-For` entry. Some proxies include a port.
+fn hop_address(entry: &[u8]) -> Option<IpAddr> {
+    let text = str::from_utf8(entry).ok()?.trim();
+    let with_port = || text.parse::<SocketAddr>().map(|address| address.ip());
+    text.parse().or_else(|_| with_port()).ok()
+}
 
 /// The path prefix that a proxy removed, such as `/broker`, without a trailing slash.
 ///
@@ -64,6 +96,22 @@ pub(crate) fn prefix_location(headers: &mut HeaderMap, prefix: &HeaderValue) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn client_is_last_untrusted_hop_whatever_precedes_it() {
+        let peer = IpAddr::from([10, 0, 0, 1]);
+        let is_trusted = |address: IpAddr| address.to_string().starts_with("10.");
+        for (line, client) in [
+            (&b"192.0.2.1, 203.0.113.7:4711, 10.0.0.2"[..], "203.0.113.7"),
+            (b"\xff, [2001:db8::1]:443", "2001:db8::1"),
+            (b"192.0.2.1, unknown", "10.0.0.1"),
+        ] {
+            let mut headers = HeaderMap::new();
+            headers.insert("x-forwarded-for", HeaderValue::from_bytes(line).unwrap());
+            assert_eq!(client_address(&headers, peer, &is_trusted).to_string(), client);
+            assert_eq!(client_address(&headers, peer, &|_| false), peer);
+        }
+    }
 
     fn base(forwarded: &[(&'static str, &'static str)]) -> String {
         let mut headers = HeaderMap::new();

@@ -25,6 +25,47 @@ pub(crate) const TOKEN: HeaderName = HeaderName::from_static("token");
 #[derive(Clone, Copy, Debug)]
 struct EquivalentStatus;
 
+/// The names of the status codes, by number.
+const STATUS_NAMES: [&str; 17] = [
+    "OK",
+    "CANCELLED",
+    "UNKNOWN",
+    "INVALID_ARGUMENT",
+    "DEADLINE_EXCEEDED",
+    "NOT_FOUND",
+    "ALREADY_EXISTS",
+    "PERMISSION_DENIED",
+    "RESOURCE_EXHAUSTED",
+    "FAILED_PRECONDITION",
+    "ABORTED",
+    "OUT_OF_RANGE",
+    "UNIMPLEMENTED",
+    "INTERNAL",
+    "UNAVAILABLE",
+    "DATA_LOSS",
+    "UNAUTHENTICATED",
+];
+const UNKNOWN: u8 = 2;
+
+/// Returns the status in headers or trailers. As in gRPC's clients, an invalid one is `UNKNOWN`.
+#[must_use]
+pub fn status(headers: &HeaderMap) -> Option<u8> {
+    let number = headers.get(STATUS)?.to_str().ok().and_then(|text| text.parse().ok());
+    Some(number.filter(|number| usize::from(*number) < STATUS_NAMES.len()).unwrap_or(UNKNOWN))
+}
+
+/// Returns the name of a status, such as `UNAVAILABLE`.
+#[must_use]
+pub fn status_name(status: u8) -> &'static str {
+    STATUS_NAMES.get(usize::from(status)).unwrap_or(&STATUS_NAMES[usize::from(UNKNOWN)])
+}
+
+/// Returns true for a status that fails a server span, by the OpenTelemetry conventions.
+#[must_use]
+pub const fn is_server_error(status: u8) -> bool {
+    matches!(status, UNKNOWN | 4 | 12..=15)
+}
+
 /// Returns the trailers of a call that failed with `code`.
 #[must_use]
 pub fn error_trailers(code: u8, message: &str) -> HeaderMap {

@@ -10,7 +10,7 @@
 //! | Process | `process` (`main`, flags, signals), [`config`], `text_file` |
 //! | Lifecycle | `server` (startup, registration, drain), `context`, `start_error`, [`health`], [`safe_to_stop`], [`progress`] |
 //! | Connections | `listen` (accept loop, TLS, timeouts), [`connection_limit`], [`per_ip_limit`], `write_batching` |
-//! | Routing | [`routing`], [`fast_path`], `system_routes` (probes, metrics, API reference) |
+//! | Routing | [`routing`], [`fast_path`], [`proxy`] (users' applications), `system_routes` (probes, metrics, API reference) |
 //! | Middleware | `layers`, [`budget`] (body memory), [`deadline`], [`limit_overrides`], [`api_conventions`] |
 //! | Security | [`auth`], [`browser`] (CSRF, DNS rebinding), [`cors`] |
 //! | Requests | [`extract`], `options`, `request_info`, `header_lookup`, [`forwarded`] (proxy headers) |
@@ -68,6 +68,7 @@ pub mod per_ip_limit;
 pub mod problem;
 mod process;
 pub mod progress;
+pub mod proxy;
 mod request_info;
 pub mod routing;
 pub mod safe_to_stop;

@@ -61,6 +61,7 @@
 mod any_certificate;
 mod compat;
 mod error;
+mod listed_certificate;
 mod outage;
 mod scan;
 mod span;

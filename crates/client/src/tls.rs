@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use rustls::client::{ResolvesClientCert, Resumption, WantsClientCert};
+use rustls::client::{ResolvesClientCert, Resumption, WantsClientCert, WebPkiServerVerifier};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::sign::CertifiedKey;
@@ -16,6 +16,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::Error;
 use crate::any_certificate::AnyCertificate;
+use crate::listed_certificate::ListedCertificate;
 use crate::tls_remedy::SettingNames;
 
 /// TLS settings of a client. By default it trusts the system's CAs, and [`TlsConfig::with_file`]
@@ -26,6 +27,8 @@ pub struct TlsConfig {
     ca_certificates: Vec<CertificateDer<'static>>,
     /// The system's CAs are not trusted.
     is_private: bool,
+    /// A server must present one of `ca_certificates` as its own.
+    is_pinned: bool,
     client_certificate: Option<Arc<ClientCertificate>>,
     pub(crate) setting_names: Option<SettingNames>,
     /// Built on first use, so that a process that never uses `https` does not load the system's
@@ -54,6 +57,25 @@ impl TlsConfig {
         Ok(Self { ca_certificates: read_ca_certificates(path)?, ..Self::default() })
     }
 
+    /// Like [`TlsConfig::with_file`], but does not trust the system's CAs.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`TlsConfig::with_file`].
+    pub fn with_only_file(path: &Path) -> Result<Self, Error> {
+        Ok(Self { is_private: true, ..Self::with_file(path)? })
+    }
+
+    /// Accepts only a server that presents one of the certificates in the PEM file at `path`. The
+    /// certificate's names and validity period are not checked.
+    ///
+    /// # Errors
+    ///
+    /// Fails like [`TlsConfig::with_file`].
+    pub fn pinned(path: &Path) -> Result<Self, Error> {
+        Ok(Self { is_pinned: true, ..Self::with_only_file(path)? })
+    }
+
     /// Accepts any server certificate. The connection is encrypted but the server is not
     /// authenticated, so this suits only requests without secrets, such as health checks.
     #[must_use]
@@ -69,8 +91,7 @@ impl TlsConfig {
     ///
     /// Fails if a file cannot be read or parsed, or the certificate does not match the key.
     pub fn mutual(files: ClientIdentity<'_>) -> Result<Self, Error> {
-        let config = Self { is_private: true, ..Self::with_file(files.authorities)? };
-        config.with_certificate(files.certificate, files.key)
+        Self::with_only_file(files.authorities)?.with_certificate(files.certificate, files.key)
     }
 
     /// Presents the certificate chain and the key in these PEM files to a server that requests a
@@ -163,17 +184,26 @@ impl TlsConfig {
             roots.add_parsable_certificates(system.certs);
         }
         roots.add_parsable_certificates(self.ca_certificates.iter().cloned());
-        let config = builder(roots);
-        Arc::new(match &self.client_certificate {
+        let roots = Arc::new(roots);
+        let config = builder(Arc::clone(&roots));
+        let mut config = match &self.client_certificate {
             None => config.with_no_client_auth(),
             Some(client_certificate) => {
                 config.with_client_cert_resolver(client_certificate.clone())
             }
-        })
+        };
+        let provider = Arc::clone(config.crypto_provider());
+        // This fails only without any root, and then nothing is listed.
+        if let Ok(standard) = WebPkiServerVerifier::builder_with_provider(roots, provider).build() {
+            let (listed, is_pinned) = (self.ca_certificates.clone(), self.is_pinned);
+            let verifier = ListedCertificate { standard, listed, is_pinned };
+            config.dangerous().set_certificate_verifier(Arc::new(verifier));
+        }
+        Arc::new(config)
     }
 }
 
-fn builder(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert> {
+fn builder(roots: Arc<RootCertStore>) -> ConfigBuilder<ClientConfig, WantsClientCert> {
     ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
         .with_safe_default_protocol_versions()
         .expect("the crypto provider supports TLS 1.2 and 1.3")
@@ -182,7 +212,7 @@ fn builder(roots: RootCertStore) -> ConfigBuilder<ClientConfig, WantsClientCert>
 
 /// Returns a configuration that trusts no server, for a client that only sends plain HTTP.
 pub(crate) fn without_roots() -> ClientConfig {
-    let mut config = builder(RootCertStore::empty()).with_no_client_auth();
+    let mut config = builder(RootCertStore::empty().into()).with_no_client_auth();
     config.resumption = Resumption::disabled();
     config
 }

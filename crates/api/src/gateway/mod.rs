@@ -55,6 +55,9 @@ pub const SERVICE_KEYS: &str = "quartet/services/";
 /// Instance metadata key: the health check path, which gateways poll every 5 seconds.
 pub const HEALTH_PATH: &str = "health_path";
 
+/// Instance metadata key: the URL of the API and the probes of a gateway that has `admin_listen`.
+pub const ADMIN_URL: &str = "quartet_admin_url";
+
 /// Instance metadata key: `http2` if the instance uses HTTP/2.
 pub const PROTOCOL: &str = "protocol";
 
@@ -69,8 +72,7 @@ pub const ZONE: &str = "zone";
 pub const MAX_NAME_BYTES: usize = 128;
 /// Maximum length of a method path, route path prefix or endpoint URL, in bytes.
 pub const MAX_PATH_BYTES: usize = 2048;
-/// Maximum timeout of a method or route. It equals the default of `limits.request_timeout_seconds`,
-/// which applies to every request.
+/// Maximum timeout of a method. It equals the default of `limits.request_timeout_seconds`.
 pub const MAX_TIMEOUT_MS: u64 = 120_000;
 /// Maximum number of retries that a route may configure.
 pub const MAX_RETRIES: u32 = 5;

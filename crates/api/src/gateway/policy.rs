@@ -98,10 +98,10 @@ pub struct BreakerSpec {
 #[serde(default, deny_unknown_fields)]
 pub struct RoutePolicy {
     /// Timeout in milliseconds from the arrival of the request to the response headers, including
-    /// retries: 1 to 120,000. Default: 15,000, which restarts while the request body keeps flowing.
+    /// retries: 1 to 86,400,000. Default: 15,000, which restarts while the request body keeps flowing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeout_ms: Option<u64>,
-    /// Timeout of a single attempt in milliseconds: 1 to 120,000. Default: the remaining time.
+    /// Timeout of a single attempt in milliseconds: 1 to 86,400,000. Default: the remaining time.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub per_try_timeout_ms: Option<u64>,
     /// Maximum number of retries: 0 to 5. Only requests that are safe to retry are retried.

@@ -146,6 +146,22 @@ impl Authenticator {
     }
 }
 
+/// Authenticates the requests that no [`Rule`] covers, such as those of a proxy's routes.
+#[derive(Clone, Debug)]
+pub struct TokenVerifier(pub(crate) Arc<Authenticator>);
+
+impl TokenVerifier {
+    /// Returns the caller who has `token`. A failure counts against the limit of `client`.
+    ///
+    /// # Errors
+    ///
+    /// 401 if the token is unknown or has expired, or 429 after too many failures.
+    pub fn verify(&self, token: &str, client: Option<IpAddr>) -> Result<Caller, Problem> {
+        let grant = self.0.tokens.find(token, self.0.clock.unix_ms());
+        grant.map(Caller::from).ok_or_else(|| self.0.reject_token(client))
+    }
+}
+
 /// Records what the client of the current request lacks, for an authorization error whose type
 /// cannot carry it. A later call replaces it. Outside a handler, it has no effect.
 pub fn set_missing_permission(description: String) {

@@ -1,6 +1,6 @@
 //! Validation of the shared settings.
 
-use super::{BaseSettings, CoordinatorSettings, ServiceSettings, listeners};
+use super::{BaseSettings, CoordinatorSettings, Purpose, ServiceSettings, listeners};
 
 /// Node names appear in headers, metrics and paths.
 const MAX_NODE_LEN: usize = 64;
@@ -16,7 +16,10 @@ pub(super) fn check<C: ServiceSettings>(config: &C) -> Result<(), String> {
         return Err(format!("zone must not be longer than {MAX_ZONE_LEN} bytes"));
     }
     let (has_tokens, own) = (config.auth().is_on(), config.listeners());
-    listeners::check(&listeners::endpoints(base, has_tokens, &own)?, base.insecure)?;
+    let mut endpoints = listeners::endpoints(base, has_tokens, &own)?;
+    // A proxy never opens its peer listener, so another listener may have that address.
+    endpoints.retain(|it| !C::PROXY || it.purpose != Purpose::Peers);
+    listeners::check(&endpoints, base.insecure)?;
     check_limits(base)?;
     check_maximums(base)?;
     check_endpoints(base)?;

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{AuthSettings, BaseSettings, Endpoint, Extensions, Schema, listeners};
+use super::{
+    AuthSettings, BaseSettings, Endpoint, Extensions, Listener, Purpose, Schema, listeners,
+};
 use crate::auth::Rule;
 use crate::start_error::StartError;
 
@@ -13,6 +15,7 @@ pub(crate) struct ServiceInfo {
     pub(crate) service: &'static str,
     pub(crate) ready_message: &'static str,
     pub(crate) writes_in_bursts: bool,
+    pub(crate) is_proxy: bool,
     pub(crate) is_stateful: bool,
     pub(crate) rules: &'static [Rule],
     pub(crate) base: BaseSettings,
@@ -26,6 +29,12 @@ pub(crate) struct ServiceInfo {
 }
 
 impl ServiceInfo {
+    /// Returns the first of `endpoints` that serves the service's own API and probes.
+    pub(crate) fn api_endpoint(endpoints: &[Endpoint]) -> &Endpoint {
+        let admin = endpoints.iter().find(|it| it.purpose == Purpose::Named(Listener::ADMIN));
+        admin.unwrap_or(&endpoints[0])
+    }
+
     pub(crate) fn of<C: Schema>(config: &C) -> Result<Self, StartError> {
         let (auth, own) = (config.auth(), config.listeners());
         let endpoints = listeners::endpoints(config.base(), auth.is_on(), &own);
@@ -33,6 +42,7 @@ impl ServiceInfo {
             service: C::SERVICE,
             ready_message: C::READY,
             writes_in_bursts: C::WRITES_IN_BURSTS,
+            is_proxy: C::PROXY,
             is_stateful: C::STATEFUL,
             rules: C::RULES,
             base: config.base().clone(),

@@ -23,6 +23,11 @@ impl Listener {
     /// The name of the listener for probes and metrics, which every service has.
     pub const METRICS: &'static str = "metrics_listen";
 
+    /// The name of a proxy's optional listener that serves [`Service::public`](crate::Service::public),
+    /// the API reference and the probes in place of the client listener. That then serves only the
+    /// routes of [`Listeners::serve_traffic`](crate::Listeners::serve_traffic).
+    pub const ADMIN: &'static str = "admin_listen";
+
     /// Declares a listener. `name` is the key of the setting that holds its `addresses`.
     ///
     /// An address is `HOST:PORT`, which uses TLS if the client listener does, or starts with

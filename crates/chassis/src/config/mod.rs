@@ -52,7 +52,7 @@ pub(crate) use listeners::{Endpoint, Purpose};
 pub(crate) use load::{Loaded, Sources, load, variable_warnings};
 pub(crate) use schema::Schema;
 pub(crate) use show::show;
-pub use tls::TlsPolicy;
+pub use tls::{CertificateSettings, TlsPolicy};
 pub(crate) use tls::{PeerTlsSettings, TlsSettings};
 
 use crate::auth::Rule;
@@ -73,6 +73,9 @@ pub trait ServiceSettings: Send + Sync + 'static {
     /// Enables write batching, which helps a service that spends most of its time in socket calls.
     /// See [`crate::join_burst`].
     const WRITES_IN_BURSTS: bool = false;
+
+    /// The service is a reverse proxy, whose HTTP/2 streams may stall independently of each other.
+    const PROXY: bool = false;
 
     /// The service needs `peer_listen` and a writable `data_dir` to start.
     const STATEFUL: bool = true;

@@ -19,11 +19,25 @@ pub(crate) struct TlsSettings {
     pub(crate) certificate_file: String,
     /// PEM file with the private key. Both files are reloaded when they change.
     pub(crate) key_file: String,
+    /// Certificates for other host names. A client gets the first one that is valid for the name that it
+    /// requests (SNI), and otherwise `certificate_file`.
+    pub(crate) additional_certificates: Vec<CertificateSettings>,
     /// PEM file with the CAs of client certificates. If set, every client must present one.
     pub(crate) client_ca_file: String,
     /// Further restrictions on connections.
     #[serde(flatten)]
     pub(crate) policy: TlsPolicy,
+}
+
+/// An entry of `tls.additional_certificates`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CertificateSettings {
+    /// PEM file with the certificate and its intermediates.
+    pub certificate_file: String,
+    /// PEM file with the private key.
+    pub key_file: String,
 }
 
 impl TlsSettings {
@@ -38,6 +52,11 @@ impl TlsSettings {
     pub(super) fn check(&self) -> Result<(), String> {
         if self.certificate_file.is_empty() != self.key_file.is_empty() {
             return Err("tls.certificate_file and tls.key_file must be set together".to_owned());
+        }
+        if !self.additional_certificates.is_empty() && !self.is_on() {
+            let detail =
+                "tls.additional_certificates requires tls.certificate_file and tls.key_file";
+            return Err(detail.to_owned());
         }
         if self.requires_client_certificate() && !self.is_on() {
             return Err("tls.client_ca_file requires tls.certificate_file and tls.key_file".into());

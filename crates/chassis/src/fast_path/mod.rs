@@ -22,6 +22,7 @@ use futures_util::future::BoxFuture;
 use http::Method;
 
 use crate::access_log::AccessLog;
+use crate::layers::Responder;
 pub use route_table::RouteTable;
 
 /// The boxed future of a handler.
@@ -63,7 +64,11 @@ enum Matcher {
         suffix: &'static str,
     },
     Proxy(Arc<ProxyMatcher>),
+    Application(Arc<dyn Fn(&Request) -> bool + Send + Sync>),
 }
+
+/// The route pattern of all requests to users' applications.
+const APPLICATION: &str = "/{*path}";
 
 impl FastPath {
     /// Adds a route for a method and a path pattern.
@@ -87,6 +92,18 @@ impl FastPath {
         handler: impl Fn(Request) -> ResponseFuture + Send + Sync + 'static,
     ) -> Self {
         self.with(Matcher::Proxy(Arc::new(pattern)), handler)
+    }
+
+    /// Adds a proxy route to users' applications, for every request that `matches`. Only the limits
+    /// on requests in flight and on memory, the client's deadline and the reporting apply; see
+    /// [`crate::proxy`].
+    #[must_use]
+    pub fn applications(
+        self,
+        matches: impl Fn(&Request) -> bool + Send + Sync + 'static,
+        handler: impl Fn(Request) -> ResponseFuture + Send + Sync + 'static,
+    ) -> Self {
+        self.with(Matcher::Application(Arc::new(matches)), handler)
     }
 
     /// Applies `middleware` to the responses of all routes added so far, like a layer of a router.
@@ -142,6 +159,7 @@ impl FastRoute {
     /// Returns the route pattern if this route matches the request.
     pub(crate) fn pattern(&self, request: &Request) -> Option<&'static str> {
         match &self.matcher {
+            Matcher::Application(matches) => matches(request).then_some(APPLICATION),
             Matcher::Proxy(pattern) => pattern(request),
             Matcher::Route { method, pattern, suffix } => {
                 let path = request.uri().path();
@@ -152,8 +170,12 @@ impl FastRoute {
         }
     }
 
-    pub(crate) fn is_proxy(&self) -> bool {
-        matches!(self.matcher, Matcher::Proxy(_))
+    pub(crate) const fn responder(&self) -> Responder {
+        match self.matcher {
+            Matcher::Route { .. } => Responder::Local,
+            Matcher::Proxy(_) => Responder::Upstream,
+            Matcher::Application(_) => Responder::Application,
+        }
     }
 
     pub(crate) fn call(&self, request: Request) -> ResponseFuture {
@@ -200,6 +222,7 @@ impl fmt::Debug for FastRoute {
         match &self.matcher {
             Matcher::Route { method, pattern, .. } => write!(f, "{method} {pattern}"),
             Matcher::Proxy(_) => f.write_str("proxy"),
+            Matcher::Application(_) => f.write_str("applications"),
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::mutex::lock;
 
 /// The limits of one request body.
 #[derive(Clone, Debug)]
-pub(super) struct BodyLimit {
+pub(crate) struct BodyLimit {
     max: MaxBody,
     idle_timeout: Duration,
     progress: Arc<Progress>,
@@ -45,12 +45,12 @@ struct Progress {
 }
 
 impl BodyLimit {
-    pub(super) fn new(max: MaxBody, idle_timeout: Duration) -> Self {
+    pub(crate) fn new(max: MaxBody, idle_timeout: Duration) -> Self {
         Self { max, idle_timeout, progress: Arc::default() }
     }
 
     /// Returns true if the client closed the connection before it had sent the whole body.
-    pub(super) fn is_disconnected(&self) -> bool {
+    pub(crate) fn is_disconnected(&self) -> bool {
         self.progress.disconnected.load(Ordering::Relaxed)
     }
 
@@ -78,21 +78,43 @@ impl BodyLimit {
             handler(request.map(timed).map(axum::body::Body::new))
         });
         let max = self.max;
-        let max_bytes = usize::try_from(max.0).unwrap_or(usize::MAX);
-        let response = RequestBodyLimit::new(service, max_bytes).call(request);
+        let response = RequestBodyLimit::new(service, self.max_bytes()).call(request);
         response.map_ok(move |response| match is_accepted {
             true => response.map(axum::body::Body::new),
             false => too_large(max).into_response(),
         })
     }
 
+    /// Limits a body whose declared length the caller has checked.
+    pub(crate) fn wrap(&self, body: axum::body::Body) -> axum::body::Body {
+        let has_length = body.size_hint().exact().is_some();
+        let inner = http_body_util::Limited::new(body, self.max_bytes());
+        let limit = self.clone();
+        axum::body::Body::new(IdleTimeoutBody {
+            inner,
+            limit,
+            has_length,
+            step_bytes: 0,
+            timer: None,
+        })
+    }
+
+    fn max_bytes(&self) -> usize {
+        usize::try_from(self.max.0).unwrap_or(usize::MAX)
+    }
+
     fn classify(&self, error: BoxError) -> BodyError {
         if error.is::<LengthLimitError>() {
             return BodyError::TooLarge { max: self.max };
         }
-        // hyper reports invalid chunks with these kinds. Any other error is a closed connection or stream.
         let first: &(dyn Error + 'static) = &*error;
-        let is_malformed = std::iter::successors(Some(first), |&error| error.source())
+        let causes = || std::iter::successors(Some(first), |&error| error.source());
+        // The budget has rejected the body of an application's request.
+        if let Some(BodyError::Rejected(problem)) = causes().find_map(|it| it.downcast_ref()) {
+            return BodyError::Rejected(problem.details().clone().into());
+        }
+        // hyper reports invalid chunks with these kinds. Any other error is a closed connection or stream.
+        let is_malformed = causes()
             .filter_map(|error| error.downcast_ref::<io::Error>().map(io::Error::kind))
             .any(|kind| matches!(kind, io::ErrorKind::InvalidData | io::ErrorKind::InvalidInput));
         self.progress.disconnected.fetch_or(!is_malformed, Ordering::Relaxed);
@@ -102,9 +124,9 @@ impl BodyLimit {
 
 pin_project! {
     /// Yields an error each time that no data arrives within the idle timeout. Reading may continue.
-    struct IdleTimeoutBody {
+    struct IdleTimeoutBody<B> {
         #[pin]
-        inner: Limited<axum::body::Body>,
+        inner: B,
         limit: BodyLimit,
         // `Limited` derives a size hint from the limit, which must not be taken for the body's length.
         has_length: bool,
@@ -116,7 +138,7 @@ pin_project! {
     }
 }
 
-impl Body for IdleTimeoutBody {
+impl<B: Body<Data = Bytes, Error = BoxError>> Body for IdleTimeoutBody<B> {
     type Data = Bytes;
     type Error = BodyError;
 

@@ -101,10 +101,14 @@ impl BodyAdmission {
             // The streams between nodes have no length, and their frames are not retained.
             _ if self.is_peer && (is_small || declared.is_none()) => return Ok(None),
             _ if self.is_peer => (Mode::Buffered { coding: None }, Some(Tier::Peer)),
-            Responder::Upstream if is_small && is_body_received(request.extensions()) => {
+            Responder::Upstream | Responder::Application
+                if is_small && is_body_received(request.extensions()) =>
+            {
                 return Ok(None);
             }
-            Responder::Upstream => (Mode::Proxied { is_charged: !is_small }, Some(Tier::Medium)),
+            Responder::Upstream | Responder::Application => {
+                (Mode::Proxied { is_charged: !is_small }, Some(Tier::Medium))
+            }
             Responder::Local => match content_coding::of(request.headers())? {
                 Some(_) if is_endless => return Err(content_coding::not_on_streams()),
                 // The handler of an endless body charges what it buffers.
@@ -115,7 +119,7 @@ impl BodyAdmission {
         // A body beyond the size limit gets 413 instead.
         let is_too_large = responder == Responder::Local && declared > Some(self.max_body.0);
         // A gRPC stream is idle for most of its life, so it does not count as an upload.
-        let is_stream = || responder == Responder::Upstream && is_grpc(request.headers());
+        let is_stream = || responder != Responder::Local && is_grpc(request.headers());
         let is_limited = !is_small && !self.is_peer && !is_too_large && !is_stream();
         let permit = is_limited.then(|| self.admit_upload(mode, declared)).transpose()?;
         let charge = Mutex::new(Charge::new(self.budget.clone()));
@@ -182,7 +186,7 @@ impl Meter {
             (Some(len), Responder::Local, _) => {
                 response::buffered(budget, response, len.max(MIN_CHARGE_BYTES), effect)
             }
-            (Some(len), Responder::Upstream, Effect::None)
+            (Some(len), _, Effect::None)
                 if len > SMALL_BYTES && !budget.has_capacity(SMALL_BYTES, Tier::Medium) =>
             {
                 Err(budget.reject())

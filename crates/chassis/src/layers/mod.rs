@@ -9,6 +9,8 @@
 //! 6. sensitive headers, panics and the body limit (`handler`);
 //! 7. the route, or 404, or 405.
 //!
+//! A request to a user's application skips step 3, the options and the body limit ([`crate::proxy`]).
+//!
 //! The service's own probes and `/metrics` skip the limits and the deadline, so an overloaded server
 //! still reports that it is alive. Proxied requests with such a path do not.
 //!
@@ -60,8 +62,9 @@ use crate::header_lookup::find_header;
 use crate::limit_overrides::{LimitOverride, LimitOverrides, is_grpc};
 use crate::options::{BodyCheck, Operations, UnreadBody};
 use crate::problem::{self, Problem};
+use crate::proxy::DrainPeriod;
 use crate::request_info;
-use body::BodyLimit;
+pub(crate) use body::BodyLimit;
 use in_flight::InFlight;
 use long_poll_limit::{LongPollLimit, RequestPermit};
 use meter::{BodyAdmission, Meter};
@@ -98,6 +101,7 @@ pub(crate) struct Middleware {
     bodies: BodyAdmission,
     pub(crate) clock: Clock,
     closing: Arc<AtomicBool>,
+    drain: Arc<DrainPeriod>,
     pub(crate) error_formats: ErrorFormats,
     limit_overrides: LimitOverrides,
     /// Replaces `error_formats` and `limit_overrides` on the listener of a compatible API.
@@ -127,6 +131,7 @@ impl Middleware {
             limits: base.limits.clone(),
             clock: context.clock.clone(),
             closing,
+            drain: Arc::clone(context.drain_period()),
             error_formats: context.faces.clone(),
             limit_overrides: context.bounds.clone(),
             conventions: ConventionsSlot::default(),
@@ -207,6 +212,12 @@ pub(crate) struct ObservedRoute {
     observer: Observer,
 }
 
+impl ObservedRoute {
+    pub(crate) fn is_application(&self) -> bool {
+        self.route.responder() == Responder::Application
+    }
+}
+
 impl FastPathService {
     pub(crate) fn new(
         fast_path: FastPath,
@@ -219,9 +230,15 @@ impl FastPathService {
         if let Some(proxies) = &fast_path.trusted_proxies {
             middleware.trusted_proxies.get_or_init(|| proxies.clone());
         }
-        let routes = fast_path.routes.into_iter().map(|route| match route.is_proxy() {
-            true => ObservedRoute { route, observer: server.observer().without_quiet_paths() },
-            false => ObservedRoute { route, observer: server.observer() },
+        let routes = fast_path.routes.into_iter().map(|route| {
+            let observer = match route.responder() {
+                Responder::Local => server.observer(),
+                Responder::Upstream => server.observer().without_quiet_paths(),
+                Responder::Application => {
+                    server.observer().without_quiet_paths().keeping_trace_id_header()
+                }
+            };
+            ObservedRoute { route, observer }
         });
         Self { routes: routes.collect(), middleware }
     }
@@ -236,19 +253,20 @@ impl FastPathService {
         ObservedRoute { route, observer }: &ObservedRoute,
         request: Request,
     ) -> impl Future<Output = Result<Response, Infallible>> + use<> {
-        let responder = if route.is_proxy() { Responder::Upstream } else { Responder::Local };
         let mut handler = |request| route.call(request).map(Ok);
-        self.middleware.serve(observer, request, responder, &mut handler)
+        self.middleware.serve(observer, request, route.responder(), &mut handler)
     }
 }
 
 /// The origin of a request's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Responder {
+pub(crate) enum Responder {
     /// A handler of this service.
     Local,
     /// A server to which this service proxies the request, with a timeout of its own.
     Upstream,
+    /// Like `Upstream`, but a user's application, to which the rules of Quartet's APIs do not apply.
+    Application,
 }
 
 impl Responder {
@@ -349,7 +367,7 @@ impl Middleware {
         }
         let is_head = request.method() == Method::HEAD;
         let response = observer.observe(request, |request| self.call(request, responder, handler));
-        ReportFuture::new(response, entry, responder, is_head)
+        ReportFuture::new(response, entry, responder, is_head, &self.drain)
     }
 
     /// The middleware within the server span.
@@ -362,6 +380,9 @@ impl Middleware {
     where
         F: Future<Output = Result<Response, Infallible>>,
     {
+        if telemetry::trace::is_recorded() {
+            self.record_client(&request);
+        }
         let (context, admitted) = self.authorize_and_admit(&mut request, responder);
         let mut unread = None;
         let admitted = admitted.map(|mut admission| {
@@ -394,6 +415,14 @@ impl Middleware {
         })
     }
 
+    fn record_client(&self, request: &Request) {
+        let Some(peer) = request_info::peer_address(request.extensions()) else { return };
+        let client = self.trusted_proxies.get().map_or(peer.ip(), |TrustedProxies(is_trusted)| {
+            forwarded::client_address(request.headers(), peer.ip(), &**is_trusted)
+        });
+        telemetry::trace::annotate_request("client.address", client.to_canonical().to_string());
+    }
+
     fn authorize_and_admit(
         &self,
         request: &mut Request,
@@ -406,6 +435,10 @@ impl Middleware {
             client: browser::Client::Browser,
             prefix: None,
         };
+        if responder == Responder::Application {
+            context.client = browser::Client::Exempt;
+            return (context, self.admit(request, responder, Some(LimitOverride::Time)));
+        }
         match self.browser.check(request) {
             Ok(client) => context.client = client,
             // A compatible API's error format could drop the setting's name, or add CORS headers.
@@ -427,7 +460,7 @@ impl Middleware {
                 context.error_format = self.error_formats.for_request(path, request.headers());
                 self.limit_overrides.for_path(path)
             }
-            (Responder::Upstream, _) => Some(LimitOverride::Time),
+            (Responder::Upstream | Responder::Application, _) => Some(LimitOverride::Time),
         };
         context.prefix = self.prefix(request, responder);
         (context, authorized.and_then(|()| self.admit(request, responder, limit_override)))
@@ -492,7 +525,10 @@ impl Middleware {
             timeout,
             restart: (server_deadline == until)
                 .then(|| timeout::Restart { limit: self.limits.request_timeout(), deadline }),
-            body_limit: self.body_limit(request, limit_override),
+            body_limit: match responder {
+                Responder::Application => None,
+                _ => self.body_limit(request, limit_override),
+            },
             meter: self.bodies.admit(request, responder, limit_override)?,
             method: request.method().clone(),
             permit: RequestPermit::InFlight { _permit: permit, address },
@@ -538,7 +574,10 @@ impl Middleware {
             record.log(response.status());
         }
         response.headers_mut().entry(X_QUARTET_NODE).or_insert_with(|| self.node.clone());
-        if context.is_http1 && self.closing.load(Ordering::Relaxed) {
+        if context.is_http1
+            && self.closing.load(Ordering::Relaxed)
+            && response.status() != StatusCode::SWITCHING_PROTOCOLS
+        {
             // The client opens its next connection elsewhere. HTTP/2 gets a GOAWAY instead.
             response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
         }

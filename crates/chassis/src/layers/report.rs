@@ -1,7 +1,8 @@
 //! Reports the end of a response to the server span and the access log.
 //!
 //! Once the response headers are sent, the reported status is theirs. A body that does not complete
-//! adds a problem code: `cancelled` if the client disconnected, otherwise `bad-gateway` or `internal`.
+//! adds a problem code: `cancelled` if the client disconnected, `unavailable` if the shutdown cut it, and
+//! otherwise `bad-gateway` or `internal`. A proxied gRPC call also reports the status in its trailers.
 
 use std::convert::Infallible;
 use std::error::Error;
@@ -14,8 +15,8 @@ use api::problem::Code;
 use axum::body::Body;
 use axum::response::Response;
 use bytes::Bytes;
-use http::StatusCode;
 use http::header::CONTENT_LENGTH;
+use http::{HeaderMap, StatusCode};
 use http_body::{Body as _, Frame, SizeHint};
 use pin_project_lite::pin_project;
 use telemetry::trace::{self, ActiveSpan, TraceId};
@@ -23,7 +24,9 @@ use telemetry::{Failure, Observer, ServerFuture, Undelivered};
 
 use super::Responder;
 use crate::access_log::{AccessLog, Entry, Outcome};
+use crate::grpc;
 use crate::problem::chain;
+use crate::proxy::DrainPeriod;
 use crate::sse::Endless;
 
 /// A listener's access log, which is set when the service has started.
@@ -70,6 +73,8 @@ pin_project! {
         log: Option<PendingEntry>,
         responder: Responder,
         is_head: bool,
+        // `None` if nothing is reported.
+        drain: Option<Arc<DrainPeriod>>,
     }
 }
 
@@ -79,13 +84,14 @@ impl<F> ReportFuture<F> {
         entry: Option<Box<dyn Entry>>,
         responder: Responder,
         is_head: bool,
+        drain: &Arc<DrainPeriod>,
     ) -> Self {
         let log = entry.map(|entry| {
             let (code, trace_id) = (Code::Cancelled, inner.context().trace_id);
-            let outcome = Outcome { status: code.status(), code: Some(code), bytes: 0, trace_id };
-            PendingEntry { entry, outcome }
+            PendingEntry { entry, outcome: Outcome::problem(code, 0, trace_id) }
         });
-        Self { inner, log, responder, is_head }
+        let drain = (log.is_some() || inner.context().sampled).then(|| Arc::clone(drain));
+        Self { inner, log, responder, is_head, drain }
     }
 }
 
@@ -95,11 +101,12 @@ impl<F: Future<Output = Result<Response, Infallible>>> Future for ReportFuture<F
     fn poll(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let (Ok(mut response), span) = ready!(this.inner.poll_response(cx));
-        crate::grpc::finish(&mut response);
+        grpc::finish(&mut response);
         if span.is_none() && this.log.is_none() {
             return Poll::Ready(Ok(response));
         }
-        let report = Report { span, log: this.log.take(), responder: *this.responder };
+        let (log, drain) = (this.log.take(), this.drain.take());
+        let report = Report { span, log, responder: *this.responder, drain };
         Poll::Ready(Ok(report.follow(response, *this.is_head)))
     }
 }
@@ -109,6 +116,7 @@ struct Report {
     span: Option<ActiveSpan>,
     log: Option<PendingEntry>,
     responder: Responder,
+    drain: Option<Arc<DrainPeriod>>,
 }
 
 impl Report {
@@ -121,6 +129,7 @@ impl Report {
         if let Some(PendingEntry { entry, outcome }) = &mut self.log {
             outcome.code = response.extensions().get::<Code>().copied();
             outcome.status = status.as_u16();
+            outcome.grpc_status = grpc::status(response.headers());
             entry.read_response(response.extensions_mut());
         }
         let exact = response.body().size_hint().exact();
@@ -148,7 +157,7 @@ impl Report {
     fn fail(mut self, error: &axum::Error) {
         let code = match self.responder {
             Responder::Local => Code::Internal,
-            Responder::Upstream => Code::BadGateway,
+            Responder::Upstream | Responder::Application => Code::BadGateway,
         };
         if let Some(span) = &mut self.span {
             // Each wrapper that axum adds repeats the text of its source.
@@ -162,12 +171,35 @@ impl Report {
         self.set_code(code);
     }
 
-    /// A client may stop reading a download or a stream at any time, so the span is not an error.
-    fn cancel(mut self) {
-        if let Some(span) = &mut self.span {
-            span.set(trace::PROBLEM_CODE, Code::Cancelled.as_str());
+    fn record_trailers(&mut self, trailers: &HeaderMap) {
+        let Some(status) = grpc::status(trailers) else { return };
+        if let Some(log) = &mut self.log {
+            log.outcome.grpc_status = Some(status);
         }
-        self.set_code(Code::Cancelled);
+        // A service's own gRPC handlers describe their spans themselves.
+        let Some(span) = self.span.as_mut().filter(|_| self.responder != Responder::Local) else {
+            return;
+        };
+        let name = grpc::status_name(status);
+        span.set("rpc.grpc.status_code", u16::from(status));
+        span.set("rpc.response.status_code", name);
+        if grpc::is_server_error(status) {
+            span.fail_with(name, format_args!("the call ended with gRPC status {name}"));
+        }
+    }
+
+    /// A client may stop reading a download or a stream at any time, so that is not an error.
+    fn cancel(mut self) {
+        let is_cut = self.drain.as_ref().is_some_and(|drain| drain.expired.is_cancelled());
+        let code = if is_cut { Code::Unavailable } else { Code::Cancelled };
+        match &mut self.span {
+            Some(span) if is_cut => {
+                span.fail_with_problem(code.as_str(), "the shutdown cut the response");
+            }
+            Some(span) => span.set(trace::PROBLEM_CODE, code.as_str()),
+            None => (),
+        }
+        self.set_code(code);
     }
 
     fn set_code(&mut self, code: Code) {
@@ -202,6 +234,9 @@ impl http_body::Body for ReportBody {
                 *remaining = remaining.map(|remaining| remaining.saturating_sub(len));
                 if let Some(Report { log: Some(log), .. }) = report {
                     log.outcome.bytes += len;
+                }
+                if let (Some(report), Some(trailers)) = (&mut *report, frame.trailers_ref()) {
+                    report.record_trailers(trailers);
                 }
                 if frame.is_trailers() || *remaining == Some(0) || body.is_end_stream() {
                     *report = None;

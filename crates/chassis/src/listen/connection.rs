@@ -13,6 +13,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt as _, StreamExt as _};
 use http::{HeaderValue, Request, StatusCode, Version, header};
+use http_body::Body as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -32,6 +33,7 @@ use super::tls::{ServerTls, Transport};
 use super::{App, Settings, Shutdown};
 use crate::config::LimitSettings;
 use crate::limit_overrides::is_grpc;
+use crate::proxy::ReadTimeout;
 use crate::request_info::RequestInfo;
 
 /// Maximum size of the request line and headers. Beyond it the response is 431, or 414 if the
@@ -48,6 +50,9 @@ const MAX_PENDING_RESETS: usize = 4096;
 /// The interval of HTTP/2 keepalive pings, which is also their timeout.
 const PING_INTERVAL: Duration = Duration::from_secs(20);
 
+/// The flow control window of a proxied HTTP/2 stream, which is all that a stalled upload holds.
+const PROXY_STREAM_WINDOW_BYTES: u32 = 128 * 1024;
+
 /// Timer ticks within the shorter of the header and idle timeouts. It determines their precision.
 const TICKS_PER_TIMEOUT: u32 = 8;
 
@@ -58,24 +63,32 @@ pub(super) struct Server {
     rejections: Arc<Rejections>,
     tls: Option<Arc<ServerTls>>,
     limits: LimitSettings,
+    is_proxy: bool,
 }
 
 impl Server {
     pub(super) fn new(app: Arc<App>, settings: Settings) -> Self {
         let rejections = Rejections::new(&settings, MAX_HEAD_BYTES);
-        let Settings { limits, tls, .. } = settings;
+        let Settings { limits, tls, is_proxy, .. } = settings;
         // `TimeoutTracker` replaces hyper's header timer, which is created for every request,
         // includes the idle time between requests, and closes the connection without a response.
         let mut http = auto::Builder::new(TokioExecutor::new());
         http.http1().header_read_timeout(None).max_buf_size(MAX_HEAD_BYTES);
         http.http2()
             .timer(TokioTimer::new())
-            .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_INTERVAL)
             .max_concurrent_streams(max_streams(&limits))
             .max_pending_accept_reset_streams(MAX_PENDING_RESETS)
             .max_header_list_size(MAX_HEAD_BYTES as u32);
-        Self { app, http, rejections: Arc::new(rejections), tls, limits }
+        if is_proxy {
+            // The windows of stalled streams must not add up to that of the connection. There are no
+            // pings, because a client that pauses a download cannot answer them.
+            http.http2()
+                .initial_stream_window_size(PROXY_STREAM_WINDOW_BYTES)
+                .initial_connection_window_size(i32::MAX.cast_unsigned());
+        } else {
+            http.http2().keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_INTERVAL);
+        }
+        Self { app, http, rejections: Arc::new(rejections), tls, limits, is_proxy }
     }
 
     /// Serves a connection until it closes, times out or is shut down, and then drops `permits`.
@@ -92,6 +105,9 @@ impl Server {
         let (graceful, abort) = (shutdown.graceful.clone(), shutdown.abort.clone());
         // Responses are written whole, so Nagle's algorithm would only add latency.
         let _ = stream.set_nodelay(true);
+        if self.is_proxy {
+            let _ = crate::proxy::enable_keepalive(&stream);
+        }
         async move {
             let socket = match &self.tls {
                 None => Either::Left(stream),
@@ -132,6 +148,7 @@ impl Server {
                             break;
                         }
                         match timeouts.tick(&state) {
+                            TimeoutStatus::IdleTimeout if state.allows_idle(tick * timeouts.idle_ticks()) => (),
                             TimeoutStatus::NotExpired => (),
                             // The socket sends the 408 when hyper next reads from it.
                             TimeoutStatus::HeaderTimeout => state.set_header_timed_out(),
@@ -271,7 +288,6 @@ fn handle(
     mut request: Request<Incoming>,
 ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send {
     let version = request.version();
-    super::background::mark_untraced(&mut request);
     async move {
         let (unread, pending) = match body_prefetch::read(&mut request).await {
             Prefetched::Complete(body) => {
@@ -288,6 +304,12 @@ fn handle(
             pending.await?
         };
         state.unsent.add(&response);
+        if let Some(ReadTimeout(timeout)) = response.extensions().get() {
+            state.allow_idle(*timeout);
+        }
+        if version == Version::HTTP_10 && response.body().size_hint().exact().is_none() {
+            state.set_ends_by_close(true);
+        }
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             state.set_opaque();
         }

@@ -3,7 +3,8 @@
 //! All three run in the connection's task, so the atomics need no ordering. The state has no
 //! timestamps: the timer counts ticks, and a request never reads the clock for it.
 
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use crate::budget::response::UnsentResponses;
 
@@ -44,6 +45,8 @@ pub(super) struct ConnectionState {
     header_timed_out: AtomicBool,
     lingers: AtomicBool,
     has_request_line: AtomicBool,
+    ends_by_close: AtomicBool,
+    allowed_idle_seconds: AtomicU32,
     requests: AtomicUsize,
     pub(super) unsent: UnsentResponses,
 }
@@ -137,6 +140,25 @@ impl ConnectionState {
         self.header_timed_out.load(Relaxed)
     }
 
+    /// Raises the idle timeout of this connection.
+    pub(super) fn allow_idle(&self, timeout: Duration) {
+        let seconds = u32::try_from(timeout.as_secs()).unwrap_or(u32::MAX);
+        self.allowed_idle_seconds.fetch_max(seconds, Relaxed);
+    }
+
+    pub(super) fn allows_idle(&self, idle: Duration) -> bool {
+        idle.as_secs() < self.allowed_idle_seconds.load(Relaxed).into()
+    }
+
+    /// Records whether the client would take the close of the connection for the end of a response.
+    pub(super) fn set_ends_by_close(&self, ends_by_close: bool) {
+        self.ends_by_close.store(ends_by_close, Relaxed);
+    }
+
+    pub(super) fn ends_by_close(&self) -> bool {
+        self.ends_by_close.load(Relaxed)
+    }
+
     /// Requests a lingering close, because the client may still be sending.
     pub(super) fn linger(&self) {
         self.lingers.store(true, Relaxed);
@@ -175,6 +197,10 @@ pub(super) struct TimeoutTracker {
 impl TimeoutTracker {
     pub(super) fn new(max_header_ticks: u32, max_idle_ticks: u32) -> Self {
         Self { max_header_ticks, max_idle_ticks, header_ticks: 0, idle_ticks: 0 }
+    }
+
+    pub(super) const fn idle_ticks(&self) -> u32 {
+        self.idle_ticks
     }
 
     pub(super) fn tick(&mut self, state: &ConnectionState) -> TimeoutStatus {

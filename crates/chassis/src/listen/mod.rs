@@ -61,9 +61,13 @@ impl App {
         if let Some(fast_path) = ready.and_then(|ready| ready.fast_path.as_ref())
             && let Some((route, pattern)) = fast_path.find(&request)
         {
+            if !route.is_application() {
+                background::mark_untraced(&mut request);
+            }
             request.extensions_mut().insert(RequestInfo { route: Some(pattern), ..info });
             return Either::Left(fast_path.call(route, request));
         }
+        background::mark_untraced(&mut request);
         request.extensions_mut().insert(info);
         let routes = ready.map_or(&self.starting, |ready| &ready.routes);
         Either::Right(Box::pin(routes.call(request)))
@@ -92,6 +96,8 @@ pub(crate) struct Settings {
     /// `None` for plain HTTP.
     pub(crate) tls: Option<Arc<ServerTls>>,
     pub(crate) reporter: RejectionReporter,
+    /// See [`crate::ServiceSettings::PROXY`].
+    pub(crate) is_proxy: bool,
 }
 
 #[cfg(test)]
@@ -105,6 +111,7 @@ impl Settings {
             clock: Clock::manual(0),
             tls: None,
             reporter: RejectionReporter { observer: observer.into(), access_log: Arc::default() },
+            is_proxy: false,
         }
     }
 }

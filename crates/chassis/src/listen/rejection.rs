@@ -102,7 +102,7 @@ impl Rejections {
         details.trace_id = Some(trace_id.to_string());
         let body = serde_json::to_string(&details).expect("strings always encode");
         let bytes = body.len() as u64;
-        let outcome = Outcome { status: code.status(), code: Some(code), bytes, trace_id };
+        let outcome = Outcome::problem(code, bytes, trace_id);
         self.reporter.log(&outcome, peer);
         let status =
             StatusCode::from_u16(code.status()).expect("every code has a valid HTTP status");

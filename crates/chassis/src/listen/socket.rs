@@ -5,6 +5,7 @@
 //! - After a header timeout it sends 408, where hyper would only close the connection.
 //! - If the client is still sending at close, it keeps reading for a while (lingering close). An
 //!   immediate close would send a reset, which can overtake the response.
+//! - It resets the connection if an HTTP/1.0 response is cut, because a close would complete it.
 //! - It [batches](crate::write_batching) the writes of responses.
 
 use std::io::{self, IoSlice};
@@ -15,7 +16,9 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Buf as _, Bytes};
+use rustix::net::sockopt::set_socket_linger;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, ReadBuf};
+use tokio::net::TcpStream;
 use tokio::time::{Sleep, sleep};
 use tokio_util::either::Either;
 
@@ -69,11 +72,15 @@ impl HttpSocket {
         }
     }
 
-    fn peer(&self) -> Option<SocketAddr> {
+    fn stream(&self) -> &TcpStream {
         match &self.socket {
-            Either::Left(stream) => stream.peer_addr().ok(),
-            Either::Right(tls) => tls.get_ref().0.peer_addr().ok(),
+            Either::Left(stream) => stream,
+            Either::Right(tls) => tls.get_ref().0,
         }
+    }
+
+    fn peer(&self) -> Option<SocketAddr> {
+        self.stream().peer_addr().ok()
     }
 
     /// Matches the first bytes of the connection against the HTTP/2 preface.
@@ -156,6 +163,14 @@ impl HttpSocket {
     }
 }
 
+impl Drop for HttpSocket {
+    fn drop(&mut self) {
+        if self.state.ends_by_close() {
+            let _ = set_socket_linger(self.stream(), Some(Duration::ZERO));
+        }
+    }
+}
+
 impl AsyncRead for HttpSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -219,6 +234,8 @@ impl AsyncWrite for HttpSocket {
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // hyper shuts the socket down only after a complete response.
+        self.state.set_ends_by_close(false);
         if self.lingering.is_none() {
             ready!(self.poll_rejection(cx))?;
             ready!(Pin::new(&mut self.socket).poll_shutdown(cx))?;

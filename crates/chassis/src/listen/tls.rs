@@ -8,7 +8,8 @@ use std::sync::{Arc, Mutex};
 
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{VerifierBuilderError, WebPkiClientVerifier};
+use rustls::server::{ClientHello, ResolvesServerCert, VerifierBuilderError, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::{RootCertStore, ServerConfig};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsAcceptor;
@@ -33,8 +34,8 @@ pub(crate) enum TlsError {
     Malformed { key: &'static str, path: String, kind: &'static str, source: pem::Error },
     #[error("{key}: `{path}` contains no PEM certificate")]
     Empty { key: &'static str, path: String },
-    #[error("{key} does not match {certificate}, or its key type is unsupported")]
-    Unusable { certificate: &'static str, key: &'static str, source: rustls::Error },
+    #[error("{key} does not match {certificate} (`{path}`), or its key type is unsupported")]
+    Unusable { certificate: &'static str, key: &'static str, path: String, source: rustls::Error },
     #[error("{key}: `{path}` contains no usable CA certificate")]
     InvalidCa { key: &'static str, path: String, source: VerifierBuilderError },
     #[error("{key}: `{path}` contains no valid certificate revocation list in PEM or DER")]
@@ -50,8 +51,8 @@ struct File {
 
 #[derive(Clone, Debug)]
 struct Files {
-    certificate: File,
-    key: File,
+    /// Pairs of a certificate and its key. The first is the default.
+    identities: Vec<[File; 2]>,
     /// The CA for client certificates, with mTLS.
     ca: Option<File>,
     crl: Option<File>,
@@ -59,8 +60,7 @@ struct Files {
 
 #[derive(PartialEq, Eq)]
 struct Contents {
-    chain: Vec<u8>,
-    key: Vec<u8>,
+    identities: Vec<[Vec<u8>; 2]>,
     ca: Option<Vec<u8>>,
     crl: Option<Vec<u8>>,
 }
@@ -92,9 +92,18 @@ impl ServerTls {
         if !tls.is_on() {
             return Ok(None);
         }
+        let default = [
+            File::new("tls.certificate_file", &tls.certificate_file),
+            File::new("tls.key_file", &tls.key_file),
+        ];
+        let additional = tls.additional_certificates.iter().map(|it| {
+            [
+                File::new("tls.additional_certificates.certificate_file", &it.certificate_file),
+                File::new("tls.additional_certificates.key_file", &it.key_file),
+            ]
+        });
         let files = Files {
-            certificate: File::new("tls.certificate_file", &tls.certificate_file),
-            key: File::new("tls.key_file", &tls.key_file),
+            identities: std::iter::once(default).chain(additional).collect(),
             ca: File::optional("tls.client_ca_file", &tls.client_ca_file),
             crl: File::optional("tls.crl_file", &tls.policy.crl_file),
         };
@@ -110,8 +119,10 @@ impl ServerTls {
             return Ok(None);
         }
         let files = Files {
-            certificate: File::new("peer_tls.certificate_file", &tls.certificate_file),
-            key: File::new("peer_tls.key_file", &tls.key_file),
+            identities: vec![[
+                File::new("peer_tls.certificate_file", &tls.certificate_file),
+                File::new("peer_tls.key_file", &tls.key_file),
+            ]],
             ca: Some(File::new("peer_tls.ca_file", &tls.ca_file)),
             crl: File::optional("peer_tls.crl_file", &tls.policy.crl_file),
         };
@@ -234,11 +245,41 @@ impl File {
     }
 }
 
+fn certified_key(
+    ([certificate, key], [chain, pem]): (&[File; 2], &[Vec<u8>; 2]),
+) -> Result<Arc<CertifiedKey>, TlsError> {
+    let chain = certificate.certificates(chain)?;
+    let der = PrivateKeyDer::from_pem_slice(pem).map_err(|source| {
+        let File { key, path } = key.clone();
+        TlsError::Malformed { key, path, kind: "private key", source }
+    })?;
+    let certified = CertifiedKey::from_der(chain, der, &rustls::crypto::ring::default_provider());
+    certified.map(Arc::new).map_err(|source| {
+        let path = certificate.path.clone();
+        TlsError::Unusable { certificate: certificate.key, key: key.key, path, source }
+    })
+}
+
+/// Chooses the certificate by the host name that the client requests. The first is the default.
+#[derive(Debug)]
+struct ByServerName(Vec<Arc<CertifiedKey>>);
+
+impl ResolvesServerCert for ByServerName {
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let (default, additional) = self.0.split_first()?;
+        let is_valid = |it: &&Arc<CertifiedKey>| {
+            hello.server_name().is_some_and(|name| certificate::is_valid_for(&it.cert[0], name))
+        };
+        Some(Arc::clone(additional.iter().find(is_valid).unwrap_or(default)))
+    }
+}
+
 impl Files {
     fn read(&self) -> Result<Contents, TlsError> {
+        let identities =
+            self.identities.iter().map(|[chain, key]| Ok([chain.read()?, key.read()?]));
         Ok(Contents {
-            chain: self.certificate.read()?,
-            key: self.key.read()?,
+            identities: identities.collect::<Result<_, _>>()?,
             ca: self.ca.as_ref().map(File::read).transpose()?,
             crl: self.crl.as_ref().map(File::read_binary).transpose()?,
         })
@@ -258,11 +299,8 @@ impl Files {
         contents: &Contents,
         policy: &TlsPolicy,
     ) -> Result<Arc<ServerConfig>, TlsError> {
-        let chain = self.certificate.certificates(&contents.chain)?;
-        let key = PrivateKeyDer::from_pem_slice(&contents.key).map_err(|source| {
-            let File { key, path } = self.key.clone();
-            TlsError::Malformed { key, path, kind: "private key", source }
-        })?;
+        let identities = self.identities.iter().zip(&contents.identities).map(certified_key);
+        let resolver = ByServerName(identities.collect::<Result<_, _>>()?);
         let mut provider = rustls::crypto::ring::default_provider();
         provider.cipher_suites.retain(|suite| policy.allows_suite(*suite));
         let mut versions = rustls::ALL_VERSIONS.to_vec();
@@ -284,10 +322,7 @@ impl Files {
             }
             _ => config.with_no_client_auth(),
         };
-        let mut config = config.with_single_cert(chain, key).map_err(|source| {
-            let (certificate, key) = (self.certificate.key, self.key.key);
-            TlsError::Unusable { certificate, key, source }
-        })?;
+        let mut config = config.with_cert_resolver(Arc::new(resolver));
         let protocols: [&[u8]; 3] = [b"h2", b"http/1.1", b"http/1.0"];
         config.alpn_protocols = protocols.map(<[u8]>::to_vec).into();
         Ok(Arc::new(config))

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use super::healthcheck::reachable;
 use crate::VERSION;
-use crate::config::{Endpoint, Listener, LogFormat, Purpose};
+use crate::config::{Endpoint, Listener, LogFormat, Purpose, ServiceInfo};
 use crate::context::Context;
 use crate::server::Server;
 
@@ -28,12 +28,12 @@ fn banner(server: &Server, tracing: &str) -> String {
     let context = &server.context;
     let base = &context.config.base;
     let (service, has_tokens) = (context.config.service, context.config.auth.is_on());
-    let listen = context.listen;
+    let api = ServiceInfo::api_endpoint(&context.listeners().endpoints);
+    let (listen, scheme) = (api.address, api.scheme());
     let mut text = format!("quartet-{service} {VERSION}, node {}\n", context.node);
     let mut line = |name: &str, value: &str| {
         let _ = writeln!(text, "  {name:<8} {value}");
     };
-    let scheme = if base.tls.is_on() { "https" } else { "http" };
     let is_used = |it: &&Endpoint| server.has_peer_listener || it.purpose != Purpose::Peers;
     let endpoints = context.listeners().endpoints.iter().filter(is_used);
     for endpoint in endpoints.clone() {
@@ -41,6 +41,7 @@ fn banner(server: &Server, tracing: &str) -> String {
             Purpose::Clients => "listen",
             Purpose::Peers => "peers",
             Purpose::Named(Listener::METRICS) => "metrics",
+            Purpose::Named(Listener::ADMIN) => "admin",
             Purpose::Named(name) => name.strip_suffix(".listen").unwrap_or(name),
         };
         line(name, &format!("{}://{}", endpoint.scheme(), endpoint.address));

@@ -38,9 +38,10 @@ impl Probe {
     /// If the node requires a client certificate and `given` is none, the probe uses a plain-HTTP
     /// metrics listener, or else presents the node's own certificate.
     pub(super) fn new(info: &ServiceInfo, given: Option<CertificateFiles>) -> Self {
-        let (address, tls) = (reachable(info.base.listen), &info.base.tls);
-        if given.is_some() || !tls.requires_client_certificate() {
-            return Self { address, is_tls: tls.is_on() || given.is_some(), certificate: given };
+        let api = ServiceInfo::api_endpoint(&info.endpoints);
+        let (address, tls) = (reachable(api.address), &info.base.tls);
+        if given.is_some() || !(api.is_tls && tls.requires_client_certificate()) {
+            return Self { address, is_tls: api.is_tls || given.is_some(), certificate: given };
         }
         let mut plain = info.endpoints.iter().filter(|it| !it.is_tls && it.address.port() != 0);
         if let Some(metrics) = plain.find(|it| it.purpose == Purpose::Named(Listener::METRICS)) {

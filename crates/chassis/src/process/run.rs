@@ -21,7 +21,7 @@ use super::manual;
 use super::notify::{extend_start_timeout, notify};
 use super::open_files;
 use super::preflight::{self, Target};
-use super::signals::Signals;
+use super::signals::{Hangups, Signals};
 use crate::VERSION;
 use crate::clock::Clock;
 use crate::config::facade::Adapter;
@@ -313,8 +313,9 @@ struct Process<'a> {
 impl Process<'_> {
     /// Starts the server, waits for a signal or a fatal error, and shuts down.
     async fn run_until_exit(self, info: ServiceInfo, start: Start<'_>) -> Result<(), StartError> {
-        let mut signals = Signals::listen()
-            .map_err(|error| StartError::with_source("cannot install signal handlers", error))?;
+        let failed = |error| StartError::with_source("cannot install signal handlers", error);
+        let mut signals = Signals::listen().map_err(failed)?;
+        let hangups = Hangups::listen().map_err(failed)?;
         let sockets = Sockets::bind(&info.endpoints).await?;
         let systemd = self.systemd;
         let start = |context: Context<ServiceInfo>| async move {
@@ -339,6 +340,7 @@ impl Process<'_> {
                 None
             }
             reason = &mut server.failed => Some(reason),
+            never = hangups.forward(server.context.clone()) => match never {},
         };
         notify(self.systemd, "STOPPING=1");
         if let Some(reason) = failure {

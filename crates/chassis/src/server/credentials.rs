@@ -122,6 +122,7 @@ pub(super) fn authenticator(
     let authenticator = Authenticator::open(&auth.tokens_file, rules, context.clock.clone());
     let authenticator = authenticator.map_err(StartError::from_error)?;
     if let Some(authenticator) = authenticator.clone() {
+        context.set_authenticator(Arc::clone(&authenticator));
         file_reload::spawn(context, "tokens file", move || {
             authenticator.tokens.reload().map_err(StartError::from_error)
         });

@@ -9,16 +9,17 @@ use crate::start_error::StartError;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Calls `reload` periodically until the service stops. It returns true if the file has
+/// Calls `reload` periodically and on SIGHUP, until the service stops. It returns true if the file has
 /// changed, and must keep the previous contents if it fails.
 pub(super) fn spawn(
     context: &Context<ServiceInfo>,
     file: &'static str,
     reload: impl Fn() -> Result<bool, StartError> + Clone + Send + 'static,
 ) {
+    let mut requests = context.reload_requests();
     let reloading = async move {
-        loop {
-            tokio::time::sleep(RELOAD_INTERVAL).await;
+        while !matches!(tokio::time::timeout(RELOAD_INTERVAL, requests.changed()).await, Ok(Err(_)))
+        {
             match tokio::task::spawn_blocking(reload.clone()).await {
                 Ok(Ok(true)) => tracing::info!(file, "reloaded a changed file"),
                 Ok(Err(error)) => {

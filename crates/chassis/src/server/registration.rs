@@ -14,7 +14,7 @@ use client::{TlsConfig, Url};
 use http::HeaderValue;
 
 use crate::config::facade::Facade as _;
-use crate::config::{Coordinator, CoordinatorSettings, ServiceInfo};
+use crate::config::{Coordinator, CoordinatorSettings, Purpose, ServiceInfo};
 use crate::context::Context;
 use crate::health::Health;
 use crate::progress::Progress;
@@ -33,6 +33,20 @@ pub(crate) fn register(context: &Context<ServiceInfo>) -> Result<Option<Registra
     let mut meta = context.config.meta.clone();
     // Gateways probe this path and skip nodes that are not ready.
     meta.insert(api::gateway::HEALTH_PATH.to_owned(), "/readyz".to_owned());
+    let admin = ServiceInfo::api_endpoint(&context.listeners().endpoints);
+    if admin.purpose != Purpose::Clients {
+        let authority = match admin.address.ip().is_unspecified() {
+            true if address.contains(':') && !address.starts_with('[') => {
+                format!("[{address}]:{}", admin.address.port())
+            }
+            true => format!("{address}:{}", admin.address.port()),
+            false => admin.address.to_string(),
+        };
+        meta.insert(
+            api::gateway::ADMIN_URL.to_owned(),
+            format!("{}://{authority}", admin.scheme()),
+        );
+    }
     if !base.zone.is_empty() {
         meta.insert(api::gateway::ZONE.to_owned(), base.zone.clone());
     }

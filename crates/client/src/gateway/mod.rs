@@ -103,6 +103,9 @@ impl Gateway {
     }
 
     /// Creates or replaces a route.
+    ///
+    /// [`RouteSpec`] has only the fields of version 0.1.0, so replacing a route removes its other
+    /// settings, including `auth`. Use `PATCH /v1/routes/{name}` to keep them.
     pub async fn put_route(&self, name: &str, spec: &RouteSpec) -> Result<(), Error> {
         self.requests().route(name).put(spec).send().await.map(drop)
     }

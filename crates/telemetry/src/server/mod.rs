@@ -54,7 +54,8 @@ impl ServerLayer {
     /// Creates an observer for one route.
     #[must_use]
     pub fn observer(&self) -> Observer {
-        Observer { lookup: self.lookup, metrics: Arc::clone(&self.metrics), route: OnceLock::new() }
+        let (lookup, metrics) = (self.lookup, Arc::clone(&self.metrics));
+        Observer { lookup, metrics, route: OnceLock::new(), keeps_header: false }
     }
 }
 
@@ -80,6 +81,7 @@ pub struct Observer {
     metrics: Arc<HttpMetrics>,
     /// The cached metrics of the first request's route, which most requests share.
     route: OnceLock<Arc<Route>>,
+    keeps_header: bool,
 }
 
 impl<S, B, R> Service<Request<B>> for ServerTrace<S>
@@ -108,6 +110,13 @@ impl Observer {
         self
     }
 
+    /// Leaves the `x-trace-id` of a response unchanged if it has one, as that of a proxied application
+    /// may.
+    #[must_use]
+    pub fn keeping_trace_id_header(self) -> Self {
+        Self { keeps_header: true, ..self }
+    }
+
     /// Calls `handler` with the request, inside its server span.
     pub fn observe<B, F, R, E>(
         &self,
@@ -117,18 +126,23 @@ impl Observer {
     where
         F: Future<Output = Result<Response<R>, E>>,
     {
-        let Self { lookup, metrics, route: cache } = self;
+        let Self { lookup, metrics, route: cache, keeps_header } = self;
+        let keeps_header = *keeps_header;
         if (lookup.is_quiet)(request.uri().path()) {
             let scope = Scope::untraced();
             let context = scope.context.expect("an untraced scope has a context");
             let inner = InContext::new(handler(request), scope);
-            return ServerFuture { inner, measurement: Measurement::disabled(context) };
+            return ServerFuture {
+                inner,
+                measurement: Measurement::disabled(context),
+                keeps_header,
+            };
         }
         let route = (lookup.route)(request.extensions());
         let span = server_span(&request, route, *lookup);
         let progress = metrics.start(request.method(), route, cache, now());
         let inner = InContext::start(span.scope().clone(), || handler(request));
-        ServerFuture { inner, measurement: Measurement::new(span, progress) }
+        ServerFuture { inner, measurement: Measurement::new(span, progress), keeps_header }
     }
 
     /// Reports a request that was rejected before it was parsed, so its method and route are unknown.
@@ -228,6 +242,7 @@ pin_project! {
         #[pin]
         inner: InContext<F>,
         measurement: Measurement,
+        keeps_header: bool,
     }
 }
 
@@ -255,7 +270,10 @@ where
         if let Ok(response) = &mut outcome {
             let id = HeaderValue::from_bytes(&this.measurement.context.trace_id.hex());
             let id = id.expect("hex digits are a valid header value");
-            response.headers_mut().insert(X_TRACE_ID, id);
+            match *this.keeps_header {
+                true => _ = response.headers_mut().entry(X_TRACE_ID).or_insert(id),
+                false => _ = response.headers_mut().insert(X_TRACE_ID, id),
+            }
         }
         Poll::Ready((outcome, span))
     }

@@ -6,8 +6,8 @@ use serde_json::{Map, Value};
 
 use super::Facade;
 use crate::config::{
-    BaseSettings, Browser, CoordinatorSettings, LimitSettings, TelemetrySettings, TlsPolicy,
-    TlsSettings,
+    BaseSettings, Browser, CertificateSettings, CoordinatorSettings, LimitSettings,
+    TelemetrySettings, TlsPolicy, TlsSettings,
 };
 
 /// The settings beyond a service's `Config`. A service reads them from `Context::extensions`.
@@ -55,6 +55,7 @@ crate::facades! {
     #[serde(default)]
     #[non_exhaustive]
     pub struct TlsExtensions: Default => TlsSettings {
+        pub additional_certificates: Vec<CertificateSettings>,
         pub client_ca_file: String,
         #[serde(flatten)]
         pub policy: TlsPolicy,

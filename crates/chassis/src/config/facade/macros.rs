@@ -59,6 +59,7 @@ macro_rules! service_facade {
                 const HELP: &'static str = $settings::HELP;
                 const READY: &'static str = $settings::READY;
                 const WRITES_IN_BURSTS: bool = $settings::WRITES_IN_BURSTS;
+                const PROXY: bool = $settings::PROXY;
                 const STATEFUL: bool = $settings::STATEFUL;
                 const FORCE_NEW_CLUSTER: bool = $settings::FORCE_NEW_CLUSTER;
                 const RULES: &'static [Rule] = $settings::RULES;

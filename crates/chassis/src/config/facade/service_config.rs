@@ -34,6 +34,9 @@ pub trait ServiceConfig:
     /// See [`crate::join_burst`].
     const WRITES_IN_BURSTS: bool = false;
 
+    /// The service is a reverse proxy, whose HTTP/2 streams may stall independently of each other.
+    const PROXY: bool = false;
+
     /// The service needs `peer_listen` and a writable `data_dir` to start.
     const STATEFUL: bool = true;
 
@@ -148,6 +151,7 @@ impl<C: ServiceConfig> ServiceSettings for Adapter<C> {
     const HELP: &'static str = C::HELP;
     const READY: &'static str = C::READY;
     const WRITES_IN_BURSTS: bool = C::WRITES_IN_BURSTS;
+    const PROXY: bool = C::PROXY;
     const STATEFUL: bool = C::STATEFUL;
     const FORCE_NEW_CLUSTER: bool = C::FORCE_NEW_CLUSTER;
     const RULES: &'static [Rule] = C::RULES;
