@@ -2,9 +2,10 @@
 //! the duration.
 //!
 //! Lines pass through a bounded queue, so a slow disk drops lines instead of delaying requests. The
-//! file is opened in append mode, so it can be rotated with copy and truncate. Query strings are
+//! file is opened in append mode and again on SIGHUP, so it can be rotated either way. Query strings are
 //! omitted because they may contain secrets.
 
+use std::fs::File;
 use std::io;
 use std::io::Write as _;
 use std::net::IpAddr;
@@ -13,6 +14,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Instant;
 
 use api::problem::Code;
+use arc_swap::ArcSwap;
 use chassis::StartError;
 use chassis::access_log::{self, Outcome};
 use chassis::clock::Clock;
@@ -23,6 +25,7 @@ use http::{Extensions, HeaderValue, Method, Uri};
 use resilience::{Clock as _, SystemClock, system_random};
 use rustix::fs::{Access, access};
 use serde::Serialize;
+use tokio::sync::watch;
 use tracing_appender::non_blocking::{NonBlocking, NonBlockingBuilder, WorkerGuard};
 
 use crate::message::trusted_proxies::TrustedProxies;
@@ -39,8 +42,27 @@ pub(crate) struct AccessLog {
     /// Requests logged per 1,000. Server errors are always logged.
     permille: u64,
     clock: Clock,
+    /// `None` for standard output.
+    file: Option<LogFile>,
     #[expect(dead_code, reason = "flushes the queue when dropped")]
     guard: WorkerGuard,
+}
+
+/// A log file that can be replaced between two lines.
+#[derive(Clone, Debug)]
+struct LogFile {
+    path: String,
+    current: Arc<ArcSwap<File>>,
+}
+
+impl io::Write for LogFile {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        (&**self.current.load()).write_all(line).map(|()| line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 /// Response extension: the upstream endpoint that served the request.
@@ -99,6 +121,8 @@ struct Record<'a> {
     /// The error that the gateway generated, or the reason why the response is incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     code: Option<Code>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    grpc_status: Option<u8>,
     /// Bytes of the response body that were passed to the connection.
     bytes: u64,
     /// Time from the request headers to the end of the response.
@@ -121,6 +145,10 @@ struct Record<'a> {
 
 fn unwritable(path: &str, error: io::Error) -> StartError {
     StartError::with_source(format!("access_log.file: cannot open `{path}` for writing"), error)
+}
+
+fn open_for_append(path: &str) -> io::Result<File> {
+    File::options().append(true).create(true).open(path)
 }
 
 /// Checks that [`AccessLog::open`] would succeed, without creating the file.
@@ -149,18 +177,34 @@ impl AccessLog {
         sample_ratio: f64,
         clock: Clock,
     ) -> Result<Option<Arc<Self>>, StartError> {
-        let builder =
-            || NonBlockingBuilder::default().buffered_lines_limit(QUEUE_LINES).lossy(true);
-        let (writer, guard) = match file {
+        let file = match file {
             "" => return Ok(None),
-            "-" => builder().finish(io::stdout()),
+            "-" => None,
             path => {
-                let file = std::fs::File::options().append(true).create(true).open(path);
-                builder().finish(file.map_err(|error| unwritable(path, error))?)
+                let file = open_for_append(path).map_err(|error| unwritable(path, error))?;
+                Some(LogFile { path: path.to_owned(), current: ArcSwap::from_pointee(file).into() })
             }
         };
+        let builder = NonBlockingBuilder::default().buffered_lines_limit(QUEUE_LINES).lossy(true);
+        let (writer, guard) = match file.clone() {
+            Some(file) => builder.finish(file),
+            None => builder.finish(io::stdout()),
+        };
         let permille = (sample_ratio * 1000.0).round() as u64;
-        Ok(Some(Arc::new(Self { writer, permille, clock, guard })))
+        Ok(Some(Arc::new(Self { writer, permille, clock, file, guard })))
+    }
+
+    /// Opens the file again at every change of `requests`. If that fails, the old file stays in use.
+    pub(crate) async fn reopen_on(self: Arc<Self>, mut requests: watch::Receiver<()>) {
+        let Some(file) = &self.file else { return };
+        while requests.changed().await.is_ok() {
+            let LogFile { path, current } = file.clone();
+            let reopen = move || match open_for_append(&path) {
+                Ok(file) => current.store(Arc::new(file)),
+                Err(error) => tracing::error!(path, %error, "cannot reopen the access log"),
+            };
+            let _ = tokio::task::spawn_blocking(reopen).await;
+        }
     }
 }
 
@@ -205,8 +249,10 @@ impl access_log::Entry for Entry {
 
     fn finish(&self, outcome: &Outcome) {
         let Self { log, served, .. } = self;
-        let Outcome { status, code, bytes, trace_id, .. } = *outcome;
-        let is_server_error = status >= 500 || code.is_some_and(|code| code.status() >= 500);
+        let Outcome { status, code, bytes, trace_id, grpc_status, .. } = *outcome;
+        let is_server_error = status >= 500
+            || code.is_some_and(|code| code.status() >= 500)
+            || grpc_status.is_some_and(chassis::grpc::is_server_error);
         if !is_server_error && system_random() % 1000 >= log.permille {
             return;
         }
@@ -222,6 +268,7 @@ impl access_log::Entry for Entry {
             path: target.map_or("", Uri::path),
             status,
             code,
+            grpc_status,
             bytes,
             duration_ms: duration.as_micros() as f64 / 1000.0,
             client: self.client,

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use chassis::auth::Rule;
-use chassis::config::{AuthSettings, BaseSettings};
+use chassis::config::{AuthSettings, BaseSettings, Listener};
 use chassis::{ServiceSettings, StartError};
 use client::TlsConfig;
 use resilience::{breaker, budget};
@@ -14,6 +14,7 @@ use serde::{Deserialize, Serialize};
 use crate::access_log;
 use crate::failover_settings::FailoverSettings;
 use crate::message::trusted_proxies::TrustedProxies;
+use crate::routing::registry::Features;
 use crate::routing::routes_file::{FileContents, RoutesFile};
 use crate::upstream::pool::PoolConfig;
 use crate::upstream::static_endpoints::{Endpoints, StaticEndpoints};
@@ -24,6 +25,9 @@ use crate::upstream::static_endpoints::{Endpoints, StaticEndpoints};
 pub(crate) struct Settings {
     #[serde(flatten)]
     pub base: BaseSettings,
+    /// Address of a listener for the management API, the dashboard, the API reference, the metrics and
+    /// the probes. Empty: `listen` serves them.
+    pub admin_listen: String,
     /// Static endpoints by service, used in addition to registered instances.
     pub upstreams: BTreeMap<String, Endpoints>,
     /// File with additional routes and endpoints, reloaded when it changes. Empty: no file.
@@ -31,8 +35,8 @@ pub(crate) struct Settings {
     /// Addresses and networks, such as `10.0.0.0/8`, of downstream proxies whose `X-Forwarded-*`
     /// headers are trusted.
     pub trusted_proxies: Vec<String>,
-    /// Authentication and authorization for the gateway's own API. Proxied requests are authorized
-    /// by their upstream.
+    /// Authentication and authorization for the gateway's own API, and for routes with
+    /// `auth.tokens`. Quartet's services authorize the requests that are proxied to them.
     pub auth: AuthSettings,
     /// File with the token with which the gateway stores asynchronous calls in the broker and encrypts
     /// their callers' credentials. Empty: the gateway sends no token.
@@ -154,6 +158,7 @@ impl Default for Settings {
         base.limits.max_buffered_bytes = 96 * 1024 * 1024;
         Self {
             base,
+            admin_listen: String::new(),
             upstreams: BTreeMap::new(),
             routes_file: String::new(),
             trusted_proxies: Vec::new(),
@@ -213,6 +218,7 @@ impl ServiceSettings for Settings {
     const SERVICE: &'static str = "gateway";
     const RULES: &'static [Rule] = crate::authz::RULES;
     const WRITES_IN_BURSTS: bool = true;
+    const PROXY: bool = true;
     const STATEFUL: bool = false;
 
     fn ineffective_settings(&self) -> Vec<chassis::config::IneffectiveSetting> {
@@ -230,6 +236,11 @@ impl ServiceSettings for Settings {
         self.auth.clone()
     }
 
+    fn listeners(&self) -> Vec<Listener> {
+        let address = Some(self.admin_listen.clone()).filter(|address| !address.is_empty());
+        vec![Listener::new(Listener::ADMIN, address)]
+    }
+
     fn browser_rules(&self) -> chassis::browser::Rules {
         crate::browser::rules()
     }
@@ -238,7 +249,7 @@ impl ServiceSettings for Settings {
         trust("pool.ca_file", &self.pool.ca_file)?;
         access_log::check_writable(&self.access_log.file)?;
         if !self.routes_file.is_empty() {
-            open_routes_file(&self.routes_file)?;
+            self.open_routes_file()?;
         }
         trust("callbacks.ca_file", &self.callbacks.ca_file)?;
         chassis::bearer("service_token_file", &self.service_token_file).map(drop)
@@ -267,6 +278,24 @@ impl ServiceSettings for Settings {
             Some((key, _)) => Err(format!("{key} must be at least 1")),
             None => self.failover.resolved().map(drop),
         }
+    }
+}
+
+impl Settings {
+    pub(crate) fn features(&self) -> Features {
+        let timeout = Duration::from_secs(self.base.limits.request_timeout_seconds);
+        let default = Duration::from_millis(api::gateway::MAX_TIMEOUT_MS);
+        Features {
+            has_admin_listener: !self.admin_listen.is_empty(),
+            has_tokens: !self.auth.tokens_file.is_empty(),
+            max_timeout: (timeout < default).then_some(timeout),
+        }
+    }
+
+    pub(crate) fn open_routes_file(&self) -> Result<(RoutesFile, FileContents), StartError> {
+        let name = &self.routes_file;
+        RoutesFile::open(Path::new(name), self.features())
+            .map_err(|error| StartError::with_source(format!("routes_file: `{name}`"), error))
     }
 }
 
@@ -316,11 +345,6 @@ pub(crate) fn trust(key: &'static str, file: &str) -> Result<TlsConfig, StartErr
     let trust = (!file.is_empty()).then(|| TlsConfig::with_file(Path::new(file))).transpose();
     let trust = trust.map_err(|error| StartError::with_source(key, error))?;
     Ok(trust.unwrap_or_default().with_setting_names(key, None))
-}
-
-pub(crate) fn open_routes_file(name: &str) -> Result<(RoutesFile, FileContents), StartError> {
-    RoutesFile::open(Path::new(name))
-        .map_err(|error| StartError::with_source(format!("routes_file: `{name}`"), error))
 }
 
 #[cfg(test)]

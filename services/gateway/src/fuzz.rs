@@ -10,6 +10,7 @@ use sim::given_anything;
 
 use crate::limits::route_limits::priority;
 use crate::message::headers::{Downstream, Pseudonym, strip_hop_by_hop, to_upstream, upgrade_of};
+use crate::message::spelling::readings;
 use crate::message::target::{check_route_path, normalize_path, validate};
 use crate::rpc::template::Template;
 use crate::upstream::address::{parse_dns_name, parse_url};
@@ -54,6 +55,7 @@ given_anything! {
 fn path(path: &str) {
     let Ok(request) = Request::get(format!("/{path}")).header(HOST, "a").body(()) else { return };
     let (head, ()) = request.into_parts();
+    assert!(readings(head.uri.path()).all(|it| !it.ends_with('/') && !it.contains("//")));
     if validate(&head).is_ok()
         && let Ok(path) = normalize_path(head.uri.path())
         && check_route_path(&path).is_ok()
@@ -120,7 +122,7 @@ fn hop_by_hop(lines: &str) {
 }
 
 fn file(text: &str) {
-    let _ = crate::routing::routes_file::load(text);
+    let _ = crate::routing::routes_file::load(text, crate::routing::registry::Features::default());
 }
 
 /// The input is a method's path template, followed by a line with the value of its fields.

@@ -5,15 +5,15 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bytes::Bytes;
+use chassis::auth::TokenVerifier;
 use chassis::find_header;
 use chassis::long_poll::mark;
+use chassis::proxy::DrainPeriod;
 use http::request::Parts;
 use http::{Request, Response};
 use resilience::deadline::Deadline;
 use resilience::retry::{self, Repeat};
 use resilience::{Clock, SystemClock};
-
-use tokio_util::sync::CancellationToken;
 
 use crate::access_log::AccessLog;
 use crate::call::mirror::{MirroredRequest, Mirrors};
@@ -48,9 +48,13 @@ pub(crate) struct Shared {
     pub(crate) max_timeout: Duration,
     pub(crate) pseudonym: Pseudonym,
     pub(crate) proxies: TrustedProxies,
-    /// Cancelled when the gateway starts draining. Event streams then end, and their clients
-    /// reconnect elsewhere. The `Arc` avoids the lock that cloning the token takes.
-    pub(crate) draining: Arc<CancellationToken>,
+    /// Limit of a request body, unless its route has one.
+    pub(crate) max_body_bytes: u64,
+    /// Idle timeout of a request body, unless its route has one.
+    pub(crate) body_timeout: Duration,
+    pub(crate) drain: Arc<DrainPeriod>,
+    /// `None` without `auth.tokens_file`.
+    pub(crate) tokens: Option<TokenVerifier>,
     pub(crate) mirrors: Mirrors,
     pub(crate) access_log: Option<Arc<AccessLog>>,
 }
@@ -75,6 +79,7 @@ pub(crate) struct OutboundRequest {
     pub is_untimed_grpc: bool,
     /// The service that receives a mirrored request.
     pub mirror: Option<String>,
+    pub failure_statuses: Option<Arc<[u16]>>,
 }
 
 /// A call that is ready to run. Its parts are boxed, because every enclosing future would otherwise
@@ -88,7 +93,10 @@ impl OutboundRequest {
     /// Wraps a request that the gateway originates, with its body in memory.
     pub(crate) fn own(service: &str, request: Request<Bytes>) -> Self {
         let (mut head, body) = request.into_parts();
-        telemetry::trace::inject(&mut head.headers);
+        // An unsampled parent would stop an application from recording its own trace.
+        if SERVICES.contains(&service) || telemetry::trace::current().is_some_and(|it| it.sampled) {
+            telemetry::trace::inject(&mut head.headers);
+        }
         Self {
             upstream: service.to_owned(),
             repeat: Repeat::of(&head.method, &head.headers),
@@ -101,6 +109,7 @@ impl OutboundRequest {
             is_long_poll: false,
             is_untimed_grpc: false,
             mirror: None,
+            failure_statuses: None,
         }
     }
 }
@@ -162,24 +171,28 @@ impl Gateway {
     async fn long_poll(&self, prepared: &Call) -> Result<Response<BoxBody>, CallError> {
         tokio::select! {
             result = mark(call(prepared, &self.shared.metrics)) => result,
-            () = self.shared.draining.cancelled() => {
-                Err(CallError::Draining { service: prepared.upstream.name().to_owned() })
+            () = self.shared.drain.started().cancelled() => {
+                Err(CallError::Draining { service: prepared.upstream.name().to_owned(), kind: "long poll" })
             }
         }
     }
 
-    fn timeouts(&self, outbound: &OutboundRequest, now: std::time::Instant) -> Timeouts {
+    fn timeouts(
+        &self,
+        outbound: &OutboundRequest,
+        is_service: bool,
+        now: std::time::Instant,
+    ) -> Timeouts {
         let client =
             outbound.deadline.map(|at| Deadline::after(now, at.saturating_duration_since(now)));
         let route_timeout = match outbound.is_untimed_grpc {
-            true => self.shared.idle_timeout,
+            true => outbound.policy.idle_timeout.unwrap_or(self.shared.idle_timeout),
             false => outbound.policy.timeout.min(self.shared.max_timeout),
         };
         // The deadline of a gRPC client replaces the gateway's timeout, even if it is longer.
         let replaced = client.filter(|_| outbound.is_untimed_grpc);
         // The timeout of `SERVICE_POLICY` allows for long polls. Other requests take far less.
-        let is_service =
-            outbound.policy == SERVICE_POLICY && SERVICES.contains(&&*outbound.upstream);
+        let is_service = is_service && outbound.policy == SERVICE_POLICY;
         let expected =
             if is_service { route_timeout.min(SERVICE_RESPONSE_TIME) } else { route_timeout };
         Timeouts {
@@ -196,7 +209,11 @@ impl Gateway {
     }
 
     fn plan(&self, outbound: &OutboundRequest, now: std::time::Instant) -> Plan {
-        let (policy, timeouts) = (&outbound.policy, self.timeouts(outbound, now));
+        let is_service = SERVICES.contains(&&*outbound.upstream);
+        let (policy, timeouts) = (&outbound.policy, self.timeouts(outbound, is_service, now));
+        // A response may be idle for as long as its route or its gRPC client would wait for the headers.
+        let is_chosen = outbound.has_route_timeout || outbound.is_untimed_grpc;
+        let allowed = if is_chosen { timeouts.total } else { Duration::ZERO };
         // A protocol upgrade is never retried.
         let retries_max = if outbound.upgrade.is_some() { 0 } else { policy.retries };
         Plan {
@@ -205,14 +222,16 @@ impl Gateway {
             repeat: outbound.repeat,
             downstream_retries: find_header(&outbound.head.headers, api::headers::ATTEMPT)
                 .is_some(),
-            strategy: policy.strategy,
+            selection: policy.selection,
+            is_service,
+            failure_statuses: outbound.failure_statuses.clone(),
             hedge: policy.hedge,
             is_long_poll: outbound.is_long_poll,
             send_deadline: timeouts.client.is_some()
                 || !(outbound.is_untimed_grpc || accepts_event_stream(&outbound.head)),
-            idle_timeout: self.shared.idle_timeout,
-            is_logged: self.shared.access_log.is_some(),
-            draining: Arc::clone(&self.shared.draining),
+            idle_timeout: policy.idle_timeout.unwrap_or(self.shared.idle_timeout.max(allowed)),
+            reports_endpoint: policy.has_cookie || self.shared.access_log.is_some(),
+            drain: Arc::clone(&self.shared.drain),
         }
     }
 }

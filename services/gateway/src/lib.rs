@@ -21,22 +21,25 @@
 //! - `browser`: `Host` and `Origin` checks for browsers.
 //! - `access_log`: one line of JSON per request.
 //! - `routing`: the route table, and routes from the coordinator and the routes file.
+//! - `route_auth`: authentication of a route's requests.
 //! - `limits`: rate and concurrency limits of routes.
 //! - `upstream`: endpoints, load balancing, health checks and connection pools.
 //! - `spans`: names and attributes of trace spans.
 //! - `metrics`: Prometheus metrics.
 //! - `message`: HTTP headers, bodies and request validation.
+//! - `route_spec`: the definition of a route.
 //! - `state_file`: atomic writes to the data directory.
 //! - `timestamp`: RFC 3339 formatting.
 //!
-//! A proxied request passes through `proxy::edge`, `routing::table`, `proxy::forward`, `call` and
-//! `upstream::pool`. Its response returns through `call::response_body`.
+//! A request to an application passes through `proxy::application`, `routing::table`,
+//! `proxy::user_route`, `proxy::forward`, `call` and `upstream::pool`. Its response returns through `call::response_body`.
 //!
 //! # Invariants
 //!
 //! - Proxied bodies are streamed. At most 64 KiB of a request is buffered for retries.
 //! - A request that may have been executed is retried only if it is idempotent.
 //! - A response that is truncated upstream is also truncated downstream.
+//! - A request that cannot be authenticated never reaches the upstream of a protected route.
 //! - A circuit breaker counts only failures that its endpoint caused (`call::attribution`).
 
 mod access_log;
@@ -56,6 +59,8 @@ mod limits;
 mod message;
 mod metrics;
 mod proxy;
+mod route_auth;
+mod route_spec;
 mod routing;
 mod rpc;
 mod spans;

@@ -6,7 +6,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::gateway::{METHOD_KEYS, MethodSpec, ROUTE_KEYS, RouteSpec, SERVICE_KEYS, WANT_KEYS};
+use api::gateway::{METHOD_KEYS, MethodSpec, ROUTE_KEYS, SERVICE_KEYS, WANT_KEYS};
 use arc_swap::ArcSwap;
 use chassis::error_formats::Render;
 use chassis::{Context, Service, StartError};
@@ -20,7 +20,7 @@ use utoipa::OpenApi as _;
 use crate::access_log::AccessLog;
 use crate::availability::Availability;
 use crate::call::mirror::Mirrors;
-use crate::config::{Callbacks, Settings, open_routes_file, trust};
+use crate::config::{Callbacks, Settings, trust};
 use crate::config_facade::Config;
 use crate::discovery::clusters::{ClusterFilter, Prober};
 use crate::discovery::datacenters::Datacenters;
@@ -29,20 +29,22 @@ use crate::discovery::dns::DnsResolver;
 use crate::discovery::staleness;
 use crate::discovery::{self, Sources};
 use crate::gateway::{Gateway, Shared};
+use crate::handlers::dispatch::{Port, fast_path};
 use crate::handlers::{self, Description, RoutesFileWatch, ServicesWatch, State};
 use crate::limits::shared_limits::{self, SharedLimits};
 use crate::message::headers::Pseudonym;
 use crate::message::trusted_proxies::TrustedProxies;
 use crate::metrics::Metrics;
+use crate::route_spec::RouteSpec;
 use crate::routing::registry::Registry;
 use crate::routing::routes_file::FileContents;
-use crate::routing::table::{DASHBOARD, SERVICES};
+use crate::routing::table::{DASHBOARD, RouteTable, SERVICES};
 use crate::rpc::Rpc;
 use crate::rpc::async_calls::{AsyncCalls, Vault, Worker};
 use crate::rpc::schema::Schemas;
 use crate::ui::{self, Dashboard};
 use crate::upstream::address::parse_url;
-use crate::upstream::health_check;
+use crate::upstream::health_check::{self, HealthCheck};
 use crate::upstream::pool::Tasks;
 use crate::upstream::static_endpoints::StaticEndpoints;
 use crate::upstream::{UpstreamSettings, Upstreams};
@@ -79,7 +81,7 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
     let (clusters, prober) = ClusterFilter::new(clusters.as_ref().map(Mirror::watch), &context);
 
     let gateway = build_gateway(&context)?;
-    let file = watch_routes_file(&config.routes_file, &context)?;
+    let file = watch_routes_file(&context)?;
     let (dns, resolver) = DnsResolver::new();
     tasks.spawn(stop.clone().run_until_cancelled_owned(resolver));
     let sources = Sources {
@@ -124,13 +126,24 @@ async fn start_service(context: Context<Settings>) -> Result<Service, StartError
         availability,
         clock,
     };
-    Ok(Service {
-        front: Some(handlers::fast_path(state.gateway.clone())),
+    Ok(serve(state, dashboard, &context))
+}
+
+/// Divides the routes between the listeners.
+fn serve(state: State, dashboard: Dashboard, context: &Context<Settings>) -> Service {
+    let mut port = Port::Shared;
+    if context.config.features().has_admin_listener {
+        let proxy = fast_path(&state.gateway, Port::Traffic);
+        context.listeners().serve_traffic(handlers::traffic_router(state.clone()), proxy);
+        port = Port::Admin;
+    }
+    Service {
+        front: Some(fast_path(&state.gateway, port)),
         public: handlers::router(state).merge(ui::router(dashboard)),
         peer: None,
         openapi: Description::openapi(),
         failed: Box::pin(std::future::pending()),
-    })
+    }
 }
 
 /// Starts the tasks that keep the upstreams current. When this returns, the configured endpoints
@@ -192,9 +205,10 @@ fn start_registries(
     let invalid = context.metrics.gauges("gateway_documents_refused", help, &["kind"]);
     let (tasks, stop) = (&context.tasks, &context.stop);
     let (methods, routes) = (invalid.with(&["methods"]), invalid.with(&["routes"]));
+    let features = context.config.features();
     (
-        Registry::start(etcd.cloned(), method_mirror, METHOD_KEYS, methods, tasks, stop),
-        Registry::start(etcd.cloned(), route_mirror, ROUTE_KEYS, routes, tasks, stop),
+        Registry::start(etcd.cloned(), method_mirror, METHOD_KEYS, features, methods, tasks, stop),
+        Registry::start(etcd.cloned(), route_mirror, ROUTE_KEYS, features, routes, tasks, stop),
     )
 }
 
@@ -238,7 +252,10 @@ fn start_shared_limits(
 /// Builds the shared state, without any endpoints yet.
 fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
     let config = &context.config;
+    let (features, metrics) = (config.features(), Metrics::new(&context.metrics));
     let settings = UpstreamSettings {
+        ca_file: config.pool.ca_file.clone(),
+        metrics: metrics.clone(),
         pool: config.pool.settings(),
         trust: Arc::new(trust("pool.ca_file", &config.pool.ca_file)?),
         breaker: config.breaker.settings(),
@@ -249,17 +266,24 @@ fn build_gateway(context: &Context<Settings>) -> Result<Gateway, StartError> {
     let proxies = TrustedProxies::parse(&config.trusted_proxies);
     let log = &config.access_log;
     let shared = Shared {
-        table: ArcSwap::default(),
+        table: ArcSwap::from_pointee(RouteTable::empty(features.has_admin_listener)),
         upstreams: Upstreams::new(settings),
-        metrics: Metrics::new(&context.metrics),
+        metrics,
         idle_timeout: Duration::from_secs(config.idle_timeout_seconds),
-        max_timeout: Duration::from_secs(config.base.limits.request_timeout_seconds),
+        max_timeout: features.max_timeout.unwrap_or(Duration::MAX),
+        max_body_bytes: config.base.limits.max_body_bytes,
+        body_timeout: Duration::from_secs(config.base.limits.body_timeout_seconds),
         pseudonym: Pseudonym::new(&context.node, resilience::system_random()),
         proxies: proxies.map_err(|error| StartError::new(error.to_string()))?,
-        draining: Arc::new(context.draining.clone()),
+        drain: Arc::clone(context.drain_period()),
+        tokens: context.token_verifier(),
         mirrors: Mirrors::default(),
         access_log: AccessLog::open(&log.file, log.sample_ratio, context.clock.clone())?,
     };
+    if let Some(log) = shared.access_log.clone() {
+        let reopening = log.reopen_on(context.reload_requests());
+        context.tasks.spawn(context.stop.clone().run_until_cancelled_owned(reopening));
+    }
     Ok(Gateway { shared: Arc::new(shared) })
 }
 
@@ -276,18 +300,21 @@ fn webhook_client(callbacks: &Callbacks, listen: SocketAddr) -> Result<Caller, S
 
 /// Loads the routes file, if one is configured, and starts watching it.
 fn watch_routes_file(
-    name: &str,
     context: &Context<Settings>,
 ) -> Result<watch::Receiver<Arc<FileContents>>, StartError> {
-    if name.is_empty() {
+    if context.config.routes_file.is_empty() {
         return Ok(watch::channel(Arc::default()).1);
     }
-    let (file, contents) = open_routes_file(name)?;
+    let (file, contents) = context.config.open_routes_file()?;
     let (publish, contents) = watch::channel(Arc::new(contents));
     let help = "1 if the last load of the routes file succeeded, otherwise 0";
     let valid = context.metrics.gauge("gateway_routes_file_valid", help);
     let stop = context.stop.clone();
-    context.tasks.spawn(stop.run_until_cancelled_owned(file.follow(publish, valid)));
+    context.tasks.spawn(stop.run_until_cancelled_owned(file.follow(
+        publish,
+        valid,
+        context.reload_requests(),
+    )));
     Ok(contents)
 }
 
@@ -304,8 +331,8 @@ fn static_endpoints(config: &Settings) -> Result<BTreeMap<String, StaticEndpoint
     let addresses = urls.filter_map(|url| parse_url(url).ok()).collect();
     // Coordinators do not register, and a dead one would count as healthy until a request fails.
     // etcd serves this path too. A store that is over its quota still serves reads and deletes.
-    let health_path = Some("/health?exclude=NOSPACE".to_owned());
-    let endpoints = StaticEndpoints { addresses, health_path, ..StaticEndpoints::default() };
+    let health_check = Some(Arc::new(HealthCheck::of_path("/health?exclude=NOSPACE")));
+    let endpoints = StaticEndpoints { addresses, health_check, ..StaticEndpoints::default() };
     configured.entry(coordinator.to_owned()).or_insert(endpoints);
     Ok(configured)
 }

@@ -8,6 +8,7 @@ mod node;
 mod otlp_sink;
 
 #[cfg(test)]
+mod applications;
 mod bad_input;
 #[cfg(test)]
 mod brown_out;

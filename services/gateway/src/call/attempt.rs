@@ -1,6 +1,6 @@
 //! A single attempt: sends the request to one endpoint over a pooled connection.
 
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -19,8 +19,7 @@ use hyper::body::Incoming;
 use resilience::balance::{PickError, Report};
 use resilience::retry::{BodyState, Failure, Repeat};
 use resilience::{Clock, SystemClock};
-use telemetry::trace::inject_traceparent;
-use tokio_util::sync::CancellationToken;
+use telemetry::trace::{inject_traceparent, is_recorded};
 
 use crate::access_log::ServedBy;
 use crate::call::attempt_span::{AttemptKind, AttemptSpan};
@@ -33,11 +32,11 @@ use crate::limits::route_limits::ClientCaused;
 use crate::message::grpc;
 use crate::message::headers::{text, to_client};
 use crate::message::request_body::{InboundError, OutboundBody};
-use crate::routing::table::SERVICES;
 use crate::spans::events::{Skipped, not_attempted};
 use crate::upstream::Pick;
 use crate::upstream::address::Address;
-use crate::upstream::pool::{CheckoutError, Connection, Freshness, http2};
+use crate::upstream::pool::http2::{self, Sharing};
+use crate::upstream::pool::{CheckoutError, Connection, Freshness};
 
 const ATTEMPT_HEADER: HeaderName = HeaderName::from_static(ATTEMPT);
 const FIRST_ATTEMPT: HeaderValue = HeaderValue::from_static("1");
@@ -48,6 +47,8 @@ const DEADLINE_HEADER: HeaderName = HeaderName::from_static(DEADLINE_MS);
 const SERVICE_MARGIN_MS: u64 = 250;
 /// The shortest deadline to which [`SERVICE_MARGIN_MS`] applies.
 const LONG_DEADLINE_MS: u64 = 7_000;
+/// An attempt watches for the end of the drain period only after this time, which most never reach.
+const SLOW_ATTEMPT: Duration = Duration::from_millis(250);
 
 /// The reason why an attempt got no response.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +73,8 @@ pub(crate) enum AttemptError {
     Timeout { endpoint: String, after: Duration, sent: bool, is_hang: bool },
     #[error("{endpoint} switched to a protocol that the client did not request")]
     UnexpectedUpgrade { endpoint: String },
+    #[error("the gateway is shutting down")]
+    ShuttingDown { sent: bool },
 }
 
 impl AttemptError {
@@ -87,6 +90,7 @@ impl AttemptError {
             | Self::Client(_)
             | Self::DeadlineExpired
             | Self::BodyGone
+            | Self::ShuttingDown { .. }
             | Self::UnexpectedUpgrade { .. } => Failure::Final,
         }
     }
@@ -105,9 +109,11 @@ impl AttemptError {
             | Self::Lost { source, .. } => chain(source),
             Self::Timeout { after, .. } => format!("no response within {after:.0?}"),
             Self::UnexpectedUpgrade { .. } => "unexpected protocol switch".to_owned(),
-            Self::Pick(_) | Self::Client(_) | Self::DeadlineExpired | Self::BodyGone => {
-                self.to_string()
-            }
+            Self::Pick(_)
+            | Self::Client(_)
+            | Self::DeadlineExpired
+            | Self::BodyGone
+            | Self::ShuttingDown { .. } => self.to_string(),
         }
     }
 
@@ -128,6 +134,7 @@ impl AttemptError {
             Self::NotSent { .. } | Self::Lost { .. } => "connection_lost",
             Self::Timeout { .. } => "timeout",
             Self::UnexpectedUpgrade { .. } => "wrong_protocol",
+            Self::ShuttingDown { .. } => "shutting_down",
         }
     }
 }
@@ -135,30 +142,27 @@ impl AttemptError {
 /// Makes one attempt and reports its outcome to the balancer. A cancelled attempt is not reported.
 pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> AttemptResult {
     let start = SystemClock.now();
-    let timeouts = &call.plan.timeouts;
-    let deadline = || timeouts.attempt_deadline(start, &call.body.upload());
-    if deadline().remaining(start).is_none() {
+    let upload = call.body.upload();
+    let Some(remaining) = call.plan.timeouts.attempt_deadline(start, &upload).remaining(start)
+    else {
         not_attempted(call.upstream.name(), Skipped::DeadlineExpired);
         return Err(AttemptError::DeadlineExpired);
-    }
+    };
+    let is_exclusive = upload.is_incomplete && !call.plan.is_service;
+    let sharing = if is_exclusive { Sharing::Exclusive } else { Sharing::Shared };
     let number = kind.number();
     let in_flight = pick.endpoint.value.start_attempt();
     let span = AttemptSpan::start(call, &pick.endpoint, kind);
     let timer = pick.endpoint.value.peer.begin(&call.head.method);
     let sent = AtomicBool::new(false);
     let outcome = {
-        let mut sending = pin!(span.enter(send(call, &pick, number, start, &sent)));
-        loop {
-            let until = deadline();
-            match tokio::time::timeout_at(until.at().into(), sending.as_mut()).await {
-                Ok(outcome) => break Some(outcome),
-                // The upload has restarted the timeout.
-                Err(_) if deadline() > until => (),
-                Err(_) => break None,
-            }
+        let mut sending = pin!(span.enter(send(call, &pick, number, sharing, start, &sent)));
+        let slow_at = start + remaining.min(SLOW_ATTEMPT);
+        match tokio::time::timeout_at(slow_at.into(), sending.as_mut()).await {
+            Ok(outcome) => outcome,
+            Err(_) => Box::pin(await_slow(call, &pick, start, &sent, sending)).await,
         }
     };
-    let outcome = outcome.unwrap_or_else(|| Err(timed_out(call, &pick, start, sent.load(Relaxed))));
     match outcome {
         Ok((mut response, connection)) => {
             let (status, span) = (response.status(), span.responded());
@@ -184,6 +188,33 @@ pub(crate) async fn attempt(call: &Call, pick: Pick, kind: AttemptKind) -> Attem
     }
 }
 
+/// Waits for an attempt until its deadline, or until the drain period of a shutdown has expired.
+async fn await_slow<T>(
+    call: &Call,
+    pick: &Pick,
+    start: Instant,
+    sent: &AtomicBool,
+    mut sending: Pin<&mut impl Future<Output = Result<T, AttemptError>>>,
+) -> Result<T, AttemptError> {
+    let deadline = || call.plan.timeouts.attempt_deadline(start, &call.body.upload());
+    let timed = async {
+        loop {
+            let until = deadline();
+            match tokio::time::timeout_at(until.at().into(), sending.as_mut()).await {
+                Ok(outcome) => return outcome,
+                // The upload has restarted the timeout.
+                Err(_) if deadline() > until => (),
+                Err(_) => {
+                    pick.endpoint.value.pool.on_timeout(SystemClock.now());
+                    return Err(timed_out(call, pick, start, sent.load(Relaxed)));
+                }
+            }
+        }
+    };
+    let outcome = call.plan.drain.expired().run_until_cancelled(timed).await;
+    outcome.unwrap_or_else(|| Err(AttemptError::ShuttingDown { sent: sent.load(Relaxed) }))
+}
+
 /// Returns the error for an attempt that started at `start` and has reached its deadline.
 fn timed_out(call: &Call, pick: &Pick, start: Instant, sent: bool) -> AttemptError {
     let (timeouts, upload) = (&call.plan.timeouts, call.body.upload());
@@ -201,6 +232,7 @@ async fn send(
     call: &Call,
     pick: &Pick,
     number: u32,
+    sharing: Sharing,
     mut now: Instant,
     sent: &AtomicBool,
 ) -> Result<(Response<Incoming>, Connection), AttemptError> {
@@ -208,7 +240,7 @@ async fn send(
     let endpoint = &address.authority;
     let mut freshness = Freshness::Any;
     loop {
-        let checkout = pick.endpoint.value.pool.checkout(freshness, now).await;
+        let checkout = pick.endpoint.value.pool.checkout(freshness, sharing, now).await;
         let mut connection = checkout
             .map_err(|source| AttemptError::Checkout { endpoint: endpoint.clone(), source })?;
         if call.plan.timeouts.restarts
@@ -301,7 +333,7 @@ fn request(
         && let Some(deadline) = call.plan.timeouts.announced(&call.body.upload())
     {
         let mut remaining_ms = deadline.left_ms(SystemClock.now());
-        if remaining_ms > LONG_DEADLINE_MS && SERVICES.contains(&call.upstream.name()) {
+        if remaining_ms > LONG_DEADLINE_MS && call.plan.is_service {
             remaining_ms -= SERVICE_MARGIN_MS;
         }
         headers.insert(DEADLINE_HEADER, HeaderValue::from(remaining_ms));
@@ -313,7 +345,10 @@ fn request(
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, upgrade.protocol.clone());
     }
-    inject_traceparent(&mut headers);
+    // An application samples by its parent, so it must not get one that the gateway does not record.
+    if call.plan.is_service || is_recorded() {
+        inject_traceparent(&mut headers);
+    }
     *request.headers_mut() = headers;
     if is_http2 { http2::to_http2(request, address) } else { request }
 }
@@ -357,8 +392,7 @@ fn finish_attempt(
     exchange.span.set("http.response.status_code", status.as_u16());
     if status == StatusCode::SWITCHING_PROTOCOLS {
         let endpoint = pick.endpoint.key.address.authority.clone();
-        let switched =
-            upgrade::switch(call.upgrade.as_ref(), response, exchange, call.plan.idle_timeout);
+        let switched = upgrade::switch(call, response, exchange);
         // An unrequested protocol switch counts as a failure, like a closed connection.
         let report = match &switched {
             Some(_) => Report::Answered,
@@ -380,24 +414,25 @@ fn finish_attempt(
     to_client(&mut head.headers);
     head.version = Version::HTTP_11;
     let is_sse = head.headers.get(CONTENT_TYPE).is_some_and(is_event_stream);
-    let draining = is_sse.then(|| {
+    if is_sse && (call.plan.is_service || call.head.method == Method::GET) {
         head.extensions.insert(Endless);
-        CancellationToken::clone(&call.plan.draining)
-    });
-    if call.plan.is_logged {
+    }
+    // Only Quartet's event streams are known to be resumable. Others get the drain period.
+    let draining = (is_sse && call.plan.is_service).then(|| call.plan.drain.started().clone());
+    if call.plan.reports_endpoint {
         head.extensions.insert(ServedBy {
             service: call.upstream.name().to_owned(),
             endpoint: exchange.endpoint.key.address.authority.clone(),
             retries: number,
         });
     }
-    let response_body = ResponseBody::new(body, peeked, call.plan.idle_timeout, exchange);
+    let response_body = ResponseBody::new(call, body, peeked, exchange);
     Ok(Response::from_parts(head, response_body.into_body(draining)))
 }
 
 /// Describes an error response for `/v1/upstreams`.
 fn describe(status: StatusCode, headers: &HeaderMap) -> String {
-    match grpc::status_of(headers) {
+    match chassis::grpc::status(headers) {
         Some(code) => format!("the endpoint returned grpc-status {code}"),
         None => format!("the endpoint returned {status}"),
     }

@@ -142,6 +142,7 @@ fn problem_code(error: &AttemptError) -> Code {
         AttemptError::Pick(PickError::Empty) => Code::NoEndpoint,
         AttemptError::Pick(PickError::AllRejected { .. }) => Code::BreakerOpen,
         AttemptError::DeadlineExpired => Code::DeadlineExceeded,
+        AttemptError::ShuttingDown { .. } => Code::Unavailable,
         _ if error.is_busy() => Code::Overloaded,
         _ if error.failure() == Failure::NotSent => Code::Unreachable,
         AttemptError::Timeout { .. } => Code::UpstreamTimeout,

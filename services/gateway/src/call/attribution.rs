@@ -51,7 +51,10 @@ impl Attribution {
         } else {
             Report::Answered
         };
+        let listed = call.plan.failure_statuses.as_ref().map(|it| it.contains(&status.as_u16()));
         let report = match status.as_u16() {
+            _ if listed == Some(true) => Report::Failed { retry_after: retry_after(headers) },
+            500..=599 if listed == Some(false) => Report::Refused,
             502..=504 => Report::Failed { retry_after: retry_after(headers) },
             // The client chose the rate, the method or the HTTP version.
             429 | 501 | 505 => Report::Refused,
@@ -88,6 +91,7 @@ impl Attribution {
             | AttemptError::Client(_)
             | AttemptError::DeadlineExpired
             | AttemptError::BodyGone
+            | AttemptError::ShuttingDown { .. }
             | AttemptError::Checkout { source: CheckoutError::Busy { .. }, .. } => Self::Unrelated,
             AttemptError::Checkout { source: CheckoutError::Connect(cause), .. }
                 if cause.raw_os_error().is_some_and(|code| OUT_OF_DESCRIPTORS.contains(&code)) =>

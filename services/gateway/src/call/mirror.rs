@@ -21,6 +21,7 @@ use crate::call::timeouts::Timeouts;
 use crate::call::{Call, Plan, call};
 use crate::message::request_body::RequestBody;
 use crate::metrics::Metrics;
+use crate::routing::table::SERVICES;
 use crate::upstream::Upstreams;
 
 /// Maximum number of mirrored requests in flight.
@@ -71,6 +72,7 @@ impl Mirrors {
                 ..mirrored.plan.timeouts
             },
             retry: retry::Policy { retries_max: 0, ..mirrored.plan.retry },
+            is_service: SERVICES.contains(&upstream.name()),
             hedge: false,
             send_deadline: true,
             ..mirrored.plan

@@ -22,14 +22,13 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use chassis::limit_overrides::is_grpc;
+use chassis::proxy::DrainPeriod;
 use http::request::Parts;
 use http::{HeaderValue, Response, StatusCode};
 use hyper::upgrade::OnUpgrade;
-use resilience::balance::{PickError, Strategy, Tried};
+use resilience::balance::{PickError, Tried};
 use resilience::retry::{self, BodyState, Decision, Failure, Repeat, Stop};
 use resilience::{Clock, SystemClock, system_random};
-
-use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::attempt::AttemptError;
 use self::attempt::attempt;
@@ -41,7 +40,7 @@ use crate::message::grpc;
 use crate::message::request_body::{InboundError, RequestBody};
 use crate::metrics::Metrics;
 use crate::spans::events::{Skipped, not_attempted, not_retried};
-use crate::upstream::{EndpointKey, Pick, Upstream};
+use crate::upstream::{EndpointKey, Pick, Selection, Upstream};
 
 /// An upstream request, without the headers that differ between attempts.
 pub(crate) struct Call {
@@ -65,7 +64,11 @@ pub(crate) struct Plan {
     /// A downstream proxy or client retries on its own. Retries in two layers multiply, so the
     /// gateway then retries only requests that were never written.
     pub downstream_retries: bool,
-    pub strategy: Strategy,
+    pub selection: Selection,
+    /// The upstream is one of Quartet's services, and not a user's application.
+    pub is_service: bool,
+    /// The statuses that count against a breaker, if the route lists them.
+    pub failure_statuses: Option<Arc<[u16]>>,
     /// Send a hedged request if the first attempt is slow.
     pub hedge: bool,
     /// Send the remaining time to the upstream. This is off for an event stream without a client
@@ -75,10 +78,9 @@ pub(crate) struct Plan {
     pub is_long_poll: bool,
     /// Idle timeout of the response body.
     pub idle_timeout: Duration,
-    /// The access log is enabled and needs the serving endpoint.
-    pub is_logged: bool,
-    /// Ends event streams when the gateway starts draining.
-    pub draining: Arc<CancellationToken>,
+    /// The access log or a session cookie needs the serving endpoint.
+    pub reports_endpoint: bool,
+    pub drain: Arc<DrainPeriod>,
 }
 
 /// A client's request to upgrade the protocol.
@@ -112,10 +114,8 @@ pub(crate) enum CallError {
          the cause"
     )]
     AllEjected { service: String, retry_after: Duration },
-    #[error(
-        "the gateway is shutting down and ended the long poll to `{service}`; retry the request"
-    )]
-    Draining { service: String },
+    #[error("the gateway is shutting down and ended the {kind} to `{service}`; retry the request")]
+    Draining { service: String, kind: &'static str },
     #[error(
         "too many requests to `{service}` are in flight (max_in_flight_per_service); nothing was \
          sent, retry shortly"
@@ -155,9 +155,10 @@ impl CallError {
             Self::Unreachable { source, .. }
             | Self::InvalidResponse { source, .. }
             | Self::Timeout { source, .. }
-            | Self::Indeterminate { source, .. } => {
-                !matches!(source, AttemptError::Timeout { is_hang: false, .. })
-            }
+            | Self::Indeterminate { source, .. } => !matches!(
+                source,
+                AttemptError::Timeout { is_hang: false, .. } | AttemptError::ShuttingDown { .. }
+            ),
         }
     }
 }
@@ -226,11 +227,11 @@ pub(crate) async fn call(call: &Call, metrics: &Metrics) -> Result<Response<BoxB
 
 /// Chooses the endpoint of the next attempt, and counts a failover.
 fn pick_endpoint(call: &Call, kind: AttemptKind, metrics: &Metrics) -> Result<Pick, PickError> {
-    let (tried, strategy) = (&call.tried, call.plan.strategy);
+    let (tried, selection) = (&call.tried, call.plan.selection);
     let pick = match kind {
-        AttemptKind::First => call.upstream.pick(tried, strategy)?,
+        AttemptKind::First => call.upstream.pick(tried, selection)?,
         AttemptKind::Hedge | AttemptKind::Retry { .. } => {
-            call.upstream.pick_again(tried, strategy)?
+            call.upstream.pick_again(tried, selection)?
         }
     };
     if let Some(datacenter) = &pick.endpoint.value.datacenter {
@@ -343,6 +344,8 @@ fn finish(
         matches!(source, AttemptError::Timeout { sent: true, .. }) && is_grpc(&call.head.headers);
     // An unsafe request has an unknown outcome as soon as one attempt was written, however that
     // attempt or a later one ended.
+    let outcome_unknown =
+        outcome_unknown || matches!(source, AttemptError::ShuttingDown { sent: true });
     if outcome_unknown && !call.head.method.is_safe() && !is_grpc_timeout {
         return Err(CallError::Indeterminate { service, source });
     }
@@ -353,6 +356,7 @@ fn finish(
             CallError::AllEjected { service, retry_after }
         }
         AttemptError::DeadlineExpired => CallError::DeadlineExceeded { service },
+        AttemptError::ShuttingDown { .. } => CallError::Draining { service, kind: "request" },
         source if source.is_busy() => CallError::Busy { service, source },
         source if source.failure() == Failure::NotSent => {
             CallError::Unreachable { service, source }

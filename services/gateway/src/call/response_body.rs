@@ -7,7 +7,6 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use api::problem::Code;
 use bytes::Bytes;
@@ -18,8 +17,10 @@ use resilience::{Clock, SystemClock};
 use telemetry::trace::{ActiveSpan, PROBLEM_CODE};
 use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 
-use crate::message::body::{BoxBody, BoxError, IdleTimeout, boxed};
+use crate::call::Call;
+use crate::message::body::{BoxBody, BoxError, IdleTimeout, ResetWithoutError, Stalled, boxed};
 use crate::message::headers::strip_hop_by_hop;
+use crate::message::request_body::RequestBody;
 use crate::spans;
 use crate::upstream::pool::Connection;
 use crate::upstream::{Endpoint, InFlight};
@@ -32,6 +33,8 @@ pub(crate) struct ResponseBody {
     /// A frame that was already read from `body`.
     peeked: Option<Peeked>,
     idle_timeout: IdleTimeout,
+    /// The request body, if the client is still sending it. Its progress restarts the idle timeout.
+    upload: Option<RequestBody>,
     /// `None` once the body has ended.
     exchange: Option<Exchange>,
     /// An error that the next poll returns.
@@ -64,16 +67,22 @@ impl Exchange {
 }
 
 impl ResponseBody {
-    /// Wraps `body`. `timeout` limits the time between two frames.
+    /// Wraps the body of the response to `call`.
     pub(crate) fn new(
+        call: &Call,
         body: Incoming,
         peeked: Option<Peeked>,
-        timeout: Duration,
         exchange: Exchange,
     ) -> Self {
-        let idle_timeout = IdleTimeout::new(timeout);
-        let mut this =
-            Self { body, peeked, idle_timeout, exchange: Some(exchange), pending_error: None };
+        let is_duplex = exchange.connection.is_http2() && call.body.upload().is_incomplete;
+        let mut this = Self {
+            body,
+            peeked,
+            idle_timeout: IdleTimeout::new(call.plan.idle_timeout),
+            upload: is_duplex.then(|| call.body.clone()),
+            exchange: Some(exchange),
+            pending_error: None,
+        };
         if this.is_end_stream() {
             this.finish();
         }
@@ -105,6 +114,7 @@ impl ResponseBody {
         tracing::warn!(endpoint = %exchange.endpoint.key.address.authority, %error, "upstream response was truncated");
         exchange.fail_span("response_cut_off", &reason);
         exchange.endpoint.value.record_failure(reason);
+        exchange.endpoint.value.truncations.count();
         exchange.span.end();
     }
 }
@@ -120,14 +130,22 @@ impl Body for ResponseBody {
         if let Some(error) = self.pending_error.take() {
             return Poll::Ready(Some(Err(error)));
         }
-        let Self { body, peeked, idle_timeout, exchange, .. } = &mut *self;
+        let Self { body, peeked, idle_timeout, upload, exchange, .. } = &mut *self;
         let Some(exchange) = exchange else { return Poll::Ready(None) };
         let frame = match peeked.take() {
             Some(frame) => Poll::Ready(Some(*frame)),
             None => exchange.connection.poll_frame(body, cx),
         };
         let frame = match ready!(idle_timeout.poll(frame, cx)) {
+            Ok(None) if exchange.connection.is_http2() && ResetWithoutError::has_ended(body) => {
+                Some(Err(ResetWithoutError.into()))
+            }
             Ok(frame) => frame.map(|frame| frame.map_err(Into::into)),
+            Err(stalled) if upload.as_ref().is_some_and(|upload| has_advanced(upload, stalled)) => {
+                idle_timeout.restart();
+                cx.waker().wake_by_ref();
+                return Poll::Pending;
+            }
             Err(stalled) => Some(Err(stalled.into())),
         };
         match frame {
@@ -167,6 +185,11 @@ impl Body for ResponseBody {
         let length = data.zip(rest.exact()).map(|(data, rest)| data.len() as u64 + rest);
         length.map_or_else(SizeHint::default, SizeHint::with_exact)
     }
+}
+
+/// Returns true if the client sent data while the response was idle.
+fn has_advanced(request: &RequestBody, Stalled(idle): Stalled) -> bool {
+    request.upload().last_data.is_some_and(|last| SystemClock.now() < last + idle)
 }
 
 /// An event stream that ends when the gateway drains.

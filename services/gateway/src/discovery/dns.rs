@@ -1,20 +1,21 @@
 //! DNS discovery: resolves a name to a set of endpoints, as for a headless Kubernetes service.
 //!
 //! Names are resolved every 5 seconds, because the system resolver does not expose TTLs. If a
-//! lookup fails or times out, the last known addresses stay in use.
+//! lookup fails, the last known addresses stay in use. A lookup has no timeout, so that the resolver
+//! can reach its next name server, and it delays no other name.
 
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 
 use crate::upstream::address::{Addresses, Authority};
 
 const REFRESH_INTERVAL: Duration = Duration::from_secs(5);
-const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A handle to the resolver task.
 pub(crate) struct DnsResolver {
@@ -44,57 +45,57 @@ async fn follow(
     mut names: watch::Receiver<BTreeSet<Authority>>,
     publish: watch::Sender<Arc<Addresses>>,
 ) {
-    let mut failing = BTreeSet::new();
+    let (mut followed, mut failing) = (BTreeSet::new(), BTreeSet::new());
+    let mut lookups = FuturesUnordered::new();
     loop {
-        let requested = names.borrow_and_update().clone();
-        let previous = publish.borrow().clone();
-        let lookups = requested.into_iter().map(async |name| (resolve(&name).await, name));
-        let results = join_all(lookups).await;
-        log_transitions(&mut failing, &results);
-        let addresses = |(result, name): (LookupResult, Authority)| {
-            let addresses =
-                result.ok().or_else(|| previous.get(&name).cloned()).unwrap_or_default();
-            (name, addresses)
+        let (name, result) = tokio::select! {
+            Some(finished) = lookups.next() => finished,
+            changed = names.changed() => {
+                // The sender is dropped when the gateway stops.
+                let Ok(()) = changed else { return };
+                let requested = names.borrow_and_update().clone();
+                let added = requested.into_iter().filter(|name| followed.insert(name.clone()));
+                lookups.extend(added.map(|name| resolve(name, Duration::ZERO)));
+                continue;
+            }
         };
-        let found: Addresses = results.into_iter().map(addresses).collect();
-        if *previous != found {
-            publish.send_replace(Arc::new(found));
+        if !names.borrow().contains(&name) {
+            followed.remove(&name);
+            failing.remove(&name);
+            publish.send_modify(|found| drop(Arc::make_mut(found).remove(&name)));
+            continue;
         }
-        // The sender is dropped when the gateway stops.
-        if let Ok(Err(_)) = tokio::time::timeout(REFRESH_INTERVAL, names.changed()).await {
-            return;
+        log_transition(&mut failing, &name, &result);
+        if let Ok(addresses) = result
+            && publish.borrow().get(&name) != Some(&addresses)
+        {
+            publish.send_modify(|found| drop(Arc::make_mut(found).insert(name.clone(), addresses)));
         }
+        lookups.push(resolve(name, REFRESH_INTERVAL));
     }
 }
 
 type LookupResult = Result<Vec<Authority>, io::Error>;
 
-async fn resolve(name: &str) -> LookupResult {
-    let lookup = tokio::time::timeout(TIMEOUT, tokio::net::lookup_host(name)).await;
-    let addresses = lookup.map_err(|_| io::ErrorKind::TimedOut)??;
-    let addresses: BTreeSet<_> = addresses.map(|address| address.to_string()).collect();
-    Ok(addresses.into_iter().collect())
+async fn resolve(name: Authority, delay: Duration) -> (Authority, LookupResult) {
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
+    }
+    let found = tokio::net::lookup_host(name.clone()).await;
+    let sorted = found.map(|found| found.map(|it| it.to_string()).collect::<BTreeSet<_>>());
+    (name, sorted.map(Vec::from_iter))
 }
 
-/// Logs each name once when it starts failing and once when it recovers. Returns the number of log
-/// messages.
-fn log_transitions(
-    failing: &mut BTreeSet<Authority>,
-    results: &[(LookupResult, Authority)],
-) -> usize {
-    failing.retain(|name| results.iter().any(|(_, requested)| requested == name));
-    let mut logged = 0;
-    for (result, name) in results {
-        match result {
-            Err(error) if failing.insert(name.clone()) => {
-                tracing::warn!(name, %error, "DNS lookup failed; keeping the last known addresses");
-            }
-            Ok(_) if failing.remove(name) => tracing::info!(name, "DNS lookup succeeded again"),
-            _ => continue,
+/// Logs a name once when it starts failing and once when it recovers. Returns true if it has logged.
+fn log_transition(failing: &mut BTreeSet<Authority>, name: &str, result: &LookupResult) -> bool {
+    match result {
+        Err(error) if failing.insert(name.to_owned()) => {
+            tracing::warn!(name, %error, "DNS lookup failed; keeping the last known addresses");
         }
-        logged += 1;
+        Ok(_) if failing.remove(name) => tracing::info!(name, "DNS lookup succeeded again"),
+        _ => return false,
     }
-    logged
+    true
 }
 
 #[cfg(test)]
@@ -103,10 +104,10 @@ mod tests {
 
     #[test]
     fn failing_name_is_logged_once() {
-        let failure = || vec![(Err(io::ErrorKind::NotFound.into()), "a:1".to_owned())];
-        let success = || vec![(Ok(Vec::new()), "a:1".to_owned())];
+        let (failure, success) = (|| Err(io::ErrorKind::NotFound.into()), || Ok(Vec::new()));
         let failing = &mut BTreeSet::new();
-        let logged = [failure(), failure(), success(), success(), failure(), Vec::new(), failure()];
-        assert_eq!(logged.map(|results| log_transitions(failing, &results)), [1, 0, 1, 0, 1, 0, 1]);
+        let results = [failure(), failure(), success(), success(), failure()];
+        let logged = results.map(|result| log_transition(failing, "a:1", &result));
+        assert_eq!(logged, [true, false, true, false, true]);
     }
 }

@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::coordinator::InstanceStatus;
-use api::gateway::{EndpointSource, HEALTH_PATH, PROTOCOL, Protocol, RouteSpec, ZONE};
+use api::gateway::{ADMIN_URL, EndpointSource, HEALTH_PATH, PROTOCOL, Protocol, ZONE};
 use chassis::ServiceSettings as _;
 use client::etcd::{ClusterIdentity, Instance, Services};
 use tokio::sync::watch;
@@ -28,10 +28,12 @@ use self::dns::DnsResolver;
 use crate::config::Settings;
 use crate::gateway::Gateway;
 use crate::limits::shared_limits::{self, SharedLimits};
+use crate::route_spec::RouteSpec;
 use crate::routing::registry::Documents;
 use crate::routing::routes_file::FileContents;
 use crate::routing::table::{RouteTable, SERVICES, route_upstream};
 use crate::upstream::address::{Addresses, parse_url};
+use crate::upstream::health_check::HealthCheck;
 use crate::upstream::static_endpoints::StaticEndpoints;
 use crate::upstream::{EndpointKey, EndpointMetadata, UpstreamSpec, UpstreamSpecs};
 
@@ -65,7 +67,10 @@ pub(crate) async fn run(gateway: Gateway, mut sources: Sources, stop: Cancellati
         loop {
             tokio::select! {
                 () = stop.cancelled() => return gateway.upstreams().clear(),
-                _ = sweep.tick() => gateway.upstreams().sweep(),
+                _ = sweep.tick() => {
+                    gateway.upstreams().sweep();
+                    gateway.shared.table.load().sweep();
+                }
                 _ = round.tick() => sources.update_shares(&gateway, true),
                 () = changed(sources.shares.published.as_mut()) => sources.update_shares(&gateway, false),
                 () = changed(sources.services.as_mut()) => break,
@@ -207,20 +212,21 @@ fn discovered(
     instance: &Instance,
     zone: &str,
 ) -> Option<(EndpointKey, EndpointMetadata)> {
-    let address = parse_url(instance.url.as_str()).ok()?;
+    // The API and the probes of a gateway with an admin listener are not at its registered address.
+    let url = instance.value.meta.get(ADMIN_URL).map_or(instance.url.as_str(), String::as_str);
+    let address = parse_url(url).ok()?;
     let is_http2 = instance.value.meta.get(PROTOCOL).is_some_and(|protocol| protocol == "http2");
     let protocol = if is_http2 { Protocol::Http2 } else { Protocol::Http1 };
     let key = EndpointKey {
-        address,
-        protocol,
         incarnation: instance.revision,
         is_failing: is_failing(instance),
+        ..EndpointKey::new(address, protocol)
     };
     let health_path = instance.value.meta.get(HEALTH_PATH).filter(|path| path.starts_with('/'));
     let metadata = EndpointMetadata {
         source: EndpointSource::Discovered,
         instance: Some(name.to_owned()),
-        health_path: health_path.cloned(),
+        health_check: health_path.map(|path| Arc::new(HealthCheck::of_path(path))),
         is_remote_zone: instance
             .value
             .meta

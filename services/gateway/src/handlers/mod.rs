@@ -1,5 +1,6 @@
 //! The gateway's own HTTP API, and the dispatch of all other requests to the proxy.
 
+pub(crate) mod dispatch;
 mod methods;
 mod openapi;
 mod plan;
@@ -9,13 +10,9 @@ mod upstreams;
 
 use std::sync::Arc;
 
-use api::gateway::{
-    AvailabilityList, MethodList, MethodSpec, Name, RouteList, RouteSpec, ServiceList, UpstreamList,
-};
+use api::gateway::{AvailabilityList, MethodList, MethodSpec, Name, ServiceList, UpstreamList};
 use axum::Router;
-use axum::extract::{FromRef, Request};
-use axum::response::IntoResponse;
-use chassis::FastPath;
+use axum::extract::FromRef;
 use chassis::clock::Clock;
 use chassis::problem::Problem;
 use client::etcd::Services;
@@ -24,14 +21,11 @@ use tokio::sync::watch;
 use utoipa::OpenApi;
 
 use self::openapi::ForGenerators;
-use crate::access_log::Logger;
 use crate::availability::Availability;
 use crate::gateway::Gateway;
-use crate::message::target;
-use crate::proxy::edge::{self, Edge};
+use crate::route_spec::{RouteList, RouteSpec};
 use crate::routing::registry::{Document, Registry};
 use crate::routing::routes_file::FileContents;
-use crate::routing::table::{is_reserved, service_of};
 use crate::rpc::Rpc;
 use crate::rpc::async_calls::AsyncCalls;
 
@@ -63,50 +57,13 @@ pub(crate) fn router(state: State) -> Router {
         .merge(routes::router())
         .merge(plan::router())
         .merge(upstreams::router())
-        // Only reserved paths without a handler get here. The proxy responds with `route-not-found`.
-        .route_service("/{*path}", Edge::new(state.gateway.clone()))
+        .merge(dispatch::fallback())
         .with_state(state)
 }
 
-/// Returns the fast path for proxied requests. It runs before the router, because a route for a
-/// host takes precedence over the gateway's own paths.
-pub(crate) fn fast_path(gateway: Gateway) -> FastPath {
-    let fast_path = match gateway.shared.access_log.clone() {
-        Some(log) => {
-            FastPath::default().access_log(Logger { log, proxies: gateway.shared.proxies.clone() })
-        }
-        None => FastPath::default(),
-    };
-    let proxies = gateway.shared.proxies.clone();
-    let fast_path = fast_path.trusted_proxies(move |address| proxies.contains(address));
-    let edge = Edge::new(gateway.clone());
-    let handler = move |request| edge.handle(request, IntoResponse::into_response);
-    fast_path.requests(move |request| pattern(&gateway, request), handler)
-}
-
-/// Returns the route pattern of a proxied request, or `None` if the gateway serves the request
-/// itself.
-fn pattern(gateway: &Gateway, request: &Request) -> Option<&'static str> {
-    let path = request.uri().path();
-    if path == "/" && edge::is_unrouted_read(gateway, request) {
-        // The chassis serves its index.
-        return None;
-    }
-    if !is_reserved(path) || is_claimed(gateway, request) {
-        return Some("/{*path}");
-    }
-    Some(match service_of(path)? {
-        "coordinator" => "/coordinator/{*path}",
-        "broker" => "/broker/{*path}",
-        _ => "/replica/{*path}",
-    })
-}
-
-/// Returns true if a route has claimed the request's reserved path.
-fn is_claimed(gateway: &Gateway, request: &Request) -> bool {
-    let table = gateway.shared.table.load();
-    let host = || target::host(request.uri(), request.version(), request.headers()).ok()?.host;
-    table.has_claims() && !table.is_gateway_path(host().as_deref(), request.uri().path())
+/// Returns the part of the API that stays on the traffic listener if there is an admin listener.
+pub(crate) fn traffic_router(state: State) -> Router {
+    rpc::router().merge(dispatch::fallback()).with_state(state)
 }
 
 /// Returns the named document, or the `missing` problem.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use api::gateway::{Name, RouteList, RouteSource, RouteSpec, RouteView};
+use api::gateway::{Name, RouteSource};
 use api::problem::Code;
 use axum::Router;
 use axum::extract::State;
@@ -13,6 +13,7 @@ use chassis::routing::{MethodRouterExt as _, get};
 use http::StatusCode;
 
 use super::{RoutesFileWatch, delete_document, get_document};
+use crate::route_spec::{RouteList, RouteSpec, RouteView};
 use crate::routing::registry::Registry;
 
 pub(super) fn router() -> Router<super::State> {

@@ -19,6 +19,18 @@ pub(crate) type BoxBody = UnsyncBoxBody<Bytes, BoxError>;
 #[error("the body was idle for {0:?}")]
 pub(crate) struct Stalled(pub Duration);
 
+/// An HTTP/2 stream was reset with `NO_ERROR` before its end, which hyper reports as a clean end.
+#[derive(Debug, thiserror::Error)]
+#[error("the stream was reset before its end")]
+pub(crate) struct ResetWithoutError;
+
+impl ResetWithoutError {
+    /// Returns true if an HTTP/2 body that has yielded its last frame is incomplete.
+    pub(crate) fn has_ended(body: &impl Body) -> bool {
+        !body.is_end_stream() && body.size_hint().exact() != Some(0)
+    }
+}
+
 /// A body that can be converted to a [`BoxBody`].
 pub(crate) trait SendBody:
     Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static
@@ -46,6 +58,11 @@ pub(crate) struct IdleTimeout {
 impl IdleTimeout {
     pub(crate) fn new(limit: Duration) -> Self {
         Self { limit, timer: None, is_armed: false }
+    }
+
+    /// Starts the timeout again at the next poll.
+    pub(crate) const fn restart(&mut self) {
+        self.is_armed = false;
     }
 
     /// Returns `next`, or an error once it has been pending for longer than the timeout.

@@ -5,21 +5,34 @@
 //! can still be retried. See [the
 //! protocol](https://github.com/grpc/grpc/blob/master/doc/PROTOCOL-HTTP2.md).
 
+use std::error::Error;
+
 use api::problem::Code;
-use chassis::grpc::{MEDIA_TYPE, STATUS};
+use chassis::grpc::{MEDIA_TYPE, status as status_of};
 use chassis::problem::Problem;
+use h2::Reason;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use resilience::balance::Report;
 use resilience::retry::Failure;
 
-use crate::message::body::{BoxBody, full};
+use crate::message::body::{BoxBody, ResetWithoutError, full};
 use crate::message::headers::text;
 
-/// The equivalent of HTTP 503.
-const UNAVAILABLE: &str = "14";
-/// `RESOURCE_EXHAUSTED`, the equivalent of HTTP 429.
-const EXHAUSTED: &str = "8";
+pub(crate) const CANCELLED: u8 = 1;
+pub(crate) const UNKNOWN: u8 = 2;
+const INVALID_ARGUMENT: u8 = 3;
+pub(crate) const DEADLINE_EXCEEDED: u8 = 4;
+const PERMISSION_DENIED: u8 = 7;
+const RESOURCE_EXHAUSTED: u8 = 8;
+const UNIMPLEMENTED: u8 = 12;
+const INTERNAL: u8 = 13;
+pub(crate) const UNAVAILABLE: u8 = 14;
+const DATA_LOSS: u8 = 15;
+const UNAUTHENTICATED: u8 = 16;
+
+/// The member of a problem that has the error code with which the upstream reset the HTTP/2 stream.
+pub(crate) const RESET_CODE: &str = "http2_error_code";
 
 /// Returns a retriable failure for a trailers-only response with the status `UNAVAILABLE`.
 pub(crate) fn failure(headers: &HeaderMap) -> Option<Failure> {
@@ -32,26 +45,20 @@ pub(crate) fn failure(headers: &HeaderMap) -> Option<Failure> {
 /// health signal.
 pub(crate) fn report(headers: &HeaderMap) -> Option<Report> {
     match status_of(headers)? {
-        EXHAUSTED => Some(Report::Refused),
-        // Unknown, deadline exceeded, internal, unavailable, data loss.
-        "2" | "4" | "13" | UNAVAILABLE | "15" => Some(Report::Erred),
+        RESOURCE_EXHAUSTED => Some(Report::Refused),
+        UNKNOWN | DEADLINE_EXCEEDED | INTERNAL | UNAVAILABLE | DATA_LOSS => Some(Report::Erred),
         _ => None,
     }
 }
 
 /// Returns true for a trailers-only response with which the upstream shed the call.
 pub(crate) fn is_shed(headers: &HeaderMap) -> bool {
-    matches!(status_of(headers), Some(UNAVAILABLE | EXHAUSTED))
+    matches!(status_of(headers), Some(UNAVAILABLE | RESOURCE_EXHAUSTED))
 }
 
 /// Returns true for a trailers-only response with the status `DEADLINE_EXCEEDED`.
 pub(crate) fn is_timeout(headers: &HeaderMap) -> bool {
-    status_of(headers) == Some("4")
-}
-
-/// Returns the `grpc-status` in headers or trailers.
-pub(crate) fn status_of(headers: &HeaderMap) -> Option<&str> {
-    headers.get(STATUS)?.to_str().ok()
+    status_of(headers) == Some(DEADLINE_EXCEEDED)
 }
 
 /// Formats the remaining time as a `grpc-timeout` value, which has at most 8 digits.
@@ -66,7 +73,7 @@ pub(crate) fn timeout(remaining_ms: u64) -> HeaderValue {
 /// Encodes a problem as a trailers-only gRPC response.
 pub(crate) fn local_reply(problem: &Problem) -> Response<BoxBody> {
     let mut response = Response::new(full(""));
-    let code = status(problem.code()).parse().expect("a status code is a small number");
+    let code = of_problem(problem);
     *response.headers_mut() = chassis::grpc::error_trailers(code, &problem.details().detail);
     response.headers_mut().insert(CONTENT_TYPE, MEDIA_TYPE);
     let failure = telemetry::Failure::new(problem.code().as_str(), &problem.details().detail);
@@ -75,22 +82,65 @@ pub(crate) fn local_reply(problem: &Problem) -> Response<BoxBody> {
     response
 }
 
-/// Returns the gRPC status code for a problem code.
-pub(crate) fn status(code: Code) -> &'static str {
-    match code {
-        Code::DeadlineExceeded | Code::UpstreamTimeout | Code::RequestTimeout => "4",
-        Code::Forbidden => "7",
-        Code::RateLimited => EXHAUSTED,
-        Code::Indeterminate => "2",
-        Code::RouteNotFound | Code::NotFound => "12",
-        Code::Unauthenticated => "16",
-        _ if code.status() < 500 => "3",
+/// Returns the status of a call that ends with a local reply.
+pub(crate) fn of_problem(problem: &Problem) -> u8 {
+    let reset = problem.details().extensions.get(RESET_CODE).and_then(serde_json::Value::as_u64);
+    if let Some(reason) = reset.and_then(|reason| u32::try_from(reason).ok()) {
+        return of_reset(reason.into());
+    }
+    match problem.code() {
+        Code::DeadlineExceeded | Code::UpstreamTimeout | Code::RequestTimeout => DEADLINE_EXCEEDED,
+        Code::Forbidden => PERMISSION_DENIED,
+        Code::RateLimited | Code::TooLarge => RESOURCE_EXHAUSTED,
+        Code::RouteNotFound | Code::NotFound => UNIMPLEMENTED,
+        Code::Unauthenticated => UNAUTHENTICATED,
+        code if code.status() < 500 => INVALID_ARGUMENT,
         _ => UNAVAILABLE,
+    }
+}
+
+/// Returns the status that a client derives from a response that is not gRPC.
+pub(crate) fn of_http_status(status: StatusCode) -> u8 {
+    match status.as_u16() {
+        400 => INTERNAL,
+        401 => UNAUTHENTICATED,
+        403 => PERMISSION_DENIED,
+        404 => UNIMPLEMENTED,
+        429 | 502..=504 => UNAVAILABLE,
+        _ => UNKNOWN,
+    }
+}
+
+/// Returns the status that a client would report if its own stream failed with `error`.
+pub(crate) fn of_stream_error(error: &(dyn Error + 'static)) -> u8 {
+    reset_reason(error).map_or(UNAVAILABLE, of_reset)
+}
+
+/// Returns the error code if `error` is caused by an upstream that reset the stream.
+pub(crate) fn reset_reason(error: &(dyn Error + 'static)) -> Option<Reason> {
+    std::iter::successors(Some(error), |&error| error.source()).find_map(|cause| {
+        if cause.is::<ResetWithoutError>() {
+            return Some(Reason::NO_ERROR);
+        }
+        cause.downcast_ref::<h2::Error>().filter(|it| it.is_reset() && it.is_remote())?.reason()
+    })
+}
+
+/// The mapping of `RST_STREAM` codes that the gRPC protocol specifies.
+fn of_reset(reason: Reason) -> u8 {
+    match reason {
+        Reason::REFUSED_STREAM => UNAVAILABLE,
+        Reason::CANCEL => CANCELLED,
+        Reason::ENHANCE_YOUR_CALM => RESOURCE_EXHAUSTED,
+        Reason::INADEQUATE_SECURITY => PERMISSION_DENIED,
+        _ => INTERNAL,
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use chassis::grpc::STATUS;
+
     use super::*;
 
     #[test]

@@ -13,8 +13,11 @@ use http::header::{
 };
 
 pub(crate) const X_FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
-const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
+pub(crate) const X_FORWARDED_HOST: HeaderName = HeaderName::from_static("x-forwarded-host");
 pub(crate) const X_FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+
+/// The prefix of the headers in which an upstream receives the identity of an authenticated client.
+pub(crate) const IDENTITY_PREFIX: &str = "x-quartet-auth-";
 
 /// Returns true for a header that is hop-by-hop even if `Connection` does not name it.
 pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
@@ -52,7 +55,18 @@ pub(crate) fn is_gateway_managed(name: &HeaderName) -> bool {
             | "x-forwarded-port"
             | "x-forwarded-prefix"
             | "x-real-ip"
-    )
+    ) || is_identity(name)
+}
+
+pub(crate) fn is_identity(name: &HeaderName) -> bool {
+    name.as_str().starts_with(IDENTITY_PREFIX)
+}
+
+/// Returns true if a server may take two header names for the same, as CGI does `x-user` and `x_user`.
+pub(crate) fn is_same_name(one: &HeaderName, other: &HeaderName) -> bool {
+    let letters = |byte: u8| if byte.is_ascii_alphanumeric() { byte } else { b'-' };
+    let (one, other) = (one.as_str(), other.as_str());
+    one.len() == other.len() && one.bytes().map(letters).eq(other.bytes().map(letters))
 }
 
 /// Like [`is_gateway_managed`], but without the `X-Forwarded-*` headers, which a trusted proxy may
@@ -63,7 +77,7 @@ fn is_managed_behind_proxy(name: &HeaderName) -> bool {
 
 /// Removes the headers that match. Scanning the keys is cheaper than one lookup per name, because
 /// few messages have any of them.
-fn remove_all(headers: &mut HeaderMap, is_match: fn(&HeaderName) -> bool) {
+pub(crate) fn remove_all(headers: &mut HeaderMap, is_match: impl Fn(&HeaderName) -> bool) {
     while let Some(name) = headers.keys().find(|name| is_match(name)).cloned() {
         headers.remove(name);
     }
@@ -205,7 +219,10 @@ pub(crate) fn to_upstream(
         join_cookies(headers);
     }
     // The outbound body determines its own framing, and the gateway has already handled `Expect`.
-    remove_all(headers, if client.is_proxy { is_managed_behind_proxy } else { is_gateway_managed });
+    match client.is_proxy {
+        true => remove_all(headers, is_managed_behind_proxy),
+        false => remove_all(headers, is_gateway_managed),
+    }
     // Any remaining `X-Forwarded-*` header comes from a trusted proxy and takes precedence.
     if let Some(address) = client.address {
         append_forwarded_for(headers, address_value(address));

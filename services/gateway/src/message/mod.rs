@@ -8,6 +8,8 @@ pub(crate) mod grpc;
 pub(crate) mod headers;
 pub(crate) mod request_body;
 pub(crate) mod rewrite;
+pub(crate) mod spelling;
 pub(crate) mod target;
 pub(crate) mod trusted_proxies;
 pub(crate) mod upload;
+pub(crate) mod websocket;

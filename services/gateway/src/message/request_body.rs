@@ -9,11 +9,14 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::Version;
+use http::request::Parts;
 use http_body::{Body, Frame, SizeHint};
 use http_body_util::BodyExt as _;
 use resilience::retry::{BodyState, ReplayBody, ReplayError, ReplayHandle};
 
-use crate::message::body::{BoxBody, SendBody, boxed};
+use crate::message::body::{BoxBody, ResetWithoutError, SendBody, boxed};
+use crate::message::headers::{is_identity, remove_all};
 use crate::message::upload::{Upload, UploadTracker};
 
 /// The largest body that [`RequestBody::prefetch`] waits for. It fits in the replay buffer.
@@ -36,20 +39,23 @@ impl RequestBody {
 
     /// Wraps a body that is already in memory.
     pub(crate) fn new(body: impl SendBody) -> Self {
-        Self::with(body, None)
+        Self::with(body, None, false)
     }
 
-    /// Wraps a body that the client may still be sending.
-    pub(crate) fn uploading(body: impl SendBody) -> Self {
-        Self::with(body, Some(UploadTracker::new()))
+    /// Wraps the body of a client's request, which it may still be sending.
+    pub(crate) fn of_request(head: &Parts, body: impl SendBody) -> Self {
+        match body.is_end_stream() || chassis::is_body_received(&head.extensions) {
+            true => Self::new(body),
+            false => Self::with(body, Some(UploadTracker::new()), head.version == Version::HTTP_2),
+        }
     }
 
-    fn with(body: impl SendBody, upload: Option<UploadTracker>) -> Self {
+    fn with(body: impl SendBody, upload: Option<UploadTracker>, is_http2: bool) -> Self {
         if body.is_end_stream() {
             return Self::EMPTY;
         }
         let state = Arc::new(InboundState { error: OnceLock::new(), upload });
-        let body = Inbound { body: boxed(body), state: Arc::clone(&state) };
+        let body = Inbound { body: boxed(body), state: Arc::clone(&state), is_http2 };
         Self(Some(Replayable { body: ReplayHandle::new(body), state }))
     }
 
@@ -119,6 +125,7 @@ impl Body for OutboundBody {
 struct Inbound {
     body: BoxBody,
     state: Arc<InboundState>,
+    is_http2: bool,
 }
 
 #[derive(Clone, Debug, thiserror::Error)]
@@ -140,7 +147,17 @@ impl Body for Inbound {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, InboundError>>> {
-        let polled = Pin::new(&mut self.body).poll_frame(cx);
+        let mut polled = Pin::new(&mut self.body).poll_frame(cx);
+        match &mut polled {
+            Poll::Ready(None) if self.is_http2 && ResetWithoutError::has_ended(&self.body) => {
+                polled = Poll::Ready(Some(Err(ResetWithoutError.into())));
+            }
+            // Some servers merge the trailers into the headers.
+            Poll::Ready(Some(Ok(frame))) => {
+                frame.trailers_mut().into_iter().for_each(|it| remove_all(it, is_identity));
+            }
+            _ => (),
+        }
         if let Some(upload) = &self.state.upload {
             match &polled {
                 Poll::Pending => upload.pending(),

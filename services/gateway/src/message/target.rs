@@ -33,6 +33,11 @@ pub(crate) enum TargetError {
         "the path matches a different route if `%2F` is decoded; send `/` between path segments"
     )]
     EncodedSlash,
+    #[error(
+        "some servers treat this method and path as those of a route that requires authentication; \
+         send them as that route spells them"
+    )]
+    SpellsProtectedPath,
     #[error("the path contains a `.` or `..` segment; send the normalized path")]
     DotSegment,
     #[error("the path contains {construct}, which servers interpret inconsistently; remove it")]
@@ -182,6 +187,14 @@ pub(crate) fn with_decoded_slashes(path: &str) -> Result<Option<String>, TargetE
     no_dot_segments(&decoded)?;
     let segments: Vec<_> = decoded.split('/').filter(|segment| !segment.is_empty()).collect();
     Ok(Some(format!("/{}", segments.join("/"))))
+}
+
+/// Validates a request path for a route with `lenient_paths`.
+pub(crate) fn check_lenient_path(path: &str) -> Result<(), TargetError> {
+    if path.contains("%00") {
+        return Err(TargetError::Ambiguous { construct: "an encoded NUL" });
+    }
+    no_dot_segments(&path.replace("%5C", "/").replace('\\', "/"))
 }
 
 /// Validates a request path for a user route, whose upstream may normalize paths: no `//`, no

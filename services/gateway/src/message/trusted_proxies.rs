@@ -1,12 +1,12 @@
 //! Trusted downstream proxies. Only their `X-Forwarded-*` headers determine the client's address
 //! and scheme.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 
 use http::request::Parts;
 use ipnet::IpNet;
 
-use crate::message::headers::{X_FORWARDED_FOR, X_FORWARDED_PROTO};
+use crate::message::headers::X_FORWARDED_PROTO;
 
 /// The networks of `trusted_proxies`.
 #[derive(Clone, Debug, Default)]
@@ -22,10 +22,8 @@ pub(crate) struct InvalidNetwork(String);
 impl TrustedProxies {
     /// Parses IP addresses and CIDR ranges.
     pub(crate) fn parse(texts: &[String]) -> Result<Self, InvalidNetwork> {
-        let network = |text: &String| {
-            let address = || text.parse::<IpAddr>().map(IpNet::from);
-            text.parse().or_else(|_| address()).map_err(|_| InvalidNetwork(text.clone()))
-        };
+        let network =
+            |text: &String| parse_network(text).ok_or_else(|| InvalidNetwork(text.clone()));
         texts.iter().map(network).collect::<Result<_, _>>().map(Self)
     }
 
@@ -36,21 +34,9 @@ impl TrustedProxies {
 
     /// Returns the client address: the last hop that is not a trusted proxy.
     pub(crate) fn client(&self, head: &Parts) -> Option<IpAddr> {
-        let peer = peer(head)?;
-        if !self.is_peer_trusted(head) {
-            return Some(peer);
-        }
-        let lines = head.headers.get_all(X_FORWARDED_FOR).iter().rev();
-        let lines = lines.map(|line| line.to_str().unwrap_or_default());
-        let mut client = peer;
-        // Entries to the left of an unparsable one cannot be trusted.
-        for hop in lines.flat_map(|line| line.rsplit(',')).map_while(address) {
-            client = hop;
-            if !self.contains(hop) {
-                break;
-            }
-        }
-        Some(client)
+        Some(chassis::forwarded::client_address(&head.headers, peer(head)?, &|it| {
+            self.contains(it)
+        }))
     }
 
     /// Returns the scheme that the client used: `https` or `http`.
@@ -75,11 +61,10 @@ pub(crate) fn peer(head: &Parts) -> Option<IpAddr> {
     chassis::peer_address(&head.extensions).map(|address| address.ip())
 }
 
-/// Parses an `X-Forwarded-For` entry. Some proxies include a port.
-fn address(text: &str) -> Option<IpAddr> {
+/// Parses an IP address or a CIDR range.
+pub(crate) fn parse_network(text: &str) -> Option<IpNet> {
     let text = text.trim();
-    let with_port = || text.parse::<SocketAddr>().map(|address| address.ip());
-    text.parse().or_else(|_| with_port()).ok()
+    text.parse().ok().or_else(|| Some(text.parse::<IpAddr>().ok()?.to_canonical().into()))
 }
 
 #[cfg(test)]
@@ -97,14 +82,5 @@ mod tests {
         for bad in ["", "10.0.0.0/33", "lb.example", "10.0.0.7:80"] {
             assert!(parse(bad).unwrap_err().to_string().contains(bad), "{bad}");
         }
-    }
-
-    #[test]
-    fn forwarded_address_may_have_port() {
-        for text in ["192.0.2.7", " 192.0.2.7 ", "192.0.2.7:4711"] {
-            assert_eq!(address(text), "192.0.2.7".parse().ok(), "{text}");
-        }
-        assert_eq!(address("[2001:db8::1]:80"), address("2001:db8::1"));
-        assert_eq!(address("unknown"), None);
     }
 }

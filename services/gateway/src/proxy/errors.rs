@@ -11,6 +11,7 @@ use telemetry::trace::redact_path;
 use crate::call::{AttemptError, CallError};
 use crate::gateway::Gateway;
 use crate::message::body::BoxBody;
+use crate::message::grpc;
 use crate::message::target::TargetError;
 use crate::routing::table::route_of_upstream;
 use crate::upstream::pool::CheckoutError;
@@ -81,7 +82,11 @@ pub(crate) fn call_problem(gateway: &Gateway, error: CallError) -> Problem {
         CallError::Timeout { .. } => Code::UpstreamTimeout,
         CallError::Indeterminate { .. } => Code::Indeterminate,
     };
-    Problem::from_error(code, &error)
+    let problem = Problem::from_error(code, &error);
+    match grpc::reset_reason(&error) {
+        Some(reason) => problem.with(grpc::RESET_CODE, u32::from(reason)),
+        None => problem,
+    }
 }
 
 fn no_endpoint(gateway: &Gateway, service: &str, error: &CallError) -> Problem {

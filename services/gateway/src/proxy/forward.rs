@@ -1,6 +1,6 @@
 //! Converts a routed downstream request into an upstream call.
 
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use chassis::deadline::Deadline;
 use chassis::limit_overrides::is_grpc;
@@ -19,7 +19,8 @@ use crate::message::request_body::RequestBody;
 use crate::message::rewrite::HeaderMutations;
 use crate::message::target::Target;
 use crate::message::trusted_proxies::peer;
-use crate::routing::table::Policy;
+use crate::route_auth::Identity;
+use crate::routing::table::{Policy, SERVICES};
 
 /// The destination and policy with which a request is forwarded.
 pub(super) struct Forwarding<'a> {
@@ -36,6 +37,8 @@ pub(super) struct Forwarding<'a> {
     pub changes: Option<&'a HeaderMutations>,
     pub host: Option<HeaderValue>,
     pub mirror: Option<String>,
+    pub identity: Option<&'a Identity>,
+    pub failure_statuses: Option<Arc<[u16]>>,
 }
 
 impl<'a> Forwarding<'a> {
@@ -50,6 +53,8 @@ impl<'a> Forwarding<'a> {
             changes: None,
             host: None,
             mirror: None,
+            identity: None,
+            failure_statuses: None,
         }
     }
 }
@@ -64,17 +69,14 @@ pub(super) fn prepare(
 ) -> PreparedCall {
     let deadline = head.extensions.get::<Deadline>().map(|deadline| deadline.0);
     let upgrade = take_upgrade(&mut head);
-    let client = Downstream {
-        address: peer(&head),
-        host: target.authority.clone(),
-        is_secure: chassis::is_secure(&head.extensions),
-        is_proxy: gateway.shared.proxies.is_peer_trusted(&head),
-    };
+    let client = downstream(gateway, &head, &target);
     let repeat = Repeat::of(&head.method, &head.headers);
     let is_untimed_grpc =
         head.version == Version::HTTP_2 && !forwarding.has_route_timeout && is_grpc(&head.headers);
     to_upstream(&mut head.headers, &client, &gateway.shared.pseudonym, head.version);
-    if chassis::find_header(&head.headers, api::headers::TRACESTATE).is_some() {
+    if chassis::find_header(&head.headers, api::headers::TRACESTATE).is_some()
+        && (SERVICES.contains(&forwarding.upstream) || telemetry::trace::is_recorded())
+    {
         // Drops a `tracestate` that is invalid or belongs to an invalid `traceparent`.
         telemetry::trace::inject(&mut head.headers);
     }
@@ -85,6 +87,9 @@ pub(super) fn prepare(
     }
     if let Some(prefix) = forwarding.prefix {
         head.headers.insert(X_FORWARDED_PREFIX, prefix);
+    }
+    if let Some(identity) = forwarding.identity {
+        identity.apply(&mut head.headers);
     }
     if let Some(changes) = forwarding.changes {
         changes.apply(&mut head.headers);
@@ -103,8 +108,18 @@ pub(super) fn prepare(
         is_long_poll: forwarding.is_long_poll,
         is_untimed_grpc,
         mirror: forwarding.mirror,
+        failure_statuses: forwarding.failure_statuses,
     };
     gateway.prepare(outbound)
+}
+
+pub(super) fn downstream(gateway: &Gateway, head: &Parts, target: &Target) -> Downstream {
+    Downstream {
+        address: peer(head),
+        host: target.authority.clone(),
+        is_secure: chassis::is_secure(&head.extensions),
+        is_proxy: gateway.shared.proxies.is_peer_trusted(head),
+    }
 }
 
 /// Takes the upgrade of an HTTP/1.1 request. HTTP/2's extended CONNECT is not supported.

@@ -1,12 +1,19 @@
 //! The downstream side of the reverse proxy.
 //!
-//! [`edge`] validates a request and matches its route, [`user_route`] applies the route's limits
-//! and rewrites, and [`forward`] builds the upstream request. Failures become local replies in
-//! [`errors`].
+//! A request takes one of two paths. [`built_in`] forwards it to one of Quartet's services, with the rules
+//! of their APIs. [`application`] matches it against the user routes, and [`user_route`] applies the
+//! route's authentication, limits and rewrites. Both build the upstream request in [`forward`], and
+//! failures become local replies in [`errors`].
 
-pub(crate) mod edge;
+pub(crate) mod application;
+pub(crate) mod built_in;
 pub(crate) mod errors;
 mod forward;
+mod grpc_call;
 mod prefix;
 mod underscores;
 mod user_route;
+
+use std::pin::Pin;
+
+pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = axum::response::Response> + Send>>;

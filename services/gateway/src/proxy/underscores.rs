@@ -6,36 +6,29 @@
 //! rejected, and all others are forwarded.
 
 use api::headers::{ATTEMPT, DEADLINE_MS, GRPC_TIMEOUT, MIRRORED, REQUEST_TIMEOUT};
-use http::HeaderName;
-use http::request::Parts;
+use http::{HeaderMap, HeaderName};
 
-use crate::gateway::Gateway;
 use crate::message::headers::{is_gateway_managed, is_hop_by_hop};
-use crate::message::target::{Target, TargetError};
-use crate::routing::table::Destination;
+use crate::message::target::TargetError;
 
-/// Rejects a request with a header that is another spelling of one that the gateway sets, removes
-/// or routes by.
+/// A condition on the name of a header.
+type NameTest<'a> = &'a dyn Fn(&str) -> bool;
+
+/// Rejects a header that is another spelling of one that the gateway sets, removes or routes by.
+/// `route_uses` returns true if any header of the request's route passes the test.
 pub(crate) fn check(
-    gateway: &Gateway,
-    head: &Parts,
-    target: &Target,
-    destination: &Destination,
+    headers: &HeaderMap,
+    route_uses: &dyn Fn(NameTest) -> bool,
 ) -> Result<(), TargetError> {
-    let names = head.headers.keys().map(HeaderName::as_str);
-    for name in names.filter(|name| name.as_bytes().contains(&b'_')) {
-        let dashed = name.replace('_', "-");
+    let names = headers.keys().map(HeaderName::as_str);
+    // PHP also maps dots.
+    for name in names.filter(|name| name.bytes().any(|byte| matches!(byte, b'_' | b'.'))) {
+        let dashed = name.replace(['_', '.'], "-");
         let is_alias = |other: &str| {
             !other.eq_ignore_ascii_case(name)
-                && other.replace('_', "-").eq_ignore_ascii_case(&dashed)
+                && other.replace(['_', '.'], "-").eq_ignore_ascii_case(&dashed)
         };
-        let collides_with_route = || {
-            let Destination::Route(route, _) = destination else { return false };
-            let table = gateway.shared.table.load();
-            let mut matched = table.matched_headers(target.host.as_deref(), head.uri.path());
-            route.managed_headers().any(is_alias) || matched.any(is_alias)
-        };
-        if is_reserved(&dashed) || collides_with_route() {
+        if is_reserved(&dashed) || route_uses(&is_alias) {
             return Err(TargetError::Underscore { name: name.to_owned(), dashed });
         }
     }

@@ -1,21 +1,29 @@
-//! Applies a user route to a request: redirect, limits, rewrites, mirroring, CORS and compression.
+//! Applies a user route to a request: authentication, redirect, limits, rewrites, mirroring, CORS and
+//! compression.
 //!
 //! The route has resolved its policies in advance. The future of each optional stage is boxed, so a
 //! route without that stage neither runs it nor reserves memory for it.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::gateway::Mirror;
+use axum::body::Body;
+use axum::response::IntoResponse as _;
 use chassis::problem::Problem;
-use http::Response;
+use chassis::proxy::{LimitedUpload, ReadTimeout, limit_body};
 use http::header::ACCEPT_ENCODING;
 use http::request::Parts;
 use http::uri::PathAndQuery;
+use http::{Response, Version};
+use http_body::Body as _;
 use resilience::system_random;
 
 use super::errors::{ProxyResult, call_problem};
-use super::forward::{Forwarding, prepare};
+use super::forward::{Forwarding, downstream, prepare};
+use super::grpc_call::{self, RouteCall};
 use super::prefix;
+use crate::access_log::ServedBy;
 use crate::call::CallError;
 use crate::gateway::{Gateway, PreparedCall};
 use crate::limits::route_limits::{Admission, RouteLimits};
@@ -24,32 +32,61 @@ use crate::message::compression::compressed;
 use crate::message::request_body::RequestBody;
 use crate::message::rewrite::redirect;
 use crate::message::target::Target;
+use crate::route_auth::{AuthContext, Denial, Identity, RouteAuth};
+use crate::routing::sticky::Session;
 use crate::routing::table::Route;
 use crate::spans::events;
+
+/// A response up to this size fits in the socket's buffer, so a slow client cannot stall it.
+const BUFFERED_BYTES: u64 = 16 * 1024;
+/// The idle timeout of a gRPC request stream, which may be idle for its whole life.
+const NO_TIMEOUT: Duration = Duration::from_secs(365 * 86_400);
 
 /// A validated request that matched a user route.
 pub(super) struct RoutedRequest {
     pub head: Box<Parts>,
-    pub body: RequestBody,
+    pub body: Body,
     pub target: Target,
     /// The path and query to send upstream.
     pub upstream_target: PathAndQuery,
+    pub is_grpc: bool,
+}
+
+impl RoutedRequest {
+    /// Returns true for a gRPC call that can have a stream in each direction.
+    fn is_stream(&self) -> bool {
+        self.is_grpc && self.head.version == Version::HTTP_2
+    }
 }
 
 /// Serves a request that matched `route`.
 pub(super) async fn serve(
-    gateway: &Gateway,
+    gateway: Gateway,
     route: Arc<Route>,
-    request: Box<RoutedRequest>,
-) -> ProxyResult {
-    let headers = &request.head.headers;
-    let cors = route.cors.as_ref().map(|policy| Box::new(policy.response_headers(headers)));
+    mut request: Box<RoutedRequest>,
+) -> axum::response::Response {
+    let (gateway, is_grpc) = (&gateway, request.is_grpc);
+    let cors = route.cors.as_ref().map(|it| Box::new(it.response_headers(&request.head.headers)));
+    let grpc_call = request.is_stream().then(|| RouteCall::start(gateway, &route, &request.head));
     let metrics = &gateway.shared.metrics;
     let timer = metrics.time_route(route.name(), &route.calls);
+    let mut upload = None;
     let result = 'result: {
+        let identity = match &route.auth {
+            None => None,
+            Some(auth) => match Box::pin(authenticate(gateway, &route, auth, &mut request)).await {
+                Ok(identity) => Some(identity),
+                Err(Denial::Problem(problem)) => break 'result Err(problem),
+                Err(Denial::Response(response)) => break 'result Ok(*response),
+            },
+        };
         if let Some(response) = redirect_response(gateway, &route, &request) {
             break 'result Ok(response);
         }
+        upload = match limit_upload(gateway, &route, &mut request) {
+            Ok(upload) => upload,
+            Err(problem) => break 'result Err(problem),
+        };
         let admission = match &route.limits {
             None => None,
             Some(limits) => match Box::pin(admit(gateway, &route, limits, &request.head)).await {
@@ -57,9 +94,14 @@ pub(super) async fn serve(
                 Err(problem) => break 'result Err(problem),
             },
         };
-        let accept_encoding = route.spec().compress.then(|| headers.get(ACCEPT_ENCODING).cloned());
-        let result = gateway.execute(prepare_call(gateway, &route, *request)).await;
-        match (finish(gateway, &route, admission, result), accept_encoding.flatten()) {
+        let (head, proxies) = (&*request.head, &gateway.shared.proxies);
+        let accept_encoding =
+            route.spec().compress.then(|| head.headers.get(ACCEPT_ENCODING).cloned());
+        let session = route.session(&head.headers, || proxies.client(head));
+        let cookie = session.map(|session| Box::new((session, proxies.scheme(head) == "https")));
+        let call = prepare_call(gateway, &route, *request, identity, session);
+        let result = gateway.execute(call).await;
+        match (finish(gateway, &route, admission, cookie, result), accept_encoding.flatten()) {
             (Ok(response), Some(accepted)) => Ok(Box::pin(compressed(accepted, response)).await),
             (result, _) => result,
         }
@@ -68,17 +110,61 @@ pub(super) async fn serve(
     if let Err(problem) = &result {
         metrics.local_reply(route.name(), &route.calls, problem.code());
     }
-    let Some(cors) = cors else { return result };
-    match result {
-        Ok(mut response) => {
-            cors.replace_in(response.headers_mut());
-            Ok(response)
-        }
-        // Local replies need the CORS headers too, or the browser hides the error from the page.
-        Err(problem) => Err(cors.iter().fold(problem, |problem, (name, value)| {
-            problem.with_header(name.clone(), value.to_str().unwrap_or_default())
-        })),
+    let mut response = match grpc_call {
+        Some(call) => call.follow(grpc_call::response(result)).into_response(),
+        None if is_grpc => grpc_call::response(result).into_response(),
+        None => result.into_response(),
+    };
+    // Local replies need the CORS headers too, or the browser hides the error from the page.
+    if let Some(cors) = cors {
+        cors.replace_in(response.headers_mut());
     }
+    if upload.is_some_and(|upload| upload.is_disconnected()) {
+        response.extensions_mut().insert(telemetry::Undelivered);
+    }
+    response
+}
+
+async fn authenticate(
+    gateway: &Gateway,
+    route: &Route,
+    auth: &RouteAuth,
+    request: &mut RoutedRequest,
+) -> Result<Box<Identity>, Denial> {
+    let shared = &*gateway.shared;
+    let context = AuthContext {
+        route: route.name(),
+        forwards_token: route.is_to_service(),
+        client: shared.proxies.client(&request.head),
+        downstream: downstream(gateway, &request.head, &request.target),
+        pseudonym: &shared.pseudonym,
+        tokens: shared.tokens.as_ref(),
+        upstreams: &shared.upstreams,
+    };
+    auth.check(&mut request.head, context).await.map(Box::new)
+}
+
+/// Applies the route's size limit and idle timeout to the request body.
+fn limit_upload(
+    gateway: &Gateway,
+    route: &Route,
+    request: &mut RoutedRequest,
+) -> Result<Option<LimitedUpload>, Problem> {
+    let (shared, spec) = (&*gateway.shared, route.spec());
+    let (max_bytes, idle_timeout) = match spec.max_body_bytes {
+        _ if request.body.is_end_stream() => return Ok(None),
+        None if request.is_stream() => return Ok(None),
+        Some(max_bytes) if request.is_stream() => (max_bytes, NO_TIMEOUT),
+        max_bytes => {
+            let allowed = Duration::from_millis(spec.policy.timeout_ms.unwrap_or(0));
+            let idle_timeout = spec.idle_timeout_seconds.map(Duration::from_secs);
+            (
+                max_bytes.unwrap_or(shared.max_body_bytes),
+                idle_timeout.unwrap_or(shared.body_timeout.max(allowed)),
+            )
+        }
+    };
+    limit_body(&request.head, &mut request.body, max_bytes, idle_timeout)
 }
 
 fn redirect_response(
@@ -103,10 +189,18 @@ async fn admit(
         .inspect_err(|problem| events::not_admitted(route.name(), problem.code()))
 }
 
-fn prepare_call(gateway: &Gateway, route: &Route, request: RoutedRequest) -> PreparedCall {
-    let RoutedRequest { mut head, body, target, upstream_target } = request;
+fn prepare_call(
+    gateway: &Gateway,
+    route: &Route,
+    request: RoutedRequest,
+    identity: Option<Box<Identity>>,
+    session: Option<Session>,
+) -> PreparedCall {
+    let RoutedRequest { mut head, body, target, upstream_target, .. } = request;
+    let body = RequestBody::of_request(&head, body);
     let settings = &route.spec().policy;
-    let (policy, upstream) = route.plan(&head.headers, || gateway.shared.proxies.client(&head));
+    let (policy, upstream) =
+        route.plan(&head.headers, session, || gateway.shared.proxies.client(&head));
     crate::browser::mark(route, upstream, &mut head);
     let forwarding = Forwarding {
         has_route_timeout: settings.timeout_ms.is_some(),
@@ -114,16 +208,20 @@ fn prepare_call(gateway: &Gateway, route: &Route, request: RoutedRequest) -> Pre
         changes: Some(&route.request_headers),
         host: route.upstream_host.clone(),
         mirror: settings.mirror.as_ref().and_then(sample_mirror),
+        identity: identity.as_deref(),
+        failure_statuses: route.failure_statuses.clone(),
         ..Forwarding::to(upstream, upstream_target, policy)
     };
     prepare(gateway, head, body, target, forwarding)
 }
 
-/// Reports the outcome of the call to the route's limits, and applies its response headers.
+/// Reports the outcome of the call to the route's limits, and applies its response headers. `cookie`
+/// has the session of a sticky route, and true if the client uses TLS.
 fn finish(
     gateway: &Gateway,
     route: &Route,
     admission: Option<Box<Admission>>,
+    cookie: Option<Box<(Session, bool)>>,
     result: Result<Response<BoxBody>, CallError>,
 ) -> ProxyResult {
     match result {
@@ -132,6 +230,12 @@ fn finish(
                 admission.on_response(&mut response);
             }
             route.response_headers.apply(response.headers_mut());
+            if let (Some(stickiness), Some(cookie)) = (&route.stickiness, cookie)
+                && let Some(ServedBy { endpoint, .. }) = response.extensions().get().cloned()
+            {
+                stickiness.remember(cookie.0, &endpoint, cookie.1, response.headers_mut());
+            }
+            allow_slow_reader(route, &mut response);
             Ok(response)
         }
         Err(error) => {
@@ -140,6 +244,17 @@ fn finish(
             }
             Err(call_problem(gateway, error))
         }
+    }
+}
+
+/// Lets the client pause its download for as long as the route allows.
+fn allow_slow_reader(route: &Route, response: &mut Response<BoxBody>) {
+    let spec = route.spec();
+    let idle_timeout = spec.idle_timeout_seconds.map(Duration::from_secs);
+    if let Some(timeout) = idle_timeout.or(spec.policy.timeout_ms.map(Duration::from_millis))
+        && response.body().size_hint().upper().is_none_or(|len| len > BUFFERED_BYTES)
+    {
+        response.extensions_mut().insert(ReadTimeout::new(timeout));
     }
 }
 

@@ -9,13 +9,18 @@ use serde::de::{Deserializer, IntoDeserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 use serde_json::{Error, Value};
 
-/// The struct that stays strict: a route that lost one of its conditions would match too many
-/// requests.
-const STRICT: &str = "RouteMatch";
+/// The structs that stay strict: a route that lost one of its conditions would match too many requests,
+/// or admit too many.
+const STRICT: [&str; 6] =
+    ["RouteMatch", "AuthSpec", "TokenAuthSpec", "JwtAuthSpec", "ForwardAuthSpec", "UpstreamTls"];
+
+/// Parses the text of a stored document.
+pub(super) fn parse(text: &[u8]) -> Result<Value, String> {
+    decode_json(text).map_err(|problem| problem.details().detail.clone())
+}
 
 /// Decodes a stored document, ignoring unknown fields. The error names the invalid field.
-pub(crate) fn read<T: for<'a> Deserialize<'a>>(text: &[u8]) -> Result<T, String> {
-    let json = decode_json(text).map_err(|problem| problem.details().detail.clone())?;
+pub(super) fn from_value<T: for<'a> Deserialize<'a>>(json: Value) -> Result<T, String> {
     serde_path_to_error::deserialize(Lenient(json)).map_err(|error| error.to_string())
 }
 
@@ -31,7 +36,7 @@ impl<'de> Deserializer<'de> for Lenient {
         visitor: V,
     ) -> Result<V::Value, Error> {
         if let Value::Object(fields) = &mut self.0
-            && name != STRICT
+            && !STRICT.contains(&name)
         {
             fields.retain(|field, _| known_fields.contains(&field.as_str()));
         }
@@ -91,9 +96,14 @@ impl IntoDeserializer<'_, Error> for Lenient {
 
 #[cfg(test)]
 mod tests {
-    use api::gateway::{MethodSpec, RouteSpec};
+    use api::gateway::MethodSpec;
 
     use super::*;
+    use crate::route_spec::RouteSpec;
+
+    fn read<T: for<'a> Deserialize<'a>>(text: &[u8]) -> Result<T, String> {
+        from_value(parse(text)?)
+    }
 
     const FULL: &str = r#"{"match":{"host":"a","methods":["GET"],"headers":{"x-new":"*"}},"service":"s",
         "protocol":"http2","strip_prefix":true,"rewrite":{"request_headers":{"set":{"x-a":"1"}}},

@@ -1,8 +1,12 @@
 //! Routing: the route [`table`], and the sources of its routes, which are the coordinator
 //! ([`registry`]) and the [`routes_file`]. Routes from both pass [`validation`].
 
+mod application_settings;
 mod lenient;
+mod protection;
 pub(crate) mod registry;
 pub(crate) mod routes_file;
+pub(crate) mod sticky;
+mod stored;
 pub(crate) mod table;
 mod validation;

@@ -62,6 +62,7 @@ impl<T> Default for Documents<T> {
 pub(crate) struct Registry<T> {
     prefix: &'static str,
     etcd: Option<Etcd>,
+    features: Features,
     documents: watch::Receiver<Arc<Documents<T>>>,
 }
 
@@ -136,16 +137,40 @@ impl From<PutOutcome> for StatusCode {
     }
 }
 
+/// The settings of this gateway on which the validity of a definition depends.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Features {
+    pub has_admin_listener: bool,
+    pub has_tokens: bool,
+    /// `limits.request_timeout_seconds`, if it limits the timeouts of routes.
+    pub max_timeout: Option<Duration>,
+}
+
 /// A definition that a [`Registry`] can store.
 pub(crate) trait Document:
     Serialize + DeserializeOwned + Clone + PartialEq + Send + Sync + 'static
 {
     /// Validates the constraints that the type cannot express. Applies to every loaded document.
-    fn check(&self) -> Result<(), String>;
+    fn check(&self, features: Features) -> Result<(), String>;
 
     /// Validates a document before it is stored. May be stricter than [`Document::check`].
-    fn check_new(&self) -> Result<(), String> {
-        self.check()
+    fn check_new(&self, features: Features) -> Result<(), String> {
+        self.check(features)
+    }
+
+    /// Converts the JSON of a document to its stored form.
+    fn to_stored(json: Value) -> Value {
+        json
+    }
+
+    /// The inverse of [`Document::to_stored`].
+    fn from_stored(stored: Value) -> Value {
+        stored
+    }
+
+    /// Returns the document to use in place of an invalid one, if the last valid one would be unsafe.
+    fn in_place_of(_invalid: &Value) -> Option<Self> {
+        None
     }
 }
 
@@ -156,6 +181,7 @@ impl<T: Document> Registry<T> {
         etcd: Option<Etcd>,
         mirror: Option<Mirror>,
         prefix: &'static str,
+        features: Features,
         invalid: Gauge,
         tasks: &TaskTracker,
         stop: &CancellationToken,
@@ -164,11 +190,11 @@ impl<T: Document> Registry<T> {
         if let Some(mirror) = mirror {
             let stop = stop.clone();
             tasks.spawn(async move {
-                let following = follow(mirror.watch(), prefix, invalid, publish);
+                let following = follow(mirror.watch(), prefix, features, invalid, publish);
                 stop.run_until_cancelled(following).await;
             });
         }
-        Self { prefix, etcd, documents }
+        Self { prefix, etcd, features, documents }
     }
 
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<Documents<T>>> {
@@ -204,15 +230,14 @@ impl<T: Document> Registry<T> {
 
     /// Stores a document. It is durable and visible on this gateway when this returns.
     pub(crate) async fn put(&self, name: &Name, document: &T) -> Result<PutOutcome, RegistryError> {
-        document.check_new().map_err(RegistryError::Invalid)?;
+        document.check_new(self.features).map_err(RegistryError::Invalid)?;
         let etcd = self.etcd.as_ref().ok_or(RegistryError::NoCoordinator)?;
         let documents = self.loaded().await?;
         let existed = documents.entries.contains_key(name.as_str());
         if !existed && documents.entries.len() >= MAX_DOCUMENTS {
             return Err(RegistryError::TooMany);
         }
-        let text = serde_json::to_vec(document).expect("documents serialize to JSON");
-        let request = PutRequest::new(self.key(name), text);
+        let request = PutRequest::new(self.key(name), T::to_stored(json!(document)).to_string());
         let header = etcd.put(&request).await.map_err(write_error)?;
         self.wait_until_visible(header.revision).await;
         Ok(if existed { PutOutcome::Replaced } else { PutOutcome::Created })
@@ -220,7 +245,12 @@ impl<T: Document> Registry<T> {
 
     /// Returns a private copy of the documents. Fails if a write could not reach the coordinator.
     pub(crate) async fn draft(&self) -> Result<Draft<T>, RegistryError> {
-        let mut draft = Draft { stored: self.current(), written: BTreeMap::new(), capacity: None };
+        let mut draft = Draft {
+            stored: self.current(),
+            written: BTreeMap::new(),
+            capacity: None,
+            features: self.features,
+        };
         if let Some(etcd) = &self.etcd {
             Box::pin(etcd.get(self.prefix.as_bytes())).await.map_err(not_applied)?;
             draft.stored = self.loaded().await?;
@@ -242,7 +272,7 @@ impl<T: Document> Registry<T> {
             let Some(stored) = etcd.get(key.as_bytes()).await.map_err(not_applied)? else {
                 return Ok(None);
             };
-            let (document, json) = patched(&stored.value, patch)?;
+            let (document, json) = patched(&stored.value, patch, self.features)?;
             let request = TxnRequest {
                 compare: vec![Compare::unchanged(key.as_str(), stored.mod_revision)],
                 success: vec![TxnOp::Put(PutRequest::new(key.as_str(), json.to_string()))],
@@ -294,6 +324,7 @@ pub(crate) struct Draft<T> {
     written: BTreeMap<String, T>,
     /// Number of documents that can be added; `None` without a coordinator.
     capacity: Option<usize>,
+    features: Features,
 }
 
 impl<T: Document> Draft<T> {
@@ -302,7 +333,7 @@ impl<T: Document> Draft<T> {
         let before = self.written.get(name.as_str()).or(self.stored.entries.get(name.as_str()));
         // A stored document needs no write, even if it predates a stricter check.
         if before != Some(&document) {
-            document.check_new().map_err(RegistryError::Invalid)?;
+            document.check_new(self.features).map_err(RegistryError::Invalid)?;
         }
         let capacity = self.capacity.ok_or(RegistryError::NoCoordinator)?;
         let left = capacity.checked_sub(usize::from(before.is_none()));
@@ -315,12 +346,16 @@ impl<T: Document> Draft<T> {
 
 /// Returns the patched document and the JSON to store. The JSON is patched separately so that it
 /// keeps the fields that a newer version has written.
-fn patched<T: Document>(stored: &[u8], patch: &MergePatch) -> Result<(T, Value), RegistryError> {
-    let current: T = lenient::read(stored).map_err(RegistryError::Undecodable)?;
+fn patched<T: Document>(
+    stored: &[u8],
+    patch: &MergePatch,
+    features: Features,
+) -> Result<(T, Value), RegistryError> {
+    let json = T::from_stored(lenient::parse(stored).map_err(RegistryError::Undecodable)?);
+    let current: T = lenient::from_value(json.clone()).map_err(RegistryError::Undecodable)?;
     let document: T = patch.apply(&current).map_err(RegistryError::Patch)?;
-    document.check_new().map_err(RegistryError::Invalid)?;
-    let json: Value = lenient::read(stored).map_err(RegistryError::Undecodable)?;
-    Ok((document, patch.apply(&json).map_err(RegistryError::Patch)?))
+    document.check_new(features).map_err(RegistryError::Invalid)?;
+    Ok((document, T::to_stored(patch.apply(&json).map_err(RegistryError::Patch)?)))
 }
 
 fn write_error(error: client::Error) -> RegistryError {
@@ -350,13 +385,14 @@ fn credentials_hint(error: &client::Error) -> &'static str {
 async fn follow<T: Document>(
     mut snapshots: watch::Receiver<Arc<Snapshot>>,
     prefix: &'static str,
+    features: Features,
     invalid: Gauge,
     publish: watch::Sender<Arc<Documents<T>>>,
 ) {
     let mut before = Arc::default();
     loop {
         let snapshot = snapshots.borrow_and_update().clone();
-        let documents = decode_snapshot(&snapshot, prefix, &before, &publish.borrow());
+        let documents = decode_snapshot(&snapshot, prefix, features, &before, &publish.borrow());
         before = snapshot;
         invalid.set_count(documents.invalid.len() as u64);
         publish.send_if_modified(|current| {
@@ -374,6 +410,7 @@ async fn follow<T: Document>(
 fn decode_snapshot<T: Document>(
     snapshot: &Snapshot,
     prefix: &str,
+    features: Features,
     before: &Snapshot,
     previous: &Documents<T>,
 ) -> Documents<T> {
@@ -382,28 +419,31 @@ fn decode_snapshot<T: Document>(
     for (key, kv) in &snapshot.entries {
         let name = String::from_utf8_lossy(key.strip_prefix(prefix.as_bytes()).unwrap_or(key));
         let is_new = before.entries.get(key) != Some(kv);
-        let error = match is_new.then(|| decode_document(&name, &kv.value)) {
+        let mut last = previous.entries.get(&*name).cloned();
+        let error = match is_new.then(|| decode_document(&name, &kv.value, features)) {
             Some(Ok(document)) => {
                 documents.entries.insert(name.into_owned(), document);
                 continue;
             }
             Some(Err(error)) => {
-                let has_old = previous.entries.contains_key(&*name);
+                let json = lenient::parse(&kv.value).map(T::from_stored).unwrap_or_default();
+                let substitute = T::in_place_of(&json).filter(|_| name.parse::<Name>().is_ok());
+                let has_old = substitute.is_none() && last.is_some();
+                last = substitute.or(last);
                 tracing::error!(prefix, %name, error, keeps_previous = has_old, "ignoring an invalid definition");
                 Some(error)
             }
             None => previous.invalid.get(&*name).cloned(),
         };
-        let last = previous.entries.get(&*name).cloned();
         documents.entries.extend(last.map(|last| (name.to_string(), last)));
         documents.invalid.extend(error.map(|error| (name.into_owned(), error)));
     }
     documents
 }
 
-fn decode_document<T: Document>(name: &str, text: &[u8]) -> Result<T, String> {
+fn decode_document<T: Document>(name: &str, text: &[u8], features: Features) -> Result<T, String> {
     name.parse::<Name>().map_err(|error| error.to_string())?;
-    let document: T = lenient::read(text)?;
-    document.check()?;
+    let document: T = lenient::from_value(T::from_stored(lenient::parse(text)?))?;
+    document.check(features)?;
     Ok(document)
 }

@@ -1,6 +1,6 @@
 //! The routes file: routes and endpoints that are deployed with the gateway, with hot reload.
 //!
-//! The file is polled every second and applied atomically. An invalid file leaves the previous
+//! The file is polled every second and on SIGHUP, and applied atomically. An invalid file leaves the previous
 //! state in place, and is reported in the log and in `gateway_routes_file_valid`. At startup, it is
 //! fatal.
 //!
@@ -12,13 +12,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::gateway::{Name, RouteSpec};
+use api::gateway::Name;
 use chassis::extract::strip_bom;
 use chassis::problem::chain;
 use serde::Deserialize;
 use telemetry::metrics::Gauge;
 use tokio::sync::watch;
 
+use crate::route_spec::RouteSpec;
+use crate::routing::application_settings::check_locally;
+use crate::routing::registry::Features;
 use crate::routing::validation::{InvalidRoute, check, has_effect};
 use crate::upstream::address::InvalidEndpoint;
 use crate::upstream::static_endpoints::{Endpoints, StaticEndpoints};
@@ -59,24 +62,36 @@ pub(crate) enum FileError {
 /// Watches the file for changes.
 pub(crate) struct RoutesFile {
     path: PathBuf,
+    features: Features,
     /// The bytes of the last read, valid or not.
     text: Vec<u8>,
+    /// The next reload applies the file even if it is unchanged.
+    is_forced: bool,
 }
 
 impl RoutesFile {
     /// Reads and validates the file for the first time.
-    pub(crate) fn open(path: &Path) -> Result<(Self, FileContents), FileError> {
+    pub(crate) fn open(path: &Path, features: Features) -> Result<(Self, FileContents), FileError> {
         let text = std::fs::read(path).map_err(FileError::Unreadable)?;
-        let contents = load(decode(&text)?)?;
-        Ok((Self { path: path.to_owned(), text }, contents))
+        let contents = load(decode(&text)?, features)?;
+        Ok((Self { path: path.to_owned(), features, text, is_forced: false }, contents))
     }
 
     /// Publishes the contents after every valid change, and sets `valid` to the result of the last
     /// load.
-    pub(crate) async fn follow(mut self, publish: watch::Sender<Arc<FileContents>>, valid: Gauge) {
+    pub(crate) async fn follow(
+        mut self,
+        publish: watch::Sender<Arc<FileContents>>,
+        valid: Gauge,
+        mut reloads: watch::Receiver<()>,
+    ) {
         valid.set(1.0);
         loop {
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::select! {
+                () = tokio::time::sleep(POLL_INTERVAL) => (),
+                // Unchanged text may have become valid, because it refers to other files.
+                Ok(()) = reloads.changed() => self.is_forced = true,
+            }
             let Some(changed) = self.reload().await else { continue };
             valid.set(if changed.is_ok() { 1.0 } else { 0.0 });
             let path = self.path.display();
@@ -102,11 +117,11 @@ impl RoutesFile {
                 return existed.then_some(Err(FileError::Unreadable(error)));
             }
         };
-        if text == self.text {
+        if !std::mem::take(&mut self.is_forced) && text == self.text {
             return None;
         }
         self.text = text;
-        Some(decode(&self.text).and_then(load))
+        Some(decode(&self.text).and_then(|text| load(text, self.features)))
     }
 }
 
@@ -137,11 +152,11 @@ fn parse(text: &str) -> Result<Document, FileError> {
         .map_err(|error| malformed(&error.path().to_string(), error.inner()))
 }
 
-pub(crate) fn load(text: &str) -> Result<FileContents, FileError> {
+pub(crate) fn load(text: &str, features: Features) -> Result<FileContents, FileError> {
     let document = parse(text)?;
     let mut contents = FileContents::default();
     for (name, spec) in document.routes {
-        if let Err(cause) = check(&spec) {
+        if let Err(cause) = check(&spec, features).and_then(|()| check_locally(&spec, features)) {
             return Err(FileError::Route { name, cause });
         }
         // Only a warning, because older gateways accepted such a route.
@@ -163,6 +178,10 @@ pub(crate) fn load(text: &str) -> Result<FileContents, FileError> {
 mod tests {
     use super::*;
     use crate::upstream::address::parse_url;
+
+    fn load(text: &str) -> Result<FileContents, FileError> {
+        super::load(text, Features::default())
+    }
 
     const GOOD: &str = r#"
         [routes.shop]
@@ -211,7 +230,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("routes.toml");
         std::fs::write(&path, GOOD).unwrap();
-        let (mut file, _) = RoutesFile::open(&path).unwrap();
+        let (mut file, _) = RoutesFile::open(&path, Features::default()).unwrap();
         assert!(file.reload().await.is_none());
         std::fs::write(&path, "[routes").unwrap();
         assert!(file.reload().await.unwrap().is_err());

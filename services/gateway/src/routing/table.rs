@@ -1,4 +1,4 @@
-//! The route table: matches Quartet's services by the first path segment, then the user routes.
+//! The route table: the user routes, and the paths that are reserved for the gateway and its services.
 //!
 //! The table is immutable and swapped atomically, so a lookup sees a consistent version.
 
@@ -8,22 +8,25 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::gateway::{
-    Balance, HttpMethod, RateKey, Redirect, RouteMatch, RoutePolicy, RouteSpec, Share,
-};
+use api::gateway::{Balance, HttpMethod, RateKey, Redirect, RouteMatch, Share};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use resilience::balance::{Strategy, hash_of};
 use resilience::system_random;
 
+use super::protection::Protection;
+use super::sticky::{Session, Stickiness};
 use crate::limits::route_limits::RouteLimits;
 use crate::limits::shared_limits::{Demand, QuotaShare, ROUND_INTERVAL};
 use crate::message::rewrite::{HeaderMutations, replace_prefix};
-use crate::message::target::{normalize_path, strip_trailing_dot};
+use crate::message::target::{TargetError, normalize_path, strip_trailing_dot};
 use crate::metrics::RequestSeries;
+use crate::route_auth::RouteAuth;
+use crate::route_spec::RouteSpec;
+use crate::upstream::Selection;
 
 /// First path segments that belong to the gateway or its services. A route may claim one, or a path below
-/// it, only on an exact host.
+/// it, only on an exact host, unless the gateway has an admin listener.
 pub(crate) const RESERVED: &[&str] = &[
     "/v1",
     "/v3",
@@ -51,7 +54,11 @@ pub(crate) struct Policy {
     pub timeout: Duration,
     pub per_try: Option<Duration>,
     pub retries: u32,
-    pub strategy: Strategy,
+    /// The route's own idle timeout.
+    pub idle_timeout: Option<Duration>,
+    pub selection: Selection,
+    /// The response names its endpoint in a cookie.
+    pub has_cookie: bool,
     /// Send a hedged request if the first attempt is slow.
     pub hedge: bool,
 }
@@ -61,23 +68,29 @@ pub(crate) const SERVICE_POLICY: Policy = Policy {
     timeout: Duration::from_secs(75),
     per_try: None,
     retries: 2,
-    strategy: Strategy::LeastLatency,
+    idle_timeout: None,
+    selection: Selection { strategy: Strategy::LeastLatency, sticky: None },
+    has_cookie: false,
     hedge: false,
 };
 
 impl Policy {
     /// Applies the defaults to a route's policy. [`Route::plan`] sets the key of an affinity.
-    fn of(policy: &RoutePolicy) -> Self {
+    fn of(spec: &RouteSpec) -> Self {
+        let policy = &spec.policy;
+        let strategy = match policy.balance.unwrap_or_default() {
+            Balance::RoundRobin => Strategy::RoundRobin,
+            Balance::LeastLatency => Strategy::LeastLatency,
+            Balance::ConsistentHash => Strategy::Affinity(0),
+        };
         let timeout_ms = policy.timeout_ms.unwrap_or(api::gateway::default_timeout_ms());
         Self {
             timeout: Duration::from_millis(timeout_ms),
             per_try: policy.per_try_timeout_ms.map(Duration::from_millis),
             retries: policy.retries.unwrap_or(2),
-            strategy: match policy.balance.unwrap_or_default() {
-                Balance::RoundRobin => Strategy::RoundRobin,
-                Balance::LeastLatency => Strategy::LeastLatency,
-                Balance::ConsistentHash => Strategy::Affinity(0),
-            },
+            idle_timeout: spec.idle_timeout_seconds.map(Duration::from_secs),
+            selection: Selection { strategy, sticky: None },
+            has_cookie: spec.sticky.as_ref().is_some_and(|sticky| sticky.cookie.is_some()),
             hedge: policy.hedge,
         }
     }
@@ -91,6 +104,8 @@ pub(crate) struct Route {
     spec: RouteSpec,
     host: Option<HostPattern>,
     prefix: String,
+    /// The only path that matches, with `exact_path`.
+    exact_path: Option<String>,
     methods: Vec<&'static str>,
     /// Required headers. `None` matches any value.
     headers: Vec<(HeaderName, Option<HeaderValue>)>,
@@ -102,6 +117,9 @@ pub(crate) struct Route {
     pub(crate) upstream_host: Option<HeaderValue>,
     /// The part of `prefix` that is removed from the forwarded path.
     pub(crate) stripped: Option<HeaderValue>,
+    pub(crate) auth: Option<Arc<RouteAuth>>,
+    pub(crate) stickiness: Option<Stickiness>,
+    pub(crate) failure_statuses: Option<Arc<[u16]>>,
     pub(crate) limits: Option<RouteLimits>,
     pub(crate) calls: Arc<RequestSeries>,
     pub(crate) cors: Option<chassis::cors::Policy>,
@@ -140,13 +158,17 @@ impl Route {
             name: name.to_owned(),
             host: spec.matches.host.as_deref().map(host_pattern),
             prefix: prefix.trim_end_matches('/').to_owned(),
+            exact_path: spec.exact_path.then(|| prefix.to_string()),
             methods,
             headers: spec.matches.headers.iter().filter_map(header).collect(),
             upstream,
-            policy: Policy::of(&spec.policy),
+            policy: Policy::of(spec),
             hash_header: spec.policy.hash_header.as_deref().and_then(|name| name.parse().ok()),
             upstream_host: rewrite.host.as_deref().and_then(|host| host.parse().ok()),
             stripped: stripped_prefix(spec, prefix.trim_end_matches('/')),
+            auth: spec.auth.as_ref().map(|auth| Arc::new(RouteAuth::new(auth))),
+            stickiness: spec.sticky.as_ref().map(Stickiness::new),
+            failure_statuses: spec.failure_statuses.as_deref().map(Arc::from),
             limits: RouteLimits::new(&spec.policy),
             calls: Arc::default(),
             cors: spec.cors.as_ref().map(crate::message::cors::policy),
@@ -154,6 +176,12 @@ impl Route {
             response_headers: HeaderMutations::new(&rewrite.response_headers),
             spec: spec.clone(),
         }
+    }
+
+    /// Compiles a new definition of this route. It keeps the metrics, and the keys of an unchanged `auth`.
+    fn replaced_by(&self, spec: &RouteSpec) -> Self {
+        let new = Self { calls: Arc::clone(&self.calls), ..Self::new(&self.name, spec) };
+        if spec.auth == self.spec.auth { Self { auth: self.auth.clone(), ..new } } else { new }
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -169,24 +197,35 @@ impl Route {
         &self.prefix
     }
 
+    /// Returns the session of a request, if the route is sticky.
+    pub(crate) fn session(
+        &self,
+        headers: &HeaderMap,
+        client: impl FnOnce() -> Option<IpAddr>,
+    ) -> Option<Session> {
+        Some(self.stickiness.as_ref()?.session(headers, client()))
+    }
+
     /// Returns the policy and the upstream for a request, after applying the traffic split.
     pub(crate) fn plan(
         &self,
         headers: &HeaderMap,
+        session: Option<Session>,
         client: impl FnOnce() -> Option<IpAddr>,
     ) -> (Policy, &str) {
         let mut policy = self.policy;
-        let mut affinity = None;
-        if let Strategy::Affinity(key) = &mut policy.strategy {
+        policy.selection.sticky = session.and_then(|session| session.sticky);
+        let mut affinity = session.map(|session| session.draw);
+        if let Strategy::Affinity(key) = &mut policy.selection.strategy {
             *key = match self.hash_header.as_ref().and_then(|name| headers.get(name)) {
                 Some(value) => hash_of(value.as_bytes()),
                 None => hash_of(&client()),
             };
-            affinity = Some(*key);
+            affinity.get_or_insert(*key);
         }
         let service = match &self.spec.policy.split[..] {
             [] => None,
-            // With consistent hashing, a client also sticks to one side of the split.
+            // A client that sticks to an endpoint also sticks to one side of the split.
             shares => split(shares, affinity.unwrap_or_else(system_random)),
         };
         (policy, service.unwrap_or(&self.upstream))
@@ -199,20 +238,45 @@ impl Route {
             RateKey::Header(name) => Some(name.as_str()),
             RateKey::All | RateKey::Client => None,
         });
-        self.request_headers.names().chain(policy.hash_header.as_deref()).chain(rate_key)
+        let sticky = self.spec.sticky.as_ref().and_then(|sticky| sticky.header.as_deref());
+        self.request_headers
+            .names()
+            .chain(policy.hash_header.as_deref())
+            .chain(rate_key)
+            .chain(sticky)
+    }
+
+    /// Returns true if all requests go to one of Quartet's own services.
+    pub(crate) fn is_to_service(&self) -> bool {
+        let policy = &self.spec.policy;
+        SERVICES.contains(&&*self.upstream) && policy.split.is_empty() && policy.mirror.is_none()
+    }
+
+    pub(super) fn shares_target_with(&self, other: &Self) -> bool {
+        self.upstream == other.upstream
+            || self.spec.dns.is_some() && self.spec.dns == other.spec.dns
+            || self.spec.endpoints.iter().any(|url| other.spec.endpoints.contains(url))
+    }
+
+    pub(super) fn covers_host(&self, host: Option<&str>) -> bool {
+        match &self.host {
+            None => true,
+            Some(HostPattern::Exact(exact)) => host == Some(exact),
+            Some(HostPattern::Below(suffix)) => host.is_some_and(|host| host.ends_with(suffix)),
+        }
     }
 
     /// Returns true if the route's host and path conditions hold.
     fn covers(&self, host: Option<&str>, path: &str) -> bool {
-        let host_fits = match &self.host {
-            None => true,
-            Some(HostPattern::Exact(exact)) => host == Some(exact),
-            Some(HostPattern::Below(suffix)) => host.is_some_and(|host| host.ends_with(suffix)),
-        };
-        host_fits && is_below(path, &self.prefix)
+        self.covers_host(host)
+            && self
+                .exact_path
+                .as_ref()
+                .map_or_else(|| is_below(path, &self.prefix), |it| it == path)
     }
 
-    fn is_match(&self, request: &RouteQuery) -> bool {
+    /// Returns true if the route's other conditions hold.
+    pub(super) fn meets_conditions(&self, request: &RouteQuery) -> bool {
         let has = |(name, value): &(HeaderName, Option<HeaderValue>)| match value {
             Some(value) => request.headers.get_all(name).iter().any(|one| one == value),
             None => request.headers.contains_key(name),
@@ -221,13 +285,12 @@ impl Route {
             let mut names = request.preflight_headers.split(',');
             names.any(|one| one.trim().eq_ignore_ascii_case(name.as_str()))
         };
-        self.covers(request.host, request.target.path())
-            && (self.methods.is_empty() || self.methods.contains(&request.method))
+        (self.methods.is_empty() || self.methods.contains(&request.method))
             && self.headers.iter().all(|header| has(header) || announces(header))
             && !self.spec.redirect.as_ref().is_some_and(request.is_at_destination)
     }
 
-    /// Returns the sort key that puts specific routes first: by host, path, number of headers,
+    /// Returns the sort key that puts specific routes first: by host, path, exact path, number of headers,
     /// headers with an exact value, then methods. On a tie, a redirect comes first, because it does
     /// not match requests that are already at its destination. The name breaks any remaining tie.
     fn rank(&self) -> impl Ord + use<> {
@@ -239,7 +302,14 @@ impl Route {
         let (path, headers) = (usize::MAX - self.prefix.len(), usize::MAX - self.headers.len());
         let wildcards = self.headers.iter().filter(|(_, value)| value.is_none()).count();
         let (any_method, is_proxied) = (self.methods.is_empty(), self.spec.redirect.is_none());
-        (host, path, (headers, wildcards), any_method, is_proxied, self.name.clone())
+        (
+            host,
+            (path, self.exact_path.is_none()),
+            (headers, wildcards),
+            any_method,
+            is_proxied,
+            self.name.clone(),
+        )
     }
 
     /// Returns the request target after the prefix rewrite.
@@ -331,13 +401,14 @@ pub(crate) struct RouteQuery<'a> {
     pub is_at_destination: &'a dyn Fn(&Redirect) -> bool,
 }
 
-/// The result of a route lookup, with the request target to send upstream.
+/// The result of a route lookup.
 #[derive(Clone, Debug)]
-pub(crate) enum Destination {
-    /// One of Quartet's services, whose paths may contain any encoded byte.
-    Service(&'static str, PathAndQuery),
-    /// A user route.
-    Route(Arc<Route>, PathAndQuery),
+pub(crate) struct Destination {
+    pub route: Arc<Route>,
+    /// The request target to send upstream.
+    pub target: PathAndQuery,
+    /// The route's index in matching order.
+    position: usize,
 }
 
 /// All user routes, most specific first.
@@ -346,20 +417,27 @@ pub(crate) struct RouteTable {
     routes: Vec<Arc<Route>>,
     /// The reserved paths that routes have claimed, by host.
     claimed: BTreeMap<String, Vec<String>>,
+    /// The gateway has an admin listener, so no path is reserved.
+    has_all_paths: bool,
+    protection: Protection,
     /// Routes and service instances have not been loaded from the coordinator yet.
     pub(crate) is_loading: bool,
 }
 
 impl RouteTable {
+    /// Returns a table without routes, whose successors keep `has_all_paths`.
+    pub(crate) fn empty(has_all_paths: bool) -> Self {
+        Self { has_all_paths, ..Self::default() }
+    }
+
     /// Builds a table. Routes that are unchanged since `previous` keep the state of their limits.
     pub(crate) fn new(previous: &Self, specs: &BTreeMap<String, RouteSpec>) -> Self {
+        let has_all_paths = previous.has_all_paths;
         let previous: BTreeMap<&str, _> =
             previous.routes.iter().map(|route| (route.name.as_str(), route)).collect();
         let route = |(name, spec): (&String, &RouteSpec)| match previous.get(name.as_str()) {
             Some(route) if route.spec == *spec => Arc::clone(route),
-            Some(route) => {
-                Arc::new(Route { calls: Arc::clone(&route.calls), ..Route::new(name, spec) })
-            }
+            Some(route) => Arc::new(route.replaced_by(spec)),
             None => Arc::new(Route::new(name, spec)),
         };
         let mut routes: Vec<_> = specs.iter().map(route).collect();
@@ -370,7 +448,13 @@ impl RouteTable {
                 claimed.entry(host).or_default().push(route.prefix.clone());
             }
         }
-        Self { routes, claimed, is_loading: false }
+        Self {
+            protection: Protection::new(&routes),
+            routes,
+            claimed,
+            has_all_paths,
+            is_loading: false,
+        }
     }
 
     /// Returns true if any route has claimed a reserved path.
@@ -383,7 +467,41 @@ impl RouteTable {
         let claimed = || host.and_then(|host| self.claimed.get(host));
         let is_claimed =
             |claimed: &Vec<String>| claimed.iter().any(|prefix| is_below(path, prefix));
-        is_reserved(path) && !claimed().is_some_and(is_claimed)
+        !self.has_all_paths && is_reserved(path) && !claimed().is_some_and(is_claimed)
+    }
+
+    /// Returns true if any route has this host and path, whatever its other conditions.
+    pub(crate) fn covers(&self, host: Option<&str>, path: &str) -> bool {
+        self.routes.iter().any(|route| route.covers(host, path))
+    }
+
+    /// Returns true if any route requires authentication.
+    pub(crate) const fn has_protected_routes(&self) -> bool {
+        !self.protection.is_empty()
+    }
+
+    /// Rejects a request that an application could take for one of a protected route.
+    pub(crate) fn check_spelling(
+        &self,
+        to: &Destination,
+        request: &RouteQuery,
+    ) -> Result<(), TargetError> {
+        self.protection.check(&to.route, to.position, request)
+    }
+
+    /// Removes the headers that only forward auth may set for the application of `route`.
+    pub(crate) fn remove_reserved(
+        &self,
+        route: &Route,
+        host: Option<&str>,
+        headers: &mut HeaderMap,
+    ) {
+        self.protection.remove_reserved(route, host, headers);
+    }
+
+    /// Closes the idle connections that authentication has opened.
+    pub(crate) fn sweep(&self) {
+        self.protection.sweep();
     }
 
     /// Returns all routes in matching order.
@@ -425,14 +543,21 @@ impl RouteTable {
     pub(crate) fn find(&self, request: &RouteQuery) -> Option<Destination> {
         let path = request.target.path();
         if self.is_gateway_path(request.host, path) {
-            let service = service_of(path)?;
-            let target =
-                replace_prefix(request.target, &request.target.as_str()[..=service.len()], "/")?;
-            return Some(Destination::Service(service, target));
+            return None;
         }
-        let route = self.routes.iter().find(|route| route.is_match(request))?;
-        Some(Destination::Route(Arc::clone(route), route.upstream_target(request.target)?))
+        let is_match = |route: &Arc<Route>| {
+            route.covers(request.host, path) && route.meets_conditions(request)
+        };
+        let position = self.routes.iter().position(is_match)?;
+        let route = Arc::clone(&self.routes[position]);
+        Some(Destination { target: route.upstream_target(request.target)?, route, position })
     }
+}
+
+/// Returns the Quartet service that a target names, and the target without that prefix.
+pub(crate) fn find_service(target: &PathAndQuery) -> Option<(&'static str, PathAndQuery)> {
+    let service = service_of(target.path())?;
+    Some((service, replace_prefix(target, &target.as_str()[..=service.len()], "/")?))
 }
 
 /// Returns true if `path` is below one of the [`RESERVED`] prefixes.
@@ -475,10 +600,10 @@ mod tests {
         let (host, preflight_headers, is_at_destination) = (Some(host), "", &|_: &Redirect| false);
         let request =
             RouteQuery { host, target, method, headers, preflight_headers, is_at_destination };
-        let (upstream_name, target) = match table.find(&request)? {
-            Destination::Service(service, target) => (service.to_owned(), target),
-            Destination::Route(route, target) => {
-                (route.plan(&HeaderMap::new(), || None).1.to_owned(), target)
+        let (upstream_name, target) = match table.find(&request) {
+            None => find_service(target).map(|(service, target)| (service.to_owned(), target))?,
+            Some(Destination { route, target, .. }) => {
+                (route.plan(&HeaderMap::new(), None, || None).1.to_owned(), target)
             }
         };
         Some((upstream_name, target.to_string()))

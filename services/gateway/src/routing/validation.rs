@@ -5,16 +5,21 @@ use std::collections::BTreeMap;
 use api::address::{self, InvalidAddress};
 use api::gateway::{
     Balance, BreakerSpec, Cors, HeaderChanges, MAX_ENDPOINTS, MAX_FIELDS, MAX_PATH_BYTES,
-    MAX_RETRIES, MAX_SHARES, MAX_TIMEOUT_MS, MAX_WEIGHT, Protocol, RateKey, Redirect, Rewrite,
-    RoutePolicy, RouteSpec,
+    MAX_RETRIES, MAX_SHARES, MAX_WEIGHT, Protocol, RateKey, Redirect, Rewrite, RoutePolicy,
 };
 use http::header::{CONNECTION, CONTENT_LENGTH, HOST, TE, TRAILER, TRANSFER_ENCODING, UPGRADE};
 use http::{HeaderName, HeaderValue};
+use serde_json::Value;
 
 use crate::message::target::{TargetError, check_route_path, normalize_path};
-use crate::routing::registry::Document;
+use crate::route_spec::RouteSpec;
+use crate::routing::registry::{Document, Features};
 use crate::routing::table::{RESERVED, exact_host, is_below};
+use crate::routing::{application_settings, stored};
 use crate::upstream::address::{InvalidEndpoint, parse_dns_name, parse_url};
+
+/// One day.
+const MAX_ROUTE_TIMEOUT_MS: u64 = 86_400_000;
 
 /// The reason why a route is invalid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -43,13 +48,13 @@ pub(crate) enum InvalidRoute {
     #[error("{field}: {cause}")]
     AmbiguousPath { field: &'static str, cause: TargetError },
     #[error(
-        "match.path_prefix: `{0}` is reserved by the gateway; choose another prefix, or set \
-         match.host to an exact host name"
+        "match.path_prefix: `{0}` is reserved by the gateway; choose another prefix, set \
+         match.host to an exact host name, or give the gateway an admin_listen"
     )]
     Reserved(&'static str),
     #[error("`{field}` has no effect {reason}")]
     NoEffect { field: &'static str, reason: &'static str },
-    #[error("policy.{field} must be 1 to {MAX_TIMEOUT_MS} ms")]
+    #[error("policy.{field} must be 1 to {MAX_ROUTE_TIMEOUT_MS} ms")]
     Timeout { field: &'static str },
     #[error("policy.retries must be 0 to {MAX_RETRIES}")]
     Retries,
@@ -93,16 +98,34 @@ pub(crate) enum InvalidRoute {
     Split,
     #[error("policy.mirror.percent must be 1 to 100")]
     Mirror,
+    #[error("{field} must {requirement}")]
+    Setting { field: &'static str, requirement: &'static str },
+    /// The message starts with the name of the setting.
+    #[error("{0}")]
+    File(String),
 }
 
 impl Document for RouteSpec {
-    fn check(&self) -> Result<(), String> {
-        check(self).map_err(|error| error.to_string())
+    fn check(&self, features: Features) -> Result<(), String> {
+        check(self, features).map_err(|error| error.to_string())
     }
 
-    fn check_new(&self) -> Result<(), String> {
-        let checked = check(self).and_then(|()| check_addresses(self));
+    fn check_new(&self, features: Features) -> Result<(), String> {
+        let checked = check(self, features).and_then(|()| check_addresses(self));
+        let checked = checked.and_then(|()| application_settings::check_locally(self, features));
         checked.and_then(|()| has_effect(self)).map_err(|error| error.to_string())
+    }
+
+    fn to_stored(json: Value) -> Value {
+        stored::wrap(json)
+    }
+
+    fn from_stored(json: Value) -> Value {
+        stored::unwrap(json)
+    }
+
+    fn in_place_of(invalid: &Value) -> Option<Self> {
+        stored::closed(invalid)
     }
 }
 
@@ -166,7 +189,7 @@ pub(crate) fn has_effect(spec: &RouteSpec) -> Result<(), InvalidRoute> {
 }
 
 /// Validates the constraints that the types cannot express.
-pub(crate) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
+pub(crate) fn check(spec: &RouteSpec, features: Features) -> Result<(), InvalidRoute> {
     let targets = [
         spec.service.is_some(),
         !spec.endpoints.is_empty(),
@@ -188,7 +211,10 @@ pub(crate) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
     }
     spec.matches.host.as_deref().map_or(Ok(()), check_host)?;
     if let Some(prefix) = &spec.matches.path_prefix {
-        check_path_prefix(prefix, exact_host(&spec.matches).is_some())?;
+        check_path_prefix(
+            prefix,
+            features.has_admin_listener || exact_host(&spec.matches).is_some(),
+        )?;
     }
     check_headers("match.headers", &spec.matches.headers)?;
     spec.health_path.as_deref().map_or(Ok(()), |text| check_path("health_path", text))?;
@@ -201,7 +227,8 @@ pub(crate) fn check(spec: &RouteSpec) -> Result<(), InvalidRoute> {
         }
         check_breaker(breaker)?;
     }
-    check_policy(&spec.policy)
+    check_policy(&spec.policy)?;
+    application_settings::check(spec)
 }
 
 fn check_breaker(breaker: &BreakerSpec) -> Result<(), InvalidRoute> {
@@ -227,7 +254,7 @@ fn check_policy(policy: &RoutePolicy) -> Result<(), InvalidRoute> {
     for (field, value) in
         [("timeout_ms", policy.timeout_ms), ("per_try_timeout_ms", policy.per_try_timeout_ms)]
     {
-        if value.is_some_and(|ms| !(1..=MAX_TIMEOUT_MS).contains(&ms)) {
+        if value.is_some_and(|ms| !(1..=MAX_ROUTE_TIMEOUT_MS).contains(&ms)) {
             return Err(InvalidRoute::Timeout { field });
         }
     }
@@ -309,7 +336,7 @@ fn check_cors(cors: &Cors) -> Result<(), InvalidRoute> {
 }
 
 /// Validates a host with an optional port.
-fn check_authority(field: &'static str, text: &str) -> Result<(), InvalidRoute> {
+pub(super) fn check_authority(field: &'static str, text: &str) -> Result<(), InvalidRoute> {
     let parsed = text.parse::<http::uri::Authority>();
     if parsed.is_ok() && !text.contains('@') {
         Ok(())
@@ -349,7 +376,7 @@ fn check_headers(
     Ok(())
 }
 
-fn header_name(field: &'static str, name: &str) -> Result<HeaderName, InvalidRoute> {
+pub(super) fn header_name(field: &'static str, name: &str) -> Result<HeaderName, InvalidRoute> {
     name.parse()
         .map_err(|_| InvalidRoute::HeaderName { field, name: name.chars().take(40).collect() })
 }
@@ -363,13 +390,13 @@ fn check_host(host: &str) -> Result<(), InvalidRoute> {
     if fits && plain { Ok(()) } else { Err(InvalidRoute::Host) }
 }
 
-fn check_path_prefix(prefix: &str, has_own_host: bool) -> Result<(), InvalidRoute> {
+fn check_path_prefix(prefix: &str, may_be_reserved: bool) -> Result<(), InvalidRoute> {
     let field = "match.path_prefix";
     check_path(field, prefix)?;
     let prefix =
         normalize_path(prefix).map_err(|cause| InvalidRoute::AmbiguousPath { field, cause })?;
     match RESERVED.iter().find(|reserved| is_below(&prefix, reserved)) {
-        Some(reserved) if !has_own_host => Err(InvalidRoute::Reserved(reserved)),
+        Some(reserved) if !may_be_reserved => Err(InvalidRoute::Reserved(reserved)),
         _ => Ok(()),
     }
 }
@@ -391,7 +418,7 @@ mod tests {
     use super::*;
 
     fn check_json(json: &str) -> Result<(), InvalidRoute> {
-        check(&serde_json::from_str(json).unwrap())
+        check(&serde_json::from_str(json).unwrap(), Features::default())
     }
 
     #[test]
@@ -487,12 +514,12 @@ mod tests {
             let spec = format!(r#"{{"match":{{"host":"a"}},{rest}}}"#);
             assert_eq!(check_json(&spec), Ok(()), "an existing route must stay valid: {rest}");
             let spec: RouteSpec = serde_json::from_str(&spec).unwrap();
-            let error = spec.check_new().unwrap_err();
+            let error = spec.check_new(Features::default()).unwrap_err();
             assert!(error.starts_with(&format!("`{field}` has no effect")), "{error}");
         }
         let spec = r#"{"match":{"host":"a"},"dns":"s:1","protocol":"http2","health_path":"/h",
             "policy":{"balance":"consistent_hash","hash_header":"x-user","breaker":{"open_max_ms":1}}}"#;
         let spec: RouteSpec = serde_json::from_str(spec).unwrap();
-        assert_eq!(spec.check_new(), Ok(()));
+        assert_eq!(spec.check_new(Features::default()), Ok(()));
     }
 }

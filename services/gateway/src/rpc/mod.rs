@@ -14,7 +14,7 @@ pub(crate) mod template;
 use std::pin::Pin;
 
 use api::gateway::{MethodSpec, RpcId, RpcRequest, RpcResponse, RpcStatus};
-use api::headers::IDEMPOTENCY_KEY;
+use api::headers::{IDEMPOTENCY_KEY, TRACEPARENT, TRACESTATE};
 use api::problem::{Code, ProblemDetails};
 use bytes::Bytes;
 use chassis::clock::Clock;
@@ -261,12 +261,13 @@ fn outbound(
     if let Some(content_type) = built.content_type {
         request.headers_mut().insert(CONTENT_TYPE, content_type);
     }
-    OutboundRequest {
-        policy,
-        repeat,
-        deadline: caller.deadline,
-        ..OutboundRequest::own(service, request)
+    let mut own = OutboundRequest::own(service, request);
+    if !own.head.headers.contains_key(TRACEPARENT) {
+        for name in [TRACEPARENT, TRACESTATE, "baggage"].map(http::HeaderName::from_static) {
+            own.head.headers.extend(caller.headers.get(&name).map(|value| (name, value.clone())));
+        }
     }
+    OutboundRequest { policy, repeat, deadline: caller.deadline, ..own }
 }
 
 /// Converts a service's response to the outcome of the call.

@@ -10,7 +10,7 @@ use serde_json::value::RawValue;
 
 use super::schema;
 use super::template::{FillError, Template, encode, plain_value};
-use crate::routing::registry::Document;
+use crate::routing::registry::{Document, Features};
 
 /// The request to send to a method's service.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,7 +37,7 @@ pub(crate) enum BuildError {
 }
 
 impl Document for MethodSpec {
-    fn check(&self) -> Result<(), String> {
+    fn check(&self, _: Features) -> Result<(), String> {
         Template::parse(&self.path).map_err(|error| error.to_string())?;
         if let Some(schema) = &self.data_schema {
             schema::compile(schema)?;

@@ -2,6 +2,7 @@
 //!
 //! Spans have the attribute names of both the current conventions and version 1.37.
 
+use chassis::grpc::{is_server_error, status, status_name};
 use chassis::problem::Problem;
 use http::request::Parts;
 use http::{HeaderMap, Response};
@@ -10,31 +11,6 @@ use telemetry::trace::{self, ActiveSpan, Value};
 use super::truncated;
 use crate::message::body::BoxBody;
 use crate::message::grpc;
-
-/// The names of the gRPC status codes, by number.
-const STATUS_NAMES: [&str; 17] = [
-    "OK",
-    "CANCELLED",
-    "UNKNOWN",
-    "INVALID_ARGUMENT",
-    "DEADLINE_EXCEEDED",
-    "NOT_FOUND",
-    "ALREADY_EXISTS",
-    "PERMISSION_DENIED",
-    "RESOURCE_EXHAUSTED",
-    "FAILED_PRECONDITION",
-    "ABORTED",
-    "OUT_OF_RANGE",
-    "UNIMPLEMENTED",
-    "INTERNAL",
-    "UNAVAILABLE",
-    "DATA_LOSS",
-    "UNAUTHENTICATED",
-];
-const OK: usize = 0;
-const UNKNOWN: usize = 2;
-/// The codes that fail a server span. Every code but `OK` fails a client span.
-const SERVER_ERRORS: [usize; 6] = [UNKNOWN, 4, 12, 13, 14, 15];
 
 /// The attributes of a call. The method is not part of the span name, because the client chooses it.
 pub(crate) fn attributes(head: &Parts) -> [(&'static str, Value); 3] {
@@ -57,23 +33,23 @@ pub(crate) fn record_request(head: &Parts) {
     }
 }
 
-/// Records the status of a call that failed before its first message on the server span. Only the client
-/// span has a status from the trailers.
+/// Records the status of a call that failed before its first message on the server span. The chassis
+/// records a status in the trailers.
 pub(crate) fn record_response(result: &Result<Response<BoxBody>, Problem>) {
     if !trace::is_recorded() {
         return;
     }
     let (status, cause) = match result {
         Ok(response) => {
-            let Some(status) = grpc::status_of(response.headers()) else { return };
-            (number(status), None)
+            let Some(status) = status(response.headers()) else { return };
+            (status, None)
         }
-        Err(problem) => (number(grpc::status(problem.code())), Some(problem.details())),
+        Err(problem) => (grpc::of_problem(problem), Some(problem.details())),
     };
-    let name = STATUS_NAMES[status];
-    trace::annotate_request("rpc.grpc.status_code", status);
+    let name = status_name(status);
+    trace::annotate_request("rpc.grpc.status_code", u16::from(status));
     trace::annotate_request("rpc.response.status_code", name);
-    if SERVER_ERRORS.contains(&status) {
+    if is_server_error(status) {
         let message = match cause {
             Some(cause) => format!("{}: {}", cause.code, cause.detail),
             None => format!("the upstream returned gRPC status {name}"),
@@ -88,15 +64,11 @@ pub(crate) fn record_status(span: &mut ActiveSpan, endpoint: &str, headers: &Hea
     if !span.is_recorded() {
         return;
     }
-    let Some(status) = grpc::status_of(headers).map(number) else { return };
-    let name = STATUS_NAMES[status];
-    span.set("rpc.grpc.status_code", status);
+    let Some(status) = status(headers) else { return };
+    let name = status_name(status);
+    span.set("rpc.grpc.status_code", u16::from(status));
     span.set("rpc.response.status_code", name);
-    if status != OK {
+    if status != 0 {
         span.fail_with(name, format_args!("{endpoint} returned gRPC status {name}"));
     }
-}
-
-fn number(status: &str) -> usize {
-    status.parse().ok().filter(|number| *number < STATUS_NAMES.len()).unwrap_or(UNKNOWN)
 }

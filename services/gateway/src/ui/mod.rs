@@ -40,7 +40,7 @@ pub(crate) use page::error_page;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::gateway::{MethodSpec, RouteSpec};
+use api::gateway::MethodSpec;
 use axum::Router;
 use chassis::clock::Clock;
 use chassis::health::Health;
@@ -58,6 +58,7 @@ use self::roster::Roster;
 use crate::availability::Availability;
 use crate::config::Settings;
 use crate::gateway::Gateway;
+use crate::route_spec::RouteSpec;
 use crate::routing::registry::Registry;
 use crate::routing::routes_file::FileContents;
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::auth::Role;
-use api::gateway::{Balance, MethodSpec, Redirect, RouteSpec};
+use api::gateway::{Balance, MethodSpec, Redirect};
 use api::problem::Code;
 use axum::response::Response;
 use chassis::extract::{Path, Query};
@@ -18,6 +18,7 @@ use super::pager::Pager;
 use super::reachability::{self, ProbedUpstream};
 use super::traffic::{REQUESTS, SERVER_ERRORS};
 use super::{redact, upstreams};
+use crate::route_spec::RouteSpec;
 use crate::routing::registry::Documents;
 use crate::routing::table::{Route, route_upstream};
 use crate::rpc::builtin::Builtin;
@@ -115,6 +116,7 @@ fn setting_rows(path: &str, value: &Value) -> Markup {
             return html! { @for (name, value) in settings { (setting_rows(&format!("{path}.{name}"), value)) } };
         }
         _ if is_header => redact::HIDDEN.to_owned(),
+        Value::String(url) if path.ends_with("url") => redact::url(url),
         Value::String(text) => text.clone(),
         other => other.to_string(),
     };
@@ -263,11 +265,15 @@ fn features(spec: &RouteSpec) -> Vec<String> {
     let splits =
         policy.split.iter().map(|it| format!("split to {} (weight {})", it.service, it.weight));
     let flags = [
+        (spec.auth.is_some(), "authentication"),
+        (spec.exact_path, "exact path"),
+        (spec.sticky.is_some(), "sticky"),
+        (spec.tls.is_some(), "custom TLS"),
         (spec.strip_prefix, "strip prefix"),
         (spec.rewrite.is_some(), "rewrite"),
         (spec.cors.is_some(), "CORS"),
         (spec.compress, "gzip"),
-        (spec.health_path.is_some(), "health check"),
+        (spec.health_path.is_some() || spec.health_check.is_some(), "health check"),
         (policy.breaker.is_some(), "custom breaker"),
         (policy.hedge, "hedging"),
         (policy.throttle, "throttling"),

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use resilience::balance::{PickError, Strategy, Tried};
 use resilience::breaker::State;
 
-use super::{Endpoint, EndpointKey, EndpointMetadata, Pick, Upstream, UpstreamSettings};
+use super::{Endpoint, EndpointKey, EndpointMetadata, Pick, Selection, Upstream, UpstreamSettings};
 
 /// The desired endpoints of a service in another datacenter.
 #[derive(Debug)]
@@ -36,25 +36,33 @@ impl Upstream {
     }
 
     /// Chooses an endpoint for the first attempt of a request.
-    pub(crate) fn pick(&self, tried: &Tried, strategy: Strategy) -> Result<Pick, PickError> {
-        let local = self.endpoints.pick_by(strategy, tried);
+    pub(crate) fn pick(&self, tried: &Tried, selection: Selection) -> Result<Pick, PickError> {
+        let local = self.pick_here(tried, selection);
         if self.remote.is_empty() || local.as_ref().is_ok_and(|pick| self.accepts(pick)) {
             return local;
         }
-        self.pick_probe(tried).or_else(|| self.pick_remote(tried, strategy)).map_or(local, Ok)
+        self.pick_probe(tried).or_else(|| self.pick_remote(tried, selection)).map_or(local, Ok)
     }
 
     /// Chooses an endpoint for a retry or a hedged request. It prefers another datacenter to a local
     /// probe, so that probes cannot use up the attempts of one request.
-    pub(crate) fn pick_again(&self, tried: &Tried, strategy: Strategy) -> Result<Pick, PickError> {
+    pub(crate) fn pick_again(
+        &self,
+        tried: &Tried,
+        selection: Selection,
+    ) -> Result<Pick, PickError> {
         let fails_over = !self.remote.is_empty() && !self.has_healthy_endpoint();
-        let remote = if fails_over { self.pick_remote(tried, strategy) } else { None };
-        remote.map_or_else(|| self.endpoints.pick_by(strategy, tried), Ok)
+        let remote = if fails_over { self.pick_remote(tried, selection) } else { None };
+        remote.map_or_else(|| self.pick_here(tried, selection), Ok)
     }
 
-    fn pick_remote(&self, tried: &Tried, strategy: Strategy) -> Option<Pick> {
+    fn pick_here(&self, tried: &Tried, selection: Selection) -> Result<Pick, PickError> {
+        self.endpoints.pick_sticky(selection.sticky, selection.strategy, tried)
+    }
+
+    fn pick_remote(&self, tried: &Tried, selection: Selection) -> Option<Pick> {
         self.remote.iter().find_map(|remote| {
-            let pick = remote.endpoints.pick_by(strategy, tried).ok();
+            let pick = remote.pick_here(tried, selection).ok();
             pick.filter(|pick| remote.accepts(pick)).or_else(|| remote.pick_probe(tried))
         })
     }

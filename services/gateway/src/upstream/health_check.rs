@@ -5,58 +5,165 @@
 //! while at least half of the endpoints are healthy. Below that panic threshold, the check may be
 //! wrong, so all are used.
 
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use chassis::problem::chain;
-use http::header::{HOST, USER_AGENT};
+use bytes::Bytes;
+use chassis::grpc;
+use http::header::{CONTENT_TYPE, HOST, TE, USER_AGENT};
 use http::response::Parts;
-use http::{HeaderValue, Request};
+use http::{HeaderMap, HeaderValue, Method, Request};
+use prost::Message as _;
 use resilience::{Clock, SystemClock};
 use tokio_util::sync::CancellationToken;
 
 use super::address::Address;
-use super::pool::{Freshness, Pool, http2};
+use super::fetch::fetch;
+use super::pool::Pool;
 use super::{Endpoint, Upstreams};
-use crate::message::headers::text;
-use crate::message::request_body::RequestBody;
+use crate::message::rewrite::HeaderMutations;
+use crate::route_spec::RouteSpec;
 
-const INTERVAL: Duration = Duration::from_secs(5);
+pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Consecutive failed checks that mark an endpoint unhealthy. One passing check restores it.
 const UNHEALTHY_THRESHOLD: u32 = 2;
+/// Bounds of the pause between two searches for checks that are due.
+const MIN_PAUSE: Duration = Duration::from_millis(20);
+const MAX_PAUSE: Duration = Duration::from_secs(1);
+/// A check reads at most this much of a response.
+const MAX_BODY_BYTES: usize = 64 * 1024;
 
-/// Checks every endpoint that has a health check path, until `stop` is cancelled.
-pub(crate) async fn run(upstreams: &Upstreams, stop: CancellationToken) {
-    let mut interval = tokio::time::interval(INTERVAL);
-    interval.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    loop {
-        tokio::select! {
-            () = stop.cancelled() => return,
-            _ = interval.tick() => check_all(upstreams),
+const AGENT: &str = "quartet-gateway health check";
+const GRPC_METHOD: &str = "/grpc.health.v1.Health/Check";
+const SERVING: i32 = 1;
+
+#[derive(prost::Message)]
+struct GrpcCheckRequest {
+    #[prost(string, tag = "1")]
+    service: String,
+}
+
+#[derive(prost::Message)]
+struct GrpcCheckResponse {
+    #[prost(int32, tag = "1")]
+    status: i32,
+}
+
+/// The settings of an endpoint's check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct HealthCheck {
+    path: String,
+    /// Set if `path` is that of gRPC's health service.
+    grpc_service: Option<String>,
+    headers: HeaderMap,
+    interval: Duration,
+    timeout: Duration,
+    /// The statuses that pass. If empty, 2xx and 3xx do.
+    statuses: Vec<u16>,
+}
+
+impl HealthCheck {
+    /// A `GET` of `path` with the default settings.
+    pub(crate) fn of_path(path: &str) -> Self {
+        Self {
+            path: path.to_owned(),
+            grpc_service: None,
+            headers: HeaderMap::new(),
+            interval: INTERVAL,
+            timeout: TIMEOUT,
+            statuses: Vec::new(),
         }
+    }
+
+    /// The check of a route, with the `Host` and the added headers of the route's requests.
+    pub(crate) fn of_route(route: &RouteSpec) -> Option<Self> {
+        let settings = route.health_check.clone().unwrap_or_default();
+        let grpc_method = settings.grpc_service.as_ref().map(|_| GRPC_METHOD);
+        let path = route.health_path.as_deref().or(grpc_method)?.to_owned();
+        let rewrite = route.rewrite.clone().unwrap_or_default();
+        let mut headers = HeaderMap::new();
+        HeaderMutations::new(&rewrite.request_headers).apply(&mut headers);
+        let matched = route.matches.host.clone().filter(|host| !host.starts_with('*'));
+        let host = settings.host.or(rewrite.host).or(matched);
+        headers.extend(host.and_then(|host| Some((HOST, host.parse().ok()?))));
+        let interval = settings.interval_ms.map_or(INTERVAL, Duration::from_millis);
+        Some(Self {
+            path,
+            grpc_service: settings.grpc_service,
+            headers,
+            interval,
+            timeout: settings.timeout_ms.map_or(TIMEOUT.min(interval), Duration::from_millis),
+            statuses: settings.statuses,
+        })
+    }
+
+    async fn probe(&self, endpoint: &Endpoint) -> Result<(), String> {
+        let (pool, address, path) = (&endpoint.value.pool, &endpoint.key.address, &self.path);
+        let mut request = background_request(path, AGENT)?;
+        request.headers_mut().extend(self.headers.clone());
+        let Some(service) = self.grpc_service.clone() else {
+            let status = fetch(pool, address, request, MAX_BODY_BYTES).await?.status();
+            return match &self.statuses[..] {
+                [] if status.is_success() || status.is_redirection() => Ok(()),
+                listed if listed.contains(&status.as_u16()) => Ok(()),
+                _ => Err(format!("health check GET {path} returned {status}")),
+            };
+        };
+        let message = GrpcCheckRequest { service }.encode_to_vec();
+        let length = (message.len() as u32).to_be_bytes();
+        *request.body_mut() = [&[0], &length[..], &message].concat().into();
+        *request.method_mut() = Method::POST;
+        request.headers_mut().insert(CONTENT_TYPE, grpc::MEDIA_TYPE);
+        request.headers_mut().insert(TE, HeaderValue::from_static("trailers"));
+        let (head, body) = fetch(pool, address, request, MAX_BODY_BYTES).await?.into_parts();
+        let reply = body.and_then(|body| GrpcCheckResponse::decode(body.get(5..)?).ok());
+        let result = match (grpc::status(&head.headers), reply) {
+            (Some(0), Some(GrpcCheckResponse { status: SERVING })) => return Ok(()),
+            (Some(0), _) => "NOT_SERVING",
+            (Some(status), _) => grpc::status_name(status),
+            (None, _) => head.status.as_str(),
+        };
+        Err(format!("health check {path} returned {result}"))
     }
 }
 
-/// Spawns one task per check, so that a hanging endpoint delays no other.
-fn check_all(upstreams: &Upstreams) {
-    let tasks = upstreams.tasks();
+/// Checks every endpoint that has a health check, until `stop` is cancelled.
+pub(crate) async fn run(upstreams: &Upstreams, stop: CancellationToken) {
+    while !stop.is_cancelled() {
+        let pause = start_due_checks(upstreams, SystemClock.now()).max(MIN_PAUSE);
+        stop.run_until_cancelled(tokio::time::sleep(pause)).await;
+    }
+}
+
+/// Spawns one task per check, so that a hanging endpoint delays no other. Returns the time until the
+/// next check is due.
+fn start_due_checks(upstreams: &Upstreams, now: Instant) -> Duration {
+    let (tasks, mut pause) = (upstreams.tasks(), MAX_PAUSE);
     for upstream in upstreams.all_with_remote() {
-        for (endpoint, path) in upstream.health_checked_endpoints() {
+        for (endpoint, settings) in upstream.health_checked_endpoints() {
+            if let Some(wait) = endpoint.value.start_check(now, settings.interval) {
+                pause = pause.min(wait);
+                continue;
+            }
+            pause = pause.min(settings.interval);
             let stop = tasks.stop.clone();
             tasks.tracker.spawn(async move {
-                stop.run_until_cancelled(Box::pin(check(&endpoint, &path))).await;
+                stop.run_until_cancelled(Box::pin(check(&endpoint, &settings))).await;
             });
         }
     }
+    pause
 }
 
-async fn check(endpoint: &Arc<Endpoint>, path: &str) {
-    let outcome = match tokio::time::timeout(TIMEOUT, probe(endpoint, path)).await {
-        Ok(outcome) => outcome,
-        Err(_) => Err(format!("health check GET {path} timed out after {TIMEOUT:?}")),
-    };
+async fn check(endpoint: &Arc<Endpoint>, settings: &HealthCheck) {
+    let HealthCheck { path, timeout, grpc_service, .. } = settings;
+    let outcome = tokio::time::timeout(*timeout, settings.probe(endpoint)).await;
+    let outcome = outcome.unwrap_or_else(|_| {
+        endpoint.value.pool.on_timeout(SystemClock.now());
+        let method = if grpc_service.is_some() { "" } else { "GET " };
+        Err(format!("health check {method}{path} timed out after {timeout:?}"))
+    });
     let was_healthy = endpoint.is_healthy();
     match outcome {
         Ok(()) => endpoint.value.reset_failed_checks(),
@@ -75,39 +182,22 @@ async fn check(endpoint: &Arc<Endpoint>, path: &str) {
     endpoint.set_healthy(true);
 }
 
-async fn probe(endpoint: &Endpoint, path: &str) -> Result<(), String> {
-    let agent = "quartet-gateway health check";
-    let status = get(&endpoint.value.pool, &endpoint.key.address, path, agent).await?.status;
-    match status.is_success() || status.is_redirection() {
-        true => Ok(()),
-        false => Err(format!("health check GET {path} returned {status}")),
-    }
+/// Builds a `GET` that is marked as background work, which no Quartet service traces.
+fn background_request(path: &str, user_agent: &'static str) -> Result<Request<Bytes>, String> {
+    let mut request = Request::new(Bytes::new());
+    *request.uri_mut() = path.parse().map_err(|_| format!("invalid health_path `{path}`"))?;
+    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(user_agent));
+    telemetry::trace::inject_untraced(request.headers_mut());
+    Ok(request)
 }
 
-/// Sends a `GET` request past the balancer and the breaker, and discards the response body. It is
-/// background work, which no Quartet service traces.
+/// Sends a `GET` as background work, and discards the response body.
 pub(crate) async fn get(
     pool: &Pool,
     address: &Address,
     path: &str,
     user_agent: &'static str,
 ) -> Result<Parts, String> {
-    let checkout = pool.checkout(Freshness::Any, SystemClock.now()).await;
-    let mut connection = checkout.map_err(|error| chain(&error))?;
-    let body = RequestBody::EMPTY.attempt().ok_or("cannot build the health check request")?;
-    let mut request = Request::new(body);
-    *request.uri_mut() = path.parse().map_err(|_| format!("invalid health_path `{path}`"))?;
-    request.headers_mut().insert(HOST, text(&address.authority));
-    if connection.is_http2() {
-        request = http2::to_http2(request, address);
-    }
-    request.headers_mut().insert(USER_AGENT, HeaderValue::from_static(user_agent));
-    telemetry::trace::inject_untraced(request.headers_mut());
-    let response = connection.send(request).await;
-    let mut response = response.map_err(|error| chain(&error.into_error()))?;
-    while let Some(frame) = poll_fn(|cx| connection.poll_frame(response.body_mut(), cx)).await {
-        frame.map_err(|error| chain(&error))?;
-    }
-    connection.release(SystemClock.now());
-    Ok(response.into_parts().0)
+    let request = background_request(path, user_agent)?;
+    Ok(fetch(pool, address, request, MAX_BODY_BYTES).await?.into_parts().0)
 }

@@ -7,6 +7,7 @@
 
 pub(crate) mod address;
 pub(crate) mod failover;
+pub(crate) mod fetch;
 pub(crate) mod health_check;
 pub(crate) mod pool;
 pub(crate) mod static_endpoints;
@@ -14,7 +15,7 @@ pub(crate) mod static_endpoints;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::gateway::{
     BreakerSpec, BreakerState, EndpointHealth, EndpointSource, EndpointView, PoolView, Protocol,
@@ -23,7 +24,7 @@ use api::gateway::{
 use arc_swap::ArcSwap;
 use client::TlsConfig;
 use client::etcd::ClusterIdentity;
-use resilience::balance::{self, EndpointSet, Member, Picked, hash_of};
+use resilience::balance::{self, EndpointSet, Member, Picked, Sticky, Strategy, hash_of};
 use resilience::breaker::{self, State};
 use resilience::budget::BudgetHandle;
 use resilience::hedge::{self, HedgeHandle};
@@ -32,14 +33,25 @@ use resilience::{Clock, SystemClock};
 use telemetry::client::Peer;
 
 use self::address::{Address, host_and_port};
+use self::health_check::HealthCheck;
 use self::pool::dial::Dialer;
+use self::pool::trust::Trust;
 use self::pool::{Pool, PoolConfig, Tasks};
-use crate::metrics::RequestSeries;
+use crate::metrics::{Metrics, RequestSeries, Truncations};
+use crate::route_spec::UpstreamTls;
 
 /// One endpoint of an upstream.
 pub(crate) type Endpoint = balance::Endpoint<EndpointKey, EndpointData>;
 /// An endpoint that the load balancer selected for one attempt.
 pub(crate) type Pick = Picked<EndpointKey, EndpointData>;
+
+/// The way in which the load balancer chooses the endpoint of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Selection {
+    pub strategy: Strategy,
+    /// Takes precedence over `strategy` if it selects a usable endpoint.
+    pub sticky: Option<Sticky>,
+}
 
 /// The identity of an endpoint. An instance that registers again after a crash gets a new key, and
 /// therefore a fresh breaker.
@@ -51,6 +63,21 @@ pub(crate) struct EndpointKey {
     pub incarnation: i64,
     /// The registry reports the instance as failing. It is in use because of the panic threshold.
     pub is_failing: bool,
+    /// The TLS settings of the endpoint's route, if it has its own.
+    pub tls: Option<Arc<UpstreamTls>>,
+}
+
+impl EndpointKey {
+    /// The key of an endpoint that is not registered.
+    pub(crate) const fn new(address: Address, protocol: Protocol) -> Self {
+        Self { address, protocol, incarnation: 0, is_failing: false, tls: None }
+    }
+}
+
+/// Identifies an endpoint in consistent hashing and in cookies. It depends only on the address, so that
+/// a restarted endpoint keeps its clients.
+pub(crate) fn seed_of(authority: &str) -> u64 {
+    hash_of(authority)
 }
 
 /// The pool and statistics of an endpoint. The load balancer holds its latency and breaker.
@@ -67,15 +94,19 @@ pub(crate) struct EndpointData {
     last_failure: Mutex<Option<String>>,
     /// Number of consecutive failed health checks.
     failed_checks: AtomicU32,
+    last_check: Mutex<Option<Instant>>,
+    pub truncations: Truncations,
 }
 
 impl EndpointData {
-    fn new(key: &EndpointKey, datacenter: Option<Arc<str>>, settings: &UpstreamSettings) -> Self {
+    fn new(key: &EndpointKey, upstream: &Upstream, settings: &UpstreamSettings) -> Self {
         let (host, port) = host_and_port(&key.address.authority);
         Self {
             pool: settings.pool(key),
             peer: Peer::new(host, port),
-            datacenter,
+            datacenter: upstream.datacenter.clone(),
+            truncations: settings.metrics.truncations(&upstream.name, &upstream.calls),
+            last_check: Mutex::new(None),
             in_flight: Arc::default(),
             requests: AtomicU64::new(0),
             failures: AtomicU64::new(0),
@@ -95,6 +126,16 @@ impl EndpointData {
     pub(crate) fn record_failure(&self, reason: String) {
         self.failures.fetch_add(1, Relaxed);
         self.set_last_failure(reason);
+    }
+
+    /// Records the start of a health check, or returns the time until one is due.
+    fn start_check(&self, now: Instant, interval: Duration) -> Option<Duration> {
+        let mut last = self.last_check.lock().unwrap_or_else(PoisonError::into_inner);
+        let wait = last.map(|last| (last + interval).saturating_duration_since(now));
+        wait.filter(|wait| !wait.is_zero()).or_else(|| {
+            *last = Some(now);
+            None
+        })
     }
 
     pub(crate) fn reset_failed_checks(&self) {
@@ -125,8 +166,7 @@ impl Drop for InFlight {
 pub(crate) struct EndpointMetadata {
     pub source: EndpointSource,
     pub instance: Option<String>,
-    /// Path for active health checks.
-    pub health_path: Option<String>,
+    pub health_check: Option<Arc<HealthCheck>>,
     /// The endpoint is in a different zone from this gateway.
     pub is_remote_zone: bool,
     /// Position among the static endpoints of its upstream.
@@ -190,6 +230,9 @@ pub(crate) struct UpstreamSettings {
     pub pool: PoolConfig,
     /// The CAs that verify `https` endpoints.
     pub trust: Arc<TlsConfig>,
+    /// The file from which `trust` was loaded, if any.
+    pub ca_file: String,
+    pub metrics: Metrics,
     pub breaker: breaker::Config,
     pub budget: resilience::budget::Config,
     /// Maximum number of requests per upstream that await response headers.
@@ -199,11 +242,11 @@ pub(crate) struct UpstreamSettings {
 
 impl UpstreamSettings {
     fn pool(&self, key: &EndpointKey) -> Pool {
-        let dialer = Dialer {
-            address: key.address.clone(),
-            protocol: key.protocol,
-            trust: Arc::clone(&self.trust),
+        let trust = match key.tls.clone() {
+            Some(tls) => Trust::of_route(tls, self.ca_file.clone()),
+            None => Trust::Shared(Arc::clone(&self.trust)),
         };
+        let dialer = Dialer::new(key.address.clone(), key.protocol, trust);
         Pool::new(dialer, self.pool.clone(), self.tasks.clone())
     }
 }
@@ -269,14 +312,14 @@ impl Upstream {
         endpoints.iter().next().map(|_| endpoints.iter().any(is_up))
     }
 
-    /// Returns the endpoints that have a health check, with its path.
-    pub(crate) fn health_checked_endpoints(&self) -> Vec<(Arc<Endpoint>, String)> {
+    /// Returns the endpoints that have a health check, with its settings.
+    pub(crate) fn health_checked_endpoints(&self) -> Vec<(Arc<Endpoint>, Arc<HealthCheck>)> {
         let (metadata_by_key, endpoints) = (self.metadata_by_key.load(), self.endpoints.snapshot());
-        let path = |endpoint: &Arc<Endpoint>| {
-            let path = metadata_by_key.get(&endpoint.key)?.health_path.clone()?;
-            Some((Arc::clone(endpoint), path))
+        let with_check = |endpoint: &Arc<Endpoint>| {
+            let check = metadata_by_key.get(&endpoint.key)?.health_check.clone()?;
+            Some((Arc::clone(endpoint), check))
         };
-        endpoints.iter().filter_map(path).collect()
+        endpoints.iter().filter_map(with_check).collect()
     }
 
     fn replace(
@@ -285,14 +328,18 @@ impl Upstream {
         settings: &UpstreamSettings,
     ) {
         self.metadata_by_key.store(Arc::new(endpoints.clone()));
-        let data = |key: &EndpointKey| EndpointData::new(key, self.datacenter.clone(), settings);
-        // Hash only the address, so that a restarted endpoint keeps its consistent hashing keys.
-        let seed = |key: &EndpointKey| hash_of(&key.address.authority);
+        let data = |key: &EndpointKey| EndpointData::new(key, self, settings);
         let member = |(key, metadata): (&EndpointKey, &EndpointMetadata)| {
-            let (seed, is_near) = (seed(key), !metadata.is_remote_zone);
+            let (seed, is_near) = (seed_of(&key.address.authority), !metadata.is_remote_zone);
             Member { seed, is_near, ..Member::from(key.clone()) }
         };
         self.endpoints.replace(endpoints.iter().map(member), data);
+        // An endpoint whose check was removed could otherwise never recover.
+        for endpoint in self.endpoints.snapshot().iter() {
+            if endpoints.get(&endpoint.key).is_some_and(|it| it.health_check.is_none()) {
+                endpoint.set_healthy(true);
+            }
+        }
     }
 
     fn sweep(&self) {

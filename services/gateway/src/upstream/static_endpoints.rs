@@ -1,11 +1,15 @@
 //! Static endpoints: those listed in the configuration, the routes file or a route.
 
-use api::gateway::{BreakerSpec, EndpointSource, Protocol, RouteSpec};
+use std::sync::Arc;
+
+use api::gateway::{BreakerSpec, EndpointSource, Protocol};
 use client::etcd::ClusterIdentity;
 use serde::{Deserialize, Serialize};
 
 use super::address::{Address, Addresses, InvalidEndpoint, parse_dns_name, parse_url};
+use super::health_check::HealthCheck;
 use super::{EndpointKey, EndpointMetadata};
+use crate::route_spec::{RouteSpec, UpstreamTls};
 
 /// The static endpoints of one service.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -29,7 +33,8 @@ pub(crate) struct StaticEndpoints {
     /// A DNS name whose addresses are additional endpoints.
     pub name: Option<Address>,
     pub protocol: Protocol,
-    pub health_path: Option<String>,
+    pub health_check: Option<Arc<HealthCheck>>,
+    pub tls: Option<Arc<UpstreamTls>>,
     pub breaker: BreakerSpec,
 }
 
@@ -45,7 +50,8 @@ impl StaticEndpoints {
         let name = Some(config.dns.as_str()).filter(|name| !name.is_empty());
         let name = name.map(parse_dns_name).transpose()?;
         let (protocol, breaker) = (config.protocol, BreakerSpec::default());
-        Ok(Self { addresses, name, protocol, health_path, breaker })
+        let health_check = health_path.map(|path| Arc::new(HealthCheck::of_path(&path)));
+        Ok(Self { addresses, name, protocol, health_check, tls: None, breaker })
     }
 
     /// Returns the endpoints of a route that defines its own.
@@ -55,9 +61,14 @@ impl StaticEndpoints {
         }
         let addresses = spec.endpoints.iter().filter_map(|url| parse_url(url).ok()).collect();
         let name = spec.dns.as_deref().and_then(|name| parse_dns_name(name).ok());
-        let (protocol, health_path) = (spec.protocol, spec.health_path.clone());
-        let breaker = spec.policy.breaker.unwrap_or_default();
-        Some(Self { addresses, name, protocol, health_path, breaker })
+        Some(Self {
+            addresses,
+            name,
+            protocol: spec.protocol,
+            health_check: HealthCheck::of_route(spec).map(Arc::new),
+            tls: spec.tls.clone().map(Arc::new),
+            breaker: spec.policy.breaker.unwrap_or_default(),
+        })
     }
 
     /// Returns the listed endpoints, followed by the addresses of the DNS name.
@@ -67,14 +78,15 @@ impl StaticEndpoints {
             found.map(|found| Address { authority: found.clone(), tls: name.tls.clone() })
         });
         let endpoints = self.addresses.iter().cloned().chain(from_dns).enumerate();
-        let endpoints = endpoints.map(|(position, address)| {
+        let server_name = self.tls.as_ref().and_then(|tls| tls.server_name.as_ref());
+        let endpoints = endpoints.map(|(position, mut address)| {
+            address.tls = address.tls.map(|host| server_name.cloned().unwrap_or(host));
             let key =
-                EndpointKey { address, protocol: self.protocol, incarnation: 0, is_failing: false };
-            let health_path = self.health_path.clone();
+                EndpointKey { tls: self.tls.clone(), ..EndpointKey::new(address, self.protocol) };
             let metadata = EndpointMetadata {
                 source: EndpointSource::Static,
                 instance: None,
-                health_path,
+                health_check: self.health_check.clone(),
                 is_remote_zone: false,
                 position,
                 identity: ClusterIdentity::default(),

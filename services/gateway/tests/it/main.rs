@@ -7,6 +7,8 @@
 
 mod support;
 
+mod admin_listener;
+mod applications;
 mod async_authorization;
 mod async_calls;
 mod balance;
@@ -17,6 +19,7 @@ mod check_config;
 mod clusters;
 mod control_api;
 mod discovery;
+mod drain;
 mod error_causes;
 mod failover;
 mod framing;
@@ -24,7 +27,9 @@ mod grpc;
 mod headers;
 mod health;
 mod hosts;
+mod http2_streams;
 mod index;
+mod jwt;
 mod memory_budget;
 mod metrics;
 mod outcomes;
@@ -32,6 +37,8 @@ mod passthrough;
 mod patch;
 mod retries;
 mod rolling_restart;
+mod route_auth;
+mod route_tls;
 mod routes;
 mod routes_file;
 mod span_details;

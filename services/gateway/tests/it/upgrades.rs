@@ -89,7 +89,11 @@ async fn u3_upgrade_is_not_retried_and_idle_tunnel_is_closed() {
     let mut raw = RawClient::connect(&gateway.url).await;
     raw.send(UPGRADE).await;
     assert_eq!(status(&raw.read_head().await), 101);
-    assert_eq!(raw.read_to_end().await, "");
+    assert_eq!(
+        raw.read_to_end().await,
+        String::from_utf8_lossy(b"\x88\x02\x03\xe9"),
+        "Close, 1001"
+    );
 }
 
 /// A client that could tunnel HTTP/2 to the upstream would bypass every route.

@@ -4,6 +4,12 @@
 //! one task at each end. The pool therefore opens another connection for every 100 concurrent
 //! streams, or earlier at the endpoint's `SETTINGS_MAX_CONCURRENT_STREAMS`, beyond which streams
 //! are refused or queued.
+//!
+//! A stalled stream must not block the others. Responses cannot, because the gateway's connection window
+//! exceeds the sum of its stream windows. Uploads could, because the endpoint chooses those windows, so
+//! they are [`Sharing::Exclusive`].
+//!
+//! The gateway sends no pings, because gRPC servers close the connection of a client that does.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,7 +19,7 @@ use http::header::HOST;
 use http::uri::{Authority, Scheme};
 use http::{Request, Uri, Version};
 use hyper::client::conn::http2::{self, SendRequest};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use resilience::{Clock as _, SystemClock};
 
 use crate::message::request_body::OutboundBody;
@@ -23,12 +29,23 @@ use crate::upstream::pool::{CheckoutError, Freshness, Pool};
 
 /// Streams per connection before another is opened, unless the endpoint allows fewer.
 const MAX_STREAMS: usize = 100;
-/// Maximum number of connections to one endpoint. Further streams share them.
+/// Maximum number of shared connections to one endpoint. Further streams share them.
 pub(crate) const MAX_CONNECTIONS: usize = 16;
 /// Poll interval while waiting for the endpoint's `SETTINGS` frame.
 const SETTINGS_POLL_INTERVAL: Duration = Duration::from_millis(1);
-/// Interval between keepalive pings, which detect a dead connection.
-const PING_INTERVAL: Duration = Duration::from_secs(20);
+/// The flow control window of a response, which is all that a paused download holds.
+const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+/// The number of streams that an exclusive one counts as.
+const EXCLUSIVE_STREAMS: usize = 1 << 20;
+/// A younger connection is not replaced after a timeout.
+const MIN_RETIREMENT_AGE: Duration = Duration::from_secs(5);
+
+/// Whether other requests may use the HTTP/2 connection of a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sharing {
+    Shared,
+    Exclusive,
+}
 
 #[derive(Default)]
 pub(crate) struct Http2Pool {
@@ -52,21 +69,23 @@ struct SharedConnection {
 pub(crate) struct Stream {
     pub sender: SendRequest<OutboundBody>,
     requests: Arc<AtomicUsize>,
+    /// This stream's part of `requests`.
+    weight: usize,
     /// The time at which the connection was opened.
     pub opened_at: Instant,
 }
 
 impl Drop for Stream {
     fn drop(&mut self) {
-        self.requests.fetch_sub(1, Relaxed);
+        self.requests.fetch_sub(self.weight, Relaxed);
     }
 }
 
 impl SharedConnection {
     async fn connect(pool: &Pool) -> Result<Self, CheckoutError> {
         let (sender, mut connection) = http2::Builder::new(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .keep_alive_interval(PING_INTERVAL)
+            .initial_stream_window_size(STREAM_WINDOW_BYTES)
+            .initial_connection_window_size(i32::MAX.cast_unsigned())
             // Zero marks that the endpoint's `SETTINGS` have not arrived.
             .initial_max_send_streams(0)
             .handshake(pool.dial().await?)
@@ -86,11 +105,16 @@ impl SharedConnection {
         })
     }
 
-    fn stream(&mut self, now: Instant) -> Stream {
+    fn streams(&self) -> usize {
+        self.requests.load(Relaxed)
+    }
+
+    fn stream(&mut self, sharing: Sharing, now: Instant) -> Stream {
         self.last_used = now;
-        self.requests.fetch_add(1, Relaxed);
+        let weight = if sharing == Sharing::Exclusive { EXCLUSIVE_STREAMS } else { 1 };
+        self.requests.fetch_add(weight, Relaxed);
         let requests = Arc::clone(&self.requests);
-        Stream { sender: self.sender.clone(), requests, opened_at: self.opened_at }
+        Stream { sender: self.sender.clone(), requests, weight, opened_at: self.opened_at }
     }
 }
 
@@ -116,18 +140,22 @@ impl Http2Pool {
     pub(crate) async fn checkout(
         &self,
         freshness: Freshness,
+        sharing: Sharing,
         now: Instant,
         pool: &Pool,
     ) -> Result<(Stream, bool), CheckoutError> {
-        if let Some(stream) = self.least_busy(freshness, now) {
+        if let Some(stream) = self.least_busy(freshness, sharing, now) {
             return Ok((stream, true));
         }
-        let _connecting = self.connecting.lock().await;
-        if let Some(stream) = self.least_busy(freshness, now) {
+        let _connecting = match sharing {
+            Sharing::Shared => Some(self.connecting.lock().await),
+            Sharing::Exclusive => None,
+        };
+        if let Some(stream) = self.least_busy(freshness, sharing, now) {
             return Ok((stream, true));
         }
         let mut shared = SharedConnection::connect(pool).await?;
-        let stream = shared.stream(now);
+        let stream = shared.stream(sharing, now);
         self.lock().push(shared);
         Ok((stream, false))
     }
@@ -143,7 +171,7 @@ impl Http2Pool {
     /// Drops closed connections, and idle ones that have expired or exceeded the idle timeout.
     pub(crate) fn sweep(&self, now: Instant, idle_timeout: Duration) {
         self.lock().retain(|shared| {
-            let is_idle = shared.requests.load(Relaxed) == 0;
+            let is_idle = shared.streams() == 0;
             let is_old = now >= shared.expires_at
                 || now.saturating_duration_since(shared.last_used) >= idle_timeout;
             !(shared.sender.is_closed() || is_idle && is_old)
@@ -155,18 +183,27 @@ impl Http2Pool {
         self.lock().clear();
     }
 
-    fn least_busy(&self, freshness: Freshness, now: Instant) -> Option<Stream> {
+    /// Drops the connections that may be dead because a request has timed out. Their streams continue.
+    pub(crate) fn retire(&self, now: Instant) {
+        self.lock().retain(|shared| now < shared.opened_at + MIN_RETIREMENT_AGE);
+    }
+
+    fn least_busy(&self, freshness: Freshness, sharing: Sharing, now: Instant) -> Option<Stream> {
         let mut connections = self.lock();
         connections.retain(|shared| !shared.sender.is_closed());
-        let is_full = connections.len() >= MAX_CONNECTIONS;
+        let is_shareable = |shared: &SharedConnection| shared.streams() < EXCLUSIVE_STREAMS;
+        let is_full = connections.iter().filter(|it| is_shareable(it)).count() >= MAX_CONNECTIONS;
         let is_usable = |shared: &&mut SharedConnection| match freshness {
             Freshness::Any => now < shared.expires_at,
             Freshness::OpenedAfter(time) => shared.opened_at > time,
         };
-        let usable = connections.iter_mut().filter(is_usable);
-        let least = usable.min_by_key(|shared| shared.requests.load(Relaxed))?;
-        let has_capacity = is_full || least.requests.load(Relaxed) < least.max_streams;
-        has_capacity.then(|| least.stream(now))
+        let usable = connections.iter_mut().filter(is_usable).filter(|it| is_shareable(it));
+        let least = usable.min_by_key(|shared| shared.streams())?;
+        let has_capacity = match sharing {
+            Sharing::Shared => is_full || least.streams() < least.max_streams,
+            Sharing::Exclusive => least.streams() == 0,
+        };
+        has_capacity.then(|| least.stream(sharing, now))
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<SharedConnection>> {

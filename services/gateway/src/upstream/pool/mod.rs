@@ -7,6 +7,8 @@
 pub(crate) mod dial;
 mod http1;
 pub(crate) mod http2;
+mod resolve;
+pub(crate) mod trust;
 
 use std::io;
 use std::pin::Pin;
@@ -30,7 +32,7 @@ use tokio_util::task::TaskTracker;
 
 use self::dial::{Dialer, Socket};
 use self::http1::{Http1Connection, NextFrame, SendResult};
-use self::http2::{Http2Pool, Stream};
+use self::http2::{Http2Pool, Sharing, Stream};
 use crate::message::request_body::OutboundBody;
 
 /// The limits and timeouts of a pool.
@@ -163,6 +165,7 @@ impl Pool {
     pub(crate) async fn checkout(
         &self,
         freshness: Freshness,
+        sharing: Sharing,
         now: Instant,
     ) -> Result<Connection, CheckoutError> {
         // The slow paths are boxed: their futures are large, and most requests find an idle
@@ -172,7 +175,8 @@ impl Pool {
             Err(_) => Box::pin(self.wait_for_permit()).await?,
         };
         if let Some(http2_pool) = &self.inner.http2_pool {
-            let (stream, reused) = Box::pin(http2_pool.checkout(freshness, now, self)).await?;
+            let (stream, reused) =
+                Box::pin(http2_pool.checkout(freshness, sharing, now, self)).await?;
             let transport = Transport::Http2(stream);
             let pool = self.clone();
             return Ok(Connection { transport, reused, expires_at: now, pool, _permit: permit });
@@ -248,6 +252,14 @@ impl Pool {
         Ok(())
     }
 
+    /// Reacts to a request that timed out. Its connection is closed if it was HTTP/1, but an HTTP/2
+    /// connection to a vanished host would stay in use.
+    pub(crate) fn on_timeout(&self, now: Instant) {
+        if let Some(http2_pool) = &self.inner.http2_pool {
+            http2_pool.retire(now);
+        }
+    }
+
     /// Closes every connection that is not in use.
     pub(crate) fn clear(&self) {
         self.idle().clear();
@@ -310,7 +322,7 @@ impl Pool {
             let PoolStats { open, waiting, .. } = self.stats();
             return Err(CheckoutError::Busy { max: open, waiting });
         }
-        self.with_connect_timeout(self.inner.dialer.dial()).await.map(TokioIo::new)
+        self.inner.dialer.dial(self.inner.config.connect_timeout).await.map(TokioIo::new)
     }
 
     pub(crate) async fn with_connect_timeout<T>(

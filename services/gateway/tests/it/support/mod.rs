@@ -1,6 +1,7 @@
 //! Test support: a running gateway, recording upstreams and a raw TCP client.
 
 pub(crate) mod backend;
+pub(crate) mod proxy;
 pub(crate) mod raw;
 
 use std::cell::RefCell;

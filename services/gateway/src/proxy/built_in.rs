@@ -1,0 +1,119 @@
+//! The built-in routes to Quartet's services: `/coordinator`, `/broker` and `/replica`.
+//!
+//! Their paths may contain any encoded byte, and are forwarded unchanged.
+
+use axum::extract::Request;
+use axum::response::IntoResponse as _;
+use chassis::limit_overrides::is_grpc;
+use chassis::problem::Problem;
+use http::header::{ACCEPT, LOCATION};
+use http::request::Parts;
+use http::uri::PathAndQuery;
+use http::{HeaderValue, Method, Response, StatusCode};
+
+use super::errors::{ProxyResult, call_problem, invalid_target, reject_loop, route_not_found};
+use super::forward::{Forwarding, prepare};
+use super::{ResponseFuture, grpc_call, prefix, underscores};
+use crate::gateway::{Gateway, PreparedCall};
+use crate::message::body::{BoxBody, full};
+use crate::message::headers::text;
+use crate::message::request_body::RequestBody;
+use crate::message::target;
+use crate::routing::table::{SERVICE_POLICY, find_service};
+use crate::spans;
+
+/// Proxies a request for a reserved path, or responds with `route-not-found`.
+pub(crate) fn handle(gateway: &Gateway, request: Request) -> ResponseFuture {
+    let (head, body) = request.into_parts();
+    let body = RequestBody::of_request(&head, body);
+    let is_grpc_call = is_grpc(&head.headers);
+    if is_grpc_call {
+        spans::grpc::record_request(&head);
+    }
+    let finish = move |result: ProxyResult| match is_grpc_call {
+        true => grpc_call::response(result).into_response(),
+        false => result.into_response(),
+    };
+    match route_request(gateway, Box::new(head), body) {
+        Ok(Dispatch::Service { call, prefix }) => {
+            let gateway = gateway.clone();
+            Box::pin(async move {
+                let mut result = gateway.execute(call).await;
+                if let Ok(response) = &mut result {
+                    prefix::rewrite_location(response, &prefix);
+                }
+                finish(result.map_err(|error| call_problem(&gateway, error)))
+            })
+        }
+        Ok(Dispatch::Reply(response)) => Box::pin(async move { finish(Ok(*response)) }),
+        Err(problem) => Box::pin(async move { finish(Err(problem)) }),
+    }
+}
+
+/// The next step for a valid request.
+enum Dispatch {
+    /// A local reply.
+    Reply(Box<Response<BoxBody>>),
+    /// A call to the service, which was reached under `prefix`.
+    Service { call: PreparedCall, prefix: HeaderValue },
+}
+
+fn route_request(
+    gateway: &Gateway,
+    head: Box<Parts>,
+    body: RequestBody,
+) -> Result<Dispatch, Problem> {
+    let target = target::validate(&head).map_err(invalid_target)?;
+    let found = head.uri.path_and_query().and_then(find_service);
+    let (service, upstream_target) =
+        found.ok_or_else(|| route_not_found(gateway, head.uri.path()))?;
+    reject_loop(gateway, &head)?;
+    underscores::check(&head.headers, &|_| false).map_err(invalid_target)?;
+    let prefix = prefix::forwarded(gateway, &head, &prefix::of_service(service));
+    if let Some(redirect) = index_redirect(service, &prefix, &head) {
+        return Ok(Dispatch::Reply(Box::new(redirect)));
+    }
+    spans::name_request(service, upstream_target.path(), &head);
+    let forwarding = Forwarding {
+        is_long_poll: is_long_poll(&head, &upstream_target),
+        prefix: Some(prefix.clone()),
+        ..Forwarding::to(service, upstream_target, SERVICE_POLICY)
+    };
+    Ok(Dispatch::Service { call: prepare(gateway, head, body, target, forwarding), prefix })
+}
+
+pub(super) fn is_read(method: &Method) -> bool {
+    matches!(*method, Method::GET | Method::HEAD)
+}
+
+/// Redirects a browser from `/broker` to `/broker/`, where the relative links of the service's
+/// index page resolve below the prefix.
+fn index_redirect(service: &str, prefix: &HeaderValue, head: &Parts) -> Option<Response<BoxBody>> {
+    let is_bare = head.uri.path().strip_prefix('/') == Some(service) && is_read(&head.method);
+    let accept = is_bare.then(|| head.headers.get(ACCEPT)?.to_str().ok())??;
+    let prefix = prefix.to_str().ok()?;
+    accept.contains("text/html").then(|| {
+        let mut response = Response::new(full(""));
+        *response.status_mut() = StatusCode::FOUND;
+        response.headers_mut().insert(LOCATION, text(&format!("{prefix}/")));
+        response
+    })
+}
+
+/// Returns true if a request to one of Quartet's services may be a long poll. Requests that set
+/// their wait time in the body are recognized by path.
+fn is_long_poll(head: &Parts, target: &PathAndQuery) -> bool {
+    let has_wait =
+        |query: &str| query.contains("wait_seconds=") || query.contains("live=long-poll");
+    // The services ignore a trailing slash on these paths.
+    let path = target.path().trim_end_matches('/');
+    let suffixes = ["/pull", "/receive", "/campaign", "/v3/lock/lock"];
+    let is_wait_path =
+        path.starts_with("/v1/locks/") || suffixes.into_iter().any(|end| path.ends_with(end));
+    let is_sqs_receive = || {
+        chassis::find_header(&head.headers, "x-amz-target")
+            .is_some_and(|it| it == "AmazonSQS.ReceiveMessage")
+    };
+    head.method == Method::POST && (is_wait_path || is_sqs_receive())
+        || target.query().is_some_and(has_wait)
+}

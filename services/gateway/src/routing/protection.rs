@@ -1,0 +1,130 @@
+//! Keeps a request on one route from passing for an authenticated request on another.
+//!
+//! An application often has an open route and a protected one. It may read `/ADMIN` as `/admin`, and it
+//! cannot tell on which route a request with an identity header arrived.
+
+use std::sync::Arc;
+
+use http::header::{AUTHORIZATION, COOKIE};
+use http::{HeaderMap, HeaderName};
+
+use super::table::{Route, RouteQuery, is_below};
+use crate::message::headers::{is_same_name, remove_all};
+use crate::message::spelling::{fold, has_parent_segment, readings};
+use crate::message::target::TargetError;
+
+/// Headers that some frameworks prefer to the path of the request.
+const PATH_OVERRIDES: [&str; 2] = ["x-original-url", "x-rewrite-url"];
+/// Headers that some frameworks prefer to its method.
+const METHOD_OVERRIDES: [&str; 3] =
+    ["x-http-method-override", "x-http-method", "x-method-override"];
+
+/// The routes of a table that require authentication.
+#[derive(Debug, Default)]
+pub(super) struct Protection {
+    routes: Vec<Protected>,
+    /// The union of the `reserved` headers of all routes.
+    reserved: Vec<HeaderName>,
+}
+
+#[derive(Debug)]
+struct Protected {
+    route: Arc<Route>,
+    /// Its index in matching order.
+    position: usize,
+    folded_prefix: String,
+    /// The headers that clients may not send to its application.
+    reserved: Vec<HeaderName>,
+}
+
+impl Protection {
+    /// `routes` are in matching order.
+    pub(super) fn new(routes: &[Arc<Route>]) -> Self {
+        let protected = |(position, route): (usize, &Arc<Route>)| {
+            let copied =
+                route.spec().auth.as_ref()?.forward.iter().flat_map(|it| it.header_names());
+            // The authentication service needs the client's own credentials.
+            let copied = copied.filter(|name| name != AUTHORIZATION && name != COOKIE);
+            let reserved = copied.chain(PATH_OVERRIDES.map(HeaderName::from_static)).collect();
+            let folded_prefix = fold(route.prefix()).into_owned();
+            Some(Protected { route: Arc::clone(route), position, folded_prefix, reserved })
+        };
+        let routes: Vec<_> = routes.iter().enumerate().filter_map(protected).collect();
+        let mut reserved: Vec<_> = routes.iter().flat_map(|it| it.reserved.clone()).collect();
+        reserved.sort_by(|a, b| a.as_str().cmp(b.as_str()));
+        reserved.dedup();
+        Self { routes, reserved }
+    }
+
+    pub(super) const fn is_empty(&self) -> bool {
+        self.routes.is_empty()
+    }
+
+    pub(super) fn sweep(&self) {
+        self.routes.iter().filter_map(|it| it.route.auth.as_ref()).for_each(|auth| auth.sweep());
+    }
+
+    /// Rejects a request that has matched `route`, at `position`, only because of its spelling.
+    pub(super) fn check(
+        &self,
+        route: &Route,
+        position: usize,
+        request: &RouteQuery,
+    ) -> Result<(), TargetError> {
+        let others = self.routes.iter().filter(|it| it.position != position);
+        let others = others.filter(|it| it.route.covers_host(request.host));
+        if others.clone().next().is_none() {
+            return Ok(());
+        }
+        for path in readings(request.target.path()) {
+            if has_parent_segment(&path) {
+                return Err(TargetError::DotSegment);
+            }
+            let mut earlier = others.clone().take_while(|it| it.position < position);
+            if earlier.any(|it| it.would_match(&path, request) && !it.has_checks_of(route)) {
+                return Err(TargetError::SpellsProtectedPath);
+            }
+        }
+        Ok(())
+    }
+
+    /// Removes the headers that are reserved by any protected route that may lead to the same application
+    /// as `route`.
+    pub(super) fn remove_reserved(
+        &self,
+        route: &Route,
+        host: Option<&str>,
+        headers: &mut HeaderMap,
+    ) {
+        let is_in =
+            |list: &[HeaderName], name: &HeaderName| list.iter().any(|it| is_same_name(it, name));
+        let is_related = |other: &Route| other.covers_host(host) || other.shares_target_with(route);
+        remove_all(headers, |name| {
+            is_in(&self.reserved, name)
+                && self.routes.iter().any(|it| is_in(&it.reserved, name) && is_related(&it.route))
+        });
+    }
+}
+
+impl Protected {
+    /// Returns true if the route would match if the request had the folded `path`.
+    fn would_match(&self, path: &str, request: &RouteQuery) -> bool {
+        let has_path = match self.route.spec().exact_path {
+            true => path == self.folded_prefix,
+            false => is_below(path, &self.folded_prefix),
+        };
+        let overrides = METHOD_OVERRIDES.iter().flat_map(|name| request.headers.get_all(*name));
+        let mut methods = overrides.filter_map(|it| it.to_str().ok()).chain([request.method]);
+        has_path
+            && methods.any(|method| {
+                let method = &method.to_ascii_uppercase();
+                self.route.meets_conditions(&RouteQuery { method, ..*request })
+            })
+    }
+
+    /// Returns true if `other` admits the same clients. A token's prefixes depend on the route's name.
+    fn has_checks_of(&self, other: &Route) -> bool {
+        let auth = &self.route.spec().auth;
+        *auth == other.spec().auth && auth.as_ref().is_some_and(|auth| auth.tokens.is_none())
+    }
+}

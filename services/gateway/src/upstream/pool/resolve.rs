@@ -1,0 +1,100 @@
+//! Resolves the host name of an endpoint for its new connections.
+//!
+//! A lookup has no timeout of its own, because the system resolver may need many seconds to reach its
+//! next name server. Concurrent connections share one lookup, and use the last known addresses while it
+//! is slow.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use futures_util::FutureExt as _;
+use futures_util::future::{BoxFuture, Shared};
+use tokio::time::Instant;
+
+/// Age of a lookup at which connections stop waiting for it, if any address is known.
+const PATIENCE: Duration = Duration::from_millis(200);
+
+type Addresses = Arc<[SocketAddr]>;
+type Found = Result<Addresses, Arc<io::Error>>;
+
+/// The lookups of one endpoint.
+#[derive(Default)]
+pub(super) struct Resolver(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    known: Option<Addresses>,
+    /// The latest lookup, and the time at which it counts as slow.
+    latest: Option<(Shared<BoxFuture<'static, Found>>, Instant)>,
+}
+
+impl Resolver {
+    /// Returns the addresses of `host:port`, in the order in which to try them.
+    pub(super) async fn resolve(&self, authority: &str) -> io::Result<Addresses> {
+        if let Ok(address) = authority.parse::<SocketAddr>() {
+            return Ok([address].into());
+        }
+        let authority = authority.to_owned();
+        let lookup = async { Ok(tokio::net::lookup_host(authority).await?.collect()) };
+        let found = self.resolve_with(lookup.boxed()).await;
+        found.map_err(|error| io::Error::new(error.kind(), error.to_string()))
+    }
+
+    /// Runs `lookup`, unless an earlier one is still running.
+    async fn resolve_with(&self, lookup: BoxFuture<'static, Found>) -> Found {
+        let (running, slow_at, known) = {
+            let mut state = self.lock();
+            let finished = state.latest.as_ref().and_then(|(it, _)| it.clone().now_or_never());
+            if let Some(found) = finished {
+                state.known = found.ok().or(state.known.take());
+                state.latest = None;
+            }
+            let start = || (lookup.shared(), Instant::now() + PATIENCE);
+            let (running, slow_at) = state.latest.get_or_insert_with(start).clone();
+            (running, slow_at, state.known.clone())
+        };
+        match known {
+            Some(known) => tokio::time::timeout_at(slow_at, running).await.unwrap_or(Ok(known)),
+            None => running.await,
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the port that a connection would use, given a lookup that finds `port` after `seconds`.
+    async fn port(resolver: &Resolver, seconds: u64, port: u16) -> u16 {
+        let lookup = async move {
+            tokio::time::sleep(Duration::from_secs(seconds)).await;
+            Ok([SocketAddr::from(([127, 0, 0, 1], port))].into())
+        };
+        resolver.resolve_with(lookup.boxed()).await.unwrap()[0].port()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn slow_lookup_delays_only_first_connection() {
+        let resolver = Resolver::default();
+        assert_eq!(port(&resolver, 10, 1).await, 1);
+        assert_eq!(port(&resolver, 10, 2).await, 1);
+        assert_eq!(port(&resolver, 0, 3).await, 1, "the second lookup is still running");
+        tokio::time::sleep(Duration::from_secs(10)).await;
+        assert_eq!(port(&resolver, 10, 4).await, 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn quick_failure_is_reported_and_not_remembered() {
+        let resolver = Resolver::default();
+        assert_eq!(port(&resolver, 0, 1).await, 1);
+        let missing = async { Err(Arc::new(io::ErrorKind::NotFound.into())) };
+        assert!(resolver.resolve_with(missing.boxed()).await.is_err());
+        assert_eq!(port(&resolver, 0, 2).await, 2);
+    }
+}
