@@ -172,10 +172,16 @@ fn target(instance: Instance) -> TargetGroup {
     // An IPv6 address needs brackets before a port.
     let is_bare = address.contains(':') && !address.starts_with('[');
     let host = if is_bare { format!("[{address}]") } else { address };
-    let scheme = meta.get(api::gateway::SCHEME).map(|scheme| ("__scheme__", scheme.clone()));
+    // A gateway with an admin listener serves its metrics there.
+    let (scheme, target) =
+        match meta.get(api::gateway::ADMIN_URL).and_then(|it| it.split_once("://")) {
+            Some((scheme, authority)) => (Some(scheme.to_owned()), authority.to_owned()),
+            None => (meta.get(api::gateway::SCHEME).cloned(), format!("{host}:{port}")),
+        };
+    let scheme = scheme.map(|scheme| ("__scheme__", scheme));
     let labels = [("service", service), ("node", instance)].into_iter().chain(scheme);
     TargetGroup {
-        targets: vec![format!("{host}:{port}")],
+        targets: vec![target],
         labels: labels.map(|(name, value)| (name.to_owned(), value)).collect(),
     }
 }

@@ -113,7 +113,7 @@ async fn targets_list_instances_for_prometheus() {
     for (path, address, meta) in [
         ("broker/b-1", "10.0.0.1", json!({ "scheme": "https" })),
         ("broker/b-2", "::1", json!({})),
-        ("web/w", "web.example", json!({})),
+        ("gateway/g", "10.0.0.2", json!({ "quartet_admin_url": "http://10.0.0.2:71" })),
     ] {
         let request = json!({ "address": address, "port": 70, "meta": meta });
         let registered = server.put(&format!("/v1/services/{path}"), &request.to_string()).await;
@@ -125,6 +125,10 @@ async fn targets_list_instances_for_prometheus() {
         { "targets": ["[::1]:70"], "labels": { "node": "b-2", "service": "broker" } },
     ]);
     assert_eq!(server.get("/v1/targets?service=broker").await.json(), brokers);
+    assert_eq!(
+        server.get("/v1/targets?service=gateway").await.json()[0]["targets"],
+        json!(["10.0.0.2:71"])
+    );
     assert_eq!(server.get("/v1/targets").await.json().as_array().unwrap().len(), 3);
     server.get("/v1/targets?services=broker").await.assert_problem(400, "invalid-request");
 }
