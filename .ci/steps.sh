@@ -49,6 +49,8 @@ step full kubernetes "programs go" "kube-apiserver on the coordinator: faults an
 step full differential "programs go" "The differential test against etcd 3.7" scripts/test-etcd --only differential
 step full consul "programs go" "All Consul clients, and the differential test against Consul" scripts/test-consul
 step full patroni "programs postgresql" "A PostgreSQL failover under Patroni, through etcd's API" scripts/test-patroni
+step full proxy "programs nginx npm git openssl" "Applications behind the gateway, compared with nginx and direct calls" \
+    scripts/test-proxy
 step full tutorial "programs openssl" "The tutorial as written, with the client crate as a Git dependency" \
     scripts/test-docs --literal docs/tutorial.md
 step full upgrade programs "Rolling upgrades from the latest release" scripts/test-upgrade

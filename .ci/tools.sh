@@ -56,7 +56,8 @@ provide() {
     case "$1" in
         programs) export QUARTET_BIN="$bin" ;;
         etcd) debian_program etcd etcd-server ;;
-        chromium | debootstrap | faketime | gdb | openssl) debian_program "$1" "$1" ;;
+        chromium | debootstrap | faketime | gdb | git | openssl) debian_program "$1" "$1" ;;
+        nginx) debian_program nginx nginx-light ;;
         certutil) debian_program certutil libnss3-tools ;;
         fault-tools)
             debian_program ip iproute2 && debian_program ps procps && debian_program mount mount &&

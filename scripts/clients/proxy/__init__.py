@@ -1,0 +1,1 @@
+"""The differential test of the gateway as a reverse proxy; see scripts/test-proxy."""
