@@ -21,13 +21,13 @@ use crate::budget::Budget;
 use crate::clock::Clock;
 use crate::config::facade::HasFacade;
 use crate::config::{Endpoint, Extensions, Purpose, ServiceConfig, ServiceSettings};
+use crate::drain_period::DrainPeriod;
 use crate::error_formats::ErrorFormats;
 use crate::fast_path::FastPath;
 use crate::health::Health;
 use crate::limit_overrides::LimitOverrides;
 use crate::mutex::lock;
 use crate::progress::Progress;
-use crate::proxy::DrainPeriod;
 use crate::start_error::StartError;
 
 /// The settings and shared facilities that a service's start function receives.

@@ -8,7 +8,7 @@
 //! | Area | Modules |
 //! | --- | --- |
 //! | Process | `process` (`main`, flags, signals), [`config`], `text_file` |
-//! | Lifecycle | `server` (startup, registration, drain), `context`, `start_error`, [`health`], [`safe_to_stop`], [`progress`] |
+//! | Lifecycle | `server` (startup, registration, drain), `context`, `drain_period`, `start_error`, [`health`], [`safe_to_stop`], [`progress`] |
 //! | Connections | `listen` (accept loop, TLS, timeouts), [`connection_limit`], [`per_ip_limit`], `write_batching` |
 //! | Routing | [`routing`], [`fast_path`], [`proxy`] (users' applications), `system_routes` (probes, metrics, API reference) |
 //! | Middleware | `layers`, [`budget`] (body memory), [`deadline`], [`limit_overrides`], [`api_conventions`] |
@@ -44,6 +44,7 @@ pub mod connection_limit;
 mod context;
 pub mod cors;
 pub mod deadline;
+mod drain_period;
 pub mod error_formats;
 pub mod extract;
 pub mod fast_path;

@@ -7,47 +7,30 @@
 use std::io;
 use std::time::Duration;
 
-use axum::body::Body;
+use axum::response::IntoResponse as _;
+use bytes::Bytes;
+use http::Response;
 use http::request::Parts;
 use http_body::Body as _;
 use rustix::net::sockopt;
 use tokio::net::TcpStream;
-use tokio_util::sync::CancellationToken;
-use tokio_util::task::TaskTracker;
-use tokio_util::task::task_tracker::TaskTrackerToken;
 
+pub use crate::drain_period::DrainPeriod;
 use crate::extract::{MaxBody, too_large};
 use crate::layers::BodyLimit;
 use crate::problem::Problem;
 use crate::request_info::is_body_received;
 
-/// The period between the start of a graceful shutdown and the closing of all connections.
-#[derive(Debug, Default)]
-pub struct DrainPeriod {
-    pub(crate) started: CancellationToken,
-    pub(crate) expired: CancellationToken,
-    pub(crate) connections: TaskTracker,
-}
+/// The body of the requests and responses of a [`FastPath`](crate::FastPath).
+pub type Body = axum::body::Body;
 
-impl DrainPeriod {
-    /// Cancelled when the listeners close.
-    #[must_use]
-    pub const fn started(&self) -> &CancellationToken {
-        &self.started
-    }
-
-    /// Cancelled after `drain.timeout_seconds`. The connections stay open for a moment longer, in which
-    /// the proxy can end each call in the way of its protocol.
-    #[must_use]
-    pub const fn expired(&self) -> &CancellationToken {
-        &self.expired
-    }
-
-    /// Makes the drain wait until the token is dropped, as it does for a connection. A tunnel needs this,
-    /// because it has taken its connection from the server.
-    pub fn hold(&self) -> TaskTrackerToken {
-        self.connections.token()
-    }
+/// Converts an upstream's response, or the problem that takes its place, for the server.
+#[must_use]
+pub fn respond<B>(result: Result<Response<B>, Problem>) -> Response<Body>
+where
+    B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + 'static,
+{
+    result.into_response()
 }
 
 /// A response extension: the client may stop reading for this long, even if that exceeds

@@ -22,7 +22,6 @@ use futures_util::future::BoxFuture;
 use http::Method;
 
 use crate::access_log::AccessLog;
-use crate::layers::Responder;
 pub use route_table::RouteTable;
 
 /// The boxed future of a handler.
@@ -65,6 +64,17 @@ enum Matcher {
     },
     Proxy(Arc<ProxyMatcher>),
     Application(Arc<dyn Fn(&Request) -> bool + Send + Sync>),
+}
+
+/// The origin of a request's response.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Responder {
+    /// A handler of this service.
+    Local,
+    /// A server to which this service proxies the request, with a timeout of its own.
+    Upstream,
+    /// Like `Upstream`, but a user's application, to which the rules of Quartet's APIs do not apply.
+    Application,
 }
 
 /// The route pattern of all requests to users' applications.

@@ -54,15 +54,15 @@ use crate::clock::Clock;
 use crate::config::{LimitSettings, ServiceInfo};
 use crate::context::Context;
 use crate::deadline::Deadline;
+use crate::drain_period::DrainPeriod;
 use crate::error_formats::{ErrorFormats, Render};
 use crate::extract::MaxBody;
-use crate::fast_path::{FastPath, FastRoute, TrustedProxies};
+use crate::fast_path::{FastPath, FastRoute, Responder, TrustedProxies};
 use crate::forwarded;
 use crate::header_lookup::find_header;
 use crate::limit_overrides::{LimitOverride, LimitOverrides, is_grpc};
 use crate::options::{BodyCheck, Operations, UnreadBody};
 use crate::problem::{self, Problem};
-use crate::proxy::DrainPeriod;
 use crate::request_info;
 pub(crate) use body::BodyLimit;
 use in_flight::InFlight;
@@ -256,17 +256,6 @@ impl FastPathService {
         let mut handler = |request| route.call(request).map(Ok);
         self.middleware.serve(observer, request, route.responder(), &mut handler)
     }
-}
-
-/// The origin of a request's response.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Responder {
-    /// A handler of this service.
-    Local,
-    /// A server to which this service proxies the request, with a timeout of its own.
-    Upstream,
-    /// Like `Upstream`, but a user's application, to which the rules of Quartet's APIs do not apply.
-    Application,
 }
 
 impl Responder {

@@ -24,9 +24,9 @@ use telemetry::{Failure, Observer, ServerFuture, Undelivered};
 
 use super::Responder;
 use crate::access_log::{AccessLog, Entry, Outcome};
+use crate::drain_period::DrainPeriod;
 use crate::grpc;
 use crate::problem::chain;
-use crate::proxy::DrainPeriod;
 use crate::sse::Endless;
 
 /// A listener's access log, which is set when the service has started.

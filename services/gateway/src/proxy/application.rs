@@ -3,20 +3,19 @@
 use std::sync::Arc;
 
 use api::gateway::Redirect;
-use axum::body::Body;
-use axum::extract::Request;
-use axum::response::IntoResponse as _;
 use chassis::cors::Preflight;
+use chassis::fast_path::ResponseFuture;
 use chassis::limit_overrides::is_grpc;
 use chassis::problem::Problem;
+use chassis::proxy::{Body, respond};
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{Response, Uri};
+use http::{Request, Response, Uri};
 
 use super::built_in::is_read;
 use super::errors::{invalid_target, reject_loop, route_not_found};
 use super::user_route::{self, RoutedRequest};
-use super::{ResponseFuture, grpc_call, underscores};
+use super::{grpc_call, underscores};
 use crate::access_log::record_route;
 use crate::gateway::Gateway;
 use crate::message::body::BoxBody;
@@ -27,21 +26,21 @@ use crate::routing::table::{Destination, Route, RouteQuery, RouteTable};
 use crate::spans;
 
 /// Proxies a request by the user routes.
-pub(crate) fn handle(gateway: &Gateway, request: Request) -> ResponseFuture {
+pub(crate) fn handle(gateway: &Gateway, request: Request<Body>) -> ResponseFuture {
     let (head, body) = request.into_parts();
     let is_grpc_call = is_grpc(&head.headers);
     if is_grpc_call {
         spans::grpc::record_request(&head);
     }
-    let response = match route_request(gateway, Box::new(head), body, is_grpc_call) {
+    let result = match route_request(gateway, Box::new(head), body, is_grpc_call) {
         Ok(Dispatch::Route(route, request)) => {
             return Box::pin(user_route::serve(gateway.clone(), route, request));
         }
-        Ok(Dispatch::Reply(response)) => response.into_response(),
-        Err(problem) if is_grpc_call => grpc_call::response(Err(problem)).into_response(),
-        Err(problem) => problem.into_response(),
+        Ok(Dispatch::Reply(response)) => Ok(*response),
+        Err(problem) if is_grpc_call => Ok(grpc_call::response(Err(problem))),
+        Err(problem) => Err(problem),
     };
-    Box::pin(std::future::ready(response))
+    Box::pin(std::future::ready(respond(result)))
 }
 
 /// The next step for a valid request.
@@ -108,12 +107,12 @@ fn normalized(uri: &Uri) -> Result<Uri, TargetError> {
 
 /// Returns true for a valid GET or HEAD request that no route matches. Returns false while the
 /// routes are still loading, because one of them may match.
-pub(crate) fn is_unrouted_read(gateway: &Gateway, request: &Request) -> bool {
+pub(crate) fn is_unrouted_read(gateway: &Gateway, request: &Request<Body>) -> bool {
     let table = gateway.shared.table.load();
     if !is_read(request.method()) || table.is_loading {
         return false;
     }
-    let (mut head, ()) = http::Request::new(()).into_parts();
+    let (mut head, ()) = Request::new(()).into_parts();
     (head.method, head.uri, head.version) =
         (request.method().clone(), request.uri().clone(), request.version());
     (head.headers, head.extensions) = (request.headers().clone(), request.extensions().clone());

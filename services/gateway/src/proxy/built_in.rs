@@ -2,18 +2,18 @@
 //!
 //! Their paths may contain any encoded byte, and are forwarded unchanged.
 
-use axum::extract::Request;
-use axum::response::IntoResponse as _;
+use chassis::fast_path::ResponseFuture;
 use chassis::limit_overrides::is_grpc;
 use chassis::problem::Problem;
+use chassis::proxy::{Body, respond};
 use http::header::{ACCEPT, LOCATION};
 use http::request::Parts;
 use http::uri::PathAndQuery;
-use http::{HeaderValue, Method, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
 
 use super::errors::{ProxyResult, call_problem, invalid_target, reject_loop, route_not_found};
 use super::forward::{Forwarding, prepare};
-use super::{ResponseFuture, grpc_call, prefix, underscores};
+use super::{grpc_call, prefix, underscores};
 use crate::gateway::{Gateway, PreparedCall};
 use crate::message::body::{BoxBody, full};
 use crate::message::headers::text;
@@ -23,7 +23,7 @@ use crate::routing::table::{SERVICE_POLICY, find_service};
 use crate::spans;
 
 /// Proxies a request for a reserved path, or responds with `route-not-found`.
-pub(crate) fn handle(gateway: &Gateway, request: Request) -> ResponseFuture {
+pub(crate) fn handle(gateway: &Gateway, request: Request<Body>) -> ResponseFuture {
     let (head, body) = request.into_parts();
     let body = RequestBody::of_request(&head, body);
     let is_grpc_call = is_grpc(&head.headers);
@@ -31,8 +31,8 @@ pub(crate) fn handle(gateway: &Gateway, request: Request) -> ResponseFuture {
         spans::grpc::record_request(&head);
     }
     let finish = move |result: ProxyResult| match is_grpc_call {
-        true => grpc_call::response(result).into_response(),
-        false => result.into_response(),
+        true => respond(Ok(grpc_call::response(result))),
+        false => respond(result),
     };
     match route_request(gateway, Box::new(head), body) {
         Ok(Dispatch::Service { call, prefix }) => {

@@ -13,7 +13,3 @@ mod grpc_call;
 mod prefix;
 mod underscores;
 mod user_route;
-
-use std::pin::Pin;
-
-pub(crate) type ResponseFuture = Pin<Box<dyn Future<Output = axum::response::Response> + Send>>;

@@ -8,10 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::gateway::Mirror;
-use axum::body::Body;
-use axum::response::IntoResponse as _;
 use chassis::problem::Problem;
-use chassis::proxy::{LimitedUpload, ReadTimeout, limit_body};
+use chassis::proxy::{Body, LimitedUpload, ReadTimeout, limit_body, respond};
 use http::header::ACCEPT_ENCODING;
 use http::request::Parts;
 use http::uri::PathAndQuery;
@@ -64,7 +62,7 @@ pub(super) async fn serve(
     gateway: Gateway,
     route: Arc<Route>,
     mut request: Box<RoutedRequest>,
-) -> axum::response::Response {
+) -> Response<Body> {
     let (gateway, is_grpc) = (&gateway, request.is_grpc);
     let cors = route.cors.as_ref().map(|it| Box::new(it.response_headers(&request.head.headers)));
     let grpc_call = request.is_stream().then(|| RouteCall::start(gateway, &route, &request.head));
@@ -110,11 +108,11 @@ pub(super) async fn serve(
     if let Err(problem) = &result {
         metrics.local_reply(route.name(), &route.calls, problem.code());
     }
-    let mut response = match grpc_call {
-        Some(call) => call.follow(grpc_call::response(result)).into_response(),
-        None if is_grpc => grpc_call::response(result).into_response(),
-        None => result.into_response(),
-    };
+    let mut response = respond(match grpc_call {
+        Some(call) => Ok(call.follow(grpc_call::response(result))),
+        None if is_grpc => Ok(grpc_call::response(result)),
+        None => result,
+    });
     // Local replies need the CORS headers too, or the browser hides the error from the page.
     if let Some(cors) = cors {
         cors.replace_in(response.headers_mut());
