@@ -112,6 +112,8 @@ pub(super) async fn detail(
 fn setting_rows(path: &str, value: &Value) -> Markup {
     let is_header = path.starts_with(".match.headers.") || path.contains("_headers.set.");
     let text = match value {
+        // These have an effect even without any field.
+        _ if matches!(path, ".auth.tokens" | ".sticky") && *value == json!({}) => value.to_string(),
         Value::Object(settings) => {
             return html! { @for (name, value) in settings { (setting_rows(&format!("{path}.{name}"), value)) } };
         }

@@ -110,7 +110,8 @@ async fn coordinator_pages_escape_keys_hide_secrets_and_find_locks() {
 async fn routes_are_in_matching_order_with_endpoint_state_and_without_header_values() {
     let (etcd, backend) = (FakeEtcd::start().await, Backend::always("").await);
     etcd.register("shop", "shop-1", &backend.url);
-    let wide = json!({ "match": { "path_prefix": "/a" }, "service": "shop" });
+    let wide =
+        json!({ "match": { "path_prefix": "/a" }, "service": "shop", "auth": { "tokens": {} } });
     let narrow = json!({ "match": { "path_prefix": "/a/b", "headers": { "x-key": "hunter2" } }, "service": "gone" });
     etcd.put("quartet/routes/a-wide", &wide.to_string());
     etcd.put("quartet/routes/z-narrow", &narrow.to_string());
@@ -120,6 +121,7 @@ async fn routes_are_in_matching_order_with_endpoint_state_and_without_header_val
     let routes = eventually("the routes are loaded", page).await;
     let narrow = routes.find("z-narrow /a/b header x-key service gone 0 of 0 up").unwrap();
     assert!(narrow < routes.find("a-wide /a service shop 1 of 1 up").unwrap(), "{routes}");
+    assert!(text(&gateway, "/ui/routes/a-wide").await.contains("auth.tokens {}"));
     assert!(text(&gateway, "/ui/services").await.contains("shop shop-1 reachable"));
     assert!(
         backend.received().is_empty(),
