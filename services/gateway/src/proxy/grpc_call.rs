@@ -10,6 +10,7 @@ use chassis::deadline::Deadline;
 use chassis::grpc::{STATUS, error_trailers, status};
 use chassis::limit_overrides::is_grpc;
 use chassis::problem::chain;
+use chassis::proxy::ReadTimeout;
 use http::Response;
 use http::request::Parts;
 use http_body::{Body, Frame};
@@ -66,6 +67,10 @@ impl RouteCall {
         if early.is_some() || !is_grpc(response.headers()) {
             self.status = early.unwrap_or_else(|| grpc::of_http_status(response.status()));
             return response;
+        }
+        // Flow control is how a gRPC client pauses a stream, which may be idle for as long.
+        if response.extensions().get::<ReadTimeout>().is_none() {
+            response.extensions_mut().insert(ReadTimeout::new(self.gateway.shared.idle_timeout));
         }
         let expired = Box::pin(self.gateway.shared.drain.expired().clone().cancelled_owned());
         response.map(|body| boxed(Messages { body, expired, call: Some(self) }))
