@@ -38,6 +38,7 @@
 //!   circuit breakers.
 //! - [`webhook`]: signed requests to user-supplied URLs.
 //! - [`peer`]: raw HTTP/1.1 connections between the nodes of a cluster.
+//! - [`resolve`]: name lookups that outlast the timeout of a connection.
 //! - [`descriptors`]: the file descriptor budget of a service's connections.
 //! - Private: `transport` (connection pools), `tls`, `any_certificate`, `ssrf` (address filter),
 //!   `span` (tracing), `outage` (retry loops), `scan` (paging), `update` (read-modify-write),
@@ -74,6 +75,7 @@ mod update;
 pub mod descriptors;
 pub mod http;
 pub mod peer;
+pub mod resolve;
 pub mod webhook;
 
 pub mod etcd;

@@ -4,7 +4,9 @@
 //! differently each time. reqwest does not resolve IP literals, so
 //! [`crate::webhook::Caller::check`] checks those.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::{Arc, Mutex, PoisonError};
 
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
@@ -80,19 +82,41 @@ fn is_public_v6(address: Ipv6Addr) -> bool {
 }
 
 /// DNS resolver that returns only allowed addresses.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Resolver(pub(crate) AddressPolicy, pub(crate) Priority);
+#[derive(Debug)]
+pub(crate) struct Resolver {
+    address_policy: AddressPolicy,
+    priority: Priority,
+    by_host: Mutex<BTreeMap<String, Arc<crate::resolve::Resolver>>>,
+}
+
+impl Resolver {
+    /// With more names, the resolver forgets all its lookups.
+    const MAX_HOSTS: usize = 256;
+
+    pub(crate) fn new(address_policy: AddressPolicy, priority: Priority) -> Self {
+        Self { address_policy, priority, by_host: Mutex::default() }
+    }
+
+    fn lookups_of(&self, host: &str) -> Arc<crate::resolve::Resolver> {
+        let mut by_host = self.by_host.lock().unwrap_or_else(PoisonError::into_inner);
+        if by_host.len() > Self::MAX_HOSTS {
+            by_host.clear();
+        }
+        Arc::clone(by_host.entry(host.to_owned()).or_default())
+    }
+}
 
 impl Resolve for Resolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let Self(address_policy, priority) = *self;
+        let Self { address_policy, priority, .. } = *self;
+        let lookups = self.lookups_of(name.as_str());
         Box::pin(async move {
             let host = name.as_str().to_owned();
-            let resolved: Vec<SocketAddr> = tokio::net::lookup_host((&*host, 0)).await?.collect();
+            let resolved = lookups.resolve(&format!("{host}:0")).await?;
             // Other connections may have taken the free descriptors during the lookup.
             priority.available().await;
-            let (allowed, forbidden): (Vec<_>, Vec<_>) =
-                resolved.into_iter().partition(|resolved| address_policy.allows(resolved.ip()));
+            let (allowed, forbidden): (Vec<SocketAddr>, Vec<_>) =
+                resolved.iter().partition(|resolved| address_policy.allows(resolved.ip()));
             match (allowed.is_empty(), forbidden.first()) {
                 (true, Some(forbidden)) => Err(Forbidden { host, address: forbidden.ip() }.into()),
                 _ => Ok(Box::new(allowed.into_iter()) as Addrs),

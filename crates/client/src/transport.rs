@@ -94,7 +94,7 @@ impl Transport {
         let builder = Client::builder()
             .use_preconfigured_tls(tls)
             .http1_only()
-            .dns_resolver(Arc::new(Resolver(self.config.address_policy, priority)))
+            .dns_resolver(Arc::new(Resolver::new(self.config.address_policy, priority)))
             .connector_layer(MapFutureLayer::new(move |connecting| priority.admit(connecting)))
             // `connect_timeout` would divide the time among the addresses of a host.
             .connector_layer(TimeoutLayer::new(self.config.connect_timeout))

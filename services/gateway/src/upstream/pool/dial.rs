@@ -7,11 +7,11 @@ use std::time::Duration;
 use api::gateway::Protocol;
 use client::TlsStream;
 use client::descriptors::Priority;
+use client::resolve::Resolver;
 use tokio::net::TcpStream;
 use tokio_util::either::Either;
 
 use super::CheckoutError;
-use super::resolve::Resolver;
 use super::trust::Trust;
 use crate::upstream::address::Address;
 

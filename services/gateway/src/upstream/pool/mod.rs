@@ -7,7 +7,6 @@
 pub(crate) mod dial;
 mod http1;
 pub(crate) mod http2;
-mod resolve;
 pub(crate) mod trust;
 
 use std::io;

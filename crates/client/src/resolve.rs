@@ -1,4 +1,4 @@
-//! Resolves the host name of an endpoint for its new connections.
+//! Resolves the host name of a server for new connections.
 //!
 //! A lookup has no timeout of its own, because the system resolver may need many seconds to reach its
 //! next name server. Concurrent connections share one lookup, and use the last known addresses while it
@@ -19,11 +19,11 @@ const PATIENCE: Duration = Duration::from_millis(200);
 type Addresses = Arc<[SocketAddr]>;
 type Found = Result<Addresses, Arc<io::Error>>;
 
-/// The lookups of one endpoint.
-#[derive(Default)]
-pub(super) struct Resolver(Mutex<State>);
+/// The lookups of one name.
+#[derive(Debug, Default)]
+pub struct Resolver(Mutex<State>);
 
-#[derive(Default)]
+#[derive(Debug, Default)]
 struct State {
     known: Option<Addresses>,
     /// The latest lookup, and the time at which it counts as slow.
@@ -31,8 +31,13 @@ struct State {
 }
 
 impl Resolver {
-    /// Returns the addresses of `host:port`, in the order in which to try them.
-    pub(super) async fn resolve(&self, authority: &str) -> io::Result<Addresses> {
+    /// Returns the addresses of `host:port`, in the order in which to try them. If the call is cancelled,
+    /// the next one continues its lookup, so every call must pass the same `authority`.
+    ///
+    /// # Errors
+    ///
+    /// Fails if the lookup does.
+    pub async fn resolve(&self, authority: &str) -> io::Result<Arc<[SocketAddr]>> {
         if let Ok(address) = authority.parse::<SocketAddr>() {
             return Ok([address].into());
         }
