@@ -21,14 +21,15 @@ const PARAMETERS: &str = "\
 
 /// The other top-level fields of request bodies.
 const FIELDS: &str = "\
-    ack_deadline_seconds ack_id ack_ids address adopt attributes callback callback_secret cancel \
-    capacity check compact_by_key compress content_type cors data data_base64 data_schema \
-    dead_letter dedup_window_seconds dns else endpoints failed fifo filter health_path \
-    http_method id idempotent if keep_seconds learner lost max_deliveries max_in_flight \
+    ack_deadline_seconds ack_id ack_ids address adopt attributes auth callback callback_secret \
+    cancel capacity check compact_by_key compress content_type cors data data_base64 data_schema \
+    dead_letter dedup_window_seconds dns else endpoints exact_path failed failure_statuses fifo \
+    filter health_check health_path http_method id idempotent idle_timeout_seconds if \
+    keep_seconds learner lenient_paths lost max_body_bytes max_deliveries max_in_flight \
     max_priority message_ttl_seconds method name op operations ordered_by_key overflow owner \
     partitions path peer_url policy port protocol push queue rate_per_second reason rebalance \
-    recreate_empty redirect replicas retention retry rewrite secret slots streams strip_prefix \
-    tags then to topic value value_base64";
+    recreate_empty redirect replicas retention retry rewrite secret slots sticky streams \
+    strip_prefix tags then tls to topic value value_base64";
 
 static PARAMETER_SET: LazyLock<BTreeSet<String>> =
     LazyLock::new(|| PARAMETERS.split(' ').map(normalize).collect());
