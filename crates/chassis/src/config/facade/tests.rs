@@ -70,6 +70,7 @@ fn change_all(key: &str, value: &mut Value) {
             return table.iter_mut().for_each(|(key, value)| change_all(key, value));
         }
         ("listen" | "peer_listen", _) => json!(format!("192.0.2.1:{}", key.len())),
+        ("additional_certificates", _) => json!([{ "certificate_file": "a", "key_file": "b" }]),
         ("format", _) => json!("json"),
         ("correlation", _) => json!("parent"),
         (_, Value::Bool(flag)) => json!(!*flag),
