@@ -14,7 +14,7 @@ use futures_util::future::{BoxFuture, Shared};
 use tokio::time::Instant;
 
 /// Age of a lookup at which connections stop waiting for it, if any address is known.
-const PATIENCE: Duration = Duration::from_millis(200);
+const SLOW_LOOKUP: Duration = Duration::from_millis(200);
 
 type Addresses = Arc<[SocketAddr]>;
 type Found = Result<Addresses, Arc<io::Error>>;
@@ -56,7 +56,7 @@ impl Resolver {
                 state.known = found.ok().or(state.known.take());
                 state.latest = None;
             }
-            let start = || (lookup.shared(), Instant::now() + PATIENCE);
+            let start = || (lookup.shared(), Instant::now() + SLOW_LOOKUP);
             let (running, slow_at) = state.latest.get_or_insert_with(start).clone();
             (running, slow_at, state.known.clone())
         };

@@ -91,7 +91,7 @@ pub(crate) struct RouteSpec {
 
 impl RouteSpec {
     /// Returns the route's match, targets and policy as the released type.
-    pub(crate) fn destinations(&self) -> api::gateway::RouteSpec {
+    pub(crate) fn to_released(&self) -> api::gateway::RouteSpec {
         let Self { matches, service, endpoints, dns, redirect, policy, .. } = self.clone();
         api::gateway::RouteSpec {
             matches,
@@ -182,7 +182,7 @@ pub(crate) struct AuthSpec {
     /// Accept JSON Web Tokens as bearer tokens.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub jwt: Option<JwtAuthSpec>,
-    /// Let another service decide.
+    /// Delegate the decision to an authentication service.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub forward: Option<ForwardAuthSpec>,
 }

@@ -151,7 +151,8 @@ impl Authenticator {
 pub struct TokenVerifier(pub(crate) Arc<Authenticator>);
 
 impl TokenVerifier {
-    /// Returns the caller who has `token`. A failure counts against the limit of `client`.
+    /// Authenticates `token` and returns its permissions. A failure counts against the limit on failed
+    /// attempts from the address `client`.
     ///
     /// # Errors
     ///

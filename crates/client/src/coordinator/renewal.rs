@@ -17,7 +17,7 @@ pub(super) const DEFAULT_TTL_SECONDS: u64 = 10;
 /// Limits a release, so that an outage does not block a shutdown.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A task that is told to release its object when this handle is dropped.
+/// Handle to a renewal task. Dropping it cancels the renewals, and the task then releases the resource.
 #[derive(Debug)]
 pub(super) struct RenewalTask {
     stop: DropGuard,

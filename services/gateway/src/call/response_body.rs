@@ -137,7 +137,9 @@ impl Body for ResponseBody {
             None => exchange.connection.poll_frame(body, cx),
         };
         let frame = match ready!(idle_timeout.poll(frame, cx)) {
-            Ok(None) if exchange.connection.is_http2() && ResetWithoutError::has_ended(body) => {
+            Ok(None)
+                if exchange.connection.is_http2() && ResetWithoutError::has_truncated(body) =>
+            {
                 Some(Err(ResetWithoutError.into()))
             }
             Ok(frame) => frame.map(|frame| frame.map_err(Into::into)),

@@ -26,7 +26,7 @@ pub(crate) struct ResetWithoutError;
 
 impl ResetWithoutError {
     /// Returns true if an HTTP/2 body that has yielded its last frame is incomplete.
-    pub(crate) fn has_ended(body: &impl Body) -> bool {
+    pub(crate) fn has_truncated(body: &impl Body) -> bool {
         !body.is_end_stream() && body.size_hint().exact() != Some(0)
     }
 }

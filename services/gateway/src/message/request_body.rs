@@ -149,7 +149,7 @@ impl Body for Inbound {
     ) -> Poll<Option<Result<Frame<Bytes>, InboundError>>> {
         let mut polled = Pin::new(&mut self.body).poll_frame(cx);
         match &mut polled {
-            Poll::Ready(None) if self.is_http2 && ResetWithoutError::has_ended(&self.body) => {
+            Poll::Ready(None) if self.is_http2 && ResetWithoutError::has_truncated(&self.body) => {
                 polled = Poll::Ready(Some(Err(ResetWithoutError.into())));
             }
             // Some servers merge the trailers into the headers.

@@ -231,7 +231,7 @@ fn finish(
             if let (Some(stickiness), Some(cookie)) = (&route.stickiness, cookie)
                 && let Some(ServedBy { endpoint, .. }) = response.extensions().get().cloned()
             {
-                stickiness.remember(cookie.0, &endpoint, cookie.1, response.headers_mut());
+                stickiness.set_cookie(cookie.0, &endpoint, cookie.1, response.headers_mut());
             }
             allow_slow_reader(route, &mut response);
             Ok(response)

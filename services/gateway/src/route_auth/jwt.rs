@@ -1,7 +1,7 @@
 //! Verifies JSON Web Tokens with the public keys of their issuer.
 //!
 //! The keys are fetched when they are old, and when none of them has signed a token, which is how a
-//! rotation shows. A fetch that does not help starts a cooldown, so clients cannot flood the issuer.
+//! rotation shows. A fetch that fails or lacks the key starts a cooldown, which limits the load on the issuer.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -31,9 +31,9 @@ const DEFAULT_REFRESH_SECONDS: u64 = 300;
 const STALE_KEYS_GRACE: Duration = Duration::from_secs(3600);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_JWKS_BYTES: usize = 1024 * 1024;
-/// Pause after a useless fetch, for a token that no known key has signed.
+/// Cooldown between fetches, for a token that no known key has signed.
 const UNKNOWN_KEY_COOLDOWN: Duration = Duration::from_secs(1);
-/// Pause after a useless fetch, for a token that an old key has signed.
+/// Cooldown between fetches, for a token that an old key has signed.
 const REFRESH_COOLDOWN: Duration = Duration::from_secs(10);
 
 type Verdict = Result<Identity, Problem>;
@@ -74,7 +74,7 @@ struct Claims {
 }
 
 /// Returns true if `token` is a JWT, and not a Quartet token.
-pub(super) fn has_form(token: &str) -> bool {
+pub(super) fn is_jwt(token: &str) -> bool {
     token.starts_with("ey") && token.split('.').count() == 3
 }
 
@@ -122,9 +122,9 @@ impl JwtAuth {
             fetches.cooldown_start = Some(SystemClock.now());
         }
         let has_failed = fetches.has_failed;
-        let helpful = (is_due && !has_failed).then_some(fetches);
+        let succeeded = (is_due && !has_failed).then_some(fetches);
         let verdict = self.verdict(self.keys.load().as_deref(), token, &header);
-        if let (Some(mut fetches), Some(_)) = (helpful, &verdict) {
+        if let (Some(mut fetches), Some(_)) = (succeeded, &verdict) {
             fetches.cooldown_start = None;
         }
         verdict.unwrap_or_else(|| match has_failed {

@@ -49,7 +49,7 @@ struct Checks {
     forward: Option<ForwardAuth>,
 }
 
-/// What the checks need to know besides the request's head.
+/// The inputs of the checks, besides the request's head.
 pub(crate) struct AuthContext<'a> {
     pub route: &'a str,
     /// The route's upstream is one of Quartet's services, which checks a Quartet token itself.
@@ -62,7 +62,7 @@ pub(crate) struct AuthContext<'a> {
     pub upstreams: &'a Upstreams,
 }
 
-/// The headers that tell the upstream who the client is.
+/// The headers that carry the client's identity to the upstream.
 #[derive(Debug, Default)]
 pub(crate) struct Identity {
     /// Headers that only an authentication service may set, whether it did or not.
@@ -165,7 +165,7 @@ impl Checks {
     ) -> Result<Identity, Problem> {
         let token = bearer_token(&head.headers)?;
         if let Some(jwt) = &self.jwt
-            && (self.tokens.is_none() || jwt::has_form(token))
+            && (self.tokens.is_none() || jwt::is_jwt(token))
         {
             return jwt.verify(token, context.upstreams).await;
         }

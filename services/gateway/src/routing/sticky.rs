@@ -52,7 +52,7 @@ impl Stickiness {
     }
 
     /// Sets the cookie in a response from `endpoint`, unless the client's already names that.
-    pub(crate) fn remember(
+    pub(crate) fn set_cookie(
         &self,
         session: Session,
         endpoint: &str,

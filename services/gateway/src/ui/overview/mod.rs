@@ -73,7 +73,7 @@ fn gateway_state(dashboard: &Dashboard) -> GatewayState {
         upstreams: data.gateway.upstreams().view(),
         availability: AvailabilityList { services: data.availability.view() },
         readiness: Readiness { checks: checks.collect() },
-        routes: table.routes().iter().map(|route| route.spec().destinations()).collect(),
+        routes: table.routes().iter().map(|route| route.spec().to_released()).collect(),
         methods: data.methods.current().entries.values().cloned().collect(),
     }
 }
