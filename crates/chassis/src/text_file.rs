@@ -10,7 +10,7 @@ pub fn strip_bom(bytes: &[u8]) -> &[u8] {
 }
 
 /// Reads a file as text. Fails with the line number if it is neither UTF-8 nor UTF-16.
-pub(crate) fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
+pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
     String::from_utf8(to_utf8(&std::fs::read(path)?)?).map_err(|error| {
         let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
         let line = valid.iter().filter(|byte| **byte == b'\n').count() + 1;

@@ -8,6 +8,7 @@ use api::problem::Code;
 use axum::extract::FromRequestParts;
 use http::Extensions;
 use http::request::Parts;
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::idempotency::Principal;
 use super::tokens::Grant;
@@ -34,6 +35,18 @@ impl Caller {
     #[must_use]
     pub fn is_known(&self) -> bool {
         self.0.is_some()
+    }
+
+    /// Returns true if the token has expired, was removed or has lost a permission since the request
+    /// started. The middleware then ends long polls and endless responses.
+    #[must_use]
+    pub fn is_revoked(&self) -> bool {
+        self.0.as_ref().is_some_and(|grant| grant.revoked.is_cancelled())
+    }
+
+    /// Returns a future that resolves when the token [is revoked](Self::is_revoked).
+    pub(crate) fn revocation(&self) -> Option<WaitForCancellationFutureOwned> {
+        self.0.as_ref().map(|grant| grant.revoked.clone().cancelled_owned())
     }
 
     /// The name of the caller's token.

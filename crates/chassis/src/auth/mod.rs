@@ -45,7 +45,7 @@ pub const COOKIE: &str = "quartet-token";
 #[derive(Debug)]
 pub(crate) struct Authenticator {
     rules: &'static [Rule],
-    pub(crate) tokens: Tokens,
+    tokens: Tokens,
     failures: AuthFailureLimit,
     clock: Clock,
 }
@@ -73,6 +73,11 @@ impl Authenticator {
         let tokens = Tokens::open(tokens_file)?;
         let failures = AuthFailureLimit::new(clock.clone());
         Ok(Some(Arc::new(Self { rules, tokens, failures, clock })))
+    }
+
+    /// Reloads the tokens file and returns true if it has changed.
+    pub(crate) fn reload(&self) -> Result<bool, TokensError> {
+        self.tokens.reload(self.clock.unix_ms())
     }
 
     /// Checks a request against the rules, and adds its [`Caller`] to the extensions.

@@ -7,11 +7,12 @@ use api::auth::{Role, TokenEntry, TokenFile};
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
+use tokio_util::sync::CancellationToken;
 
 use crate::mutex::lock;
 
 /// The permissions of one token.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 pub struct Grant {
     pub(super) name: String,
     pub(super) roles: Vec<Role>,
@@ -19,9 +20,24 @@ pub struct Grant {
     digest: [u8; 32],
     /// Expiry time in milliseconds since the Unix epoch.
     expires_ms: Option<u64>,
+    /// Canceled when the token expires, is removed from the file or loses a permission.
+    pub(super) revoked: CancellationToken,
 }
 
 impl Grant {
+    fn has_expired(&self, now_ms: u64) -> bool {
+        self.expires_ms.is_some_and(|end_ms| end_ms <= now_ms)
+    }
+
+    /// Returns true if this is the same token as `other`, with at least its permissions.
+    fn includes(&self, other: &Self) -> bool {
+        let is_covered = |prefix: &String| self.covers(prefix.as_bytes());
+        self.digest == other.digest
+            && other.roles.iter().all(|role| self.has(*role))
+            && other.prefixes.iter().all(is_covered)
+            && (self.prefixes.is_empty() || !other.prefixes.is_empty())
+    }
+
     pub(super) fn has(&self, role: Role) -> bool {
         self.roles.iter().any(|granted| *granted == role || *granted == Role::Admin)
     }
@@ -59,17 +75,32 @@ pub(crate) struct Tokens {
 impl Tokens {
     pub(super) fn open(path: &str) -> Result<Self, TokensError> {
         let text = read(path)?;
-        let grants_by_hash = parse(path, &text)?;
+        let grants_by_hash = parse(path, &text, &GrantsByHash::new())?;
         Ok(Self { path: path.to_owned(), current: Mutex::new((text, Arc::new(grants_by_hash))) })
     }
 
     /// Reloads the file and returns true if it has changed. On error, the previous tokens stay.
-    pub(crate) fn reload(&self) -> Result<bool, TokensError> {
+    /// Revokes the grants that have expired, or that the file no longer includes.
+    pub(crate) fn reload(&self, now_ms: u64) -> Result<bool, TokensError> {
+        let previous = Arc::clone(&lock(&self.current).1);
+        let reloaded = self.replace(&previous);
+        let current = Arc::clone(&lock(&self.current).1);
+        for (key, grants) in previous.iter() {
+            let valid =
+                || current.get(key).into_iter().flatten().filter(|it| !it.has_expired(now_ms));
+            // A successor shares the signal of the grant that it replaces.
+            let is_replaced = |grant: &Grant| valid().any(|it| it.revoked == grant.revoked);
+            grants.iter().filter(|grant| !is_replaced(grant)).for_each(|it| it.revoked.cancel());
+        }
+        reloaded
+    }
+
+    fn replace(&self, previous: &GrantsByHash) -> Result<bool, TokensError> {
         let text = read(&self.path)?;
         if lock(&self.current).0 == text {
             return Ok(false);
         }
-        let grants_by_hash = Arc::new(parse(&self.path, &text)?);
+        let grants_by_hash = Arc::new(parse(&self.path, &text, previous)?);
         *lock(&self.current) = (text, grants_by_hash);
         Ok(true)
     }
@@ -80,7 +111,7 @@ impl Tokens {
         let grants_by_hash = Arc::clone(&lock(&self.current).1);
         let grants = grants_by_hash.get(&digest[..8])?.iter();
         let mut grants = grants.filter(|grant| constant_time_eq(&grant.digest, &digest));
-        grants.find(|grant| grant.expires_ms.is_none_or(|end| now_ms < end)).cloned()
+        grants.find(|grant| !grant.has_expired(now_ms)).cloned()
     }
 }
 
@@ -95,7 +126,7 @@ fn read(path: &str) -> Result<String, TokensError> {
     crate::text_file::read_text(path).map_err(unreadable)
 }
 
-fn parse(path: &str, text: &str) -> Result<GrantsByHash, TokensError> {
+fn parse(path: &str, text: &str, previous: &GrantsByHash) -> Result<GrantsByHash, TokensError> {
     let file: TokenFile = toml::from_str(text).map_err(|source| TokensError::Malformed {
         path: path.to_owned(),
         source: Box::new(source),
@@ -104,8 +135,12 @@ fn parse(path: &str, text: &str) -> Result<GrantsByHash, TokensError> {
     for entry in file.tokens {
         let name = entry.name.clone();
         let invalid = |reason| TokensError::InvalidToken { path: path.to_owned(), name, reason };
-        let grant = grant(entry).map_err(invalid)?;
+        let mut grant = grant(entry).map_err(invalid)?;
         let key = *grant.digest.first_chunk().expect("a SHA-256 digest has 32 bytes");
+        let mut earlier = previous.get(&key).into_iter().flatten();
+        if let Some(old) = earlier.find(|old| grant.includes(old) && !old.revoked.is_cancelled()) {
+            grant.revoked = old.revoked.clone();
+        }
         grants_by_hash.entry(key).or_default().push(Arc::new(grant));
     }
     Ok(grants_by_hash)
@@ -129,7 +164,7 @@ fn grant(entry: TokenEntry) -> Result<Grant, &'static str> {
     // A time before 1970 has also expired.
     let expires_ms =
         expires.map(|at| u64::try_from(at.unix_timestamp_nanos() / 1_000_000).unwrap_or(0));
-    Ok(Grant { name, roles, prefixes, digest, expires_ms })
+    Ok(Grant { name, roles, prefixes, digest, expires_ms, revoked: CancellationToken::new() })
 }
 
 fn digest(hex: &str) -> Option<[u8; 32]> {
@@ -143,4 +178,34 @@ fn digest(hex: &str) -> Option<[u8; 32]> {
         *byte = u8::from_str_radix(&hex[at..at + 2], 16).ok().filter(|_| digits)?;
     }
     Some(digest)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::testing::token_entry;
+
+    #[test]
+    fn grant_is_revoked_unless_reloaded_file_includes_it() {
+        let before = "roles = ['read']\nprefixes = ['app/']";
+        let expiring = format!("{before}\nexpires = '1970-01-01T00:00:01Z'");
+        for (token, after, is_revoked) in [
+            ("qt_a", "roles = ['read']\nprefixes = ['app/', 'other/']", false),
+            ("qt_a", "roles = ['admin']", false),
+            ("qt_a", "roles = ['write']\nprefixes = ['app/']", true),
+            ("qt_a", "roles = ['read']\nprefixes = ['app/a']", true),
+            ("qt_a", &expiring, true),
+            ("qt_b", before, true),
+        ] {
+            let file = tempfile::NamedTempFile::new().unwrap();
+            std::fs::write(&file, token_entry("qt_a", before)).unwrap();
+            let tokens = Tokens::open(file.path().to_str().unwrap()).unwrap();
+            let grant = tokens.find("qt_a", 0).unwrap();
+            std::fs::write(&file, token_entry(token, after)).unwrap();
+            assert!(tokens.reload(1000).unwrap());
+            assert_eq!(grant.revoked.is_cancelled(), is_revoked, "{token} {after}");
+            std::fs::write(&file, "").unwrap();
+            assert!(tokens.reload(1000).unwrap() && grant.revoked.is_cancelled());
+        }
+    }
 }

@@ -2,8 +2,6 @@
 
 use super::{BaseSettings, CoordinatorSettings, Purpose, ServiceSettings, listeners};
 
-/// Node names appear in headers, metrics and paths.
-const MAX_NODE_LEN: usize = 64;
 const MAX_ZONE_LEN: usize = 256;
 const MAX_THREADS: u64 = 4096;
 /// Larger counts and timeouts overflow semaphores and timers.
@@ -11,7 +9,7 @@ const MAX_LIMIT: u64 = 1_000_000_000_000_000;
 
 pub(super) fn check<C: ServiceSettings>(config: &C) -> Result<(), String> {
     let base = config.base();
-    check_node(base)?;
+    check_node(base, C::MAX_NODE_BYTES)?;
     if base.zone.len() > MAX_ZONE_LEN {
         return Err(format!("zone must not be longer than {MAX_ZONE_LEN} bytes"));
     }
@@ -32,13 +30,14 @@ pub(super) fn check<C: ServiceSettings>(config: &C) -> Result<(), String> {
     config.validate()
 }
 
-fn check_node(base: &BaseSettings) -> Result<(), String> {
+/// Node names appear in headers, metrics and paths.
+fn check_node(base: &BaseSettings, max_bytes: usize) -> Result<(), String> {
     let allowed = |c: u8| c.is_ascii_alphanumeric() || matches!(c, b'.' | b'_' | b'-');
-    if (1..=MAX_NODE_LEN).contains(&base.node.len()) && base.node.bytes().all(allowed) {
+    if (1..=max_bytes).contains(&base.node.len()) && base.node.bytes().all(allowed) {
         return Ok(());
     }
     Err(format!(
-        "invalid node name {:?}; use 1 to {MAX_NODE_LEN} letters, digits, `.`, `_` or `-`",
+        "invalid node name {:?}; use 1 to {max_bytes} letters, digits, `.`, `_` or `-`",
         base.node
     ))
 }

@@ -31,6 +31,7 @@ mod show;
 mod sources;
 mod tls;
 
+pub use crate::text_file::read_text;
 pub use address::resolve as resolve_address;
 pub use base::{
     AuthSettings, BaseSettings, CoordinatorSettings, Correlation, LimitSettings, LogFormat,
@@ -79,6 +80,9 @@ pub trait ServiceSettings: Send + Sync + 'static {
 
     /// The service needs `peer_listen` and a writable `data_dir` to start.
     const STATEFUL: bool = true;
+
+    /// The longest node name, in bytes.
+    const MAX_NODE_BYTES: usize = 64;
 
     /// The service has the top-level setting `force_new_cluster`, which `--force-new-cluster` sets.
     const FORCE_NEW_CLUSTER: bool = false;

@@ -1,7 +1,8 @@
 //! The concurrency limit on long polls and SSE streams.
 //!
 //! They use memory but almost no CPU. Counted as requests in flight, they would starve other
-//! requests, so they have their own limit, of which each IP address may use only a share.
+//! requests, so they have their own limit, of which each IP address may use only a share. Only
+//! these requests can outlive their token, so its revocation ends them here.
 
 use std::net::IpAddr;
 use std::pin::Pin;
@@ -11,14 +12,21 @@ use std::task::{Context, Poll};
 use api::problem::Code;
 use axum::body::Body;
 use axum::response::{IntoResponse as _, Response};
-use http_body_util::BodyExt as _;
+use bytes::Bytes;
+use http_body::Frame;
+use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::in_flight::{InFlight, Permit};
 use crate::config::LimitSettings;
-use crate::long_poll;
+use crate::limit_overrides::is_grpc;
 use crate::per_ip_limit::{IpPermit, PerIpLimit};
 use crate::problem::Problem;
 use crate::sse::Endless;
+use crate::{Caller, auth, grpc, long_poll};
+
+const REVOKED: &str = "the token has expired, was revoked or has lost a permission";
+/// With this gRPC status a client reconnects, and is then authorized again.
+const UNAVAILABLE: u8 = 14;
 
 #[derive(Clone, Debug)]
 pub(super) struct LongPollLimit {
@@ -28,8 +36,55 @@ pub(super) struct LongPollLimit {
 
 /// A request's permit under the limit that currently applies to it, released on drop.
 pub(super) enum RequestPermit {
-    InFlight { _permit: Permit, address: IpAddr },
-    LongPoll { _total: Permit, _per_ip: IpPermit },
+    InFlight {
+        _permit: Permit,
+        address: IpAddr,
+        caller: Option<Caller>,
+    },
+    LongPoll {
+        _total: Permit,
+        _per_ip: IpPermit,
+        revocation: Option<Pin<Box<WaitForCancellationFutureOwned>>>,
+    },
+}
+
+impl RequestPermit {
+    /// Returns true if the token of a long poll or a stream is revoked.
+    fn poll_revoked(&mut self, cx: &mut Context<'_>) -> bool {
+        let Self::LongPoll { revocation: Some(revocation), .. } = self else { return false };
+        revocation.as_mut().poll(cx).is_ready()
+    }
+}
+
+/// An endless body, which holds its permit.
+struct StreamBody {
+    /// `None` after the revocation.
+    body: Option<Body>,
+    permit: RequestPermit,
+    is_grpc: bool,
+}
+
+impl http_body::Body for StreamBody {
+    type Data = Bytes;
+    type Error = axum::Error;
+
+    fn poll_frame(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
+        let this = self.get_mut();
+        let Some(body) = &mut this.body else { return Poll::Ready(None) };
+        if !this.permit.poll_revoked(cx) {
+            return Pin::new(body).poll_frame(cx);
+        }
+        this.body = None;
+        let status = || Ok(Frame::trailers(grpc::error_trailers(UNAVAILABLE, REVOKED)));
+        Poll::Ready(this.is_grpc.then(status))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.as_ref().is_none_or(Body::is_end_stream)
+    }
 }
 
 impl LongPollLimit {
@@ -47,11 +102,18 @@ impl LongPollLimit {
         permit: &mut Option<RequestPermit>,
         cx: &mut Context<'_>,
     ) -> Poll<Response> {
+        let revoked = || Poll::Ready(auth::unauthenticated(REVOKED).into_response());
+        if permit.as_mut().is_some_and(|permit| permit.poll_revoked(cx)) {
+            return revoked();
+        }
         let (polled, is_long_poll) = long_poll::poll(|| handler.poll(cx));
-        if is_long_poll
-            && let Some(Err(problem)) = permit.as_mut().map(|permit| self.exchange(permit))
-        {
-            return Poll::Ready(problem.into_response());
+        if is_long_poll && let Some(permit @ RequestPermit::InFlight { .. }) = permit {
+            if let Err(problem) = self.exchange(permit) {
+                return Poll::Ready(problem.into_response());
+            }
+            if permit.poll_revoked(cx) {
+                return revoked();
+            }
         }
         polled.map(|response| self.admit_stream(response, permit))
     }
@@ -64,19 +126,17 @@ impl LongPollLimit {
         let Some(mut permit) = permit.take() else { return response };
         match self.exchange(&mut permit) {
             Err(problem) => problem.into_response(),
-            Ok(()) => response.map(|body| {
-                Body::new(body.map_frame(move |frame| {
-                    let _owned_by_body = &permit;
-                    frame
-                }))
-            }),
+            Ok(()) => {
+                let is_grpc = is_grpc(response.headers());
+                response.map(|body| Body::new(StreamBody { body: Some(body), permit, is_grpc }))
+            }
         }
     }
 
     /// Replaces an in-flight permit with a long poll permit.
     fn exchange(&self, permit: &mut RequestPermit) -> Result<(), Problem> {
-        let RequestPermit::InFlight { address, .. } = *permit else { return Ok(()) };
-        let per_ip = self.per_ip.admit(address).ok_or_else(|| {
+        let RequestPermit::InFlight { address, caller, .. } = permit else { return Ok(()) };
+        let per_ip = self.per_ip.admit(*address).ok_or_else(|| {
             let detail = "too many long polls and SSE streams from this IP address \
                           (`limits.address_share` of `limits.max_waiting`); close some and retry";
             Problem::new(Code::RateLimited, detail)
@@ -86,7 +146,8 @@ impl LongPollLimit {
                           (`limits.max_waiting`); retry later, or send the request without waiting";
             Problem::new(Code::Overloaded, detail)
         })?;
-        *permit = RequestPermit::LongPoll { _total: total, _per_ip: per_ip };
+        let revocation = caller.as_ref().and_then(Caller::revocation).map(Box::pin);
+        *permit = RequestPermit::LongPoll { _total: total, _per_ip: per_ip, revocation };
         Ok(())
     }
 }

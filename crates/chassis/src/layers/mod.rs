@@ -503,6 +503,7 @@ impl Middleware {
         let timeout = until.map(|until| until.remaining(now).ok_or_else(expired)).transpose()?;
         let peer = request_info::peer_address(request.extensions());
         let address = peer.map_or(Ipv4Addr::UNSPECIFIED.into(), |peer| peer.ip());
+        let caller = self.authenticator.as_ref().map(|_| crate::Caller::of(request.extensions()));
         // This comes first, because it may take the body.
         let body_check = match (responder, self.operations.get()) {
             (Responder::Local, Some(operations)) => operations.check(request)?,
@@ -520,7 +521,7 @@ impl Middleware {
             },
             meter: self.bodies.admit(request, responder, limit_override)?,
             method: request.method().clone(),
-            permit: RequestPermit::InFlight { _permit: permit, address },
+            permit: RequestPermit::InFlight { _permit: permit, address, caller },
         }))
     }
 

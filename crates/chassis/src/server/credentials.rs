@@ -124,7 +124,7 @@ pub(super) fn authenticator(
     if let Some(authenticator) = authenticator.clone() {
         context.set_authenticator(Arc::clone(&authenticator));
         file_reload::spawn(context, "tokens file", move || {
-            authenticator.tokens.reload().map_err(StartError::from_error)
+            authenticator.reload().map_err(StartError::from_error)
         });
     }
     Ok(authenticator)

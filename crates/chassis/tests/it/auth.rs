@@ -123,6 +123,20 @@ async fn tokens_file_is_reloaded_without_restart() {
 }
 
 #[tokio::test]
+async fn revocation_ends_long_polls_and_streams_of_the_token() {
+    let dir = tempfile::tempdir().unwrap();
+    let service = running(dir.path()).await;
+    let stream = send(&service, Method::GET, "/private-events", ADMIN).await;
+    assert_eq!(stream.status(), 200);
+    let revoke = async { std::fs::write(dir.path().join("tokens.toml"), "").unwrap() };
+    let ended =
+        async { tokio::join!(send(&service, Method::GET, "/poll", ADMIN), stream.text(), revoke) };
+    let timeout = std::time::Duration::from_secs(30);
+    let (poll, text, ()) = tokio::time::timeout(timeout, ended).await.unwrap();
+    assert_eq!((poll.status().as_u16(), text.unwrap().trim()), (401, ": open"));
+}
+
+#[tokio::test]
 async fn invalid_tokens_file_fails_startup() {
     let dir = tempfile::tempdir().unwrap();
     let file = dir.path().join("tokens.toml");

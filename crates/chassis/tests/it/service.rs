@@ -65,6 +65,7 @@ pub(crate) async fn start(context: Context<Config>) -> Result<Service, StartErro
         .route("/slow", get(slow).post(slow))
         .route("/poll", get(poll))
         .route("/events", get(events))
+        .route("/private-events", get(events))
         .route("/quiet", get(quiet))
         .route("/fail", post(fail))
         .route("/headers", get(headers))

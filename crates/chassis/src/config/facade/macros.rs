@@ -61,6 +61,7 @@ macro_rules! service_facade {
                 const WRITES_IN_BURSTS: bool = $settings::WRITES_IN_BURSTS;
                 const PROXY: bool = $settings::PROXY;
                 const STATEFUL: bool = $settings::STATEFUL;
+                const MAX_NODE_BYTES: usize = $settings::MAX_NODE_BYTES;
                 const FORCE_NEW_CLUSTER: bool = $settings::FORCE_NEW_CLUSTER;
                 const RULES: &'static [Rule] = $settings::RULES;
 

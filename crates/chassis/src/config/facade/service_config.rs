@@ -40,6 +40,9 @@ pub trait ServiceConfig:
     /// The service needs `peer_listen` and a writable `data_dir` to start.
     const STATEFUL: bool = true;
 
+    /// The longest node name, in bytes.
+    const MAX_NODE_BYTES: usize = 64;
+
     /// The service has the top-level setting `force_new_cluster`, which `--force-new-cluster` sets.
     const FORCE_NEW_CLUSTER: bool = false;
 
@@ -153,6 +156,7 @@ impl<C: ServiceConfig> ServiceSettings for Adapter<C> {
     const WRITES_IN_BURSTS: bool = C::WRITES_IN_BURSTS;
     const PROXY: bool = C::PROXY;
     const STATEFUL: bool = C::STATEFUL;
+    const MAX_NODE_BYTES: usize = C::MAX_NODE_BYTES;
     const FORCE_NEW_CLUSTER: bool = C::FORCE_NEW_CLUSTER;
     const RULES: &'static [Rule] = C::RULES;
 
