@@ -96,6 +96,7 @@ impl Link {
                     self.backoff.reset();
                 }
             }
+            self.peer.metrics.failures.inc();
             self.report(&address, &error);
             if matches!(error, LinkError::Status { status: StatusCode::CONFLICT, .. }) {
                 let conflict = Conflict { url: address.clone(), expected: None };

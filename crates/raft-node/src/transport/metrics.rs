@@ -11,6 +11,7 @@ const LABELS: &[&str] = &["peer"];
 pub(super) struct Metrics {
     connected: Family<Gauge>,
     connects: Family<Counter>,
+    failures: Family<Counter>,
     sent_bytes: Family<Counter>,
     sent_frames: Family<Counter>,
     sent_messages: Family<Counter>,
@@ -29,6 +30,7 @@ pub(super) struct PeerMetrics {
     owner: Arc<Owner>,
     pub(super) connected: Gauge,
     pub(super) connects: Counter,
+    pub(super) failures: Counter,
     pub(super) sent_bytes: Counter,
     pub(super) sent_frames: Counter,
     pub(super) sent_messages: Counter,
@@ -51,6 +53,10 @@ impl Metrics {
                 LABELS,
             ),
             connects: counters("raft_peer_connects", "Streams opened to the peer."),
+            failures: counters(
+                "raft_peer_failures",
+                "Streams to the peer that failed to open or broke.",
+            ),
             sent_bytes: counters("raft_peer_sent_bytes", "Bytes sent to the peer."),
             sent_frames: counters("raft_peer_sent_frames", "Frames sent to the peer."),
             sent_messages: counters("raft_peer_sent_messages", "Messages sent to the peer."),
@@ -89,6 +95,7 @@ impl Metrics {
         PeerMetrics {
             connected: owner.series(&self.connected, &label),
             connects: owner.series(&self.connects, &label),
+            failures: owner.series(&self.failures, &label),
             sent_bytes: owner.series(&self.sent_bytes, &label),
             sent_frames: owner.series(&self.sent_frames, &label),
             sent_messages: owner.series(&self.sent_messages, &label),

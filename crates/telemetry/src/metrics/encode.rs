@@ -5,6 +5,8 @@ use std::fmt::Write as _;
 use prometheus_client::encoding::text;
 use prometheus_client::registry::Registry;
 
+use super::Alias;
+
 /// The exposition format of a scrape.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Format {
@@ -35,9 +37,12 @@ impl Format {
     }
 }
 
-pub(super) fn encode(registry: &Registry, format: Format) -> String {
+pub(super) fn encode(registry: &Registry, aliases: &[Alias], format: Format) -> String {
     let mut text = String::new();
-    text::encode(&mut text, registry).expect("writing to a string does not fail");
+    text::encode_registry(&mut text, registry).expect("writing to a string does not fail");
+    let mut end = String::new();
+    aliases.iter().for_each(|alias| alias.encode(&text, &mut end));
+    text.extend([&end, "# EOF\n"]);
     match format {
         Format::OpenMetrics => text,
         Format::Prometheus => to_prometheus(&text),

@@ -8,6 +8,7 @@
 //! `__other__`. Labels never contain IDs, keys or raw paths. A series that is labelled with the
 //! name of an object has an [`Owner`], which removes it when the object is deleted.
 
+mod alias;
 mod encode;
 mod family;
 mod handle;
@@ -20,6 +21,7 @@ use std::time::Instant;
 
 use prometheus_client::registry;
 
+pub use alias::Alias;
 pub use encode::Format;
 pub use family::{Family, MAX_SERIES, Overflow};
 pub use handle::{Counter, Exemplars, Gauge, Histogram};
@@ -41,6 +43,7 @@ pub struct Registry {
 #[derive(Default)]
 struct Shared {
     metrics: Mutex<registry::Registry>,
+    aliases: Mutex<Vec<Alias>>,
     refreshers: Mutex<Vec<Box<dyn Fn() + Send + Sync>>>,
     samplers: Mutex<Vec<Sampler>>,
 }
@@ -107,6 +110,11 @@ impl Registry {
         family
     }
 
+    /// Exposes a metric under a second name. The metric may be registered later.
+    pub fn alias(&self, alias: Alias) {
+        lock(&self.shared.aliases).push(alias);
+    }
+
     /// Registers an existing family.
     pub(crate) fn register_family(&self, name: &str, help: &str, family: &Family<Histogram>) {
         self.register(name, help, family.encoded());
@@ -142,7 +150,7 @@ impl Registry {
         for refresh in lock(&self.shared.refreshers).iter() {
             refresh();
         }
-        encode::encode(&lock(&self.shared.metrics), format)
+        encode::encode(&lock(&self.shared.metrics), &lock(&self.shared.aliases), format)
     }
 
     fn register(&self, name: &str, help: &str, metric: impl registry::Metric) {
