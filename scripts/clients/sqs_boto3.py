@@ -276,8 +276,6 @@ def messages():
         refused("InvalidParameterValue", None, sqs.receive_message, QueueUrl=url, **{name: value})
     refused("InvalidAttributeName", "InvalidAttributeName", sqs.receive_message, QueueUrl=url,
             AttributeNames=["Colour"])
-    refused("InvalidParameterValue", None, sqs.receive_message, QueueUrl=url,
-            ReceiveRequestAttemptId="a")
     refused(*NONEXISTENT, sqs.receive_message, QueueUrl=NONE)
 
     large = "ä" * 524288

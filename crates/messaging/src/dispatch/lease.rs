@@ -109,6 +109,22 @@ impl Dispatcher {
         }
     }
 
+    /// Leases a message again to the consumer of its last delivery, whose lease has ended. That
+    /// delivery then no longer counts as failed. Returns false if the message was redelivered, is not
+    /// queued, or belongs to a group.
+    pub(crate) fn resume(&mut self, id: u64, delivery: u32, epoch: Epoch, until: Millis) -> bool {
+        let Some(message) = self.tracked.get_mut(&id) else { return false };
+        let is_queued = matches!(message.state, State::Ready | State::Delayed { .. });
+        let is_last = delivery > 0 && message.attempts == delivery && epoch != RESERVATION;
+        if !is_queued || !is_last || message.spec.group.is_some() {
+            return false;
+        }
+        message.failed = message.failed.min(delivery - 1);
+        self.enter(id, State::Leased { until, epoch, since: self.now });
+        self.report(id);
+        true
+    }
+
     /// Returns the lease on a message, if it is in flight.
     #[must_use]
     pub fn held(&self, id: u64) -> Option<ActiveLease> {

@@ -32,6 +32,21 @@ fn delivery_is_by_priority_then_fifo() {
     assert_eq!(take(&mut dispatcher, 10, 100), [2, 4, 3, 1]);
 }
 
+#[test]
+fn resumed_delivery_is_in_flight_again_and_fails_only_once() {
+    let (mut dispatcher, policy) = (grouped(&[None, Some(1)]), policy(Some(2), 0));
+    assert_eq!(take(&mut dispatcher, 2, 100), [1, 2]);
+    assert!(!dispatcher.resume(1, 1, EPOCH, 200), "the lease has not ended");
+    dispatcher.advance(100, &policy, EPOCH);
+    assert!(!dispatcher.resume(2, 1, EPOCH, 200), "the message belongs to a group");
+    assert!(dispatcher.resume(1, 1, EPOCH, 200));
+    assert_eq!(dispatcher.verdict(1, 1, EPOCH), Verdict::Held);
+    assert_eq!(take(&mut dispatcher, 2, 900), [2]);
+    dispatcher.advance(200, &policy, EPOCH);
+    assert_eq!(take(&mut dispatcher, 2, 300), [1]);
+    assert!(!dispatcher.resume(1, 1, EPOCH, 400), "the message was redelivered");
+}
+
 /// Creates messages with ids from 1 in these groups.
 fn grouped(groups: &[Option<u64>]) -> Dispatcher {
     let mut dispatcher = Dispatcher::default();

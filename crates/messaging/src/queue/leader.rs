@@ -106,6 +106,12 @@ impl Queue {
         self.dispatcher.extend(id.0, until);
     }
 
+    /// Restarts the lease of a delivery that has ended. Returns false if the message was
+    /// redelivered, is being dead-lettered, or belongs to a message group.
+    pub fn resume(&mut self, id: &AckId, until: Millis) -> bool {
+        self.dispatcher.resume(id.message, id.delivery, id.epoch, until)
+    }
+
     /// Returns a leased message for redelivery.
     pub fn release(&mut self, id: MessageId, how: Release) {
         let policy = self.state.config.policy;

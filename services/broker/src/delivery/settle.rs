@@ -29,6 +29,11 @@ pub(crate) enum SettleAction {
     Extend {
         ack_timeout_ms: Option<u64>,
     },
+    /// Like `Extend`, but in a queue also valid after the lease has ended, unless the message was
+    /// redelivered. Brokers of release 0.1.0 reject it.
+    ExtendLate {
+        ack_timeout_ms: Option<u64>,
+    },
 }
 
 impl SettleAction {
@@ -40,7 +45,7 @@ impl SettleAction {
         match self {
             Self::Ack | Self::AckLate => "ack",
             Self::Nack(_) => "nack",
-            Self::Extend { .. } => "extend",
+            Self::Extend { .. } | Self::ExtendLate { .. } => "extend",
         }
     }
 }

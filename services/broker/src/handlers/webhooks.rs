@@ -111,7 +111,8 @@ async fn test(
     Path((topic, name)): Path<(Name, Name)>,
 ) -> Result<Json<PushTested>, Problem> {
     let (subscription, _) = find_webhook(&broker, &topic, &name)?;
-    broker.webhooks.test_push(&subscription).await.map(Json).ok_or_else(|| no_webhook(topic, name))
+    let tested = broker.webhooks.test_push(topic.as_str(), &subscription).await;
+    tested.map(Json).ok_or_else(|| no_webhook(topic, name))
 }
 
 /// Returns the subscription and its webhook. Fails if it has none.

@@ -75,10 +75,13 @@ impl Op for SettleJobs {
             let validate = |id: &AckId| {
                 let message = MessageId(id.message);
                 let mut verdict = machine.state.verdict(message, id.delivery, id.epoch)?;
-                if verdict == Verdict::Late
-                    && action == SettleAction::AckLate
-                    && machine.state.was_last(id)
-                {
+                let is_valid_late = verdict == Verdict::Late
+                    && match action {
+                        SettleAction::AckLate => machine.state.was_last(id),
+                        SettleAction::ExtendLate { .. } => machine.state.resume(id, now),
+                        _ => false,
+                    };
+                if is_valid_late {
                     verdict = Verdict::Held;
                 }
                 if verdict == Verdict::Held {
@@ -89,7 +92,8 @@ impl Op for SettleJobs {
                         SettleAction::Nack(release) => {
                             machine.state.release(message, release.clone())
                         }
-                        SettleAction::Extend { ack_timeout_ms } => {
+                        SettleAction::Extend { ack_timeout_ms }
+                        | SettleAction::ExtendLate { ack_timeout_ms } => {
                             let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
                             machine.state.extend(message, now.saturating_add(timeout));
                         }

@@ -105,7 +105,8 @@ impl Op for SettleMessages {
                             leader.hold_for_ack(id.message, now + ACK_GRACE_MS)
                         }
                         SettleAction::Nack(release) => leader.release(id.message, release.clone()),
-                        SettleAction::Extend { ack_timeout_ms } => {
+                        SettleAction::Extend { ack_timeout_ms }
+                        | SettleAction::ExtendLate { ack_timeout_ms } => {
                             let timeout = ack_timeout_ms.unwrap_or(policy.ack_timeout_ms);
                             leader.extend(id.message, now.saturating_add(timeout));
                         }

@@ -92,12 +92,16 @@ impl Webhooks {
     }
 
     /// Sends one test message to the subscription's endpoint. Returns `None` if it has no webhook.
-    pub(crate) async fn test_push(&self, subscription: &SubscriptionHandle) -> Option<PushTested> {
+    pub(crate) async fn test_push(
+        &self,
+        topic: &str,
+        subscription: &SubscriptionHandle,
+    ) -> Option<PushTested> {
         /// Maximum size of the response body that is reported.
         const MAX_DETAIL_BYTES: usize = 1_024;
         let push = subscription.entry.push.as_ref()?;
         let url: Url = push.url.parse().ok()?;
-        let request = request::test(&url, push, &self.node.time);
+        let request = request::test(topic, &url, push, &self.node.time);
         let result = self.caller.post(request).await;
         let delivered = classify(&result).class == Class::Delivered;
         let detail = match &result {

@@ -59,35 +59,46 @@ pub(super) fn build(
     put(&mut headers, "x-partition", &message.partition.to_string());
     put(&mut headers, "x-offset", &message.taken.id.to_string());
     put(&mut headers, "x-delivery", &message.taken.delivery.to_string());
-    let envelope = &message.record.envelope;
-    let mut body = message.record.body.clone();
-    if let PushFormat::Raw = push.format {
-        raw(&mut headers, envelope);
-    } else {
-        let event = Event::of(envelope, outgoing.topic, id, time.skew().to_wall(message.at_ms));
-        // In binary mode, a receiver would mistake data of a CloudEvents type for the event itself.
-        if push.format == PushFormat::CloudeventsBinary
-            && !cloudevents::is_format(&envelope.content_type)
-        {
-            put(&mut headers, header::CONTENT_TYPE.as_str(), &envelope.content_type);
-            for (name, value) in event.headers() {
-                put(&mut headers, &name, &value);
-            }
-        } else {
-            put(&mut headers, header::CONTENT_TYPE.as_str(), cloudevents::STRUCTURED);
-            body = event.document(&body);
-        }
-    }
+    let at_ms = time.skew().to_wall(message.at_ms);
+    let body =
+        format(&mut headers, &message.record, push, |it| Event::of(it, outgoing.topic, id, at_ms));
     signed_request(headers, body, url, push, id, time)
 }
 
-/// Builds the request of a webhook test.
-pub(super) fn test(url: &Url, push: &Push, time: &Time) -> WebhookRequest {
-    let mut headers = HeaderMap::new();
-    put(&mut headers, header::CONTENT_TYPE.as_str(), "application/json");
-    let body = Bytes::from_static(br#"{"type":"quartet.test"}"#);
-    let id = format!("msg_test_{:032x}", rand::random::<u128>());
+/// Builds the request of a webhook test, in the format of the subscription's messages.
+pub(super) fn test(topic: &str, url: &Url, push: &Push, time: &Time) -> WebhookRequest {
+    let (mut headers, id) = (HeaderMap::new(), format!("msg_test_{:032x}", rand::random::<u128>()));
+    let mut envelope =
+        Envelope { content_type: "application/json".to_owned(), ..Envelope::default() };
+    if push.format != PushFormat::Raw {
+        let attributes = [("ce-specversion", "1.0"), ("ce-type", "quartet.test")];
+        envelope.attributes.extend(attributes.map(|(name, value)| (name.into(), value.into())));
+    }
+    let record = Record { envelope, body: Bytes::from_static(br#"{"type":"quartet.test"}"#) };
+    let body = format(&mut headers, &record, push, |envelope| Event::of(envelope, topic, &id, 0));
     signed_request(headers, body, url, push, &id, time)
+}
+
+/// Adds the headers of a message in the webhook's format, and returns the body.
+fn format<'a>(
+    headers: &mut HeaderMap,
+    Record { envelope, body }: &'a Record,
+    push: &Push,
+    to_event: impl FnOnce(&'a Envelope) -> Event<'a>,
+) -> Bytes {
+    match push.format {
+        PushFormat::Raw => raw(headers, envelope),
+        // In binary mode, a receiver would mistake data of a CloudEvents type for the event itself.
+        PushFormat::CloudeventsBinary if !cloudevents::is_format(&envelope.content_type) => {
+            put(headers, header::CONTENT_TYPE.as_str(), &envelope.content_type);
+            to_event(envelope).headers().for_each(|(name, value)| put(headers, &name, &value));
+        }
+        PushFormat::CloudeventsBinary | PushFormat::CloudeventsStructured => {
+            put(headers, header::CONTENT_TYPE.as_str(), cloudevents::STRUCTURED);
+            return to_event(envelope).document(body);
+        }
+    }
+    body.clone()
 }
 
 fn signed_request(

@@ -96,6 +96,38 @@ async fn sqs_queue_drops_expired_messages_after_native_update() {
     broker.stop().await;
 }
 
+#[tokio::test]
+async fn late_visibility_change_succeeds_on_standard_queue_until_redelivery() {
+    let broker = Broker::start().await;
+    call(&broker, "CreateQueue", json!({ "QueueName": "q" })).await;
+    broker.send("q", &["slow"]).await;
+    let receive =
+        json!({ "QueueUrl": "q", "VisibilityTimeout": 0, "ReceiveRequestAttemptId": "a" });
+    let first = call(&broker, "ReceiveMessage", receive.clone()).await["Messages"][0].clone();
+    let change = |seconds: u32| json!({ "QueueUrl": "q", "ReceiptHandle": first["ReceiptHandle"], "VisibilityTimeout": seconds });
+    call(&broker, "ChangeMessageVisibility", change(60)).await;
+    assert_eq!(call(&broker, "ReceiveMessage", receive.clone()).await, json!({}));
+    for _ in 0..2 {
+        call(&broker, "ChangeMessageVisibility", change(0)).await;
+    }
+    assert_eq!(call(&broker, "ReceiveMessage", receive).await["Messages"][0]["Body"], "slow");
+    let code = error_code(&broker, "ChangeMessageVisibility", change(60), 400).await;
+    assert_eq!(code, "AWS.SimpleQueueService.MessageNotInflight");
+    broker.stop().await;
+}
+
+/// Some SDKs omit an empty list.
+#[tokio::test]
+async fn batch_without_entries_is_empty_batch() {
+    let broker = Broker::start().await;
+    call(&broker, "CreateQueue", json!({ "QueueName": "q" })).await;
+    for action in ["SendMessageBatch", "DeleteMessageBatch", "ChangeMessageVisibilityBatch"] {
+        let code = error_code(&broker, action, json!({ "QueueUrl": "q" }), 400).await;
+        assert_eq!(code, "AWS.SimpleQueueService.EmptyBatchRequest");
+    }
+    broker.stop().await;
+}
+
 /// A consumer that slightly overran its visibility timeout has still processed the message.
 #[tokio::test]
 async fn late_delete_succeeds_unless_message_was_redelivered() {

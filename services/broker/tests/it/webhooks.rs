@@ -79,6 +79,26 @@ async fn generated_secret_is_shown_once_and_can_be_rotated() {
 }
 
 #[tokio::test]
+async fn test_call_is_event_in_cloudevents_formats() {
+    let endpoint = Endpoint::start(&[], OK).await;
+    let broker = Broker::start().await;
+    broker.put("/v1/topics/t", json!({})).await;
+    for format in ["cloudevents-binary", "cloudevents-structured"] {
+        broker
+            .put(SUBSCRIPTION, json!({ "push": { "url": endpoint.url, "format": format } }))
+            .await;
+        broker.post(&format!("{SUBSCRIPTION}/test"), json!({})).await;
+    }
+    let [binary, structured] = &endpoint.calls(2).await[..] else { panic!("two calls") };
+    let attributes =
+        ["ce-specversion", "ce-type", "ce-source", "ce-id"].map(|it| binary.header(it));
+    assert_eq!(attributes, ["1.0", "quartet.test", "/v1/topics/t", binary.header("webhook-id")]);
+    let event: Value = serde_json::from_slice(&structured.body).unwrap();
+    assert_eq!((&event["specversion"], &event["type"]), (&json!("1.0"), &json!("quartet.test")));
+    broker.stop().await;
+}
+
+#[tokio::test]
 async fn failed_delivery_is_retried_with_same_id_then_dead_lettered() {
     let failure_response = Action::Respond("500 Internal Server Error\r\n");
     let script = [

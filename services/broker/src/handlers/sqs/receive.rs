@@ -103,13 +103,10 @@ async fn check_in_flight(call: &Call, queue: &Arc<QueueHandle>) -> Result<(), Fa
     Err(Fault::new(Code::OverLimit, message))
 }
 
-/// Validates `ReceiveRequestAttemptId` and returns its cache key.
+/// Validates `ReceiveRequestAttemptId` and returns its cache key. As on AWS, a standard queue
+/// ignores it.
 fn attempt(queue: &QueueHandle, id: Option<String>) -> Result<Option<(u64, String)>, Fault> {
-    let Some(id) = id else { return Ok(None) };
-    if !queue.entry.config.fifo {
-        let reason = "The request include parameter that is not valid for this queue type.";
-        return Err(Fault::value("ReceiveRequestAttemptId", id, reason));
-    }
+    let Some(id) = id.filter(|_| queue.entry.config.fifo) else { return Ok(None) };
     check_token("ReceiveRequestAttemptId", &id)?;
     Ok(Some((queue.entry.group.0, id)))
 }

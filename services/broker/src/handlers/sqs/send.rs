@@ -41,7 +41,7 @@ pub(super) async fn one(call: &Call, to: ToQueue, entry: Entry) -> Result<Value,
 
 pub(super) async fn batch(call: &Call, request: ToQueueBatch) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
-    let entries = request.entries.ok_or_else(|| Fault::missing("Entries"))?;
+    let entries = request.entries.unwrap_or_default();
     check_batch(entries.iter().map(|entry| entry.id.as_deref().unwrap_or_default()))?;
     let settings = settings(&queue);
     let (mut jobs, mut accepted, mut rejected) = (Vec::new(), Vec::new(), Vec::new());

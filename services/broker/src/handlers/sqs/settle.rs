@@ -59,7 +59,7 @@ pub(super) async fn delete(call: &Call, request: SingleRequest) -> Result<Value,
 
 pub(super) async fn delete_batch(call: &Call, request: BatchRequest) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
-    let entries = request.entries.ok_or_else(|| Fault::missing("Entries"))?;
+    let entries = request.entries.unwrap_or_default();
     check_batch(entries.iter().map(Entry::id))?;
     let handles: Vec<_> = entries.iter().map(|entry| entry.handle(&queue)).collect();
     let acks: Vec<AckId> =
@@ -102,7 +102,7 @@ pub(super) async fn change(call: &Call, request: SingleRequest) -> Result<Value,
 
 pub(super) async fn change_batch(call: &Call, request: BatchRequest) -> Result<Value, Fault> {
     let queue = call.queue(request.queue_url.as_deref())?;
-    let entries = request.entries.ok_or_else(|| Fault::missing("Entries"))?;
+    let entries = request.entries.unwrap_or_default();
     check_batch(entries.iter().map(Entry::id))?;
     let changes = entries.iter().map(|entry| change_one(call, &queue, entry));
     Ok(batch_response(&entries, join_all(changes).await))
@@ -123,7 +123,13 @@ async fn change_one(call: &Call, queue: &QueueHandle, entry: &Entry) -> Result<(
         0 => SettleAction::Nack(Release::Failed { delay_ms: Some(0), reason: None }),
         timeout_ms => SettleAction::Extend { ack_timeout_ms: Some(timeout_ms) },
     };
-    let outcomes = call.broker.queues.settle_jobs(&queue.name, &[Some(handle.ack)], action).await?;
+    let (queues, ids) = (&call.broker.queues, [Some(handle.ack)]);
+    let mut outcomes = queues.settle_jobs(&queue.name, &ids, action).await?;
+    if outcomes == [SettleOutcome::Late] && !queue.entry.config.fifo {
+        // The first outcome stands if the leader runs a release without this action.
+        let action = SettleAction::ExtendLate { ack_timeout_ms: Some(timeout_ms) };
+        outcomes = queues.settle_jobs(&queue.name, &ids, action).await.unwrap_or(outcomes);
+    }
     match outcomes.first() {
         Some(SettleOutcome::Ok) => Ok(()),
         Some(SettleOutcome::Late) => Err(Fault::new(
